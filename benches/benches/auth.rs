@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use posthouse_benches::alternate;
-use posthouse_node::credential::{Cached, Credential, NewSecret, VerifyCache, hash, verify_any};
-use posthouse_node::smtp::session::{Action, AuthOutcome, Session, SessionConfig, TlsMode};
-use posthouse_node::smtp::{Mechanism, sasl};
+use posthouse_policy::credential::{Cached, Credential, NewSecret, VerifyCache, hash, verify_any};
+use posthouse_smtp::smtp::session::{Action, AuthOutcome, Session, SessionConfig, TlsMode};
+use posthouse_smtp::smtp::{Mechanism, sasl};
 
 /// Logins per round with the cache.
 const LOGINS: u32 = 2_000;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use posthouse_benches::{Numbers, alternate};
-use posthouse_node::connector::{AllowlistRange, Binding, ConnectorTable, ReceiveConnector, RemoteIpRange};
+use posthouse_policy::connector::{AllowlistRange, Binding, ConnectorTable, ReceiveConnector, RemoteIpRange};
 
 const LOOKUPS: usize = 200_000;
 const SIZES: [u32; 3] = [1_000, 100_000, 1_000_000];

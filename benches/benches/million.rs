@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 
 use posthouse_benches::relay::process;
 use posthouse_benches::relay::relays::{node, start_node};
-use posthouse_node::clock::now_ms;
-use posthouse_node::mail::{Envelope, ForwardPath, ReversePath};
 use posthouse_node::queue::MESSAGES;
-use posthouse_node::shutdown::{Scope, run_blocking};
 use posthouse_node::spool::{NewMessage, Spool, TrackingLimits};
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_smtp::mail::{Envelope, ForwardPath, ReversePath};
 use posthouse_tests::{Ctl, binary, free_port, try_http_get, until};
 use tokio::task::JoinSet;
 
@@ -103,7 +103,7 @@ async fn write(spool: Spool, first: u64, messages: u64) -> Result<()> {
         let [.., high, low] = device.to_be_bytes();
         let content = format!("From: <device{device}@corp.example>\r\nSubject: scan\r\n\r\n{body}").into_bytes();
         let message = NewMessage {
-            shadow: posthouse_node::connector::ShadowPolicy::Off,
+            shadow: posthouse_policy::connector::ShadowPolicy::Off,
             envelope: Envelope::new(from, [to]),
             original_sender: None,
             message_id: format!("<{number}@corp.example>"),

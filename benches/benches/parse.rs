@@ -3,7 +3,7 @@
 
 use posthouse_benches::alternate;
 use posthouse_benches::session::{COMMANDS, Dialogue, TRANSACTION, relay};
-use posthouse_node::connector::ReceiveConnector;
+use posthouse_policy::connector::ReceiveConnector;
 
 /// Transactions per run, each with [`COMMANDS`] commands.
 const TRANSACTIONS: usize = 50_000;

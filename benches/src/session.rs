@@ -3,12 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Instant;
 
-use posthouse_node::connector::{
+use posthouse_policy::connector::{
     Client, ClusterCounts, DomainKind, Domains, GrantedRight, PermissionGroup, ReceiveConnector, Standing,
     Verdict as Decided, decide_mail, decide_rcpt,
 };
-use posthouse_node::mail::{Domain, ReversePath};
-use posthouse_node::smtp::{Action, Session, SessionConfig, Verdict};
+use posthouse_smtp::mail::{Domain, ReversePath};
+use posthouse_smtp::smtp::{Action, Session, SessionConfig, Verdict};
 
 /// The commands of a device for one message, without the message.
 pub const TRANSACTION: &str = "MAIL FROM:<scanner@corp.example> SIZE=1000 BODY=8BITMIME\r\n\

@@ -2,7 +2,7 @@
 //! than 24 octets allocate memory.
 
 use posthouse_benches::session::{COMMANDS, Dialogue, TRANSACTION, relay};
-use posthouse_node::connector::ReceiveConnector;
+use posthouse_policy::connector::ReceiveConnector;
 
 /// Counts the allocations of `rounds` transactions, with each command in its own piece or all in one.
 fn allocations(rounds: usize, one_by_one: bool, message_rate_limit: u32) -> u64 {

@@ -1,16 +1,9 @@
 //! The rooms of the relay node and front. See ARCHITECTURE.md for which may know which.
 #![forbid(unsafe_code)]
 
-// Other modules name these as their own: `crate::mail`.
-pub use posthouse_front as front;
-pub use posthouse_policy::{backup, connector, credential, shadow as shadow_policy, state};
-pub use posthouse_runtime::{clock, shutdown};
-pub use posthouse_smtp::{mail, proxy_protocol, smtp};
-
 pub mod accept;
 pub mod admin;
 pub mod app;
-
 pub mod config;
 pub mod counts;
 pub mod disk;

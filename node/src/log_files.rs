@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
-use crate::clock::{now_ms, rfc3339};
+use posthouse_runtime::clock::{now_ms, rfc3339};
 
 /// Where files are written, and how many are kept.
 pub struct LogFileSettings {

@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+use posthouse_front::FrontConfig;
 use posthouse_node::config::{LogSection, NodeConfig};
-use posthouse_node::front::FrontConfig;
-use posthouse_node::shutdown::Scope;
 use posthouse_node::sink::{SinkConfig, run as run_sink};
 use posthouse_node::{app, telemetry, tls};
+use posthouse_runtime::shutdown::Scope;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// sysexits.h EX_USAGE: the file or the flags are wrong; nothing was started.

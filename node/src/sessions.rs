@@ -6,10 +6,9 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use posthouse_policy::connector::RemoteIpRange;
+use posthouse_smtp::smtp::session::SessionState;
 use tokio_util::sync::CancellationToken;
-
-use crate::connector::RemoteIpRange;
-use crate::smtp::session::SessionState;
 
 /// The open sessions of this process. Clones share them. The connection limits bound their number.
 #[derive(Clone, Debug, Default)]

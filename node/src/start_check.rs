@@ -7,9 +7,9 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
+use posthouse_front::FrontConfig;
 use posthouse_node::app::AppError;
 use posthouse_node::config::NodeConfig;
-use posthouse_node::front::FrontConfig;
 use posthouse_node::outbound::check_trust_anchors;
 use posthouse_node::pki::Identity;
 use socket2::{Domain, Socket, Type};

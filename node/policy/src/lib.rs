@@ -8,5 +8,3 @@ pub mod credential;
 pub mod health;
 pub mod shadow;
 pub mod state;
-
-use posthouse_smtp::mail;

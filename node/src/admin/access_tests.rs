@@ -8,11 +8,17 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use posthouse_policy::connector::{RouteShare, ShadowPolicy};
+use posthouse_policy::state::{
+    Administrator, AdministratorRole, Change, JoinRole, JoinToken, KeyHolder, LEVEL, Outcome,
+};
 use posthouse_proto::v1::admin_server::{Admin, AdminServer};
 use posthouse_proto::v1::{
     self, admin_client::AdminClient, counts_client::CountsClient, front_link_client::FrontLinkClient,
     front_link_server::FrontLinkServer, join_client::JoinClient, join_server::JoinServer, peer_client::PeerClient,
 };
+use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_smtp::mail::{Domain, Envelope, ForwardPath, ReversePath};
 use time::OffsetDateTime;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
@@ -26,9 +32,7 @@ use super::{
     AdminService, Context, ContextSlot, FrontLinkService, FrontReports, JoinService, LastBackup, PushedReadiness,
     SeenIdentities, serve_tls,
 };
-use crate::connector::{RouteShare, ShadowPolicy};
 use crate::counts::{Counts, CountsService};
-use crate::mail::{Domain, Envelope, ForwardPath, ReversePath};
 use crate::outbound::tests::outbound;
 use crate::pki::{
     Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, IssuedKey, PeerIdentity, PeerInfo, Redacted,
@@ -43,12 +47,10 @@ use crate::raft::{
 use crate::refusals::Refusals;
 use crate::sessions::Sessions;
 use crate::shadow::{Lease, ShadowDeps, Shadows};
-use crate::shutdown::{Scope, run_blocking};
 use crate::spool::{
     CHUNK_BYTES, MessageUpdate, NewMessage, RecipientOutcome, RecipientState, RetentionLimits, Spool, TrackingFilter,
     TrackingLimits,
 };
-use crate::state::{Administrator, AdministratorRole, Change, JoinRole, JoinToken, KeyHolder, LEVEL, Outcome};
 use crate::tls::{Dialer, FailedHandshakes, join_channel, member_server_config};
 use crate::usage::UsageTracker;
 
@@ -302,7 +304,7 @@ impl Member {
             header_sender: String::new(),
             shadow: ShadowPolicy::Off,
             size: message.len() as u64,
-            received_at_ms: crate::clock::now_ms(),
+            received_at_ms: posthouse_runtime::clock::now_ms(),
         };
         append.commit(message).await.unwrap();
         id
@@ -322,7 +324,7 @@ impl Member {
             attempted: true,
         });
         // A second ago, so that it lies before the end of the requested period.
-        let at_ms = crate::clock::now_ms() - 1000;
+        let at_ms = posthouse_runtime::clock::now_ms() - 1000;
         let (events, reports) = (Vec::new(), Vec::new());
         let delivered = MessageUpdate { id: id.parse().unwrap(), at_ms, outcomes: outcomes.into(), events, reports };
         self.context.spool.update(delivered).await.unwrap();
@@ -529,7 +531,8 @@ async fn messages_are_sent_again_as_long_as_there_is_time_and_each_once() {
     for _ in 0..20 {
         kept.push(member.keep().await);
     }
-    let (spool, filter, window) = (&member.context.spool, TrackingFilter::default(), (0, crate::clock::now_ms()));
+    let (spool, filter, window) =
+        (&member.context.spool, TrackingFilter::default(), (0, posthouse_runtime::clock::now_ms()));
     let (mut sent, mut after, mut calls) = (Vec::new(), None, 0);
     loop {
         let again = send_next(spool, &filter, window, after, "admin", Duration::ZERO).await;

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1::SettingValue;
 
 use crate::pki::is_issued_by;
-use crate::state::ClusterState;
 use crate::tls::{Wanted, certificate_without_sni};
 
 /// The setting that lists them.
@@ -74,12 +74,12 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::sync::Arc;
 
+    use posthouse_policy::connector::ReceiveConnector;
+    use posthouse_policy::state::{ClusterFacts, SealedSecret, Versioned};
     use time::OffsetDateTime;
 
     use super::*;
-    use crate::connector::ReceiveConnector;
     use crate::pki::{Authority, DataKey};
-    use crate::state::{ClusterFacts, SealedSecret, Versioned};
     use crate::tls::issue_certificate;
 
     /// A cluster whose certificate is for 10.20.0.25, and which is signed by its own CA or by another.

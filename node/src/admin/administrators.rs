@@ -2,8 +2,10 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use posthouse_policy::state::{Administrator, AdministratorRole, Change, Versioned};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
 use time::OffsetDateTime;
 use tonic::Status;
 
@@ -12,9 +14,7 @@ use super::convert::machine_name;
 use super::join::authority;
 use super::problem::{internal, not_found, reject};
 use super::write::{Actor, write};
-use crate::clock::{now_ms, rfc3339};
 use crate::pki::{IdentityRole, chain_public_key, random, sha256_hex};
-use crate::state::{Administrator, AdministratorRole, Change, Versioned};
 
 /// Prefix of a token, so that it is recognised in a file that was published by mistake.
 const TOKEN_PREFIX: &str = "PHT1-";

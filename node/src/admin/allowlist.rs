@@ -3,8 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
+use posthouse_policy::state::{AllowlistEntry, Change, ClusterState, NEVER_MS, StateView, lint};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::now_ms;
 use tonic::Status;
 
 use super::cluster::shared_addresses;
@@ -12,9 +15,6 @@ use super::context::Context;
 use super::convert;
 use super::problem::{not_found, reject};
 use super::write::{Actor, write};
-use crate::clock::now_ms;
-use crate::connector::{ReceiveConnector, RemoteIpRange};
-use crate::state::{AllowlistEntry, Change, ClusterState, NEVER_MS, StateView, lint};
 
 /// Connectors that lose clients, in the warnings of one change.
 const MOVED_SHOWN: usize = 10;
@@ -262,9 +262,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::sync::Arc;
 
+    use posthouse_policy::connector::Binding;
+    use posthouse_policy::state::Versioned;
+
     use super::*;
-    use crate::connector::Binding;
-    use crate::state::Versioned;
 
     fn entry(range: &str) -> AllowlistEntry {
         AllowlistEntry {

@@ -6,8 +6,12 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::state::{
+    Change, ClusterFacts, ClusterState, FrontSigningKey, Member, NewAuthority, Resealed, SealedSecret,
+};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
+use posthouse_runtime::shutdown::run_blocking;
 use time::OffsetDateTime;
 use tonic::{Request, Status};
 
@@ -21,8 +25,6 @@ use crate::pki::{
     Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, PeerInfo, PkiError, chain_public_key, dkim_key_context,
     first_certificate, front_key_context, route_password_context, sha256_hex,
 };
-use crate::shutdown::run_blocking;
-use crate::state::{Change, ClusterFacts, ClusterState, FrontSigningKey, Member, NewAuthority, Resealed, SealedSecret};
 use crate::tls::certificate_context;
 
 /// Signs a new certificate for the key of the caller's present one.

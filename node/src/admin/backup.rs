@@ -4,14 +4,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use posthouse_policy::backup::{BackupContents, BackupError, BackupHeader, seal};
 use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_runtime::shutdown::run_blocking;
 use tonic::Status;
 
 use super::context::Context;
 use super::problem::{internal, reject};
-use crate::backup::{BackupContents, BackupError, BackupHeader, seal};
-use crate::clock::{now_ms, rfc3339};
-use crate::shutdown::run_blocking;
 
 /// Largest backup in one answer.
 const BACKUP_BYTES_MAX: usize = 200 << 20;
@@ -51,7 +51,7 @@ pub(super) async fn create(
     context: &Context,
     request: v1::CreateBackupRequest,
 ) -> Result<v1::CreateBackupReply, Status> {
-    if request.passphrase.chars().count() < crate::backup::PASSPHRASE_LENGTH_MIN {
+    if request.passphrase.chars().count() < posthouse_policy::backup::PASSPHRASE_LENGTH_MIN {
         return Err(reject("PH-BACKUP-001", "the passphrase is not valid", BackupError::WeakPassphrase));
     }
     let made = context.back_up(request.passphrase).await;

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::state::Change;
 use posthouse_proto::v1::{self, configuration_change::Change as Requested};
 use tonic::Status;
 
@@ -11,7 +12,6 @@ use super::problem::{carried, reject};
 use super::rights::Right;
 use super::write::{Actor, Trial, write};
 use super::{allowlist, connector, convert, credential, domain, route, tls};
-use crate::state::Change;
 
 /// The right that a request needs: to try new ranges, the same as to add them.
 pub(super) fn right_for(request: &v1::ChangeConfigurationRequest) -> Right {

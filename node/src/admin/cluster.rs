@@ -4,17 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use posthouse_policy::state::{Change, JoinRole, JoinToken, Member, MemberRole, MemberState, OnQuorumLoss};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, peer_client::PeerClient};
+use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::{Request, Status};
 
 use super::context::Context;
 use super::problem::{internal, reject};
 use super::write::{Actor, write};
 use super::{copies, expiry};
-use crate::clock::{now_ms, rfc3339};
 use crate::pki::{JoinTokenText, sha256_hex};
-use crate::state::{Change, JoinRole, JoinToken, Member, MemberRole, MemberState, OnQuorumLoss};
 use crate::usage::is_shared;
 
 /// Time limit for a member's answer in `cluster status`.

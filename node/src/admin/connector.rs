@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::connector::ReceiveConnector;
+use posthouse_policy::state::Change;
 use posthouse_proto::v1;
 use tonic::Status;
 
 use super::context::Context;
 use super::write::{Actor, merged_write};
 use super::{connector_fields, convert};
-use crate::connector::ReceiveConnector;
-use crate::state::Change;
 
 /// Creates a connector, or changes the parameters that the request names.
 pub(super) async fn put(

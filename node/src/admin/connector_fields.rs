@@ -5,18 +5,18 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::str::FromStr;
 
-use posthouse_policy::connector_parameters;
-use posthouse_proto::v1::{self, StringList};
-use tonic::Status;
-
-use super::convert::{bad, strings, words};
-use crate::clock::{now_ms, rfc3339};
-use crate::connector::{
+use posthouse_policy::connector::{
     Binding, MessageRateSource, Principal, ProtocolLoggingLevel, ReceiveConnector, Right, ShadowPolicy, SizeMode,
     effective_rights,
 };
-use crate::mail::ReversePath;
-use crate::state::{StateView, Versioned};
+use posthouse_policy::connector_parameters;
+use posthouse_policy::state::{StateView, Versioned};
+use posthouse_proto::v1::{self, StringList};
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_smtp::mail::ReversePath;
+use tonic::Status;
+
+use super::convert::{bad, strings, words};
 
 const INVALID: &str = "PH-CONN-003";
 /// Ranges of one connector in an answer, because a million would exceed gRPC's message size. `allowlist list` has all.

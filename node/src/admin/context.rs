@@ -3,6 +3,9 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
+use posthouse_policy::state::StateView;
+use posthouse_runtime::shutdown::Scope;
+
 use super::backup::LastBackup;
 use crate::pki::DataKey;
 use crate::protocol_log::LiveLog;
@@ -11,9 +14,7 @@ use crate::raft::{LocalFacts, RaftHandle};
 use crate::refusals::Refusals;
 use crate::sessions::Sessions;
 use crate::shadow::Shadows;
-use crate::shutdown::Scope;
 use crate::spool::Spool;
-use crate::state::StateView;
 use crate::tls::{Dialer, FailedHandshakes};
 use crate::usage::UsageTracker;
 

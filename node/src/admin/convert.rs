@@ -3,17 +3,19 @@
 
 use std::collections::BTreeSet;
 
+use posthouse_policy::connector::{DomainKind, RemoteIpRange, is_our_postmaster};
+use posthouse_policy::credential::{Credential, Verifier};
+use posthouse_policy::state::{
+    AcceptedDomain, AllowlistEntry, RelayGain, SETTING_KEYS, Settings, StateView, Versioned,
+};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, StringList};
+use posthouse_runtime::clock::rfc3339;
+use posthouse_smtp::mail::{Domain, Mailbox};
 use tonic::Status;
 
 use super::problem::{invalid, reject};
-use crate::clock::rfc3339;
 use crate::config::is_name;
-use crate::connector::{DomainKind, RemoteIpRange, is_our_postmaster};
-use crate::credential::{Credential, Verifier};
-use crate::mail::{Domain, Mailbox};
-use crate::state::{AcceptedDomain, AllowlistEntry, RelayGain, SETTING_KEYS, Settings, StateView, Versioned};
 
 pub(super) fn bad(code: &str, field: &str, cause: impl ToString) -> Status {
     let flag = match field {
@@ -137,7 +139,7 @@ const CREDENTIAL: &str = "PH-CRED-003";
 pub(super) fn merge_credential(mut credential: Credential, from: &v1::Credential) -> Result<Credential, Status> {
     take!(from, credential: enabled, note, owner);
     if let Some(list) = &from.senders {
-        credential.senders = crate::connector::SenderRule(words(CREDENTIAL, "sender", list)?);
+        credential.senders = posthouse_policy::connector::SenderRule(words(CREDENTIAL, "sender", list)?);
     }
     if let Some(list) = &from.source_ranges {
         credential.source_ranges = ranges(&list.values)?.0;

@@ -4,6 +4,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use posthouse_policy::shadow::{has_delivery_lease, wants_copies};
+use posthouse_policy::state::{Change, ClusterState, Member, MemberState};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use tokio::time::Instant;
@@ -14,9 +16,7 @@ use super::context::Context;
 use super::problem::reject;
 use super::write::{Actor, write};
 use crate::shadow::{SINGLE_MESSAGES, ShadowStatus};
-use crate::shadow_policy::{has_delivery_lease, wants_copies};
 use crate::spool::{MessageId, SpoolError};
-use crate::state::{Change, ClusterState, Member, MemberState};
 
 /// Label of a node that moves its queue while it is drained. As a part of the state it survives restarts.
 const MOVE_QUEUE: &str = "move-queue";

@@ -3,8 +3,16 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::connector::Domains;
+use posthouse_policy::credential::{
+    self, Alphabet, Credential, NewSecret, Recipe, ScramKeys, verify_any, verify_dummy,
+};
+use posthouse_policy::state::{Change, StateView, Versioned};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::run_blocking;
+use posthouse_smtp::mail::Domain;
 use tonic::Status;
 
 use super::context::Context;
@@ -12,12 +20,6 @@ use super::convert;
 use super::password_advice;
 use super::problem::{invalid, reject};
 use super::write::{Actor, merged_write};
-use crate::clock::now_ms;
-use crate::connector::Domains;
-use crate::credential::{self, Alphabet, Credential, NewSecret, Recipe, ScramKeys, verify_any, verify_dummy};
-use crate::mail::Domain;
-use crate::shutdown::run_blocking;
-use crate::state::{Change, StateView, Versioned};
 
 /// How long the old password works during a rotation, unless the request says otherwise. A week leaves time to update
 /// every device, and no second command is needed.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt};
 use posthouse_proto::v1::{self, admin_client::AdminClient};
+use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
@@ -13,7 +14,6 @@ use super::context::Context;
 use super::peers::{includes_us, others, unknown_node};
 use super::problem::reject;
 use super::sessions::source;
-use crate::clock::{now_ms, rfc3339};
 use crate::protocol_log::{LiveLine, LiveListener};
 
 /// Interval of heartbeats between nodes while no device sends anything.

@@ -3,8 +3,14 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::state::{Change, ClusterState, DkimDomain, DkimKey, Versioned};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_runtime::shutdown::run_blocking;
+use posthouse_smtp::mail::dkim_key::{
+    DkimAlgorithm, FoundRecord, NewDkimKey, quoted_strings, record_name, record_text,
+};
 use tonic::{Request, Status};
 
 use super::context::Context;
@@ -12,11 +18,7 @@ use super::convert::bare;
 use super::peers::ask;
 use super::problem::{internal, not_found, reject};
 use super::write::{Actor, merged_write, write};
-use crate::clock::{now_ms, rfc3339};
-use crate::mail::dkim_key::{DkimAlgorithm, FoundRecord, NewDkimKey, quoted_strings, record_name, record_text};
 use crate::pki::dkim_key_context;
-use crate::shutdown::run_blocking;
-use crate::state::{Change, ClusterState, DkimDomain, DkimKey, Versioned};
 
 fn algorithm(word: &str) -> Result<DkimAlgorithm, Status> {
     let unknown =
@@ -237,8 +239,9 @@ async fn look_up(context: &Context, domain: &str, key: &DkimKey) -> (bool, Strin
 
 #[cfg(test)]
 mod tests {
+    use posthouse_policy::state::SealedSecret;
+
     use super::*;
-    use crate::state::SealedSecret;
 
     fn key(selector: &str, signs: bool) -> DkimKey {
         DkimKey {

@@ -1,5 +1,6 @@
 //! Accepted domains in the Admin API: add, change and remove.
 
+use posthouse_policy::state::Change;
 use posthouse_proto::v1;
 use tonic::Status;
 
@@ -7,7 +8,6 @@ use super::context::Context;
 use super::convert;
 use super::public_suffix::refuse_registry;
 use super::write::{Actor, merged_write, write};
-use crate::state::Change;
 
 /// Adds an accepted domain, or changes its type.
 pub(super) async fn put(

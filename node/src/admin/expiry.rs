@@ -5,12 +5,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
+use posthouse_policy::state::{ClusterState, StateView};
 use posthouse_proto::v1;
+use posthouse_runtime::clock::rfc3339;
 
 use super::context::Context;
-use crate::clock::rfc3339;
 use crate::pki::{IdentityRole, PeerIdentity, PeerInfo, certificate_details, is_issued_by};
-use crate::state::{ClusterState, StateView};
 use crate::tls::{Expiry, publish_expiry};
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
@@ -223,13 +223,13 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::sync::Arc;
 
+    use posthouse_policy::connector::{OAuthClient, OAuthGrant, RouteAuth, SendConnector};
+    use posthouse_policy::state::{Administrator, AdministratorRole, Change, ClusterState, Versioned, apply};
     use time::OffsetDateTime;
 
     use super::*;
-    use crate::connector::{OAuthClient, OAuthGrant, RouteAuth, SendConnector};
     use crate::pki::{Authority, DataKey};
     use crate::raft::fixtures::init_cluster;
-    use crate::state::{Administrator, AdministratorRole, Change, ClusterState, Versioned, apply};
     use crate::tls::issue_certificate;
 
     /// The end of a certificate that begins at 0.

@@ -3,20 +3,20 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use posthouse_policy::connector::{
+    Explanation, MessageFacts, Query, ReceiveConnector, Right, RuledMessage, SMTP_PORT, SendConnector, Step, addressee,
+    explain, quoted,
+};
+use posthouse_policy::credential::{Credential, Proof};
+use posthouse_policy::state::StateView;
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::{ForwardPath, Mailbox, Reply, reply};
 use tonic::Status;
 
 use super::explain_session::{Said, Sessions};
 use super::problem::{not_found, reject};
-use crate::clock::now_ms;
-use crate::connector::{
-    Explanation, MessageFacts, Query, ReceiveConnector, Right, RuledMessage, SMTP_PORT, SendConnector, Step, addressee,
-    explain, quoted,
-};
-use crate::credential::{Credential, Proof};
-use crate::mail::{ForwardPath, Mailbox, Reply, reply};
-use crate::state::StateView;
 
 /// Specific local addresses that one answer names.
 const NOTES_MAX: usize = 8;

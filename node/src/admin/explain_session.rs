@@ -4,16 +4,16 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
+use posthouse_policy::connector::{Explanation, ReceiveConnector, Step, quoted};
+use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
+use posthouse_smtp::mail::{ForwardPath, ReversePath};
+use posthouse_smtp::smtp::Leniencies;
+use posthouse_smtp::smtp::session::{Action, Session, SessionConfig, TlsMode, Verdict};
 use tonic::Status;
 
 use super::problem::reject;
-use crate::connector::{Explanation, ReceiveConnector, Step, quoted};
 use crate::inbound::{configure, default_domain};
-use crate::mail::{ForwardPath, ReversePath};
-use crate::smtp::Leniencies;
-use crate::smtp::session::{Action, Session, SessionConfig, TlsMode, Verdict};
-use crate::state::ClusterState;
 
 /// The sender and recipients of a request, as the connector's sessions understand them.
 pub(super) struct Said {
@@ -215,10 +215,11 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::sync::Arc;
 
+    use posthouse_policy::connector::{Binding, PermissionGroup, RemoteIpRange};
+    use posthouse_policy::state::{AllowlistEntry, StateView, Versioned};
+
     use super::super::explain::explain_ip;
     use super::*;
-    use crate::connector::{Binding, PermissionGroup, RemoteIpRange};
-    use crate::state::{AllowlistEntry, StateView, Versioned};
 
     /// A cluster with one connector.
     fn view(connector: ReceiveConnector) -> StateView {

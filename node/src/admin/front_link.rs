@@ -6,8 +6,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_policy::state::{
+    Change, ClusterState, Command, FrontMember, KeyHolder, MemberState, Outcome, Refusal, StateView,
+};
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1::{self, front_link_server::FrontLink};
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::Scope;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -16,10 +21,7 @@ use tonic::{Request, Response, Status};
 use super::context::{Context, ContextSlot};
 use super::problem::{problem, reject, status};
 use super::rpc::{host_of, peer};
-use crate::clock::now_ms;
 use crate::pki::{DataKey, IdentityRole, PeerIdentity, front_key_context, sha256_hex};
-use crate::shutdown::Scope;
-use crate::state::{Change, ClusterState, Command, FrontMember, KeyHolder, MemberState, Outcome, Refusal, StateView};
 
 /// Interval of heartbeats. A front closes the stream after several missing ones.
 const HEARTBEAT: Duration = Duration::from_millis(250);

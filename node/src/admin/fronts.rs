@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use posthouse_policy::state::{Change, FrontSigningKey, MemberState, StateView};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -14,9 +16,7 @@ use super::context::Context;
 use super::peers::await_revision;
 use super::problem::{internal, not_found, problem, reject, status as failed};
 use super::write::{Actor, write};
-use crate::clock::{now_ms, rfc3339};
 use crate::pki::front_key_context;
-use crate::state::{Change, FrontSigningKey, MemberState, StateView};
 
 /// Age at which a report is ignored. Fronts report about twice a second.
 const REPORT_VALID: Duration = Duration::from_secs(5);

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use posthouse_policy::state::{ClusterState, ObjectKey, SETTING_KEYS, Settings, StateView, object_named};
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::rfc3339;
 use serde_json::Value;
 use tonic::Status;
 
 use super::problem::{problem, status};
-use crate::clock::rfc3339;
-use crate::state::{ClusterState, ObjectKey, SETTING_KEYS, Settings, StateView, object_named};
 
 /// Audit records per answer, unless the request says otherwise.
 const RECORDS_DEFAULT: usize = 100;
@@ -163,9 +163,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::sync::Arc;
 
+    use posthouse_policy::connector::{Leniency, ReceiveConnector};
+    use posthouse_policy::state::{AuditRecord, HistoryRecord, Versioned};
+
     use super::*;
-    use crate::connector::{Leniency, ReceiveConnector};
-    use crate::state::{AuditRecord, HistoryRecord, Versioned};
 
     #[test]
     fn a_difference_names_the_fields_that_differ_and_hides_secrets() {

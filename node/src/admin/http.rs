@@ -12,10 +12,10 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metrics_exporter_prometheus::PrometheusHandle;
+use posthouse_runtime::shutdown::Scope;
 use tokio::net::TcpListener;
 
 use crate::accept::{ConnectionLimit, HasManyClients};
-use crate::shutdown::Scope;
 use crate::telemetry::{READY, render_metrics};
 
 /// Connections at once; monitoring needs a handful.

@@ -3,7 +3,9 @@
 
 use std::net::IpAddr;
 
+use posthouse_policy::state::{Change, Command, FrontSigningKey, JoinRole, MemberService, Outcome};
 use posthouse_proto::v1::{self, join_server::Join};
+use posthouse_runtime::clock::now_ms;
 use time::OffsetDateTime;
 use tonic::{Request, Response, Status};
 
@@ -11,9 +13,7 @@ use super::context::{Context, ContextSlot};
 use super::convert::machine_name;
 use super::problem::{internal, not_committed, refused, reject};
 use super::rpc::{host_of, peer};
-use crate::clock::now_ms;
 use crate::pki::{Authority, IdentityRole, chain_public_key, front_key_context, sha256_hex};
-use crate::state::{Change, Command, FrontSigningKey, JoinRole, MemberService, Outcome};
 
 #[derive(Clone)]
 pub struct JoinService {
@@ -130,8 +130,8 @@ async fn add_member(
     let node_id = assigned.ok_or_else(|| internal("no node id was given out", "the state answered none"))?;
     let view = context.view();
     let role = view.state.members.get(&node_id).map_or("voter", |found| match found.value.role {
-        crate::state::MemberRole::Voter => "voter",
-        crate::state::MemberRole::Learner => "learner",
+        posthouse_policy::state::MemberRole::Voter => "voter",
+        posthouse_policy::state::MemberRole::Learner => "learner",
     });
     let mut reply = reply(context, role, certificate_pem, revision)?;
     (reply.node_id, reply.warnings) = (node_id, warnings);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
 use tokio::time::timeout;
 use tonic::{Request, Status};
 
@@ -12,7 +13,6 @@ use super::context::Context;
 use super::explain::explain_ip;
 use super::peers::ask;
 use super::problem::not_found;
-use crate::clock::{now_ms, rfc3339};
 
 /// Wait for the other nodes when a device is explained. Usually they know nothing more.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -3,7 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::v1;
+use posthouse_runtime::shutdown::run_blocking;
 use serde_json::Value;
 use tonic::{Request, Status};
 
@@ -12,8 +14,6 @@ use super::peers::{ask, includes_us, unknown_node};
 use super::problem::reject;
 use super::queue::limit;
 use super::sessions::source;
-use crate::connector::RemoteIpRange;
-use crate::shutdown::run_blocking;
 use crate::telemetry::{LogLine, RecentLines, recent_log};
 
 /// Most urgent first.

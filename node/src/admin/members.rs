@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use posthouse_policy::state::{Change, ClusterState, Member, MemberRole};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
 use tonic::Status;
@@ -11,7 +12,6 @@ use super::cluster::member_status;
 use super::context::Context;
 use super::problem::{not_found, problem, reject, status};
 use super::write::{Actor, write};
-use crate::state::{Change, ClusterState, Member, MemberRole};
 
 /// How long this node may need to learn what another one knows.
 const PUBLISHED_WAIT: Duration = Duration::from_secs(2);
@@ -230,10 +230,10 @@ impl Context {
 mod tests {
     use std::sync::Arc;
 
+    use posthouse_policy::state::Versioned;
     use serde_json::json;
 
     use super::*;
-    use crate::state::Versioned;
 
     #[test]
     fn a_node_is_needed_while_another_one_reads_from_it() {

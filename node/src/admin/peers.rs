@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use posthouse_policy::state::{Member, MemberState};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, admin_client::AdminClient, peer_client::PeerClient};
 use tokio::time::Instant;
@@ -15,7 +16,6 @@ use tonic::{Request, Response, Status};
 
 use super::context::Context;
 use super::problem::{not_found, said};
-use crate::state::{Member, MemberState};
 
 /// Time limit for another node's answer.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);

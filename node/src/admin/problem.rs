@@ -1,5 +1,6 @@
 //! Errors for administrators: what failed, why, the fix, and a stable code. A failed call carries them in its metadata.
 
+use posthouse_policy::state::{Refusal, RefusalKind};
 use posthouse_proto::PROBLEM_METADATA;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::Problem;
@@ -8,7 +9,6 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 use crate::raft::ProposeError;
-use crate::state::{Refusal, RefusalKind};
 
 pub(super) fn problem(exit: Exit, code: &str, message: impl ToString, cause: impl ToString, fix: &str) -> Problem {
     Problem {

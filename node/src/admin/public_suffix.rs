@@ -2,10 +2,10 @@
 //! mail to half of the Internet. The names are those of the Public Suffix List (publicsuffix.org). The check is here
 //! and not in `apply`, because members of two versions have two lists and their states would differ.
 
+use posthouse_policy::state::{AcceptedDomain, ClusterState, Command, StateView, apply};
 use tonic::Status;
 
 use super::problem::reject;
-use crate::state::{AcceptedDomain, ClusterState, Command, StateView, apply};
 
 /// Refuses a domain whose subdomains belong to different organizations.
 pub(super) fn refuse_registry(domain: &AcceptedDomain) -> Result<(), Status> {
@@ -41,8 +41,9 @@ pub(super) fn check_rollback(view: &StateView, rollback: &Command) -> Result<(),
 
 #[cfg(test)]
 mod tests {
+    use posthouse_policy::connector::DomainKind;
+
     use super::*;
-    use crate::connector::DomainKind;
 
     #[test]
     fn registries_are_refused_with_subdomains() {

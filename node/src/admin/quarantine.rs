@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::{Request, Status};
 
 use super::context::Context;
@@ -11,7 +12,6 @@ use super::peers::ask_some;
 use super::problem::{internal, reject};
 use super::queue::ids;
 use super::write::Actor;
-use crate::clock::{now_ms, rfc3339};
 use crate::spool::QuarantinedMessage;
 
 /// Lists quarantined messages, returns them to the queue, or deletes them.

@@ -7,8 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
+use posthouse_policy::connector::{RemoteIpRange, SmartHost};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, admin_client::AdminClient};
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_smtp::mail::{AddressError, AddressFilter, Domain};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -17,9 +20,6 @@ use super::context::Context;
 use super::peers::{ask_some, includes_us, unknown_node};
 use super::problem::{internal, problem, reject, status};
 use super::write::Actor;
-use crate::clock::{now_ms, rfc3339};
-use crate::connector::{RemoteIpRange, SmartHost};
-use crate::mail::{AddressError, AddressFilter, Domain};
 use crate::queue::{MessageState, QueueError, QueueFilter, QueueHandle, QueueList, QueueSpan, QueuedMessage};
 use crate::spool::MessageId;
 

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::connector::{QueueAction, QueueRule, RuleFilter, RuleSender, SmartHost};
+use posthouse_policy::state::{Change, StateView};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
 
 use super::context::Context;
 use super::problem::reject;
 use super::write::{Actor, write};
-use crate::clock::{now_ms, rfc3339};
-use crate::connector::{QueueAction, QueueRule, RuleFilter, RuleSender, SmartHost};
-use crate::state::{Change, StateView};
 
 pub(super) async fn add(
     context: &Arc<Context>,

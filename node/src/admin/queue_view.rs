@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use posthouse_policy::connector::{QueueAction, QueueRule};
 use posthouse_proto::v1;
+use posthouse_runtime::clock::rfc3339;
+use posthouse_smtp::mail::ReversePath;
 use tonic::{Request, Status};
 
 use super::context::Context;
 use super::peers::{ask, unknown_node};
 use super::problem::reject;
 use super::queue::{ask_all, filter, ids, message_out, more, own, stretch};
-use crate::clock::rfc3339;
-use crate::connector::{QueueAction, QueueRule};
-use crate::mail::ReversePath;
 use crate::queue::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShownMessage};
 use crate::spool::{RecipientState, Redirect};
 

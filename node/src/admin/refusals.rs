@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::{Request, Status};
 
 use super::context::Context;
@@ -10,7 +11,6 @@ use super::peers::ask;
 use super::problem::internal;
 use super::queue::limit;
 use super::sessions::source;
-use crate::clock::{now_ms, rfc3339};
 use crate::refusals::{Refusal, RefusalFilter};
 
 const DAY_MS: i64 = 24 * 3600 * 1000;

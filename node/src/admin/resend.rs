@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::AddressFilter;
 use tonic::{Request, Status};
 
 use super::context::Context;
@@ -12,8 +14,6 @@ use super::peers::{ask_some, unknown_node};
 use super::problem::{internal, reject};
 use super::tracking::messages;
 use super::write::Actor;
-use crate::clock::now_ms;
-use crate::mail::AddressFilter;
 use crate::spool::{MessageId, RESENDS_MAX, RetainedPosition, Spool, SpoolError, TrackingFilter};
 
 /// Most messages that one call sends again on each node. The caller continues from the position in the reply.

@@ -1,6 +1,8 @@
 //! Puts back one object of a backup, for `posthousectl backup restore`. Passwords are stored hashed, and private keys
 //! sealed with a key that the cluster keeps, so they come back too.
 
+use posthouse_policy::connector::ReceiveConnector;
+use posthouse_policy::state::{Change, ClusterState, ObjectKey, SETTING_KEYS};
 use posthouse_proto::v1;
 use tonic::Status;
 
@@ -9,8 +11,6 @@ use super::convert;
 use super::problem::reject;
 use super::public_suffix::refuse_registry;
 use super::write::{Actor, write};
-use crate::connector::ReceiveConnector;
-use crate::state::{Change, ClusterState, ObjectKey, SETTING_KEYS};
 
 const NOT_RESTORED: &str = "PH-BACKUP-003";
 

@@ -1,16 +1,16 @@
 //! Who may call the Admin service, and what for. The replicated state lists the administrators; a certificate alone
 //! gives no right, because a removed node still has the key of the cluster's CA.
 
+use posthouse_policy::state::{Administrator, AdministratorRole};
 use posthouse_proto::problem::code;
+use posthouse_runtime::clock::now_ms;
 use tonic::{Request, Status};
 
 use super::context::Context;
 use super::problem::reject;
 use super::rpc::peer;
 use super::write::Actor;
-use crate::clock::now_ms;
 use crate::pki::{PeerIdentity, PeerInfo, sha256_hex};
-use crate::state::{Administrator, AdministratorRole};
 
 /// What a call needs. Each right includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,7 +2,10 @@
 
 use std::net::IpAddr;
 
+use posthouse_policy::connector::{AddressSpace, MessageFacts, SendConnector, SendTls, SmartHost};
+use posthouse_policy::state::{Change, Versioned};
 use posthouse_proto::v1;
+use posthouse_smtp::mail::{Mailbox, ReversePath};
 use tonic::Status;
 
 use super::context::Context;
@@ -10,9 +13,6 @@ use super::convert::{bad, strings, take, words};
 use super::problem::reject;
 use super::route_login::{Secrets, login, login_out};
 use super::write::{Actor, merged_write};
-use crate::connector::{AddressSpace, MessageFacts, SendConnector, SendTls, SmartHost};
-use crate::mail::{Mailbox, ReversePath};
-use crate::state::{Change, Versioned};
 
 pub(super) const ROUTE: &str = "PH-ROUTE-003";
 /// Ports on which servers greet before TLS.

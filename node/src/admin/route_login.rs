@@ -1,6 +1,7 @@
 //! The login of a route in the Admin API: a password, or OAuth2 with the secret of an application. Secrets are
 //! encrypted here, before they are proposed.
 
+use posthouse_policy::connector::{HttpsUrl, OAuthClient, OAuthSecret, RouteAuth, SendConnector, SmartHost};
 use posthouse_proto::v1;
 use tonic::Status;
 
@@ -8,7 +9,6 @@ use super::context::Context;
 use super::convert::bad;
 use super::problem::{internal, invalid};
 use super::route::ROUTE;
-use crate::connector::{HttpsUrl, OAuthClient, OAuthSecret, RouteAuth, SendConnector, SmartHost};
 use crate::pki::route_password_context;
 
 const PASSWORD_BYTES_MAX: usize = 1024;
@@ -136,6 +136,6 @@ pub(super) fn login_out(route: &SendConnector, out: &mut v1::Route) {
     out.oauth_scope = text(|client| client.scope.clone());
     out.oauth_proxy = text(|client| client.proxy.as_ref().map(ToString::to_string).unwrap_or_default());
     out.oauth_secret_expires_at =
-        text(|client| client.secret_expires_at_ms.map(crate::clock::rfc3339).unwrap_or_default());
+        text(|client| client.secret_expires_at_ms.map(posthouse_runtime::clock::rfc3339).unwrap_or_default());
     out.oauth_grant = client.map(|client| client.grant.to_string()).unwrap_or_default();
 }

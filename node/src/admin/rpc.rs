@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use posthouse_runtime::shutdown::Scope;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -23,7 +24,6 @@ use tonic::transport::server::{Connected, Router};
 use super::SeenIdentities;
 use crate::accept::{ConnectionLimit, HasManyClients, Place};
 use crate::pki::{PeerIdentity, PeerInfo, certificate_expires_at_ms, certificate_identity, public_key_sha256};
-use crate::shutdown::Scope;
 use crate::telemetry::LogThrottle;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);

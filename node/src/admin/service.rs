@@ -4,8 +4,10 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::state::Change;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, admin_server::Admin};
+use posthouse_runtime::clock::now_ms;
 use tonic::{Request, Response, Status};
 
 use super::context::{Context, ContextSlot};
@@ -14,9 +16,7 @@ use super::problem::{problem, reject, status};
 use super::rights::{Right, authorize};
 use super::rpc::peer;
 use super::write::{Actor, write};
-use crate::clock::now_ms;
 use crate::pki::{IdentityRole, PeerIdentity};
-use crate::state::Change;
 
 #[derive(Clone)]
 pub struct AdminService {

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::{Request, Status};
 
 use super::context::Context;
@@ -10,8 +12,6 @@ use super::peers::{ask, includes_us, unknown_node};
 use super::problem::reject;
 use super::queue::limit;
 use super::write::Actor;
-use crate::clock::{now_ms, rfc3339};
-use crate::connector::RemoteIpRange;
 use crate::sessions::{ListedSession, SessionFilter};
 
 fn filter(context: &Arc<Context>, request: &v1::SessionRequest) -> Result<SessionFilter, Status> {

@@ -3,8 +3,10 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::state::{Certificate, CertificateName, Change, ClusterState, StateView, Versioned};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
 use time::OffsetDateTime;
 use tonic::{Request, Status};
 
@@ -13,10 +15,8 @@ use super::join::authority;
 use super::peers::ask;
 use super::problem::{internal, invalid, not_found, reject};
 use super::write::{Actor, write};
-use crate::clock::{now_ms, rfc3339};
 use crate::config::is_name;
 use crate::pki::{PkiError, SUBMISSION_CERTIFICATE_NAME, check_certificate, is_issued_by, server_names};
-use crate::state::{Certificate, CertificateName, Change, ClusterState, StateView, Versioned};
 use crate::tls::{certificate_context, certified_key, client_authorities, issue_certificate};
 
 /// Largest PEM input; no chain or bundle is as long.
@@ -254,8 +254,9 @@ pub(super) async fn failed_handshakes(
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use posthouse_policy::state::SealedSecret;
+
     use super::*;
-    use crate::state::SealedSecret;
 
     fn state() -> ClusterState {
         let certificate = Certificate {

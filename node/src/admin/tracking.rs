@@ -5,16 +5,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
+use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::tracking::merge;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::{Request, Status};
 
 use super::context::Context;
 use super::peers::ask_some;
 use super::problem::{internal, reject};
 use super::queue::{ids, limit, recipients, senders};
-use crate::clock::{now_ms, rfc3339};
-use crate::connector::RemoteIpRange;
 use crate::spool::{MessageId, SpoolError, TrackingEventKind, TrackingFilter, TrackingRecord, TrackingStatus};
 
 /// Lists the newest matching messages of all nodes, or the next page.

@@ -1,15 +1,15 @@
 //! The end of a rolling upgrade: enables what all members support.
 
+use posthouse_policy::state::{Administrator, AdministratorRole, Change, LEVEL, features_after};
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::now_ms;
 use tonic::Status;
 
 use super::cluster;
 use super::context::Context;
 use super::problem::{problem, reject, status};
 use super::write::{Actor, write};
-use crate::clock::now_ms;
-use crate::state::{Administrator, AdministratorRole, Change, LEVEL, features_after};
 
 /// The warning of `status` while an upgrade is not finished.
 pub(super) fn warning(level: u32, members: &[v1::Member]) -> Option<String> {

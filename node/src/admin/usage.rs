@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::{Request, Status};
 
 use super::allowlist::check_connector;
 use super::context::Context;
 use super::peers::ask_some;
 use super::problem::reject;
-use crate::clock::{now_ms, rfc3339};
-use crate::connector::RemoteIpRange;
 use crate::usage::{Usage, UsageKey};
 
 /// Most keys in one request.

@@ -3,15 +3,15 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use posthouse_policy::state::{Change, Command, Outcome, StateView, apply};
 use posthouse_proto::v1;
+use posthouse_runtime::clock::now_ms;
 use tonic::Status;
 
 use super::context::Context;
 use super::convert;
 use super::problem::{invalid, not_committed, refused};
-use crate::clock::now_ms;
 use crate::raft::ProposeError;
-use crate::state::{Change, Command, Outcome, StateView, apply};
 
 /// Who requests a change, and from where.
 #[derive(Clone)]

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::run_blocking;
+
 use crate::admin::{Backup, Context};
-use crate::clock::now_ms;
 use crate::config::BackupSection;
-use crate::shutdown::run_blocking;
 
 const INTERVAL_MS: i64 = 24 * 3_600_000;
 /// How often the time is checked, and a failed backup is tried again.

@@ -4,26 +4,26 @@
 use std::path::Path;
 use std::time::Duration;
 
+use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
+use posthouse_policy::state::{
+    Administrator, AdministratorRole, Change, ClusterFacts, Command, LEVEL, Member, MemberRole, MemberState,
+    NewCluster, Outcome, SettingKey, Settings,
+};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, join_client::JoinClient, peer_client::PeerClient};
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::run_blocking;
 use time::OffsetDateTime;
 use tokio::time::Instant;
 use tonic::{Code, Request, Status};
 
 use super::node::Node;
 use crate::admin::{carried, failure};
-use crate::clock::now_ms;
-use crate::connector::{ReceiveConnector, RemoteIpRange};
 use crate::pki::{
     Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, JoinTokenText, Redacted, SUBMISSION_CERTIFICATE_NAME,
     chain_public_key, server_names, sha256_hex,
 };
 use crate::raft::{ProposeError, RaftHandle, create_store};
-use crate::shutdown::run_blocking;
-use crate::state::{
-    Administrator, AdministratorRole, Change, ClusterFacts, Command, LEVEL, Member, MemberRole, MemberState,
-    NewCluster, Outcome, SettingKey, Settings,
-};
 use crate::tls::{self, Dialer, issue_certificate};
 
 /// The first node's id.
@@ -114,7 +114,7 @@ pub(super) async fn init(node: &Node, request: v1::InitClusterRequest) -> Result
         version: env!("CARGO_PKG_VERSION").to_owned(),
         http_address: config.node.http.to_string(),
         joined_at_ms: at_ms,
-        weight: crate::state::MEMBER_WEIGHT_DEFAULT,
+        weight: posthouse_policy::state::MEMBER_WEIGHT_DEFAULT,
         fqdn: config.fqdn(),
         balancers: node.balancers(),
         public_keys: vec![chain_public_key(&own.chain_pem)],

@@ -1,7 +1,8 @@
 //! Finds certificates for clients that are missing or have expired.
 
+use posthouse_policy::state::{CertificateName, StateView};
+
 use crate::pki::SUBMISSION_CERTIFICATE_NAME;
-use crate::state::{CertificateName, StateView};
 
 /// Names a connector whose certificate has gone, for example because a renewed one has another issuer. A cluster
 /// without any certificate has no TLS on purpose.
@@ -30,5 +31,5 @@ pub(super) fn expired(view: &StateView, now_ms: i64) -> Option<String> {
     };
     let in_use = ended.filter(|found| Some(found.name.as_str()) == default || is_named(found));
     let gone = in_use.min_by_key(|certificate| certificate.not_after_ms)?;
-    Some(format!("\"{}\" expired at {}", gone.name, crate::clock::rfc3339(gone.not_after_ms)))
+    Some(format!("\"{}\" expired at {}", gone.name, posthouse_runtime::clock::rfc3339(gone.not_after_ms)))
 }

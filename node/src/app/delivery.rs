@@ -5,13 +5,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_policy::connector::SendConnector;
+use posthouse_policy::state::{ClusterState, SealedSecret, StateView};
+use posthouse_runtime::shutdown::Scope;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::AppError;
 use super::refresh_tokens::ClusterRefreshTokens;
 use crate::config::NodeConfig;
-use crate::connector::SendConnector;
 use crate::outbound::{
     ClusterAddresses, Deadlines, Dns, DnsSettings, FindCertificate, LOOKUP_DEADLINE, Learned, MxRules, NextHopHealth,
     Outbound, PolicySettings, TlsConfigs, TlsPolicies, Tokens,
@@ -20,9 +22,7 @@ use crate::pki::{DataKey, Identity, dkim_key_context, route_password_context};
 use crate::queue::{DkimKeys, QueueHandle};
 use crate::raft::RaftHandle;
 use crate::shadow::Shadows;
-use crate::shutdown::Scope;
 use crate::spool::{RetentionLimits, Spool};
-use crate::state::{ClusterState, SealedSecret, StateView};
 use crate::tls::{self, DeviceTls, TlsError};
 
 /// How recently a quorum must have confirmed the state; the same limit as for sessions.
@@ -245,9 +245,10 @@ fn host_and_port(address: &str) -> Option<(String, u16)> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use posthouse_policy::connector::ReceiveConnector;
+    use posthouse_policy::state::{FrontMember, Member, MemberRole, MemberService, MemberState, Settings, Versioned};
+
     use super::*;
-    use crate::connector::ReceiveConnector;
-    use crate::state::{FrontMember, Member, MemberRole, MemberService, MemberState, Settings, Versioned};
 
     fn member(id: u64, host: &str) -> Member {
         let service = |port, dialled| MemberService { port, address: format!("{host}:{dialled}"), implicit_tls: false };

@@ -5,8 +5,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusHandle;
+use posthouse_front::{
+    Front as Proxy, FrontConfig, FrontHandle, FrontOptions, Handover, Inherited, Predecessor, renew, take_over,
+    tell_serving, until_succeeded,
+};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, local_server::LocalServer};
+use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_smtp::proxy_protocol::FrontKey;
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -18,13 +24,7 @@ use super::identity_renewal::renew_front;
 use super::node::make_data_dir;
 use super::{AppError, bootstrap};
 use crate::admin::{Lifecycle, LocalService, bind_local, failure, http::Pages, serve_local};
-use crate::front::{
-    Front as Proxy, FrontConfig, FrontHandle, FrontOptions, Handover, Inherited, Predecessor, renew, take_over,
-    tell_serving, until_succeeded,
-};
 use crate::pki::{Identity, IdentityRole};
-use crate::proxy_protocol::FrontKey;
-use crate::shutdown::{Scope, run_blocking};
 use crate::tls::Dialer;
 
 /// Time limit for closing the HTTP and administration sockets.

@@ -5,18 +5,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_front::FrontHandle;
+use posthouse_policy::state::ClusterFacts;
 use posthouse_proto::v1::{RenewIdentityRequest, front_link_client::FrontLinkClient};
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::run_blocking;
 use rustls::ServerConfig;
 use time::OffsetDateTime;
 use tokio::sync::watch;
 use tonic::Request;
 
 use crate::admin::Context;
-use crate::clock::now_ms;
-use crate::front::FrontHandle;
 use crate::pki::{Authority, Identity, is_renewal_due};
-use crate::shutdown::run_blocking;
-use crate::state::ClusterFacts;
 use crate::tls::{self, Dialer};
 
 /// How often the date is checked, and a failed renewal is tried again.

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::clock::{now_ms, rfc3339};
+use posthouse_runtime::clock::{now_ms, rfc3339};
 
 /// What makes a machine a member. `identity.json` comes first: without it the others belong to no cluster, and an
 /// interrupted attempt is finished by the next join.

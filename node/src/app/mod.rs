@@ -73,7 +73,7 @@ pub enum AppError {
         /// The value of `node.fqdn`, or the node's name.
         fqdn: String,
         /// Why.
-        source: crate::mail::AddressError,
+        source: posthouse_smtp::mail::AddressError,
     },
     /// The DNS resolver cannot be created.
     #[error("dns: {why}")]
@@ -83,10 +83,10 @@ pub enum AppError {
     },
     /// The proxy cannot start.
     #[error(transparent)]
-    Front(#[from] crate::front::FrontError),
+    Front(#[from] posthouse_front::FrontError),
     /// No running front hands over its sockets.
     #[error(transparent)]
-    Handover(#[from] crate::front::HandoverError),
+    Handover(#[from] posthouse_front::HandoverError),
 }
 
 impl crate::raft::Dial for crate::tls::Dialer {
@@ -95,7 +95,7 @@ impl crate::raft::Dial for crate::tls::Dialer {
     }
 }
 
-impl crate::front::Dial for crate::tls::Dialer {
+impl posthouse_front::Dial for crate::tls::Dialer {
     fn channel(&self, address: &str, node: &str) -> tonic::transport::Channel {
         Self::channel(self, address, node)
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use metrics_exporter_prometheus::PrometheusHandle;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, admin_server::AdminServer, local_server::LocalServer};
+use posthouse_runtime::shutdown::{Scope, run_blocking};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::Status;
@@ -28,7 +29,6 @@ use crate::config::NodeConfig;
 use crate::health::{self, Ballast, DiskLimits, DiskProbe, Facts};
 use crate::inbound::{Admission, Inbound, is_front_address};
 use crate::pki::{Identity, IdentityRole};
-use crate::shutdown::{Scope, run_blocking};
 
 /// How long fronts need to notice that a node is stopping or lacks a resource.
 pub(super) const FRONTS_NOTICE: Duration = Duration::from_millis(300);

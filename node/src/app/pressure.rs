@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::gauge;
+use posthouse_runtime::shutdown::{Scope, run_blocking};
 use tokio::time::Instant;
 
 use super::node::FRONTS_NOTICE;
 use crate::health::{DiskProbe, Level, Pressure, PressureFlip, PressureSettings, Resource};
-use crate::shutdown::{Scope, run_blocking};
 use crate::spool::{SpaceNeeds, Spool};
 
 /// How often disk and memory are read. Exchange polls every two seconds, in which another program can fill a disk.

@@ -6,16 +6,16 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use posthouse_policy::backup::{BackupHeader, open};
+use posthouse_policy::state::{AuditRecord, ClusterState, Member, MemberRole, MemberState};
+use posthouse_runtime::clock::{now_ms, rfc3339};
 use time::OffsetDateTime;
 
 use super::{AppError, RAFT_WATERMARK, leave};
-use crate::backup::{BackupHeader, open};
-use crate::clock::{now_ms, rfc3339};
 use crate::config::NodeConfig;
 use crate::disk::set_owner;
 use crate::pki::{Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, Redacted, chain_public_key};
 use crate::raft::{LogPosition, Salvaged, decode_backup, salvage, write_rebuilt};
-use crate::state::{AuditRecord, ClusterState, Member, MemberRole, MemberState};
 
 /// The rebuilt data before they take their place.
 const NEW: &str = "raft.new";
@@ -187,7 +187,7 @@ pub fn restore(config: &NodeConfig, backup: &Path, passphrase: &str) -> Result<S
         version: String::new(),
         http_address: String::new(),
         joined_at_ms: now_ms(),
-        weight: crate::state::MEMBER_WEIGHT_DEFAULT,
+        weight: posthouse_policy::state::MEMBER_WEIGHT_DEFAULT,
         // The node reports these and its sockets as soon as it runs.
         fqdn: String::new(),
         balancers: Vec::new(),

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use posthouse_policy::state::{Change, Command, Outcome, RefreshToken, RefusalKind};
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::Scope;
 
-use crate::clock::now_ms;
 use crate::outbound::{KeptToken, RefreshTokens};
 use crate::pki::{DataKey, refresh_token_context, sha256_hex};
 use crate::raft::RaftHandle;
-use crate::shutdown::Scope;
-use crate::state::{Change, Command, Outcome, RefreshToken, RefusalKind};
 
 /// Time until this node has its own change.
 const PUBLISHED_WITHIN: Duration = Duration::from_secs(5);

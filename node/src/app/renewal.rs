@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_policy::state::{Certificate, Change, ClusterState, Command, Outcome, Refusal};
+use posthouse_runtime::clock::now_ms;
 use time::OffsetDateTime;
 
-use crate::clock::now_ms;
 use crate::pki::{Authority, DataKey, PkiError, certificate_details, is_issued_by};
 use crate::raft::{ProposeError, RaftHandle};
-use crate::state::{Certificate, Change, ClusterState, Command, Outcome, Refusal};
 use crate::tls::issue_certificate;
 
 /// Time left when a certificate is renewed. `status` warns at 30 days, which is then the sign of a failure.
@@ -102,9 +102,10 @@ async fn renew(
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use posthouse_policy::state::{Versioned, apply};
+
     use super::*;
     use crate::raft::fixtures::init_cluster;
-    use crate::state::{Versioned, apply};
 
     const DAY_MS: i64 = 24 * 3600 * 1000;
     /// The CA's certificate is valid for 20 years.

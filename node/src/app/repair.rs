@@ -3,8 +3,9 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use posthouse_runtime::clock::{now_ms, rfc3339};
+
 use super::AppError;
-use crate::clock::{now_ms, rfc3339};
 use crate::spool::{MessageId, RepairReport, repair};
 
 /// Messages listed by id; the others are only counted.

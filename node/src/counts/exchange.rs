@@ -5,19 +5,19 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::{counter, gauge};
+use posthouse_policy::connector::{CountKey, CountValue, Window};
+use posthouse_policy::state::StateView;
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::counts_client::CountsClient;
 use posthouse_proto::v1::counts_server::{Counts as CountsRpc, CountsServer};
+use posthouse_runtime::shutdown::Scope;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 use tonic::{Request, Response, Status};
 
 use super::wire::{ENTRIES_MAX, from_wire, to_wire};
 use super::{Counts, EXCHANGES, KEYS};
-use crate::connector::{CountKey, CountValue, Window};
 use crate::pki::{PeerIdentity, PeerInfo};
-use crate::shutdown::Scope;
-use crate::state::StateView;
 use crate::tls::Dialer;
 
 /// Interval of reports to a member.

@@ -14,13 +14,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
+use posthouse_policy::connector::{ClusterCounts, LimitRefusal, ReceiveConnector, RouteDemand, RouteShare};
+use posthouse_policy::state::ClusterState;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 pub use exchange::{CountsService, start};
-
-use crate::connector::{ClusterCounts, LimitRefusal, ReceiveConnector, RouteDemand, RouteShare};
-use crate::state::ClusterState;
 
 /// Pause between two checks of a new connection that is over a limit; see [`Counts::open_again`].
 const LOOK: Duration = Duration::from_millis(100);

@@ -1,8 +1,7 @@
 //! Converts counts to and from the messages between members.
 
+use posthouse_policy::connector::{CountKey, CountValue, WINDOW_SLOTS, Window};
 use posthouse_proto::v1 as pb;
-
-use crate::connector::{CountKey, CountValue, WINDOW_SLOTS, Window};
 
 /// Entries per report. At about a hundred bytes each, this is far below gRPC's message size.
 pub(super) const ENTRIES_MAX: usize = 4096;

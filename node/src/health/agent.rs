@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_runtime::shutdown::Scope;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 
 use crate::accept::{ConnectionLimit, HasManyClients};
-use crate::shutdown::Scope;
 
 /// Checks at once; only a few load balancers ask.
 const CONNECTIONS_MAX: usize = 32;

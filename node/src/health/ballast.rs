@@ -6,9 +6,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use posthouse_runtime::shutdown::{Scope, run_blocking};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
-
-use crate::shutdown::{Scope, run_blocking};
 
 /// File name in the data directory.
 const FILE: &str = "ballast";

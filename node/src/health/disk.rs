@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use posthouse_runtime::shutdown::{Scope, run_blocking};
 use tokio::time::Instant;
-
-use crate::shutdown::{Scope, run_blocking};
 
 /// Limits for a healthy disk.
 #[derive(Clone, Copy, Debug)]

@@ -6,16 +6,15 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
-use tokio::time::Instant;
-
-use crate::clock::now_ms;
-use crate::connector::{canonical_ip, ipv6_network};
-use crate::credential::{
+use posthouse_policy::connector::{canonical_ip, ipv6_network};
+use posthouse_policy::credential::{
     CacheKey, Cached, Credential, SecretId, VERIFY_CACHE_ENTRIES, Verifier, VerifyCache, verify_any, verify_dummy,
 };
-use crate::shutdown::run_blocking;
-use crate::state::StateView;
+use posthouse_policy::state::StateView;
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::run_blocking;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 /// Concurrent hashes. Each takes 19 MiB and 17 ms of one core.
 const HASHES_MAX: usize = 2;

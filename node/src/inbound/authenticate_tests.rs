@@ -2,9 +2,10 @@
 
 use std::time::Instant as StdInstant;
 
+use posthouse_policy::credential::{NewSecret, hash};
+use posthouse_policy::state::{ClusterState, Versioned};
+
 use super::*;
-use crate::credential::{NewSecret, hash};
-use crate::state::{ClusterState, Versioned};
 
 const PASSWORD: &str = "right";
 

@@ -3,9 +3,8 @@
 //! sender that the tracking log shows.
 
 use mail_parser::{HeaderName, MessageParser};
-
-use crate::mail::header_fields::values_of;
-use crate::mail::{Mailbox, ReversePath, decoded_words};
+use posthouse_smtp::mail::header_fields::values_of;
+use posthouse_smtp::mail::{Mailbox, ReversePath, decoded_words};
 
 /// Whether `From` names an author that the sender of `reverse_path` may not send as.
 pub(super) fn is_foreign(

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::shutdown::run_blocking;
+use posthouse_runtime::shutdown::run_blocking;
 
 /// Milliseconds by which a front's clock is ahead of ours, by key.
 type Ahead = BTreeMap<String, i64>;
@@ -29,7 +29,7 @@ const KEYS_MAX: usize = 1024;
 /// Clock offsets of the fronts, kept in one small file.
 pub(super) struct FrontClocks {
     path: PathBuf,
-    /// In milliseconds of [`crate::clock::uptime_ms`].
+    /// In milliseconds of [`posthouse_runtime::clock::uptime_ms`].
     started_up_ms: u64,
     /// Offsets that the previous process wrote.
     before: Arc<Ahead>,

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use posthouse_policy::state::{FrontMember, Objects, StateView};
+use posthouse_smtp::proxy_protocol::FrontKey;
+
 use crate::pki::{DataKey, front_key_context};
-use crate::proxy_protocol::FrontKey;
-use crate::state::{FrontMember, Objects, StateView};
 
 /// Keys by their id.
 pub(super) type Keys = Arc<BTreeMap<String, FrontKey>>;

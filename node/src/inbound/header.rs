@@ -6,6 +6,11 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::counter;
+use posthouse_policy::state::StateView;
+use posthouse_runtime::clock::{now_ms, uptime_ms};
+use posthouse_smtp::proxy_protocol::{
+    Command, HEADER_BYTES_MAX, Header, Parsed, Replay, SignatureError, VerifiedFront, Version, parse, verify,
+};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::time::Instant;
@@ -13,11 +18,6 @@ use tokio::time::Instant;
 use super::front_keys::is_front_address;
 use super::metrics_names::PROXY_HEADERS;
 use super::{ListenerInfo, Shared};
-use crate::clock::{now_ms, uptime_ms};
-use crate::proxy_protocol::{
-    Command, HEADER_BYTES_MAX, Header, Parsed, Replay, SignatureError, VerifiedFront, Version, parse, verify,
-};
-use crate::state::StateView;
 
 /// First bytes of a version 1 and a version 2 header.
 const V1_START: &[u8] = b"PROXY ";

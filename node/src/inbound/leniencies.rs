@@ -4,11 +4,11 @@
 use std::net::IpAddr;
 
 use metrics::counter;
+use posthouse_policy::connector::{self, ReceiveConnector};
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::smtp::{Leniencies, Leniency};
 
 use super::metrics_names::LENIENCIES;
-use crate::clock::now_ms;
-use crate::connector::{self, ReceiveConnector};
-use crate::smtp::{Leniencies, Leniency};
 use crate::usage::UsageTracker;
 
 /// The protocol errors that a connector accepts.

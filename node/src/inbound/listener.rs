@@ -6,6 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::counter;
+use posthouse_policy::connector::{Match, RemoteIpRange};
+use posthouse_policy::state::StateView;
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::Scope;
+use posthouse_smtp::mail::{Reply, reply};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::OwnedSemaphorePermit;
@@ -18,13 +23,8 @@ use super::metrics_names::{CONNECTIONS, count_limit, count_refusals};
 use super::opening::{Opened, connector_tls, server_tls, transcript};
 use super::prefixed::Prefixed;
 use super::{Bound, ListenerInfo, Shared};
-use crate::clock::now_ms;
-use crate::connector::{Match, RemoteIpRange};
-use crate::mail::{Reply, reply};
 use crate::protocol_log::Transcript;
 use crate::refusals::{Refusal, RefusalKind};
-use crate::shutdown::Scope;
-use crate::state::StateView;
 use crate::tls::Wanted;
 
 /// How long refusing a device may take, with the TLS handshake before the reply.

@@ -1,7 +1,7 @@
 //! Which SASL mechanisms a connector's sessions offer, the strongest first.
 
-use crate::connector::ReceiveConnector;
-use crate::smtp::Mechanism;
+use posthouse_policy::connector::ReceiveConnector;
+use posthouse_smtp::smtp::Mechanism;
 
 /// The mechanisms for a connection with or without TLS. The session leaves out those that need a channel binding or a
 /// client certificate if the connection has none.
@@ -20,8 +20,9 @@ pub(super) fn mechanisms(connector: &ReceiveConnector, tls: bool) -> Vec<Mechani
 
 #[cfg(test)]
 mod tests {
+    use posthouse_policy::connector::AuthMechanism;
+
     use super::*;
-    use crate::connector::AuthMechanism;
 
     fn offered(mechanisms: &[AuthMechanism], tls: bool) -> Vec<&'static str> {
         let mut connector = ReceiveConnector::new("in");

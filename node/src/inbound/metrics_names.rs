@@ -5,9 +5,8 @@ use std::sync::{Mutex, PoisonError};
 
 use memchr::memchr_iter;
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
-
-use crate::connector::LimitRefusal;
-use crate::smtp::session::{CloseReason, MessageLimit};
+use posthouse_policy::connector::LimitRefusal;
+use posthouse_smtp::smtp::session::{CloseReason, MessageLimit};
 
 /// Open sessions with devices.
 const SESSIONS: &str = "posthouse_inbound_sessions";
@@ -60,7 +59,7 @@ pub fn describe() {
         counter!(HANDSHAKES, "result" => result).absolute(0);
     }
     describe_counter!(LENIENCIES, "What old devices were forgiven, by leniency and connector.");
-    for leniency in crate::smtp::Leniency::ALL {
+    for leniency in posthouse_smtp::smtp::Leniency::ALL {
         counter!(LENIENCIES, "leniency" => leniency.as_str(), "connector" => "").absolute(0);
     }
     describe_counter!(XCLIENTS, "XCLIENT commands, by result.");

@@ -23,6 +23,12 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use posthouse_policy::connector::{Principal, ReceiveConnector, Right, SendConnector, effective_rights};
+use posthouse_policy::state::{StateAge, StateView};
+use posthouse_runtime::clock::uptime_ms;
+use posthouse_runtime::shutdown::Scope;
+use posthouse_smtp::mail::{Mailbox, Reply};
+use posthouse_smtp::proxy_protocol::ReplayWindow;
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
@@ -31,19 +37,13 @@ pub(crate) use front_keys::is_front_address;
 pub use metrics_names::describe;
 pub(crate) use opening::{configure, default_domain};
 
-use crate::clock::uptime_ms;
 use crate::config::{ProxyProtocolSection, SmtpSection, XclientSection};
-use crate::connector::{Principal, ReceiveConnector, Right, SendConnector, effective_rights};
 use crate::counts::Counts;
-use crate::mail::{Mailbox, Reply};
 use crate::pki::DataKey;
 use crate::protocol_log::ProtocolLog;
-use crate::proxy_protocol::ReplayWindow;
 use crate::refusals::Refusals;
 use crate::sessions::Sessions;
-use crate::shutdown::Scope;
 use crate::spool::Spool;
-use crate::state::{StateAge, StateView};
 use crate::telemetry::LogThrottle;
 use crate::tls::{DeviceTls, FailedHandshakes};
 use crate::usage::UsageTracker;
@@ -290,8 +290,8 @@ mod tests {
         assert_eq!(tarpit(&connector, 1, false), Duration::ZERO);
         assert_eq!(tarpit(&connector, 2, false), Duration::from_secs(5));
         assert_eq!(tarpit(&connector, 2, true), Duration::ZERO);
-        connector.permission_groups.insert(crate::connector::PermissionGroup::AnonymousUsers);
-        connector.rights.extend("anonymous:accept_any_recipient".parse::<crate::connector::GrantedRight>());
+        connector.permission_groups.insert(posthouse_policy::connector::PermissionGroup::AnonymousUsers);
+        connector.rights.extend("anonymous:accept_any_recipient".parse::<posthouse_policy::connector::GrantedRight>());
         assert_eq!(tarpit(&connector, 9, false), Duration::ZERO);
     }
 }

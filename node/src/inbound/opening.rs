@@ -4,18 +4,20 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_policy::connector::{
+    self, Principal, ProtocolLoggingLevel, ReceiveConnector, RemoteIpRange, effective_rights,
+};
+use posthouse_policy::state::ClusterState;
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::smtp::session::{Limits, Offer, SessionConfig, SizeMode, TlsMode};
 use rustls::ServerConfig;
 
 use super::Shared;
 use super::leniencies;
 use super::mechanisms::mechanisms;
 use super::metrics_names::Taken;
-use crate::clock::now_ms;
-use crate::connector::{self, Principal, ProtocolLoggingLevel, ReceiveConnector, RemoteIpRange, effective_rights};
 use crate::protocol_log::{Transcript, TranscriptLevel};
 use crate::sessions::SessionFacts;
-use crate::smtp::session::{Limits, Offer, SessionConfig, SizeMode, TlsMode};
-use crate::state::ClusterState;
 use crate::tls::Wanted;
 
 /// A connection that matched a receive connector.

@@ -4,14 +4,14 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use crate::clock::now_ms;
-use crate::connector::{
+use posthouse_policy::connector::{
     Client, CredentialFacts, Decision, MessageFacts, QueueRule, ReceiveConnector, Rights, RuledMessage, SendConnector,
     Standing, decide_auth, decide_mail, decide_rcpt,
 };
-use crate::credential::{Credential, Proof};
-use crate::mail::{ForwardPath, Mailbox, ReversePath};
-use crate::state::StateView;
+use posthouse_policy::credential::{Credential, Proof};
+use posthouse_policy::state::StateView;
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::{ForwardPath, Mailbox, ReversePath};
 
 /// What decisions depend on in a session.
 pub(super) struct SessionAuth<'a> {

@@ -4,18 +4,18 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use posthouse_policy::connector::{
+    AuthMechanism, DomainKind, GrantedRight, PermissionGroup, Query, RemoteIpRange, SenderRule, Verdict as Decided,
+    explain,
+};
+use posthouse_policy::credential::Verifier;
+use posthouse_policy::state::{AcceptedDomain, AllowlistEntry, ClusterState, Entries, Versioned};
+use posthouse_smtp::smtp::sasl;
+use posthouse_smtp::smtp::session::{Action, AuthOutcome, Session, SessionConfig, Verdict};
 use proptest::prelude::*;
 
 use super::super::opening::configure;
 use super::*;
-use crate::connector::{
-    AuthMechanism, DomainKind, GrantedRight, PermissionGroup, Query, RemoteIpRange, SenderRule, Verdict as Decided,
-    explain,
-};
-use crate::credential::Verifier;
-use crate::smtp::sasl;
-use crate::smtp::session::{Action, AuthOutcome, Session, SessionConfig, Verdict};
-use crate::state::{AcceptedDomain, AllowlistEntry, ClusterState, Entries, Versioned};
 
 const USER: &str = "scanner";
 const ID: &str = " [0A1B]";
@@ -28,7 +28,7 @@ struct Device<'a> {
     source: IpAddr,
     tls: bool,
     user: Option<String>,
-    secret: Option<crate::credential::SecretId>,
+    secret: Option<posthouse_policy::credential::SecretId>,
     reverse_path: ReversePath,
     session: Session,
     now: Instant,
@@ -262,9 +262,9 @@ fn a_login_ends_with_the_mechanism_that_it_came_by() {
     use AuthMechanism::{BasicAuth, BasicAuthRequireTls, ClientCertificate, ScramSha256, Tls};
     let mut credential = Credential::new(USER);
     credential.senders = SenderRule(vec!["*".parse().unwrap()]);
-    let phc = crate::credential::hash(b"right", &[7; 16]).unwrap();
-    credential.set_secret(crate::credential::NewSecret { phc, scram: None, created_at_ms: 5 });
-    let shown = crate::credential::ClientCertificate::default();
+    let phc = posthouse_policy::credential::hash(b"right", &[7; 16]).unwrap();
+    credential.set_secret(posthouse_policy::credential::NewSecret { phc, scram: None, created_at_ms: 5 });
+    let shown = posthouse_policy::credential::ClientCertificate::default();
     credential.certificates = vec![format!("sha256:{}", "00".repeat(32)).parse().unwrap()];
     let password = Proof::Password(credential.verifiers[0].secret_id());
     let certificate = Proof::Certificate(&shown);

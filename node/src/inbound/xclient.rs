@@ -5,16 +5,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use metrics::counter;
+use posthouse_policy::connector::Match;
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::{Reply, reply};
+use posthouse_smtp::smtp::Xclient;
 
 use super::Shared;
 use super::listener::choose_connector;
 use super::metrics_names::{XCLIENTS, count_limit};
 use super::opening::Opened;
-use crate::clock::now_ms;
-use crate::connector::Match;
 use crate::counts::OpenCount;
-use crate::mail::{Reply, reply};
-use crate::smtp::Xclient;
 
 /// The connection of the client, counted against the limits of its address.
 pub(super) struct Reopened {

@@ -4,6 +4,9 @@
 use std::net::SocketAddr;
 
 use base64::Engine;
+use posthouse_policy::connector::{RouteAuth, SendConnector, SendTls};
+use posthouse_smtp::mail::{Domain, EnhancedCode, Reply, TlsDemand};
+use posthouse_smtp::smtp::client::{ClientAuth, ClientLogin, ClientToken, OUTCOME_BYTES_MAX, TlsUse};
 use tokio::time::{Instant, timeout_at};
 
 use super::connection::Connection;
@@ -14,9 +17,6 @@ use super::open::{ConnectOptions, OpenError};
 use super::resolve::{self, Group, NextHop, Unreachable};
 use super::tls_policy::{TEST_TIMEOUT, TlsContext, TlsPlan};
 use super::{CONNECTIONS_TOTAL, Deadlines, Outbound};
-use crate::connector::{RouteAuth, SendConnector, SendTls};
-use crate::mail::{Domain, EnhancedCode, Reply, TlsDemand};
-use crate::smtp::client::{ClientAuth, ClientLogin, ClientToken, OUTCOME_BYTES_MAX, TlsUse};
 
 /// Addresses tried in one attempt at most (RFC 5321 §5.1: at least two should be). The last try is kept for an address
 /// that has not failed, or failed the longest ago: so every address gets its turn in a later attempt.

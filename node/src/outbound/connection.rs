@@ -8,6 +8,8 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use posthouse_smtp::mail::{EnhancedCode, Reply, TlsDemand};
+use posthouse_smtp::smtp::client::{Action, Client, Extensions, Outcome, Phase, Transaction};
 use tokio::io::{AsyncRead as _, AsyncReadExt, AsyncWrite as _, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until, timeout, timeout_at};
@@ -17,8 +19,6 @@ use super::connection_counts::ConnectionTicket;
 use super::open::describe;
 use super::resolve::NextHop;
 use super::stream::Stream;
-use crate::mail::{EnhancedCode, Reply, TlsDemand};
-use crate::smtp::client::{Action, Client, Extensions, Outcome, Phase, Transaction};
 
 /// The size of the read buffer, which an idle connection keeps.
 const READ_BYTES: usize = 4 * 1024;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::smtp::client::Phase;
+use posthouse_smtp::smtp::client::Phase;
 
 /// Timeouts towards next hops.
 #[derive(Clone, Copy, Debug)]

@@ -11,12 +11,12 @@ use hickory_resolver::config::ResolverOpts;
 use hickory_resolver::lookup::Lookup;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use hickory_resolver::system_conf::parse_resolv_conf;
+use posthouse_runtime::shutdown::run_blocking;
+use posthouse_smtp::mail::Domain;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::name_server::NameServer;
-use crate::mail::Domain;
-use crate::shutdown::run_blocking;
 
 /// The time for a look-up on all name servers. After that it is repeated with the next delivery attempt.
 pub const LOOKUP_DEADLINE: Duration = Duration::from_secs(20);

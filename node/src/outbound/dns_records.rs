@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use hickory_resolver::proto::rr::{RData, RecordType};
+use posthouse_smtp::mail::Domain;
 
 use super::dns::{Dns, DnsFailure, MailServers, absolute};
-use crate::mail::Domain;
 
 /// TXT records of one name that are read at most.
 const TEXTS_MAX: usize = 100;

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use posthouse_smtp::mail::Reply;
 use tokio::time::Instant;
 
 use super::connection_counts::{ConnectionCounts, ConnectionTicket, HopKey};
-use crate::mail::Reply;
 
 /// How long a next hop is skipped after its first failure. Doubled with each further one.
 const SKIP_FIRST: Duration = Duration::from_secs(5);

@@ -11,14 +11,14 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use posthouse_policy::connector::SendConnector;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_smtp::mail::{EnhancedCode, Mailbox, Reply};
 use tokio::time::Instant;
 
 pub use list::LearnedRefusal;
 
 use super::{Extensions, Outcome};
-use crate::clock::{now_ms, rfc3339};
-use crate::connector::SendConnector;
-use crate::mail::{EnhancedCode, Mailbox, Reply};
 
 /// How long the limits in a next hop's `EHLO` reply are believed.
 const LIMITS_KEPT: Duration = Duration::from_secs(24 * 3600);

@@ -25,6 +25,7 @@ mod tls_policy;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use posthouse_policy::connector::SendConnector;
 use rustls::sign::CertifiedKey;
 
 pub use connect::{NoConnection, Probe};
@@ -40,9 +41,7 @@ pub use resolve::{NextHop, Unreachable, no_route};
 pub use tls::TlsConfigs;
 pub use tls_policy::{DueReport, FindPolicySettings, PolicySettings, ReportAuthor, TlsPolicies, check_trust_anchors};
 
-pub use crate::smtp::client::{Downgrade, Extensions, Outcome, Transaction, WireForm};
-
-use crate::connector::SendConnector;
+pub use posthouse_smtp::smtp::client::{Downgrade, Extensions, Outcome, Transaction, WireForm};
 
 /// Attempts, by `outcome`: delivered, deferred, failed, and unreachable if no next hop could be used.
 pub const ATTEMPTS_TOTAL: &str = "posthouse_outbound_attempts_total";

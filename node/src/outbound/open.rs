@@ -5,6 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use posthouse_runtime::shutdown::run_blocking;
+use posthouse_smtp::mail::{EnhancedCode, Reply, ReplyCode};
+use posthouse_smtp::smtp::client::{Client, ClientConfig as SmtpConfig, ClientLogin, OUTCOME_BYTES_MAX, TlsUse};
 use rustix::io::Errno;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, InvalidMessage};
@@ -16,9 +19,6 @@ use super::Deadlines;
 use super::connection::{Connection, Event};
 use super::resolve::NextHop;
 use super::stream::Stream;
-use crate::mail::{EnhancedCode, Reply, ReplyCode};
-use crate::shutdown::run_blocking;
-use crate::smtp::client::{Client, ClientConfig as SmtpConfig, ClientLogin, OUTCOME_BYTES_MAX, TlsUse};
 
 /// How to connect to a next hop.
 pub(super) struct ConnectOptions {

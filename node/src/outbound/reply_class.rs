@@ -1,8 +1,8 @@
 //! What a provider means by a refusal. The first digit of its reply often suggests the wrong action: some permanent
 //! replies are quotas that end by themselves, and some temporary ones stay until an administrator acts.
 
-use crate::connector::SendConnector;
-use crate::mail::Reply;
+use posthouse_policy::connector::SendConnector;
+use posthouse_smtp::mail::Reply;
 
 /// What to do about a refusal that is not about the message itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -152,8 +152,9 @@ fn is_within(host: &str, domain: &str) -> bool {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use posthouse_smtp::mail::EnhancedCode;
+
     use super::*;
-    use crate::mail::EnhancedCode;
 
     fn class(host: &str, code: u16, enhanced: (u8, u16, u16), text: &str) -> Option<ReplyClass> {
         let (class, subject, detail) = enhanced;

@@ -4,14 +4,14 @@
 use std::net::{IpAddr, SocketAddr};
 
 use futures_util::future::join_all;
+use posthouse_policy::connector::{SendConnector, SmartHost};
+use posthouse_smtp::mail::{Domain, EnhancedCode, Reply};
 use rand::Rng;
 use rand::seq::SliceRandom;
 
 use super::Outbound;
 use super::dns::{DnsFailure, MailServers};
 use super::forbidden::{forbidden, is_own};
-use crate::connector::{SendConnector, SmartHost};
-use crate::mail::{Domain, EnhancedCode, Reply};
 
 /// One address of a smart host or mail server.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,6 +11,10 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use posthouse_policy::connector::{RouteAuth, SendTls};
+use posthouse_runtime::shutdown::Scope;
+use posthouse_smtp::mail::Reply;
+use posthouse_smtp::smtp::client::Phase;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::server::WebPkiClientVerifier;
 use rustls::sign::SingleCertAndKey;
@@ -24,10 +28,6 @@ pub(crate) use policies::server_tls;
 
 use super::connect::CONNECTS_MAX;
 use super::*;
-use crate::connector::{RouteAuth, SendTls};
-use crate::mail::Reply;
-use crate::shutdown::Scope;
-use crate::smtp::client::Phase;
 
 struct Pieces(Vec<Result<Vec<u8>, String>>);
 

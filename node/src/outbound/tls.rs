@@ -4,14 +4,13 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use posthouse_policy::connector::{SendConnector, SendTls};
 use posthouse_runtime::certificate_rule::{CertificateRule, ServerChain, client_config};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
-
-use crate::connector::{SendConnector, SendTls};
 
 /// Configurations kept at most. Then all are dropped and built again when needed.
 const KEPT_MAX: usize = 64;

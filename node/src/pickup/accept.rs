@@ -5,6 +5,15 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 
+use posthouse_policy::connector::{
+    Client, Decision, ReceiveConnector, Right, RuledMessage, Standing, Verdict, addressee, decide_mail, decide_rcpt,
+};
+use posthouse_policy::state::StateView;
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::header_repair::{DefaultFields, RepairedHeader, repair, repair_start};
+use posthouse_smtp::mail::rewrite::author_addresses;
+use posthouse_smtp::mail::trace_header::{HeaderEnd, HeaderScan, date_rfc5322};
+use posthouse_smtp::mail::{BodyType, Envelope, Mailbox, ReversePath, TlsDemand, header_firewall, reply};
 use rustix::fs::OFlags;
 use tokio::fs::{File, OpenOptions};
 use tokio::io::AsyncReadExt;
@@ -12,16 +21,7 @@ use tokio::io::AsyncReadExt;
 use super::folder::Taken;
 use super::line_ends::LineEnds;
 use super::{Pickup, envelope};
-use crate::clock::now_ms;
-use crate::connector::{
-    Client, Decision, ReceiveConnector, Right, RuledMessage, Standing, Verdict, addressee, decide_mail, decide_rcpt,
-};
-use crate::mail::header_repair::{DefaultFields, RepairedHeader, repair, repair_start};
-use crate::mail::rewrite::author_addresses;
-use crate::mail::trace_header::{HeaderEnd, HeaderScan, date_rfc5322};
-use crate::mail::{BodyType, Envelope, Mailbox, ReversePath, TlsDemand, header_firewall, reply};
 use crate::spool::{Append, CHUNK_BYTES, NewMessage, SpoolError};
-use crate::state::StateView;
 
 /// The client of these messages in tracking and logs.
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);

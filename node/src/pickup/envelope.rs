@@ -3,8 +3,8 @@
 
 use std::collections::HashSet;
 
-use crate::mail::address_list::listed;
-use crate::mail::{Envelope, ForwardPath, ReversePath};
+use posthouse_smtp::mail::address_list::listed;
+use posthouse_smtp::mail::{Envelope, ForwardPath, ReversePath};
 
 /// The lines of IIS and Exchange that belong to the envelope or to the transfer. They are never sent.
 const ENVELOPE_LINES: [&str; 8] = [

@@ -9,9 +9,9 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use posthouse_runtime::shutdown::run_blocking;
 use tokio::time::Instant;
 
-use crate::shutdown::run_blocking;
 use crate::spool::MessageId;
 
 /// A file is complete when it has not changed for this long.

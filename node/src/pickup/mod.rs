@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use metrics::counter;
+use posthouse_policy::state::StateView;
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::{Scope, run_blocking};
 use tokio::sync::watch;
 
-use crate::clock::now_ms;
 use crate::config::PickupSection;
-use crate::shutdown::{Scope, run_blocking};
 use crate::spool::{MessageId, Spool, SpoolError, TrackingFilter};
-use crate::state::StateView;
 use accept::Failure;
 use folder::{Folder, Found, Taken};
 

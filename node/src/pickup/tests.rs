@@ -4,11 +4,12 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
+use posthouse_policy::connector::{PermissionGroup, ReceiveConnector, ShadowPolicy};
+use posthouse_policy::state::{ClusterState, Versioned};
+use posthouse_smtp::mail::BodyType;
+
 use super::*;
-use crate::connector::{PermissionGroup, ReceiveConnector, ShadowPolicy};
-use crate::mail::BodyType;
 use crate::spool::{Arrival, TrackingLimits};
-use crate::state::{ClusterState, Versioned};
 
 struct TestFolder {
     directory: tempfile::TempDir,

@@ -2,6 +2,7 @@
 //! with the data key. Every certificate has the holder's role (OU), name (CN) and cluster (O). Only the public key is
 //! taken from a certificate request.
 
+use posthouse_policy::state::ClusterFacts;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SubjectPublicKeyInfo,
@@ -13,7 +14,6 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::server_names::NAMES_MAX;
 use super::{CA_KEY_CONTEXT, DataKey, IdentityRole, MEMBER_DNS_NAME, SealError, member_dns_name};
-use crate::state::ClusterFacts;
 
 /// Name of the server certificate for devices that `cluster init` creates.
 pub const SUBMISSION_CERTIFICATE_NAME: &str = "default";

@@ -7,8 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-
-use crate::state::SealedSecret;
+use posthouse_policy::state::SealedSecret;
 
 /// Context of the authority's private key.
 pub const CA_KEY_CONTEXT: &str = "ca-key";

@@ -12,12 +12,11 @@ use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::time::Duration;
 
 use metrics::{counter, describe_counter};
+use posthouse_runtime::shutdown::{Scope, run_blocking};
 
 pub use live::{LiveLine, LiveListener, LiveLog};
 pub use record::{Event, Format, Record};
 pub use transcript::{Transcript, TranscriptLevel};
-
-use crate::shutdown::{Scope, run_blocking};
 
 /// Records that may wait for the writer: some seconds of a busy node, a few megabytes.
 const WAITING_MAX: usize = 8192;

@@ -3,9 +3,8 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
+use posthouse_runtime::clock::rfc3339;
 use serde::Serialize;
-
-use crate::clock::rfc3339;
 
 /// The format of log files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

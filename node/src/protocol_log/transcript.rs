@@ -4,10 +4,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use posthouse_runtime::clock::now_ms;
+
 use super::ProtocolLog;
 use super::live::Subscription;
 use super::record::{Event, Record, printable};
-use crate::clock::now_ms;
 
 /// Records kept at level `errors` until a command is refused. Beyond that, those in the middle of the session are
 /// dropped.

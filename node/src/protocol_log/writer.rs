@@ -5,10 +5,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use metrics::counter;
+use posthouse_runtime::clock::now_ms;
 
 use super::record::{Format, Record, header};
 use super::{ProtocolLogSettings, RECORDS};
-use crate::clock::now_ms;
 use crate::log_files::{LogFileSettings, LogFiles};
 
 /// How long a record may stay in memory.

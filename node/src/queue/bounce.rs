@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::connector::QueueRule;
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::{EnhancedCode, Reply};
+
 use super::QueueFilter;
 use super::failures::{catch_crash, handle_unreadable};
 use super::index::Job;
 use super::outcomes::{AttemptResult, PendingWrites, pending_recipients, record_outcomes, retry_at};
 use super::shared::QueueShared;
-use crate::clock::now_ms;
-use crate::connector::QueueRule;
-use crate::mail::{EnhancedCode, Reply};
 use crate::outbound::Outcome;
 use crate::spool::SpoolError;
 

@@ -5,6 +5,9 @@ use std::future::Future;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use posthouse_policy::connector::SmartHost;
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::{AddressFilter, Domain};
 use tokio::sync::oneshot;
 
 use super::bounce::bounce;
@@ -12,9 +15,6 @@ use super::failures::{catch_crash, handle_unreadable};
 use super::handle::QueueHandle;
 use super::outcomes::retry_at;
 use super::{FINISHED_TOTAL, QueueError, QueueFilter};
-use crate::clock::now_ms;
-use crate::connector::SmartHost;
-use crate::mail::{AddressFilter, Domain};
 use crate::spool::{
     MessageId, MessageRecord, MessageUpdate, REPLY_BYTES_MAX, Recipient, RecipientOutcome, RecipientState, Redirect,
     SpoolError, TrackingEvent, TrackingEventKind, cut,

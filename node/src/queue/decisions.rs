@@ -1,13 +1,14 @@
 //! Decides what the outcome of a job means for each recipient: its new state, its next attempt, the tracking event, and
 //! whether the sender gets a report.
 
+use posthouse_policy::connector::SendConnector;
+use posthouse_smtp::mail::{Notify, Reply};
+
 use super::dsn::ReportedRecipient;
 use super::pace::REFUSED_RETRY_MS;
 use super::refusal::Refusal;
 use super::schedule::{AfterDeferral, after_deferral};
 use super::{NodeFacts, QueueSettings};
-use crate::connector::SendConnector;
-use crate::mail::{Notify, Reply};
 use crate::outbound::{Outcome, ReplyClass, ReplyMeaning, Unreachable, reply_meaning};
 use crate::spool::{
     MessageRecord, REPLY_BYTES_MAX, Recipient, RecipientOutcome, RecipientState, TrackingEvent, TrackingEventKind, cut,

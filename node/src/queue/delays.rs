@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::{EnhancedCode, Reply};
 use tokio::time::{Instant, sleep_until};
 
 use super::failures::{catch_crash, handle_unreadable};
 use super::index::Job;
 use super::outcomes::{AttemptResult, PendingWrites, pending_recipients, record_outcomes, retry_at};
 use super::shared::QueueShared;
-use crate::clock::now_ms;
-use crate::mail::{EnhancedCode, Reply};
 use crate::outbound::Outcome;
 use crate::spool::MessageId;
 

@@ -3,6 +3,9 @@
 use std::net::SocketAddr;
 
 use metrics::counter;
+use posthouse_policy::connector::{SendConnector, SmartHost};
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::{BodyType, Reply, TlsDemand};
 use tokio::time::Instant;
 
 use super::index::Job;
@@ -12,9 +15,6 @@ use super::outcomes::{AttemptResult, RecipientIndexes};
 use super::outgoing::prepare;
 use super::shared::QueueShared;
 use super::transaction::{mx_domain, no_route_reply, transaction};
-use crate::clock::now_ms;
-use crate::connector::{SendConnector, SmartHost};
-use crate::mail::{BodyType, Reply, TlsDemand};
 use crate::outbound::{ATTEMPTS_TOTAL, Connection, Outcome, ReplyClass, Sent, reply_meaning};
 use crate::spool::MessageRecord;
 

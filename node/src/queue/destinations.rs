@@ -8,14 +8,15 @@ use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use posthouse_policy::connector::{RouteShare, SendConnector};
+use posthouse_smtp::mail::Domain;
+
 pub(super) use limits::Began;
 
 use super::fair_queue::FairQueue;
 use super::held_senders::HeldSenders;
 use super::idle_connections::is_same_route;
 use super::pace::Pace;
-use crate::connector::{RouteShare, SendConnector};
-use crate::mail::Domain;
 use crate::spool::MessageId;
 
 /// Attempts at a time for messages without a route: each only records that there is none.

@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use posthouse_policy::state::{ClusterState, DkimKey, SealedSecret};
+use posthouse_smtp::mail::Domain;
+use posthouse_smtp::mail::dkim::signing_domain;
+use posthouse_smtp::mail::dkim_key::{FoundRecord, SigningKey, compare_record, record_name};
+
 use super::handle::QueueHandle;
-use crate::mail::Domain;
-use crate::mail::dkim::signing_domain;
-use crate::mail::dkim_key::{FoundRecord, SigningKey, compare_record, record_name};
 use crate::outbound::DnsFailure;
-use crate::state::{ClusterState, DkimKey, SealedSecret};
 
 /// Opened keys at most. More are only in use where keys are replaced all the time.
 const OPENED_MAX: usize = 1000;

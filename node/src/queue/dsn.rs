@@ -5,15 +5,18 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use super::shared::QueueShared;
-use crate::connector::{SendConnector, ShadowPolicy, is_our_postmaster};
-use crate::mail::dsn::{
+use posthouse_policy::connector::{SendConnector, ShadowPolicy, is_our_postmaster};
+use posthouse_policy::state::StateView;
+use posthouse_smtp::mail::dsn::{
     DSN_HEADER_BYTES_MAX, DSN_MESSAGE_BYTES_MAX, DSN_RECIPIENTS_MAX, FailedRecipient, FailureReport, GivenBack,
     ReportKind, failure_report,
 };
-use crate::mail::{BodyType, Envelope, ForwardPath, Mailbox, OriginalRecipient, Reply, Ret, ReversePath, TlsDemand};
+use posthouse_smtp::mail::{
+    BodyType, Envelope, ForwardPath, Mailbox, OriginalRecipient, Reply, Ret, ReversePath, TlsDemand,
+};
+
+use super::shared::QueueShared;
 use crate::spool::{BodyReader, DsnMessage, MessageId, MessageRecord, NewMessage};
-use crate::state::StateView;
 
 /// The connector name in the records of our own reports.
 pub(super) const CONNECTOR: &str = "dsn";

@@ -5,11 +5,11 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use posthouse_runtime::clock::now_ms;
 
 use super::index::Job;
 use super::outcomes::retry_at;
 use super::shared::QueueShared;
-use crate::clock::now_ms;
 use crate::spool::SpoolError;
 
 /// Time until a message is tried again after a disk error.

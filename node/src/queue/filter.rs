@@ -1,8 +1,9 @@
 //! Which messages a request is about.
 
+use posthouse_policy::connector::RemoteIpRange;
+use posthouse_smtp::mail::{AddressFilter, Domain};
+
 use super::MessageState;
-use crate::connector::RemoteIpRange;
-use crate::mail::{AddressFilter, Domain};
 use crate::spool::{MessageId, MessageRecord, Recipient};
 
 /// Selects messages. Every field that is given must match; text is compared without regard to case.

@@ -4,13 +4,13 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
+use posthouse_policy::connector::QueueRule;
+use posthouse_runtime::clock::now_ms;
 use tokio::time::Instant;
 
 use super::index::QueueIndex;
 use super::shared::QueueShared;
 use super::{MESSAGES, MessageState, OLDEST_AGE_SECONDS};
-use crate::clock::now_ms;
-use crate::connector::QueueRule;
 use crate::outbound::Outbound;
 use crate::spool::{MessageId, MessageRecord, Spool};
 

@@ -4,9 +4,10 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 
+use posthouse_smtp::mail::ReversePath;
+
 use super::pace::REFUSED_RETRY_MS;
 use super::refusal::Refusal;
-use crate::mail::ReversePath;
 use crate::spool::MessageId;
 
 /// Senders held on one destination at most. The messages of further ones are only deferred.

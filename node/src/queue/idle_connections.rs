@@ -5,12 +5,12 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use posthouse_policy::connector::SendConnector;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::destinations::DestinationKey;
 use super::index::Job;
-use crate::connector::SendConnector;
 use crate::outbound::Connection;
 
 /// How long a connection is kept. Postfix's `smtp_connection_cache_time_limit`.

@@ -14,13 +14,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
+use posthouse_policy::connector::{MessageFacts, QueueAction, QueueRule, SendConnector};
+use posthouse_smtp::mail::{BARE_POSTMASTER, Domain};
+
 use self::entry::{DomainPart, IndexEntry, Origin};
 use super::MessageState;
 use super::destinations::{Began, DestinationId, DestinationKey, Destinations};
 use super::interner::Interner;
 use super::rules::ActiveRules;
-use crate::connector::{MessageFacts, QueueAction, QueueRule, SendConnector};
-use crate::mail::{BARE_POSTMASTER, Domain};
 use crate::spool::{Arrival, CopyMark, MessageId, PendingDomain};
 
 /// The value of a destination that was not chosen yet.

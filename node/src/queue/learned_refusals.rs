@@ -1,10 +1,10 @@
 //! What the next hops of this node refuse, as deliveries have shown: for `posthousectl explain` and `route refused`.
 
+use posthouse_policy::connector::SendConnector;
+use posthouse_smtp::mail::{Mailbox, Reply};
 use tokio::time::Instant;
 
 use super::handle::QueueHandle;
-use crate::connector::SendConnector;
-use crate::mail::{Mailbox, Reply};
 use crate::outbound::LearnedRefusal;
 
 impl QueueHandle {

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::dsn::DSN_HEADER_BYTES_MAX;
+
 use super::handle::QueueHandle;
 use super::search::{FoundMessage, QueueSpan, Search};
 use super::{MessageState, QueueError, QueueFilter};
-use crate::clock::now_ms;
-use crate::mail::dsn::DSN_HEADER_BYTES_MAX;
 use crate::spool::{MessageId, MessageRecord};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -4,18 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use posthouse_policy::connector::{MessageFacts, SendConnector};
+use posthouse_policy::state::StateView;
+use posthouse_runtime::clock::{WallClock, now_ms, uptime_ms};
+use posthouse_runtime::shutdown::Scope;
+use posthouse_smtp::mail::BARE_POSTMASTER;
+
 use super::bounce::bounce_by_rule;
 use super::handle::QueueHandle;
 use super::index::QueueIndex;
 use super::rules::ActiveRules;
 use super::shared::QueueShared;
 use super::{QueueDeps, QueueSettings, delays, route_metrics, tls_reports, worker};
-use crate::clock::{WallClock, now_ms, uptime_ms};
-use crate::connector::{MessageFacts, SendConnector};
-use crate::mail::BARE_POSTMASTER;
-use crate::shutdown::Scope;
 use crate::spool::{MessageId, Spool};
-use crate::state::StateView;
 
 /// The dispatcher's longest sleep. Bounds the delay if a wake-up is missed.
 const SLEEP_MAX: Duration = Duration::from_secs(5);

@@ -47,6 +47,9 @@ mod worker;
 
 use std::sync::Arc;
 
+use posthouse_policy::connector::{RouteDemand, RouteShare};
+use posthouse_policy::state::StateView;
+use posthouse_smtp::mail::Domain;
 use tokio::sync::watch;
 
 pub use dkim_keys::{DkimKeys, OpenDkimKey};
@@ -59,11 +62,8 @@ pub use search::QueueSpan;
 pub use shape::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShapeRow};
 pub use test_route::RouteTest;
 
-use crate::connector::{RouteDemand, RouteShare};
-use crate::mail::Domain;
 use crate::outbound::Outbound;
 use crate::spool::{CopyMark, SpoolError};
-use crate::state::StateView;
 
 /// Messages by `state`: active, ready, retry, held.
 pub const MESSAGES: &str = "posthouse_queue_messages";

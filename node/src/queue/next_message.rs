@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::connector::SendConnector;
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::Domain;
 use tokio::time::Instant;
 
 use super::destinations::DestinationId;
@@ -13,9 +16,6 @@ use super::outcomes::{RecipientIndexes, pending_recipients};
 use super::outgoing::is_sent_unchanged;
 use super::shared::QueueShared;
 use super::transaction::{mx_domain, transaction};
-use crate::clock::now_ms;
-use crate::connector::SendConnector;
-use crate::mail::Domain;
 use crate::outbound::{Extensions, NextTransaction, Transaction};
 use crate::spool::{MessageRecord, StoredMessage};
 

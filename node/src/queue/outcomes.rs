@@ -5,6 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use metrics::counter;
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::Domain;
+use posthouse_smtp::mail::dsn::ReportKind;
 
 use super::decisions::{Decisions, JobFacts};
 use super::dsn::build_reports;
@@ -12,9 +15,6 @@ use super::failures::retry_after_disk_error;
 use super::index::{Job, NextAttempt};
 use super::shared::QueueShared;
 use super::{DSN_TOTAL, FINISHED_TOTAL};
-use crate::clock::now_ms;
-use crate::mail::Domain;
-use crate::mail::dsn::ReportKind;
 use crate::outbound::{ATTEMPTS_TOTAL, Outcome, Unreachable};
 use crate::spool::{
     MessageId, MessageRecord, MessageUpdate, PendingUpdate, Recipient, RecipientOutcome, RecipientState, SpoolError,

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use posthouse_policy::connector::SendConnector;
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::dkim::Signer;
+use posthouse_smtp::mail::rewrite::{author_addresses, rewrite_from};
+use posthouse_smtp::mail::{BodyType, Domain, Mailbox, Reply};
 use tokio::time::timeout;
 
 use super::body_conversion::{Conversion, find_conversion, needs_no_conversion};
 use super::dsn::is_own_report;
 use super::message_body::{HeaderChange, MessageBody};
 use super::shared::QueueShared;
-use crate::clock::now_ms;
-use crate::connector::SendConnector;
-use crate::mail::dkim::Signer;
-use crate::mail::rewrite::{author_addresses, rewrite_from};
-use crate::mail::{BodyType, Domain, Mailbox, Reply};
 use crate::outbound::{BodySource, Downgrade, Extensions, Transaction, WireForm};
 use crate::spool::{MessageRecord, SpoolError};
 

@@ -4,13 +4,13 @@
 use std::sync::atomic::Ordering;
 
 use metrics::counter;
+use posthouse_policy::connector::SendConnector;
+use posthouse_runtime::clock::now_ms;
 use tokio::time::Instant;
 
 use super::index::Job;
 use super::outcomes::{AttemptResult, RecipientIndexes};
 use super::shared::QueueShared;
-use crate::clock::now_ms;
-use crate::connector::SendConnector;
 use crate::outbound::{ATTEMPTS_TOTAL, Outcome, ReplyClass, ReplyMeaning, reply_meaning};
 use crate::spool::MessageRecord;
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::{describe_gauge, gauge};
+use posthouse_runtime::clock::now_ms;
 
 use super::manager::route;
 use super::search::PAGE_SCAN_MAX;
 use super::shared::QueueShared;
-use crate::clock::now_ms;
 use crate::spool::MessageId;
 
 /// Messages that wait for a route or are being sent, without held ones.

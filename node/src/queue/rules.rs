@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use crate::connector::{QueueAction, QueueRule, RuledMessage};
+use posthouse_policy::connector::{QueueAction, QueueRule, RuledMessage};
+use posthouse_policy::state::ClusterState;
+
 use crate::spool::MessageRecord;
-use crate::state::ClusterState;
 
 /// Messages that rules return at a time. The report about each holds its header in memory.
 pub(super) const RULE_BOUNCES_MAX: usize = 16;

@@ -4,9 +4,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use posthouse_smtp::mail::Domain;
+
 use super::handle::QueueHandle;
 use super::{MessageState, QueueError, QueueFilter};
-use crate::mail::Domain;
 use crate::spool::{MessageId, MessageRecord, SpoolError};
 
 /// Messages of one page at most; their records are read together.

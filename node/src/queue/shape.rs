@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use posthouse_runtime::clock::now_ms;
+
 use super::handle::QueueHandle;
 use super::listing::last_error;
 use super::search::{PAGE_MESSAGES_MAX, QueueSpan, Search};
 use super::{QueueError, QueueFilter};
-use crate::clock::now_ms;
 use crate::spool::MessageId;
 
 /// Upper bounds of the age columns, in minutes. One more column has the older messages.

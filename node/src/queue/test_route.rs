@@ -1,8 +1,9 @@
 //! Finds out what would happen to a message on a route, without sending one: for `posthousectl route test`.
 
+use posthouse_policy::connector::SendConnector;
+use posthouse_smtp::mail::Domain;
+
 use super::handle::QueueHandle;
-use crate::connector::SendConnector;
-use crate::mail::Domain;
 use crate::outbound::Probe;
 
 /// The result of a test.

@@ -23,16 +23,16 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
+use posthouse_policy::connector::{RouteShare, SendConnector, SendTls, ShadowPolicy};
+use posthouse_policy::state::{ClusterState, Settings, StateView, Versioned};
+use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_smtp::mail::{AddressFilter, BodyType, Domain, Envelope, ForwardPath, ReversePath};
 use tokio::sync::watch;
 
 use super::*;
-use crate::connector::{RouteShare, SendConnector, SendTls, ShadowPolicy};
-use crate::mail::{AddressFilter, BodyType, Domain, Envelope, ForwardPath, ReversePath};
 use crate::outbound::tests::{FakeNextHop, FakeReplies, outbound, route};
 use crate::outbound::{MxRules, NextHopHealth};
-use crate::shutdown::{Scope, run_blocking};
 use crate::spool::{CopyMark, MessageId, NewMessage, Spool, TrackingFilter, TrackingLimits, TrackingStatus};
-use crate::state::{ClusterState, Settings, StateView, Versioned};
 
 /// A queue with its spool in a temporary directory.
 struct TestQueue {
@@ -201,7 +201,7 @@ fn new_message(envelope: Envelope) -> NewMessage {
         header_sender: String::new(),
         shadow: ShadowPolicy::Off,
         size: 0,
-        received_at_ms: crate::clock::now_ms(),
+        received_at_ms: posthouse_runtime::clock::now_ms(),
     }
 }
 

@@ -2,9 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-
-use crate::mail::Mailbox;
-use crate::mail::trace_header::date_rfc5322;
+use posthouse_smtp::mail::Mailbox;
+use posthouse_smtp::mail::trace_header::date_rfc5322;
 
 /// RFC 2045 §6.8.
 const BASE64_LINE: usize = 76;

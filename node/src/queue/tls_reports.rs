@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::counter;
+use posthouse_policy::connector::ShadowPolicy;
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::{Envelope, ForwardPath, Mailbox, ReversePath, TlsDemand};
 
 use super::TLS_REPORTS_TOTAL;
 use super::dsn::CONNECTOR;
 use super::shared::QueueShared;
 use super::tls_report_mail::ReportMail;
-use crate::clock::now_ms;
-use crate::connector::ShadowPolicy;
-use crate::mail::{Envelope, ForwardPath, Mailbox, ReversePath, TlsDemand};
 use crate::outbound::{DueReport, ReportAuthor};
 use crate::spool::{NewMessage, SpoolError};
 

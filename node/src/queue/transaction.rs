@@ -1,11 +1,12 @@
 //! The SMTP transaction for a message: what the next hop is sent as sender, recipients and DSN parameters.
 
+use posthouse_smtp::mail::dsn_parameters::xtext_encode;
+use posthouse_smtp::mail::{BARE_POSTMASTER, BodyType, Domain, EnhancedCode, ForwardPath, Mailbox, Reply, TlsDemand};
+
 use super::dsn::reverse_path;
 use super::index::Job;
 use super::outcomes::RecipientIndexes;
 use super::shared::QueueShared;
-use crate::mail::dsn_parameters::xtext_encode;
-use crate::mail::{BARE_POSTMASTER, BodyType, Domain, EnhancedCode, ForwardPath, Mailbox, Reply, TlsDemand};
 use crate::outbound::{Transaction, no_route};
 use crate::spool::{MessageRecord, Recipient};
 

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use posthouse_runtime::clock::now_ms;
+
 use super::delivery::{deliver, try_other_next_hops};
 use super::failures::{catch_crash, handle_unreadable};
 use super::idle_connections::IdleSlot;
@@ -11,7 +13,6 @@ use super::next_message::{ConnectionTarget, NextInQueue, OpenedMessage};
 use super::outcomes::{PendingWrites, finish_job, record_outcomes, retry_at};
 use super::reply_actions::{keep_refused, note_replies};
 use super::shared::QueueShared;
-use crate::clock::now_ms;
 use crate::outbound::{Connection, Outcome, host_of};
 use crate::spool::SpoolError;
 

@@ -5,6 +5,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use posthouse_policy::state::{Command, Outcome};
 use posthouse_proto::v1::peer_client::PeerClient;
 use posthouse_proto::v1::{self as pb, snapshot_part::Part};
 use tempfile::TempDir;
@@ -16,7 +17,6 @@ use super::fixtures::{
 };
 use super::handle::LogLimits;
 use super::{Committed, Dial, ProposeError};
-use crate::state::{Command, Outcome};
 
 const SMALL: LogLimits = LogLimits { snapshot_every: 20, entries_kept: 5 };
 

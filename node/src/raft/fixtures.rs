@@ -7,6 +7,12 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use posthouse_policy::connector::DomainKind;
+use posthouse_policy::state::{
+    AcceptedDomain, Certificate, Change, ClusterFacts, Command, JoinRole, JoinToken, Member, MemberRole, MemberState,
+    NewCluster, SealedSecret,
+};
+use posthouse_runtime::shutdown::Scope;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -17,13 +23,7 @@ use tonic::{Request, Status};
 use super::handle::LogLimits;
 use super::store::{Owner, Store};
 use super::{Dial, ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, HEARTBEAT, LocalFacts, RaftHandle, RaftOptions};
-use crate::connector::DomainKind;
 use crate::pki::{PeerIdentity, PeerInfo};
-use crate::shutdown::Scope;
-use crate::state::{
-    AcceptedDomain, Certificate, Change, ClusterFacts, Command, JoinRole, JoinToken, Member, MemberRole, MemberState,
-    NewCluster, SealedSecret,
-};
 
 pub(crate) const CLUSTER: &str = "cluster-id";
 const TOKEN: &str = "token";
@@ -50,7 +50,7 @@ pub(crate) fn init_cluster(name: &str, address: &str) -> Command {
             sealed_ca_key: SealedSecret(String::new()),
             next_node_id: 2,
             created_at_ms: 0,
-            level: crate::state::LEVEL,
+            level: posthouse_policy::state::LEVEL,
             generation: 0,
             next_ca_key: None,
             ca_bridge: String::new(),
@@ -65,7 +65,7 @@ pub(crate) fn init_cluster(name: &str, address: &str) -> Command {
             version: String::new(),
             http_address: String::new(),
             joined_at_ms: 0,
-            weight: crate::state::MEMBER_WEIGHT_DEFAULT,
+            weight: posthouse_policy::state::MEMBER_WEIGHT_DEFAULT,
             fqdn: String::new(),
             balancers: Vec::new(),
             public_keys: Vec::new(),

@@ -6,12 +6,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use posthouse_policy::state::MemberState;
+use posthouse_runtime::clock::uptime_ms;
 use tokio::time::Instant;
 
 use super::handle::RaftHandle;
 use super::types::RaftNode;
-use crate::clock::uptime_ms;
-use crate::state::MemberState;
 
 /// A successor has answered this recently.
 const ANSWERED_RECENTLY: Duration = Duration::from_secs(2);

@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use openraft::error::{ClientWriteError, InitializeError, RaftError as CoreError};
 use openraft::{Config, ServerState, SnapshotPolicy};
+use posthouse_policy::state::{LEVEL, StateAge, StateView};
 use posthouse_proto::v1 as pb;
+use posthouse_runtime::clock::uptime_ms;
+use posthouse_runtime::shutdown::{Scope, run_blocking};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
@@ -20,9 +23,6 @@ use super::state_machine::StateMachine;
 use super::store::{MUST_CATCH_UP, Owner, REMOVED, Store, StoreError};
 use super::types::{Fatal, Proposal, Raft, RaftNode};
 use super::{membership, metrics, search};
-use crate::clock::uptime_ms;
-use crate::shutdown::{Scope, run_blocking};
-use crate::state::{LEVEL, StateAge, StateView};
 
 /// Together with the election timeouts this determines failover. A follower waits twice the maximum and checks every
 /// one and a half heartbeats, so a killed leader is replaced within 2 × 150 + 75 ms and one election.
@@ -499,7 +499,7 @@ impl RaftHandle {
             address: self.inner.peers.own_address().to_owned(),
             leader_address: leader_address.unwrap_or_default(),
             copies: Some(facts.copies),
-            clock_ms: crate::clock::now_ms(),
+            clock_ms: posthouse_runtime::clock::now_ms(),
         }
     }
 
@@ -676,7 +676,7 @@ impl RaftHandle {
 /// A change that the local log committed.
 pub(crate) struct Written {
     pub(crate) revision: u64,
-    pub(crate) outcome: crate::state::Outcome,
+    pub(crate) outcome: posthouse_policy::state::Outcome,
 }
 
 /// Why the local log did not commit a change.

@@ -9,13 +9,13 @@ use std::sync::Arc;
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use posthouse_proto::v1 as pb;
+use posthouse_runtime::shutdown::run_blocking;
 use rocksdb::{Direction, IteratorMode, WriteBatch};
 
 use super::codec;
 use super::state_machine::applied_record;
 use super::store::{LOG, META, MUST_CATCH_UP, Store, StoreError};
 use super::types::{Entry, LogId, StorageError, TypeConfig, Vote};
-use crate::shutdown::run_blocking;
 
 const VOTE: &[u8] = b"vote";
 const COMMITTED: &[u8] = b"committed";

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft::{ChangeMembers, RaftMetrics, ServerState};
+use posthouse_policy::state::{ClusterState, MemberRole};
 use tokio::time::Instant;
 
 use super::handle::RaftHandle;
 use super::types::{Membership, RaftNode};
-use crate::state::{ClusterState, MemberRole};
 
 const INTERVAL: Duration = Duration::from_millis(200);
 /// The longest pause after failed steps.
@@ -224,10 +224,11 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::sync::Arc;
 
+    use posthouse_policy::state::{ClusterFacts, Member, MemberState, SealedSecret, Versioned};
+
     use MemberRole::{Learner, Voter};
 
     use super::*;
-    use crate::state::{ClusterFacts, Member, MemberState, SealedSecret, Versioned};
 
     fn state(members: &[(u64, MemberRole)]) -> ClusterState {
         let facts = ClusterFacts {
@@ -237,7 +238,7 @@ mod tests {
             sealed_ca_key: SealedSecret(String::new()),
             next_node_id: 10,
             created_at_ms: 0,
-            level: crate::state::LEVEL,
+            level: posthouse_policy::state::LEVEL,
             generation: 0,
             next_ca_key: None,
             ca_bridge: String::new(),
@@ -253,7 +254,7 @@ mod tests {
                 version: String::new(),
                 http_address: String::new(),
                 joined_at_ms: 0,
-                weight: crate::state::MEMBER_WEIGHT_DEFAULT,
+                weight: posthouse_policy::state::MEMBER_WEIGHT_DEFAULT,
                 fqdn: String::new(),
                 balancers: Vec::new(),
                 public_keys: Vec::new(),

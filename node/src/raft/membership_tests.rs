@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use posthouse_policy::state::{AuditRecord, Change, Command, Outcome};
+
 use super::cluster_tests::{
     applied, assert_equal_digests, dirs, first, join, leader_position, restart, three, wait_for_revision,
     wait_for_voters,
@@ -10,7 +12,6 @@ use super::cluster_tests::{
 use super::fixtures::{CLUSTER, TestNode, add_member, bind, command, put_domain, wait_until};
 use super::handle::LogLimits;
 use super::{salvage, write_rebuilt};
-use crate::state::{AuditRecord, Change, Command, Outcome};
 
 fn remove(name: &str) -> Command {
     command(Change::RemoveMember { name: name.to_owned() })

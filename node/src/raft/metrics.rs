@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use openraft::{RaftMetrics, ServerState};
+use posthouse_runtime::clock::uptime_ms;
 use tokio::sync::watch;
 
 use super::handle::{QUORUM_RECENT, RaftHandle, RaftStatus};
 use super::types::RaftNode;
-use crate::clock::uptime_ms;
 
 /// 1 on the leader, else 0.
 pub const IS_LEADER: &str = "posthouse_raft_is_leader";

@@ -13,6 +13,8 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotRespon
 use openraft::{OptionalSend, Snapshot};
 use posthouse_proto::v1::peer_client::PeerClient;
 use posthouse_proto::v1::{self as pb, snapshot_part::Part};
+use posthouse_runtime::clock::uptime_ms;
+use posthouse_runtime::shutdown::run_blocking;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
@@ -21,8 +23,6 @@ use super::contacts::Contacts;
 use super::handle::RaftOptions;
 use super::staleness::StateStaleness;
 use super::types::{RaftNode, TypeConfig, Vote};
-use crate::clock::uptime_ms;
-use crate::shutdown::run_blocking;
 
 /// Largest message between members: a replication message has about 1 MiB, or a single command.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use posthouse_policy::state::Outcome;
+
 use super::Committed;
-use crate::state::Outcome;
 
 /// What the log shows of a proposal so far.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use metrics::counter;
+use posthouse_policy::state::{Change, Command, MemberService, Outcome};
 use posthouse_proto::v1 as pb;
 use tokio::time::Instant;
 use tonic::Status;
@@ -17,7 +18,6 @@ use super::handle::{QUORUM_RECENT, RaftHandle, WriteError};
 use super::metrics::PROPOSALS_TOTAL;
 use super::network::was_not_sent;
 use super::pending_proposals::{PendingProposal, ProposalState};
-use crate::state::{Change, Command, MemberService, Outcome};
 
 /// Total time for a proposal, elections included.
 pub const PROPOSE_DEADLINE: Duration = Duration::from_secs(5);
@@ -280,7 +280,7 @@ impl RaftHandle {
         let command = Command {
             who: format!("node:{name}"),
             from: rpc_address.clone(),
-            at_ms: crate::clock::now_ms(),
+            at_ms: posthouse_runtime::clock::now_ms(),
             reason: String::new(),
             if_revision: None,
             accept_risk: false,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use openraft::{CommittedLeaderId, EntryPayload};
+use posthouse_policy::state::{ClusterState, Command, apply};
 use rocksdb::WriteBatch;
 
 use super::codec::AppliedRecord;
@@ -14,7 +15,6 @@ use super::snapshot_file::{SnapshotFileError, SnapshotStore, decode_state, encod
 use super::state_machine::{StateMachine, applied_record, put_state};
 use super::store::{Owner, Store, StoreError};
 use super::types::{LogId, Membership, RaftNode, StoredMembership};
-use crate::state::{ClusterState, Command, apply};
 
 /// Distance between the last known revision and the first new one. Revisions only grow, also if other members have
 /// entries that the survivor does not have; fronts follow the newest.

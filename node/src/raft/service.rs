@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use openraft::error::RaftError as CoreError;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use posthouse_policy::state::{Command, MemberService, StateView};
 use posthouse_proto::v1::peer_server::{Peer, PeerServer};
 use posthouse_proto::v1::{self as pb, snapshot_part::Part};
+use posthouse_runtime::shutdown::run_blocking;
 use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
@@ -19,8 +21,6 @@ use super::propose::{Announcement, COMMAND_BYTES_MAX, NOT_LEADER_METADATA, PROPO
 use super::snapshot_file::SNAPSHOT_BYTES_MAX;
 use super::types::{Snapshot, SnapshotMeta};
 use crate::pki::{PeerIdentity, PeerInfo};
-use crate::shutdown::run_blocking;
-use crate::state::{Command, MemberService, StateView};
 
 /// The longest wait of `AwaitPublished`.
 const AWAIT_MAX: Duration = Duration::from_secs(60);
@@ -387,9 +387,10 @@ async fn next_part(parts: &mut Streaming<pb::SnapshotPart>) -> Result<Option<Par
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use posthouse_policy::state::{ClusterState, apply};
+
     use super::*;
     use crate::raft::fixtures::init_cluster;
-    use crate::state::{ClusterState, apply};
 
     fn view_of_one_member() -> StateView {
         let mut state = ClusterState::default();

@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use posthouse_policy::state::{ClusterState, SnapshotError};
 
 use super::codec::{AppliedRecord, CodecError, from_record, to_record};
 use super::types::{Snapshot, SnapshotMeta};
-use crate::state::{ClusterState, SnapshotError};
 
 const MAGIC: &[u8; 4] = b"PHSN";
 const FORMAT_VERSION: u8 = 1;
@@ -352,11 +352,11 @@ fn meta_of(applied: &AppliedRecord) -> SnapshotMeta {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use openraft::testing::log_id;
+    use posthouse_policy::state::apply;
 
     use super::*;
     use crate::raft::fixtures::put_domain;
     use crate::raft::types::StoredMembership;
-    use crate::state::apply;
 
     fn record(index: u64) -> AppliedRecord {
         AppliedRecord::new(Some(log_id(1, 1, index)), &StoredMembership::default())

@@ -1,10 +1,10 @@
 //! How old this member's state is. The state is confirmed as of the moment at which a quorum last answered the leader,
 //! once everything committed at that moment is applied here. So a member that is cut off, or was paused, notices that
-//! it may have missed a revoked permission. Pure: time is an argument, in milliseconds of [`crate::clock::uptime_ms`].
+//! it may have missed a revoked permission. Pure: time is an argument, in milliseconds of [`posthouse_runtime::clock::uptime_ms`].
 
 use std::time::Duration;
 
-use crate::state::StateAge;
+use posthouse_policy::state::StateAge;
 
 /// A leader that sends nothing for this long, and for several heartbeats, counts as silent...
 const SILENCE_MS: u64 = 1_000;

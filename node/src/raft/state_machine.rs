@@ -1,4 +1,4 @@
-//! The Raft state machine: passes committed entries to [`crate::state::apply`], writes the changed objects as one batch
+//! The Raft state machine: passes committed entries to [`posthouse_policy::state::apply`], writes the changed objects as one batch
 //! and publishes the new [`StateView`]. Nothing else publishes it.
 //!
 //! **Durability.** The batch is not synced. The log entries were synced before they were acknowledged, log and state share
@@ -11,6 +11,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use posthouse_policy::state::{ClusterState, Command, StateView, apply};
+use posthouse_runtime::shutdown::run_blocking;
 use rocksdb::{Direction, IteratorMode, WriteBatch};
 use tokio::sync::watch;
 
@@ -20,8 +22,6 @@ use super::pending_proposals::PendingProposals;
 use super::snapshot_file::{SnapshotData, SnapshotFileError, SnapshotStore};
 use super::store::{STATE, Store, StoreError};
 use super::types::{ApplyResponse, Entry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig};
-use crate::shutdown::run_blocking;
-use crate::state::{ClusterState, Command, StateView, apply};
 
 /// The progress of the state. It is in the column family of the objects, and always written in their batch.
 const APPLIED: &[u8] = &[0];

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft::StorageIOError;
+use posthouse_policy::state::{CommandDecodeError, SnapshotError};
 use rocksdb::{
     BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DB, LogLevel, Options, WriteBatch,
     WriteOptions,
@@ -17,7 +18,6 @@ use super::types::StorageError;
 use crate::disk;
 use crate::disk::wal_backup::WalBackup;
 use crate::disk::watermark::{Watermark, WatermarkError, check_manifest};
-use crate::state::{CommandDecodeError, SnapshotError};
 
 /// Log entries by index.
 pub(crate) const LOG: &str = "log";

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::{StoreBuilder, Suite, blank_ent, log_id, membership_ent};
 use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder};
+use posthouse_policy::state::{Command, Outcome, StateView};
 use tempfile::TempDir;
 use tokio::sync::watch;
 
@@ -17,7 +18,6 @@ use super::pending_proposals::ProposalState;
 use super::state_machine::StateMachine;
 use super::store::MUST_CATCH_UP;
 use super::types::{Entry, Proposal, Snapshot, StorageError, TypeConfig};
-use crate::state::{Command, Outcome, StateView};
 
 struct Builder;
 

@@ -1,9 +1,9 @@
 //! openraft's type parameters, and short names for its types. They stay inside this module.
 
+use posthouse_policy::state::Outcome;
 use serde::{Deserialize, Serialize};
 
 use super::snapshot_file::SnapshotData;
-use crate::state::Outcome;
 
 /// The types that openraft is instantiated with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +20,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Responder = openraft::impls::OneshotResponder<Self>;
 }
 
-/// An encoded [`crate::state::Command`]. The log stores and sends the bytes unchanged, so only `apply` has to
+/// An encoded [`posthouse_policy::state::Command`]. The log stores and sends the bytes unchanged, so only `apply` has to
 /// understand them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal(pub(crate) Vec<u8>);

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 
-use crate::connector::ipv6_network;
+use posthouse_policy::connector::ipv6_network;
 
 /// Refusals of one address, or of one IPv6 network, that are kept in an hour.
 const OF_SOURCE_MAX: u32 = 1000;

@@ -11,13 +11,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::{counter, describe_counter};
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::{Scope, run_blocking};
 use serde::{Deserialize, Serialize};
 
 pub use search::RefusalFilter;
 
-use crate::clock::now_ms;
 use crate::log_files::{LogFileSettings, LogFiles};
-use crate::shutdown::{Scope, run_blocking};
 use flood::Flood;
 
 /// Records that may wait for the writer.

@@ -1,17 +1,17 @@
-//! Decisions about copies: which node has them, and which node is lost. `crate::shadow_policy` makes them; here they
+//! Decisions about copies: which node has them, and which node is lost. `posthouse_policy::shadow` makes them; here they
 //! get their facts and are proposed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use posthouse_policy::shadow::{PrimaryFacts, SilenceWatch, primary_change};
+use posthouse_policy::state::{Change, TakeoverReason};
+use posthouse_runtime::clock::uptime_ms;
 use tokio::time::Instant;
 
 use super::Shared;
 use super::placement::Placement;
-use crate::clock::uptime_ms;
-use crate::shadow_policy::{PrimaryFacts, SilenceWatch, primary_change};
-use crate::state::{Change, TakeoverReason};
 
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 const DECISION_INTERVAL: Duration = Duration::from_millis(250);

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use posthouse_policy::shadow::{DELIVERY_LEASE, has_delivery_lease};
+use posthouse_runtime::clock::uptime_ms;
+
 use super::Shared;
-use crate::clock::uptime_ms;
-use crate::shadow_policy::{DELIVERY_LEASE, has_delivery_lease};
 
 const INTERVAL: Duration = Duration::from_millis(100);
 /// No other node can take over messages.

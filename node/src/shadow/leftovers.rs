@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use posthouse_policy::shadow::{DELIVERY_LEASE, keeps_copies};
+use posthouse_policy::state::{ShadowAssignment, Versioned};
 use posthouse_proto::v1 as pb;
 use tokio::time::Instant;
 
 use super::Shared;
 use super::takeover::{FETCHED_AT_ONCE, PAGE_TIMEOUT, TakeoverError};
-use crate::shadow_policy::{DELIVERY_LEASE, keeps_copies};
 use crate::spool::{CopyOwner, MessageFate, MessageId, SpoolError};
-use crate::state::{ShadowAssignment, Versioned};
 
 /// The assignments of all nodes.
 type Shadowed = BTreeMap<u64, Versioned<ShadowAssignment>>;

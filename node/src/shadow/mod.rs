@@ -1,5 +1,5 @@
 //! Copies of accepted messages on a second node, and takeovers of lost nodes. `spool` stores copies, and
-//! `crate::shadow_policy` decides which node has them; this module moves them between nodes and proposes the decisions.
+//! `posthouse_policy::shadow` decides which node has them; this module moves them between nodes and proposes the decisions.
 //!
 //! It never delivers a message. The queue asks it for the delivery lease before it ends one that another node may have.
 
@@ -19,17 +19,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
+use posthouse_policy::state::{ClusterState, Command};
+use posthouse_runtime::clock::uptime_ms;
+use posthouse_runtime::shutdown::Scope;
 use tokio::sync::Notify;
 
 pub use lease::Lease;
 pub use receiver::ShadowService;
 
-use crate::clock::uptime_ms;
 use crate::queue::QueueHandle;
 use crate::raft::RaftHandle;
-use crate::shutdown::Scope;
 use crate::spool::{CopyOwner, MessageId, Spool, SpoolError};
-use crate::state::{ClusterState, Command};
 use crate::tls::Dialer;
 
 /// Messages accepted with one copy although a second node should have one.
@@ -298,11 +298,11 @@ impl Shared {
 
     /// Proposes a change of copies. Returns false if it was refused, because another one came first, and never takes
     /// effect.
-    async fn propose(&self, state: &ClusterState, primary: u64, change: crate::state::Change) -> bool {
+    async fn propose(&self, state: &ClusterState, primary: u64, change: posthouse_policy::state::Change) -> bool {
         let command = Command {
             who: format!("node:{}", self.deps.raft.node_name()),
             from: String::new(),
-            at_ms: crate::clock::now_ms(),
+            at_ms: posthouse_runtime::clock::now_ms(),
             reason: String::new(),
             if_revision: Some(state.shadow_revision(primary)),
             accept_risk: false,
@@ -312,7 +312,7 @@ impl Shared {
             Ok(committed) => {
                 // Otherwise the same change would be proposed again.
                 self.deps.raft.await_published(committed.revision, Duration::from_secs(1)).await;
-                if let crate::state::Outcome::Refused(refusal) = committed.outcome {
+                if let posthouse_policy::state::Outcome::Refused(refusal) = committed.outcome {
                     tracing::debug!(cause = refusal.cause, "a change of copies was refused");
                     return false;
                 }

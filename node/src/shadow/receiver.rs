@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use posthouse_policy::shadow::keeps_copies;
+use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_server::{Shadow, ShadowServer};
 use tokio::sync::{mpsc, oneshot};
@@ -14,9 +16,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::wire::{self, MESSAGE_BYTES_MAX};
 use super::{Shadows, Shared};
 use crate::pki::{PeerIdentity, PeerInfo};
-use crate::shadow_policy::keeps_copies;
 use crate::spool::{CopyOwner, FrameStream, MessageId, SpoolError};
-use crate::state::ClusterState;
 
 /// How long the state may need to arrive that names this node.
 const STATE_WAIT: Duration = Duration::from_secs(3);

@@ -4,8 +4,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use posthouse_policy::shadow::DELIVERY_LEASE;
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_client::ShadowClient;
+use posthouse_runtime::clock::uptime_ms;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -13,8 +15,6 @@ use tonic::transport::Channel;
 
 use super::wire::{self, MESSAGE_BYTES_MAX};
 use super::{Shared, compare};
-use crate::clock::uptime_ms;
-use crate::shadow_policy::DELIVERY_LEASE;
 use crate::spool::CopyLink;
 
 /// Time for connecting, and for the first reply.

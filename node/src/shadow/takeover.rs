@@ -7,16 +7,16 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use metrics::counter;
+use posthouse_policy::shadow::{TakeoverTimer, has_lost_disk, keeps_copies, wants_copies};
+use posthouse_policy::state::{Change, ClusterState};
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_client::ShadowClient;
+use posthouse_runtime::clock::uptime_ms;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use super::{Shared, TAKEN_OVER_TOTAL, wire};
-use crate::clock::uptime_ms;
-use crate::shadow_policy::{TakeoverTimer, has_lost_disk, keeps_copies, wants_copies};
 use crate::spool::{CopyEntry, CopyOwner, MessageFate, MessageId, SpoolError};
-use crate::state::{Change, ClusterState};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long messages that were taken over stay queued while next hops may still reply to what they got. New messages

@@ -5,11 +5,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::{ForwardPath, ReversePath};
 use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
-
-use crate::clock::now_ms;
-use crate::mail::{ForwardPath, ReversePath};
 
 pub(super) struct Maildir {
     root: PathBuf,

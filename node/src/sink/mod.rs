@@ -11,14 +11,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_smtp::mail::{EnhancedCode, ForwardPath, Reply, ReversePath, reply};
+use posthouse_smtp::smtp::session::{Action, AuthOutcome, Session, SessionConfig, Verdict};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::mail::{EnhancedCode, ForwardPath, Reply, ReversePath, reply};
-use crate::shutdown::{Scope, run_blocking};
-use crate::smtp::session::{Action, AuthOutcome, Session, SessionConfig, Verdict};
 use maildir::{Delivery, Maildir};
 
 /// Connections at the same time.

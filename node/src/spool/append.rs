@@ -5,6 +5,8 @@
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use posthouse_policy::connector::ShadowPolicy;
+use posthouse_runtime::shutdown::run_blocking;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -16,8 +18,6 @@ use super::large_body::{BATCHED_CHUNKS_MAX, COMPACTION_WAIT_MAX, LargeBody, inge
 use super::record::BodyHasher;
 use super::store::Store;
 use super::{MessageId, MessageRecord, NewMessage, SpoolError};
-use crate::connector::ShadowPolicy;
-use crate::shutdown::run_blocking;
 
 /// Size of a chunk, and the most content that a session keeps in memory.
 pub const CHUNK_BYTES: usize = 256 * 1024;

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
+use posthouse_smtp::mail::{Domain, ReversePath};
 use smallvec::SmallVec;
 
 use super::MessageId;
 use super::record::{MessageRecord, Recipient, Redirect};
-use crate::mail::{Domain, ReversePath};
 
 /// A message to be queued: the part of its record that the queue keeps in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]

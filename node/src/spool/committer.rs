@@ -369,7 +369,7 @@ fn write(
     }
     totals.count(&store.counters, metrics);
     if !recent.is_empty() {
-        let now_ms = crate::clock::uptime_ms();
+        let now_ms = posthouse_runtime::clock::uptime_ms();
         let mut cache = store.recent();
         recent.into_iter().for_each(|(record, body)| cache.insert(record, body, now_ms));
     }

@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
+use posthouse_policy::connector::ShadowPolicy;
+
 use super::tests::{new_message, open, outcome, read, update};
 use super::*;
-use crate::connector::ShadowPolicy;
 
 /// The first spool is that of node 1.
 pub(super) const OWNER: CopyOwner = CopyOwner { node_id: 1, epoch: 1 };

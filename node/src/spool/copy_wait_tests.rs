@@ -5,12 +5,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use posthouse_policy::connector::ShadowPolicy;
 use tokio::time::{Instant, timeout};
 
 use super::copy_tests::{copy, copy_until, open_second, send};
 use super::tests::{new_message, open};
 use super::*;
-use crate::connector::ShadowPolicy;
 
 /// Long enough to notice an answer that comes too early.
 const MOMENT: Duration = Duration::from_millis(200);

@@ -10,9 +10,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use posthouse_smtp::mail::Domain;
+
 use super::tests::{copy_dir, open, outcome, read, store_message, update};
 use super::*;
-use crate::mail::Domain;
 
 /// Random numbers from a seed that is printed (xorshift64).
 struct Dice(u64);
@@ -21,7 +22,8 @@ impl Dice {
     fn seeded() -> Self {
         let given = std::env::var("POSTHOUSE_SEED").ok().and_then(|text| text.parse().ok());
         let is_full = std::env::var_os("POSTHOUSE_TEST_FULL").is_some();
-        let seed: u64 = given.unwrap_or_else(|| if is_full { crate::clock::now_ms().unsigned_abs() } else { 1 });
+        let seed: u64 =
+            given.unwrap_or_else(|| if is_full { posthouse_runtime::clock::now_ms().unsigned_abs() } else { 1 });
         println!("DAMAGE: seed {seed} (POSTHOUSE_SEED={seed} rolls the same again)");
         Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
     }
@@ -400,7 +402,7 @@ async fn a_damaged_blob_does_not_fail_compactions() {
     store_message(&spool, b"another", &["a@x.example"]).await;
     // Nothing was discarded, so after its release the message has the same damaged content.
     let damaged = report.quarantined[0].id;
-    assert!(spool.resolve_quarantined(damaged, crate::clock::now_ms(), true, "admin").await.unwrap());
+    assert!(spool.resolve_quarantined(damaged, posthouse_runtime::clock::now_ms(), true, "admin").await.unwrap());
     let read = read(&spool, damaged).await;
     assert!(
         matches!(&read, Err(SpoolError::Damaged { reason, .. }) if reason.contains("checksum is wrong")),

@@ -2,12 +2,12 @@
 //! or deleted there stays so.
 #![allow(clippy::unwrap_used)]
 
+use posthouse_policy::connector::ShadowPolicy;
 use tempfile::{TempDir, tempdir};
 
 use super::copy_tests::{OWNER, copy, copy_until, open_second, send};
 use super::tests::{NOW, open, outcome, read, update};
 use super::*;
-use crate::connector::ShadowPolicy;
 
 /// Two spools, and a message that the first has copied to the second.
 struct Copied {

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use posthouse_runtime::shutdown::run_blocking;
 use rocksdb::{DBCompressionType, IngestExternalFileOptions, Options, SstFileWriter};
 use tokio::time::Instant;
 
 use super::store::{BODY, Store, chunk_key};
 use super::{MessageId, SpoolError};
-use crate::shutdown::run_blocking;
 
 /// Chunks of a message that are written in normal batches, 1 MiB in all. A file costs several syncs, which is too much
 /// for a small message.

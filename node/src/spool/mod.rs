@@ -60,6 +60,7 @@ mod write_batch;
 use std::path::Path;
 use std::sync::Arc;
 
+use posthouse_runtime::shutdown::{Scope, run_blocking};
 use tokio::sync::oneshot;
 
 pub use append::{Append, CHUNK_BYTES};
@@ -92,7 +93,6 @@ pub(crate) use record::cut;
 
 use crate::disk::wal_backup::WalBackup;
 use crate::disk::watermark::{self, Watermark};
-use crate::shutdown::{Scope, run_blocking};
 use change::{Answer, Change};
 use committer::Committer;
 use store::Store;
@@ -156,14 +156,14 @@ impl Spool {
     /// Starts a new message.
     #[must_use]
     pub fn begin(&self) -> Append {
-        let id = self.ids.next(crate::clock::now_ms());
+        let id = self.ids.next(posthouse_runtime::clock::now_ms());
         Append::new(id, Arc::clone(&self.store), Arc::clone(&self.committer))
     }
 
     /// An id between those of all messages so far and all future ones.
     #[must_use]
     pub fn now(&self) -> MessageId {
-        self.ids.next(crate::clock::now_ms())
+        self.ids.next(posthouse_runtime::clock::now_ms())
     }
 
     /// Takes messages that the queue does not have yet: those committed since the last call and, after a start, one

@@ -9,13 +9,13 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
+use posthouse_runtime::shutdown::run_blocking;
 use rocksdb::{IteratorMode, ReadOptions, WriteBatch};
 
 use super::message_update::MessageUpdate;
 use super::record::Held;
 use super::store::{BODY, ID_BYTES, META, QUARANTINE, Store, chunk_key, id_of, key};
 use super::{Arrival, MessageId, MessageRecord, Spool, SpoolError, TrackingEvent, TrackingEventKind};
-use crate::shutdown::run_blocking;
 
 /// A quarantined message.
 #[derive(Clone, Debug, PartialEq, Eq)]

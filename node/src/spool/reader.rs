@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
+use posthouse_runtime::shutdown::run_blocking;
+
 use super::record::BodyHasher;
 use super::store::Store;
 use super::{MessageId, MessageRecord, SpoolError};
-use crate::shutdown::run_blocking;
 
 /// A message that is opened for reading.
 pub struct StoredMessage {

@@ -29,12 +29,12 @@ pub(super) struct RecentCache {
 struct CachedMessage {
     record: Arc<MessageRecord>,
     body: Option<Vec<u8>>,
-    /// [`crate::clock::uptime_ms`] at its commit.
+    /// [`posthouse_runtime::clock::uptime_ms`] at its commit.
     since_ms: u64,
 }
 
 impl RecentCache {
-    /// Adds a message of one chunk if there is room. `now_ms` is [`crate::clock::uptime_ms`].
+    /// Adds a message of one chunk if there is room. `now_ms` is [`posthouse_runtime::clock::uptime_ms`].
     pub(super) fn insert(&mut self, record: Arc<MessageRecord>, body: Vec<u8>, now_ms: u64) {
         let (id, kept) = (record.id, CachedMessage { record, body: Some(body), since_ms: now_ms });
         self.evict_old(now_ms, EVICTED_PER_INSERT);

@@ -5,13 +5,13 @@
 
 use std::net::IpAddr;
 
+use posthouse_policy::connector::ShadowPolicy;
+use posthouse_smtp::mail::{
+    BodyType, Domain, Envelope, EnvelopeRecipient, ForwardPath, Notify, OriginalRecipient, Ret, ReversePath, TlsDemand,
+};
 use serde::{Deserialize, Serialize};
 
 use super::MessageId;
-use crate::connector::ShadowPolicy;
-use crate::mail::{
-    BodyType, Domain, Envelope, EnvelopeRecipient, ForwardPath, Notify, OriginalRecipient, Ret, ReversePath, TlsDemand,
-};
 
 /// First byte of a stored record. Other values are refused.
 pub const RECORD_FORMAT: u8 = 1;

@@ -7,6 +7,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use posthouse_runtime::shutdown::run_blocking;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -16,7 +17,6 @@ use super::frame::{Frame, FrameBuilder, FrameStream};
 use super::frame_queue::{REQUIRED_COPY_WAIT_MAX, Released, RequiredCopy, Settled, Ticket};
 use super::store::Store;
 use super::{Arrival, CopyMark, MessageId, MessageRecord, Spool, SpoolError};
-use crate::shutdown::run_blocking;
 
 /// Records read at once to find messages or copies.
 const PAGE_ENTRIES: usize = 1_000;
@@ -127,7 +127,7 @@ impl Store {
     pub(super) fn may_be_copied(&self, id: MessageId) -> Result<bool, SpoolError> {
         /// Longer than a message takes to arrive.
         const ARRIVAL_MAX_MS: i64 = 3_600_000;
-        let is_young = crate::clock::now_ms().saturating_sub(id.made_at_ms()) < ARRIVAL_MAX_MS;
+        let is_young = posthouse_runtime::clock::now_ms().saturating_sub(id.made_at_ms()) < ARRIVAL_MAX_MS;
         Ok(!self.is_own_id(id) && is_young || self.is_arriving(id) || !self.copy_owners(id)?.is_empty())
     }
 }

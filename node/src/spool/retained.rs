@@ -8,6 +8,9 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use posthouse_policy::connector::ShadowPolicy;
+use posthouse_runtime::shutdown::run_blocking;
+use posthouse_smtp::mail::{AddressFilter, Envelope, EnvelopeRecipient, ForwardPath};
 use rocksdb::{Direction, IteratorMode, ReadOptions, WriteBatch};
 
 use super::store::{BODY, ID_BYTES, RETAINED, Store, chunk_key, id_of, key};
@@ -16,9 +19,6 @@ use super::{
     MessageId, MessageRecord, MessageUpdate, NewMessage, RecipientState, Spool, SpoolError, TrackingEvent,
     TrackingEventKind, TrackingFilter, TrackingStatus, reader,
 };
-use crate::connector::ShadowPolicy;
-use crate::mail::{AddressFilter, Envelope, EnvelopeRecipient, ForwardPath};
-use crate::shutdown::run_blocking;
 
 /// Messages resent at the same time. Free space is checked for that many at once.
 pub const RESENDS_MAX: usize = 16;

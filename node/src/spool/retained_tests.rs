@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::AddressFilter;
+
 use super::tests::{open, outcome, read, store_message, update};
 use super::*;
-use crate::clock::now_ms;
-use crate::mail::AddressFilter;
 
 const DAY: RetentionLimits = RetentionLimits { age: Duration::from_secs(24 * 3600), bytes: 1 << 30 };
 const ALWAYS: (i64, i64) = (0, i64::MAX);

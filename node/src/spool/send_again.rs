@@ -4,6 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::run_blocking;
+
 use super::change::{Change, CopyToSend};
 use super::copies::{CopyOwner, StoredCopy};
 use super::frame::FinishedMessage;
@@ -11,8 +14,6 @@ use super::frame_queue::{AGAIN_BYTES_MAX, REQUIRED_COPY_WAIT_MAX};
 use super::record::BodyHasher;
 use super::store::Store;
 use super::{CHUNK_BYTES, CopyPart, MessageId, MessageRecord, Spool, SpoolError};
-use crate::clock::now_ms;
-use crate::shutdown::run_blocking;
 
 /// How long a chunk waits for room in the connection.
 const CHUNK_WAIT_MAX: Duration = REQUIRED_COPY_WAIT_MAX;

@@ -6,10 +6,11 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use posthouse_policy::connector::ShadowPolicy;
+use posthouse_smtp::mail::{Domain, Envelope, ForwardPath, ReversePath};
+
 use super::large_body::{LargeBody, ingest_with_retry};
 use super::*;
-use crate::connector::ShadowPolicy;
-use crate::mail::{Domain, Envelope, ForwardPath, ReversePath};
 
 pub(super) const NOW: i64 = 1_795_000_000_000;
 
@@ -32,7 +33,7 @@ pub(super) fn new_message(recipients: &[&str]) -> NewMessage {
         header_sender: String::new(),
         shadow: ShadowPolicy::Off,
         size: 0,
-        received_at_ms: crate::clock::now_ms(),
+        received_at_ms: posthouse_runtime::clock::now_ms(),
     }
 }
 
@@ -735,8 +736,8 @@ async fn quarantined_messages_are_released_or_deleted() {
     for index in 0..3_u8 {
         let id = store_message(&spool, &vec![index; 300_000], &["a@x.example"]).await;
         assert!(
-            !spool.record_crash(id, crate::clock::now_ms()).await.unwrap()
-                && spool.record_crash(id, crate::clock::now_ms()).await.unwrap()
+            !spool.record_crash(id, posthouse_runtime::clock::now_ms()).await.unwrap()
+                && spool.record_crash(id, posthouse_runtime::clock::now_ms()).await.unwrap()
         );
         ids.push(id);
     }
@@ -746,18 +747,20 @@ async fn quarantined_messages_are_released_or_deleted() {
     assert_eq!(aside.iter().map(|message| message.id).collect::<Vec<_>>(), ids);
     assert!(aside[0].reason.contains("crashed") && aside[0].record.as_ref().unwrap().length == 300_000, "{aside:?}");
 
-    assert!(spool.resolve_quarantined(ids[0], crate::clock::now_ms(), true, "admin: mended").await.unwrap());
-    assert!(spool.resolve_quarantined(ids[1], crate::clock::now_ms(), false, "admin: junk").await.unwrap());
+    assert!(
+        spool.resolve_quarantined(ids[0], posthouse_runtime::clock::now_ms(), true, "admin: mended").await.unwrap()
+    );
+    assert!(spool.resolve_quarantined(ids[1], posthouse_runtime::clock::now_ms(), false, "admin: junk").await.unwrap());
     for (id, goes_on) in [(ids[0], true), (ids[1], false), (MessageId(1), true)] {
         assert!(
-            !spool.resolve_quarantined(id, crate::clock::now_ms(), goes_on, "again").await.unwrap(),
+            !spool.resolve_quarantined(id, posthouse_runtime::clock::now_ms(), goes_on, "again").await.unwrap(),
             "it is decided"
         );
     }
     assert_eq!(spool.take_arrivals().await.unwrap()[0].id, ids[0]);
     assert_eq!((spool.stats().messages, spool.stats().bytes, spool.stats().quarantined), (1, 300_000, 1));
     assert!(
-        !spool.record_crash(ids[0], crate::clock::now_ms()).await.unwrap(),
+        !spool.record_crash(ids[0], posthouse_runtime::clock::now_ms()).await.unwrap(),
         "it has as many tries as any other message"
     );
     drop(spool);

@@ -7,10 +7,10 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use posthouse_smtp::mail::{AddressFilter, ReversePath, subject_has};
 use serde::{Deserialize, Serialize};
 
 use super::{MessageId, MessageRecord, RecipientState};
-use crate::mail::{AddressFilter, ReversePath, subject_has};
 
 /// Events per message. Further ones are dropped, except those that end the message or a recipient.
 pub const EVENTS_PER_MESSAGE_MAX: u16 = 200;

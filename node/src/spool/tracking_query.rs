@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use posthouse_runtime::shutdown::run_blocking;
 use rocksdb::{Direction, IteratorMode, ReadOptions};
 
 use super::store::{ID_BYTES, Store, TRACKING, id_of, key};
 use super::tracking::{TrackingHead, TrackingStep};
 use super::{MessageId, Spool, SpoolError, TrackingFilter, TrackingRecord};
-use crate::shutdown::run_blocking;
 
 /// Time spent on one page. Another node that asked for it gives up after five seconds.
 const PAGE_TIME: Duration = Duration::from_secs(1);

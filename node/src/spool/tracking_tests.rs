@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use posthouse_smtp::mail::AddressFilter;
+
 use super::tests::{NOW, new_message, open, outcome, store_message, update};
 use super::tracking_query::TrackingScan;
 use super::*;
-use crate::mail::AddressFilter;
 
 fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
@@ -74,7 +75,7 @@ async fn tracking_is_searchable_by_every_field() {
     );
     assert_eq!(count(TrackingFilter { client: Some((ip("::"), ip("ffff::"))), ..TrackingFilter::default() }).await, 0);
     assert_eq!(count(TrackingFilter { limit: 1, ..TrackingFilter::default() }).await, 1);
-    let later = crate::clock::now_ms() + 60_000;
+    let later = posthouse_runtime::clock::now_ms() + 60_000;
     assert_eq!(count(TrackingFilter { since_ms: Some(later), ..TrackingFilter::default() }).await, 0);
 }
 
@@ -85,7 +86,7 @@ async fn tracking_time_is_the_end_of_arrival() {
     let append = spool.begin();
     let id = append.id();
     tokio::time::sleep(Duration::from_millis(20)).await;
-    let since_ms = Some(crate::clock::now_ms());
+    let since_ms = Some(posthouse_runtime::clock::now_ms());
     append.commit(new_message(&["a@x.example"])).await.unwrap();
     let found = spool.search_tracking(TrackingFilter { since_ms, ..TrackingFilter::default() }).await.unwrap();
     assert_eq!(found.iter().map(|record| record.id).collect::<Vec<_>>(), [id]);
@@ -132,7 +133,7 @@ async fn a_search_continues_on_the_next_page() {
 async fn an_export_has_every_event_once() {
     let dir = tempfile::tempdir().unwrap();
     let (spool, _) = open(dir.path()).await;
-    let began = crate::clock::now_ms();
+    let began = posthouse_runtime::clock::now_ms();
     let mut appends = tokio::task::JoinSet::new();
     for _ in 0..1_100 {
         let append = spool.begin();
@@ -192,10 +193,10 @@ async fn an_export_allows_for_a_clock_set_back() {
     let dir = tempfile::tempdir().unwrap();
     let (spool, _) = open(dir.path()).await;
     // The clock was two hours ahead until now. Ids always grow.
-    let began = crate::clock::now_ms();
+    let began = posthouse_runtime::clock::now_ms();
     spool.ids.next(began + 2 * 3_600_000);
     let id = store_message(&spool, b"message", &["a@x.example"]).await;
-    let until = crate::clock::now_ms() + 1;
+    let until = posthouse_runtime::clock::now_ms() + 1;
     for (window, messages) in [((began, until), vec![id]), ((until, until + 24 * 3_600_000), vec![])] {
         let page = spool.export_tracking(TrackingFilter::default(), window, None).await.unwrap();
         assert_eq!(page.messages.iter().map(|message| message.id).collect::<Vec<_>>(), messages);
@@ -249,15 +250,15 @@ async fn tracking_is_bounded() {
     let bytes = |spool: &Spool| spool.store.counters.tracking_bytes.load(Ordering::Relaxed);
     let all = bytes(&spool);
     let limit = |bytes| TrackingLimits { bytes, ..TrackingLimits::default() };
-    upkeep::prune_tracking(&spool.store, crate::clock::now_ms(), limit(all)).unwrap();
+    upkeep::prune_tracking(&spool.store, posthouse_runtime::clock::now_ms(), limit(all)).unwrap();
     assert_eq!((spool.stats().tracked, bytes(&spool)), (10, all), "nothing is too much");
     let head = spool.store.db.get_cf(&spool.store.family("trace").unwrap(), ids[0].0.to_be_bytes()).unwrap().unwrap();
     let each = head.len() as u64 + 8;
-    upkeep::prune_tracking(&spool.store, crate::clock::now_ms(), limit(all - each * 7)).unwrap();
+    upkeep::prune_tracking(&spool.store, posthouse_runtime::clock::now_ms(), limit(all - each * 7)).unwrap();
     let left: Vec<_> =
         spool.search_tracking(TrackingFilter::default()).await.unwrap().iter().map(|record| record.id).collect();
     assert_eq!(left, vec![ids[9], ids[8], ids[7]]);
-    let late = crate::clock::now_ms() + 31 * 24 * 3600 * 1000;
+    let late = posthouse_runtime::clock::now_ms() + 31 * 24 * 3600 * 1000;
     upkeep::prune_tracking(&spool.store, late, TrackingLimits::default()).unwrap();
     assert_eq!(bytes(&spool), 0);
     assert!(spool.search_tracking(TrackingFilter::default()).await.unwrap().is_empty());

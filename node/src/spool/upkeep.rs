@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
+use posthouse_runtime::shutdown::run_blocking;
 use rocksdb::{CompactOptions, IteratorMode, WriteBatch};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -16,7 +17,6 @@ use super::store::{BODY, ID_BYTES, META, Store, TRACKING, chunk_key, id_of, key}
 use super::tracking::{TrackingLimits, entry_bytes};
 use super::write_batch::PROBE;
 use super::{MessageId, SpoolError};
-use crate::shutdown::run_blocking;
 
 const INTERVAL: Duration = Duration::from_secs(60);
 /// The interval while the disk is short of space that can be freed.
@@ -53,12 +53,12 @@ pub(super) async fn run(store: Weak<Store>, wanted: Arc<Notify>, limits: Trackin
             if !is_wanted && since < INTERVAL && !(since >= SHORT_INTERVAL && can_relieve(&store)) {
                 return false;
             }
-            while store.recent().evict_old(crate::clock::uptime_ms(), EVICTED_AT_ONCE) {}
+            while store.recent().evict_old(posthouse_runtime::clock::uptime_ms(), EVICTED_AT_ONCE) {}
             let limits = TrackingLimits { bytes: limits.bytes.min(store.plan.tracking_bytes_max()), ..limits };
-            if let Err(error) = prune_tracking(&store, crate::clock::now_ms(), limits) {
+            if let Err(error) = prune_tracking(&store, posthouse_runtime::clock::now_ms(), limits) {
                 tracing::warn!(%error, "old message tracking was not deleted");
             }
-            if let Err(error) = store.prune_retained(crate::clock::now_ms(), store.free_bytes()) {
+            if let Err(error) = store.prune_retained(posthouse_runtime::clock::now_ms(), store.free_bytes()) {
                 tracing::warn!(%error, "old retained messages were not deleted");
             }
             let free = store.free_bytes();

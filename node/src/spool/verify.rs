@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use posthouse_runtime::shutdown::run_blocking;
 use rocksdb::WriteBatch;
 use tokio::sync::oneshot;
 
@@ -17,7 +18,6 @@ use super::recover::scan_options;
 use super::store::{BODY, ID_BYTES, META, QUARANTINE, Store, TRACKING, chunk_key, id_of, key};
 use super::tracking::entry_bytes;
 use super::{MessageId, MessageRecord, QuarantineEntry, SpoolError};
-use crate::shutdown::run_blocking;
 
 /// Time for one page. The pause after it is as long.
 const PAGE_TIME: Duration = Duration::from_millis(20);
@@ -74,7 +74,7 @@ impl Verifier {
     /// Through the committer, which may be changing the message.
     async fn move_to_quarantine(&self, message: &QuarantineEntry) -> Option<bool> {
         let (done, answer) = oneshot::channel();
-        let (id, reason, at_ms) = (message.id, message.reason.clone(), crate::clock::now_ms());
+        let (id, reason, at_ms) = (message.id, message.reason.clone(), posthouse_runtime::clock::now_ms());
         let committer = self.committer.upgrade()?;
         let sent = committer.send(Change::Quarantine { id, at_ms, reason, done }).await;
         // Dropping the last handle blocks until the committer has ended.

@@ -5,11 +5,11 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use posthouse_runtime::shutdown::run_blocking;
 use rocksdb::WriteBatch;
 
 use super::store::Store;
 use crate::disk;
-use crate::shutdown::run_blocking;
 
 /// Delay after a start, when other writes are more urgent.
 const DELAY: Duration = Duration::from_secs(60);

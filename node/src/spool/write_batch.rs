@@ -614,7 +614,7 @@ impl<'a> BatchBuilder<'a> {
         events: Vec<TrackingEvent>,
     ) -> Result<(), SpoolError> {
         // Steps sort by time, also across restarts: the sequence is the time in microseconds, and always grows.
-        let now = u64::try_from(crate::clock::now_ms()).unwrap_or(0).saturating_mul(1000);
+        let now = u64::try_from(posthouse_runtime::clock::now_ms()).unwrap_or(0).saturating_mul(1000);
         *self.last_step = now.max(self.last_step.saturating_add(1));
         let value = to_json(&TrackingStep { status, events })?;
         let stored = step_key(id, *self.last_step);

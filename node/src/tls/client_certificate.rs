@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::credential::{ClientCertificate, X500Name};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
@@ -17,7 +18,6 @@ use x509_parser::prelude::{AttributeTypeAndValue, FromDer, GeneralName, X509Cert
 use super::device::Provider;
 use super::handshake_facts::note_client_is_proven;
 use super::{TlsError, provider};
-use crate::credential::{ClientCertificate, X500Name};
 
 /// Requests a certificate, requires none, and accepts any. A certificate counts only if
 /// [`super::HandshakeFacts::client_is_proven`].

@@ -5,6 +5,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use posthouse_policy::state::{
+    Certificate, CertificateName, ClusterState, Objects, SealedSecret, StateView, Versioned,
+};
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -16,7 +19,6 @@ use super::client_certificate::AnyClient;
 use super::handshake_facts::note_server_key;
 use super::{TlsError, provider};
 use crate::pki::{DataKey, PkiError, SUBMISSION_CERTIFICATE_NAME};
-use crate::state::{Certificate, CertificateName, ClusterState, Objects, SealedSecret, StateView, Versioned};
 
 /// Configurations kept. Beyond this number they are built for each connection.
 const CONFIGS_MAX: usize = 1024;

@@ -1,10 +1,10 @@
 //! Creates certificates for devices that the cluster's own authority signs.
 
+use posthouse_policy::state::Certificate;
 use time::OffsetDateTime;
 
 use super::certificate_context;
 use crate::pki::{Authority, DataKey, PkiError, certificate_details};
-use crate::state::Certificate;
 
 /// Creates the certificate `name` for the host names and addresses in `names`, with a new private key, which is sealed.
 ///

@@ -3,6 +3,8 @@
 
 use std::io::{Read, Write};
 
+use posthouse_policy::credential::{CertificatePattern, X500Name};
+use posthouse_policy::state::{Certificate, ClusterState, Settings, StateView, Versioned};
 use posthouse_runtime::certificate_rule::verifier;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{PrivateKeyDer, UnixTime};
@@ -12,9 +14,7 @@ use time::OffsetDateTime;
 
 use super::handshake_facts::sync_with_handshake_facts;
 use super::*;
-use crate::credential::{CertificatePattern, X500Name};
 use crate::pki::{Authority, DataKey, IdentityRole, IssuedKey, certificate_details};
-use crate::state::{Certificate, ClusterState, Settings, StateView, Versioned};
 
 struct House {
     authority: Authority,

@@ -7,9 +7,10 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use posthouse_policy::connector::RemoteIpRange;
+use posthouse_smtp::smtp::Leniency;
+
 use super::{Usage, UsageKey};
-use crate::connector::RemoteIpRange;
-use crate::smtp::Leniency;
 
 /// The first line, before the time at which counting began.
 const HEADER: &str = "posthouse-usage 1 ";

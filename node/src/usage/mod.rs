@@ -15,11 +15,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
+use posthouse_policy::connector::RemoteIpRange;
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_smtp::smtp::Leniency;
 
-use crate::clock::now_ms;
-use crate::connector::RemoteIpRange;
-use crate::shutdown::{Scope, run_blocking};
-use crate::smtp::Leniency;
 use file::UsageFile;
 use table::UsageTable;
 

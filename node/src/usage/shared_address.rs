@@ -8,9 +8,8 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use posthouse_policy::connector::RemoteIpRange;
 use serde::{Deserialize, Serialize};
-
-use crate::connector::RemoteIpRange;
 
 /// Names, and senders, within a day from which an address counts as shared. A single device, or a server with a few
 /// services, has fewer.

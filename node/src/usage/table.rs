@@ -5,10 +5,11 @@ use std::net::IpAddr;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use posthouse_policy::connector::RemoteIpRange;
+use posthouse_smtp::smtp::Leniency;
+
 use super::file::UsageRecord;
 use super::{LeniencyKey, Usage, UsageKey, secs};
-use crate::connector::RemoteIpRange;
-use crate::smtp::Leniency;
 
 /// Leniency entries at most. When there are more, the tenth that was not needed for the longest time is removed.
 pub(super) const LENIENCIES_MAX: usize = 20_000;

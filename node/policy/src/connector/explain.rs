@@ -6,6 +6,8 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use posthouse_smtp::mail::{ForwardPath, Reply, ReversePath, reply};
+
 use super::parameters::ReceiveConnector;
 use super::permission::{
     Client, CredentialFacts, Decision, Domains, Reason, Standing, Verdict, addressee, decide_auth, decide_mail,
@@ -14,7 +16,6 @@ use super::permission::{
 use super::recipient_domain::RecipientDomainPattern;
 use super::rights::{PermissionGroup, Principal, Rights};
 use super::table::{Candidate, CandidateResult, ConnectorTable, Match};
-use crate::mail::{ForwardPath, Reply, ReversePath, reply};
 
 /// RFC 5321 §4.5.4.2: SMTP.
 pub const SMTP_PORT: u16 = 25;
@@ -389,11 +390,11 @@ pub fn quoted(word: &str) -> String {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use posthouse_smtp::mail::Domain;
     use proptest::prelude::*;
 
     use super::*;
     use crate::connector::{AllowlistRange, AuthMechanism, DomainKind, GrantedRight, PermissionGroup, SenderRule};
-    use crate::mail::Domain;
 
     struct Corp;
 

@@ -1,8 +1,9 @@
 //! The connection and message rate limits of a connector, and the reply when one is reached. [`super::ClusterCounts`]
 //! counts connections and messages across the cluster.
 
+use posthouse_smtp::mail::{Reply, reply};
+
 use super::parameters::ReceiveConnector;
-use crate::mail::{Reply, reply};
 
 /// Which limit was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

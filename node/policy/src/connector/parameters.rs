@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use posthouse_smtp::mail::ReversePath;
 use serde::{Deserialize, Serialize};
 
 use super::binding::Binding;
@@ -15,7 +16,6 @@ use super::receive_check::ConnectorError;
 use super::recipient_domain::RecipientDomainPattern;
 use super::rights::{AuthMechanism, GrantedRight, PermissionGroup};
 use super::switches::{Leniency, MessageRateSource, ProtocolLoggingLevel, ShadowPolicy, SizeMode};
-use crate::mail::ReversePath;
 
 const MIB: u64 = 1024 * 1024;
 const DAY_SECS: u64 = 24 * 60 * 60;

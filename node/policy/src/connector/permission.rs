@@ -18,13 +18,13 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use posthouse_smtp::mail::{Domain, ForwardPath, Mailbox, Reply, ReversePath, reply};
 use serde::{Deserialize, Serialize};
 
 use super::parameters::ReceiveConnector;
 use super::reserved::{Unroutable, unroutable};
 use super::rights::{Principal, Right, Rights, effective_rights};
 use super::sender::SenderRule;
-use crate::mail::{Domain, ForwardPath, Mailbox, Reply, ReversePath, reply};
 
 /// The type of an accepted domain, as in Exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -5,10 +5,10 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use posthouse_smtp::mail::{AddressError, Domain, Mailbox, ReversePath};
 use serde::{Deserialize, Serialize};
 
 use super::{RemoteIpRange, SmartHost};
-use crate::mail::{AddressError, Domain, Mailbox, ReversePath};
 
 /// A queue rule. If several match a message, the newest decides.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,10 +1,11 @@
 //! The default connectors of a new cluster, and questions about a receive connector that depend on several parameters.
 
+use posthouse_smtp::mail::{Domain, Envelope, EnvelopeRecipient, ForwardPath, Mailbox, Notify, ReversePath};
+
 use super::binding::Binding;
 use super::parameters::ReceiveConnector;
 use super::rights::{AuthMechanism, PermissionGroup, Principal, Right, effective_rights};
 use super::switches::{Leniency, MessageRateSource, ProtocolLoggingLevel};
-use crate::mail::{Domain, Envelope, EnvelopeRecipient, ForwardPath, Mailbox, Notify, ReversePath};
 
 /// Exchange's Client connectors allow 5 messages a minute, which would stop a scanner at its sixth page; its Edge
 /// servers allow 600.

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use posthouse_smtp::mail::Mailbox;
+
 use super::binding::Binding;
 use super::names::{NAME_CHARS_MAX, is_certificate_name, is_host_name, is_object_name};
 use super::parameters::ReceiveConnector;
 use super::rights::{AuthMechanism, PermissionGroup};
-use crate::mail::Mailbox;
 
 /// The most bindings of one connector.
 const BINDINGS_MAX: usize = 64;

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use posthouse_smtp::mail::Domain;
 use serde::{Deserialize, Serialize};
 
 use super::parameters::ReceiveConnector;
-use crate::mail::Domain;
 
 /// A recipient domain of an allow or deny list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

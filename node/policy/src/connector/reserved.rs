@@ -1,8 +1,9 @@
 //! Recipient domains to which no mail can be delivered: reserved names (RFC 2606) and single labels. Refused only if
 //! the connector says so.
 
+use posthouse_smtp::mail::Domain;
+
 use super::parameters::ReceiveConnector;
-use crate::mail::Domain;
 
 /// Why a recipient domain is refused to every client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,10 +4,11 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use posthouse_smtp::mail::{Domain, Envelope, ForwardPath, ReversePath};
+
 use super::receive::add_copy;
 use super::send::{AddressSpace, SendConnector};
 use super::sender::SenderRule;
-use crate::mail::{Domain, Envelope, ForwardPath, ReversePath};
 
 /// The facts of a message that select its route.
 #[derive(Clone, Copy, Debug)]

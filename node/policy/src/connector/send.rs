@@ -5,11 +5,11 @@ use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
+use posthouse_smtp::mail::{Domain, Mailbox};
 use serde::{Deserialize, Serialize};
 
 use super::names::{is_certificate_name, is_host_name, is_object_name};
 use super::{OAuthClient, OAuthError, SenderPattern};
-use crate::mail::{Domain, Mailbox};
 
 /// Exchange's cost of an address space.
 const COST_DEFAULT: u32 = 1;

@@ -3,9 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use posthouse_smtp::mail::{AddressError, Domain, Mailbox, ReversePath};
 use serde::{Deserialize, Serialize};
-
-use crate::mail::{AddressError, Domain, Mailbox, ReversePath};
 
 /// One allowed sender: an address, every address of a domain (`@corp.example`), or any (`*`).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

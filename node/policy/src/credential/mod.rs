@@ -11,6 +11,7 @@ mod x500;
 
 use std::net::IpAddr;
 
+use posthouse_smtp::mail::ReversePath;
 use serde::{Deserialize, Serialize};
 
 pub use cache::{CacheKey, Cached, VERIFY_CACHE_ENTRIES, VerifyCache};
@@ -22,7 +23,6 @@ pub use verifier::{HashError, hash, verify, verify_any, verify_dummy};
 pub use x500::X500Name;
 
 use crate::connector::{CredentialFacts, RemoteIpRange, SenderRule};
-use crate::mail::ReversePath;
 
 /// Most valid passwords of a credential: the old and the new one during a rotation.
 pub const VERIFIERS_MAX: usize = 2;

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use posthouse_smtp::mail::Domain;
+
 use super::administrators;
 use super::authority::put_authority;
 use super::connectors::{
@@ -26,7 +28,6 @@ use super::{
     HISTORY_OBJECTS_PER_CHANGE_MAX, NewCluster, ObjectKey, Objects, Outcome, Refusal, RelayGain, Versioned,
 };
 use crate::connector::SendConnector;
-use crate::mail::Domain;
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq)]

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use posthouse_smtp::mail::Domain;
+use posthouse_smtp::mail::dkim_key::DkimAlgorithm;
 use serde::{Deserialize, Serialize};
 
 use super::apply::{Done, check_revision, delete as delete_object, one, put as put_object};
 use super::refusals::invalid;
 use super::{ClusterState, Command, ObjectKey, Refusal, SealedSecret};
-use crate::mail::Domain;
-use crate::mail::dkim_key::DkimAlgorithm;
 
 /// Most domains with keys.
 const DKIM_DOMAINS_MAX: usize = 1_000;

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
+use posthouse_smtp::mail::Domain;
+
 use super::{AcceptedDomain, ClusterState};
 use crate::connector::RouteTable;
-use crate::mail::Domain;
 
 /// Most domains named in one answer; the others are counted.
 const SHOWN_MAX: usize = 5;

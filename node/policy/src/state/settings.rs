@@ -5,6 +5,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use posthouse_smtp::mail::{AddressError, Mailbox};
 use serde::{Deserialize, Serialize};
 
 use super::apply::{Done, one};
@@ -13,7 +14,6 @@ use super::refusals::{invalid, not_found, revision_moved};
 use super::{ClusterState, Command, ObjectKey, Refusal};
 use crate::connector::RemoteIpRange;
 use crate::health::{PressureSettings, Thresholds, ThresholdsError};
-use crate::mail::{AddressError, Mailbox};
 
 /// Enough for the printers of a site in several /24 networks. A /16 is more often a mistake than intended.
 pub const RELAY_ADDRESSES_MAX_DEFAULT: u64 = 4096;

@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_smtp::mail::{Domain, Mailbox};
+
 use super::connectors::{
     connector_without_postmaster, has_certificate, missing_certificates, own_addresses_that_relay,
     refuse_addresses_that_relay,
@@ -14,7 +16,6 @@ use crate::connector::{
     AllowlistRange, ConnectorTable, DomainKind, Domains, MessageFacts, QueueAction, QueueRule, ReceiveConnector,
     RouteTable, RuledMessage, SendConnector, is_our_postmaster,
 };
-use crate::mail::{Domain, Mailbox};
 
 /// How old this node's copy of the state is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

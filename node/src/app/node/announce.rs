@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_policy::connector::RemoteIpRange;
+use posthouse_policy::state::{Change, Command, KeyHolder, Member, MemberService, Outcome};
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::Scope;
 use tokio::time::Instant;
 
 use super::Node;
 use crate::admin::Context;
-use crate::clock::now_ms;
-use crate::connector::RemoteIpRange;
 use crate::pki::Identity;
-use crate::shutdown::Scope;
-use crate::state::{Change, Command, KeyHolder, Member, MemberService, Outcome};
 
 /// Without contact to a leader for this long, the record here may be older than the leader's.
 const UNHEARD: Duration = Duration::from_secs(5);

@@ -5,9 +5,13 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::Duration;
 
+use posthouse_policy::state::{Command, StateView};
 use posthouse_proto::v1::{
     SeenAddress, SharedAddress, admin_server::AdminServer, front_link_server::FrontLinkServer, join_server::JoinServer,
 };
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_smtp::mail::Domain;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -20,11 +24,9 @@ use crate::admin::{
 };
 use crate::app::identity_renewal::renew_node;
 use crate::app::{AppError, backup, bootstrap, delivery, renewal};
-use crate::clock::now_ms;
 use crate::config::{NodeConfig, ProtocolLogFormat};
 use crate::counts::{Counts, CountsService};
 use crate::inbound::{Inbound, InboundOptions};
-use crate::mail::Domain;
 use crate::pickup::PickupOptions;
 use crate::pki::Identity;
 use crate::protocol_log::{self, ProtocolLog};
@@ -33,9 +35,7 @@ use crate::raft::{LocalFacts, LogLimits, RaftHandle, RaftOptions};
 use crate::refusals::Refusals;
 use crate::sessions::Sessions;
 use crate::shadow::{self, Lease, ShadowDeps, Shadows};
-use crate::shutdown::{Scope, run_blocking};
 use crate::spool::{Spool, SpoolError, TrackingLimits};
-use crate::state::{Command, StateView};
 use crate::tls::{self, DeviceTls, Dialer, FailedHandshakes};
 use crate::usage::{UsageKey, UsageTracker};
 

@@ -5,16 +5,16 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use posthouse_policy::state::{MemberState, OnQuorumLoss, Settings, StateAge};
+use posthouse_runtime::clock::now_ms;
 use tokio::time::Instant;
 
 use super::Node;
 use crate::admin::PushedReadiness;
 use crate::app::certificates;
-use crate::clock::now_ms;
 use crate::health::{AgentState, Readiness, assess};
 use crate::inbound::{Admission, STATE_FRESH};
 use crate::raft::ApplyProgress;
-use crate::state::{MemberState, OnQuorumLoss, Settings, StateAge};
 
 /// How often readiness is computed. Fronts learn of a change within this time plus a network round trip.
 const READINESS_INTERVAL: Duration = Duration::from_millis(50);

@@ -1,12 +1,12 @@
 //! Carries out the actions of a session, except those on the stream, which the loop in `driver` does.
 
 use metrics::counter;
+use posthouse_policy::connector::Right;
+use posthouse_smtp::smtp::session::{Action, Note, Session, Verdict};
 
 use super::{Driver, closing, now};
-use crate::connector::Right;
 use crate::inbound::leniencies;
 use crate::inbound::metrics_names::{XCLIENTS, count_limit};
-use crate::smtp::session::{Action, Note, Session, Verdict};
 
 impl Driver<'_> {
     pub(super) async fn act(&mut self, session: &mut Session, action: Action) {
@@ -33,7 +33,7 @@ impl Driver<'_> {
                 self.recheck_certificate();
                 self.follow_logging_level();
                 let (verdict, rights) = match self.is_too_old().await {
-                    true => (closing(), crate::connector::Rights::default()),
+                    true => (closing(), posthouse_policy::connector::Rights::default()),
                     false => self.check_mail(session.is_tls(), &reverse_path),
                 };
                 // Kept before the delay, because a refusal names its sender.

@@ -4,20 +4,20 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use metrics::counter;
+use posthouse_policy::connector::{self, Rights};
+use posthouse_policy::state::{OnQuorumLoss, StateView};
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::{ForwardPath, Reply, ReversePath, reply};
+use posthouse_smtp::smtp::Xclient;
+use posthouse_smtp::smtp::session::{Session, SessionConfig, Verdict};
 
 use super::{Driver, SEEN_INTERVAL_MS, closing, killed};
-use crate::clock::now_ms;
-use crate::connector::{self, Rights};
 use crate::inbound::metrics_names::{TARPITS, count_limit};
 use crate::inbound::opening::{connector_tls, facts, server_tls, session_config};
 use crate::inbound::policy::{self, Recheck};
 use crate::inbound::xclient::{Reopened, reopen};
 use crate::inbound::{STATE_FRESH, tarpit};
-use crate::mail::{ForwardPath, Reply, ReversePath, reply};
 use crate::sessions::SessionFacts;
-use crate::smtp::Xclient;
-use crate::smtp::session::{Session, SessionConfig, Verdict};
-use crate::state::{OnQuorumLoss, StateView};
 
 /// How often a session checks whether a process that was suspended has a newer state...
 const WAKING_LOOK: Duration = Duration::from_millis(20);

@@ -2,12 +2,13 @@
 //! address and resets the transaction before the data. Like every health check it is logged at trace level only and not
 //! counted, and its failed logins do not count against the front's address.
 
+use posthouse_smtp::mail::{ForwardPath, reply};
+use posthouse_smtp::proxy_protocol::DEEP_PROBE_RECIPIENT;
+use posthouse_smtp::smtp::Password;
+use posthouse_smtp::smtp::session::{AuthOutcome, Verdict};
+
 use super::Driver;
 use crate::inbound::authenticate::Login;
-use crate::mail::{ForwardPath, reply};
-use crate::proxy_protocol::DEEP_PROBE_RECIPIENT;
-use crate::smtp::Password;
-use crate::smtp::session::{AuthOutcome, Verdict};
 
 /// A probe has no connector, so its credential must not be bound to one.
 const NO_CONNECTOR: &str = "";

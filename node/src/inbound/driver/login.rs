@@ -4,20 +4,20 @@
 use std::time::Duration;
 
 use metrics::counter;
-use rustls::pki_types::CertificateDer;
-
-use super::Driver;
-use crate::clock::now_ms;
-use crate::credential::{
+use posthouse_policy::credential::{
     Binding, CertificatePattern, ClientCertificate, ClientFirst, Credential, Proof, ScramError, ScramExchange,
     ScramKeys, SecretId,
 };
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::smtp::session::AuthOutcome;
+use posthouse_smtp::smtp::{Mechanism, Password};
+use rustls::pki_types::CertificateDer;
+
+use super::Driver;
 use crate::inbound::authenticate::Login;
 use crate::inbound::metrics_names::AUTH;
 use crate::inbound::policy::{self, SessionAuth};
 use crate::refusals::{Refusal, RefusalKind};
-use crate::smtp::session::AuthOutcome;
-use crate::smtp::{Mechanism, Password};
 use crate::tls::{Hello, judge_client_certificate};
 
 /// State of a SCRAM exchange while the client's next message is awaited.

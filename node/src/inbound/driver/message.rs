@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use metrics::counter;
+use posthouse_policy::connector::{ShadowPolicy, Standing};
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::header_repair::{DefaultFields, RepairedHeader, repair, repair_start};
+use posthouse_smtp::mail::trace_header::{HeaderFacts, ReceivedInfo, date_rfc5322, received};
+use posthouse_smtp::mail::{Envelope, Mailbox, Reply, ReversePath, TlsDemand, header_firewall, reply};
+use posthouse_smtp::smtp::session::{MessageLimit, Session};
 
 use super::{Driver, Message};
-use crate::clock::now_ms;
-use crate::connector::{ShadowPolicy, Standing};
 use crate::inbound::author;
 use crate::inbound::metrics_names::{LOCAL_HOPS, STRIPPED, count_limit};
 use crate::inbound::policy::{self, Recheck};
-use crate::mail::header_repair::{DefaultFields, RepairedHeader, repair, repair_start};
-use crate::mail::trace_header::{HeaderFacts, ReceivedInfo, date_rfc5322, received};
-use crate::mail::{Envelope, Mailbox, Reply, ReversePath, TlsDemand, header_firewall, reply};
-use crate::smtp::session::{MessageLimit, Session};
 use crate::spool::{NewMessage, SpoolError};
 
 /// Spare bytes behind the message. Delivery from memory appends the end of mail data and the next message's commands

@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::{Reply, reply};
+use posthouse_smtp::smtp::session::{CloseReason, Session, Stalled};
+
 use super::Driver;
-use crate::clock::now_ms;
 use crate::inbound::metrics_names::{count_limit, count_refusals, refused_lines};
 use crate::inbound::opening::{introduce, logging_level};
-use crate::mail::{Reply, reply};
 use crate::refusals::{Refusal, RefusalKind};
-use crate::smtp::session::{CloseReason, Session, Stalled};
 
 /// What the client did before a refusal, and the cause that its reply does not have.
 #[derive(Default)]

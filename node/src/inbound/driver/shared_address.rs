@@ -1,8 +1,9 @@
 //! Warns when one address looks like many devices, because they then share rights and limits.
 
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::ReversePath;
+
 use super::{Driver, SEEN_INTERVAL_MS};
-use crate::clock::now_ms;
-use crate::mail::ReversePath;
 
 /// What a session recorded last.
 pub(super) struct LastSeen {

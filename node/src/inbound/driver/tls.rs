@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::counter;
+use posthouse_policy::credential::Binding;
+use posthouse_smtp::smtp::Mechanism;
+use posthouse_smtp::smtp::session::{Session, SessionConfig, SessionState};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::{Driver, LoopExit, killed, now};
-use crate::credential::Binding;
 use crate::inbound::header;
 use crate::inbound::metrics_names::HANDSHAKES;
 use crate::inbound::prefixed::Prefixed;
 use crate::inbound::recorder::{Heard, Recorder};
-use crate::smtp::Mechanism;
-use crate::smtp::session::{Session, SessionConfig, SessionState};
 use crate::tls::{HandshakeFacts, HandshakeFailure, describe_failure, server_end_point, with_handshake_facts};
 
 /// How long a TLS handshake may take.

@@ -79,10 +79,11 @@ impl RouteFacts {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use posthouse_policy::connector::SendConnector;
+    use posthouse_smtp::mail::{EnhancedCode, Mailbox, Reply};
+
     use super::super::super::{Extensions, Outcome};
     use super::*;
-    use crate::connector::SendConnector;
-    use crate::mail::{EnhancedCode, Mailbox, Reply};
 
     #[test]
     fn refusals_are_listed_and_forgotten() {

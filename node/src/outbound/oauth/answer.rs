@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use posthouse_policy::connector::OAuthGrant;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::https::Answer;
-use crate::connector::OAuthGrant;
 
 /// Characters of the provider's explanation that an error text has.
 const DESCRIPTION_CHARS_MAX: usize = 200;

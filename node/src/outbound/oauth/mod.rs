@@ -12,6 +12,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use posthouse_policy::connector::{OAuthClient, OAuthGrant, OAuthSecret, RouteAuth, SendConnector};
+use posthouse_runtime::clock::now_ms;
 use rustls::ClientConfig;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
@@ -23,8 +25,6 @@ use self::request::Moment;
 pub(super) use self::schedule::Token;
 use self::schedule::{Need, TokenState};
 use super::{Dns, Outbound, TOKEN_REQUESTS_TOTAL};
-use crate::clock::now_ms;
-use crate::connector::{OAuthClient, OAuthGrant, OAuthSecret, RouteAuth, SendConnector};
 
 /// The time for a request, and for a connection that waits for the request of another one. Less than posthousectl
 /// waits, so that `route test` can name the cause.

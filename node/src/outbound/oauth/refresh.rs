@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use posthouse_runtime::clock::now_ms;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::answer::{Granted, TokenError};
-use crate::clock::now_ms;
 
 /// Token endpoints of Microsoft's clouds.
 pub(super) const MICROSOFT: [&str; 3] =
@@ -170,8 +170,9 @@ impl TokenChain {
 mod tests {
     use std::sync::Mutex;
 
+    use posthouse_runtime::shutdown::Scope;
+
     use super::*;
-    use crate::shutdown::Scope;
 
     /// The state that nodes share.
     #[derive(Default)]

@@ -6,10 +6,10 @@ use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{RSA_PKCS1_SHA256, RSA_PSS_SHA256, RsaEncoding, RsaKeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use posthouse_policy::connector::{OAuthClient, OAuthSecret};
 use serde_json::{Value, json};
 
 use super::refresh::MICROSOFT;
-use crate::connector::{OAuthClient, OAuthSecret};
 
 /// Signed requests are valid from a minute ago, for clocks that differ.
 const BACKDATED_SECS: i64 = 60;

@@ -8,6 +8,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use posthouse_policy::connector::{AddressSpace, SendTls};
+use posthouse_runtime::shutdown::Scope;
+use posthouse_smtp::mail::{Domain, Reply};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -16,13 +19,10 @@ use super::dns_stub::{
     cname, mx, question, record, record_of, wire,
 };
 use super::{FakeNextHop, FakeReplies, outbound};
-use crate::connector::{AddressSpace, SendTls};
-use crate::mail::{Domain, Reply};
 use crate::outbound::connect::CONNECTS_MAX;
 use crate::outbound::dns::{MX_RECORDS_MAX, alternate_families, run_limited};
 use crate::outbound::name_server::Silence;
 use crate::outbound::*;
-use crate::shutdown::Scope;
 
 /// The address of the good next hop, and one without a listener.
 const GOOD: [u8; 4] = [127, 0, 0, 1];

@@ -4,10 +4,9 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 
+use posthouse_runtime::shutdown::Scope;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
-
-use crate::shutdown::Scope;
 
 pub(super) const A: u16 = 1;
 pub(super) const NS: u16 = 2;

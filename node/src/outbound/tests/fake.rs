@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use posthouse_policy::connector::{AddressSpace, SendConnector, SendTls, SmartHost};
+use posthouse_policy::credential::{Binding, ClientFirst, ScramKeys};
+use posthouse_runtime::shutdown::Scope;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use crate::connector::{AddressSpace, SendConnector, SendTls, SmartHost};
-use crate::credential::{Binding, ClientFirst, ScramKeys};
 use crate::outbound::{
     ClusterAddresses, Deadlines, Dns, DnsSettings, Learned, MxRules, NextHopHealth, Outbound, PolicySettings,
     TlsConfigs, TlsPolicies, Tokens,
 };
-use crate::shutdown::Scope;
 
 /// How a next hop replies. Recipients named `refuse…` always get 550, and `defer…` 450. Messages of senders named
 /// `foreign…` get the 550 of an account that may not send as them.

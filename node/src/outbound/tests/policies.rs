@@ -11,6 +11,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use posthouse_policy::connector::{AddressSpace, SendConnector, SendTls};
+use posthouse_runtime::shutdown::Scope;
+use posthouse_smtp::mail::{Domain, TlsDemand};
 use rustls::ServerConfig;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -21,10 +24,7 @@ use tokio_rustls::TlsAcceptor;
 use self::signed_zones::{Signed, SignedZones, TLSA};
 use super::dns_stub::{A, MX, NOERROR, NXDOMAIN, Packet, Query, SERVFAIL, Stub, a, mx, record};
 use super::{EHLO_TLS, FakeNextHop, FakeReplies, outbound};
-use crate::connector::{AddressSpace, SendConnector, SendTls};
-use crate::mail::{Domain, TlsDemand};
 use crate::outbound::{Dns, DnsSettings, MxRules, Outbound, PolicySettings, TlsPolicies};
-use crate::shutdown::Scope;
 
 /// The type of TXT records.
 const TXT: u16 = 16;

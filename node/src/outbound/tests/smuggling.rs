@@ -4,15 +4,15 @@
 
 use std::sync::{Arc, Mutex};
 
+use posthouse_policy::connector::SendTls;
+use posthouse_runtime::shutdown::Scope;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::{outbound, route};
-use crate::connector::SendTls;
 use crate::outbound::*;
-use crate::shutdown::Scope;
 
 /// Number of generated messages.
 const MESSAGES: usize = 10_000;

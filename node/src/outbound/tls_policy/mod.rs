@@ -19,6 +19,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hickory_resolver::proto::rr::RecordType;
+use posthouse_policy::connector::{SendConnector, SendTls};
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::{Domain, EnhancedCode, Reply, TlsDemand};
 use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::ServerName;
 use tokio::time::timeout;
@@ -37,9 +40,6 @@ use super::dns::absolute;
 use super::open::OpenError;
 use super::resolve::NextHop;
 use super::{Outbound, POLICY_SESSIONS_TOTAL};
-use crate::clock::now_ms;
-use crate::connector::{SendConnector, SendTls};
-use crate::mail::{Domain, EnhancedCode, Reply, TlsDemand};
 
 /// The time for each part of a route test. An administrator waits for it.
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(4);

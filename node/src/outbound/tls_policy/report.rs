@@ -4,12 +4,12 @@ use std::io::Write;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use posthouse_runtime::clock::rfc3339;
+use posthouse_smtp::mail::Mailbox;
 use serde_json::{Value, json};
 
 use super::super::{DnsFailure, Outbound};
 use super::tally::{DAY_MS, PolicyCounts};
-use crate::clock::rfc3339;
-use crate::mail::Mailbox;
 
 /// Addresses that get the report about one domain.
 const RECIPIENTS_MAX: usize = 5;

@@ -3,11 +3,12 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::connector::{SendConnector, SendTls};
+use posthouse_smtp::mail::{EnhancedCode, Reply, TlsDemand};
+
 use super::dane::{Dane, TlsaSet};
 use super::sts_policy::{StsMode, StsPolicy};
 use super::tally::Failure;
-use crate::connector::{SendConnector, SendTls};
-use crate::mail::{EnhancedCode, Reply, TlsDemand};
 
 /// What a next hop must prove.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,8 +160,9 @@ pub(super) fn demanded(detail: u16, why: String) -> Refused {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use posthouse_policy::connector::AddressSpace;
+
     use super::*;
-    use crate::connector::AddressSpace;
 
     fn by_mx(tls: SendTls) -> SendConnector {
         let mut route = SendConnector::new("out");

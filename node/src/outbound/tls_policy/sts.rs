@@ -13,6 +13,9 @@ use hyper::body::Bytes;
 use hyper::client::conn::http1;
 use hyper::header::{ACCEPT, CONTENT_TYPE, HOST};
 use hyper_util::rt::TokioIo;
+use posthouse_policy::connector::{HttpsUrl, SendConnector};
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::run_blocking;
 use rustls::pki_types::ServerName;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
@@ -25,9 +28,6 @@ use super::super::oauth::https;
 use super::sts_file::{KnownPolicy, StsFile};
 use super::sts_policy::{StsMode, StsPolicy, policy_id};
 use super::tally::Failure;
-use crate::clock::now_ms;
-use crate::connector::{HttpsUrl, SendConnector};
-use crate::shutdown::run_blocking;
 
 /// The file in the data directory.
 const FILE: &str = "mta-sts-policies.jsonl";

@@ -1,8 +1,7 @@
 //! MTA-STS records and policies (RFC 8461 §3).
 
+use posthouse_smtp::mail::Domain;
 use serde::{Deserialize, Serialize};
-
-use crate::mail::Domain;
 
 /// RFC 8461 §3.2: about a year.
 const MAX_AGE_SECS_MAX: u64 = 31_557_600;

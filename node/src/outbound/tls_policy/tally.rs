@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use posthouse_runtime::shutdown::run_blocking;
 use serde::{Deserialize, Serialize};
 
 use super::files::replace;
-use crate::shutdown::run_blocking;
 
 /// The file in the data directory.
 const FILE: &str = "tls-reports.json";

@@ -4,9 +4,10 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
+use posthouse_policy::connector::{RouteDemand, SendConnector};
+use posthouse_smtp::mail::ReversePath;
+
 use super::{Destination, DestinationId, Destinations};
-use crate::connector::{RouteDemand, SendConnector};
-use crate::mail::ReversePath;
 use crate::outbound::{ReplyClass, ReplyMeaning};
 use crate::queue::ShareTotals;
 use crate::queue::refusal::Refusal;

@@ -3,9 +3,10 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use posthouse_smtp::mail::Domain;
+
 use super::entry::DomainPart;
 use super::{Origin, QueueIndex};
-use crate::mail::Domain;
 use crate::queue::MessageState;
 use crate::spool::{MessageId, Redirect};
 

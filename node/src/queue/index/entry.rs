@@ -3,9 +3,10 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use posthouse_policy::connector::{MessageFacts, QueueAction, RuledMessage, SendConnector, SmartHost};
+use posthouse_smtp::mail::{Domain, ReversePath};
+
 use super::FindRoute;
-use crate::connector::{MessageFacts, QueueAction, RuledMessage, SendConnector, SmartHost};
-use crate::mail::{Domain, ReversePath};
 use crate::queue::MessageState;
 use crate::queue::destinations::DestinationId;
 use crate::spool::{CopyMark, Redirect};

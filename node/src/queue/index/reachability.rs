@@ -4,9 +4,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use posthouse_policy::connector::QueueAction;
+
 use super::entry::DomainPart;
 use super::{FindRoute, Job, NO_DESTINATION, QueueIndex};
-use crate::connector::QueueAction;
 use crate::queue::MessageState;
 use crate::queue::destinations::DestinationId;
 

@@ -3,10 +3,11 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use posthouse_policy::connector::QueueRule;
+use posthouse_smtp::mail::Domain;
+
 use super::entry::DomainPart;
 use super::{DOMAINS_MAX, FindRoute, Job, QueueIndex};
-use crate::connector::QueueRule;
-use crate::mail::Domain;
 use crate::queue::MessageState;
 use crate::queue::rules::{ActiveRules, RULE_BOUNCES_MAX};
 use crate::spool::{CopyMark, MessageId};

@@ -1,9 +1,10 @@
 //! What refusals that are not about a message mean for the others: those of the same destination, or of the same
 //! sender.
 
+use posthouse_runtime::clock::rfc3339;
+use posthouse_smtp::mail::ReversePath;
+
 use super::{Job, NextAttempt, QueueIndex};
-use crate::clock::rfc3339;
-use crate::mail::ReversePath;
 use crate::outbound::ReplyMeaning;
 use crate::queue::refusal::Refusal;
 use crate::queue::{MessageState, ShareTotals};

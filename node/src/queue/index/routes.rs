@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use posthouse_policy::connector::SendConnector;
+
 use super::entry::DomainPart;
 use super::{FindRoute, NO_DESTINATION, QueueIndex};
-use crate::connector::SendConnector;
 use crate::queue::MessageState;
 use crate::queue::route_metrics::{Waiting, WaitingByRoute};
 use crate::spool::MessageId;

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use posthouse_smtp::mail::{AddressFilter, BARE_POSTMASTER, Domain, ReversePath};
+
 use super::QueueIndex;
 use super::entry::IndexEntry;
-use crate::mail::{AddressFilter, BARE_POSTMASTER, Domain, ReversePath};
 use crate::queue::QueueFilter;
 use crate::queue::search::FoundMessage;
 use crate::spool::MessageId;

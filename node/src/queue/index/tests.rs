@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
+use posthouse_smtp::mail::ReversePath;
+
 use super::reachability::PROBE_INTERVAL_MS;
 use super::*;
-use crate::mail::ReversePath;
 use crate::outbound::{ReplyClass, ReplyMeaning};
 use crate::queue::QueueSettings;
 use crate::queue::route_metrics::WaitingByRoute;

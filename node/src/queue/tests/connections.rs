@@ -1,9 +1,9 @@
 //! What a next hop sees: the number of connections, the times of attempts, and the commands.
 
+use posthouse_smtp::mail::dsn_parameters::{OriginalRecipient, Ret, parse_envid};
 use tokio::time::Instant;
 
 use super::*;
-use crate::mail::dsn_parameters::{OriginalRecipient, Ret, parse_envid};
 use crate::spool::TrackingEventKind;
 
 #[tokio::test(flavor = "multi_thread")]

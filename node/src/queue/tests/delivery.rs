@@ -1,7 +1,8 @@
 //! Messages whose senders demand TLS (RFC 8689), among others for the same next hop.
 
+use posthouse_smtp::mail::{Ret, TlsDemand};
+
 use super::*;
-use crate::mail::{Ret, TlsDemand};
 use crate::outbound::tests::server_tls;
 
 async fn put(test: &TestQueue, from: &str, demand: Option<TlsDemand>) {

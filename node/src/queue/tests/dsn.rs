@@ -1,8 +1,9 @@
 //! Reports to senders and to `dsn_copy_to`.
 
+use posthouse_policy::connector::RouteAuth;
+use posthouse_smtp::mail::Ret;
+
 use super::*;
-use crate::connector::RouteAuth;
-use crate::mail::Ret;
 use crate::outbound::tests::unused_address;
 
 #[tokio::test(flavor = "multi_thread")]

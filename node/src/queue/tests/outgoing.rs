@@ -1,9 +1,10 @@
 //! Changes of a message for its next hop: its author, and signatures of what the next hop gets.
 
+use posthouse_policy::state::{DkimDomain, DkimKey, SealedSecret};
+use posthouse_smtp::mail::dkim::Signer;
+use posthouse_smtp::mail::dkim_key::{DkimAlgorithm, NewDkimKey, SigningKey};
+
 use super::*;
-use crate::mail::dkim::Signer;
-use crate::mail::dkim_key::{DkimAlgorithm, NewDkimKey, SigningKey};
-use crate::state::{DkimDomain, DkimKey, SealedSecret};
 
 const WITHOUT_8BITMIME: &str = "250-sink\r\n250-PIPELINING\r\n250 SIZE 1000000";
 const WITH_8BITMIME: &str = "250-sink\r\n250-PIPELINING\r\n250-8BITMIME\r\n250 SIZE 1000000";

@@ -1,7 +1,8 @@
 //! Refusals that are not about a message: none of them fails one, or uses up its retries.
 
+use posthouse_policy::connector::RouteAuth;
+
 use super::*;
-use crate::connector::RouteAuth;
 use crate::spool::TrackingEventKind;
 
 /// A route whose messages have a connection each, and would be retried after an hour.

@@ -1,13 +1,14 @@
 //! Queue rules: their effect on waiting and new messages, and their end.
 
+use posthouse_policy::connector::{QueueAction, QueueRule, RuleFilter};
+
 use super::*;
-use crate::connector::{QueueAction, QueueRule, RuleFilter};
 use crate::queue::rules::ActiveRules;
 
 impl TestQueue {
     /// Replaces the queue rules. The last one is the newest.
     fn rule(&self, rules: &[(QueueAction, &str, i64)]) {
-        let now = crate::clock::now_ms();
+        let now = posthouse_runtime::clock::now_ms();
         let mut state = self.view.borrow().state.clone();
         let rules = (1..).zip(rules).map(|(id, (action, filter, lasts_ms))| {
             let rule = QueueRule {

@@ -10,7 +10,7 @@ async fn each_filter_selects_exactly_its_messages() {
         FakeNextHop::start(&scope, FakeReplies { after_dot: "451 4.7.1 Greylisted for now", ..FakeReplies::default() })
             .await;
     let test = TestQueue::start(dir.path(), vec![hourly(&hop)], outbound(None)).await;
-    let now = crate::clock::now_ms();
+    let now = posthouse_runtime::clock::now_ms();
     let mut ids = Vec::new();
     for (index, (source, user)) in
         [("10.1.2.3", None), ("10.1.2.9", Some("erp")), ("10.9.9.9", None)].iter().enumerate()

@@ -9,11 +9,11 @@ use std::net::UdpSocket;
 
 use flate2::read::GzDecoder;
 use mail_parser::{MessageParser, MimeHeaders};
+use posthouse_runtime::clock::now_ms;
 use serde_json::{Value, json};
 
 use self::name_server::Fact;
 use super::*;
-use crate::clock::now_ms;
 use crate::outbound::{Dns, DnsSettings, PolicySettings, TlsPolicies};
 use crate::queue::tls_reports::send_reports;
 

@@ -1,7 +1,8 @@
 //! Deliveries: routes, conversions, crashes and disk errors.
 
+use posthouse_policy::connector::RouteAuth;
+
 use super::*;
-use crate::connector::RouteAuth;
 use crate::outbound::tests::unused_address;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -176,7 +176,7 @@ impl BatchBuilder<'_> {
             self.totals.tracking_bytes += entry_bytes(&key(id), &head);
             self.batch.put_cf(&self.families.tracking, key(id), head);
         }
-        let at_ms = crate::clock::now_ms();
+        let at_ms = posthouse_runtime::clock::now_ms();
         let event = self.event(at_ms, TrackingEventKind::TakenOver, format!("from {from}"));
         self.put_tracking_step(id, Some(TrackingStatus::of(&record)), vec![event])?;
         let encoded = record.encode().map_err(|error| SpoolError::Encode(error.to_string()))?;
@@ -268,7 +268,7 @@ impl BatchBuilder<'_> {
     /// Removes a message that must have two copies and has one. The client is told to send it again.
     pub(super) fn withdraw(&mut self, id: MessageId) -> Result<(), SpoolError> {
         let Some(record) = self.record(id)? else { return Ok(()) };
-        let event = self.event(crate::clock::now_ms(), TrackingEventKind::Deleted, WITHDRAWN.to_owned());
+        let event = self.event(posthouse_runtime::clock::now_ms(), TrackingEventKind::Deleted, WITHDRAWN.to_owned());
         self.put_tracking_step(id, Some(TrackingStatus::Deleted), vec![event])?;
         self.remove(&record)?;
         self.sync = true;
