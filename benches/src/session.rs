@@ -4,9 +4,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Instant;
 
 use posthouse_policy::connector::{
-    Client, ClusterCounts, DomainKind, Domains, GrantedRight, PermissionGroup, ReceiveConnector, Standing,
-    Verdict as Decided, decide_mail, decide_rcpt,
+    Client, DomainKind, Domains, GrantedRight, PermissionGroup, ReceiveConnector, Standing, Verdict as Decided,
+    decide_mail, decide_rcpt,
 };
+use posthouse_policy::limits::ClusterCounts;
 use posthouse_smtp::mail::{Domain, ReversePath};
 use posthouse_smtp::smtp::{Action, Session, SessionConfig, Verdict};
 

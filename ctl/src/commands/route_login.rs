@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use posthouse_policy::connector::OAUTH_SECRET_BYTES_MAX;
+use posthouse_policy::route::OAUTH_SECRET_BYTES_MAX;
 use posthouse_proto::v1::Route;
 use posthouse_runtime::text_file::{self, Foreign};
 

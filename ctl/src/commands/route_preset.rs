@@ -3,7 +3,7 @@
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-use posthouse_policy::connector::{PRESETS, Preset, PresetError, PresetLogin, SendConnector, SmartHost};
+use posthouse_policy::route::{PRESETS, Preset, PresetError, PresetLogin, SendConnector, SmartHost};
 use posthouse_proto::v1::{Route, StringList};
 
 use super::route_login::Secrets;

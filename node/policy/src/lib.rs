@@ -6,5 +6,7 @@ pub mod backup;
 pub mod connector;
 pub mod credential;
 pub mod health;
+pub mod limits;
+pub mod route;
 pub mod shadow;
 pub mod state;

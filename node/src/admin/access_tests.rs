@@ -8,7 +8,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use posthouse_policy::connector::{RouteShare, ShadowPolicy};
+use posthouse_policy::connector::ShadowPolicy;
+use posthouse_policy::limits::RouteShare;
 use posthouse_policy::state::{
     Administrator, AdministratorRole, Change, JoinRole, JoinToken, KeyHolder, LEVEL, Outcome,
 };

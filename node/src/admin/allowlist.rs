@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
-use posthouse_policy::state::{AllowlistEntry, Change, ClusterState, NEVER_MS, StateView, lint};
+use posthouse_policy::state::lint;
+use posthouse_policy::state::{AllowlistEntry, Change, ClusterState, NEVER_MS, StateView};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;

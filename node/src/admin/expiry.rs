@@ -223,7 +223,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use std::sync::Arc;
 
-    use posthouse_policy::connector::{OAuthClient, OAuthGrant, RouteAuth, SendConnector};
+    use posthouse_policy::route::{OAuthClient, OAuthGrant, RouteAuth, SendConnector};
     use posthouse_policy::state::{Administrator, AdministratorRole, Change, ClusterState, Versioned, apply};
     use time::OffsetDateTime;
 

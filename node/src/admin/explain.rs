@@ -4,10 +4,10 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use posthouse_policy::connector::{
-    Explanation, MessageFacts, Query, ReceiveConnector, Right, RuledMessage, SMTP_PORT, SendConnector, Step, addressee,
-    explain, quoted,
+    Explanation, Query, ReceiveConnector, Right, SMTP_PORT, Step, addressee, explain, quoted,
 };
 use posthouse_policy::credential::{Credential, Proof};
+use posthouse_policy::route::{MessageFacts, RuledMessage, SendConnector};
 use posthouse_policy::state::StateView;
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;

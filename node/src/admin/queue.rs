@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
-use posthouse_policy::connector::{RemoteIpRange, SmartHost};
+use posthouse_policy::connector::RemoteIpRange;
+use posthouse_policy::route::SmartHost;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, admin_client::AdminClient};
 use posthouse_runtime::clock::{now_ms, rfc3339};

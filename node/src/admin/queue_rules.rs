@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use posthouse_policy::connector::{QueueAction, QueueRule, RuleFilter, RuleSender, SmartHost};
+use posthouse_policy::route::{QueueAction, QueueRule, RuleFilter, RuleSender, SmartHost};
 use posthouse_policy::state::{Change, StateView};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use posthouse_policy::connector::{QueueAction, QueueRule};
+use posthouse_policy::route::{QueueAction, QueueRule};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::rfc3339;
 use posthouse_smtp::mail::ReversePath;

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use posthouse_policy::connector::{AddressSpace, MessageFacts, SendConnector, SendTls, SmartHost};
+use posthouse_policy::route::{AddressSpace, MessageFacts, SendConnector, SendTls, SmartHost};
 use posthouse_policy::state::{Change, Versioned};
 use posthouse_proto::v1;
 use posthouse_smtp::mail::{Mailbox, ReversePath};

@@ -1,7 +1,7 @@
 //! The login of a route in the Admin API: a password, or OAuth2 with the secret of an application. Secrets are
 //! encrypted here, before they are proposed.
 
-use posthouse_policy::connector::{HttpsUrl, OAuthClient, OAuthSecret, RouteAuth, SendConnector, SmartHost};
+use posthouse_policy::route::{HttpsUrl, OAuthClient, OAuthSecret, RouteAuth, SendConnector, SmartHost};
 use posthouse_proto::v1;
 use tonic::Status;
 

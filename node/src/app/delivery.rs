@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use posthouse_policy::connector::SendConnector;
+use posthouse_policy::route::SendConnector;
 use posthouse_policy::state::{ClusterState, SealedSecret, StateView};
 use posthouse_runtime::shutdown::Scope;
 use tokio::sync::watch;

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::{counter, gauge};
-use posthouse_policy::connector::{CountKey, CountValue, Window};
+use posthouse_policy::limits::{CountKey, CountValue, Window};
 use posthouse_policy::state::StateView;
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::counts_client::CountsClient;

@@ -14,7 +14,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
-use posthouse_policy::connector::{ClusterCounts, LimitRefusal, ReceiveConnector, RouteDemand, RouteShare};
+use posthouse_policy::connector::ReceiveConnector;
+use posthouse_policy::limits::{ClusterCounts, LimitRefusal, RouteDemand, RouteShare};
 use posthouse_policy::state::ClusterState;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;

@@ -1,6 +1,6 @@
 //! Converts counts to and from the messages between members.
 
-use posthouse_policy::connector::{CountKey, CountValue, WINDOW_SLOTS, Window};
+use posthouse_policy::limits::{CountKey, CountValue, WINDOW_SLOTS, Window};
 use posthouse_proto::v1 as pb;
 
 /// Entries per report. At about a hundred bytes each, this is far below gRPC's message size.

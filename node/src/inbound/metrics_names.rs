@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use memchr::memchr_iter;
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
-use posthouse_policy::connector::LimitRefusal;
+use posthouse_policy::limits::LimitRefusal;
 use posthouse_smtp::smtp::session::{CloseReason, MessageLimit};
 
 /// Open sessions with devices.

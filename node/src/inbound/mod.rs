@@ -23,7 +23,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use posthouse_policy::connector::{Principal, ReceiveConnector, Right, SendConnector, effective_rights};
+use posthouse_policy::connector::{Principal, ReceiveConnector, Right, effective_rights};
+use posthouse_policy::route::SendConnector;
 use posthouse_policy::state::{StateAge, StateView};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::Scope;

@@ -5,10 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use posthouse_policy::connector::{
-    Client, CredentialFacts, Decision, MessageFacts, QueueRule, ReceiveConnector, Rights, RuledMessage, SendConnector,
-    Standing, decide_auth, decide_mail, decide_rcpt,
+    Client, CredentialFacts, Decision, ReceiveConnector, Rights, Standing, decide_auth, decide_mail, decide_rcpt,
 };
 use posthouse_policy::credential::{Credential, Proof};
+use posthouse_policy::route::{MessageFacts, QueueRule, RuledMessage, SendConnector};
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{ForwardPath, Mailbox, ReversePath};

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use base64::Engine;
-use posthouse_policy::connector::{RouteAuth, SendConnector, SendTls};
+use posthouse_policy::route::{RouteAuth, SendConnector, SendTls};
 use posthouse_smtp::mail::{Domain, EnhancedCode, Reply, TlsDemand};
 use posthouse_smtp::smtp::client::{ClientAuth, ClientLogin, ClientToken, OUTCOME_BYTES_MAX, TlsUse};
 use tokio::time::{Instant, timeout_at};

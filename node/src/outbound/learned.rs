@@ -11,7 +11,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use posthouse_policy::connector::SendConnector;
+use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_smtp::mail::{EnhancedCode, Mailbox, Reply};
 use tokio::time::Instant;

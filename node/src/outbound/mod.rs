@@ -25,7 +25,7 @@ mod tls_policy;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use posthouse_policy::connector::SendConnector;
+use posthouse_policy::route::SendConnector;
 use rustls::sign::CertifiedKey;
 
 pub use connect::{NoConnection, Probe};

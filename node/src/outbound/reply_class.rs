@@ -1,7 +1,7 @@
 //! What a provider means by a refusal. The first digit of its reply often suggests the wrong action: some permanent
 //! replies are quotas that end by themselves, and some temporary ones stay until an administrator acts.
 
-use posthouse_policy::connector::SendConnector;
+use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::Reply;
 
 /// What to do about a refusal that is not about the message itself.

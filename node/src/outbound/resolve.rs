@@ -4,7 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use futures_util::future::join_all;
-use posthouse_policy::connector::{SendConnector, SmartHost};
+use posthouse_policy::route::{SendConnector, SmartHost};
 use posthouse_smtp::mail::{Domain, EnhancedCode, Reply};
 use rand::Rng;
 use rand::seq::SliceRandom;

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use posthouse_policy::connector::{RouteAuth, SendTls};
+use posthouse_policy::route::{RouteAuth, SendTls};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_smtp::mail::Reply;
 use posthouse_smtp::smtp::client::Phase;

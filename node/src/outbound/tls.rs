@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use posthouse_policy::connector::{SendConnector, SendTls};
+use posthouse_policy::route::{SendConnector, SendTls};
 use posthouse_runtime::certificate_rule::{CertificateRule, ServerChain, client_config};
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject;

@@ -6,8 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use posthouse_policy::connector::{
-    Client, Decision, ReceiveConnector, Right, RuledMessage, Standing, Verdict, addressee, decide_mail, decide_rcpt,
+    Client, Decision, ReceiveConnector, Right, Standing, Verdict, addressee, decide_mail, decide_rcpt,
 };
+use posthouse_policy::route::RuledMessage;
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::header_repair::{DefaultFields, RepairedHeader, repair, repair_start};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use posthouse_policy::connector::QueueRule;
+use posthouse_policy::route::QueueRule;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{EnhancedCode, Reply};
 

@@ -5,7 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use posthouse_policy::connector::SmartHost;
+use posthouse_policy::route::SmartHost;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{AddressFilter, Domain};
 use tokio::sync::oneshot;

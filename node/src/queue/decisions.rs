@@ -1,7 +1,7 @@
 //! Decides what the outcome of a job means for each recipient: its new state, its next attempt, the tracking event, and
 //! whether the sender gets a report.
 
-use posthouse_policy::connector::SendConnector;
+use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::{Notify, Reply};
 
 use super::dsn::ReportedRecipient;

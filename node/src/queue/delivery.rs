@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use metrics::counter;
-use posthouse_policy::connector::{SendConnector, SmartHost};
+use posthouse_policy::route::{SendConnector, SmartHost};
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{BodyType, Reply, TlsDemand};
 use tokio::time::Instant;

@@ -8,7 +8,8 @@ use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use posthouse_policy::connector::{RouteShare, SendConnector};
+use posthouse_policy::limits::RouteShare;
+use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::Domain;
 
 pub(super) use limits::Began;

@@ -5,7 +5,8 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use posthouse_policy::connector::{SendConnector, ShadowPolicy, is_our_postmaster};
+use posthouse_policy::connector::{ShadowPolicy, is_our_postmaster};
+use posthouse_policy::route::SendConnector;
 use posthouse_policy::state::StateView;
 use posthouse_smtp::mail::dsn::{
     DSN_HEADER_BYTES_MAX, DSN_MESSAGE_BYTES_MAX, DSN_RECIPIENTS_MAX, FailedRecipient, FailureReport, GivenBack,

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
-use posthouse_policy::connector::QueueRule;
+use posthouse_policy::route::QueueRule;
 use posthouse_runtime::clock::now_ms;
 use tokio::time::Instant;
 

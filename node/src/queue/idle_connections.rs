@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use posthouse_policy::connector::SendConnector;
+use posthouse_policy::route::SendConnector;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 

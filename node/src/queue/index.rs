@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
-use posthouse_policy::connector::{MessageFacts, QueueAction, QueueRule, SendConnector};
+use posthouse_policy::route::{MessageFacts, QueueAction, QueueRule, SendConnector};
 use posthouse_smtp::mail::{BARE_POSTMASTER, Domain};
 
 use self::entry::{DomainPart, IndexEntry, Origin};

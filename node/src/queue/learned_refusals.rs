@@ -1,6 +1,6 @@
 //! What the next hops of this node refuse, as deliveries have shown: for `posthousectl explain` and `route refused`.
 
-use posthouse_policy::connector::SendConnector;
+use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::{Mailbox, Reply};
 use tokio::time::Instant;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use posthouse_policy::connector::{MessageFacts, SendConnector};
+use posthouse_policy::route::{MessageFacts, SendConnector};
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::{WallClock, now_ms, uptime_ms};
 use posthouse_runtime::shutdown::Scope;

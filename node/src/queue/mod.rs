@@ -47,7 +47,7 @@ mod worker;
 
 use std::sync::Arc;
 
-use posthouse_policy::connector::{RouteDemand, RouteShare};
+use posthouse_policy::limits::{RouteDemand, RouteShare};
 use posthouse_policy::state::StateView;
 use posthouse_smtp::mail::Domain;
 use tokio::sync::watch;

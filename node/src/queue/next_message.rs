@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use posthouse_policy::connector::SendConnector;
+use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::Domain;
 use tokio::time::Instant;

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 
 use metrics::counter;
-use posthouse_policy::connector::SendConnector;
+use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::now_ms;
 use tokio::time::Instant;
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use posthouse_policy::connector::{QueueAction, QueueRule, RuledMessage};
+use posthouse_policy::route::{QueueAction, QueueRule, RuledMessage};
 use posthouse_policy::state::ClusterState;
 
 use crate::spool::MessageRecord;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use posthouse_policy::connector::{RetryOverride, SendConnector};
+use posthouse_policy::route::{RetryOverride, SendConnector};
 
 /// Exchange's `QueueGlitchRetryCount`.
 pub(super) const GLITCH_RETRIES: u32 = 4;

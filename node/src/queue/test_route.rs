@@ -1,6 +1,6 @@
 //! Finds out what would happen to a message on a route, without sending one: for `posthousectl route test`.
 
-use posthouse_policy::connector::SendConnector;
+use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::Domain;
 
 use super::handle::QueueHandle;

@@ -8,10 +8,11 @@ use std::str::FromStr;
 use clap::{ArgAction, Args};
 use jiff::Timestamp;
 use posthouse_policy::connector::{
-    AddressSpace, AuthMechanism, Binding, GrantedRight, Leniency, MessageRateSource, PermissionGroup,
-    ProtocolLoggingLevel, RecipientDomainPattern, RemoteIpRange, SenderPattern, ShadowPolicy, SizeMode, SmartHost,
+    AuthMechanism, Binding, GrantedRight, Leniency, MessageRateSource, PermissionGroup, ProtocolLoggingLevel,
+    RecipientDomainPattern, RemoteIpRange, SenderPattern, ShadowPolicy, SizeMode,
 };
 use posthouse_policy::credential::CertificatePattern;
+use posthouse_policy::route::{AddressSpace, SmartHost};
 use posthouse_proto::v1::{Connector, Credential, Route, StringList};
 use serde::Serialize;
 use serde_json::Value;

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use posthouse_policy::connector::SendConnector;
+use posthouse_policy::route::SendConnector;
 use posthouse_proto::v1::WriteOptions;
 use posthouse_proto::v1::configuration_change::Change;
 

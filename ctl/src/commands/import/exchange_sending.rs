@@ -156,7 +156,7 @@ fn address_spaces(record: &Record, name: &str, findings: &mut Findings) -> Resul
     for space in &spaces {
         let space = space.strip_prefix("SMTP:").or_else(|| space.strip_prefix("smtp:")).unwrap_or(space);
         let (domain, cost) = space.split_once(';').unwrap_or((space, "1"));
-        match domain.parse::<posthouse_policy::connector::AddressSpace>() {
+        match domain.parse::<posthouse_policy::route::AddressSpace>() {
             Ok(domain) => domains.push(domain.to_string()),
             Err(_) => findings.lose(name, format!("address space {space}"), "only domains have routes"),
         }

@@ -1,6 +1,6 @@
 //! Routes of all importers.
 
-use posthouse_policy::connector::SmartHost;
+use posthouse_policy::route::SmartHost;
 
 use super::super::config_files::imported::{Imported, Keys};
 use super::findings::Findings;

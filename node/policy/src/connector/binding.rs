@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::range::canonical_ip;
+use super::ranges::range::canonical_ip;
 use super::receive_check::ConnectorError;
 
 /// A local address (or the wildcard of its family) and a service port.

@@ -1,4 +1,4 @@
-//! Explains how a device would be treated, and why, without sending mail. All verdicts come from [`super::table`] and
+//! Explains how a device would be treated, and why, without sending mail. All verdicts come from [`super::ranges::table`] and
 //! [`super::permission`], as in sessions; this module only adds the texts.
 
 use std::collections::BTreeSet;
@@ -13,9 +13,9 @@ use super::permission::{
     Client, CredentialFacts, Decision, Domains, Reason, Standing, Verdict, addressee, decide_auth, decide_mail,
     decide_rcpt,
 };
+use super::ranges::table::{Candidate, CandidateResult, ConnectorTable, Match};
 use super::recipient_domain::RecipientDomainPattern;
 use super::rights::{PermissionGroup, Principal, Rights};
-use super::table::{Candidate, CandidateResult, ConnectorTable, Match};
 
 /// RFC 5321 §4.5.4.2: SMTP.
 pub const SMTP_PORT: u16 = 25;

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use super::parameters::ReceiveConnector;
-use super::range::{NAT64, NAT64_LOCAL, RemoteIpRange};
+use super::ranges::range::{NAT64, NAT64_LOCAL, RemoteIpRange};
 
 /// Default limit of relaying addresses per connector, enough for a site's printers in several /24 networks. For IPv6 it
 /// counts /64 networks, because a device chooses its address within one freely (RFC 4291 §2.5.4).

@@ -133,7 +133,7 @@ impl ReceiveConnector {
 }
 
 /// Adds an archive to the recipients of a message. It needs no right, and the sender gets no report about it.
-pub(super) fn add_copy(envelope: &mut Envelope, archive: &Mailbox) {
+pub(crate) fn add_copy(envelope: &mut Envelope, archive: &Mailbox) {
     let path = ForwardPath::Mailbox(archive.clone());
     if !envelope.forward_paths().any(|known| *known == path) {
         envelope.recipients.push(EnvelopeRecipient { path, notify: Some(Notify::NEVER), orcpt: None });

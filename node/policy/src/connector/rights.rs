@@ -197,11 +197,11 @@ pub fn effective_rights(connector: &ReceiveConnector, principal: Principal) -> R
 }
 
 /// Ignores case and separators, so that `BasicAuthRequireTLS` equals `basic-auth-require-tls`.
-pub(super) fn folded(word: &str) -> String {
+pub(crate) fn folded(word: &str) -> String {
     word.chars().filter(|c| !matches!(c, '-' | '_' | ' ')).map(|c| c.to_ascii_lowercase()).collect()
 }
 
-pub(super) fn unknown(word: &str, kind: &'static str, known: &[&'static str], hint: &'static str) -> UnknownWord {
+pub(crate) fn unknown(word: &str, kind: &'static str, known: &[&'static str], hint: &'static str) -> UnknownWord {
     UnknownWord { word: word.chars().take(64).collect(), kind, known: known.join(", "), hint }
 }
 
@@ -231,17 +231,17 @@ macro_rules! words {
         impl std::str::FromStr for $type {
             type Err = $crate::connector::UnknownWord;
             fn from_str(word: &str) -> Result<Self, $crate::connector::UnknownWord> {
-                let wanted = $crate::connector::rights::folded(word.trim());
-                $(if wanted == $crate::connector::rights::folded($word) $(|| wanted == $crate::connector::rights::folded($alias))* {
+                let wanted = $crate::connector::folded(word.trim());
+                $(if wanted == $crate::connector::folded($word) $(|| wanted == $crate::connector::folded($alias))* {
                     return Ok(Self::$variant);
                 })+
-                Err($crate::connector::rights::unknown(word, $kind, &[$($word),+], $hint))
+                Err($crate::connector::unknown(word, $kind, &[$($word),+], $hint))
             }
         }
     };
 }
 
-pub(super) use words;
+pub(crate) use words;
 
 words!(Right, "a right", "", {
     Submit => "submit" | "ms-Exch-SMTP-Submit",

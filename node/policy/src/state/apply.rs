@@ -5,29 +5,29 @@ use std::sync::Arc;
 
 use posthouse_smtp::mail::Domain;
 
-use super::administrators;
-use super::authority::put_authority;
-use super::connectors::{
+use super::changes::administrators;
+use super::changes::authority::put_authority;
+use super::changes::connectors::{
     add_allowlist_entries, check_certificate_name, delete_connector, put_connector, refuse_addresses_that_relay,
     remove_allowlist_entries, warn_of_lost_postmasters, warn_of_missing_certificates,
 };
-use super::dkim;
-use super::fronts;
-use super::history;
-use super::members::{
+use super::changes::dkim;
+use super::changes::fronts;
+use super::changes::members::{
     add_front, add_member, put_identity_key, remove_member, set_member, set_member_state, update_member,
 };
-use super::queue_rules;
-use super::refresh_token;
+use super::changes::queue_rules;
+use super::changes::refresh_token;
+use super::changes::shadow;
+use super::history;
 use super::refusals::{denied, exists, invalid, not_found, revision_moved, uninitialised};
-use super::route_warnings::{warn_of_lost_routes, warn_of_missing_route};
 use super::settings;
-use super::shadow;
+use super::warnings::routes::{warn_of_lost_routes, warn_of_missing_route};
 use super::{
     AUDIT_RECORDS_MAX, AcceptedDomain, Administrator, AuditRecord, CertificateName, Change, ClusterState, Command,
     HISTORY_OBJECTS_PER_CHANGE_MAX, NewCluster, ObjectKey, Objects, Outcome, Refusal, RelayGain, Versioned,
 };
-use crate::connector::SendConnector;
+use crate::route::SendConnector;
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq)]

@@ -5,17 +5,18 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::authority::NewAuthority;
-use super::dkim::DkimDomain;
+use super::changes::authority::NewAuthority;
+use super::changes::dkim::DkimDomain;
+use super::changes::refresh_token::RefreshToken;
+use super::changes::shadow::TakeoverReason;
 use super::level::LEVEL;
 use super::objects::{
     AcceptedDomain, Administrator, AllowlistEntry, Certificate, ClusterFacts, FrontSigningKey, JoinToken, Member,
     MemberRole, MemberService, MemberState,
 };
-use super::refresh_token::RefreshToken;
-use super::shadow::TakeoverReason;
-use crate::connector::{QueueRule, ReceiveConnector, RemoteIpRange, SendConnector};
+use crate::connector::{ReceiveConnector, RemoteIpRange};
 use crate::credential::Credential;
+use crate::route::{QueueRule, SendConnector};
 
 /// The first byte of an encoded command. Nodes refuse versions that they do not support.
 pub const COMMAND_VERSION: u8 = 1;

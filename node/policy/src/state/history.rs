@@ -10,13 +10,13 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::apply::Done;
-use super::connectors::{
+use super::changes::connectors::{
     check_certificate_name, check_conflicts, check_connector, guard, pass_gains, pass_virtual_addresses,
     warn_of_lost_postmasters, warn_of_missing_certificates, widens,
 };
 use super::refusals::{denied, invalid, not_found};
-use super::relay_gains::gains;
-use super::route_warnings::warn_of_lost_routes;
+use super::warnings::relay_gains::gains;
+use super::warnings::routes::warn_of_lost_routes;
 use super::{ClusterState, Command, ObjectKey, Refusal};
 
 /// Most changes kept.

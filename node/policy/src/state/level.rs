@@ -122,7 +122,7 @@ mod tests {
 
     use super::super::tests::{init, run};
     use super::*;
-    use crate::connector::SendConnector;
+    use crate::route::SendConnector;
     use crate::state::{ClusterFacts, CommandDecodeError, ObjectKey, Outcome, SnapshotError};
 
     fn at_level(level: u32) -> ClusterState {

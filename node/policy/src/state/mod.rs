@@ -1,70 +1,61 @@
 //! The replicated cluster state: its objects, all possible changes, and `apply`. Pure and deterministic: no I/O, no
 //! clock, no randomness, no iteration in hash order. The same log gives the same bytes on every node.
 
-mod administrators;
 mod apply;
-mod authority;
 mod certificate_name;
+mod changes;
 mod command;
 #[cfg(test)]
 mod connector_tests;
-mod connectors;
-mod dkim;
 mod entries;
-mod fronts;
 mod history;
 mod level;
-pub mod lint;
-mod login_warnings;
-mod members;
 mod objects;
-mod queue_rules;
 mod rebuild;
-mod refresh_token;
 mod refusals;
-mod relay_gains;
 #[cfg(test)]
 mod released_tests;
-mod route_warnings;
 mod settings;
-mod shadow;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 mod view;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use apply::{Applied, apply};
-pub use authority::{NewAuthority, Resealed};
 pub use certificate_name::CertificateName;
+pub use changes::authority::{NewAuthority, Resealed};
+pub use changes::connectors::{ALLOWLIST_ENTRIES_MAX, CONNECTORS_MAX};
+pub use changes::dkim::{DkimDomain, DkimKey};
+pub use changes::members::VOTERS_MAX;
+pub use changes::queue_rules::{QUEUE_RULE_LASTS_MAX_MS, QUEUE_RULES_MAX};
+pub use changes::refresh_token::RefreshToken;
+pub use changes::shadow::{FIRST_EPOCH, ShadowAssignment, Takeover, TakeoverReason};
 pub use command::{
     COMMAND_VERSION, Change, Command, CommandDecodeError, KeyHolder, NewCluster, Outcome, Refusal, RefusalKind,
     RelayGain,
 };
-pub use connectors::{ALLOWLIST_ENTRIES_MAX, CONNECTORS_MAX};
-pub use dkim::{DkimDomain, DkimKey};
 pub use entries::Entries;
 pub use history::{
     HISTORY_OBJECTS_MAX, HISTORY_OBJECTS_PER_CHANGE_MAX, HISTORY_RECORDS_MAX, HistoryRecord, names as object_named,
 };
 pub use level::{LEVEL, features_after};
-pub use members::VOTERS_MAX;
 pub use objects::{
     AcceptedDomain, Administrator, AdministratorRole, AllowlistEntry, AuditRecord, Certificate, ClusterFacts,
     FrontMember, FrontSigningKey, JoinRole, JoinToken, MEMBER_WEIGHT_DEFAULT, Member, MemberRole, MemberService,
     MemberState, NEVER_MS, SealedSecret, Versioned,
 };
-pub use queue_rules::{QUEUE_RULE_LASTS_MAX_MS, QUEUE_RULES_MAX};
-pub use refresh_token::RefreshToken;
 pub use settings::{OnQuorumLoss, RELAY_ADDRESSES_MAX_DEFAULT, SETTING_KEYS, SettingKey, Settings, ShadowPlacement};
-pub use shadow::{FIRST_EPOCH, ShadowAssignment, Takeover, TakeoverReason};
 pub use snapshot::{ObjectKey, SnapshotError, StateDigest};
 pub use view::{StateAge, StateView};
+pub use warnings::lint;
 
-use crate::connector::{QueueRule, ReceiveConnector, SendConnector};
+use crate::connector::ReceiveConnector;
 use crate::credential::Credential;
+use crate::route::{QueueRule, SendConnector};
 
 /// Audit records kept; the oldest are deleted first.
 pub const AUDIT_RECORDS_MAX: usize = 10_000;

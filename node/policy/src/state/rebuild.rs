@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::shadow::forget_removed_members;
+use super::changes::shadow::forget_removed_members;
 use super::{AuditRecord, ClusterState, LEVEL, Member, Versioned};
 
 impl ClusterState {

@@ -9,7 +9,7 @@ use posthouse_smtp::mail::{AddressError, Mailbox};
 use serde::{Deserialize, Serialize};
 
 use super::apply::{Done, one};
-use super::connectors::pass_virtual_addresses;
+use super::changes::connectors::pass_virtual_addresses;
 use super::refusals::{invalid, not_found, revision_moved};
 use super::{ClusterState, Command, ObjectKey, Refusal};
 use crate::connector::RemoteIpRange;

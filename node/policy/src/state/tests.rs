@@ -2,7 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::connector::{DomainKind, PermissionGroup, ReceiveConnector, RemoteIpRange, SendConnector};
+use crate::connector::{DomainKind, PermissionGroup, ReceiveConnector, RemoteIpRange};
+use crate::route::SendConnector;
 
 const SECRET: &str = "00112233";
 

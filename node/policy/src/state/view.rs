@@ -7,15 +7,13 @@ use std::time::Duration;
 
 use posthouse_smtp::mail::{Domain, Mailbox};
 
-use super::connectors::{
+use super::changes::connectors::{
     connector_without_postmaster, has_certificate, missing_certificates, own_addresses_that_relay,
     refuse_addresses_that_relay,
 };
 use super::{AcceptedDomain, ClusterState, Refusal, Versioned};
-use crate::connector::{
-    AllowlistRange, ConnectorTable, DomainKind, Domains, MessageFacts, QueueAction, QueueRule, ReceiveConnector,
-    RouteTable, RuledMessage, SendConnector, is_our_postmaster,
-};
+use crate::connector::{AllowlistRange, ConnectorTable, DomainKind, Domains, ReceiveConnector, is_our_postmaster};
+use crate::route::{MessageFacts, QueueAction, QueueRule, RouteTable, RuledMessage, SendConnector};
 
 /// How old this node's copy of the state is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

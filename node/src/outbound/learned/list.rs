@@ -79,7 +79,7 @@ impl RouteFacts {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use posthouse_policy::connector::SendConnector;
+    use posthouse_policy::route::SendConnector;
     use posthouse_smtp::mail::{EnhancedCode, Mailbox, Reply};
 
     use super::super::super::{Extensions, Outcome};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use posthouse_policy::connector::OAuthGrant;
+use posthouse_policy::route::OAuthGrant;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use posthouse_policy::connector::{OAuthClient, OAuthGrant, OAuthSecret, RouteAuth, SendConnector};
+use posthouse_policy::route::{OAuthClient, OAuthGrant, OAuthSecret, RouteAuth, SendConnector};
 use posthouse_runtime::clock::now_ms;
 use rustls::ClientConfig;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};

@@ -6,7 +6,7 @@ use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{RSA_PKCS1_SHA256, RSA_PSS_SHA256, RsaEncoding, RsaKeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use posthouse_policy::connector::{OAuthClient, OAuthSecret};
+use posthouse_policy::route::{OAuthClient, OAuthSecret};
 use serde_json::{Value, json};
 
 use super::refresh::MICROSOFT;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use posthouse_policy::connector::{AddressSpace, SendTls};
+use posthouse_policy::route::{AddressSpace, SendTls};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_smtp::mail::{Domain, Reply};
 use tokio::sync::Semaphore;

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use posthouse_policy::connector::{AddressSpace, SendConnector, SendTls, SmartHost};
 use posthouse_policy::credential::{Binding, ClientFirst, ScramKeys};
+use posthouse_policy::route::{AddressSpace, SendConnector, SendTls, SmartHost};
 use posthouse_runtime::shutdown::Scope;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};

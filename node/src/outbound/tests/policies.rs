@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use posthouse_policy::connector::{AddressSpace, SendConnector, SendTls};
+use posthouse_policy::route::{AddressSpace, SendConnector, SendTls};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_smtp::mail::{Domain, TlsDemand};
 use rustls::ServerConfig;

@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use posthouse_policy::connector::SendTls;
+use posthouse_policy::route::SendTls;
 use posthouse_runtime::shutdown::Scope;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

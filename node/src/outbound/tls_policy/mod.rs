@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hickory_resolver::proto::rr::RecordType;
-use posthouse_policy::connector::{SendConnector, SendTls};
+use posthouse_policy::route::{SendConnector, SendTls};
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{Domain, EnhancedCode, Reply, TlsDemand};
 use rustls::client::WebPkiServerVerifier;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use posthouse_policy::connector::{SendConnector, SendTls};
+use posthouse_policy::route::{SendConnector, SendTls};
 use posthouse_smtp::mail::{EnhancedCode, Reply, TlsDemand};
 
 use super::dane::{Dane, TlsaSet};
@@ -160,7 +160,7 @@ pub(super) fn demanded(detail: u16, why: String) -> Refused {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use posthouse_policy::connector::AddressSpace;
+    use posthouse_policy::route::AddressSpace;
 
     use super::*;
 

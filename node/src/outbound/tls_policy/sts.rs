@@ -13,7 +13,7 @@ use hyper::body::Bytes;
 use hyper::client::conn::http1;
 use hyper::header::{ACCEPT, CONTENT_TYPE, HOST};
 use hyper_util::rt::TokioIo;
-use posthouse_policy::connector::{HttpsUrl, SendConnector};
+use posthouse_policy::route::{HttpsUrl, SendConnector};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use rustls::pki_types::ServerName;

@@ -4,7 +4,8 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
-use posthouse_policy::connector::{RouteDemand, SendConnector};
+use posthouse_policy::limits::RouteDemand;
+use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::ReversePath;
 
 use super::{Destination, DestinationId, Destinations};

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use posthouse_policy::connector::{MessageFacts, QueueAction, RuledMessage, SendConnector, SmartHost};
+use posthouse_policy::route::{MessageFacts, QueueAction, RuledMessage, SendConnector, SmartHost};
 use posthouse_smtp::mail::{Domain, ReversePath};
 
 use super::FindRoute;

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use posthouse_policy::connector::QueueAction;
+use posthouse_policy::route::QueueAction;
 
 use super::entry::DomainPart;
 use super::{FindRoute, Job, NO_DESTINATION, QueueIndex};

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use posthouse_policy::connector::QueueRule;
+use posthouse_policy::route::QueueRule;
 use posthouse_smtp::mail::Domain;
 
 use super::entry::DomainPart;

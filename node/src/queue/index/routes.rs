@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use posthouse_policy::connector::SendConnector;
+use posthouse_policy::route::SendConnector;
 
 use super::entry::DomainPart;
 use super::{FindRoute, NO_DESTINATION, QueueIndex};

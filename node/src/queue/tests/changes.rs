@@ -234,7 +234,7 @@ async fn a_redirected_message_is_due_after_a_restart() {
     wait("it waits", || test.queue.index().count(MessageState::Retry) == 1).await;
     // The node ends before the new next hop is tried.
     test.queue.stop_new_attempts(Duration::ZERO).await;
-    let to: posthouse_policy::connector::SmartHost = other.addr.to_string().parse().unwrap();
+    let to: posthouse_policy::route::SmartHost = other.addr.to_string().parse().unwrap();
     assert_eq!(test.queue.redirect(&[id], Some(&to), &[], "admin").await.unwrap(), [id]);
     test.stop().await;
     let test = TestQueue::start(dir.path(), vec![hourly(&away)], outbound(None)).await;

@@ -1,6 +1,6 @@
 //! Reports to senders and to `dsn_copy_to`.
 
-use posthouse_policy::connector::RouteAuth;
+use posthouse_policy::route::RouteAuth;
 use posthouse_smtp::mail::Ret;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Refusals that are not about a message: none of them fails one, or uses up its retries.
 
-use posthouse_policy::connector::RouteAuth;
+use posthouse_policy::route::RouteAuth;
 
 use super::*;
 use crate::spool::TrackingEventKind;

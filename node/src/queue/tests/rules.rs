@@ -1,6 +1,6 @@
 //! Queue rules: their effect on waiting and new messages, and their end.
 
-use posthouse_policy::connector::{QueueAction, QueueRule, RuleFilter};
+use posthouse_policy::route::{QueueAction, QueueRule, RuleFilter};
 
 use super::*;
 use crate::queue::rules::ActiveRules;

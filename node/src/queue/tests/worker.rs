@@ -1,6 +1,6 @@
 //! Deliveries: routes, conversions, crashes and disk errors.
 
-use posthouse_policy::connector::RouteAuth;
+use posthouse_policy::route::RouteAuth;
 
 use super::*;
 use crate::outbound::tests::unused_address;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Done, check_revision, one, put};
-use super::refusals::outdated;
-use super::{ClusterState, Command, ObjectKey, Refusal};
+use crate::state::apply::{Done, check_revision, one, put};
+use crate::state::refusals::outdated;
+use crate::state::{ClusterState, Command, ObjectKey, Refusal};
 
 /// The epoch of a node whose messages were never taken over.
 pub const FIRST_EPOCH: u64 = 1;
@@ -180,7 +180,7 @@ fn store(state: &mut ClusterState, revision: u64, assignment: ShadowAssignment) 
 
 /// Names the shadow of a primary. The one before keeps its copies until the new one is complete. Without a shadow, all
 /// copies are given up.
-pub(super) fn set_shadow(
+pub(in crate::state) fn set_shadow(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
@@ -217,7 +217,7 @@ pub(super) fn set_shadow(
 }
 
 /// The shadow has every message, so the copies of earlier ones are not needed.
-pub(super) fn complete_shadow(
+pub(in crate::state) fn complete_shadow(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
@@ -238,7 +238,7 @@ pub(super) fn complete_shadow(
 }
 
 /// Ends the epoch of a primary: all its messages go to one successor, also those that it was taking over itself.
-pub(super) fn start_takeover(
+pub(in crate::state) fn start_takeover(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
@@ -294,7 +294,7 @@ pub(super) fn start_takeover(
 }
 
 /// The successor has everything that the other holders had.
-pub(super) fn finish_takeover(
+pub(in crate::state) fn finish_takeover(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
@@ -314,7 +314,7 @@ pub(super) fn finish_takeover(
 
 /// Removes nodes that have left the cluster from all assignments: their copies are gone, and they cannot be asked. The
 /// leader finds a successor for their own messages.
-pub(super) fn forget_removed_members(state: &mut ClusterState, revision: u64) -> Vec<ObjectKey> {
+pub(in crate::state) fn forget_removed_members(state: &mut ClusterState, revision: u64) -> Vec<ObjectKey> {
     let members = Arc::clone(&state.members);
     let is_member = |id: &u64| members.contains_key(id);
     change_all(state, revision, |assignment| {
@@ -350,9 +350,9 @@ fn change_all(
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::tests::{cluster, command, refusal, run, through_a_snapshot};
-    use super::super::{Change, Outcome, apply};
     use super::*;
+    use crate::state::tests::{cluster, command, refusal, run, through_a_snapshot};
+    use crate::state::{Change, Outcome, apply};
 
     fn shadow(primary: u64, epoch: u64, shadow: Option<u64>) -> Change {
         Change::SetShadow { primary, epoch, spool_id: format!("disk of {primary}"), shadow }

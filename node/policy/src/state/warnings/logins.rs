@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::ClusterState;
 use crate::connector::ReceiveConnector;
+use crate::state::ClusterState;
 
 impl ClusterState {
     /// A warning for each enabled connector that accepts passwords without TLS, unless only this machine can connect.
@@ -27,7 +27,7 @@ impl ClusterState {
 }
 
 /// The warnings that a change adds.
-pub(super) fn warn_of_unencrypted_logins(before: &ClusterState, state: &ClusterState) -> Vec<String> {
+pub(in crate::state) fn warn_of_unencrypted_logins(before: &ClusterState, state: &ClusterState) -> Vec<String> {
     state.unencrypted_logins().difference(&before.unencrypted_logins()).cloned().collect()
 }
 
@@ -35,10 +35,10 @@ pub(super) fn warn_of_unencrypted_logins(before: &ClusterState, state: &ClusterS
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use super::super::tests::{apply_all, init, put, run};
-    use super::super::{Change, Outcome};
     use super::*;
     use crate::connector::AuthMechanism::{self, BasicAuth, BasicAuthRequireTls, Tls};
+    use crate::state::tests::{apply_all, init, put, run};
+    use crate::state::{Change, Outcome};
 
     fn with(name: &str, create: bool, mechanisms: &[AuthMechanism], range: &str) -> Change {
         let Change::PutConnector { mut connector, ranges, .. } = put(name, create, &[range]) else { unreachable!() };

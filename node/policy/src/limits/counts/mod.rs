@@ -13,11 +13,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use super::limits::LimitRefusal;
-use super::parameters::ReceiveConnector;
-use super::range::{canonical_ip, ipv6_network};
-use super::switches::MessageRateSource;
+use super::refusal::LimitRefusal;
 use super::window::Window;
+use crate::connector::{MessageRateSource, ReceiveConnector, canonical_ip, ipv6_network};
 pub use route_totals::{RouteDemand, RouteShare};
 
 /// Most keys that a node counts itself; then the one unchanged for the longest time is dropped.
@@ -176,7 +174,7 @@ impl ClusterCounts {
         let total_key = CountKey::Connections { connector: Arc::clone(&name) };
         let source_keys = keys_of(source, |source| CountKey::Source { connector: Arc::clone(&name), source });
         let (total, of_source) = (self.sum(&total_key, now_ms), self.sum_of_source(&source_keys, now_ms));
-        super::limits::check_connections(connector, total, of_source)?;
+        super::refusal::check_connections(connector, total, of_source)?;
         for key in std::iter::once(total_key).chain(source_keys.into_iter().flatten()) {
             self.change(key, CountValue::Open(0), now_ms, |own| own.change_open(|count| count.saturating_add(1)));
         }

@@ -3,9 +3,9 @@
 
 use std::fmt;
 
-use super::binding::Binding;
-use super::parameters::ReceiveConnector;
 use super::range::{Relation, RemoteIpRange};
+use crate::connector::binding::Binding;
+use crate::connector::parameters::ReceiveConnector;
 
 /// Two ranges on one binding that are equal or overlap partly.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use std::str::FromStr;
 use posthouse_smtp::mail::{Domain, Mailbox};
 use serde::{Deserialize, Serialize};
 
-use super::names::{is_certificate_name, is_host_name, is_object_name};
-use super::{OAuthClient, OAuthError, SenderPattern};
+use super::{OAuthClient, OAuthError};
+use crate::connector::{SenderPattern, is_certificate_name, is_host_name, is_object_name};
 
 /// Exchange's cost of an address space.
 const COST_DEFAULT: u32 = 1;
@@ -68,7 +68,7 @@ pub enum SendTls {
     Verified,
 }
 
-super::rights::words!(SendTls, "a TLS setting", "", {
+crate::connector::words!(SendTls, "a TLS setting", "", {
     Off => "off" | "none",
     Opportunistic => "opportunistic",
     Required => "required",

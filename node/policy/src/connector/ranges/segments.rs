@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use super::steps::{StepsU32, StepsU64};
 
 /// The expiry of a range that never expires.
-pub(super) const NEVER: i64 = i64::MAX;
+pub(in crate::connector) const NEVER: i64 = i64::MAX;
 
 /// Marks a segment outside all ranges, and its owner.
 const NO_RANGE: u32 = u32::MAX;
@@ -18,7 +18,7 @@ const MARK_NONE: u8 = 0;
 const MARK_RARE: u8 = u8::MAX;
 
 /// An address as a number, with its search structure.
-pub(super) trait Bits: Copy + Ord + std::ops::Sub<Output = Self> {
+pub(in crate::connector) trait Bits: Copy + Ord + std::ops::Sub<Output = Self> {
     /// The search structure.
     type Index: Index<Self> + std::fmt::Debug;
     /// The first address.
@@ -32,7 +32,7 @@ pub(super) trait Bits: Copy + Ord + std::ops::Sub<Output = Self> {
 }
 
 /// A sorted list of the first address of each segment, with its mark.
-pub(super) trait Index<K> {
+pub(in crate::connector) trait Index<K> {
     /// Builds from sorted first addresses, beginning with the lowest address.
     fn build(starts: impl ExactSizeIterator<Item = (K, u8)> + Clone) -> Self;
     /// The segment that `key` is in, and its mark.
@@ -79,7 +79,7 @@ impl Index<u32> for StepsU32 {
 /// First addresses of 128 bits, searched by their upper halves, in which networks differ. The lower halves matter only
 /// if the address is in the same /64.
 #[derive(Debug)]
-pub(super) struct Halves {
+pub(in crate::connector) struct Halves {
     upper: StepsU64,
     lower: Box<[u64]>,
 }
@@ -117,11 +117,11 @@ impl Index<u128> for Halves {
 
 /// The owner and expiry of a range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Grant {
+pub(in crate::connector) struct Grant {
     /// Index of the connector.
     pub(super) owner: u32,
     /// Unix milliseconds, or [`NEVER`].
-    pub(super) expires_at_ms: i64,
+    pub(in crate::connector) expires_at_ms: i64,
 }
 
 impl Grant {
@@ -162,7 +162,7 @@ struct Extent {
 
 /// The segments with the smallest range around each.
 #[derive(Debug)]
-pub(super) struct Segments<K: Bits> {
+pub(in crate::connector) struct Segments<K: Bits> {
     index: K::Index,
     /// The range of each segment.
     innermost: Box<[u32]>,
@@ -177,12 +177,12 @@ pub(super) struct Segments<K: Bits> {
 }
 
 /// An input range: its ends, owner and expiry.
-pub(super) type Given<K> = ((K, K), u32, i64);
+pub(in crate::connector) type Given<K> = ((K, K), u32, i64);
 
 impl<K: Bits> Segments<K> {
     /// Builds from `((first, last), owner, expiry)` with first ≤ last. Ranges may overlap in any way; of equal size,
     /// the smaller owner and then the first one wins. Takes O(n log n), about O(n) if sorted.
-    pub(super) fn build(ranges: impl Iterator<Item = Given<K>>) -> Self {
+    pub(in crate::connector) fn build(ranges: impl Iterator<Item = Given<K>>) -> Self {
         let mut ranges: Vec<Given<K>> = ranges.filter(|(_, owner, _)| *owner < OWNERS_MAX).collect();
         // Indexes have 32 bits and a range may need two segments. More ranges would not fit into memory, but must not
         // overflow.
@@ -205,7 +205,7 @@ impl<K: Bits> Segments<K> {
     /// The segment of `key` and the grant of the smallest range around it. Without such a range, the owner is
     /// [`OWNERS_MAX`] or above.
     #[inline(always)]
-    pub(super) fn find(&self, key: K) -> (u32, Grant) {
+    pub(in crate::connector) fn find(&self, key: K) -> (u32, Grant) {
         let (segment, mark) = self.index.find(key);
         let grant = match self.common.get(usize::from(mark)) {
             Some(grant) => *grant,
@@ -233,7 +233,7 @@ impl<K: Bits> Segments<K> {
     }
 
     /// All ranges with their grants.
-    pub(super) fn ranges(&self) -> impl Iterator<Item = ((K, K), Grant)> {
+    pub(in crate::connector) fn ranges(&self) -> impl Iterator<Item = ((K, K), Grant)> {
         self.extents.iter().enumerate().filter_map(|(range, extent)| Some((self.ends(*extent), self.grant_of(range)?)))
     }
 
@@ -266,7 +266,7 @@ impl<K: Bits> Segments<K> {
     }
 
     /// Size in octets.
-    pub(super) fn bytes(&self) -> usize {
+    pub(in crate::connector) fn bytes(&self) -> usize {
         self.index.bytes()
             + size_of_val(&*self.innermost)
             + size_of_val(&*self.extents)
@@ -275,12 +275,12 @@ impl<K: Bits> Segments<K> {
             + self.common.capacity() * size_of::<Grant>()
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::connector) fn len(&self) -> usize {
         self.extents.len()
     }
 
     #[cfg(test)]
-    pub(super) fn segments(&self) -> usize {
+    pub(in crate::connector) fn segments(&self) -> usize {
         self.innermost.len()
     }
 }

@@ -84,9 +84,9 @@ pub fn canonical_ip(ip: IpAddr) -> IpAddr {
 }
 
 /// 64:ff9b::/96 (RFC 6052 §2.1): IPv4 addresses behind a NAT64 translator.
-pub(super) const NAT64: u128 = 0x64_ff9b << 96;
+pub(in crate::connector) const NAT64: u128 = 0x64_ff9b << 96;
 /// 64:ff9b:1::/48 (RFC 8215): IPv4 addresses behind a site's own translators.
-pub(super) const NAT64_LOCAL: u128 = NAT64 | 1 << 80;
+pub(in crate::connector) const NAT64_LOCAL: u128 = NAT64 | 1 << 80;
 
 /// The /64 network of an IPv6 address, represented by its last address, which no host has (RFC 2526). A host can use
 /// all 2^64 addresses of its /64, because a site gets at least one (RFC 6177). `None` for IPv4, also behind NAT64.
@@ -218,7 +218,7 @@ impl RemoteIpRange {
     }
 
     /// The ends as numbers; comparable within one family only.
-    pub(super) fn bits(&self) -> (u128, u128) {
+    pub(in crate::connector) fn bits(&self) -> (u128, u128) {
         match self.0 {
             Ends::V4(first, last) => (u128::from(first.to_bits()), u128::from(last.to_bits())),
             Ends::V6(first, last) => (first.to_bits(), last.to_bits()),
@@ -226,7 +226,7 @@ impl RemoteIpRange {
     }
 
     /// The ends of an IPv4 range as numbers.
-    pub(super) fn v4_bits(&self) -> Option<(u32, u32)> {
+    pub(in crate::connector) fn v4_bits(&self) -> Option<(u32, u32)> {
         match self.0 {
             Ends::V4(first, last) => Some((first.to_bits(), last.to_bits())),
             Ends::V6(..) => None,
@@ -234,7 +234,7 @@ impl RemoteIpRange {
     }
 
     /// The ends of an IPv6 range as numbers.
-    pub(super) fn v6_bits(&self) -> Option<(u128, u128)> {
+    pub(in crate::connector) fn v6_bits(&self) -> Option<(u128, u128)> {
         match self.0 {
             Ends::V6(first, last) => Some((first.to_bits(), last.to_bits())),
             Ends::V4(..) => None,

@@ -13,12 +13,12 @@ const LINE_U64: usize = 7;
 const PARTS_PER_LINE: usize = 1;
 
 /// A list of 32-bit keys.
-pub(super) type StepsU32 = Steps<u32, LINE_U32>;
+pub(in crate::connector) type StepsU32 = Steps<u32, LINE_U32>;
 /// A list of 64-bit keys.
-pub(super) type StepsU64 = Steps<u64, LINE_U64>;
+pub(in crate::connector) type StepsU64 = Steps<u64, LINE_U64>;
 
 /// A key type.
-pub(super) trait Key: Copy + Ord {
+pub(in crate::connector) trait Key: Copy + Ord {
     /// Fills unused places of a line. The length of the list distinguishes it from a real key.
     const LAST: Self;
     /// The directory part of this key: its distance from `base` shifted right by `shift`; 0 below `base`.
@@ -57,7 +57,7 @@ struct Line<K, const L: usize> {
 
 /// The sorted list.
 #[derive(Debug)]
-pub(super) struct Steps<K, const L: usize> {
+pub(in crate::connector) struct Steps<K, const L: usize> {
     lines: Box<[Line<K, L>]>,
     /// For each part, the last line that begins at or before it; one more entry at the end.
     directory: Box<[u32]>,
@@ -68,7 +68,7 @@ pub(super) struct Steps<K, const L: usize> {
 
 impl<K: Key, const L: usize> Steps<K, L> {
     /// Builds from sorted keys, each with its octet.
-    pub(super) fn build(keys: impl ExactSizeIterator<Item = (K, u8)>) -> Self {
+    pub(in crate::connector) fn build(keys: impl ExactSizeIterator<Item = (K, u8)>) -> Self {
         let len = keys.len();
         let mut lines: Vec<Line<K, L>> = Vec::with_capacity(len.div_ceil(L));
         // The first key is always the lowest address, so the directory starts at the second.
@@ -107,7 +107,7 @@ impl<K: Key, const L: usize> Steps<K, L> {
 
     /// The index and octet of the last key at or below `key`; index 0 if all are above.
     #[inline(always)]
-    pub(super) fn find(&self, key: K) -> (usize, u8) {
+    pub(in crate::connector) fn find(&self, key: K) -> (usize, u8) {
         let part = key.part(self.base, self.shift).min(self.directory.len().saturating_sub(2));
         let [low, high] = match self.directory.get(part..part + 2) {
             Some([low, high]) => [*low as usize, *high as usize],
@@ -131,7 +131,7 @@ impl<K: Key, const L: usize> Steps<K, L> {
 
     /// The key at an index.
     #[inline]
-    pub(super) fn key(&self, place: usize) -> Option<K> {
+    pub(in crate::connector) fn key(&self, place: usize) -> Option<K> {
         if place < self.len { Some(self.lines.get(place / L)?.keys[place % L]) } else { None }
     }
 
@@ -142,7 +142,7 @@ impl<K: Key, const L: usize> Steps<K, L> {
     }
 
     /// Size in octets.
-    pub(super) fn bytes(&self) -> usize {
+    pub(in crate::connector) fn bytes(&self) -> usize {
         size_of_val(&*self.lines) + size_of_val(&*self.directory)
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use posthouse_smtp::mail::Domain;
 
-use super::{AcceptedDomain, ClusterState};
-use crate::connector::RouteTable;
+use crate::route::RouteTable;
+use crate::state::{AcceptedDomain, ClusterState};
 
 /// Most domains named in one answer; the others are counted.
 const SHOWN_MAX: usize = 5;
@@ -32,12 +32,12 @@ fn route_problem(routes: &RouteTable, domain: &AcceptedDomain) -> Option<String>
 }
 
 /// Warns if `domain`, which is about to be accepted, has no route.
-pub(super) fn warn_of_missing_route(state: &ClusterState, domain: &AcceptedDomain) -> Option<String> {
+pub(in crate::state) fn warn_of_missing_route(state: &ClusterState, domain: &AcceptedDomain) -> Option<String> {
     route_problem(&routes_of(state), domain)
 }
 
 /// Warns of accepted domains that lost their route by this change, or got one that may loop.
-pub(super) fn warn_of_lost_routes(before: &ClusterState, state: &ClusterState) -> Vec<String> {
+pub(in crate::state) fn warn_of_lost_routes(before: &ClusterState, state: &ClusterState) -> Vec<String> {
     let (old, new) = (routes_of(before), routes_of(state));
     let mut lost = state.domains.values().filter_map(|found| {
         let domain = &found.value;
@@ -57,10 +57,11 @@ pub(super) fn warn_of_lost_routes(before: &ClusterState, state: &ClusterState) -
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use super::super::tests::{apply_all, init, run};
-    use super::super::{Change, Outcome};
     use super::*;
-    use crate::connector::{DomainKind, SendConnector};
+    use crate::connector::DomainKind;
+    use crate::route::SendConnector;
+    use crate::state::tests::{apply_all, init, run};
+    use crate::state::{Change, Outcome};
 
     fn accept(name: &str, with_subdomains: bool) -> Change {
         let domain = AcceptedDomain { name: name.to_owned(), with_subdomains, kind: DomainKind::InternalRelay };

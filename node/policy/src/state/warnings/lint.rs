@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::connectors::{balancers, own_addresses};
-use super::{AllowlistEntry, ClusterState, Entries};
 use crate::connector::{Binding, ReceiveConnector, RemoteIpRange};
+use crate::state::changes::connectors::{balancers, own_addresses};
+use crate::state::{AllowlistEntry, ClusterState, Entries};
 
 /// Most findings listed in an answer; the others are counted.
 pub const SHOWN_MAX: usize = 1000;

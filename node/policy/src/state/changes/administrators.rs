@@ -1,13 +1,13 @@
 //! Changes of administrators. Root on a node can always create one, so that the last one may be deleted.
 
-use super::apply::{Done, check_put, delete as delete_object, one, put as put_object};
-use super::refusals::invalid;
-use super::{Administrator, AdministratorRole, ClusterState, Command, ObjectKey, Refusal};
+use crate::state::apply::{Done, check_put, delete as delete_object, one, put as put_object};
+use crate::state::refusals::invalid;
+use crate::state::{Administrator, AdministratorRole, ClusterState, Command, ObjectKey, Refusal};
 
 /// Most administrators, tokens included.
 const ADMINISTRATORS_MAX: usize = 1_000;
 
-pub(super) fn put(
+pub(in crate::state) fn put(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
@@ -31,7 +31,7 @@ pub(super) fn put(
     Ok(Done { warnings, ..one(ObjectKey::Administrator(name.clone()), what) })
 }
 
-pub(super) fn delete(state: &mut ClusterState, command: &Command, name: &str) -> Result<Done, Refusal> {
+pub(in crate::state) fn delete(state: &mut ClusterState, command: &Command, name: &str) -> Result<Done, Refusal> {
     delete_object(&mut state.administrators, command, name, "user", "PH-USER-001", "user list")?;
     let warnings = warn_of_no_admin(state, command.at_ms);
     Ok(Done { warnings, ..one(ObjectKey::Administrator(name.to_owned()), format!("removed user {name}")) })
@@ -48,8 +48,8 @@ fn warn_of_no_admin(state: &ClusterState, now_ms: i64) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::tests::{init, refusal, run, through_a_snapshot};
     use super::*;
+    use crate::state::tests::{init, refusal, run, through_a_snapshot};
     use crate::state::{Change, Outcome};
 
     fn anna(role: AdministratorRole) -> Administrator {

@@ -3,7 +3,7 @@
 
 use posthouse_smtp::mail::{Reply, reply};
 
-use super::parameters::ReceiveConnector;
+use crate::connector::ReceiveConnector;
 
 /// Which limit was reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

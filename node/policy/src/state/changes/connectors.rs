@@ -5,24 +5,25 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use super::apply::{Done, check_put, check_revision, delete, one, put};
-use super::login_warnings::warn_of_unencrypted_logins;
-use super::refusals::{denied, invalid, not_found};
-use super::relay_gains::{Gains, NEIGHBOURS, ends, gains, is_new_to, relaying_at, shut_out};
-use super::{
-    AllowlistEntry, CertificateName, ClusterState, Command, Entries, Member, NEVER_MS, ObjectKey, Refusal, Versioned,
-};
 use crate::connector::{
-    self, AuthMechanism, Binding, RangeConflict, ReceiveConnector, Relation, RemoteIpRange, SendConnector, ShadowPolicy,
+    self, AuthMechanism, Binding, RangeConflict, ReceiveConnector, Relation, RemoteIpRange, ShadowPolicy,
 };
 use crate::credential::Credential;
+use crate::route::SendConnector;
+use crate::state::apply::{Done, check_put, check_revision, delete, one, put};
+use crate::state::refusals::{denied, invalid, not_found};
+use crate::state::warnings::logins::warn_of_unencrypted_logins;
+use crate::state::warnings::relay_gains::{Gains, NEIGHBOURS, ends, gains, is_new_to, relaying_at, shut_out};
+use crate::state::{
+    AllowlistEntry, CertificateName, ClusterState, Command, Entries, Member, NEVER_MS, ObjectKey, Refusal, Versioned,
+};
 
 /// Most receive connectors in a cluster.
 pub const CONNECTORS_MAX: usize = 10_000;
 /// Most ranges in a cluster. Each node holds all of them in memory.
 pub const ALLOWLIST_ENTRIES_MAX: usize = 2_000_000;
 
-pub(super) fn put_connector(
+pub(in crate::state) fn put_connector(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
@@ -129,7 +130,7 @@ pub(super) fn put_connector(
 }
 
 /// Checks the connector by itself and its certificate.
-pub(super) fn check_connector(state: &ClusterState, connector: &ReceiveConnector) -> Result<(), Refusal> {
+pub(in crate::state) fn check_connector(state: &ClusterState, connector: &ReceiveConnector) -> Result<(), Refusal> {
     connector.check().map_err(|error| {
         let message = format!("connector \"{}\" is not valid", connector.name);
         invalid("PH-CONN-003", message, error, "correct that setting")
@@ -138,7 +139,7 @@ pub(super) fn check_connector(state: &ClusterState, connector: &ReceiveConnector
 }
 
 /// A certificate given by name must exist. One given by issuer and subject may be added later.
-pub(super) fn check_certificate_name(state: &ClusterState, wanted: Option<&str>) -> Result<(), Refusal> {
+pub(in crate::state) fn check_certificate_name(state: &ClusterState, wanted: Option<&str>) -> Result<(), Refusal> {
     match wanted {
         Some(certificate) if !certificate.starts_with("<I>") && !state.certificates.contains_key(certificate) => {
             Err(not_found("PH-TLS-001", "certificate", certificate, "tls list"))
@@ -155,7 +156,7 @@ fn ineffective_default_domain<'a>(state: &ClusterState, connector: &'a ReceiveCo
 }
 
 /// The first connector that accepts mail to `postmaster` for which no mailbox is set.
-pub(super) fn connector_without_postmaster(state: &ClusterState) -> Option<&str> {
+pub(in crate::state) fn connector_without_postmaster(state: &ClusterState) -> Option<&str> {
     let is_read = |connector: &ReceiveConnector| {
         connector.default_postmaster().is_some_and(|mailbox| state.accepted_domain(mailbox.domain()).is_some())
     };
@@ -166,7 +167,7 @@ pub(super) fn connector_without_postmaster(state: &ClusterState) -> Option<&str>
 
 /// Warnings about certificates that connectors or routes name and the cluster does not have: such connectors offer no
 /// TLS, and messages of such routes wait.
-pub(super) fn missing_certificates(state: &ClusterState) -> BTreeSet<String> {
+pub(in crate::state) fn missing_certificates(state: &ClusterState) -> BTreeSet<String> {
     let connectors = state.connectors.values().map(|found| &*found.value).filter(|connector| connector.enabled);
     let is_missing = |name: Option<&str>| !is_answered(state, name);
     let missing =
@@ -185,7 +186,7 @@ pub(super) fn missing_certificates(state: &ClusterState) -> BTreeSet<String> {
 }
 
 /// Whether the certificate that a connector names exists, or any if it names none.
-pub(super) fn has_certificate(state: &ClusterState, connector: &ReceiveConnector) -> bool {
+pub(in crate::state) fn has_certificate(state: &ClusterState, connector: &ReceiveConnector) -> bool {
     !state.certificates.is_empty() && is_answered(state, connector.tls_certificate_name.as_deref())
 }
 
@@ -219,13 +220,13 @@ fn warn_of_missing_scram_keys(state: &ClusterState) -> Option<String> {
 }
 
 /// Warns of certificates that are missing because of this change.
-pub(super) fn warn_of_missing_certificates(before: &ClusterState, state: &ClusterState) -> Vec<String> {
+pub(in crate::state) fn warn_of_missing_certificates(before: &ClusterState, state: &ClusterState) -> Vec<String> {
     missing_certificates(state).difference(&missing_certificates(before)).cloned().collect()
 }
 
 /// Warns of connectors whose `default_domain` lost its effect by this change: an accepted domain was deleted, or a
 /// rollback restored a deleted one.
-pub(super) fn warn_of_lost_postmasters(before: &ClusterState, state: &ClusterState) -> Vec<String> {
+pub(in crate::state) fn warn_of_lost_postmasters(before: &ClusterState, state: &ClusterState) -> Vec<String> {
     let stray = |state: &ClusterState| -> BTreeSet<String> {
         let connectors = state.connectors.values().map(|found| &*found.value);
         let found =
@@ -260,7 +261,7 @@ fn conflict_refused(conflict: &RangeConflict) -> Refusal {
 }
 
 /// Checks all ranges of a connector against those of connectors that share a binding.
-pub(super) fn check_conflicts(
+pub(in crate::state) fn check_conflicts(
     state: &ClusterState,
     connector: &ReceiveConnector,
     entries: &Entries,
@@ -326,7 +327,7 @@ fn add_ranges(
 
 /// Whether anonymous clients could relay from more addresses or to more domains than before; only then is the guard
 /// asked. A change that only restricts, such as disabling a relay, is never refused. `state` is the state before.
-pub(super) fn widens(
+pub(in crate::state) fn widens(
     state: &ClusterState,
     (before, old): (&ReceiveConnector, &Entries),
     (after, entries): (&ReceiveConnector, &Entries),
@@ -344,7 +345,7 @@ pub(super) fn widens(
 }
 
 /// Applies the open-relay guard to all ranges of a connector.
-pub(super) fn guard(
+pub(in crate::state) fn guard(
     state: &ClusterState,
     command: &Command,
     connector: &ReceiveConnector,
@@ -382,12 +383,12 @@ fn guard_ranges(
 
 /// Applies the guard to addresses that gain relay, as if they were added to the connector they fall to, and reports
 /// them.
-pub(super) fn pass_gains(
+pub(in crate::state) fn pass_gains(
     state: &ClusterState,
     command: &Command,
     gains: Gains,
     warnings: &mut Vec<String>,
-) -> Result<Vec<super::RelayGain>, Refusal> {
+) -> Result<Vec<crate::state::RelayGain>, Refusal> {
     for (name, ranges) in gains.by_winner() {
         if let Some(connector) = state.connectors.get(name) {
             warnings.extend(guard_ranges(state, command, &connector.value, &ranges)?);
@@ -399,7 +400,7 @@ pub(super) fn pass_gains(
 
 /// The addresses of fronts and nodes, and the virtual addresses. If one of them may relay, every client behind it can.
 /// Loopback is left out: there the whole cluster is on one machine, and every local device has that address.
-pub(super) fn own_addresses(state: &ClusterState) -> Vec<IpAddr> {
+pub(in crate::state) fn own_addresses(state: &ClusterState) -> Vec<IpAddr> {
     let fronts = state.fronts.values().flat_map(|front| front.value.source_addresses.iter().copied());
     // A front's own address may differ from the one it connects from.
     let hosts = state.fronts.values().flat_map(|front| named([&front.value.http_address]));
@@ -409,7 +410,7 @@ pub(super) fn own_addresses(state: &ClusterState) -> Vec<IpAddr> {
 }
 
 /// Load balancers and SMTP proxies that a node trusts to name a client's address.
-pub(super) fn balancers(state: &ClusterState) -> Vec<RemoteIpRange> {
+pub(in crate::state) fn balancers(state: &ClusterState) -> Vec<RemoteIpRange> {
     let all: BTreeSet<_> = state.members.values().flat_map(|member| member.value.balancers.iter().copied()).collect();
     all.into_iter().collect()
 }
@@ -429,7 +430,7 @@ fn named<'a>(dialled: impl IntoIterator<Item = &'a String>) -> Vec<IpAddr> {
 }
 
 /// Refuses a front whose address may relay: connections from that host without a PROXY header could relay too.
-pub(super) fn refuse_addresses_that_relay(
+pub(in crate::state) fn refuse_addresses_that_relay(
     state: &ClusterState,
     addresses: &[IpAddr],
     who: &str,
@@ -456,7 +457,7 @@ pub(super) fn warn_of_addresses_that_relay(state: &ClusterState, member: &Member
 }
 
 /// Applies the guard to new virtual addresses: a connection from one comes from a front's host or through it.
-pub(super) fn pass_virtual_addresses(
+pub(in crate::state) fn pass_virtual_addresses(
     state: &ClusterState,
     command: &Command,
     known: &[IpAddr],
@@ -484,7 +485,7 @@ pub(super) fn pass_virtual_addresses(
 
 /// The cluster's own addresses that may relay anonymously, as texts of the guard: overridden on record, or older than
 /// the address.
-pub(super) fn own_addresses_that_relay(state: &ClusterState, now_ms: i64) -> Vec<String> {
+pub(in crate::state) fn own_addresses_that_relay(state: &ClusterState, now_ms: i64) -> Vec<String> {
     let own: BTreeSet<IpAddr> = own_addresses(state).into_iter().collect();
     let relaying = own.into_iter().filter_map(|address| {
         let (connector, range) = relaying_at(state, &RemoteIpRange::single(address), now_ms)?;
@@ -510,7 +511,11 @@ fn relaying<'a>(
     })
 }
 
-pub(super) fn delete_connector(state: &mut ClusterState, command: &Command, name: &str) -> Result<Done, Refusal> {
+pub(in crate::state) fn delete_connector(
+    state: &mut ClusterState,
+    command: &Command,
+    name: &str,
+) -> Result<Done, Refusal> {
     let before = state.clone();
     delete(&mut state.connectors, command, name, "connector", "PH-CONN-001", "connector list")?;
     let mut done = one(ObjectKey::Connector(name.to_owned()), format!("deleted connector {name}"));
@@ -525,7 +530,7 @@ pub(super) fn delete_connector(state: &mut ClusterState, command: &Command, name
     Ok(done)
 }
 
-pub(super) fn add_allowlist_entries(
+pub(in crate::state) fn add_allowlist_entries(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
@@ -600,7 +605,7 @@ fn check_total(state: &ClusterState) -> Result<(), Refusal> {
     ))
 }
 
-pub(super) fn remove_allowlist_entries(
+pub(in crate::state) fn remove_allowlist_entries(
     state: &mut ClusterState,
     command: &Command,
     name: &str,
@@ -630,7 +635,7 @@ pub(super) fn remove_allowlist_entries(
     }
     Arc::make_mut(&mut state.allowlist).insert(name.to_owned(), entries);
     let mut warnings = Vec::new();
-    let gained = super::relay_gains::gains_of(&before, state, name, removed, command.at_ms);
+    let gained = crate::state::warnings::relay_gains::gains_of(&before, state, name, removed, command.at_ms);
     let gained = pass_gains(state, command, gained, &mut warnings)?;
     let what = format!("removed {} from connector {name}", list(removed.iter().copied()));
     Ok(Done { touched, warnings, gains: gained, what, assigned: None })

@@ -5,28 +5,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::{ClusterState, Entries, RelayGain};
 use crate::connector::{Binding, ReceiveConnector, RemoteIpRange, reaches_beyond};
+use crate::state::{ClusterState, Entries, RelayGain};
 
 /// Most ranges listed in an answer; the others are counted.
 const SHOWN_MAX: usize = 100;
 
 /// Ranges of a long change that are compared with the same connectors.
-pub(super) const NEIGHBOURS: usize = 256;
+pub(in crate::state) const NEIGHBOURS: usize = 256;
 
 /// The lowest and the highest address of some ranges.
-pub(super) fn ends(ranges: &[RemoteIpRange]) -> Option<(IpAddr, IpAddr)> {
+pub(in crate::state) fn ends(ranges: &[RemoteIpRange]) -> Option<(IpAddr, IpAddr)> {
     let first = ranges.iter().map(RemoteIpRange::first).min()?;
     Some((first, ranges.iter().map(RemoteIpRange::last).max()?))
 }
 
 /// The ranges that gain relay by one change.
 #[derive(Debug, Default)]
-pub(super) struct Gains(Vec<RelayGain>);
+pub(in crate::state) struct Gains(Vec<RelayGain>);
 
 impl Gains {
     /// Removes gains that connector `name` grants to its own listed ranges, because they were requested.
-    pub(super) fn without_requested(mut self, name: &str, now: &ClusterState) -> Self {
+    pub(in crate::state) fn without_requested(mut self, name: &str, now: &ClusterState) -> Self {
         let is_listed =
             |range: &RemoteIpRange| now.allowlist.get(name).is_some_and(|entries| entries.contains_key(range));
         self.0.retain(|gain| gain.after != name || !is_listed(&gain.range));
@@ -34,7 +34,7 @@ impl Gains {
     }
 
     /// The ranges, grouped by the connector that matches them now.
-    pub(super) fn by_winner(&self) -> BTreeMap<&str, Vec<RemoteIpRange>> {
+    pub(in crate::state) fn by_winner(&self) -> BTreeMap<&str, Vec<RemoteIpRange>> {
         let mut found: BTreeMap<&str, Vec<RemoteIpRange>> = BTreeMap::new();
         for gain in &self.0 {
             found.entry(&gain.after).or_default().push(gain.range);
@@ -43,7 +43,7 @@ impl Gains {
     }
 
     /// One warning for all of them.
-    pub(super) fn warning(&self) -> Option<String> {
+    pub(in crate::state) fn warning(&self) -> Option<String> {
         let addresses = self.0.iter().fold(0_u128, |sum, gain| sum.saturating_add(gain.range.size()));
         match self.0.as_slice() {
             [] => None,
@@ -53,14 +53,19 @@ impl Gains {
     }
 
     /// The gains to list in the answer.
-    pub(super) fn listed(mut self) -> Vec<RelayGain> {
+    pub(in crate::state) fn listed(mut self) -> Vec<RelayGain> {
         self.0.truncate(SHOWN_MAX);
         self.0
     }
 }
 
 /// Compares all ranges that the connectors in `changed` have or had.
-pub(super) fn gains(before: &ClusterState, after: &ClusterState, changed: &BTreeSet<&str>, now_ms: i64) -> Gains {
+pub(in crate::state) fn gains(
+    before: &ClusterState,
+    after: &ClusterState,
+    changed: &BTreeSet<&str>,
+    now_ms: i64,
+) -> Gains {
     let mut found = Vec::new();
     for name in changed {
         let none = Entries::default();
@@ -75,7 +80,7 @@ pub(super) fn gains(before: &ClusterState, after: &ClusterState, changed: &BTree
 }
 
 /// Compares certain ranges of the connector `name`, and ranges of connectors that replace it on a binding.
-pub(super) fn gains_of(
+pub(in crate::state) fn gains_of(
     before: &ClusterState,
     after: &ClusterState,
     name: &str,
@@ -124,7 +129,7 @@ pub(super) fn gains_of(
 
 /// Warns of devices that a binding to a specific address shuts out, because connectors with a wildcard binding no
 /// longer apply there.
-pub(super) fn shut_out(
+pub(in crate::state) fn shut_out(
     before: &ClusterState,
     after: &ClusterState,
     connector: &ReceiveConnector,
@@ -156,7 +161,7 @@ pub(super) fn shut_out(
 
 /// Whether anonymous clients in one of `ranges` cannot relay through `connector` now, on one of its bindings; a
 /// narrower range of another connector may match them.
-pub(super) fn is_new_to(
+pub(in crate::state) fn is_new_to(
     state: &ClusterState,
     connector: &ReceiveConnector,
     mut ranges: impl Iterator<Item = RemoteIpRange>,
@@ -171,7 +176,11 @@ pub(super) fn is_new_to(
 }
 
 /// The connector by which anonymous clients at `range` may relay on any port, with its matching range.
-pub(super) fn relaying_at(state: &ClusterState, range: &RemoteIpRange, now_ms: i64) -> Option<(String, RemoteIpRange)> {
+pub(in crate::state) fn relaying_at(
+    state: &ClusterState,
+    range: &RemoteIpRange,
+    now_ms: i64,
+) -> Option<(String, RemoteIpRange)> {
     let relays = state.connectors.values().map(|found| &found.value).filter(|found| found.relays_anonymously());
     relays.into_iter().find_map(|connector| {
         let wins = |binding: &&Binding| {

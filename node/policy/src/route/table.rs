@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use posthouse_smtp::mail::{Domain, Envelope, ForwardPath, ReversePath};
 
-use super::receive::add_copy;
 use super::send::{AddressSpace, SendConnector};
-use super::sender::SenderRule;
+use crate::connector::{SenderRule, add_copy};
 
 /// The facts of a message that select its route.
 #[derive(Clone, Copy, Debug)]

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::apply::{Done, check_revision, one, put};
 use super::connectors::{refuse_addresses_that_relay, warn_of_addresses_that_relay};
-use super::refusals::{denied, invalid, not_found, token_refused, uninitialised};
 use super::shadow::forget_removed_members;
-use super::{
+use crate::state::apply::{Done, check_revision, one, put};
+use crate::state::refusals::{denied, invalid, not_found, token_refused, uninitialised};
+use crate::state::{
     Change, ClusterState, Command, FrontMember, JoinRole, KeyHolder, Member, MemberRole, MemberState, ObjectKey,
     Refusal,
 };
@@ -55,7 +55,11 @@ fn use_token(
 }
 
 /// Adds a node, and removes the one that it replaces.
-pub(super) fn add_member(state: &mut ClusterState, command: &Command, revision: u64) -> Result<Done, Refusal> {
+pub(in crate::state) fn add_member(
+    state: &mut ClusterState,
+    command: &Command,
+    revision: u64,
+) -> Result<Done, Refusal> {
     let Change::AddMember {
         token_id,
         secret_sha256,
@@ -113,7 +117,7 @@ pub(super) fn add_member(state: &mut ClusterState, command: &Command, revision: 
         version: version.clone(),
         http_address: http_address.clone(),
         joined_at_ms: command.at_ms,
-        weight: replaced.as_ref().map_or(super::MEMBER_WEIGHT_DEFAULT, |replaced| replaced.weight),
+        weight: replaced.as_ref().map_or(crate::state::MEMBER_WEIGHT_DEFAULT, |replaced| replaced.weight),
         // The node sends these as soon as it runs.
         fqdn: String::new(),
         balancers: Vec::new(),
@@ -158,7 +162,7 @@ fn warn_of_even_voters(state: &ClusterState) -> Option<String> {
     })
 }
 
-pub(super) fn remove_member(
+pub(in crate::state) fn remove_member(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
@@ -185,7 +189,7 @@ pub(super) fn remove_member(
 }
 
 /// Changes role and labels of a node.
-pub(super) fn set_member(
+pub(in crate::state) fn set_member(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
@@ -262,7 +266,7 @@ fn set_label(
     }))
 }
 
-pub(super) fn put_identity_key(
+pub(in crate::state) fn put_identity_key(
     state: &mut ClusterState,
     revision: u64,
     holder: &KeyHolder,
@@ -302,7 +306,11 @@ pub(super) fn put_identity_key(
     }
 }
 
-pub(super) fn update_member(state: &mut ClusterState, command: &Command, revision: u64) -> Result<Done, Refusal> {
+pub(in crate::state) fn update_member(
+    state: &mut ClusterState,
+    command: &Command,
+    revision: u64,
+) -> Result<Done, Refusal> {
     let Change::UpdateMember { id, rpc_address, services, version, http_address, fqdn, balancers } = &command.change
     else {
         return Ok(Done::default());
@@ -326,7 +334,7 @@ pub(super) fn update_member(state: &mut ClusterState, command: &Command, revisio
     Ok(Done { warnings, ..one(ObjectKey::Member(*id), what) })
 }
 
-pub(super) fn set_member_state(
+pub(in crate::state) fn set_member_state(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
@@ -358,7 +366,7 @@ pub(super) fn set_member_state(
     Ok(one(ObjectKey::Member(id), format!("node {name} is {}", wanted.as_str())))
 }
 
-pub(super) fn add_front(state: &mut ClusterState, command: &Command, revision: u64) -> Result<Done, Refusal> {
+pub(in crate::state) fn add_front(state: &mut ClusterState, command: &Command, revision: u64) -> Result<Done, Refusal> {
     let Change::AddFront { token_id, secret_sha256, name, source_addresses, key, http_address, public_key } =
         &command.change
     else {
@@ -395,9 +403,9 @@ pub(super) fn add_front(state: &mut ClusterState, command: &Command, revision: u
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::tests::{cluster, join_as as join, refusal, run, through_a_snapshot};
     use super::*;
     use crate::state::Outcome;
+    use crate::state::tests::{cluster, join_as as join, refusal, run, through_a_snapshot};
 
     fn warnings(outcome: Outcome) -> Vec<String> {
         match outcome {

@@ -1,16 +1,16 @@
 //! Changes of fronts, and of node weights. Signing keys are rotated in three steps, so that nodes accept every header
 //! at any time: publish the new key, sign with it, retire the old one.
 
-use super::apply::{check_revision, put};
-use super::objects::MEMBER_WEIGHT_MAX;
-use super::refusals::{invalid, not_found};
-use super::{Change, ClusterState, Command, FrontMember, Refusal};
+use crate::state::apply::{check_revision, put};
+use crate::state::objects::MEMBER_WEIGHT_MAX;
+use crate::state::refusals::{invalid, not_found};
+use crate::state::{Change, ClusterState, Command, FrontMember, Refusal};
 
 /// The key in use, the next one, and one of an unfinished rotation.
 const KEYS_MAX: usize = 3;
 
 /// Sets the weight of a node and returns its id.
-pub(super) fn set_member_weight(
+pub(in crate::state) fn set_member_weight(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
@@ -37,7 +37,11 @@ pub(super) fn set_member_weight(
 }
 
 /// Applies a change of one front. `None`: nothing to change.
-pub(super) fn change(state: &mut ClusterState, command: &Command, revision: u64) -> Result<Option<String>, Refusal> {
+pub(in crate::state) fn change(
+    state: &mut ClusterState,
+    command: &Command,
+    revision: u64,
+) -> Result<Option<String>, Refusal> {
     let (Change::SetFrontState { name, .. }
     | Change::AddFrontKey { name, .. }
     | Change::SignWithFrontKey { name, .. }

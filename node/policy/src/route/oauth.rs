@@ -28,7 +28,7 @@ pub enum OAuthGrant {
     RefreshToken,
 }
 
-super::rights::words!(OAuthGrant, "an OAuth2 grant", "", {
+crate::connector::words!(OAuthGrant, "an OAuth2 grant", "", {
     ClientSecret => "client_secret",
     Certificate => "certificate",
     ServiceAccount => "service_account",

@@ -136,7 +136,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use crate::connector::{AddressSpace, HttpsUrl, SendConnector, SendTls};
+    use crate::route::{AddressSpace, HttpsUrl, SendConnector, SendTls};
 
     #[test]
     fn every_preset_makes_a_valid_route() {

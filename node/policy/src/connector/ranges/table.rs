@@ -11,11 +11,11 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
-use super::binding::Binding;
-use super::parameters::ReceiveConnector;
-use super::permission::Standing;
 use super::range::{RemoteIpRange, canonical_ip};
 use super::segments::{Grant, NEVER, OWNERS_MAX, Segments};
+use crate::connector::binding::Binding;
+use crate::connector::parameters::ReceiveConnector;
+use crate::connector::permission::Standing;
 
 /// A range of a connector with its expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -368,7 +368,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::connector::{Relation, conflict};
+    use crate::connector::Relation;
+    use crate::connector::conflict;
 
     fn connector(name: &str, bindings: &[&str]) -> ReceiveConnector {
         let mut connector = ReceiveConnector::new(name);

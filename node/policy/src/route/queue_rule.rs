@@ -8,7 +8,8 @@ use std::str::FromStr;
 use posthouse_smtp::mail::{AddressError, Domain, Mailbox, ReversePath};
 use serde::{Deserialize, Serialize};
 
-use super::{RemoteIpRange, SmartHost};
+use super::SmartHost;
+use crate::connector::RemoteIpRange;
 
 /// A queue rule. If several match a message, the newest decides.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Done, check_revision, put as put_object};
-use super::refusals::not_found;
-use super::{ClusterState, Command, ObjectKey, Refusal, SealedSecret};
+use crate::state::apply::{Done, check_revision, put as put_object};
+use crate::state::refusals::not_found;
+use crate::state::{ClusterState, Command, ObjectKey, Refusal, SealedSecret};
 
 /// The newest refresh token of a route, and whether a node is using it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,7 @@ pub struct RefreshToken {
     pub stored_at_ms: i64,
 }
 
-pub(super) fn put(
+pub(in crate::state) fn put(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
@@ -52,9 +52,9 @@ pub(super) fn put(
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::tests::{command, init, refusal, run, through_a_snapshot};
     use super::*;
-    use crate::connector::{AddressSpace, SendConnector};
+    use crate::route::{AddressSpace, SendConnector};
+    use crate::state::tests::{command, init, refusal, run, through_a_snapshot};
     use crate::state::{Change, Outcome, apply};
 
     fn route(name: &str) -> Change {

@@ -6,9 +6,9 @@ use posthouse_smtp::mail::Domain;
 use posthouse_smtp::mail::dkim_key::DkimAlgorithm;
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Done, check_revision, delete as delete_object, one, put as put_object};
-use super::refusals::invalid;
-use super::{ClusterState, Command, ObjectKey, Refusal, SealedSecret};
+use crate::state::apply::{Done, check_revision, delete as delete_object, one, put as put_object};
+use crate::state::refusals::invalid;
+use crate::state::{ClusterState, Command, ObjectKey, Refusal, SealedSecret};
 
 /// Most domains with keys.
 const DKIM_DOMAINS_MAX: usize = 1_000;
@@ -79,7 +79,7 @@ fn is_selector(text: &str) -> bool {
     })
 }
 
-pub(super) fn put(
+pub(in crate::state) fn put(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
@@ -110,7 +110,7 @@ pub(super) fn put(
     Ok(done)
 }
 
-pub(super) fn delete(state: &mut ClusterState, command: &Command, name: &str) -> Result<Done, Refusal> {
+pub(in crate::state) fn delete(state: &mut ClusterState, command: &Command, name: &str) -> Result<Done, Refusal> {
     delete_object(&mut state.dkim, command, name, "domain with DKIM keys", "PH-DKIM-001", "dkim list")?;
     let done = one(ObjectKey::Dkim(name.to_owned()), format!("deleted the DKIM keys of {name}"));
     Ok(Done { warnings: vec![unsigned(name)], ..done })
@@ -123,8 +123,8 @@ fn unsigned(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::tests::{init, refusal, run, through_a_snapshot};
     use super::*;
+    use crate::state::tests::{init, refusal, run, through_a_snapshot};
     use crate::state::{Change, Outcome};
 
     fn key(selector: &str, signs: bool) -> DkimKey {

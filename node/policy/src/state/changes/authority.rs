@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::apply::{Done, put};
-use super::refusals::{denied, uninitialised};
-use super::{ClusterState, ObjectKey, Refusal, SealedSecret};
+use crate::state::apply::{Done, put};
+use crate::state::refusals::{denied, uninitialised};
+use crate::state::{ClusterState, ObjectKey, Refusal, SealedSecret};
 
 /// A CA to sign with, and all that are trusted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,7 +18,7 @@ pub struct NewAuthority {
     pub sealed_ca_key: SealedSecret,
     /// The private key of the last one, if it is to sign next.
     pub next_ca_key: Option<SealedSecret>,
-    /// See [`super::ClusterFacts::ca_bridge`].
+    /// See [`crate::state::ClusterFacts::ca_bridge`].
     pub ca_bridge: String,
     /// What happened, for the history.
     pub what: String,
@@ -42,7 +42,11 @@ pub enum Resealed {
     DkimKey { domain: String, selector: String, key: SealedSecret },
 }
 
-pub(super) fn put_authority(state: &mut ClusterState, revision: u64, new: &NewAuthority) -> Result<Done, Refusal> {
+pub(in crate::state) fn put_authority(
+    state: &mut ClusterState,
+    revision: u64,
+    new: &NewAuthority,
+) -> Result<Done, Refusal> {
     if !new.resealed.is_empty() {
         check_unchanged(state, new.base)?;
     }
@@ -111,8 +115,8 @@ fn replace(state: &mut ClusterState, revision: u64, secret: &Resealed) -> Option
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::tests::{init, refusal, run, through_a_snapshot};
     use super::*;
+    use crate::state::tests::{init, refusal, run, through_a_snapshot};
     use crate::state::{Change, Outcome};
 
     fn authority(resealed: Vec<Resealed>, base: u64) -> Change {

@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
-use super::apply::{Done, check_revision, one, put};
-use super::refusals::{denied, invalid, not_found};
-use super::{ClusterState, Command, ObjectKey, Refusal};
-use crate::connector::QueueRule;
+use crate::route::QueueRule;
+use crate::state::apply::{Done, check_revision, one, put};
+use crate::state::refusals::{denied, invalid, not_found};
+use crate::state::{ClusterState, Command, ObjectKey, Refusal};
 
 /// Limited because each due message is compared with every rule.
 pub const QUEUE_RULES_MAX: usize = 100;
 /// Longest duration of a rule. For longer, use a route or a connector setting.
 pub const QUEUE_RULE_LASTS_MAX_MS: i64 = 90 * 24 * 3600 * 1000;
 
-pub(super) fn add(
+pub(in crate::state) fn add(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
@@ -49,7 +49,7 @@ pub(super) fn add(
     Ok(done)
 }
 
-pub(super) fn cancel(state: &mut ClusterState, command: &Command, id: u64) -> Result<Done, Refusal> {
+pub(in crate::state) fn cancel(state: &mut ClusterState, command: &Command, id: u64) -> Result<Done, Refusal> {
     let name = id.to_string();
     let Some(found) = state.queue_rules.get(&id) else {
         return Err(not_found("PH-RULE-001", "queue rule", &name, "queue rules list"));
@@ -71,10 +71,10 @@ fn audit_text(rule: &QueueRule) -> String {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::tests::{command, init, refusal, run, through_a_snapshot};
-    use super::super::{Change, Outcome, apply};
     use super::*;
-    use crate::connector::{QueueAction, RuleFilter};
+    use crate::route::{QueueAction, RuleFilter};
+    use crate::state::tests::{command, init, refusal, run, through_a_snapshot};
+    use crate::state::{Change, Outcome, apply};
 
     fn rule(expires_at_ms: i64) -> Change {
         Change::AddQueueRule {

@@ -1,0 +1,16 @@
+//! Where messages go: routes (send connectors), their logins and presets, the table that selects a route, and queue
+//! rules. Pure.
+
+mod oauth;
+mod oauth_secret;
+mod preset;
+mod queue_rule;
+mod send;
+mod table;
+
+pub use oauth::{HttpsUrl, OAuthClient, OAuthError, OAuthGrant};
+pub use oauth_secret::{OAUTH_SECRET_BYTES_MAX, OAuthSecret, OAuthSecretError};
+pub use preset::{PRESETS, Preset, PresetError, PresetLogin, PresetOAuth};
+pub use queue_rule::{QueueAction, QueueRule, RuleFilter, RuleSender, RuledMessage};
+pub use send::{AddressSpace, RetryOverride, RouteAuth, SendConnector, SendError, SendTls, SmartHost};
+pub use table::{MessageFacts, RouteTable};

@@ -1,0 +1,11 @@
+//! What each change does to the state: one file for each kind of object.
+
+pub(super) mod administrators;
+pub(super) mod authority;
+pub(super) mod connectors;
+pub(super) mod dkim;
+pub(super) mod fronts;
+pub(super) mod members;
+pub(super) mod queue_rules;
+pub(super) mod refresh_token;
+pub(super) mod shadow;
