@@ -8,8 +8,8 @@ use std::time::Duration;
 use posthouse_runtime::text_file;
 use serde::Deserialize;
 
-use super::backend::CheckPolicy;
-use super::balance::Algorithm;
+use crate::backends::backend::CheckPolicy;
+use crate::backends::balance::Algorithm;
 use crate::config_file::{
     ConfigError, LogSection, duration, is_host_and_port, is_name, load_toml, parse_toml, same_socket,
 };

@@ -10,8 +10,8 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use super::check::CheckFailure;
 use super::config::FrontConfig;
+use crate::backends::check::CheckFailure;
 use crate::clock;
 use crate::proxy_protocol::{FrontKey, HeaderFacts, Signer};
 

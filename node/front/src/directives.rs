@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tracing::{error, info};
 
 use super::dial::Outward;
-use super::idle::is_here;
+use crate::lifecycle::idle::is_here;
 use crate::proxy_protocol::FrontKey;
 use crate::shutdown::run_blocking;
 

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::config::FrontConfig;
-use super::known::{Known, Service};
+use crate::backends::known::{Known, Service};
 use crate::proxy_protocol::{Command, FrontKey, Header, Parsed, VerifiedFront, parse, verify};
 use crate::shutdown::Scope;
 

@@ -4,35 +4,15 @@
 //! notices.
 #![forbid(unsafe_code)]
 
-mod adaptive_timeout;
-mod address_release;
-mod alarm;
-mod backend;
-mod balance;
-mod check;
+mod backends;
 mod config;
 mod dial;
 mod directives;
-mod forward;
-mod handover;
-mod hello;
-mod idle;
-mod known;
-mod listen;
+mod lifecycle;
 pub mod metrics_names;
-mod open_files;
-mod pipes;
-mod pool;
-mod probe;
-mod pump;
-mod renewal;
-mod rotation;
-mod search;
-mod sources;
+mod proxy;
 mod status;
 mod tasks;
-mod watch;
-mod workers;
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
@@ -45,26 +25,26 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-pub use balance::Algorithm;
+pub use backends::balance::Algorithm;
+pub use backends::watch::Dial;
 pub use config::{CheckSection, DeepSection, FrontConfig, FrontSection, LimitsSection, ListenSection};
 pub use directives::KeepKey;
-pub use handover::{Handover, HandoverError, Inherited, Predecessor, take_over, until_succeeded};
-pub use renewal::{renew, tell_serving};
+pub use lifecycle::handover::{Handover, HandoverError, Inherited, Predecessor, take_over, until_succeeded};
+pub use lifecycle::renewal::{renew, tell_serving};
 pub use status::{BackendStatus, FrontStatus, ListenerStatus};
-pub use watch::Dial;
 
-use adaptive_timeout::AdaptiveTimeout;
-use address_release::AddressRelease;
+use backends::adaptive_timeout::AdaptiveTimeout;
+use backends::pool::Pool;
+use backends::watch::Watching;
 use dial::Outward;
 use directives::ClusterDirectives;
-use forward::{Forwarder, ServiceSocket};
-use pool::Pool;
+use lifecycle::address_release::AddressRelease;
 use posthouse_runtime::client_tls as tls;
 use posthouse_runtime::{clock, config_file, shutdown};
 use posthouse_smtp::proxy_protocol::{self, FrontKey};
+use proxy::forward::{Forwarder, ServiceSocket};
+use proxy::workers::Workers;
 use shutdown::Scope;
-use watch::Watching;
-use workers::Workers;
 
 /// What a front needs to start.
 pub struct FrontOptions {
@@ -208,7 +188,7 @@ impl FrontHandle {
     /// The nodes with their addresses for members and fronts.
     #[must_use]
     pub fn node_addresses(&self) -> Vec<(String, String)> {
-        watch::node_addresses(&self.shared.pool.known().borrow())
+        backends::watch::node_addresses(&self.shared.pool.known().borrow())
     }
 
     /// Bound addresses with their service ports.
@@ -226,14 +206,14 @@ impl Front {
     pub async fn bind(options: FrontOptions) -> Result<Self, FrontError> {
         let FrontOptions { config, key, dial, seeds, keep_key, mut inherited } = options;
         metrics_names::register();
-        open_files::raise(&config.limits);
+        lifecycle::open_files::raise(&config.limits);
         let data_dir = config.front.data_dir.clone();
         tokio::fs::create_dir_all(&data_dir)
             .await
             .map_err(|source| FrontError::DataDir { path: data_dir.clone(), source })?;
         let patience = AdaptiveTimeout::new(config.check.banner_timeout, config.check.banner_timeout_max);
         let pool = Arc::new(Pool::new(config.check.policy(), config.front.balance, config.check.slowstart, patience));
-        if let Some(set) = watch::load(watch::known_path(&data_dir)).await {
+        if let Some(set) = backends::watch::load(backends::watch::known_path(&data_dir)).await {
             info!(revision = set.revision, backends = set.backends.len(), "last known backends read");
             pool.restore(set);
         }
@@ -246,9 +226,9 @@ impl Front {
             let mut bound = inherited.take(section.address);
             is_heir |= !bound.is_empty();
             if bound.is_empty() {
-                bound = listen::listen(section.address, workers.count()).map_err(failed)?;
+                bound = proxy::listen::listen(section.address, workers.count()).map_err(failed)?;
             }
-            listen::prepare(&bound, outward.sockets);
+            proxy::listen::prepare(&bound, outward.sockets);
             metrics_names::register_service(section.service());
             listeners.push((bound[0].local_addr().map_err(failed)?, section.service()));
             let socket = ServiceSocket { port: section.service(), implicit_tls: section.is_implicit_tls() };
@@ -280,7 +260,7 @@ impl Front {
         let reporting = handle.clone();
         let trusting = Arc::clone(&dial);
         let report = Arc::new(move || FrontReport { trust: trusting.trust(), ..reporting.status().report() });
-        let silence = watch::SILENCE;
+        let silence = backends::watch::SILENCE;
         let watching = Arc::new(Watching { pool, dial, seeds, request, silence, directives, report, is_succeeded });
         Ok(Self { config, watching, outward, sockets, workers, sessions, handle })
     }
@@ -322,11 +302,16 @@ impl Front {
         }
         // Ends after `accepting`, because connections that are being set up still need it.
         let background = Scope::new();
-        let known_path = watch::known_path(&config.front.data_dir);
+        let known_path = backends::watch::known_path(&config.front.data_dir);
         // Subscribed before the watch starts, so that no change is missed.
-        background.spawn(watch::persist(shared.pool.known(), known_path, background.clone()));
-        background.spawn(check::run(Arc::clone(&shared.pool), outward, config.check.clone(), background.clone()));
-        background.spawn(watch::run(watching, background.clone()));
+        background.spawn(backends::watch::persist(shared.pool.known(), known_path, background.clone()));
+        background.spawn(backends::check::run(
+            Arc::clone(&shared.pool),
+            outward,
+            config.check.clone(),
+            background.clone(),
+        ));
+        background.spawn(backends::watch::run(watching, background.clone()));
         background.spawn(Arc::clone(&shared.forwarder.idle).sweep(background.clone()));
         let alarmed = Arc::clone(&shared.pool);
         background.spawn_until_ended(async move {
@@ -382,7 +367,7 @@ struct Queue {
 
 /// Gives each worker its own socket.
 fn share_out(service: ServiceSocket, listeners: &[TcpListener], workers: &Workers) -> std::io::Result<Vec<Queue>> {
-    let sockets = listen::share_out(listeners, workers.count())?.into_iter().enumerate();
+    let sockets = proxy::listen::share_out(listeners, workers.count())?.into_iter().enumerate();
     let queues = sockets.map(|(number, listener)| {
         let runtime = workers.runtime(number).clone();
         // A tokio socket belongs to the runtime in which it is created.

@@ -170,7 +170,7 @@ pub(super) fn register_service(port: u16) {
 pub(super) fn register_backend(backend: &str) {
     gauge!(BACKEND_UP, "backend" => backend.to_owned()).set(0.0);
     gauge!(BACKEND_ELIGIBLE, "backend" => backend.to_owned()).set(0.0);
-    for reason in super::check::CheckFailure::REASONS {
+    for reason in crate::backends::check::CheckFailure::REASONS {
         counter!(CHECK_FAILURES_TOTAL, "backend" => backend.to_owned(), "reason" => reason).absolute(0);
     }
 }

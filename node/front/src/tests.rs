@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
 use super::fake::{Fake, HELLO, Manner, PATIENCE, config, device, eventually, key, line, quit};
-use super::known::{Known, KnownSet};
 use super::*;
+use crate::backends::known::{Known, KnownSet};
 
 /// No node can be reached, so these fronts use the set of backends from disk.
 struct NoCluster;
@@ -41,7 +41,7 @@ impl House {
     async fn open_as(backends: Vec<Known>, up: usize, more: &str, change: impl FnOnce(&mut FrontConfig)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let set = KnownSet { cluster_id: "c".to_owned(), revision: 1, backends };
-        std::fs::write(watch::known_path(dir.path()), serde_json::to_vec(&set).unwrap()).unwrap();
+        std::fs::write(backends::watch::known_path(dir.path()), serde_json::to_vec(&set).unwrap()).unwrap();
         let mut config = config(dir.path(), more);
         change(&mut config);
         let options = FrontOptions {
