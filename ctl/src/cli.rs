@@ -8,12 +8,13 @@ use clap::builder::FalseyValueParser;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, Parser, Subcommand};
 
-use crate::commands::config_files::{apply, export};
 use crate::commands::{
-    allowlist, backup, cluster, completion, connector, context, credential, dkim, domain, explain, front, history,
-    import, log, message, node, queue, route, session, settings, status, tls, user,
+    allowlist, backup, cluster, completion, connector, context, credential, dkim, domain, explain, front, history, log,
+    message, node, queue, route, session, settings, status, tls, user,
 };
+use crate::config_files::{apply, export};
 use crate::error::Failure;
+use crate::import;
 use crate::output::Format;
 use crate::{parse, parser_error};
 

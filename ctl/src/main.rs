@@ -3,10 +3,12 @@
 mod cli;
 mod client;
 mod commands;
+pub(crate) mod config_files;
 mod console;
 mod context;
 mod error;
 mod help;
+pub(crate) mod import;
 #[cfg(test)]
 mod manual_tests;
 mod mutation;
@@ -16,6 +18,7 @@ mod parser_error;
 mod range_list;
 #[cfg(test)]
 mod released_tests;
+pub(crate) mod watch;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

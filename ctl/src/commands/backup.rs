@@ -11,7 +11,7 @@ use posthouse_proto::v1::CreateBackupRequest;
 use posthouse_runtime::text_file;
 use serde_json::json;
 
-use super::config_files::restored::{self, RestoreArgs};
+use crate::config_files::restored::{self, RestoreArgs};
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::output;

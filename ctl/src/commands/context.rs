@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use posthouse_runtime::text_file;
 use serde_json::{Value, json};
 
-use super::pem_file;
+use super::tls::pem_file;
 use crate::client::{Client, Target};
 use crate::console::Console;
 use crate::context::{Context, Contexts};

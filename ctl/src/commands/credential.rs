@@ -393,7 +393,7 @@ impl PasswordFlags {
 ///
 /// # Errors
 /// When it cannot be read, or the line is too long.
-pub(super) fn password_in(path: &Path) -> io::Result<String> {
+pub(crate) fn password_in(path: &Path) -> io::Result<String> {
     text_file::read_password(path).inspect(|password| warn_of_spaces(password))
 }
 
@@ -426,7 +426,7 @@ impl CredentialFlags {
     ///
     /// # Errors
     /// When `--own-domain` is given for a user name without a domain.
-    pub(super) fn credential(&self, user: &str) -> Result<Credential, Failure> {
+    pub(crate) fn credential(&self, user: &str) -> Result<Credential, Failure> {
         let list = |given: &Option<Vec<String>>| given.as_ref().map(|given| StringList { values: parse::words(given) });
         let senders = if self.own_domain { Some(own_domain(user)?) } else { list(&self.senders) };
         Ok(Credential {

@@ -10,7 +10,8 @@ use posthouse_proto::v1::{
 use posthouse_runtime::text_file::{self, Foreign};
 use serde_json::json;
 
-use super::{Noun, complete, pem_file, suggest};
+use super::tls::pem_file;
+use super::{Noun, complete, suggest};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};

@@ -2,64 +2,28 @@
 //! as `queue_export` beside `queue`: the group calls them, and they use the group's shared options and texts.
 
 pub(crate) mod allowlist;
-pub(crate) mod allowlist_stale;
 pub(crate) mod backup;
 pub(crate) mod cluster;
-mod cluster_upgrade;
 pub(crate) mod completion;
-pub(crate) mod config_files;
 pub(crate) mod connector;
-pub(crate) mod connector_flags;
-pub(crate) mod connector_hits;
-mod connector_leniencies;
-pub(crate) mod connector_look;
-mod connector_shortcuts;
-mod connector_show;
-mod connector_wizard;
 pub(crate) mod context;
 pub(crate) mod credential;
 pub(crate) mod dkim;
 pub(crate) mod domain;
 pub(crate) mod explain;
-pub(crate) mod explain_words;
 pub(crate) mod front;
-mod front_haproxy;
-mod front_keepalived;
 pub(crate) mod history;
-pub(crate) mod import;
-pub(crate) mod local;
 pub(crate) mod log;
-mod log_tail;
 pub(crate) mod message;
-mod message_export;
-mod message_pages;
-mod message_resend;
 pub(crate) mod node;
-mod node_move;
-mod node_remove;
-mod pem_file;
-mod pfx_file;
 pub(crate) mod queue;
-mod queue_export;
-mod queue_named;
-mod queue_pages;
-mod queue_quarantine;
-mod queue_rules;
-pub(crate) mod queue_view;
 pub(crate) mod route;
-mod route_login;
-mod route_preset;
-mod route_refused;
 pub(crate) mod session;
-mod session_refused;
 pub(crate) mod settings;
 pub(crate) mod status;
 pub(crate) mod tls;
-mod tls_check;
-mod tls_rotate;
 mod usage;
 pub(crate) mod user;
-pub(crate) mod watch;
 
 use std::collections::HashMap;
 
@@ -78,9 +42,9 @@ use crate::parse::grouped;
 pub(crate) async fn run(command: Command, console: Console) -> Result<u8, Failure> {
     let exit = match command {
         // Its caller may choose the exit code.
-        Command::Apply(args) => return config_files::apply::run(args, &console).await,
-        Command::Diff(args) => config_files::apply::diff(args, &console).await,
-        Command::Export(args) => config_files::export::run(args, &console).await,
+        Command::Apply(args) => return crate::config_files::apply::run(args, &console).await,
+        Command::Diff(args) => crate::config_files::apply::diff(args, &console).await,
+        Command::Export(args) => crate::config_files::export::run(args, &console).await,
         Command::Status(args) => status::run(args, &console).await,
         Command::Explain(command) => explain::run(command, &console).await,
         Command::Cluster(command) => cluster::run(command, &console).await,
@@ -99,7 +63,7 @@ pub(crate) async fn run(command: Command, console: Console) -> Result<u8, Failur
         Command::Message(command) => message::run(command, &console).await,
         Command::Tls(command) => tls::run(command, &console).await,
         Command::History(command) => history::run(command, &console).await,
-        Command::Import(command) => import::run(command, &console),
+        Command::Import(command) => crate::import::run(command, &console),
         Command::Backup(command) => backup::run(command, &console).await,
         Command::User(command) => user::run(command, &console).await,
         Command::ApiToken(command) => user::run_token(command, &console).await,

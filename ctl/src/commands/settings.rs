@@ -88,7 +88,7 @@ pub(crate) async fn run(command: SettingsCommand, console: &Console) -> Result<E
 ///
 /// # Errors
 /// When the cluster does not answer.
-pub(super) async fn settings(client: &mut Client) -> Result<ListSettingsReply, Failure> {
+pub(crate) async fn settings(client: &mut Client) -> Result<ListSettingsReply, Failure> {
     client.read(async |mut admin| admin.list_settings(ListRequest::default()).await).await
 }
 

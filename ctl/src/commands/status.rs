@@ -3,12 +3,13 @@
 use clap::Args;
 use posthouse_proto::v1::{CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member, Takeover};
 
-use super::watch::WatchFlags;
-use super::{front, local};
+use super::cluster::local;
+use super::front;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{Cell, Format, Out, Page, Rows, Tone, due, or_dash};
 use crate::parse::grouped;
+use crate::watch::WatchFlags;
 
 /// Flags of `status`.
 #[derive(Debug, Args)]

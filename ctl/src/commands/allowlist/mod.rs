@@ -1,0 +1,469 @@
+//! `allowlist`: the address ranges of receive connectors, each with its note, owner, ticket and expiry.
+
+mod stale;
+
+use std::path::Path;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use jiff::Timestamp;
+use posthouse_policy::state::{HISTORY_OBJECTS_MAX, HISTORY_OBJECTS_PER_CHANGE_MAX};
+use posthouse_proto::v1::{
+    AddAllowlistEntriesRequest, ChangeConfigurationRequest, ConfigurationChange, ConfigurationChangeResult,
+    LintAllowlistRequest, ListAllowlistEntriesReply, ListAllowlistEntriesRequest, RemoveAllowlistEntriesRequest,
+    WriteOptions, WriteReply, configuration_change,
+};
+use posthouse_runtime::text_file::{self, Foreign};
+
+use super::connector::{self, CONNECTOR};
+use super::usage::note_missing;
+use super::{complete, suggest};
+use crate::client::Client;
+use crate::console::Console;
+use crate::error::{Exit, Failure, code};
+use crate::mutation::{Deed, WriteFlags, confirm_gains, finish};
+use crate::output::{self, Cell, Rows, Tone, addresses, ago, due, or_dash, short_time};
+use crate::parse::{self, Expiry};
+use crate::range_list;
+
+/// `allowlist …`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum AllowlistCommand {
+    /// List the ranges of one connector, or of all
+    List {
+        /// Name of the connector [default: all]
+        connector: Option<String>,
+    },
+    /// Find the ranges that contain an address
+    Find {
+        /// Address
+        ip: String,
+    },
+    /// Find ranges that are too wide, expired or useless
+    Lint {
+        /// Name of the connector [default: all]
+        connector: Option<String>,
+    },
+    /// Find ranges that no client has used for a long time
+    Stale(stale::StaleArgs),
+    /// Add ranges to a connector
+    #[command(visible_alias = "create")]
+    Add(AddArgs),
+    /// Remove ranges from a connector
+    #[command(visible_alias = "delete")]
+    Remove(RemoveArgs),
+}
+
+/// Flags of `allowlist add`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl allowlist add scanners 10.20.31.70 --note 'printer, 3rd floor'
+  posthousectl allowlist add erp 10.30.4.11-10.30.4.14 --expires 90d
+  posthousectl allowlist add scanners --from-file addresses.txt")]
+pub(crate) struct AddArgs {
+    /// Name of the connector
+    connector: String,
+    /// Address, first-last or CIDR
+    ranges: Vec<String>,
+    /// What the client is
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    note: String,
+    /// When the permission ends: 90d, 2026-12-21 or never
+    #[arg(long, value_name = "TIME", value_parser = parse::expiry)]
+    expires: Option<Expiry>,
+    /// File with more ranges, one per line; # starts a comment; - reads standard input. All are added, or none
+    #[arg(long, value_name = "FILE")]
+    from_file: Option<String>,
+    /// Who is responsible for the client
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    owner: String,
+    /// Ticket of the request
+    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
+    ticket: String,
+    /// Make the change although the open-relay guard refuses it; needs --reason
+    #[arg(long)]
+    accept_risk: bool,
+    #[command(flatten)]
+    write: WriteFlags,
+}
+
+/// Flags of `allowlist remove`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl allowlist remove scanners 10.20.31.70")]
+pub(crate) struct RemoveArgs {
+    /// Name of the connector
+    connector: String,
+    /// Range, as `allowlist list` shows it
+    #[arg(required = true)]
+    ranges: Vec<String>,
+    /// Make the change although the open-relay guard refuses it; needs --reason
+    #[arg(long)]
+    accept_risk: bool,
+    #[command(flatten)]
+    write: WriteFlags,
+}
+
+pub(crate) async fn run(command: AllowlistCommand, console: &Console) -> Result<Exit, Failure> {
+    match command {
+        AllowlistCommand::List { connector } => list(console, connector.unwrap_or_default()).await,
+        AllowlistCommand::Find { ip } => find(console, ip).await,
+        AllowlistCommand::Lint { connector } => lint(console, connector.unwrap_or_default()).await,
+        AllowlistCommand::Stale(args) => stale::run(args, console).await,
+        AllowlistCommand::Add(args) => add(args, console).await,
+        AllowlistCommand::Remove(args) => remove(args, console).await,
+    }
+}
+
+async fn list(console: &Console, name: String) -> Result<Exit, Failure> {
+    let mut client = console.client().await?;
+    let request = ListAllowlistEntriesRequest {
+        connector: name.clone(),
+        with_usage: true,
+        ..ListAllowlistEntriesRequest::default()
+    };
+    match pages(&mut client, request).await {
+        Ok(reply) => {
+            print(console, "allowlist-list", &reply)?;
+            Ok(Exit::Done)
+        }
+        Err(failure) => Err(suggest(CONNECTOR, failure, &name, connector::names(&mut client)).await),
+    }
+}
+
+async fn find(console: &Console, ip: String) -> Result<Exit, Failure> {
+    let mut client = console.client().await?;
+    let request = ListAllowlistEntriesRequest {
+        containing: ip.clone(),
+        with_usage: true,
+        ..ListAllowlistEntriesRequest::default()
+    };
+    let reply = pages(&mut client, request).await?;
+    print(console, "allowlist-find", &reply)?;
+    if reply.entries.is_empty() {
+        return Ok(Exit::No);
+    }
+    Ok(Exit::Done)
+}
+
+/// All pages of an answer, with the revision of the last one. A node that does not answer about the use of ranges is
+/// not asked again for the next page.
+///
+/// # Errors
+/// The cluster's answer, or that no endpoint answered.
+pub(crate) async fn pages(
+    client: &mut Client,
+    mut request: ListAllowlistEntriesRequest,
+) -> Result<ListAllowlistEntriesReply, Failure> {
+    let mut all = ListAllowlistEntriesReply::default();
+    loop {
+        let page = client.read(async |mut admin| admin.list_allowlist_entries(request.clone()).await).await?;
+        all.revision = page.revision;
+        request.without = page.usage.as_ref().map(|usage| usage.unreachable.clone()).unwrap_or_default();
+        all.usage = page.usage;
+        all.entries.extend(page.entries);
+        match all.entries.last() {
+            Some(last) if page.more => {
+                request.after_connector.clone_from(&last.connector);
+                request.after_range.clone_from(&last.range);
+            }
+            _ => return Ok(all),
+        }
+    }
+}
+
+async fn lint(console: &Console, name: String) -> Result<Exit, Failure> {
+    let mut client = console.client().await?;
+    let request = LintAllowlistRequest { connector: name.clone() };
+    let reply = match client.read(async |mut admin| admin.lint_allowlist(request.clone()).await).await {
+        Ok(reply) => reply,
+        Err(failure) => return Err(suggest(CONNECTOR, failure, &name, connector::names(&mut client)).await),
+    };
+    console.out.list("allowlist-lint", &reply, "findings", "range", || {
+        let mut rows = Rows::new(&["CONNECTOR", "RANGE", "PROBLEM", "+WHY", "FIX"]);
+        for finding in &reply.findings {
+            rows.push([
+                finding.connector.clone(),
+                finding.range.clone(),
+                finding.problem.replace('_', " "),
+                finding.detail.clone(),
+                finding.fix.clone(),
+            ]);
+        }
+        rows
+    })?;
+    let shown = reply.findings.len() as u64;
+    if reply.found > shown && !console.out.format.is_json() {
+        output::note(&format!("{shown} of {} shown", parse::grouped(reply.found)));
+    }
+    complete(&reply.unreachable, "addresses that only this node has seen are missing")?;
+    Ok(if reply.found == 0 { Exit::Done } else { Exit::No })
+}
+
+fn print(console: &Console, schema: &str, reply: &ListAllowlistEntriesReply) -> Result<(), Failure> {
+    console.out.list(schema, reply, "entries", "range", || {
+        let mut rows = Rows::new(&[
+            "CONNECTOR",
+            "RANGE",
+            "LAST SEEN",
+            "EXPIRES",
+            "NOTE",
+            "+OWNER",
+            "+TICKET",
+            "+>ADDRESSES",
+            "+>HITS",
+            "+FIRST SEEN",
+            "+CREATED",
+            "+BY",
+            "+>REVISION",
+        ]);
+        for entry in &reply.entries {
+            let expires = entry.expires_at.as_deref().unwrap_or_default();
+            rows.push([
+                entry.connector.as_str().into(),
+                entry.range.as_str().into(),
+                ago(&entry.last_seen).into(),
+                if entry.expired { Cell::toned(Tone::Warning, "expired") } else { due(expires).into() },
+                or_dash(&entry.note).into(),
+                or_dash(&entry.owner).into(),
+                or_dash(&entry.ticket).into(),
+                addresses(&entry.range, &entry.addresses).into(),
+                parse::grouped(entry.count).into(),
+                ago(&entry.first_seen).into(),
+                ago(&entry.created_at).into(),
+                or_dash(&entry.created_by).into(),
+                entry.revision.to_string().into(),
+            ]);
+        }
+        rows
+    })?;
+    note_missing(console, reply.usage.as_ref());
+    Ok(())
+}
+
+/// Ranges of one change: as many as the history can restore.
+pub(super) const BATCH: usize = HISTORY_OBJECTS_PER_CHANGE_MAX;
+/// Ranges of one change in a list that is too long for the history. Its Raft log entry, with notes, stays well below
+/// the limit of 4 MB.
+const LARGE_BATCH: usize = 5_000;
+/// Changes that are tried in one request, which has at most 4 MiB.
+const TRIED_MAX: usize = 8;
+
+/// Largest file of ranges: about a million lines.
+const FILE_BYTES_MAX: u64 = 32 << 20;
+
+fn read_ranges(path: &str) -> Result<Vec<String>, Failure> {
+    let text = text_file::read(Path::new(path), FILE_BYTES_MAX, Foreign::Replaced).map_err(|error| {
+        let message = format!("\"{path}\" cannot be read");
+        let fix = "name a readable file, or - for standard input";
+        Failure::new(Exit::Invalid, code::FILE, message, error.to_string(), fix)
+    })?;
+    range_list::parse(&text).map_err(|wrong| {
+        let fix = "write one range on each line: an address, first-last or a CIDR block";
+        Failure::new(Exit::Invalid, code::RANGE_INVALID, format!("no range of \"{path}\" was added"), wrong, fix)
+    })
+}
+
+/// Adds up the answers to the changes of one list.
+fn add_up(written: &mut WriteReply, reply: WriteReply) {
+    written.revision = reply.revision;
+    written.dry_run = reply.dry_run;
+    written.changed |= reply.changed;
+    for warning in reply.warnings {
+        // The guard repeats its warning for each batch, with a larger number.
+        const GUARD: &str = "open-relay guard";
+        if warning.starts_with(GUARD) {
+            written.warnings.retain(|known| !known.starts_with(GUARD));
+        }
+        if !written.warnings.contains(&warning) {
+            written.warnings.push(warning);
+        }
+    }
+}
+
+/// Tries the changes of a long list on a copy of the cluster's state, so that the list is added whole or not at all.
+/// Only the limits for all ranges together can still stop a list of more than [`TRIED_MAX`] changes.
+///
+/// # Errors
+/// The first refusal.
+async fn try_all(
+    client: &mut Client,
+    console: &Console,
+    requests: impl Iterator<Item = AddAllowlistEntriesRequest>,
+) -> Result<WriteReply, Failure> {
+    let mut tried = WriteReply::default();
+    let mut changes = requests
+        .map(|request| ConfigurationChange { change: Some(configuration_change::Change::AddAllowlistEntries(request)) })
+        .peekable();
+    while changes.peek().is_some() {
+        let request = ChangeConfigurationRequest { changes: changes.by_ref().take(TRIED_MAX).collect(), dry_run: true };
+        client.set_timeout(console.global.timeout.max(TRIAL_TIME));
+        let reply = client.read(async |mut admin| admin.change_configuration(request.clone()).await).await;
+        client.set_timeout(console.global.timeout);
+        for ConfigurationChangeResult { write, problem } in reply?.results {
+            if let Some(problem) = problem {
+                return Err(Failure::of(problem));
+            }
+            add_up(&mut tried, write.unwrap_or_default());
+        }
+    }
+    Ok(tried)
+}
+
+/// Time for one request of a trial.
+const TRIAL_TIME: Duration = Duration::from_secs(60);
+
+async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
+    let mut ranges = parse::words(&args.ranges);
+    if let Some(path) = &args.from_file {
+        ranges.extend(read_ranges(path)?);
+    }
+    if ranges.is_empty() {
+        let fix = format!("posthousectl allowlist add {} 10.20.31.70", args.connector);
+        return Err(Failure::usage("no range was given", "there is nothing to add", fix));
+    }
+    let options = args.write.options_at_risk(args.accept_risk)?;
+    let mut client = console.client().await?;
+    let end = args.expires.map(|expires| end(expires, Timestamp::now())).transpose()?;
+    let request = |batch: &[String], first: bool| AddAllowlistEntriesRequest {
+        connector: args.connector.clone(),
+        ranges: batch.to_vec(),
+        note: args.note.clone(),
+        owner: args.owner.clone(),
+        ticket: args.ticket.clone(),
+        expires_in_secs: end.map(|end| end.map_or(0, |at| secs_until(at, Timestamp::now()))),
+        // The first batch changes the revision.
+        options: Some(WriteOptions { if_revision: options.if_revision.filter(|_| first), ..options.clone() }),
+        entries: Vec::new(),
+    };
+    let is_short = ranges.len() <= HISTORY_OBJECTS_MAX / 2;
+    let batch_size = if is_short { BATCH } else { LARGE_BATCH };
+    let mut written = WriteReply::default();
+    if ranges.len() > batch_size {
+        let requests = ranges.chunks(batch_size).enumerate().map(|(index, batch)| request(batch, index == 0));
+        written = match try_all(&mut client, console, requests).await {
+            Ok(tried) => tried,
+            // An older node cannot try it.
+            Err(failure) if failure.is_unknown_call() && !args.write.dry_run => WriteReply::default(),
+            Err(failure) => {
+                return Err(suggest(CONNECTOR, failure, &args.connector, connector::names(&mut client)).await);
+            }
+        };
+    }
+    // The trial of a long list is its dry run.
+    let is_done = args.write.dry_run && ranges.len() > batch_size;
+    if !is_done {
+        written = WriteReply::default();
+    }
+    let mut done = 0;
+    for batch in ranges.chunks(batch_size).filter(|_| !is_done) {
+        let request = request(batch, done == 0);
+        let reply = match client.write(async |mut admin| admin.add_allowlist_entries(request.clone()).await).await {
+            Ok(reply) => reply,
+            Err(failure) => {
+                let failure = suggest(CONNECTOR, failure, &args.connector, connector::names(&mut client)).await;
+                if done > 0 {
+                    output::note(&format!(
+                        "{done} of {} ranges were added before this; repeat the command to add the rest",
+                        ranges.len()
+                    ));
+                }
+                return Err(failure);
+            }
+        };
+        done += batch.len();
+        add_up(&mut written, reply);
+        if ranges.len() > batch_size && console.out.format == output::Format::Table {
+            output::note(&format!("{done} of {} ranges", ranges.len()));
+        }
+    }
+    let mut deed = Deed::new("allowlist-add", "connector", &args.connector, "changed");
+    deed.object = format!("{} of connector \"{}\"", counted(&ranges), args.connector);
+    deed.done = "added";
+    if ranges.len() <= LARGE_BATCH {
+        deed.extra.insert("ranges".to_owned(), ranges.into());
+    } else {
+        deed.extra.insert("range_count".to_owned(), ranges.len().into());
+    }
+    if let Some(end) = end {
+        let end = end.map(|at| at.to_string());
+        let until = end.as_deref().map_or_else(|| "it is removed".to_owned(), short_time);
+        let grants = if args.write.dry_run { "would grant" } else { "grants" };
+        deed.more = format!("{grants} until {until}\n");
+        deed.extra.insert("expires_at".to_owned(), end.into());
+    }
+    finish(console, &mut client, &args.write, written, deed).await
+}
+
+/// When a range expires; `None` is never, and so is `0s`.
+fn end(expires: Expiry, now: Timestamp) -> Result<Option<Timestamp>, Failure> {
+    let at = expires.at(now).filter(|_| expires != Expiry::After(Duration::ZERO));
+    match at {
+        Some(at) if at <= now => Err(Failure::usage(
+            format!("--expires {at} is in the past"),
+            "a range that has expired still matches, and permits no relay",
+            "give a later time, or remove the range: posthousectl allowlist remove",
+        )),
+        at => Ok(at),
+    }
+}
+
+/// Whole seconds, at least one, because the cluster takes 0 for never.
+fn secs_until(at: Timestamp, now: Timestamp) -> u64 {
+    let left = Duration::try_from(at.duration_since(now)).unwrap_or_default();
+    (left.as_secs() + u64::from(left.subsec_nanos() > 0)).max(1)
+}
+
+async fn remove(args: RemoveArgs, console: &Console) -> Result<Exit, Failure> {
+    let ranges = parse::words(&args.ranges);
+    let request = RemoveAllowlistEntriesRequest {
+        connector: args.connector.clone(),
+        ranges: ranges.clone(),
+        options: Some(args.write.options_at_risk(args.accept_risk)?),
+    };
+    let mut client = console.client().await?;
+    if !args.write.dry_run {
+        let mut trial = request.clone();
+        trial.options.get_or_insert_default().dry_run = true;
+        // A refusal is reported by the change itself.
+        if let Ok(tried) = client.write(async |mut admin| admin.remove_allowlist_entries(trial.clone()).await).await {
+            let what = format!("removing {} from connector \"{}\"", counted(&ranges), args.connector);
+            confirm_gains(console, &tried, &what)?;
+        }
+    }
+    let reply = client.write(async |mut admin| admin.remove_allowlist_entries(request.clone()).await).await;
+    match reply {
+        Ok(reply) => {
+            let mut deed = Deed::new("allowlist-remove", "connector", &args.connector, "removed");
+            deed.object = format!("{} of connector \"{}\"", counted(&ranges), args.connector);
+            deed.extra.insert("ranges".to_owned(), ranges.into());
+            finish(console, &mut client, &args.write, reply, deed).await
+        }
+        Err(failure) => Err(suggest(CONNECTOR, failure, &args.connector, connector::names(&mut client)).await),
+    }
+}
+
+fn counted(ranges: &[String]) -> String {
+    match ranges {
+        [one] => one.clone(),
+        many => format!("{} ranges", many.len()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn an_end_near_or_past_is_not_taken_for_never() {
+        let now: Timestamp = "2026-08-02T10:00:00Z".parse().unwrap();
+        let secs = |text: &str| end(parse::expiry(text).unwrap(), now).map(|end| end.map(|at| secs_until(at, now)));
+        assert_eq!(secs("90d").unwrap(), Some(7_776_000));
+        assert_eq!(secs("500ms").unwrap(), Some(1));
+        assert_eq!(secs("2026-08-03").unwrap(), Some(14 * 3600));
+        assert_eq!((secs("never").unwrap(), secs("0s").unwrap()), (None, None));
+        assert_eq!(secs("2026-08-02").unwrap_err().exit_code(), 2);
+        assert_eq!(secs_until(now, now), 1, "over while the ranges before it were added");
+    }
+}

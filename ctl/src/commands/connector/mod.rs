@@ -1,0 +1,489 @@
+//! `connector`: receive connectors. Who may connect, submit and relay.
+
+pub(crate) mod flags;
+mod hits;
+mod leniencies;
+mod look;
+mod shortcuts;
+pub(crate) mod show;
+pub(crate) mod wizard;
+
+use clap::{Args, Subcommand};
+use posthouse_proto::v1::{Connector, ListConnectorsReply, ListRequest, NameRequest, PutConnectorRequest, StringList};
+
+use super::usage::note_missing;
+use super::{Noun, suggest};
+use crate::client::Client;
+use crate::console::Console;
+use crate::error::{Exit, Failure};
+use crate::mutation::{Deed, WriteFlags, confirm_gains, finish};
+use crate::output::{Cell, Format, Rows, Tone, ago, is_any, limit, or_dash, size};
+use crate::parse::grouped;
+use flags::ConnectorFlags;
+use shortcuts::{Template, has, offers_login};
+use wizard::Wizard;
+
+/// `connector …`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConnectorCommand {
+    /// List all connectors
+    List,
+    /// Show who may use a connector, and its settings
+    Show {
+        /// Name of the connector
+        name: String,
+    },
+    /// Create a connector
+    #[command(visible_alias = "add")]
+    Create(CreateArgs),
+    /// Change settings of a connector
+    Set(SetArgs),
+    /// Delete a connector and its address ranges
+    #[command(visible_alias = "remove")]
+    Delete(NamedArgs),
+    /// Accept connections again
+    Enable(NamedArgs),
+    /// Accept no connections; the next wider range takes over its clients
+    Disable(NamedArgs),
+    /// Test a connector without sending mail
+    Test(look::TestArgs),
+    /// List ranges inside ranges of another connector
+    Overlaps,
+    /// Show when connectors and ranges were last used
+    Hits(hits::HitsArgs),
+    /// List devices that need a compatibility exception
+    Leniencies(leniencies::LenienciesArgs),
+}
+
+/// Flags of `connector create`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl connector create printers --from 10.20.31.0/26 --relay external
+  posthousectl connector create erp --from 10.30.4.11,10.30.4.12 --relay external --tls required
+  posthousectl connector create apps --template authenticated --from 10.0.0.0/8
+  posthousectl connector create scanners --wizard")]
+pub(crate) struct CreateArgs {
+    /// Name of the new connector
+    name: String,
+    #[command(flatten)]
+    settings: ConnectorFlags,
+    /// Ask for the settings that are missing, and show the command without questions
+    #[arg(long)]
+    wizard: bool,
+    /// Make the change although the open-relay guard refuses it; needs --reason
+    #[arg(long)]
+    accept_risk: bool,
+    #[command(flatten)]
+    write: WriteFlags,
+}
+
+/// Flags of `connector set`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl connector set printers --max-size 50MB
+  posthousectl connector set printers --relay internal --reason 'scan to mail inside only'
+  posthousectl connector set erp --tls required --dry-run")]
+pub(crate) struct SetArgs {
+    /// Name of the connector
+    name: String,
+    #[command(flatten)]
+    settings: ConnectorFlags,
+    /// Make the change although the open-relay guard refuses it; needs --reason
+    #[arg(long)]
+    accept_risk: bool,
+    #[command(flatten)]
+    write: WriteFlags,
+}
+
+/// Flags of `connector delete`, `enable` and `disable`.
+#[derive(Debug, Args)]
+pub(crate) struct NamedArgs {
+    /// Name of the connector
+    name: String,
+    /// Make the change although the open-relay guard refuses it; needs --reason
+    #[arg(long)]
+    accept_risk: bool,
+    #[command(flatten)]
+    write: WriteFlags,
+}
+
+pub(crate) const CONNECTOR: Noun = Noun { name: "connector", missing: "PH-CONN-001", list: "connector list" };
+
+pub(crate) async fn run(command: ConnectorCommand, console: &Console) -> Result<Exit, Failure> {
+    match command {
+        ConnectorCommand::List => list(console, &with_usage(&mut console.client().await?).await?),
+        ConnectorCommand::Show { name } => {
+            let reply = with_usage(&mut console.client().await?).await?;
+            let found = CONNECTOR.find(reply.connectors, &name, |connector| &connector.name)?;
+            let exit = show::show(console, &found)?;
+            note_missing(console, reply.usage.as_ref());
+            Ok(exit)
+        }
+        ConnectorCommand::Create(args) => create(args, console).await,
+        ConnectorCommand::Set(args) => set(args, console).await,
+        ConnectorCommand::Delete(args) => delete(args, console).await,
+        ConnectorCommand::Enable(args) => switch(args, console, true).await,
+        ConnectorCommand::Disable(args) => switch(args, console, false).await,
+        ConnectorCommand::Test(args) => look::test(args, console).await,
+        ConnectorCommand::Overlaps => look::overlaps(console).await,
+        ConnectorCommand::Hits(args) => hits::run(args, console).await,
+        ConnectorCommand::Leniencies(args) => leniencies::run(args, console).await,
+    }
+}
+
+/// All connectors.
+///
+/// # Errors
+/// When the cluster does not answer.
+pub(crate) async fn connectors(client: &mut Client) -> Result<ListConnectorsReply, Failure> {
+    client.read(async |mut admin| admin.list_connectors(ListRequest::default()).await).await
+}
+
+/// All connectors, with when they were last used.
+///
+/// # Errors
+/// When the cluster does not answer.
+pub(super) async fn with_usage(client: &mut Client) -> Result<ListConnectorsReply, Failure> {
+    client.read(async |mut admin| admin.list_connectors(ListRequest { with_usage: true }).await).await
+}
+
+/// The names of all connectors, for suggestions.
+///
+/// # Errors
+/// When the cluster does not answer.
+pub(crate) async fn names(client: &mut Client) -> Result<Vec<String>, Failure> {
+    Ok(connectors(client).await?.connectors.into_iter().map(|connector| connector.name).collect())
+}
+
+pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Connector, Failure> {
+    CONNECTOR.find(connectors(client).await?.connectors, name, |connector| &connector.name)
+}
+
+async fn create(mut args: CreateArgs, console: &Console) -> Result<Exit, Failure> {
+    let options = args.write.options_at_risk(args.accept_risk)?;
+    let mut client = console.client().await?;
+    let mut wizard = args.wizard.then(Wizard::here);
+    if wizard.is_some() && names(&mut client).await?.contains(&args.name) {
+        let message = format!("connector \"{}\" exists", args.name);
+        let fix = format!("choose another name, or change it: posthousectl connector set {}", args.name);
+        return Err(Failure::new(Exit::Conflict, "PH-CONN-002", message, "names are unique", fix));
+    }
+    let answered = wizard.as_mut().map(|wizard| wizard.complete(&mut args.settings)).transpose()?;
+    let connector = args.settings.connector(&args.name, None)?;
+    let request = PutConnectorRequest { connector: Some(connector), create: true, options: Some(options) };
+    if let (Some(wizard), Some(flags)) = (&mut wizard, answered) {
+        wizard.show(&wizard::command(std::env::args().skip(1), &flags))?;
+        if !args.write.dry_run && !console.global.yes {
+            let mut trial = request.clone();
+            trial.options.get_or_insert_default().dry_run = true;
+            let tried = client.write(async |mut admin| admin.put_connector(trial.clone()).await).await?;
+            wizard.decide(&tried.warnings)?;
+        }
+    }
+    // The wizard holds the lock of standard error, which the lines below need.
+    drop(wizard);
+    let mut deed = Deed::new("connector-create", "connector", &args.name, "created");
+    if matches!(args.settings.template, Some(Template::Authenticated)) && !args.write.dry_run {
+        let name = &args.name;
+        deed.more = format!("Next   posthousectl credential create USER --own-domain --generate --connector {name}\n");
+    }
+    put(console, &mut client, request, &args.write, deed).await
+}
+
+async fn set(args: SetArgs, console: &Console) -> Result<Exit, Failure> {
+    if args.settings.template.is_some() {
+        return Err(Failure::usage(
+            "--template is for connector create",
+            "on an existing connector it would change settings that it does not name",
+            "use --relay, --auth and --tls",
+        ));
+    }
+    let mut options = args.write.options_at_risk(args.accept_risk)?;
+    let mut client = console.client().await?;
+    let connector = if args.settings.has_shortcuts() {
+        // The shortcuts change the lists that were just read, so the change is for this revision only.
+        let base = find(&mut client, &args.name).await?;
+        options.if_revision = options.if_revision.or(Some(base.revision));
+        args.settings.connector(&args.name, Some(&base))?
+    } else {
+        args.settings.connector(&args.name, None)?
+    };
+    if connector == (Connector { name: args.name.clone(), ..Connector::default() }) {
+        return Err(Failure::usage(
+            "nothing to change",
+            "no setting was given",
+            format!("for example: posthousectl connector set {} --max-size 50MB", args.name),
+        ));
+    }
+    let request = PutConnectorRequest { connector: Some(connector), create: false, options: Some(options) };
+    let deed = Deed::new("connector-set", "connector", &args.name, "changed");
+    ask_first(console, &mut client, &request, &format!("changing connector \"{}\"", args.name)).await?;
+    put(console, &mut client, request, &args.write, deed).await
+}
+
+/// Changes the settings that `connector` has, and no others. `more` tells people what follows from it.
+///
+/// # Errors
+/// What the cluster refused, or that it does not answer.
+pub(super) async fn change(
+    connector: Connector,
+    more: &str,
+    write: &WriteFlags,
+    console: &Console,
+) -> Result<Exit, Failure> {
+    let mut deed = Deed::new("connector-set", "connector", &connector.name, "changed");
+    more.clone_into(&mut deed.more);
+    let request =
+        PutConnectorRequest { connector: Some(connector), create: false, options: Some(write.options(false)) };
+    put(console, &mut console.client().await?, request, write, deed).await
+}
+
+async fn switch(args: NamedArgs, console: &Console, enabled: bool) -> Result<Exit, Failure> {
+    let request = PutConnectorRequest {
+        connector: Some(Connector { name: args.name.clone(), enabled: Some(enabled), ..Connector::default() }),
+        create: false,
+        options: Some(args.write.options_at_risk(args.accept_risk)?),
+    };
+    let (schema, done) = if enabled { ("connector-enable", "enabled") } else { ("connector-disable", "disabled") };
+    let deed = Deed::new(schema, "connector", &args.name, done);
+    let mut client = console.client().await?;
+    if !enabled {
+        ask_first(console, &mut client, &request, &format!("disabling connector \"{}\"", args.name)).await?;
+    }
+    put(console, &mut client, request, &args.write, deed).await
+}
+
+/// Asks before a change after which more addresses may relay.
+async fn ask_first(
+    console: &Console,
+    client: &mut Client,
+    request: &PutConnectorRequest,
+    what: &str,
+) -> Result<(), Failure> {
+    let mut trial = request.clone();
+    if std::mem::replace(&mut trial.options.get_or_insert_default().dry_run, true) {
+        return Ok(());
+    }
+    // A refusal is reported by the change itself.
+    match client.write(async |mut admin| admin.put_connector(trial.clone()).await).await {
+        Ok(tried) => confirm_gains(console, &tried, what),
+        Err(_) => Ok(()),
+    }
+}
+
+async fn put(
+    console: &Console,
+    client: &mut Client,
+    request: PutConnectorRequest,
+    write: &WriteFlags,
+    deed: Deed,
+) -> Result<Exit, Failure> {
+    match client.write(async |mut admin| admin.put_connector(request.clone()).await).await {
+        Ok(reply) => finish(console, client, write, reply, deed).await,
+        Err(failure) => {
+            let name = request.connector.map(|connector| connector.name).unwrap_or_default();
+            Err(suggest(CONNECTOR, failure, &name, names(client)).await)
+        }
+    }
+}
+
+async fn delete(args: NamedArgs, console: &Console) -> Result<Exit, Failure> {
+    let NamedArgs { name, accept_risk, write } = args;
+    let options = write.options_at_risk(accept_risk)?;
+    let mut client = console.client().await?;
+    let request = NameRequest { name: name.clone(), options: Some(options) };
+    if !write.dry_run {
+        let what = format!("deleting connector \"{name}\"");
+        let mut trial = request.clone();
+        trial.options.get_or_insert_default().dry_run = true;
+        let tried = match client.write(async |mut admin| admin.delete_connector(trial.clone()).await).await {
+            Ok(tried) => tried,
+            Err(failure) => return Err(suggest(CONNECTOR, failure, &name, names(&mut client)).await),
+        };
+        if tried.gains.is_empty() {
+            console.confirm(&what, "the next wider range takes over its clients; without one they are refused")?;
+        } else {
+            confirm_gains(console, &tried, &what)?;
+        }
+    }
+    match client.write(async |mut admin| admin.delete_connector(request.clone()).await).await {
+        Ok(reply) => {
+            let deed = Deed::new("connector-delete", "connector", &name, "deleted");
+            finish(console, &mut client, &write, reply, deed).await
+        }
+        Err(failure) => Err(suggest(CONNECTOR, failure, &name, names(&mut client)).await),
+    }
+}
+
+fn list(console: &Console, reply: &ListConnectorsReply) -> Result<Exit, Failure> {
+    console.out.list("connector-list", reply, "connectors", "name", || {
+        let mut rows = Rows::new(&[
+            "NAME",
+            "BIND",
+            "FROM",
+            "RELAY",
+            "AUTH",
+            "LAST SEEN",
+            "STATE",
+            "+TLS",
+            "+>MAX SIZE",
+            "+>RATE",
+            "+>HITS",
+            "+>REVISION",
+            "+COMMENT",
+        ]);
+        for connector in &reply.connectors {
+            rows.push([
+                connector.name.as_str().into(),
+                bind_words(values(&connector.bindings)).into(),
+                range_words(values(&connector.remote_ip_ranges), connector.range_count),
+                relay_word(connector).into(),
+                auth_word(connector).into(),
+                ago(&connector.last_seen).into(),
+                state_word(connector),
+                tls_word(connector).into(),
+                size(connector.max_message_size.unwrap_or_default()).into(),
+                rate_words(connector.message_rate_limit.unwrap_or_default().into()).into(),
+                grouped(connector.hits).into(),
+                connector.revision.to_string().into(),
+                or_dash(connector.comment.as_deref().unwrap_or_default()).into(),
+            ]);
+        }
+        rows
+    })?;
+    note_missing(console, reply.usage.as_ref());
+    if matches!(console.out.format, Format::Table | Format::Wide) {
+        let mut page = console.out.page();
+        for connector in &reply.connectors {
+            connector.warnings.iter().for_each(|warning| page.warning(&format!("{}: {warning}", connector.name)));
+        }
+        page.print()?;
+    }
+    Ok(Exit::Done)
+}
+
+pub(super) fn state_word(connector: &Connector) -> Cell {
+    match connector.enabled {
+        Some(false) => Cell::toned(Tone::Warning, "disabled"),
+        _ if connector.warnings.is_empty() => Cell::toned(Tone::Good, "enabled"),
+        _ => Cell::toned(Tone::Warning, "enabled !"),
+    }
+}
+
+/// `600/min`.
+pub(super) fn rate_words(messages: u64) -> String {
+    if messages == 0 { limit(0) } else { format!("{}/min", grouped(messages)) }
+}
+
+pub(super) fn values(list: &Option<StringList>) -> &[String] {
+    list.as_ref().map_or(&[], |list| &list.values)
+}
+
+/// `:25` for every address of both families, else the bindings themselves.
+pub(super) fn bind_words(bindings: &[String]) -> String {
+    let wildcard = |binding: &String| {
+        let (address, port) = binding.rsplit_once(':')?;
+        matches!(address, "0.0.0.0" | "[::]").then(|| format!(":{port}"))
+    };
+    let mut words: Vec<String> =
+        bindings.iter().map(|binding| wildcard(binding).unwrap_or_else(|| binding.clone())).collect();
+    let mut seen = std::collections::BTreeSet::new();
+    words.retain(|word| seen.insert(word.clone()));
+    or_dash(&words.join(" "))
+}
+
+/// The first ranges and how many more; `any` for all addresses.
+fn range_words(ranges: &[String], count: u64) -> Cell {
+    if ranges.iter().any(|range| is_any(range)) {
+        return "any".into();
+    }
+    let count = usize::try_from(count).unwrap_or(usize::MAX).max(ranges.len());
+    let first = |shown: usize| {
+        let words = ranges.iter().take(shown).map(String::as_str).collect::<Vec<_>>().join(", ");
+        match count.saturating_sub(shown) {
+            0 => or_dash(&words),
+            more => format!("{words} +{}", grouped(more as u64)),
+        }
+    };
+    Cell::with_short(first(2), first(1))
+}
+
+/// Where clients may send: anonymous ones, or those that log in where a login is required.
+fn relay_word(connector: &Connector) -> &str {
+    let authenticated = connector.effective_rights.iter().find(|line| line.starts_with("authenticated:"));
+    let relays = authenticated.is_some_and(|line| line.contains("accept_any_recipient"));
+    if auth_word(connector) == "required" && relays { "external" } else { &connector.relay }
+}
+
+pub(super) fn auth_word(connector: &Connector) -> &'static str {
+    if !offers_login(values(&connector.auth_mechanism)) {
+        return "-";
+    }
+    if connector.relay == "none" { "required" } else { "optional" }
+}
+
+pub(super) fn tls_word(connector: &Connector) -> &'static str {
+    if connector.require_tls == Some(true) {
+        "required"
+    } else if has(values(&connector.auth_mechanism), "tls") {
+        "optional"
+    } else {
+        "off"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list_of(values: &[&str]) -> Option<StringList> {
+        Some(StringList { values: values.iter().map(|value| (*value).to_owned()).collect() })
+    }
+
+    #[test]
+    fn wildcards_of_both_families_are_one_word() {
+        let words = |bindings: &[&str]| bind_words(&list_of(bindings).unwrap_or_default().values);
+        assert_eq!(words(&["0.0.0.0:25", "[::]:25"]), ":25");
+        assert_eq!(words(&["0.0.0.0:25", "0.0.0.0:587", "[::]:25", "[::]:587"]), ":25 :587");
+        assert_eq!(words(&["10.0.0.1:25"]), "10.0.0.1:25");
+        assert_eq!(words(&[]), "-");
+    }
+
+    #[test]
+    fn many_ranges_are_counted() {
+        let shown = |ranges: &[&str], count| {
+            let mut rows = Rows::new(&["FROM"]);
+            rows.push([range_words(&list_of(ranges).unwrap_or_default().values, count)]);
+            rows.render(false, "")
+        };
+        assert_eq!(shown(&["0.0.0.0/0", "::/0"], 0), "any\n");
+        assert_eq!(shown(&["10.0.0.1", "10.0.0.2"], 0), "10.0.0.1, 10.0.0.2\n");
+        assert_eq!(shown(&["10.0.0.1", "10.0.0.2", "10.0.0.3"], 0), "10.0.0.1, 10.0.0.2 +1\n");
+        assert_eq!(shown(&["10.0.0.1", "10.0.0.2"], 1_000_000), "10.0.0.1, 10.0.0.2 +999,998\n");
+    }
+
+    #[test]
+    fn a_submission_connector_relays_for_those_with_a_password() {
+        let connector = Connector {
+            auth_mechanism: list_of(&["tls", "basic_auth", "basic_auth_require_tls"]),
+            require_tls: Some(true),
+            relay: "none".into(),
+            effective_rights: vec!["anonymous: none".into(), "authenticated: submit, accept_any_recipient".into()],
+            ..Connector::default()
+        };
+        assert_eq!(
+            (relay_word(&connector), auth_word(&connector), tls_word(&connector)),
+            ("external", "required", "required")
+        );
+    }
+
+    #[test]
+    fn a_plain_connector_says_what_anonymous_clients_may() {
+        let connector =
+            Connector { auth_mechanism: list_of(&["tls"]), relay: "internal".into(), ..Connector::default() };
+        assert_eq!(
+            (relay_word(&connector), auth_word(&connector), tls_word(&connector)),
+            ("internal", "-", "optional")
+        );
+    }
+}

@@ -1,0 +1,259 @@
+//! Shortcuts for the common cases (`--template`, `--relay`, `--auth`, `--tls`), and the auth mechanisms, permission
+//! groups and rights that they stand for.
+
+use clap::ValueEnum;
+use posthouse_policy::connector::{AuthMechanism, PermissionGroup};
+use posthouse_proto::v1::{Connector, StringList};
+
+use crate::error::Failure;
+
+/// A connector for a common case. The other shortcuts override their part of it.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Template {
+    /// printers and scanners: no login, may send anywhere
+    AnonymousRelay,
+    /// no login, accepted domains only
+    InternalOnly,
+    /// port 587: login and TLS required, may send anywhere
+    Authenticated,
+    /// application servers: no login, TLS required, may send anywhere
+    App,
+}
+
+/// Where anonymous clients may send.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Relay {
+    /// anywhere
+    External,
+    /// to accepted domains
+    Internal,
+    /// nowhere
+    None,
+}
+
+/// Whether clients log in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Auth {
+    /// logins are not offered
+    None,
+    /// clients may log in
+    Optional,
+    /// clients must log in
+    Required,
+}
+
+/// Whether clients use TLS.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Tls {
+    /// TLS is not offered
+    Off,
+    /// clients may use TLS
+    Opportunistic,
+    /// clients must use TLS
+    Required,
+}
+
+/// The shortcuts of the template, overridden by those of the command line.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::commands) struct Shortcuts {
+    pub(in crate::commands) relay: Option<Relay>,
+    pub(in crate::commands) auth: Option<Auth>,
+    pub(in crate::commands) tls: Option<Tls>,
+}
+
+/// The three lists that the shortcuts change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::commands) struct Policy {
+    pub(in crate::commands) auth_mechanism: Vec<String>,
+    pub(in crate::commands) permission_groups: Vec<String>,
+    pub(in crate::commands) rights: Vec<String>,
+}
+
+const ANONYMOUS_USERS: &str = PermissionGroup::AnonymousUsers.as_str();
+const EXCHANGE_USERS: &str = PermissionGroup::ExchangeUsers.as_str();
+pub(in crate::commands) const ANONYMOUS_RELAY: &str = "anonymous:accept_any_recipient";
+/// The mechanisms by which a client proves who it is.
+const LOGINS: [&str; 3] =
+    [AuthMechanism::BasicAuth.as_str(), AuthMechanism::ScramSha256.as_str(), AuthMechanism::ClientCertificate.as_str()];
+/// The groups whose members may relay after a login, and all groups of clients that log in. Two have a second name.
+const RELAYING_GROUPS: [&str; 3] = [EXCHANGE_USERS, "authenticated_users", "exchange_servers"];
+const LOGIN_GROUPS: [&str; 5] = [EXCHANGE_USERS, "authenticated_users", "exchange_servers", "partners", "partner"];
+
+impl Policy {
+    /// The lists of the command line, else those of the present connector, else those of a new one: TLS is offered and
+    /// no client may send.
+    pub(in crate::commands) fn of(typed: &Connector, base: Option<&Connector>) -> Self {
+        let pick = |of: fn(&Connector) -> &Option<StringList>, fresh: &[&str]| {
+            let given = of(typed).as_ref().or_else(|| base.and_then(|base| of(base).as_ref()));
+            match (given, base) {
+                (Some(given), _) => given.values.clone(),
+                (None, Some(_)) => Vec::new(),
+                (None, None) => fresh.iter().map(|word| (*word).to_owned()).collect(),
+            }
+        };
+        Self {
+            auth_mechanism: pick(|connector| &connector.auth_mechanism, &["tls"]),
+            permission_groups: pick(|connector| &connector.permission_groups, &[]),
+            rights: pick(|connector| &connector.rights, &[]),
+        }
+    }
+
+    fn requires_login(&self) -> bool {
+        offers_login(&self.auth_mechanism) && !has(&self.permission_groups, ANONYMOUS_USERS)
+    }
+
+    /// Refuses to let anonymous clients use a connector that requires a login, unless `--auth` is given too.
+    pub(super) fn check_login(&self, Shortcuts { relay, auth, .. }: Shortcuts) -> Result<(), Failure> {
+        if auth.is_some() || !self.requires_login() || !matches!(relay, Some(Relay::External | Relay::Internal)) {
+            return Ok(());
+        }
+        Err(Failure::usage(
+            "this connector requires a login",
+            "--relay is for anonymous clients; --permission-groups decides where others may send",
+            "to let anonymous clients in, add --auth optional or --auth none",
+        ))
+    }
+
+    /// Refuses a shortcut that changed a list of the command line. It may add mechanisms and rights, unless the list is
+    /// empty, but no groups, because these would admit more clients.
+    pub(super) fn check_typed(
+        &self,
+        typed: &Connector,
+        shortcut: impl Fn() -> (&'static str, String),
+    ) -> Result<(), Failure> {
+        let lists = [
+            ("--auth-mechanism", &typed.auth_mechanism, &self.auth_mechanism, false),
+            ("--permission-groups", &typed.permission_groups, &self.permission_groups, true),
+            ("--rights", &typed.rights, &self.rights, false),
+        ];
+        for (list, typed, now, is_complete) in lists {
+            let Some(StringList { values: typed }) = typed else { continue };
+            let is_shorter = typed.iter().any(|word| !has(now, word));
+            let is_longer = now.iter().any(|word| !has(typed, word));
+            if is_shorter || is_longer && (is_complete || typed.is_empty()) {
+                let (flag, value) = shortcut();
+                let words = |list: &[String]| if list.is_empty() { "''".to_owned() } else { list.join(",") };
+                return Err(Failure::usage(
+                    format!("{flag} {value} and {list} {} contradict each other", words(typed)),
+                    format!("{flag} {value} means {list} {}", words(now)),
+                    format!("leave {flag} or {list} out"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn apply_tls(&mut self, Shortcuts { tls, .. }: Shortcuts) {
+        match tls {
+            Some(Tls::Off) => {
+                remove(&mut self.auth_mechanism, "tls");
+                remove(&mut self.auth_mechanism, "basic_auth_require_tls");
+            }
+            Some(Tls::Opportunistic | Tls::Required) => add(&mut self.auth_mechanism, "tls"),
+            None => {}
+        }
+    }
+
+    pub(super) fn apply_auth(&mut self, Shortcuts { auth, .. }: Shortcuts) {
+        match auth {
+            Some(Auth::None) => {
+                for mechanism in LOGINS {
+                    remove(&mut self.auth_mechanism, mechanism);
+                }
+                remove(&mut self.auth_mechanism, "basic_auth_require_tls");
+            }
+            Some(Auth::Optional | Auth::Required) => {
+                // With SCRAM or certificates, no password crosses the network.
+                if !offers_login(&self.auth_mechanism) {
+                    add(&mut self.auth_mechanism, "basic_auth");
+                }
+                // Passwords without TLS only where TLS is off.
+                if has(&self.auth_mechanism, "basic_auth") && has(&self.auth_mechanism, "tls") {
+                    add(&mut self.auth_mechanism, "basic_auth_require_tls");
+                }
+                // Partners stay partners, because a login does not imply relaying.
+                if !has_any(&self.permission_groups, &LOGIN_GROUPS) {
+                    add(&mut self.permission_groups, EXCHANGE_USERS);
+                }
+            }
+            None => {}
+        }
+        if auth == Some(Auth::Required) {
+            self.remove_anonymous();
+        }
+    }
+
+    pub(super) fn apply_relay(&mut self, Shortcuts { relay, auth, .. }: Shortcuts) -> Result<(), Failure> {
+        match (relay, auth) {
+            (Some(Relay::Internal), Some(Auth::Required)) => {
+                return Err(Failure::usage(
+                    "--relay internal and --auth required contradict each other",
+                    "--relay internal lets anonymous clients in, and clients that log in may send anywhere",
+                    "leave --relay out; for logins that may send to accepted domains only: --permission-groups partners",
+                ));
+            }
+            (Some(Relay::None), _) => self.remove_anonymous(),
+            (Some(Relay::External), Some(Auth::Required)) => {
+                if !has_any(&self.permission_groups, &RELAYING_GROUPS) {
+                    add(&mut self.permission_groups, EXCHANGE_USERS);
+                }
+            }
+            (Some(Relay::External), _) => {
+                add(&mut self.permission_groups, ANONYMOUS_USERS);
+                if !self.rights.iter().any(|right| is_anonymous_relay(right)) {
+                    self.rights.push(ANONYMOUS_RELAY.to_owned());
+                }
+            }
+            (Some(Relay::Internal), _) => {
+                add(&mut self.permission_groups, ANONYMOUS_USERS);
+                self.rights.retain(|right| !is_anonymous_relay(right));
+            }
+            (None, _) => {}
+        }
+        Ok(())
+    }
+
+    fn remove_anonymous(&mut self) {
+        remove(&mut self.permission_groups, ANONYMOUS_USERS);
+        self.rights.retain(|right| !is_anonymous(right));
+    }
+}
+
+/// Whether a right is one of anonymous clients, under Exchange's name for them too.
+fn is_anonymous(right: &str) -> bool {
+    fold(right).trim_start_matches("ntauthority\\").starts_with("anonymous")
+}
+
+fn is_anonymous_relay(right: &str) -> bool {
+    is_anonymous(right) && fold(right).ends_with("acceptanyrecipient")
+}
+
+/// Exchange's spelling, snake case and kebab case are the same word.
+fn fold(word: &str) -> String {
+    word.chars().filter(|c| !matches!(c, '-' | '_' | ' ')).map(|c| c.to_ascii_lowercase()).collect()
+}
+
+/// Whether a client can log in by any of these mechanisms.
+pub(super) fn offers_login(mechanisms: &[String]) -> bool {
+    has_any(mechanisms, &LOGINS)
+}
+
+fn has_any(list: &[String], words: &[&str]) -> bool {
+    words.iter().any(|word| has(list, word))
+}
+
+/// Whether `word` is in the list, in any spelling.
+pub(in crate::commands) fn has(list: &[String], word: &str) -> bool {
+    list.iter().any(|found| fold(found) == fold(word))
+}
+
+fn add(list: &mut Vec<String>, word: &str) {
+    remove(list, "none");
+    if !has(list, word) {
+        list.push(word.to_owned());
+    }
+}
+
+fn remove(list: &mut Vec<String>, word: &str) {
+    list.retain(|found| fold(found) != fold(word));
+}

@@ -1,0 +1,197 @@
+//! `explain`: which connector a client gets and what it may send, without sending anything; and what an error code
+//! means.
+
+pub(crate) mod words;
+
+use std::net::IpAddr;
+
+use clap::{Args, Subcommand};
+use posthouse_proto::problem::{self, ProblemCode};
+use posthouse_proto::v1::{ExplainIpReply, ExplainIpRequest};
+use serde_json::json;
+
+use crate::console::Console;
+use crate::error::{Exit, Failure, code, nearest};
+use crate::output::{self, Cell, Format, Page, Rows, Tone, addresses, is_any, or_dash};
+use crate::parse;
+
+/// `explain …`.
+#[derive(Debug, Subcommand)]
+#[command(before_help = "Examples:
+  posthousectl explain ip 10.20.31.7 --from scan@corp.example --to a@partner.example
+  posthousectl explain PH-ALLOW-007
+  posthousectl explain '550 5.7.54'
+  posthousectl explain connector.message-rate-limit")]
+pub(crate) enum ExplainCommand {
+    /// Show which connector a client gets and what it may send
+    Ip(IpArgs),
+    /// Explain an error code, an SMTP reply or a setting
+    #[command(external_subcommand)]
+    Code(Vec<String>),
+}
+
+/// Flags of `explain ip`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl explain ip 10.20.31.7 --to a@partner.example
+  posthousectl explain ip 10.20.31.7 --from scan@corp.example --to a@partner.example --size 30MB
+  posthousectl explain ip 10.30.4.11 --port 587 --tls --auth erp --to b@partner.example")]
+#[command(after_help = "Nothing is sent. Exits 0 when the message would be accepted, 1 when it would be refused.")]
+pub(crate) struct IpArgs {
+    /// The client's address
+    ip: IpAddr,
+    /// A recipient; repeat it for more
+    #[arg(long, visible_alias = "recipient", value_name = "ADDRESS", value_delimiter = ',')]
+    to: Vec<String>,
+    /// The sender; '<>' for none
+    #[arg(long, visible_alias = "sender", value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    from: String,
+    /// Size of the message, such as 30MB
+    #[arg(long, value_name = "SIZE", value_parser = parse::size)]
+    size: Option<u64>,
+    /// The port that the client connects to
+    #[arg(long, value_name = "PORT", default_value_t = 25, value_parser = clap::value_parser!(u16).range(1..))]
+    port: u16,
+    /// As if the client had logged in with this credential
+    #[arg(long, value_name = "USER", default_value = "", hide_default_value = true)]
+    auth: String,
+    /// As if the client used TLS
+    #[arg(long)]
+    tls: bool,
+    /// The address that the client connects to [default: any]
+    #[arg(long, value_name = "IP")]
+    local_address: Option<IpAddr>,
+    /// The name that the client gives in EHLO
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    helo: String,
+}
+
+pub(crate) async fn run(command: ExplainCommand, console: &Console) -> Result<Exit, Failure> {
+    match command {
+        ExplainCommand::Ip(args) => ip(args, console).await,
+        ExplainCommand::Code(words) => {
+            let wanted = words.join(" ");
+            match words::find(&wanted) {
+                Some(explanation) => words::print(&explanation, console),
+                None => explain_code(&wanted, console),
+            }
+        }
+    }
+}
+
+async fn ip(args: IpArgs, console: &Console) -> Result<Exit, Failure> {
+    let request = ExplainIpRequest {
+        ip: args.ip.to_string(),
+        port: u32::from(args.port),
+        local_address: args.local_address.map(|address| address.to_string()).unwrap_or_default(),
+        helo: args.helo,
+        user: args.auth,
+        sender: args.from,
+        recipients: args.to,
+        tls: args.tls,
+        size: args.size,
+        this_node_only: false,
+    };
+    let mut client = console.client().await?;
+    let reply = client.read(async |mut admin| admin.explain_ip(request.clone()).await).await?;
+    if console.out.format.is_json() {
+        console.out.json("explain-ip", &reply)?;
+    } else {
+        let mut page = console.out.page();
+        describe(&mut page, &request, &reply, console.out.format == Format::Wide);
+        page.print()?;
+    }
+    Ok(if reply.verdict == "accept" { Exit::Done } else { Exit::No })
+}
+
+/// The answer to `request`: the verdict first, then why and what would change it. `-o wide` adds each step.
+pub(super) fn describe(page: &mut Page, request: &ExplainIpRequest, reply: &ExplainIpReply, is_wide: bool) {
+    let is_accepted = reply.verdict == "accept";
+    match is_accepted {
+        true => page.paint(Tone::Good, "ACCEPTED"),
+        false => page.paint(Tone::Bad, "REFUSED"),
+    }
+    page.line(&format!("  {}\n", reply.reply));
+    let local = if request.local_address.is_empty() { String::new() } else { format!(" of {}", request.local_address) };
+    let range = if is_any(&reply.range) { "any" } else { &reply.range };
+    let decides = match reply.connector.as_str() {
+        "" => "gets no connector".to_owned(),
+        connector => format!("gets connector {connector} (range: {range})"),
+    };
+    page.line(&format!("{} on port {}{local} {decides}.", request.ip, request.port));
+    if is_accepted && !reply.next_hop.is_empty() {
+        // The cluster writes `HOST:PORT via route "NAME"`.
+        let next_hop = match reply.next_hop.split_once(" via route ") {
+            Some((next_hop, route)) => format!("{next_hop} (route {})", route.trim_matches('"')),
+            None => reply.next_hop.clone(),
+        };
+        page.line(&format!("Next hop: {next_hop}"));
+    }
+    if is_accepted && request.recipients.is_empty() {
+        page.line("Relaying was not checked; add --to ADDRESS.");
+    } else if !is_accepted && !reply.why.is_empty() {
+        page.line(&format!("Why  {}", reply.why));
+    }
+    for (index, fix) in reply.fixes.iter().enumerate() {
+        let label = if index == 0 { "Fix  " } else { "     " };
+        match fix.split_once(": posthousectl ") {
+            Some((purpose, command)) => page.line(&format!("{label}{purpose}:\n       posthousectl {command}")),
+            None => page.line(&format!("{label}{fix}")),
+        }
+    }
+    for note in &reply.notes {
+        page.warning(note);
+    }
+    if is_wide || reply.candidates.len() > 1 {
+        page.line("");
+        page.table(&candidates(reply), "");
+    }
+    if is_wide {
+        page.line("");
+        page.table(&steps(reply), "");
+        page.line(&format!("\nRights: {}", or_dash(&reply.rights.join(", "))));
+    }
+}
+
+/// The ranges with this address.
+fn candidates(reply: &ExplainIpReply) -> Rows {
+    let mut rows = Rows::new(&["CONNECTOR", "RANGE", ">ADDRESSES", "RESULT"]);
+    for found in &reply.candidates {
+        let range = if is_any(&found.range) { "any" } else { &found.range };
+        let addresses = if is_any(&found.range) { "-".to_owned() } else { addresses(&found.range, &found.addresses) };
+        let result = match found.result.trim_start_matches("lost ") {
+            won if won.starts_with("WINS") => Cell::toned(Tone::Good, "used: the narrowest range"),
+            lost => lost.into(),
+        };
+        rows.push([found.connector.as_str().into(), range.into(), addresses.into(), result]);
+    }
+    rows
+}
+
+fn steps(reply: &ExplainIpReply) -> Rows {
+    let mut rows = Rows::new(&["STEP", "DECISION", "DETAIL"]);
+    for step in &reply.steps {
+        rows.push([&step.step, &step.decision, &step.detail].map(String::as_str));
+    }
+    rows
+}
+
+fn explain_code(wanted: &str, console: &Console) -> Result<Exit, Failure> {
+    let Some(ProblemCode { code, what, why, fix, .. }) = problem::find(wanted) else {
+        let codes = problem::ALL.iter().map(|known| known.code);
+        return Err(Failure::new(
+            Exit::NotFound,
+            code::UNKNOWN_CODE,
+            format!("\"{wanted}\" is unknown"),
+            "there are explanations for error codes (PH-ALLOW-007), SMTP replies ('550 5.7.54') and settings (connector.banner)",
+            "for an address: posthousectl explain ip ADDRESS",
+        )
+        .with_suggestion(nearest(&wanted.to_ascii_uppercase(), codes)));
+    };
+    if console.out.format.is_json() {
+        console.out.json("explain-code", &json!({"code": code, "what": what, "why": why, "fix": fix}))?;
+    } else {
+        output::text(&format!("{code}  {what}\nWhy    {why}\nFix    {fix}\n"))?;
+    }
+    Ok(Exit::Done)
+}

@@ -1,0 +1,465 @@
+//! `front render keepalived`: the keepalived configuration of one front, which moves the virtual address (VRRP). The
+//! text names all events that take the address away from a front; the others only lower its priority.
+
+use std::fmt::Write as _;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use posthouse_proto::v1::{Front, Setting};
+
+use super::check_word;
+use crate::error::{Exit, Failure, nearest};
+
+/// Flags of `front render keepalived`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl front render keepalived --front front1 --vip 10.20.0.25/24 --interface eth0
+  posthousectl front render keepalived --front front1 --vip 10.20.0.25/24 --interface eth0 --unit
+
+Save the second one as /etc/systemd/system/keepalived.service.d/posthouse.conf")]
+pub(crate) struct KeepalivedArgs {
+    /// Name of the front; each has its own file
+    #[arg(long, value_name = "NAME")]
+    front: String,
+    /// Virtual address with its prefix length; repeat it for more
+    #[arg(long, value_name = "IP/LEN", required = true)]
+    vip: Vec<String>,
+    /// Network interface for the virtual address
+    #[arg(long, value_name = "IF")]
+    interface: String,
+    /// Address of a front on this interface [default: the one from which it connects to nodes]
+    #[arg(long, value_name = "NAME=IP")]
+    address: Vec<String>,
+    /// VRRP id, from 1 to 255: the same for all fronts, and no other group's on this network
+    #[arg(long, value_name = "N", default_value_t = 25, value_parser = clap::value_parser!(u8).range(1..))]
+    virtual_router_id: u8,
+    /// Program of the front, as in the process list
+    #[arg(long, value_name = "PATH", default_value_os_t = installed_program())]
+    posthouse: PathBuf,
+    /// Configuration file of the front, as in the process list
+    #[arg(long, value_name = "PATH", default_value = "/etc/posthouse/front.toml")]
+    front_file: PathBuf,
+    /// User that runs the check scripts
+    #[arg(long, value_name = "USER", default_value = "nobody")]
+    script_user: String,
+    /// Write the systemd drop-in instead; it removes the address when keepalived is killed
+    #[arg(long)]
+    unit: bool,
+    /// The front's machine is a container such as LXC, without process events; on that machine this is the default
+    #[arg(long, default_value_t = is_container())]
+    container: bool,
+}
+
+/// Where the program is that belongs to this one: packages install both in `/usr/bin`.
+fn installed_program() -> PathBuf {
+    let own = std::env::current_exe().unwrap_or_default();
+    let is_packaged = own.parent().is_some_and(|directory| directory.ends_with("usr/bin"));
+    PathBuf::from(if is_packaged { "/usr/bin/posthouse" } else { "/usr/local/bin/posthouse" })
+}
+
+/// systemd writes this file in containers: <https://systemd.io/CONTAINER_INTERFACE>.
+fn is_container() -> bool {
+    Path::new("/run/systemd/container").exists()
+}
+
+/// What an administrator must do when the number of fronts changes.
+pub(super) const ALL_FILES: &str = "! with keepalived, the file of each front names all others: after front add or front \
+                                    remove, write it again on all of them\n    posthousectl front render keepalived";
+
+impl KeepalivedArgs {
+    /// Whether the systemd drop-in is wanted.
+    pub(super) fn is_unit(&self) -> bool {
+        self.unit
+    }
+}
+
+/// The same for all fronts, so that a front that comes back does not take the address from another one.
+const PRIORITY: u8 = 100;
+/// How much a front that is not ready loses. It can still hold the address if no front is ready.
+const NOT_READY_WEIGHT: i16 = -50;
+
+/// The configuration, or the drop-in.
+///
+/// # Errors
+/// When the front is unknown, or an address is not valid.
+pub(crate) fn render(args: &KeepalivedArgs, fronts: &[Front]) -> Result<String, Failure> {
+    let vips = args.vip.iter().map(|text| vip(text)).collect::<Result<Vec<_>, _>>()?;
+    for (flag, value) in [
+        ("--interface", args.interface.as_str()),
+        ("--script-user", &args.script_user),
+        ("--posthouse", &args.posthouse.to_string_lossy()),
+        ("--front-file", &args.front_file.to_string_lossy()),
+    ] {
+        check_word(flag, value)?;
+    }
+    if args.unit {
+        return Ok(drop_in(&args.interface, &vips));
+    }
+    let Some(own) = fronts.iter().find(|front| front.name == args.front) else {
+        let near = nearest(&args.front, fronts.iter().map(|front| front.name.as_str()));
+        let message = format!("front \"{}\" not found", args.front);
+        let failure = Failure::new(
+            Exit::NotFound,
+            "PH-FRONT-001",
+            message,
+            "the cluster has no front of that name",
+            "posthousectl front list",
+        );
+        return Err(failure.with_suggestion(near));
+    };
+    let own_address = address_of(own, args)?;
+    let mut peers = Vec::new();
+    for front in fronts.iter().filter(|front| front.name != own.name) {
+        peers.push((front.name.as_str(), address_of(front, args)?));
+    }
+    if vips.iter().all(|vip| vip.contains(':') != own_address.is_ipv6()) {
+        return Err(Failure::usage(
+            format!("no --vip is of the same family as {own_address}, the address of front \"{}\"", own.name),
+            "keepalived needs one of this family",
+            format!("--address {}=ADDRESS, for each front, with addresses of the same family as --vip", own.name),
+        ));
+    }
+    let http = own.http_address.parse().unwrap_or_else(|_| SocketAddr::from(([127, 0, 0, 1], 9190)));
+    Ok(configuration(args, own, own_address, &peers, http, &vips))
+}
+
+fn configuration(
+    args: &KeepalivedArgs,
+    own: &Front,
+    own_address: IpAddr,
+    peers: &[(&str, IpAddr)],
+    http: SocketAddr,
+    vips: &[String],
+) -> String {
+    let KeepalivedArgs { interface, virtual_router_id, posthouse, front_file, script_user, .. } = args;
+    let (posthouse, front_file) = (posthouse.display(), front_file.display());
+    let curl = format!("/usr/bin/curl --fail --silent --output /dev/null --max-time 1 http://{http}");
+    // The kernel reports processes to the first network namespace alone (connector.c).
+    let process = if args.container {
+        "# In a container, keepalived is not told when the process ends: the next check finds that out, within a second."
+            .to_owned()
+    } else {
+        format!(
+            "# If the process ends, the front gives up the address at once. The command line must start like this, also \
+             after an
+# upgrade (--takeover comes last).
+vrrp_track_process posthouse_front {{
+    process \"{posthouse}\" front --config {front_file}
+    param_match partial
+    quorum 1
+}}"
+        )
+    };
+    let mut text = format!(
+        "# keepalived for front {name}, written by: posthousectl front render keepalived. One file for each front.
+# Check it: keepalived -t -f THIS. Read its output; the exit code is not reliable.
+
+global_defs {{
+    router_id {name}
+    # Version 2 counts in whole seconds.
+    vrrp_version 3
+    enable_script_security
+    script_user {script_user}
+    # Repeat the announcement every 10 seconds, for switches that have forgotten it.
+    vrrp_garp_master_refresh 10
+    # Another front takes over after 0.3 seconds without advertisements, so keepalived needs a high priority.
+    vrrp_priority -20
+}}
+
+{process}
+
+# If the process hangs, the front gives up the address. keepalived runs scripts at most once a second.
+vrrp_script posthouse_livez {{
+    script \"{curl}/livez\"
+    interval 1
+    timeout 2
+    fall 1
+    rise 2
+}}
+
+# If the front is drained or has no healthy node, another front takes the address. This only lowers the priority: if no
+# front is ready, one of them still keeps the address.
+vrrp_script posthouse_readyz {{
+    script \"{curl}/readyz\"
+    interval 1
+    timeout 2
+    fall 1
+    rise 2
+    weight {NOT_READY_WEIGHT}
+}}
+
+vrrp_instance posthouse {{
+    state BACKUP
+    interface {interface}
+    virtual_router_id {virtual_router_id}
+    # The same on every front, so a front that comes back does not take the address from another one. nopreempt would
+    # also leave the address with a front that is not ready.
+    priority {PRIORITY}
+    advert_int 0.1
+    garp_master_delay 1
+",
+        name = own.name,
+    );
+    // With an empty list of peers keepalived would use multicast, which it does without these lines as well.
+    if !peers.is_empty() {
+        let _ = writeln!(text, "    unicast_src_ip {own_address}\n    unicast_peer {{");
+        for (name, address) in peers {
+            let _ = writeln!(text, "        {address}    # {name}");
+        }
+        text.push_str("    }\n");
+    }
+    // In the first list, keepalived ignores addresses of another family than unicast_src_ip.
+    let is_spoken = |vip: &&String| vip.contains(':') == own_address.is_ipv6();
+    let (spoken, others): (Vec<_>, Vec<_>) = vips.iter().partition(is_spoken);
+    for (block, vips) in [("virtual_ipaddress", spoken), ("virtual_ipaddress_excluded", others)] {
+        if vips.is_empty() {
+            continue;
+        }
+        let _ = writeln!(text, "    {block} {{");
+        for vip in vips {
+            let _ = writeln!(text, "        {vip} dev {interface}");
+        }
+        text.push_str("    }\n");
+    }
+    if !args.container {
+        text.push_str("    track_process {\n        posthouse_front\n    }\n");
+    }
+    text.push_str(
+        "    track_script {
+        posthouse_livez
+        posthouse_readyz
+    }
+}
+",
+    );
+    text
+}
+
+/// When keepalived is killed, its address stays on the machine although another front takes it over
+/// (acassen/keepalived issue 2361). systemd removes the address and restarts keepalived.
+fn drop_in(interface: &str, vips: &[String]) -> String {
+    let mut text = "# A drop-in for keepalived.service, written by: posthousectl front render keepalived --unit.
+# When keepalived is killed, its address stays on this machine although another front takes it over. This removes it.
+[Unit]
+StartLimitIntervalSec=0
+
+[Service]
+Restart=always
+RestartSec=1
+KillMode=control-group
+"
+    .to_owned();
+    for vip in vips {
+        let _ = writeln!(text, "ExecStopPost=-/sbin/ip address del {vip} dev {interface}");
+    }
+    text
+}
+
+/// The command that adds missing virtual addresses to the cluster's settings, for `status` and the open-relay guard.
+pub(crate) fn unknown_addresses(args: &KeepalivedArgs, settings: &[Setting]) -> Option<String> {
+    let known = settings.iter().find(|setting| setting.key == "virtual_addresses")?;
+    let known: Vec<&str> = known.value.split(',').filter(|word| !word.is_empty()).collect();
+    let asked: Vec<&str> = args.vip.iter().filter_map(|text| Some(text.split_once('/')?.0)).collect();
+    let missing = asked.iter().filter(|address| !known.contains(address)).count();
+    (missing > 0).then(|| {
+        let mut all = known.clone();
+        all.extend(asked.iter().filter(|address| !known.contains(address)));
+        format!(
+            "! this address is missing in the cluster's settings, which status and the open-relay guard use\n    \
+             posthousectl settings set virtual_addresses={}",
+            all.join(",")
+        )
+    })
+}
+
+fn vip(text: &str) -> Result<String, Failure> {
+    let parsed = text.split_once('/').and_then(|(address, prefix)| {
+        let (address, prefix): (IpAddr, u8) = (address.parse().ok()?, prefix.parse().ok()?);
+        (prefix <= if address.is_ipv4() { 32 } else { 128 }).then(|| format!("{address}/{prefix}"))
+    });
+    parsed.ok_or_else(|| {
+        Failure::usage(
+            format!("\"{text}\" is not an address with a prefix length"),
+            "the address is added to the interface as it is written",
+            "--vip 10.20.0.25/24",
+        )
+    })
+}
+
+/// The address of a front's machine: from the flags, else the first one from which it connects to nodes.
+fn address_of(front: &Front, args: &KeepalivedArgs) -> Result<IpAddr, Failure> {
+    let said = args.address.iter().filter_map(|text| text.split_once('=')).find(|(name, _)| *name == front.name);
+    let text = said.map(|(_, address)| address).or_else(|| front.source_addresses.first().map(String::as_str));
+    text.and_then(|text| text.parse().ok()).ok_or_else(|| {
+        Failure::usage(
+            format!("the address of front \"{}\" is unknown", front.name),
+            "keepalived sends its advertisements to the address of each front",
+            format!("--address {}=10.20.0.21", front.name),
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Asked {
+        #[command(flatten)]
+        args: KeepalivedArgs,
+    }
+
+    fn front(name: &str, address: &str) -> Front {
+        Front {
+            name: name.to_owned(),
+            source_addresses: vec![address.to_owned()],
+            http_address: "127.0.0.1:9190".to_owned(),
+            ..Front::default()
+        }
+    }
+
+    fn args(front: &str) -> KeepalivedArgs {
+        let words = ["keepalived", "--front", front, "--vip", "10.20.0.25/24", "--interface", "eth0"];
+        KeepalivedArgs { container: false, ..Asked::parse_from(words).args }
+    }
+
+    #[test]
+    fn each_front_names_itself_and_its_peers() {
+        let fronts = [front("f1", "10.20.0.21"), front("f2", "10.20.0.22")];
+        let text = render(&args("f2"), &fronts).unwrap();
+        assert!(text.contains("unicast_src_ip 10.20.0.22\n"), "{text}");
+        assert!(text.contains("        10.20.0.21    # f1\n") && !text.contains("10.20.0.22    # f2"), "{text}");
+        assert!(text.contains("http://127.0.0.1:9190/livez"), "{text}");
+    }
+
+    #[test]
+    fn a_front_alone_has_no_unicast_lines() {
+        let text = render(&args("f1"), &[front("f1", "10.20.0.21")]).unwrap();
+        assert!(
+            !text.contains("unicast") && text.contains("    garp_master_delay 1\n    virtual_ipaddress {\n"),
+            "{text}"
+        );
+        let (opened, closed) = (text.matches('{').count(), text.matches('}').count());
+        assert_eq!(opened, closed, "{text}");
+    }
+
+    /// In a network of its own, where the interface exists.
+    #[test]
+    fn keepalived_accepts_the_files_of_one_and_of_two_fronts() {
+        let fronts = [front("f1", "10.20.0.21"), front("f2", "10.20.0.22")];
+        let vips = vec!["10.20.0.25/24".to_owned(), "10.20.0.26/24".to_owned(), "fd00::25/64".to_owned()];
+        for (asked, fronts) in [
+            (args("f1"), &fronts[..1]),
+            (args("f1"), &fronts[..]),
+            (KeepalivedArgs { vip: vips, ..args("f2") }, &fronts[..]),
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(file.path(), render(&asked, fronts).unwrap()).unwrap();
+            let check =
+                "ip link add eth0 type veth peer name eth1 && exec /usr/sbin/keepalived --config-test -f \"$0\"";
+            // keepalived ends its own process group with a signal, so that its exit code tells nothing.
+            let checked = std::process::Command::new("setsid")
+                .args(["--wait", "unshare", "--net", "sh", "-c", check])
+                .arg(file.path())
+                .output()
+                .unwrap();
+            let said = [checked.stdout, checked.stderr].concat();
+            assert!(said.is_empty(), "{}", String::from_utf8_lossy(&said));
+        }
+    }
+
+    #[test]
+    fn a_flag_is_one_word_of_the_file() {
+        let fronts = [front("f1", "10.20.0.21")];
+        let wrong = "eth0\n}".to_owned();
+        for args in [
+            KeepalivedArgs { interface: wrong.clone(), ..args("f1") },
+            KeepalivedArgs { interface: wrong.clone(), unit: true, ..args("f1") },
+            KeepalivedArgs { script_user: wrong.clone(), ..args("f1") },
+            KeepalivedArgs { front_file: wrong.clone().into(), ..args("f1") },
+            KeepalivedArgs { posthouse: wrong.into(), ..args("f1") },
+        ] {
+            let refusal = render(&args, &fronts).unwrap_err();
+            assert!(refusal.render(crate::output::Format::Table).contains("must be one word"), "{refusal:?}");
+        }
+    }
+
+    #[test]
+    fn addresses_of_both_families_are_held() {
+        let both = |own: &str| {
+            let vip = vec!["10.20.0.25/24".to_owned(), "fd00::25/64".to_owned()];
+            render(&KeepalivedArgs { vip, ..args("f1") }, &[front("f1", own)]).unwrap()
+        };
+        let blocks = |first: &str, second: &str| {
+            format!(
+                "    virtual_ipaddress {{\n        {first} dev eth0\n    }}\n    virtual_ipaddress_excluded {{\n\
+                 \x20       {second} dev eth0\n    }}\n    track_process"
+            )
+        };
+        let (four, six) = (both("10.20.0.21"), both("fd00::21"));
+        assert!(four.contains(&blocks("10.20.0.25/24", "fd00::25/64")), "{four}");
+        assert!(six.contains(&blocks("fd00::25/64", "10.20.0.25/24")), "{six}");
+        assert!(render(&args("f1"), &[front("f1", "fd00::21")]).is_err(), "keepalived would not start");
+    }
+
+    /// keepalived takes the address away from a front whose process it does not find.
+    #[test]
+    fn the_process_that_is_tracked_is_the_one_that_the_unit_starts() {
+        let unit = include_str!("../../../../deploy/posthouse-front.service");
+        let started = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap();
+        let text = render(&args("f1"), &[front("f1", "10.20.0.21")]).unwrap();
+        let tracked = text.lines().find_map(|line| line.trim().strip_prefix("process ")).unwrap();
+        assert_eq!(tracked.replace('"', ""), started);
+    }
+
+    /// An address or a disk may come late.
+    #[test]
+    fn systemd_gives_up_neither_a_node_nor_a_front() {
+        let node = include_str!("../../../../deploy/posthouse-node.service");
+        let front = include_str!("../../../../deploy/posthouse-front.service");
+        for unit in [node, front] {
+            let (about, _) = unit.split_once("\n[Service]\n").unwrap();
+            assert!(about.lines().any(|line| line == "StartLimitIntervalSec=0"), "{about}");
+        }
+    }
+
+    #[test]
+    fn no_process_is_tracked_in_a_container() {
+        let text = render(&KeepalivedArgs { container: true, ..args("f1") }, &[front("f1", "10.20.0.21")]).unwrap();
+        assert!(
+            !text.contains("track_process") && text.contains("    track_script {\n        posthouse_livez\n"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn only_a_dead_or_hung_process_is_a_fault() {
+        let text = render(&args("f1"), &[front("f1", "10.20.0.21")]).unwrap();
+        let section = |name: &str| {
+            text.split(&format!("vrrp_script {name}")).nth(1).unwrap().split('}').next().unwrap().to_owned()
+        };
+        assert!(!section("posthouse_livez").contains("weight"));
+        assert!(section("posthouse_readyz").contains("weight -50"));
+    }
+
+    #[test]
+    fn an_unknown_front_and_a_bad_address_say_what_to_write() {
+        let failure = render(&args("f3"), &[front("f1", "10.20.0.21")]).unwrap_err();
+        assert_eq!(failure.code(), "PH-FRONT-001");
+        assert!(vip("10.20.0.25").is_err() && vip("10.20.0.25/33").is_err() && vip("fd00::25/64").is_ok());
+        let silent = Front { source_addresses: vec![], ..front("f1", "") };
+        assert!(render(&args("f1"), std::slice::from_ref(&silent)).is_err());
+        let told = KeepalivedArgs { address: vec!["f1=10.20.0.21".to_owned()], ..args("f1") };
+        assert!(render(&told, &[silent]).is_ok());
+    }
+
+    #[test]
+    fn the_drop_in_takes_every_address_away() {
+        let text = render(&KeepalivedArgs { unit: true, ..args("f1") }, &[]).unwrap();
+        assert!(text.contains("ExecStopPost=-/sbin/ip address del 10.20.0.25/24 dev eth0\n"), "{text}");
+    }
+}

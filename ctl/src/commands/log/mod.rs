@@ -1,0 +1,275 @@
+//! `log`: live SMTP dialogues, the nodes' logs, and how much connectors log.
+
+mod tail;
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+use posthouse_proto::v1::{Connector, LogSessionRequest, SessionLine};
+
+use crate::console::Console;
+use crate::error::{Exit, Failure, code};
+use crate::mutation::WriteFlags;
+use crate::{output, parse};
+
+/// `log …`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum LogCommand {
+    /// Show the newest log lines of all nodes
+    Tail(tail::TailArgs),
+    /// Show a client's SMTP dialogue live
+    Session(SessionArgs),
+    /// Set how much of a connector's sessions is logged
+    Protocol(ProtocolArgs),
+}
+
+/// Options of `log session`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl log session --client-ip 10.20.31.7
+  posthousectl log session --client-ip 10.20.31.0/24 --only-one --terse
+  posthousectl log session --client-ip 10.20.31.7 -o json | jq .data
+
+Each line has a mark:
+  +  the session begins    <  from the client
+  -  the session ends      >  from the node
+  *  information
+
+Passwords are masked, and messages are not shown. With -o json each line is an object. This works whatever the \
+connector's protocol logging is.")]
+pub(crate) struct SessionArgs {
+    /// Client address, range or network
+    #[arg(long, alias = "source", value_name = "RANGE")]
+    client_ip: String,
+    /// Show the first session only, and exit when it ends
+    #[arg(long)]
+    only_one: bool,
+    /// Leave out times and names
+    #[arg(long)]
+    terse: bool,
+    /// Only sessions of this node
+    #[arg(long, value_name = "NODE", default_value = "", hide_default_value = true)]
+    on_node: String,
+}
+
+/// Options of `log protocol`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl log protocol printers verbose --for 15m
+  posthousectl log protocol printers errors
+  posthousectl log protocol printers off
+
+The dialogues are written to protocol-log in the data directory of the node that has the session.")]
+pub(crate) struct ProtocolArgs {
+    /// Receive connector
+    name: String,
+    /// How much is logged
+    level: ProtocolLevel,
+    /// Only for this time, then as before
+    #[arg(long = "for", value_name = "TIME", value_parser = parse::duration)]
+    time: Option<Duration>,
+    #[command(flatten)]
+    write: WriteFlags,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum ProtocolLevel {
+    /// nothing
+    #[value(alias = "none")]
+    Off,
+    /// sessions in which something was refused
+    Errors,
+    /// all sessions
+    #[value(alias = "on")]
+    Verbose,
+}
+
+async fn protocol(args: ProtocolArgs, console: &Console) -> Result<Exit, Failure> {
+    let ProtocolArgs { name, level, time, write } = args;
+    let (word, secs) = match (level, time) {
+        (ProtocolLevel::Verbose, Some(time)) => (None, time.as_secs()),
+        (_, Some(_)) => {
+            return Err(Failure::usage(
+                "--for works with verbose only",
+                "the other levels stay until they are changed",
+                format!("posthousectl log protocol {name} verbose --for 15m"),
+            ));
+        }
+        (ProtocolLevel::Off, None) => (Some("none"), 0),
+        (ProtocolLevel::Errors, None) => (Some("errors"), 0),
+        (ProtocolLevel::Verbose, None) => (Some("verbose"), 0),
+    };
+    let connector = Connector {
+        name,
+        protocol_logging_level: word.map(str::to_owned),
+        protocol_logging_for_secs: Some(secs),
+        ..Connector::default()
+    };
+    let place = match level {
+        ProtocolLevel::Off => "",
+        ProtocolLevel::Errors | ProtocolLevel::Verbose => {
+            "sessions are written to protocol-log in the data directory of each node\n"
+        }
+    };
+    super::connector::change(connector, place, &write, console).await
+}
+
+pub(crate) async fn run(command: LogCommand, console: &Console) -> Result<Exit, Failure> {
+    match command {
+        LogCommand::Session(args) => session(args, console).await,
+        LogCommand::Protocol(args) => protocol(args, console).await,
+        LogCommand::Tail(args) => tail::run(args, console).await,
+    }
+}
+
+async fn session(args: SessionArgs, console: &Console) -> Result<Exit, Failure> {
+    let request =
+        LogSessionRequest { source: args.client_ip.clone(), node: args.on_node.clone(), ..Default::default() };
+    let mut client = console.client().await?;
+    let mut lines = client.read(async |mut admin| admin.log_session(request.clone()).await).await?;
+    let mut one = OnlyOne { wanted: args.only_one, session: None };
+    loop {
+        let line = match lines.message().await {
+            Ok(Some(line)) => line,
+            Ok(None) => {
+                return Err(Failure::new(
+                    Exit::Unreachable,
+                    code::PARTIAL,
+                    "the node is stopping",
+                    "the dialogue came through it",
+                    "repeat the command: another node answers",
+                ));
+            }
+            Err(status) => return Err(Failure::from_status(&status)),
+        };
+        match one.judge(&line) {
+            Judged::Another => continue,
+            Judged::Shown | Judged::Last if console.out.format.is_json() => {
+                output::raw(&output::escaped(&format!("{}\n", output::flattened(&line))))?;
+            }
+            Judged::Shown | Judged::Last => match note(&line) {
+                Some(said) => output::note(&said),
+                None => output::text(&text(&line, args.terse))?,
+            },
+        }
+        if one.is_over(&line) || output::reader_is_gone() {
+            return Ok(Exit::Done);
+        }
+    }
+}
+
+/// Whether a line is to be shown.
+#[derive(Debug, PartialEq, Eq)]
+enum Judged {
+    /// The line belongs to another session.
+    Another,
+    Shown,
+    /// The line ends the only session.
+    Last,
+}
+
+/// With `--only-one`, the first session.
+struct OnlyOne {
+    wanted: bool,
+    session: Option<(String, String)>,
+}
+
+impl OnlyOne {
+    fn judge(&mut self, line: &SessionLine) -> Judged {
+        if !self.wanted || line.session_id.is_empty() {
+            return Judged::Shown;
+        }
+        let key = (line.node.clone(), line.session_id.clone());
+        let session = self.session.get_or_insert_with(|| key.clone());
+        match (*session == key, line.event.as_str()) {
+            (false, _) => Judged::Another,
+            (true, "-") => Judged::Last,
+            (true, _) => Judged::Shown,
+        }
+    }
+
+    /// Whether `line` was the last one to show.
+    fn is_over(&self, line: &SessionLine) -> bool {
+        self.wanted && line.event == "-"
+    }
+}
+
+/// A remark that is not part of the dialogue.
+fn note(line: &SessionLine) -> Option<String> {
+    if line.lost > 0 {
+        return Some(format!(
+            "! {} lines of {} are missing: they came faster than they could be shown",
+            line.lost, line.node
+        ));
+    }
+    match line.event.as_str() {
+        "unheard" => Some(format!("! {} does not answer; its sessions are not shown", line.node)),
+        "heard" => Some(format!("{} answers again", line.node)),
+        _ => None,
+    }
+}
+
+fn text(line: &SessionLine, terse: bool) -> String {
+    let SessionLine { time, node, connector, session_id, remote, event, data, context, .. } = line;
+    let words = match event.as_str() {
+        "+" => format!("{remote} {connector} at {node}, session {session_id}"),
+        _ => [data.as_str(), context.as_str()]
+            .into_iter()
+            .filter(|word| !word.is_empty())
+            .collect::<Vec<_>>()
+            .join("   "),
+    };
+    match (terse, event.as_str()) {
+        (true, "*") => String::new(),
+        (true, _) => format!("{}\n", format!("{event} {words}").trim_end()),
+        (false, _) => {
+            let clock = time.get(11..23).unwrap_or(time);
+            format!("{}\n", format!("{clock}  {node}  {session_id}  {remote}  {event} {words}").trim_end())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn line(session_id: &str, event: &str, data: &str) -> SessionLine {
+        SessionLine {
+            time: "2026-08-02T10:11:12.123Z".into(),
+            node: "n2".into(),
+            connector: "printers".into(),
+            session_id: session_id.into(),
+            remote: "10.1.2.3:5000".into(),
+            event: event.into(),
+            data: data.into(),
+            ..SessionLine::default()
+        }
+    }
+
+    #[test]
+    fn one_session_is_shown_to_its_end_and_no_other() {
+        let mut one = OnlyOne { wanted: true, session: None };
+        assert_eq!(one.judge(&line("", "unheard", "")), Judged::Shown);
+        assert_eq!(one.judge(&line("A1", "<", "EHLO")), Judged::Shown);
+        assert_eq!(one.judge(&line("B2", "+", "")), Judged::Another);
+        assert_eq!(one.judge(&line("A1", "-", "")), Judged::Last);
+        let mut all = OnlyOne { wanted: false, session: None };
+        assert_eq!((all.judge(&line("A1", "-", "")), all.is_over(&line("A1", "-", ""))), (Judged::Shown, false));
+    }
+
+    #[test]
+    fn a_line_has_its_time_and_session_unless_it_is_terse() {
+        let said = line("A1", "<", "EHLO device");
+        assert_eq!(text(&said, false), "10:11:12.123  n2  A1  10.1.2.3:5000  < EHLO device\n");
+        assert_eq!(text(&said, true), "< EHLO device\n");
+        assert_eq!(text(&line("A1", "*", "submit"), true), "");
+        assert!(text(&line("A1", "+", ""), true).contains("printers at n2, session A1"));
+    }
+
+    #[test]
+    fn missing_lines_are_reported() {
+        let lost = SessionLine { lost: 7, node: "n2".into(), ..SessionLine::default() };
+        assert!(note(&lost).is_some_and(|said| said.contains("7 lines of n2 are missing")));
+        assert_eq!(note(&line("A1", "<", "x")), None);
+    }
+}

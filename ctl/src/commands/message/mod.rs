@@ -1,0 +1,411 @@
+//! `message`: message tracking of all nodes.
+
+mod export;
+mod pages;
+mod resend;
+
+use std::fmt::Write as _;
+
+use clap::{Args, Subcommand, ValueEnum};
+use jiff::Timestamp;
+use posthouse_proto::v1::{
+    LetterFilter, ListRefusalsRequest, MessageTraceReply, MessageTraceRequest, TraceEvent, TracedMessage,
+};
+
+use super::queue::{note_arriving, recipients, sender, short_error};
+use super::session::refused;
+use super::{ROWS_MAX, complete};
+use crate::client::Client;
+use crate::console::Console;
+use crate::error::{Exit, Failure, code};
+use crate::output::{self, Cell, Format, Rows, Tone, ago, or_dash, short_time, size};
+use crate::parse;
+
+/// Longer than tracking is kept.
+const EVER_SECS: u64 = 100 * 365 * 24 * 3600;
+
+/// `message …`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum MessageCommand {
+    /// Find messages by client, sender, recipient or subject
+    Trace(TraceArgs),
+    /// Details of one message
+    Show(ShowArgs),
+    /// Write the tracking log with Exchange's fields
+    Export(export::ExportArgs),
+    /// Send delivered messages again
+    Resend(resend::ResendArgs),
+}
+
+/// Options of `message trace`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl message trace --client-ip 10.20.31.7 --since 1h
+  posthousectl message trace --recipient @partner.example --status failed --since 7d
+  posthousectl message trace --subject 'scan from mfp-3' --since yesterday
+
+Without a filter, these are the newest 100 messages of the last day. For the events of a message: message show ID.")]
+pub(crate) struct TraceArgs {
+    #[command(flatten)]
+    messages: TracedFlags,
+    /// Accepted since: how long ago, or a time such as 2026-12-21 [default: 1d; with --id: any time]
+    #[arg(long, value_name = "TIME", value_parser = parse::past)]
+    since: Option<Timestamp>,
+    /// Accepted before [default: now]
+    #[arg(long, value_name = "TIME", value_parser = parse::past)]
+    until: Option<Timestamp>,
+    /// Show at most this many, the newest
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+}
+
+/// Options of `message show`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl message show 06EHP6V6Q4R5Y")]
+pub(crate) struct ShowArgs {
+    /// Message id, or the InternalId that the client got
+    #[arg(value_name = "ID")]
+    id: String,
+}
+
+/// Filters of delivered and queued messages.
+#[derive(Debug, Args)]
+pub(super) struct MessageFlags {
+    /// Client address, range or network
+    #[arg(long, alias = "client", value_name = "RANGE", default_value = "", hide_default_value = true)]
+    client_ip: String,
+    /// Sender address; @corp.example matches the whole domain
+    #[arg(long, alias = "from", value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    sender: String,
+    /// Recipient address; @corp.example matches the whole domain
+    #[arg(long, aliases = ["to", "rcpt"], value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    recipient: String,
+    /// Receive connector that accepted the message
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    connector: String,
+    /// Submitted with this login
+    #[arg(long, alias = "user", value_name = "USER", default_value = "", hide_default_value = true)]
+    credential: String,
+    /// Message id
+    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
+    id: String,
+    /// Message-ID field, with or without angle brackets
+    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
+    message_id: String,
+    /// SMTP session: the id at the end of each refusal
+    #[arg(long, alias = "session", value_name = "ID", default_value = "", hide_default_value = true)]
+    session_id: String,
+}
+
+impl MessageFlags {
+    /// Whether there is no filter.
+    pub(super) fn is_empty(&self) -> bool {
+        let Self { id, message_id, sender, recipient, client_ip, connector, credential, session_id } = self;
+        [id, message_id, sender, recipient, client_ip, connector, credential, session_id]
+            .into_iter()
+            .all(String::is_empty)
+    }
+
+    /// The filters for a request.
+    pub(super) fn request(self) -> LetterFilter {
+        let Self { id, message_id, sender, recipient, client_ip, connector, credential, session_id } = self;
+        // In an SMTP reply the session's id is in brackets.
+        let session_id = session_id.trim_matches(['[', ']']).to_owned();
+        LetterFilter {
+            id,
+            message_id,
+            sender,
+            recipient,
+            client_ip,
+            connector,
+            credential,
+            session_id,
+            ..LetterFilter::default()
+        }
+    }
+}
+
+/// Filters of message tracking.
+#[derive(Debug, Args)]
+pub(super) struct TracedFlags {
+    #[command(flatten)]
+    messages: MessageFlags,
+    /// Subject contains this text (case-insensitive)
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    subject: String,
+    /// Delivery status
+    #[arg(long, value_enum)]
+    status: Option<Status>,
+}
+
+/// The delivery status of a message.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Status {
+    /// not tried yet
+    Queued,
+    /// will be tried again
+    Deferred,
+    /// to all recipients
+    Delivered,
+    /// delivered to some, failed for the others
+    Partial,
+    /// for all recipients
+    Failed,
+    /// by an administrator
+    Deleted,
+}
+
+impl TracedFlags {
+    /// Whether there is no filter.
+    pub(super) fn is_empty(&self) -> bool {
+        self.messages.is_empty() && self.subject.is_empty() && self.status.is_none()
+    }
+
+    /// The filters for a request.
+    pub(super) fn request(self) -> LetterFilter {
+        let status = self.status.as_ref().map(parse::word).unwrap_or_default();
+        LetterFilter { subject: self.subject, status, ..self.messages.request() }
+    }
+}
+
+/// Runs `message …`.
+///
+/// # Errors
+/// When the command fails, or a node did not answer, after what is known was printed.
+pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Exit, Failure> {
+    let args = match command {
+        MessageCommand::Trace(args) => args,
+        MessageCommand::Show(args) => return show(args, console).await,
+        MessageCommand::Export(args) => return export::run(args, console).await,
+        MessageCommand::Resend(args) => return resend::run(args, console).await,
+    };
+    let mut client = console.client().await?;
+    let messages = args.messages.request();
+    let refused = ListRefusalsRequest {
+        client_ip: messages.client_ip.clone(),
+        session_id: messages.session_id.clone(),
+        since_ms: (!messages.session_id.is_empty()).then_some(0),
+        limit: 1,
+        ..ListRefusalsRequest::default()
+    };
+    let is_named = !messages.id.is_empty();
+    let now = Timestamp::now();
+    let since_secs = match args.since {
+        Some(since) => u64::try_from(now.duration_since(since).as_secs()).unwrap_or(0),
+        None if is_named => EVER_SECS,
+        None => 24 * 3600,
+    };
+    let found = pages::newest(&mut client, messages, since_secs, args.until, args.limit).await?;
+    console.out.list("message-trace", &found, "messages", "id", || table(&found.messages))?;
+    if found.messages.is_empty() && args.since.is_none() && !is_named {
+        output::note("no message of the last day matches; --since looks further back");
+    }
+    if found.messages.is_empty() && !(refused.client_ip.is_empty() && refused.session_id.is_empty()) {
+        hint_at_refusals(&mut client, refused).await;
+    }
+    note_arriving(&found.arriving);
+    let shown = found.messages.len();
+    if shown >= args.limit.min(ROWS_MAX) as usize {
+        output::note(&format!("the newest {shown} shown; for more, use --limit N or message export"));
+    }
+    // One node has the message. Another one has a part of its story only after a takeover.
+    if is_named && shown > 0 {
+        return Ok(Exit::Done);
+    }
+    complete(&found.unreachable, "its messages are not shown")
+}
+
+/// Refers to the refusals of a client that sent no message. The command succeeds without them, too.
+async fn hint_at_refusals(client: &mut Client, request: ListRefusalsRequest) {
+    let (option, value) = match request.session_id.as_str() {
+        "" => ("--client-ip", request.client_ip.clone()),
+        id => ("--id", id.to_owned()),
+    };
+    let found = refused::find(client, request).await;
+    if let Some(refusal) = found.ok().and_then(|reply| reply.refusals.into_iter().next()) {
+        let time = ago(&refusal.time);
+        output::note(&format!("it was refused {time}: posthousectl session refused {option} {value}"));
+    }
+}
+
+/// The tracking of one message, however old.
+async fn one(id: &str, console: &Console) -> Result<MessageTraceReply, Failure> {
+    let messages = Some(LetterFilter { id: id.to_owned(), ..LetterFilter::default() });
+    let since_secs = EVER_SECS;
+    let request = MessageTraceRequest { letters: messages, since_secs, limit: 1, ..MessageTraceRequest::default() };
+    let mut client = console.client().await?;
+    client.read(async |mut admin| admin.message_trace(request.clone()).await).await
+}
+
+/// The events of a message; none if tracking has deleted them.
+pub(super) async fn events(id: &str, console: &Console) -> Result<Vec<TraceEvent>, Failure> {
+    let reply = one(id, console).await?;
+    Ok(reply.messages.into_iter().flat_map(|message| message.events).collect())
+}
+
+async fn show(args: ShowArgs, console: &Console) -> Result<Exit, Failure> {
+    let reply = one(&args.id, console).await?;
+    let Some(message) = reply.messages.first() else {
+        complete(&reply.unreachable, "it may have this message")?;
+        return Err(Failure::new(
+            Exit::NotFound,
+            code::MESSAGE_MISSING,
+            format!("no node has a tracking entry of message {}", args.id),
+            "tracking is deleted after the time in [tracking] of the node file",
+            "posthousectl message trace --sender ADDRESS --since 30d",
+        ));
+    };
+    match console.out.format {
+        Format::Table | Format::Wide => output::text(&details(message))?,
+        _ => console.out.show("message", message, "id")?,
+    }
+    Ok(Exit::Done)
+}
+
+fn table(messages: &[TracedMessage]) -> Rows {
+    let mut rows = Rows::new(&[
+        "ID",
+        "RECEIVED",
+        "FROM",
+        "TO",
+        "STATUS",
+        "+CLIENT",
+        "+CONNECTOR",
+        "+SUBJECT",
+        "+>SIZE",
+        "+NODE",
+        "+FRONT",
+        "+USER",
+        "+SESSION",
+        "+MESSAGE-ID",
+    ]);
+    for message in messages {
+        rows.push([
+            message.id.as_str().into(),
+            ago(&message.received_at).into(),
+            sender(&message.sender).into(),
+            recipients(&message.recipients).into(),
+            status(&message.status),
+            or_dash(&message.client_ip).into(),
+            or_dash(&message.connector).into(),
+            or_dash(&message.subject).into(),
+            size(message.size).into(),
+            or_dash(&message.node).into(),
+            or_dash(&message.front).into(),
+            or_dash(&message.user).into(),
+            or_dash(&message.session_id).into(),
+            or_dash(&message.message_id).into(),
+        ]);
+    }
+    rows
+}
+
+fn status(word: &str) -> Cell {
+    let tone = match word {
+        "delivered" => Tone::Good,
+        "failed" | "partial" => Tone::Bad,
+        "deferred" | "deleted" => Tone::Warning,
+        _ => return word.into(),
+    };
+    Cell::toned(tone, word)
+}
+
+/// Everything about one message: its facts, then its events.
+fn details(message: &TracedMessage) -> String {
+    let mut text = format!("{}  {}\n", message.id, message.status);
+    let mut fact = |name: &str, value: &str| {
+        if !value.is_empty() {
+            let _ = writeln!(text, "{name:<11}{value}");
+        }
+    };
+    fact("from", sender(&message.sender));
+    fact("to", &message.recipients.join(", "));
+    fact("subject", &message.subject);
+    fact("message-id", &message.message_id);
+    fact("received", &format!("{} ({})", short_time(&message.received_at), ago(&message.received_at)));
+    fact("size", &size(message.size));
+    let mut client = message.client_ip.clone();
+    for (word, value) in
+        [(" through ", &message.front), (", connector ", &message.connector), (", login ", &message.user)]
+    {
+        if !value.is_empty() {
+            client.push_str(&format!("{word}{value}"));
+        }
+    }
+    fact("client", client.trim_start_matches(", "));
+    fact("session", &message.session_id);
+    format!("{text}\n{}", story(&message.events))
+}
+
+/// The events of a message, one per line.
+pub(super) fn story(events: &[TraceEvent]) -> String {
+    let mut story = Rows::new(&["TIME", "NODE", "EVENT", "DETAILS"]);
+    let first_day = events.first().and_then(|event| event.time.get(..10));
+    let mut recipients = events.iter().map(|event| &event.recipient).filter(|recipient| !recipient.is_empty());
+    let first = recipients.next();
+    let has_several = recipients.any(|recipient| Some(recipient) != first);
+    for event in events {
+        // The day is shown where it is another one.
+        let time = match event.time.get(11..19) {
+            Some(clock) if event.time.get(..10) == first_day => clock.to_owned(),
+            _ => short_time(&event.time),
+        };
+        story.push([time, event.node.clone(), event.event.clone(), facts(event, has_several)]);
+    }
+    story.render(false, "")
+}
+
+/// `mx1.partner.example:25: 451 4.7.1 greylisted`, with the recipient if there are several.
+fn facts(event: &TraceEvent, has_several: bool) -> String {
+    let reply = short_error(&event.reply);
+    let words = [&event.next_hop, &reply, &event.detail];
+    let mut text = words.into_iter().filter(|word| !word.is_empty()).cloned().collect::<Vec<_>>().join(": ");
+    if has_several && !event.recipient.is_empty() {
+        let _ = write!(text, " ({})", event.recipient);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn details_end_with_the_events() {
+        let event = |time: &str, event: &str, next_hop: &str, reply: &str| TraceEvent {
+            time: time.into(),
+            event: event.into(),
+            node: "n1".into(),
+            next_hop: next_hop.into(),
+            reply: reply.into(),
+            ..TraceEvent::default()
+        };
+        let message = TracedMessage {
+            id: "01ABC".into(),
+            status: "deferred".into(),
+            recipients: vec!["a@p.example".into(), "b@p.example".into()],
+            client_ip: "10.20.31.7".into(),
+            front: "front1".into(),
+            connector: "scanners".into(),
+            subject: "a scan".into(),
+            events: vec![
+                event("2026-08-02T23:59:02.118Z", "accepted", "", ""),
+                event("2026-08-03T00:01:03Z", "deferred", "mx.p.example:25", "451 4.7.1 greylisted"),
+            ],
+            ..TracedMessage::default()
+        };
+        let text = details(&message);
+        for line in [
+            "01ABC  deferred",
+            "from       <>",
+            "to         a@p.example, b@p.example",
+            "subject    a scan",
+            "client     10.20.31.7 through front1, connector scanners",
+            "23:59:02              n1  accepted",
+            "2026-08-03 00:01:03Z  n1  deferred  mx.p.example:25: 451 4.7.1 greylisted",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line:?} is not in\n{text}");
+        }
+    }
+}

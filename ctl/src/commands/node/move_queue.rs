@@ -1,0 +1,112 @@
+//! Waits until the queue of a drained node has moved to another one.
+
+use std::time::Duration;
+
+use posthouse_proto::v1::{ClusterStatusReply, Member};
+use tokio::time::Instant;
+
+use super::NODE;
+use crate::client::Client;
+use crate::error::{Exit, Failure, code};
+use crate::output;
+use crate::parse::grouped;
+
+/// Time between two checks.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// What the machine is still needed for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Left {
+    queued: u64,
+    sessions: u64,
+    /// Another node may still read messages from it.
+    is_read: bool,
+}
+
+impl Left {
+    fn of(member: &Member, status: &ClusterStatusReply) -> Self {
+        let is_read = status.takeovers.iter().any(|takeover| takeover.holders.contains(&member.name));
+        Self { queued: member.queued, sessions: member.sessions, is_read }
+    }
+
+    /// `n2: 12 messages queued, 1 session open`.
+    fn words(self, name: &str) -> String {
+        let some = |number: u64, one: &str| match number {
+            0 => None,
+            1 => Some(format!("1 {one}")),
+            more => Some(format!("{} {one}s", grouped(more))),
+        };
+        let mut parts: Vec<String> = Vec::new();
+        parts.extend(some(self.queued, "message").map(|messages| format!("{messages} queued")));
+        parts.extend(some(self.sessions, "session").map(|sessions| format!("{sessions} open")));
+        if parts.is_empty() {
+            parts.push("another node is taking over the last messages".to_owned());
+        }
+        format!("{name}: {}", parts.join(", "))
+    }
+}
+
+/// Prints what is left, a line for each change, until the machine can be switched off.
+///
+/// # Errors
+/// When no other node can take the messages, or nothing has changed for `patience`.
+pub(super) async fn until_moved(client: &mut Client, name: &str, patience: Duration) -> Result<(), Failure> {
+    let (mut before, mut changed) = (None, Instant::now());
+    loop {
+        let status = client.cluster_status().await?;
+        let member = NODE.find(status.members.clone(), name, |member| &member.name)?;
+        let left = member.reachable.then(|| Left::of(&member, &status));
+        // A takeover that the node has applied may be unknown to the one that answers.
+        let is_current = status.revision >= member.applied;
+        if left == Some(Left::default()) && is_current {
+            if member.quarantined > 0 {
+                let count = grouped(member.quarantined);
+                output::note(&format!(
+                    "{name} keeps what is in quarantine: {count}; posthousectl queue quarantine list"
+                ));
+            }
+            output::note(&format!("{name} has no messages left and can be switched off"));
+            return Ok(());
+        }
+        let can_take = |other: &Member| other.name != name && other.reachable && other.state == "active";
+        if member.queued > 0 && !status.members.iter().any(can_take) {
+            return Err(Failure::new(
+                Exit::No,
+                code::NO_HEIR,
+                format!("no other node can take the messages of {name}"),
+                format!(
+                    "{} are queued there, and every other node is drained or does not answer",
+                    grouped(member.queued)
+                ),
+                "posthousectl status; when another node is back, the queue moves by itself",
+            ));
+        }
+        if before != Some(left) {
+            output::note(&left.map_or_else(|| format!("{name} does not answer"), |left| left.words(name)));
+            (before, changed) = (Some(left), Instant::now());
+        }
+        if changed.elapsed() >= patience {
+            return Err(Failure::new(
+                Exit::TimedOut,
+                code::NO_ANSWER,
+                format!("{name} is still needed"),
+                format!("nothing has changed for {}", humantime::format_duration(patience)),
+                "posthousectl status shows which node it waits for; the queue goes on moving until node resume",
+            ));
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_names_what_is_left() {
+        let words = |queued, sessions, is_read| Left { queued, sessions, is_read }.words("n2");
+        assert_eq!(words(1200, 1, true), "n2: 1,200 messages queued, 1 session open");
+        assert_eq!(words(1, 0, false), "n2: 1 message queued");
+        assert_eq!(words(0, 0, true), "n2: another node is taking over the last messages");
+    }
+}

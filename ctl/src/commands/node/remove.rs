@@ -1,0 +1,95 @@
+//! `node remove`: drains a node, waits until its queue is empty, and removes it.
+
+use std::time::Duration;
+
+use posthouse_proto::v1::RemoveNodeRequest;
+use tokio::time::Instant;
+
+use super::move_queue;
+use super::{NODE, RemoveArgs, Wanted, nodes, set_state};
+use crate::client::Client;
+use crate::commands::suggest;
+use crate::console::Console;
+use crate::error::{Exit, Failure, code};
+use crate::mutation::{Deed, finish};
+use crate::output;
+use crate::parse::grouped;
+
+/// Time between two checks of the queue.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+pub(in crate::commands) async fn run(args: RemoveArgs, console: &Console) -> Result<Exit, Failure> {
+    let RemoveArgs { name, force, move_queue, patience, write } = args;
+    let mut client = console.client().await?;
+    let member = NODE.find(nodes(&mut client).await?.nodes, &name, |member| &member.name)?;
+    let question = if member.reachable && member.queued > 0 && !(force || move_queue) {
+        format!(
+            "it is drained first, and removed when its {} messages are delivered; with --move-queue another node takes them",
+            grouped(member.queued)
+        )
+    } else if member.reachable {
+        "it is drained first, and loses every right in the cluster".to_owned()
+    } else {
+        format!("it does not answer; messages that only {name} has are lost with it")
+    };
+    if !write.dry_run {
+        console.confirm(&format!("remove node {name}"), &question)?;
+        if member.reachable && !force {
+            if member.state != "draining" || move_queue {
+                let wanted = Wanted::Draining { force: false, move_queue };
+                set_state(console, &mut client, &name, wanted, &write).await?;
+            }
+            if move_queue {
+                move_queue::until_moved(&mut client, &name, patience).await?;
+            } else {
+                until_empty(&mut client, &name, patience).await?;
+            }
+        }
+    }
+    let request = RemoveNodeRequest { node: name.clone(), force, options: Some(write.options(false)) };
+    match client.write(async |mut admin| admin.remove_node(request.clone()).await).await {
+        Ok(reply) => {
+            finish(console, &mut client, &write, reply, Deed::new("node-remove", "node", &name, "removed")).await
+        }
+        Err(failure) => {
+            let names =
+                async { Ok(nodes(&mut client).await?.nodes.into_iter().map(|member| member.name).collect::<Vec<_>>()) };
+            Err(suggest(NODE, failure, &name, names).await)
+        }
+    }
+}
+
+/// Waits until the node has neither messages nor sessions, as long as their number falls.
+async fn until_empty(client: &mut Client, name: &str, patience: Duration) -> Result<(), Failure> {
+    let mut fewest = u64::MAX;
+    let mut progress = Instant::now();
+    loop {
+        let member = NODE.find(nodes(client).await?.nodes, name, |member| &member.name)?;
+        let left = member.sessions + member.queued + member.quarantined;
+        if left == 0 && member.reachable {
+            return Ok(());
+        }
+        if left < fewest {
+            output::note(&format!(
+                "{name}: {} messages queued, {} quarantined, {} sessions open",
+                grouped(member.queued),
+                grouped(member.quarantined),
+                grouped(member.sessions)
+            ));
+            (fewest, progress) = (left, Instant::now());
+        }
+        if progress.elapsed() >= patience {
+            return Err(Failure::new(
+                Exit::TimedOut,
+                code::NO_ANSWER,
+                format!("{name} still has messages or sessions, and stays a drained member"),
+                format!("their number has not fallen for {}", humantime::format_duration(patience)),
+                format!(
+                    "repeat the command with --move-queue: another node takes its messages; to see them: posthousectl queue \
+                     list --on-node {name}"
+                ),
+            ));
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}

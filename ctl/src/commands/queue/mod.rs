@@ -1,0 +1,656 @@
+//! `queue`: the message queues of all nodes.
+
+mod export;
+mod named;
+pub(super) mod pages;
+mod quarantine;
+mod rules;
+mod view;
+
+use std::io::{self, IsTerminal};
+use std::time::{Duration, Instant};
+
+use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand, ValueEnum};
+use posthouse_proto::v1::{QueueChangeReply, QueueListReply, QueueRequest, QueueSummaryReply, QueuedMessage};
+use serde_json::json;
+
+use super::{complete, complete_change, of_which_node};
+use crate::client::Client;
+use crate::console::Console;
+use crate::error::{Exit, Failure};
+use crate::mutation::MessageWriteFlags;
+use crate::output::{self, Cell, Format, Rows, Tone, ago, due, or_dash, size};
+use crate::parse::{self, age, grouped};
+use named::{all_are_there, are_all};
+use pages::{Messages, Progress};
+
+/// A node that makes no progress for this long is treated as unreachable, because it cannot read its disk.
+const STANDSTILL: Duration = Duration::from_secs(60);
+
+/// `queue …`.
+#[derive(Debug, Subcommand)]
+#[command(before_help = "Examples:
+  posthousectl queue shape --by error   # what fails, and for how many messages
+  posthousectl queue retry --all        # once the next hop works again
+
+In Postfix and Exchange:
+  mailq, Get-Queue, Get-Message        queue summary, queue list
+  qshape                               queue shape
+  postcat -q, Export-Message           queue show --body, queue export
+  postqueue -f, -i, Retry-Queue        queue retry --all, --domain, --id
+  postsuper -h, -H, Suspend-Message    queue hold, queue release
+  Suspend-Queue, Resume-Queue          queue rules add hold, queue rules cancel
+  postsuper -d, Remove-Message         queue delete, queue bounce
+  Get-MessageTrackingLog               message trace, message export
+  Redirect-Message                     queue redirect")]
+pub(crate) enum QueueCommand {
+    /// Count messages by state, node and domain
+    Summary(SummaryArgs),
+    /// Count messages by age, with the last error
+    Shape(view::ShapeArgs),
+    /// List messages, the oldest first
+    List(ListArgs),
+    /// Show one message: its recipients, their state and last errors
+    Show(view::ShowArgs),
+    /// Try to deliver now
+    ///
+    /// Held messages stay held: queue release.
+    #[command(before_help = "Examples:
+  posthousectl queue retry --domain partner.example
+  posthousectl queue retry --all")]
+    Retry(ChangeArgs),
+    /// Hold messages until they are released
+    ///
+    /// A message is held for all its recipients, whatever the filter says. Later messages are not held: for these, use
+    /// queue rules add hold.
+    ///
+    /// A held message still expires. If it is released after that time, it is tried once more and then returned.
+    #[command(before_help = "Examples:
+  posthousectl queue hold --sender erp@corp.example --reason 'sends everything twice'
+  posthousectl queue hold --domain partner.example --older-than 1h")]
+    Hold(ChangeArgs),
+    /// Release held messages and try to deliver them now
+    ///
+    /// Messages that a rule holds are released with queue rules cancel.
+    #[command(before_help = "Examples:
+  posthousectl queue release --id 01ABCDEFGHJKM
+  posthousectl queue release --all")]
+    Release(ChangeArgs),
+    /// Send messages to another next hop
+    Redirect(RedirectArgs),
+    /// Return messages to their senders with a report
+    ///
+    /// The report quotes --reason. With --domain, --recipient or --error, only the matching recipients are given up. A
+    /// message that is being sent is left alone.
+    ///
+    /// Messages without a sender are reports themselves. They are left alone unless --id or --sender '<>' selects them,
+    /// because returning them loses them.
+    #[command(before_help = "Examples:
+  posthousectl queue bounce --older-than 2d --error 'user unknown' --dry-run
+  posthousectl queue bounce --domain partnr.example --reason 'wrong domain'")]
+    Bounce(ChangeArgs),
+    /// Delete messages without notifying their senders
+    ///
+    /// With --domain, --recipient or --error, only the matching recipients are deleted. A message that is being sent
+    /// may still be delivered: message trace shows it.
+    #[command(before_help = "Examples:
+  posthousectl queue delete --id 01ABCDEFGHJKM --reason 'sent by mistake'
+  posthousectl queue delete --sender erp@corp.example --dry-run")]
+    Delete(ChangeArgs),
+    /// Save messages as files; they stay in the queue
+    Export(export::ExportArgs),
+    /// Hold, redirect, return or refuse messages for a time
+    #[command(subcommand)]
+    Rules(rules::RulesCommand),
+    /// Messages that are damaged or crash a worker
+    #[command(subcommand)]
+    Quarantine(quarantine::QuarantineCommand),
+}
+
+/// The delivery state of a queued message.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum State {
+    /// due to be sent now
+    Ready,
+    /// waiting for its next attempt
+    Retry,
+    /// being sent
+    Active,
+    /// until released
+    Held,
+}
+
+/// Filters that are known when a message is accepted.
+#[derive(Debug, Default, Args)]
+pub(super) struct OriginFlags {
+    /// Recipient domain
+    #[arg(long, value_name = "DOMAIN", default_value = "", hide_default_value = true)]
+    domain: String,
+    /// Sender address; @corp.example matches the whole domain
+    #[arg(long, alias = "from", value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    sender: String,
+    /// Client address, range or network
+    #[arg(long, alias = "client", value_name = "RANGE", default_value = "", hide_default_value = true)]
+    client_ip: String,
+    /// Receive connector that accepted the message
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    connector: String,
+    /// Submitted with this login
+    #[arg(long, alias = "user", value_name = "USER", default_value = "", hide_default_value = true)]
+    credential: String,
+}
+
+impl OriginFlags {
+    pub(super) fn is_empty(&self) -> bool {
+        let Self { domain, sender, connector, client_ip, credential } = self;
+        [domain, sender, connector, client_ip, credential].into_iter().all(String::is_empty)
+    }
+
+    pub(super) fn request(self) -> QueueRequest {
+        let Self { domain, sender, connector, client_ip, credential } = self;
+        QueueRequest { domain, sender, connector, client_ip, credential, ..QueueRequest::default() }
+    }
+}
+
+/// Filters of queued messages.
+#[derive(Debug, Default, Args)]
+pub(crate) struct FilterFlags {
+    #[command(flatten)]
+    origin: OriginFlags,
+    /// Recipient address; @corp.example matches the whole domain
+    #[arg(long, alias = "rcpt", value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    recipient: String,
+    /// Last error contains this text (case-insensitive)
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    error: String,
+    /// State in the queue
+    #[arg(long, value_enum)]
+    state: Option<State>,
+    /// Accepted more than this time ago
+    #[arg(long, alias = "older", value_name = "TIME", value_parser = parse::duration)]
+    older_than: Option<Duration>,
+    /// Accepted less than this time ago
+    #[arg(long, alias = "younger", value_name = "TIME", value_parser = parse::duration)]
+    younger_than: Option<Duration>,
+    /// Message id; repeat it for several
+    #[arg(long, value_name = "ID", value_delimiter = ',')]
+    id: Vec<String>,
+    /// Only messages of this node
+    #[arg(long, value_name = "NODE", default_value = "", hide_default_value = true)]
+    on_node: String,
+}
+
+/// Options of `queue summary`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl queue summary
+  posthousectl queue summary --domain partner.example -o json")]
+pub(crate) struct SummaryArgs {
+    #[command(flatten)]
+    filter: FilterFlags,
+}
+
+/// Options of `queue list`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl queue list --domain partner.example
+  posthousectl queue list --older-than 4h --error greylisted
+  posthousectl queue list --client-ip 10.20.31.0/24 --state retry -o wide")]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    filter: FilterFlags,
+    /// Show at most this many
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+}
+
+/// Options of `queue retry`, `hold`, `release`, `bounce` and `delete`.
+#[derive(Debug, Args)]
+#[command(after_help = "If the command is interrupted, a part of the messages is done. Repeat it for the others.")]
+pub(crate) struct ChangeArgs {
+    #[command(flatten)]
+    filter: FilterFlags,
+    /// All messages; needed when there is no filter
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    write: MessageWriteFlags,
+}
+
+/// Options of `queue redirect`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl queue redirect --domain partner.example --to backup.corp.example:25 --dry-run
+  posthousectl queue redirect --error 'connection refused' --to 10.1.2.3
+  posthousectl queue redirect --domain partner.example --back
+
+With --domain or --recipient, only the recipients in that domain are redirected; otherwise all recipients of the message. \
+A message that is being sent is redirected after that attempt.
+
+The login of the route is not used at the new next hop, but its --tls is. If that is verified, write the host as in its \
+certificate.")]
+pub(crate) struct RedirectArgs {
+    /// New next hop
+    #[arg(long, value_name = "HOST:PORT", required_unless_present = "back",
+          value_parser = NonEmptyStringValueParser::new())]
+    to: Option<String>,
+    /// Use the routes again
+    #[arg(long, conflicts_with = "to")]
+    back: bool,
+    #[command(flatten)]
+    change: ChangeArgs,
+}
+
+impl FilterFlags {
+    pub(super) fn is_empty(&self) -> bool {
+        let texts = [&self.recipient, &self.error, &self.on_node];
+        let ages = [self.older_than, self.younger_than];
+        self.id.is_empty()
+            && self.origin.is_empty()
+            && self.state.is_none()
+            && ages.iter().all(Option::is_none)
+            && texts.iter().all(|text| text.is_empty())
+    }
+
+    pub(super) fn request(self) -> QueueRequest {
+        QueueRequest {
+            ids: self.id,
+            recipient: self.recipient,
+            state: self.state.as_ref().map(parse::word).unwrap_or_default(),
+            node: self.on_node,
+            older_than_secs: self.older_than.map(|age| age.as_secs()),
+            younger_than_secs: self.younger_than.map(|age| age.as_secs()),
+            error: self.error,
+            ..self.origin.request()
+        }
+    }
+}
+
+/// Runs `queue …`.
+///
+/// # Errors
+/// When the command fails, or a node did not answer, after what is known was printed.
+pub(crate) async fn run(command: QueueCommand, console: &Console) -> Result<Exit, Failure> {
+    match command {
+        QueueCommand::Summary(args) => summary(args, console).await,
+        QueueCommand::Shape(args) => view::shape(args, console).await,
+        QueueCommand::Show(args) => view::show(args, console).await,
+        QueueCommand::List(args) => list(args, console).await,
+        QueueCommand::Export(args) => export::run(args, console).await,
+        QueueCommand::Retry(args) => change(args, console, Verb::Retry).await,
+        QueueCommand::Delete(args) => change(args, console, Verb::Delete).await,
+        QueueCommand::Bounce(args) => change(args, console, Verb::Bounce).await,
+        QueueCommand::Hold(args) => change(args, console, Verb::Hold).await,
+        QueueCommand::Release(args) => change(args, console, Verb::Release).await,
+        QueueCommand::Quarantine(command) => quarantine::run(command, console).await,
+        QueueCommand::Rules(command) => rules::run(command, console).await,
+        QueueCommand::Redirect(RedirectArgs { to, change: args, .. }) => {
+            change_to(args, to.unwrap_or_default(), console, Verb::Redirect).await
+        }
+    }
+}
+
+async fn summary(args: SummaryArgs, console: &Console) -> Result<Exit, Failure> {
+    let mut client = console.client().await?;
+    let reply = pages::summary(&mut client, &args.filter.request(), Duration::MAX).await?;
+    if console.out.format.is_json() {
+        console.out.json("queue-summary", &reply)?;
+    } else {
+        output::text(&describe(&reply, console.out.headers))?;
+    }
+    note_arriving(&reply.arriving);
+    complete(&reply.unreachable, &reads_first("its messages are not counted"))
+}
+
+/// What is missing because a node did not answer, and a common reason for it.
+pub(super) fn reads_first(what: &str) -> String {
+    format!("{what} (a node that has just started reads its queue first)")
+}
+
+/// Says whose messages may be missing because no queue has them at the moment.
+pub(super) fn note_arriving(from: &[String]) {
+    if !from.is_empty() {
+        let from = from.join(", ");
+        output::note(&format!(
+            "messages of {from} may be missing: another node is taking them over (posthousectl status)"
+        ));
+    }
+}
+
+fn describe(reply: &QueueSummaryReply, headers: bool) -> String {
+    let mut text = format!("{}, {}", messages(reply.messages), size(reply.bytes));
+    if reply.messages > 0 {
+        text.push_str(&format!(", the oldest accepted {} ago", age(reply.oldest_age_secs)));
+    }
+    text.push('\n');
+    for (heading, counts) in [("STATE", &reply.by_state), ("NODE", &reply.by_node), ("DOMAIN", &reply.by_domain)] {
+        let mut counts: Vec<_> = counts.iter().collect();
+        counts.sort_by(|a, b| b.1.cmp(a.1).then(a.0.cmp(b.0)));
+        if counts.is_empty() {
+            continue;
+        }
+        let mut rows = Rows::new(&[heading, ">MESSAGES"]);
+        for (name, count) in counts {
+            rows.push(vec![name.clone(), grouped(*count)]);
+        }
+        text.push_str(&format!("\n{}", rows.render(headers, "")));
+    }
+    text
+}
+
+async fn list(args: ListArgs, console: &Console) -> Result<Exit, Failure> {
+    let limit = args.limit as usize;
+    let mut client = console.client().await?;
+    let mut queued = Messages::new(&args.filter.request(), limit as u64);
+    let mut reply = QueueListReply::default();
+    while reply.messages.len() < limit
+        && let Some(message) = queued.next(&mut client).await?
+    {
+        reply.messages.push(message);
+    }
+    (reply.matched, reply.more) = queued.count(&mut client).await?;
+    (reply.unreachable, reply.arriving) = (queued.unreachable, queued.arriving);
+    console.out.list("queue-list", &reply, "messages", "id", || {
+        let mut rows = Rows::new(&[
+            "ID",
+            "AGE",
+            "TO",
+            "NEXT",
+            "LAST ERROR",
+            "+FROM",
+            "+NODE",
+            "+>ATTEMPTS",
+            "+>SIZE",
+            "+CONNECTOR",
+            "+CLIENT",
+            "+MESSAGE-ID",
+        ]);
+        reply.messages.iter().for_each(|message| rows.push(row(message)));
+        rows
+    })?;
+    note_others(&reply, console.out.format);
+    note_arriving(&reply.arriving);
+    complete(&reply.unreachable, &reads_first("its messages are not listed"))
+}
+
+/// Prints how many messages match that are not listed. In JSON this is a field.
+fn note_others(reply: &QueueListReply, format: Format) {
+    let (shown, matched) = (reply.messages.len() as u64, reply.matched);
+    let others = if !reply.more.is_empty() {
+        format!("{} or more shown; queue summary counts them all", grouped(matched))
+    } else if matched > shown {
+        format!("{} shown; --limit {matched} shows all", grouped(matched))
+    } else {
+        return;
+    };
+    if format != Format::Json {
+        output::note(&format!("{} of {others}", grouped(shown)));
+    }
+}
+
+/// The first recipient and how many more.
+pub(super) fn recipients(list: &[String]) -> String {
+    match list {
+        [] => "-".to_owned(),
+        [one] => one.clone(),
+        [first, rest @ ..] => format!("{first} +{}", rest.len()),
+    }
+}
+
+fn row(message: &QueuedMessage) -> [Cell; 12] {
+    let next = match message.state.as_str() {
+        "held" => Cell::toned(Tone::Warning, "held"),
+        "active" => "sending".into(),
+        "ready" => "now".into(),
+        _ => due(&message.next_attempt_at).into(),
+    };
+    [
+        message.id.as_str().into(),
+        ago(&message.received_at).trim_end_matches(" ago").into(),
+        recipients(&message.recipients).into(),
+        next,
+        or_dash(&short_error(&message.last_error)).into(),
+        sender(&message.sender).into(),
+        message.node.as_str().into(),
+        message.attempts.to_string().into(),
+        size(message.size).into(),
+        or_dash(&message.connector).into(),
+        or_dash(&message.client_ip).into(),
+        or_dash(&message.message_id).into(),
+    ]
+}
+
+/// A reverse-path; reports have the null one.
+pub(super) fn sender(address: &str) -> &str {
+    if address.is_empty() { "<>" } else { address }
+}
+
+/// The reason in an error of a next hop: `connection refused`, or its reply.
+pub(super) fn short_error(reply: &str) -> String {
+    hop_and_reason(reply).1
+}
+
+/// An error with its next hop: `mx1.partner.example:25: connection refused`.
+pub(super) fn hop_error(reply: &str) -> String {
+    match hop_and_reason(reply) {
+        ("", reason) => reason,
+        (hop, reason) => format!("{hop}: {reason}"),
+    }
+}
+
+/// Nodes write `451 4.4.1 no next hop of route R took the message: HOP said REPLY; HOP said REPLY`, and for a failed
+/// connection, which has no reply, `451 4.4.1 connection failed: Connection refused (os error 111)`.
+fn hop_and_reason(reply: &str) -> (&str, String) {
+    // Nodes of 0.1.0 write "letter".
+    let tried = [" took the message: ", " took the letter: "].iter().find_map(|words| reply.split_once(words));
+    let (hop, reply) = match tried.and_then(|(_, tried)| tried.split_once(" said ")) {
+        Some((hop, replies)) => {
+            let others = replies.split_once("; ").filter(|(_, others)| others.contains(" said "));
+            (hop, others.map_or(replies, |(first, _)| first))
+        }
+        None => ("", reply),
+    };
+    let Some((_, cause)) = reply.split_once("4.4.1 connection ") else { return (hop, reply.to_owned()) };
+    let cause = cause.trim_start_matches("failed: ");
+    (hop, cause.split(" (os error").next().unwrap_or(cause).to_lowercase())
+}
+
+/// `1 message`, `1,204 messages`.
+pub(super) fn messages(count: u64) -> String {
+    if count == 1 { "1 message".to_owned() } else { format!("{} messages", grouped(count)) }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verb {
+    Retry,
+    Delete,
+    Hold,
+    Release,
+    Bounce,
+    Redirect,
+}
+
+/// The error when neither a filter nor `--all` was given.
+pub(super) fn which_messages() -> Failure {
+    Failure::usage(
+        "no filter was given",
+        "without one, this would be every message of the cluster",
+        "add a filter such as --id, --domain, --sender or --recipient, or add --all",
+    )
+}
+
+async fn change(args: ChangeArgs, console: &Console, verb: Verb) -> Result<Exit, Failure> {
+    change_to(args, String::new(), console, verb).await
+}
+
+async fn change_to(args: ChangeArgs, to: String, console: &Console, verb: Verb) -> Result<Exit, Failure> {
+    let ChangeArgs { filter, all, write } = args;
+    if filter.is_empty() && !all {
+        return Err(which_messages());
+    }
+    of_which_node(console, !filter.id.is_empty() || !filter.on_node.is_empty())?;
+    let question = match verb {
+        Verb::Delete => Some(("deleting", "they are lost, and their senders are not notified".to_owned())),
+        Verb::Bounce => {
+            Some(("returning", "they are not delivered; their senders get a report with --reason".to_owned()))
+        }
+        // Messages that another host has accepted do not come back.
+        Verb::Redirect if filter.is_empty() && !to.is_empty() => {
+            Some(("redirecting", format!("{to} gets them, whatever their recipients are")))
+        }
+        Verb::Redirect | Verb::Retry | Verb::Hold | Verb::Release => None,
+    };
+    let is_everything = filter.is_empty();
+    let mut request = QueueRequest { all, to, options: Some(write.options()), ..filter.request() };
+    if let Some((doing, consequence)) = question.filter(|_| !write.dry_run) {
+        let which = how_many(console, &request, is_everything).await?;
+        console.confirm(&format!("{doing} {which}"), &consequence)?;
+    }
+    let mut client = console.client().await?;
+    let mut sum = QueueChangeReply { dry_run: write.dry_run, ..QueueChangeReply::default() };
+    let (mut progress, mut moved) = (Progress::new(), Instant::now());
+    loop {
+        let reply = match ask(&mut client, &request, verb).await {
+            Ok(reply) => reply,
+            Err(failure) => {
+                // Earlier pages are done.
+                if sum.changed > 0 {
+                    print_change(console, verb, &sum)?;
+                }
+                return Err(failure);
+            }
+        };
+        sum.changed += reply.changed;
+        sum.left += reply.left;
+        sum.ids.extend(reply.ids);
+        pages::add_names(&mut sum.arriving, reply.arriving);
+        sum.unreachable.extend(reply.unreachable);
+        sum.errors.extend(reply.errors);
+        if reply.more.is_empty() {
+            break;
+        }
+        if request.after != reply.more {
+            moved = Instant::now();
+        } else if moved.elapsed() >= STANDSTILL {
+            sum.unreachable.extend(reply.more.into_keys());
+            break;
+        }
+        request.after = reply.more;
+        progress.say(sum.changed);
+    }
+    print_change(console, verb, &sum)?;
+    let found = sum.changed + sum.left;
+    if !are_all(found, &request.ids) {
+        complete_change(&sum.unreachable, &sum.errors, "its messages may have been changed")?;
+    }
+    all_are_there(&mut client, &request.ids, found, &sum.ids).await
+}
+
+/// Describes the messages of a change. They are counted only if a question about them follows.
+async fn how_many(console: &Console, request: &QueueRequest, is_everything: bool) -> Result<String, Failure> {
+    let which = if is_everything { "messages, the whole queue of the cluster" } else { "messages" };
+    if console.global.yes || !io::stdin().is_terminal() {
+        return Ok(if is_everything { "every message of the cluster" } else { which }.to_owned());
+    }
+    let found = pages::summary(&mut console.client().await?, request, Duration::MAX).await?;
+    Ok(format!("{} {which}", grouped(found.messages)))
+}
+
+/// Sends the change for the next page of messages to every node.
+async fn ask(client: &mut Client, request: &QueueRequest, verb: Verb) -> Result<QueueChangeReply, Failure> {
+    match verb {
+        Verb::Retry => client.write(async |mut admin| admin.queue_retry(request.clone()).await).await,
+        Verb::Delete => client.write(async |mut admin| admin.queue_delete(request.clone()).await).await,
+        Verb::Bounce => client.write(async |mut admin| admin.queue_bounce(request.clone()).await).await,
+        Verb::Hold => client.write(async |mut admin| admin.queue_hold(request.clone()).await).await,
+        Verb::Release => client.write(async |mut admin| admin.queue_release(request.clone()).await).await,
+        Verb::Redirect => client.write(async |mut admin| admin.queue_redirect(request.clone()).await).await,
+    }
+}
+
+fn print_change(console: &Console, verb: Verb, reply: &QueueChangeReply) -> Result<(), Failure> {
+    let QueueChangeReply { changed, ids, unreachable, dry_run, left, arriving, .. } = reply;
+    let (schema, done) = match verb {
+        Verb::Retry => ("queue-retry", "tried again now"),
+        Verb::Delete => ("queue-delete", "deleted"),
+        Verb::Bounce => ("queue-bounce", "returned to their senders"),
+        Verb::Hold => ("queue-hold", "held"),
+        Verb::Release => ("queue-release", "released"),
+        Verb::Redirect => ("queue-redirect", "redirected"),
+    };
+    if console.out.format.is_json() {
+        let mut object = json!({"changed": changed, "ids": ids, "unreachable": unreachable, "dry_run": dry_run});
+        object["arriving"] = json!(arriving);
+        if verb == Verb::Bounce {
+            object["left"] = (*left).into();
+        }
+        console.out.json(schema, &object)?;
+    } else if *dry_run {
+        output::text(&format!("{} would be {done}; nothing was changed\n", messages(*changed)))?;
+    } else {
+        output::text(&format!("{} {done}\n", messages(*changed)))?;
+    }
+    if *left > 0 && !console.out.format.is_json() {
+        let why = "without a sender left alone; to return them, add --sender '<>'";
+        output::text(&format!("{} {why}\n", messages(*left)))?;
+    }
+    note_arriving(arriving);
+    // If nothing was changed, the reason may be a hold of the other kind.
+    let elsewhere = match verb {
+        Verb::Retry => "held messages are not tried; release them with queue release or queue rules cancel",
+        Verb::Release => "messages that a rule holds are released with queue rules cancel",
+        Verb::Delete | Verb::Hold | Verb::Bounce | Verb::Redirect => return Ok(()),
+    };
+    if *changed == 0 && !console.out.format.is_json() {
+        output::note(elsewhere);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_option_is_a_filter() {
+        assert!(FilterFlags::default().is_empty());
+        assert!(!FilterFlags { on_node: "n1".into(), ..FilterFlags::default() }.is_empty());
+        assert!(!FilterFlags { state: Some(State::Retry), ..FilterFlags::default() }.is_empty());
+        assert!(!FilterFlags { older_than: Some(Duration::ZERO), ..FilterFlags::default() }.is_empty());
+        let origin = OriginFlags { client_ip: "10.0.0.0/8".into(), ..OriginFlags::default() };
+        assert!(!FilterFlags { origin, ..FilterFlags::default() }.is_empty());
+    }
+
+    #[test]
+    fn connection_errors_are_short() {
+        for (reply, short) in [
+            ("451 4.4.1 connection failed: Connection refused (os error 111)", "connection refused"),
+            ("451 4.4.1 connection timed out", "timed out"),
+            ("451 4.7.1 greylisted", "451 4.7.1 greylisted"),
+            ("", ""),
+        ] {
+            assert_eq!(short_error(reply), short);
+        }
+        let tried = "451 4.4.1 no next hop of route default took the message: a:25 said 451 4.4.1 connection failed: \
+                     Connection refused (os error 111); b:25 said 451 4.7.1 later";
+        assert_eq!(
+            (short_error(tried), hop_error(tried)),
+            ("connection refused".into(), "a:25: connection refused".into())
+        );
+    }
+
+    #[test]
+    fn the_largest_domains_come_first() {
+        let reply = QueueSummaryReply {
+            messages: 1204,
+            bytes: 5_000_000,
+            oldest_age_secs: 7200,
+            by_domain: [("a.example".to_owned(), 4), ("b.example".to_owned(), 1200)].into(),
+            ..QueueSummaryReply::default()
+        };
+        let text = describe(&reply, true);
+        assert!(text.starts_with("1,204 messages, 4.7 MB, the oldest accepted 2h ago\n"), "{text}");
+        assert!(text.find("b.example") < text.find("a.example"), "{text}");
+    }
+}

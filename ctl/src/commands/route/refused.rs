@@ -1,0 +1,98 @@
+//! `route refused` and `route forget`: what smart hosts refuse, as deliveries have shown. Clients are refused at once
+//! then.
+
+use clap::Args;
+use posthouse_proto::v1::{ForgetLearnedRefusalsRequest, LearnedRefusal, ListLearnedRefusalsRequest};
+use serde_json::json;
+
+use super::{ROUTE, named, names};
+use crate::client::Client;
+use crate::commands::complete;
+use crate::commands::suggest;
+use crate::console::Console;
+use crate::error::{Exit, Failure};
+use crate::output::{self, Format, Rows, due, size};
+use crate::parse::grouped;
+
+/// Options of `route refused`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl route refused
+  posthousectl route refused corp.example
+
+Clients are refused at once if all smart hosts of a route have a smaller size limit, or have refused the recipient as \
+unknown twice. Each node learns from its own deliveries, and forgets after a restart.")]
+pub(crate) struct RefusedArgs {
+    /// Name of the route [default: all]
+    route: Option<String>,
+}
+
+/// Options of `route forget`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl route forget corp.example --recipient new@corp.example
+  posthousectl route forget corp.example
+
+For a mailbox that exists by now. The next message goes to the smart host again, on every node.")]
+pub(crate) struct ForgetArgs {
+    /// Name of the route
+    route: String,
+    /// Only this address
+    #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    recipient: String,
+}
+
+pub(in crate::commands) async fn list(
+    console: &Console,
+    client: &mut Client,
+    args: RefusedArgs,
+) -> Result<Exit, Failure> {
+    let route = args.route.as_deref().map(named).unwrap_or_default();
+    let request = ListLearnedRefusalsRequest { this_node_only: false, route: route.clone() };
+    let reply = match client.read(async |mut admin| admin.list_learned_refusals(request.clone()).await).await {
+        Ok(reply) => reply,
+        Err(failure) => return Err(suggest(ROUTE, failure, &route, names(client)).await),
+    };
+    console.out.list("route-refused", &reply, "refusals", "recipient", || rows(&reply.refusals))?;
+    complete(&reply.unreachable, "what its smart hosts refuse is not shown")
+}
+
+fn rows(refusals: &[LearnedRefusal]) -> Rows {
+    let mut rows = Rows::new(&["ROUTE", "REFUSED", "ENDS", "REASON", "+NODE"]);
+    for refusal in refusals {
+        rows.push([
+            refusal.route.clone(),
+            match refusal.recipient.as_str() {
+                "" => format!("more than {}", size(refusal.size_max)),
+                recipient => recipient.to_owned(),
+            },
+            if refusal.until.is_empty() { "not refused".to_owned() } else { due(&refusal.until) },
+            refusal.detail.clone(),
+            refusal.node.clone(),
+        ]);
+    }
+    rows
+}
+
+pub(in crate::commands) async fn forget(
+    console: &Console,
+    client: &mut Client,
+    args: ForgetArgs,
+) -> Result<Exit, Failure> {
+    let route = named(&args.route);
+    let request =
+        ForgetLearnedRefusalsRequest { this_node_only: false, route: route.clone(), recipient: args.recipient };
+    let reply = match client.write(async |mut admin| admin.forget_learned_refusals(request.clone()).await).await {
+        Ok(reply) => reply,
+        Err(failure) => return Err(suggest(ROUTE, failure, &route, names(client)).await),
+    };
+    match console.out.format {
+        Format::Json | Format::Jsonl => {
+            let object = json!({"route": route, "forgotten": reply.forgotten, "unreachable": reply.unreachable});
+            console.out.json("route-forget", &object)?;
+        }
+        Format::Name => output::text(&format!("{route}\n"))?,
+        Format::Table | Format::Wide => output::text(&format!("{} refusals forgotten\n", grouped(reply.forgotten)))?,
+    }
+    complete(&reply.unreachable, "its clients may still be refused")
+}

@@ -1,0 +1,417 @@
+//! `tls`: certificates of the cluster, the CAs of client certificates, and TLS checks.
+
+mod check;
+pub(crate) mod pem_file;
+mod pfx_file;
+mod rotate;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use posthouse_proto::v1::{
+    Certificate, FailedHandshake, ImportCertificateRequest, IssueCertificateReply, IssueCertificateRequest,
+    ListCertificatesReply, ListFailedHandshakesReply, ListFailedHandshakesRequest, ListRequest, NameRequest,
+    PutClientAuthoritiesRequest,
+};
+use serde_json::json;
+
+use super::{Noun, suggest};
+use crate::client::Client;
+use crate::console::Console;
+use crate::error::{Exit, Failure, code};
+use crate::mutation::{Deed, WriteFlags, finish};
+use crate::output::{self, Rows, ago, due, or_dash};
+use crate::parse;
+use check::Target;
+use rotate::CaCommand;
+
+/// `tls …`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TlsCommand {
+    /// List certificates with their names and ends
+    List,
+    /// Show one certificate
+    Show { name: String },
+    /// Store or renew a certificate and its key
+    Import(ImportArgs),
+    /// Renew the cluster's own server certificate
+    Issue(IssueArgs),
+    /// Delete a certificate that is not in use
+    #[command(visible_alias = "remove")]
+    Delete(NamedArgs),
+    /// Print the cluster's CA certificate, or replace the CA
+    Ca {
+        #[command(subcommand)]
+        command: Option<CaCommand>,
+    },
+    /// CAs that sign client certificates
+    #[command(subcommand)]
+    ClientCa(ClientCaCommand),
+    /// Test TLS at an address, or list failed handshakes
+    Check(CheckArgs),
+}
+
+/// `tls client-ca …`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum ClientCaCommand {
+    /// Print the CA certificates
+    Show,
+    /// Replace the CA certificates
+    Set(ClientCaArgs),
+    /// Remove the CA certificates; only client certificates with a known fingerprint still work
+    Clear {
+        #[command(flatten)]
+        write: WriteFlags,
+    },
+}
+
+/// Options of `tls import`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl tls import smtp-2026 --cert fullchain.pem --key privkey.pem
+  posthousectl tls import smtp-2026 --cert smtp.pfx
+  posthousectl connector set submission --tls-certificate-name smtp-2026
+
+Open sessions keep the old certificate.")]
+pub(crate) struct ImportArgs {
+    name: String,
+    /// PEM file with the server's certificate first, then its CAs; or a .pfx file, which has the key, too
+    #[arg(long, value_name = "FILE")]
+    cert: PathBuf,
+    /// PEM file with the private key, without a password; the cluster stores it encrypted [default: the file of --cert]
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// Read the password of a .pfx file from the first line of a file [default: ask]
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    #[command(flatten)]
+    write: WriteFlags,
+}
+
+/// Options of `tls issue`.
+#[derive(Debug, Args)]
+#[command(
+    before_help = "Examples:
+  posthousectl tls issue
+  posthousectl tls issue --smtp-name smtp.corp.example --smtp-name 10.20.0.25",
+    after_help = "The cluster's CA signs the certificate. Devices that trust this CA (posthousectl tls ca) accept it. The \
+                  cluster renews it by itself 60 days before it expires. Open sessions keep the old certificate."
+)]
+pub(crate) struct IssueArgs {
+    #[arg(default_value = "default")]
+    name: String,
+    /// Host name or address that clients use; repeat it for more. Those of the nodes are added [default: the names that
+    /// the certificate has]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    smtp_name: Vec<String>,
+    #[command(flatten)]
+    write: WriteFlags,
+}
+
+/// Options of `tls delete`.
+#[derive(Debug, Args)]
+pub(crate) struct NamedArgs {
+    name: String,
+    #[command(flatten)]
+    write: WriteFlags,
+}
+
+/// Options of `tls client-ca set`.
+#[derive(Debug, Args)]
+pub(crate) struct ClientCaArgs {
+    /// PEM file with the CA certificates
+    #[arg(long, value_name = "FILE")]
+    cert: PathBuf,
+    #[command(flatten)]
+    write: WriteFlags,
+}
+
+/// Options of `tls check`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl tls check smtp.corp.example:587
+  posthousectl tls check 10.20.0.25:465 --name smtp.corp.example
+  posthousectl tls check --weak-clients --since 7d
+
+Exits 1 if there is a problem or a failed handshake.")]
+pub(crate) struct CheckArgs {
+    /// HOST:PORT [default: every node]
+    #[arg(conflicts_with = "weak_clients")]
+    address: Option<String>,
+    /// Host name that clients use, if it is not in the address
+    #[arg(long, value_name = "HOST", requires = "address")]
+    name: Option<String>,
+    /// TLS from the first byte, without STARTTLS [default: on port 465]
+    #[arg(long, requires = "address")]
+    implicit: bool,
+    /// List clients that are too old: no TLS 1.2, or none of the server's ciphers
+    #[arg(long, conflicts_with = "failed")]
+    weak_clients: bool,
+    /// List all clients with failed handshakes
+    #[arg(long, conflicts_with = "address")]
+    failed: bool,
+    /// Failed handshakes of this time
+    #[arg(long, value_name = "TIME", default_value = "30d", value_parser = parse::duration)]
+    since: Duration,
+}
+
+const CERTIFICATE: Noun = Noun { name: "certificate", missing: code::CERTIFICATE_NOT_FOUND, list: "tls list" };
+
+pub(crate) async fn run(command: TlsCommand, console: &Console) -> Result<Exit, Failure> {
+    match command {
+        TlsCommand::List => list(console, &certificates(&mut console.client().await?).await?)?,
+        TlsCommand::Show { name } => {
+            let all = certificates(&mut console.client().await?).await?.certificates;
+            let found: Certificate = CERTIFICATE.find(all, &name, |certificate| &certificate.name)?;
+            console.out.show("tls-show", &found, "name")?;
+        }
+        TlsCommand::Import(args) => return import(args, console).await,
+        TlsCommand::Issue(args) => return issue(args, console).await,
+        TlsCommand::Delete(args) => return delete(args, console).await,
+        TlsCommand::Ca { command: Some(CaCommand::Rotate(args)) } => return rotate::run(args, console).await,
+        TlsCommand::Ca { command: None } => {
+            let reply = certificates(&mut console.client().await?).await?;
+            if console.out.format.is_json() {
+                console.out.json("tls-ca", &json!({"ca_pem": reply.cluster_ca_pem}))?;
+            } else {
+                output::text(&format!("{}\n", reply.cluster_ca_pem.trim_end()))?;
+            }
+        }
+        TlsCommand::ClientCa(ClientCaCommand::Show) => {
+            let reply = certificates(&mut console.client().await?).await?;
+            if console.out.format.is_json() {
+                console.out.json("tls-client-ca", &json!({"ca_pem": reply.client_ca_pem}))?;
+            } else if reply.client_ca_pem.is_empty() {
+                output::text("no CA is set; only client certificates with a known fingerprint can log in\n")?;
+            } else {
+                output::text(&format!("{}\n", reply.client_ca_pem.trim_end()))?;
+            }
+        }
+        TlsCommand::ClientCa(ClientCaCommand::Set(args)) => {
+            let pem = pem_file::certificates(&args.cert)?;
+            return put_client_ca(console, pem, &args.write, "replaced").await;
+        }
+        TlsCommand::ClientCa(ClientCaCommand::Clear { write }) => {
+            return put_client_ca(console, String::new(), &write, "cleared").await;
+        }
+        TlsCommand::Check(args) if args.weak_clients || args.failed => return failed(args, console).await,
+        TlsCommand::Check(args) => return check(args, console).await,
+    }
+    Ok(Exit::Done)
+}
+
+async fn certificates(client: &mut Client) -> Result<ListCertificatesReply, Failure> {
+    client.read(async |mut admin| admin.list_certificates(ListRequest::default()).await).await
+}
+
+async fn names(client: &mut Client) -> Result<Vec<String>, Failure> {
+    Ok(certificates(client).await?.certificates.into_iter().map(|certificate| certificate.name).collect())
+}
+
+/// The chain and the private key of the files, as PEM.
+fn chain_and_key(args: &ImportArgs) -> Result<(String, String), Failure> {
+    let ImportArgs { cert, key, password_file, .. } = args;
+    let bytes = pem_file::read(cert)?;
+    match key.as_ref().filter(|key| *key != cert) {
+        None if pem_file::is_pkcs12(&bytes) => pfx_file::unpack(cert, &bytes, password_file.as_deref()),
+        Some(_) if pem_file::is_pkcs12(&bytes) => Err(pem_file::has_own_key(cert)),
+        Some(key) => Ok((pem_file::certificates_in(cert, &bytes)?, pem_file::private_key(key)?)),
+        None => Ok((pem_file::certificates_in(cert, &bytes)?, pem_file::private_key_in(cert, &bytes)?)),
+    }
+}
+
+async fn import(args: ImportArgs, console: &Console) -> Result<Exit, Failure> {
+    let (chain_pem, key_pem) = chain_and_key(&args)?;
+    let ImportArgs { name, write, .. } = args;
+    let mut client = console.client().await?;
+    let request =
+        ImportCertificateRequest { name: name.clone(), chain_pem, key_pem, options: Some(write.options(false)) };
+    let reply = client.write(async |mut admin| admin.import_certificate(request.clone()).await).await?;
+    finish(console, &mut client, &write, reply, Deed::new("tls-import", CERTIFICATE.name, &name, "imported")).await
+}
+
+async fn issue(args: IssueArgs, console: &Console) -> Result<Exit, Failure> {
+    let IssueArgs { name, smtp_name, write } = args;
+    let mut client = console.client().await?;
+    let before = certificates(&mut client).await?.certificates.into_iter().find(|certificate| certificate.name == name);
+    if let Some(foreign) = before.filter(|certificate| !certificate.own_ca && !write.dry_run) {
+        console.confirm(
+            &format!("replacing certificate \"{name}\" of \"{}\"", foreign.issuer),
+            "clients that do not trust the cluster's CA refuse the new one",
+        )?;
+    }
+    let request =
+        IssueCertificateRequest { name: name.clone(), smtp_names: smtp_name, options: Some(write.options(false)) };
+    let reply = client.write(async |mut admin| admin.issue_certificate(request.clone()).await).await?;
+    let IssueCertificateReply { write: written, names, expires_at } = reply;
+    let mut deed = Deed::new("tls-issue", CERTIFICATE.name, &name, "issued");
+    deed.more = format!("for {}; expires {}\n", names.join(", "), due(&expires_at));
+    deed.extra.insert("names".to_owned(), json!(names));
+    deed.extra.insert("expires_at".to_owned(), json!(expires_at));
+    finish(console, &mut client, &write, written.unwrap_or_default(), deed).await
+}
+
+async fn delete(args: NamedArgs, console: &Console) -> Result<Exit, Failure> {
+    let NamedArgs { name, write } = args;
+    let mut client = console.client().await?;
+    let request = NameRequest { name: name.clone(), options: Some(write.options(false)) };
+    match client.write(async |mut admin| admin.delete_certificate(request.clone()).await).await {
+        Ok(reply) => {
+            let deed = Deed::new("tls-delete", CERTIFICATE.name, &name, "deleted");
+            finish(console, &mut client, &write, reply, deed).await
+        }
+        Err(failure) => Err(suggest(CERTIFICATE, failure, &name, names(&mut client)).await),
+    }
+}
+
+async fn put_client_ca(
+    console: &Console,
+    pem: String,
+    write: &WriteFlags,
+    done: &'static str,
+) -> Result<Exit, Failure> {
+    let mut client = console.client().await?;
+    let request = PutClientAuthoritiesRequest { pem, options: Some(write.options(false)) };
+    let reply = client.write(async |mut admin| admin.put_client_authorities(request.clone()).await).await?;
+    let deed = Deed::new("tls-client-ca", "CAs of", "client certificates", done);
+    finish(console, &mut client, write, reply, deed).await
+}
+
+async fn check(args: CheckArgs, console: &Console) -> Result<Exit, Failure> {
+    let certificates = match console.client().await {
+        Ok(mut client) => certificates(&mut client).await,
+        Err(failure) => Err(failure),
+    };
+    // An address can be checked without a cluster; then only the machine's CAs are trusted.
+    let (ca, targets) = match (&args.address, certificates) {
+        (Some(address), certificates) => {
+            let ca = certificates.map(|reply| reply.cluster_ca_pem).unwrap_or_default();
+            (ca, vec![target(address, &args)?])
+        }
+        (None, certificates) => {
+            let reply = certificates?;
+            let endpoints = reply.endpoints.iter();
+            let targets = endpoints.map(|endpoint| Target {
+                address: endpoint.address.clone(),
+                implicit: endpoint.implicit_tls,
+                name: String::new(),
+            });
+            (reply.cluster_ca_pem.clone(), targets.collect())
+        }
+    };
+    let mut all = Vec::with_capacity(targets.len());
+    for target in &targets {
+        all.push(check::look(target, &ca, console.global.timeout).await);
+    }
+    if console.out.format.is_json() {
+        console.out.json("tls-check", &json!({"endpoints": all}))?;
+    } else {
+        output::text(&all.iter().map(check::Seen::render).collect::<Vec<_>>().join("\n"))?;
+    }
+    Ok(if all.iter().all(|seen| seen.problems.is_empty()) { Exit::Done } else { Exit::No })
+}
+
+fn target(address: &str, args: &CheckArgs) -> Result<Target, Failure> {
+    let Some((host, port)) = address.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)))
+    else {
+        return Err(Failure::usage(
+            format!("\"{address}\" is not HOST:PORT"),
+            "clients need both",
+            "posthousectl tls check smtp.corp.example:587",
+        ));
+    };
+    let bare = host.trim_matches(['[', ']']);
+    // Few certificates are for an IP address, so without a host name the names are shown but not checked.
+    let name = match (&args.name, bare.parse::<std::net::IpAddr>()) {
+        (Some(name), _) => name.clone(),
+        (None, Ok(_)) => String::new(),
+        (None, Err(_)) => bare.to_owned(),
+    };
+    Ok(Target { address: address.to_owned(), implicit: args.implicit || port == 465, name })
+}
+
+async fn failed(args: CheckArgs, console: &Console) -> Result<Exit, Failure> {
+    let mut client = console.client().await?;
+    let request = ListFailedHandshakesRequest {
+        since_secs: args.since.as_secs().max(1),
+        weak_only: args.weak_clients,
+        this_node_only: false,
+    };
+    let reply: ListFailedHandshakesReply =
+        client.read(async |mut admin| admin.list_failed_handshakes(request).await).await?;
+    console.out.list("tls-failed-handshakes", &reply, "handshakes", "source", || {
+        let mut rows = Rows::new(&[
+            "CLIENT",
+            "PORT",
+            "OFFERED",
+            ">TIMES",
+            "LAST",
+            "ERROR",
+            "+CONNECTOR",
+            "+NAME",
+            "+FIRST",
+            "+NODE",
+        ]);
+        reply.handshakes.iter().for_each(|handshake| rows.push(row(handshake)));
+        rows
+    })?;
+    for node in &reply.unreachable {
+        output::note(&format!("! {node} does not answer; its failed handshakes are missing"));
+    }
+    if reply.handshakes.iter().any(|handshake| handshake.weak) {
+        output::note("to serve clients that are too old: posthousectl connector create NAME --from ADDRESS --tls off");
+    }
+    let found = reply.handshakes.iter().any(|handshake| handshake.weak || args.failed);
+    match (reply.unreachable.is_empty(), found) {
+        (false, _) => Ok(Exit::Unreachable),
+        (true, true) => Ok(Exit::No),
+        (true, false) => Ok(Exit::Done),
+    }
+}
+
+fn row(handshake: &FailedHandshake) -> [String; 10] {
+    [
+        handshake.source.clone(),
+        handshake.port.to_string(),
+        or_dash(&handshake.offered.join(", ")),
+        handshake.count.to_string(),
+        ago(&handshake.last_at),
+        handshake.error.clone(),
+        or_dash(&handshake.connector),
+        or_dash(&handshake.server_name),
+        ago(&handshake.first_at),
+        handshake.node.clone(),
+    ]
+}
+
+fn list(console: &Console, reply: &ListCertificatesReply) -> Result<(), Failure> {
+    console.out.list("tls-list", reply, "certificates", "name", || {
+        let mut rows = Rows::new(&[
+            "NAME",
+            "EXPIRES",
+            "RENEWAL",
+            "CONNECTORS",
+            "HOSTS",
+            "+ROUTES",
+            "+SUBJECT",
+            "+ISSUER",
+            "+>REVISION",
+        ]);
+        for certificate in &reply.certificates {
+            rows.push([
+                certificate.name.clone(),
+                due(&certificate.not_after),
+                if certificate.own_ca { "automatic" } else { "tls import" }.to_owned(),
+                or_dash(&certificate.connectors.join(", ")),
+                or_dash(&certificate.names.join(", ")),
+                or_dash(&certificate.routes.join(", ")),
+                certificate.subject.clone(),
+                certificate.issuer.clone(),
+                certificate.revision.to_string(),
+            ]);
+        }
+        rows
+    })?;
+    Ok(())
+}

@@ -1,0 +1,106 @@
+//! Reads the configuration of the cluster.
+
+use posthouse_proto::v1::{AllowlistEntry, Certificate, ListAllowlistEntriesRequest, ListAuditRequest, ListRequest};
+
+use super::secrets::Facts;
+use super::{Fields, Kind, Object, Objects, RangeFacts, fields, read};
+use crate::client::Client;
+use crate::commands::{allowlist, connector, settings};
+use crate::error::Failure;
+
+/// How often it is read again because it changed meanwhile.
+const TRIES: usize = 5;
+
+pub(super) struct Cluster {
+    pub(super) objects: Objects,
+    /// All certificates, also those of the cluster's own CA.
+    pub(super) certificates: Vec<Certificate>,
+    /// The last change of anything, as in `history list`.
+    pub(super) revision: u64,
+    /// The newest revision, elections included.
+    pub(super) applied: u64,
+}
+
+/// Reads everything at one revision. If it never stands still, the last answer counts: each change names the revision
+/// of its object.
+///
+/// # Errors
+/// When the cluster does not answer.
+pub(super) async fn read(client: &mut Client) -> Result<Cluster, Failure> {
+    let mut revision = last_change(client).await?;
+    let mut tries = 0;
+    loop {
+        let (objects, certificates, applied) = objects(client).await?;
+        let now = last_change(client).await?;
+        tries += 1;
+        if now == revision || tries == TRIES {
+            return Ok(Cluster { objects, certificates, revision: now, applied });
+        }
+        revision = now;
+    }
+}
+
+async fn last_change(client: &mut Client) -> Result<u64, Failure> {
+    // What nodes change by themselves, as after a restart, is in no file.
+    let request = ListAuditRequest { limit: 1, object: String::new(), without_nodes: true };
+    let reply = client.read(async |mut admin| admin.list_audit(request.clone()).await).await?;
+    Ok(reply.records.first().map_or(0, |record| record.revision))
+}
+
+async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64), Failure> {
+    let mut objects = Objects::new();
+    let all = ListRequest::default;
+    let connectors = connector::connectors(client).await?;
+    for found in connectors.connectors {
+        let object =
+            Object { fields: fields::of(Kind::Connector, &found), revision: found.revision, ..Object::default() };
+        objects.insert((Kind::Connector, found.name), object);
+    }
+    for entry in allowlist::pages(client, ListAllowlistEntriesRequest::default()).await?.entries {
+        let Some(object) = objects.get_mut(&(Kind::Connector, entry.connector.clone())) else { continue };
+        if let Ok(range) = entry.range.parse() {
+            object.ranges.insert(range, facts(entry));
+        }
+    }
+    for found in client.read(async |mut admin| admin.list_domains(all()).await).await?.domains {
+        let (name, fields) = read::domain_fields(&found.name, found.r#type.as_deref().unwrap_or_default());
+        objects.insert((Kind::Domain, name), Object { fields, revision: found.revision, ..Object::default() });
+    }
+    for found in client.read(async |mut admin| admin.list_routes(all()).await).await?.routes {
+        let object = Object { fields: fields::of(Kind::Route, &found), revision: found.revision, ..Object::default() };
+        objects.insert((Kind::Route, found.name), object);
+    }
+    for found in client.read(async |mut admin| admin.list_credentials(all()).await).await?.credentials {
+        let mut fields = fields::of(Kind::Credential, &found);
+        if found.secrets.last().is_some_and(|secret| secret.scram) {
+            fields.push(("scram".to_owned(), true.into()));
+        }
+        let has_certificate = found.certificates.as_ref().is_some_and(|list| !list.values.is_empty());
+        let has_password = has_certificate && !found.secrets.is_empty();
+        let object = Object { fields, has_password, revision: found.revision, ..Object::default() };
+        objects.insert((Kind::Credential, found.user), object);
+    }
+    let changed = settings::settings(client).await?.settings.into_iter().filter(|one| one.value != one.default_value);
+    let fields: Fields = changed.map(|one| (one.key, one.value.into())).collect();
+    objects.insert((Kind::Settings, String::new()), Object { fields, ..Object::default() });
+
+    let reply = client.read(async |mut admin| admin.list_certificates(all()).await).await?;
+    // Each cluster makes the certificates of its own CA itself, so they are not configuration.
+    let authority = Facts::of(&reply.cluster_ca_pem).map(|authority| authority.subject);
+    for found in reply.certificates.iter().filter(|found| Some(&found.issuer) != authority.as_ref()) {
+        let object = Object { revision: found.revision, ..Object::default() };
+        objects.insert((Kind::Certificate, found.name.clone()), object);
+    }
+    if !reply.client_ca_pem.is_empty() {
+        let fields = vec![("pem".to_owned(), reply.client_ca_pem.trim().into())];
+        objects.insert((Kind::ClientCa, String::new()), Object { fields, ..Object::default() });
+    }
+    Ok((objects, reply.certificates, connectors.revision))
+}
+
+fn facts(entry: AllowlistEntry) -> RangeFacts {
+    // Version 0.1.0 shows a cleared text as a space.
+    let text = |text: String| text.trim().to_owned();
+    let expires = entry.expires_at.and_then(|at| at.parse().ok());
+    RangeFacts { note: text(entry.note), owner: text(entry.owner), ticket: text(entry.ticket), expires }
+}

@@ -1,0 +1,479 @@
+//! The changes that make the cluster like the files.
+
+use std::collections::BTreeSet;
+
+use posthouse_policy::connector::{Relation, RemoteIpRange};
+use posthouse_proto::v1::configuration_change::Change;
+use posthouse_proto::v1::{
+    AddAllowlistEntriesRequest, AllowlistEntry, Connector, Domain, ImportCertificateRequest, NameRequest,
+    PutClientAuthoritiesRequest, PutConnectorRequest, PutCredentialRequest, PutDomainRequest, PutRouteRequest,
+    RemoveAllowlistEntriesRequest, SetSettingsRequest, SettingValue, StringList, WriteOptions,
+};
+use serde::Serialize;
+use serde_json::Value;
+
+use super::cluster::Cluster;
+use super::read::Files;
+use super::secrets::{self, Missing, Passwords, uses_oauth};
+use super::{Fields, Id, Kind, Object, RangeFacts, called, field, fields};
+use crate::commands::connector::wizard::quoted;
+use crate::error::{Exit, Failure, code};
+
+/// Ranges of one change: the history keeps no larger one, so that it could not be rolled back.
+const BATCH: usize = 2_000;
+/// Ranges up to which those that are added are compared with those that are removed.
+const COMPARED_MAX: usize = 1_000;
+
+/// The order of the changes: what others name comes first, and deletions come last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Phase {
+    Certificate,
+    Settings,
+    Domain,
+    Connector,
+    AddRanges,
+    EnableConnector,
+    RemoveRanges,
+    Route,
+    Credential,
+    DeleteCredential,
+    DeleteRoute,
+    DeleteConnector,
+    DeleteDomain,
+    DeleteCertificate,
+}
+
+/// One request to the cluster.
+#[derive(Clone, Debug)]
+pub(super) struct Step {
+    pub(super) id: Id,
+    pub(super) phase: Phase,
+    pub(super) change: Change,
+}
+
+/// An object that differs.
+#[derive(Debug)]
+pub(super) struct Planned {
+    pub(super) id: Id,
+    /// `created`, `changed` or `deleted`.
+    pub(super) change: &'static str,
+    pub(super) differences: Vec<Difference>,
+    /// Where the files have it.
+    pub(super) place: String,
+    /// When a deleted connector or login was last used.
+    pub(super) last_seen: Option<String>,
+}
+
+/// A key with its value in the cluster and in the files; in `remote_ip_ranges` a range that only one of them has.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Difference {
+    pub(super) field: String,
+    pub(super) before: String,
+    pub(super) after: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) last_seen: Option<String>,
+}
+
+impl Difference {
+    pub(super) fn new(field: &str, before: String, after: String) -> Self {
+        Self { field: field.to_owned(), before, after, last_seen: None }
+    }
+}
+
+pub(super) const RANGES: &str = "remote_ip_ranges";
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) objects: Vec<Planned>,
+    /// In the order in which they are made.
+    pub(super) steps: Vec<Step>,
+    /// What only the cluster has, and stays.
+    pub(super) left: Vec<String>,
+    /// New objects without a secret.
+    pub(super) missing: Vec<Missing>,
+}
+
+/// How changes are made.
+pub(super) struct Options {
+    /// Delete what the files lack.
+    pub(super) prune: bool,
+    pub(super) write: WriteOptions,
+}
+
+/// Compares the files with the cluster.
+///
+/// # Errors
+/// When a password or certificate file cannot be used.
+pub(super) fn plan(files: &Files, cluster: &Cluster, options: &Options) -> Result<Plan, Failure> {
+    let mut planner = Planner { plan: Plan::default(), options, passwords: Passwords::default() };
+    for (id, wanted) in &files.objects {
+        match (id.0, cluster.objects.get(id)) {
+            (Kind::Certificate, found) => planner.certificate(id, wanted, found.is_some(), cluster)?,
+            (Kind::Settings, Some(found)) => planner.settings(id, wanted, found),
+            (_, Some(found)) => planner.change(id, wanted, found)?,
+            (_, None) => planner.create(id, wanted)?,
+        }
+    }
+    let lacking =
+        cluster.objects.iter().filter(|(id, _)| files.kinds.contains(&id.0) && !files.objects.contains_key(id));
+    for (id, found) in lacking {
+        if options.prune { planner.delete(id, found) } else { planner.plan.left.push(called(id)) }
+    }
+    let mut plan = planner.plan;
+    plan.steps.sort_by_key(|step| step.phase);
+    Ok(plan)
+}
+
+struct Planner<'a> {
+    plan: Plan,
+    options: &'a Options,
+    passwords: Passwords,
+}
+
+impl Planner<'_> {
+    fn options(&self, revision: Option<u64>) -> Option<WriteOptions> {
+        Some(WriteOptions { if_revision: revision, ..self.options.write.clone() })
+    }
+
+    fn step(&mut self, id: &Id, phase: Phase, change: Change) {
+        self.plan.steps.push(Step { id: id.clone(), phase, change });
+    }
+
+    fn planned(&mut self, id: &Id, change: &'static str, place: &str, differences: Vec<Difference>) {
+        let place = place.to_owned();
+        self.plan.objects.push(Planned { id: id.clone(), change, differences, place, last_seen: None });
+    }
+
+    fn create(&mut self, id: &Id, wanted: &Object) -> Result<(), Failure> {
+        let (kind, name) = id;
+        let options = self.options(None);
+        let failed = |failure: Failure| failure.in_file(&wanted.place, "correct that value");
+        match kind {
+            Kind::Connector => {
+                let connector = fields::connector(name, &wanted.fields).map_err(failed)?;
+                self.create_connector(id, wanted, connector);
+            }
+            Kind::Domain => self.put_domain(id, wanted, None),
+            Kind::Route => {
+                let route = fields::route(name, &wanted.fields).map_err(failed)?;
+                let (auth_password, oauth_secret) = self.route_secrets(id, wanted, None)?;
+                let route = Some(route);
+                let request = PutRouteRequest { route, create: true, options, auth_password, oauth_secret };
+                self.step(id, Phase::Route, Change::PutRoute(request));
+            }
+            Kind::Credential => {
+                let credential = fields::credential(name, &wanted.fields).map_err(failed)?;
+                let has_certificate = field(&wanted.fields, "certificates").is_some();
+                // A certificate alone may prove who it is.
+                let password = match !has_certificate || wanted.has_password || wanted.password_file.is_some() {
+                    true => Some(self.password(id, wanted)?),
+                    false => None,
+                };
+                let request = PutCredentialRequest {
+                    credential: Some(credential),
+                    create: true,
+                    password,
+                    scram: field(&wanted.fields, "scram").map(|_| true),
+                    options,
+                    ..PutCredentialRequest::default()
+                };
+                self.step(id, Phase::Credential, Change::PutCredential(request));
+            }
+            Kind::ClientCa => self.put_client_ca(id, wanted),
+            Kind::Settings | Kind::Certificate => {}
+        }
+        let differences = differences(*kind, &Fields::new(), &wanted.fields);
+        self.planned(
+            id,
+            "created",
+            &wanted.place,
+            [differences, range_differences(&Object::default(), wanted)].concat(),
+        );
+        Ok(())
+    }
+
+    /// The password of a new object. Without one, the trial gets another, and the change is refused before it is made.
+    fn password(&mut self, id: &Id, wanted: &Object) -> Result<String, Failure> {
+        let password = self.passwords.of(id, wanted)?;
+        Ok(password.unwrap_or_else(|| {
+            self.plan.missing.push(Missing::new(id, wanted));
+            "a password that is never used".to_owned()
+        }))
+    }
+
+    /// The password or the OAuth2 secret that a route needs, if the one `found` in the cluster does not have it.
+    fn route_secrets(
+        &mut self,
+        id: &Id,
+        wanted: &Object,
+        found: Option<&Object>,
+    ) -> Result<(Option<String>, Option<String>), Failure> {
+        let user = |object: &Object| field(&object.fields, "auth_user").cloned();
+        match (user(wanted), uses_oauth(wanted)) {
+            (None, _) => Ok((None, None)),
+            // The secret belongs to the application, a password to its user.
+            (Some(_), true) if found.is_some_and(uses_oauth) => Ok((None, None)),
+            (Some(_), true) => Ok((None, Some(self.password(id, wanted)?))),
+            (wanted_user, false) if found.is_some_and(|found| !uses_oauth(found) && user(found) == wanted_user) => {
+                Ok((None, None))
+            }
+            (Some(_), false) => Ok((Some(self.password(id, wanted)?), None)),
+        }
+    }
+
+    fn create_connector(&mut self, id: &Id, wanted: &Object, mut connector: Connector) {
+        // A connector cannot be without a range, and its first ones have no end. So it begins with those that have no
+        // end, or disabled.
+        let endless = wanted.ranges.iter().filter(|(_, facts)| facts.expires.is_none());
+        let plain = endless.clone().filter(|(_, facts)| **facts == RangeFacts::default());
+        let mut first: Vec<RemoteIpRange> = plain.map(|(range, _)| *range).take(BATCH).collect();
+        if first.is_empty() {
+            first.extend(endless.map(|(range, _)| *range).next());
+        }
+        let ends = first.is_empty() && !wanted.ranges.is_empty();
+        if ends {
+            first.extend(wanted.ranges.keys().next());
+        }
+        let is_enabled = connector.enabled != Some(false);
+        if ends {
+            connector.enabled = Some(false);
+        }
+        let others = wanted
+            .ranges
+            .iter()
+            .filter(|(range, facts)| **facts != RangeFacts::default() || first.binary_search(range).is_err());
+        let others: Vec<_> = others.collect();
+        connector.remote_ip_ranges = Some(texts(&first));
+        let request = PutConnectorRequest { connector: Some(connector), create: true, options: self.options(None) };
+        self.step(id, Phase::Connector, Change::PutConnector(request));
+        self.add_ranges(id, &others);
+        if ends && is_enabled {
+            let connector = Connector { name: id.1.clone(), enabled: Some(true), ..Connector::default() };
+            let request =
+                PutConnectorRequest { connector: Some(connector), create: false, options: self.options(None) };
+            self.step(id, Phase::EnableConnector, Change::PutConnector(request));
+        }
+    }
+
+    fn add_ranges(&mut self, id: &Id, ranges: &[(&RemoteIpRange, &RangeFacts)]) {
+        for batch in ranges.chunks(BATCH) {
+            let entry = |(range, facts): &(&RemoteIpRange, &RangeFacts)| AllowlistEntry {
+                range: range.to_string(),
+                note: facts.note.clone(),
+                owner: facts.owner.clone(),
+                ticket: facts.ticket.clone(),
+                expires_at: facts.expires.map(|at| at.to_string()),
+                ..AllowlistEntry::default()
+            };
+            let request = AddAllowlistEntriesRequest {
+                connector: id.1.clone(),
+                entries: batch.iter().map(entry).collect(),
+                options: self.options(None),
+                ..AddAllowlistEntriesRequest::default()
+            };
+            self.step(id, Phase::AddRanges, Change::AddAllowlistEntries(request));
+        }
+    }
+
+    fn change(&mut self, id: &Id, wanted: &Object, found: &Object) -> Result<(), Failure> {
+        let (kind, name) = id;
+        let changed = changed(*kind, &found.fields, &wanted.fields);
+        let mut all = differences(*kind, &found.fields, &wanted.fields);
+        all.extend(range_differences(found, wanted));
+        if all.is_empty() {
+            return Ok(());
+        }
+        let options = self.options(Some(found.revision));
+        let failed = |failure: Failure| failure.in_file(&wanted.place, "correct that value");
+        match kind {
+            Kind::Connector => {
+                let connector = fields::connector(name, &changed).map_err(failed)?;
+                self.change_connector(id, wanted, found, (!changed.is_empty()).then_some(connector));
+            }
+            Kind::Domain => self.put_domain(id, wanted, Some(found.revision)),
+            Kind::Route => {
+                let route = fields::route(name, &changed).map_err(failed)?;
+                let (auth_password, oauth_secret) = self.route_secrets(id, wanted, Some(found))?;
+                let route = Some(route);
+                let request = PutRouteRequest { route, create: false, options, auth_password, oauth_secret };
+                self.step(id, Phase::Route, Change::PutRoute(request));
+            }
+            Kind::Credential => {
+                let scram = field(&changed, "scram").map(|scram| *scram == true);
+                if scram == Some(true) {
+                    return Err(Failure::new(
+                        Exit::Invalid,
+                        code::CONFIG_FILE,
+                        format!("{}: {} has no SCRAM keys", wanted.place, called(id)),
+                        "they are made of the password, which the cluster does not know",
+                        format!("posthousectl credential rotate {} --scram --password-file FILE", quoted(name)),
+                    ));
+                }
+                let request = PutCredentialRequest {
+                    credential: Some(fields::credential(name, &changed).map_err(failed)?),
+                    scram,
+                    options,
+                    ..PutCredentialRequest::default()
+                };
+                self.step(id, Phase::Credential, Change::PutCredential(request));
+            }
+            Kind::ClientCa => self.put_client_ca(id, wanted),
+            Kind::Settings | Kind::Certificate => {}
+        }
+        self.planned(id, "changed", &wanted.place, all);
+        Ok(())
+    }
+
+    fn change_connector(&mut self, id: &Id, wanted: &Object, found: &Object, connector: Option<Connector>) {
+        let removed: Vec<RemoteIpRange> =
+            found.ranges.keys().filter(|range| !wanted.ranges.contains_key(range)).copied().collect();
+        let differs = |(range, facts): &(&RemoteIpRange, &RangeFacts)| found.ranges.get(range) != Some(*facts);
+        let added: Vec<_> = wanted.ranges.iter().filter(differs).collect();
+        // A range that partly overlaps a removed one cannot be added beside it: one change must do both.
+        let crosses = |(range, _): &(&RemoteIpRange, &RangeFacts)| {
+            removed.iter().any(|old| old.relation(range) == Relation::Partial)
+        };
+        let is_small = wanted.ranges.len().max(removed.len()) <= COMPARED_MAX;
+        let at_once = is_small && added.iter().any(crosses);
+        if at_once || connector.is_some() {
+            let mut connector = connector.unwrap_or_else(|| Connector { name: id.1.clone(), ..Connector::default() });
+            if at_once {
+                connector.remote_ip_ranges = Some(texts(&wanted.ranges.keys().copied().collect::<Vec<_>>()));
+            }
+            let options = self.options(Some(found.revision));
+            let request = PutConnectorRequest { connector: Some(connector), create: false, options };
+            self.step(id, Phase::Connector, Change::PutConnector(request));
+        }
+        self.add_ranges(id, &added);
+        if !at_once {
+            for batch in removed.chunks(BATCH) {
+                let request = RemoveAllowlistEntriesRequest {
+                    connector: id.1.clone(),
+                    ranges: texts(batch).values,
+                    options: self.options(None),
+                };
+                self.step(id, Phase::RemoveRanges, Change::RemoveAllowlistEntries(request));
+            }
+        }
+    }
+
+    fn put_domain(&mut self, id: &Id, wanted: &Object, revision: Option<u64>) {
+        let text = |key| field(&wanted.fields, key).map(fields::text);
+        let domain = Domain { name: text("name").unwrap_or_default(), r#type: text("type"), revision: 0 };
+        let (create, options) = (revision.is_none(), self.options(revision));
+        let request = PutDomainRequest { domain: Some(domain), create, options };
+        self.step(id, Phase::Domain, Change::PutDomain(request));
+    }
+
+    fn put_client_ca(&mut self, id: &Id, wanted: &Object) {
+        let pem = field(&wanted.fields, "pem").map(fields::text).unwrap_or_default();
+        let request = PutClientAuthoritiesRequest { pem, options: self.options(None) };
+        self.step(id, Phase::Certificate, Change::PutClientAuthorities(request));
+    }
+
+    fn certificate(&mut self, id: &Id, wanted: &Object, is_found: bool, cluster: &Cluster) -> Result<(), Failure> {
+        let stored = cluster.certificates.iter().find(|stored| is_found && stored.name == id.1);
+        let Some((chain_pem, key_pem)) = secrets::certificate(wanted, stored)? else {
+            if !is_found {
+                self.plan.missing.push(Missing::new(id, wanted));
+                self.planned(id, "created", &wanted.place, Vec::new());
+            }
+            return Ok(());
+        };
+        let options = self.options(None);
+        let request = ImportCertificateRequest { name: id.1.clone(), chain_pem, key_pem, options };
+        self.step(id, Phase::Certificate, Change::ImportCertificate(request));
+        self.planned(id, if is_found { "changed" } else { "created" }, &wanted.place, Vec::new());
+        Ok(())
+    }
+
+    /// Settings that the files do not have stay, or get their defaults with `--prune`.
+    fn settings(&mut self, id: &Id, wanted: &Object, found: &Object) {
+        let default = |key: &str| posthouse_policy::state::SettingKey::find(key).map(|key| key.default_value());
+        let value =
+            |key: &str| field(&found.fields, key).map(fields::text).or_else(|| default(key)).unwrap_or_default();
+        let (mut values, mut differences) = (Vec::new(), Vec::new());
+        for (key, wanted) in &wanted.fields {
+            let (before, after) = (value(key), fields::text(wanted));
+            if before != after {
+                values.push(SettingValue { key: key.clone(), value: Some(after.clone()) });
+                differences.push(Difference::new(key, before, after));
+            }
+        }
+        for (key, before) in found.fields.iter().filter(|(key, _)| field(&wanted.fields, key).is_none()) {
+            if self.options.prune {
+                values.push(SettingValue { key: key.clone(), value: None });
+                differences.push(Difference::new(key, fields::text(before), default(key).unwrap_or_default()));
+            } else {
+                self.plan.left.push(format!("setting {key}"));
+            }
+        }
+        if !values.is_empty() {
+            let request = SetSettingsRequest { values, options: self.options(None) };
+            self.step(id, Phase::Settings, Change::SetSettings(request));
+            self.planned(id, "changed", &wanted.place, differences);
+        }
+    }
+
+    fn delete(&mut self, id: &Id, found: &Object) {
+        let revision = (found.revision > 0).then_some(found.revision);
+        let request = NameRequest { name: id.1.clone(), options: self.options(revision) };
+        let (phase, change) = match id.0 {
+            Kind::Connector => (Phase::DeleteConnector, Change::DeleteConnector(request)),
+            Kind::Domain => (Phase::DeleteDomain, Change::DeleteDomain(request)),
+            Kind::Route => (Phase::DeleteRoute, Change::DeleteRoute(request)),
+            Kind::Credential => (Phase::DeleteCredential, Change::DeleteCredential(request)),
+            Kind::Certificate => (Phase::DeleteCertificate, Change::DeleteCertificate(request)),
+            Kind::ClientCa => {
+                let request = PutClientAuthoritiesRequest { pem: String::new(), options: request.options };
+                (Phase::DeleteCertificate, Change::PutClientAuthorities(request))
+            }
+            Kind::Settings => return,
+        };
+        self.step(id, phase, change);
+        self.planned(id, "deleted", "", Vec::new());
+    }
+}
+
+fn texts(ranges: &[RemoteIpRange]) -> StringList {
+    StringList { values: ranges.iter().map(ToString::to_string).collect() }
+}
+
+/// The keys whose values differ, with the values of `after` or their defaults.
+fn changed(kind: Kind, before: &Fields, after: &Fields) -> Fields {
+    let set = after.iter().filter(|(key, value)| field(before, key) != Some(value)).cloned();
+    let gone = before.iter().filter(|(key, _)| field(after, key).is_none());
+    set.chain(gone.map(|(key, _)| (key.clone(), fields::default(kind, key)))).collect()
+}
+
+fn differences(kind: Kind, before: &Fields, after: &Fields) -> Vec<Difference> {
+    let shown = |fields: &Fields, key: &str| {
+        let text = field(fields, key).map_or_else(|| fields::text(&fields::default(kind, key)), fields::text);
+        match text.matches("-----BEGIN").count() {
+            0 => text,
+            count => format!("{count} certificates"),
+        }
+    };
+    let difference = |(key, _): &(String, Value)| match (shown(before, key), shown(after, key)) {
+        (before, after) if before == after => Difference::new(key, before, "others".to_owned()),
+        (before, after) => Difference::new(key, before, after),
+    };
+    changed(kind, before, after).iter().map(difference).collect()
+}
+
+fn range_differences(found: &Object, wanted: &Object) -> Vec<Difference> {
+    let shown = |object: &Object, range: &RemoteIpRange| {
+        object.ranges.get(range).map(|facts| described(range, facts)).unwrap_or_default()
+    };
+    let ranges: BTreeSet<&RemoteIpRange> = found.ranges.keys().chain(wanted.ranges.keys()).collect();
+    let differing = ranges.into_iter().filter(|range| found.ranges.get(range) != wanted.ranges.get(range));
+    differing.map(|range| Difference::new(RANGES, shown(found, range), shown(wanted, range))).collect()
+}
+
+/// `10.20.31.70 (printer, anna, until 2027-12-31)`.
+fn described(range: &RemoteIpRange, facts: &RangeFacts) -> String {
+    let until = facts.expires.map(|at| format!("until {}", fields::end(at))).unwrap_or_default();
+    let facts = [facts.note.as_str(), &facts.owner, &facts.ticket, &until];
+    let facts: Vec<&str> = facts.into_iter().filter(|fact| !fact.is_empty()).collect();
+    if facts.is_empty() { range.to_string() } else { format!("{range} ({})", facts.join(", ")) }
+}

@@ -1,0 +1,459 @@
+//! Reads configuration files: TOML with a table for each object, as `[connector.scanners]`. Errors name file and line.
+//! They never quote a line, because it may be a password.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use posthouse_policy::connector::{DomainKind, RecipientDomainPattern, RemoteIpRange};
+use posthouse_policy::credential::Credential;
+use posthouse_policy::state::{SETTING_KEYS, SettingKey, Settings};
+use posthouse_runtime::text_file;
+use serde_json::Value;
+use toml::Spanned;
+use toml::de::{DeTable, DeValue};
+
+use super::{Fields, Id, Kind, Object, Objects, RangeFacts, called, fields};
+use crate::error::{Exit, Failure, code, nearest};
+use crate::parse::{self, Expiry};
+
+/// Largest file: a connector with about a million ranges.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+/// Limited because a wrong directory, such as /, has no end.
+const FILES_MAX: usize = 20_000;
+
+/// Options of the commands that make no sense in a file: they are for a time from now, or read standard input.
+const NOT_IN_FILES: [&str; 2] = ["protocol_logging_for", "auth_password_stdin"];
+
+const TABLES: &str = "the tables are settings, domain, certificate, client_ca, connector, route and credential";
+const SETTINGS_LIST: &str = "posthousectl settings list -o wide";
+
+/// What the files have.
+#[derive(Debug, Default)]
+pub(super) struct Files {
+    pub(super) objects: Objects,
+    /// The kinds that have a table in the files. Others are not compared with the cluster.
+    pub(super) kinds: BTreeSet<Kind>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// Reads files, directories with all files below that end in `.toml`, and `-` for standard input.
+///
+/// # Errors
+/// When a file cannot be read or is not valid, or an object is in two places.
+pub(super) fn read(paths: &[PathBuf]) -> Result<Files, Failure> {
+    let mut files = Files::default();
+    for path in paths {
+        let found = if path.is_dir() { toml_files(path)? } else { vec![path.clone()] };
+        for file in found {
+            let text = text_file::read_toml(&file, FILE_BYTES_MAX).map_err(|error| unreadable(&file, &error))?;
+            let is_stdin = file == Path::new("-");
+            let name = if is_stdin { "standard input".to_owned() } else { file.display().to_string() };
+            let directory = file.parent().map_or_else(PathBuf::new, Path::to_owned);
+            files.add(&name, &directory, &text)?;
+        }
+    }
+    if files.kinds.is_empty() {
+        return Err(Failure::new(
+            Exit::Invalid,
+            code::CONFIG_FILE,
+            "the files have no configuration",
+            "there is no table such as [connector.scanners] in them",
+            "to write the configuration of a cluster: posthousectl export --out DIR",
+        ));
+    }
+    Ok(files)
+}
+
+fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
+    let what = format!("{} cannot be read", path.display());
+    Failure::new(
+        Exit::Invalid,
+        code::FILE,
+        what,
+        error.to_string(),
+        "name a file, a directory, or - for standard input",
+    )
+}
+
+/// The files below a directory, sorted. Names that begin with a dot are skipped, such as `.git`.
+pub(super) fn toml_files(top: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let (mut found, mut directories) = (Vec::new(), vec![top.to_owned()]);
+    while let Some(directory) = directories.pop() {
+        let entries = std::fs::read_dir(&directory).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        for entry in entries.map_err(|error| unreadable(&directory, &error))? {
+            let path = entry.path();
+            if entry.file_name().as_encoded_bytes().starts_with(b".") {
+                continue;
+            }
+            // A link to a directory could lead back here.
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                directories.push(path);
+            } else if path.extension().is_some_and(|extension| extension == "toml") {
+                found.push(path);
+            }
+        }
+        if found.len() + directories.len() > FILES_MAX {
+            let error = std::io::Error::other(format!("it has more than {FILES_MAX} files"));
+            return Err(unreadable(top, &error));
+        }
+    }
+    found.sort();
+    Ok(found)
+}
+
+/// One file: its name, its directory, and where its lines begin.
+struct Source<'a> {
+    name: &'a str,
+    directory: &'a Path,
+    lines: Vec<usize>,
+}
+
+type Table<'a> = DeTable<'a>;
+type Item<'a> = Spanned<DeValue<'a>>;
+
+impl Source<'_> {
+    fn place(&self, at: usize) -> String {
+        format!("{}:{}", self.name, self.lines.partition_point(|start| *start <= at).max(1))
+    }
+
+    fn wrong(&self, at: usize, what: impl AsRef<str>, cause: impl Into<String>, fix: impl Into<String>) -> Failure {
+        let what = format!("{}: {}", self.place(at), what.as_ref());
+        Failure::new(Exit::Invalid, code::CONFIG_FILE, what, cause, fix)
+    }
+
+    fn unknown<'a>(&self, at: usize, key: &str, known: impl IntoIterator<Item = &'a str>, fix: &str) -> Failure {
+        let near = nearest(key, known).map(str::to_owned);
+        let cause = "no option of that name exists, or it makes no sense in a file";
+        self.wrong(at, format!("unknown key {key}"), cause, fix).with_suggestion(near.as_deref())
+    }
+
+    fn text(&self, item: &Item<'_>, key: &str) -> Result<String, Failure> {
+        match item.get_ref() {
+            DeValue::String(text) => Ok(text.to_string()),
+            _ => Err(self.wrong(item.span().start, format!("{key} is not a text"), "", format!("write {key} = \"…\""))),
+        }
+    }
+
+    /// A path beside the file.
+    fn path(&self, item: &Item<'_>, key: &str) -> Result<PathBuf, Failure> {
+        Ok(self.directory.join(self.text(item, key)?))
+    }
+
+    fn table<'a, 'b>(&self, item: &'a Item<'b>, title: &str) -> Result<&'a Table<'b>, Failure> {
+        match item.get_ref() {
+            DeValue::Table(table) => Ok(table),
+            _ => {
+                let fix = format!("write [{title}], and its keys in the lines below");
+                Err(self.wrong(item.span().start, format!("{title} is not a table"), "each object is a table", fix))
+            }
+        }
+    }
+}
+
+/// A text, number, truth value, date, or a list of these.
+fn plain(item: &DeValue<'_>) -> Option<Value> {
+    Some(match item {
+        DeValue::String(text) => text.as_ref().into(),
+        DeValue::Integer(number) if number.radix() == 10 => {
+            number.as_str().parse::<u64>().map_or_else(|_| number.as_str().into(), Value::from)
+        }
+        DeValue::Boolean(truth) => (*truth).into(),
+        DeValue::Datetime(time) => time.to_string().into(),
+        DeValue::Array(items) => items.iter().map(|item| plain(item.get_ref())).collect::<Option<Vec<_>>>()?.into(),
+        DeValue::Integer(_) | DeValue::Float(_) | DeValue::Table(_) => return None,
+    })
+}
+
+impl Files {
+    /// Adds the objects of one file.
+    pub(super) fn add(&mut self, name: &str, directory: &Path, text: &str) -> Result<(), Failure> {
+        let breaks = text.match_indices('\n').map(|(at, _)| at + 1);
+        let source = Source { name, directory, lines: std::iter::once(0).chain(breaks).collect() };
+        let document = DeTable::parse(text).map_err(|error| {
+            let at = error.span().map_or(0, |span| span.start);
+            source.wrong(at, "this is not TOML", error.message(), "texts are in quotes: comment = \"3rd floor\"")
+        })?;
+        for (word, item) in document.get_ref() {
+            let at = word.span().start;
+            let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.word() == word.get_ref().replace('-', "_")) else {
+                return Err(source.unknown(at, word.get_ref(), Kind::ALL.map(Kind::word), TABLES));
+            };
+            self.kinds.insert(kind);
+            let table = source.table(item, kind.word())?;
+            match kind {
+                Kind::Settings => {
+                    let fields = settings(&source, table)?;
+                    self.put(&source, at, (kind, String::new()), Object { fields, ..Object::default() })?;
+                }
+                Kind::ClientCa => {
+                    if let Some(fields) = client_ca(&source, table)? {
+                        self.put(&source, at, (kind, String::new()), Object { fields, ..Object::default() })?;
+                    }
+                }
+                Kind::Domain => {
+                    for (name, item) in table {
+                        let (name, fields) = domain(&source, name, item)?;
+                        self.put(&source, item.span().start, (kind, name), Object { fields, ..Object::default() })?;
+                    }
+                }
+                Kind::Certificate | Kind::Connector | Kind::Route | Kind::Credential => {
+                    for (key, item) in table {
+                        let (at, name) = (key.span().start, key.get_ref().as_ref());
+                        let table = source.table(item, &format!("{}.{name}", kind.word()))?;
+                        let name =
+                            if kind == Kind::Credential { Credential::canonical_user(name) } else { name.into() };
+                        let object = self.object(&source, at, &(kind, name.clone()), table)?;
+                        self.put(&source, at, (kind, name), object)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, source: &Source<'_>, at: usize, id: Id, object: Object) -> Result<(), Failure> {
+        if let Some(other) = self.objects.get(&id) {
+            let fix = "delete one of the two";
+            return Err(source.wrong(
+                at,
+                format!("{} is there twice", called(&id)),
+                format!("also in {}", other.place),
+                fix,
+            ));
+        }
+        self.objects.insert(id, Object { place: source.place(at), ..object });
+        Ok(())
+    }
+
+    fn object(&mut self, source: &Source<'_>, at: usize, id: &Id, table: &Table<'_>) -> Result<Object, Failure> {
+        let (kind, name) = id;
+        let mut object = Object::default();
+        let (mut certificate, mut private_key) = (None, None);
+        let has_oauth_secret = table.iter().any(|(key, _)| key.get_ref().replace('-', "_") == "oauth_secret_file");
+        let parser = fields::parser(*kind);
+        let known = parser.get_arguments().filter_map(clap::Arg::get_long).map(|long| long.replace('-', "_"));
+        let known: Vec<String> = known.filter(|key| !NOT_IN_FILES.contains(&key.as_str())).collect();
+        // Each with its place, for errors.
+        let mut typed: Vec<(usize, (String, Value))> = Vec::new();
+        for (key, item) in table {
+            let (at, word) = (key.span().start, key.get_ref().replace('-', "_"));
+            match (kind, word.as_str()) {
+                (Kind::Certificate, "cert") => certificate = Some(source.path(item, &word)?),
+                (Kind::Certificate, "key") => private_key = Some(source.path(item, &word)?),
+                (Kind::Certificate, _) => {
+                    return Err(source.unknown(at, &word, ["cert", "key"], "a certificate has cert and key"));
+                }
+                (Kind::Connector, "remote_ip_ranges" | "from") => {
+                    if !object.ranges.is_empty() {
+                        return Err(source.wrong(at, "from is remote_ip_ranges", "both are there", "delete one"));
+                    }
+                    self.ranges(source, item, &mut object)?;
+                }
+                (Kind::Credential, "password_file") | (Kind::Route, "auth_password_file" | "oauth_secret_file") => {
+                    object.password_file = Some(source.path(item, &word)?);
+                }
+                (Kind::Credential, "password") if matches!(item.get_ref(), DeValue::Boolean(_)) => {
+                    object.has_password = matches!(item.get_ref(), DeValue::Boolean(true));
+                }
+                (Kind::Credential, "scram") if matches!(item.get_ref(), DeValue::Boolean(_)) => {
+                    if matches!(item.get_ref(), DeValue::Boolean(true)) {
+                        object.fields.push((word, true.into()));
+                    }
+                }
+                (_, "password" | "auth_password") => {
+                    let file = if *kind == Kind::Route { "auth_password_file" } else { "password_file" };
+                    let fix = format!("write it into a file of its own, and here {file} = \"FILE\"");
+                    return Err(source.wrong(at, "a password does not belong here", "others read these files", fix));
+                }
+                (Kind::Route, "tls_ca_file") => {
+                    let path = source.path(item, &word)?.display().to_string();
+                    typed.push((at, (word, path.into())));
+                }
+                _ => {
+                    if fields::flag(&parser, &word).is_none() || NOT_IN_FILES.contains(&word.as_str()) {
+                        return Err(source.unknown(at, &word, known.iter().map(String::as_str), &help(*kind)));
+                    }
+                    let value = plain(item.get_ref()).ok_or_else(|| {
+                        source.wrong(
+                            at,
+                            format!("{word} has no value that it could have"),
+                            "",
+                            "write a text, or a list",
+                        )
+                    })?;
+                    if word == "expires" {
+                        expiry(source, at, &fields::text(&value))?;
+                    }
+                    typed.push((at, (word, value)));
+                }
+            }
+        }
+        object.certificate_files = match (certificate, private_key) {
+            (Some(certificate), Some(private_key)) => Some((certificate, private_key)),
+            (None, None) => None,
+            _ => {
+                return Err(source.wrong(
+                    at,
+                    "a certificate needs its key",
+                    "one of the two is missing",
+                    "add cert and key",
+                ));
+            }
+        };
+        let typed_fields: Fields = typed.iter().map(|(_, field)| field.clone()).collect();
+        let canonical = |fields: &Fields| match kind {
+            Kind::Connector => fields::connector(name, fields).map(|object| fields::of(*kind, &object)),
+            Kind::Route => fields::route(name, fields).map(|object| fields::of(*kind, &object)),
+            Kind::Credential => fields::credential(name, fields).map(|object| fields::of(*kind, &object)),
+            Kind::Settings | Kind::Domain | Kind::Certificate | Kind::ClientCa => Ok(Fields::new()),
+        };
+        let fields = canonical(&typed_fields).map_err(|failure| {
+            // One of them alone shows which it is, unless two contradict each other.
+            let alone = typed.iter().find_map(|(at, field)| Some((*at, canonical(&vec![field.clone()]).err()?)));
+            let (at, failure) = alone.unwrap_or((at, failure));
+            failure.in_file(&source.place(at), &help(*kind))
+        })?;
+        if has_oauth_secret && !fields.iter().any(|(key, _)| key == "oauth_client_id") {
+            let fix = "add oauth_client_id; in a key file of Google it is client_email";
+            return Err(source.wrong(at, "oauth_secret_file needs oauth_client_id", "it names the application", fix));
+        }
+        object.fields.splice(0..0, fields);
+        Ok(object)
+    }
+
+    /// The ranges of a connector: `"10.0.0.1"`, or `{ range = "10.0.0.1", note = "…" }`.
+    fn ranges(&mut self, source: &Source<'_>, item: &Item<'_>, object: &mut Object) -> Result<(), Failure> {
+        let alone = std::slice::from_ref(item);
+        let items: &[Item<'_>] = if let DeValue::Array(items) = item.get_ref() { items } else { alone };
+        for item in items {
+            let at = item.span().start;
+            let (texts, facts) = match item.get_ref() {
+                DeValue::String(text) => (text.to_string(), RangeFacts::default()),
+                DeValue::Table(table) => range(source, at, table)?,
+                _ => {
+                    let fix = "write \"10.0.0.1\", or { range = \"10.0.0.1\", note = \"printer\" }";
+                    return Err(source.wrong(at, "this is not a range", "", fix));
+                }
+            };
+            for text in texts.split(',').map(str::trim).filter(|text| !text.is_empty()) {
+                let parsed = RemoteIpRange::parse(text).map_err(|error| {
+                    source.wrong(at, "this is not a range", error.to_string(), "write an address, first-last or CIDR")
+                })?;
+                if parsed.host_bits_set {
+                    self.warnings.push(format!("{}: {text} means {}", source.place(at), parsed.range));
+                }
+                if object.ranges.insert(parsed.range, facts.clone()).is_some() {
+                    return Err(source.wrong(
+                        at,
+                        format!("{} is there twice", parsed.range),
+                        "",
+                        "delete one of the two",
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Where the keys of an object are explained.
+fn help(kind: Kind) -> String {
+    format!("the keys are the options of posthousectl {} create --help", kind.word())
+}
+
+fn range(source: &Source<'_>, at: usize, table: &Table<'_>) -> Result<(String, RangeFacts), Failure> {
+    let (mut range, mut facts) = (None, RangeFacts::default());
+    for (key, item) in table {
+        let word = key.get_ref().as_ref();
+        match word {
+            "range" => range = Some(source.text(item, word)?),
+            "note" => facts.note = source.text(item, word)?.trim().to_owned(),
+            "owner" => facts.owner = source.text(item, word)?.trim().to_owned(),
+            "ticket" => facts.ticket = source.text(item, word)?.trim().to_owned(),
+            "expires" => {
+                let text = fields::text(&plain(item.get_ref()).unwrap_or_default());
+                facts.expires = expiry(source, item.span().start, &text)?;
+            }
+            _ => {
+                let known = ["range", "note", "owner", "ticket", "expires"];
+                let fix = "a range has range, note, owner, ticket and expires";
+                return Err(source.unknown(key.span().start, word, known, fix));
+            }
+        }
+    }
+    match range {
+        Some(range) => Ok((range, facts)),
+        None => Err(source.wrong(at, "the range is missing", "", "write { range = \"10.0.0.1\", note = \"printer\" }")),
+    }
+}
+
+/// A time, or `None` for never. A time from now would begin again each time that the file is applied.
+fn expiry(source: &Source<'_>, at: usize, text: &str) -> Result<Option<jiff::Timestamp>, Failure> {
+    match parse::expiry(text) {
+        Ok(Expiry::Never) => Ok(None),
+        Ok(Expiry::At(time)) => Ok(Some(time)),
+        Ok(Expiry::After(_)) => {
+            let cause = "a time from now would begin again each time that the file is applied";
+            Err(source.wrong(at, "expires is not a date", cause, "write a date, such as expires = \"2027-12-31\""))
+        }
+        Err(cause) => Err(source.wrong(at, "expires is not a date", cause, "write expires = \"2027-12-31\"")),
+    }
+}
+
+/// The settings as the cluster spells them. Those with their default value are kept: they replace another one.
+fn settings(source: &Source<'_>, table: &Table<'_>) -> Result<Fields, Failure> {
+    let mut fields = Fields::new();
+    for (key, item) in table {
+        let (at, word) = (key.span().start, key.get_ref().replace('-', "_"));
+        let Some(setting) = SettingKey::find(&word) else {
+            return Err(source.unknown(at, &word, SETTING_KEYS.iter().map(|setting| setting.name), SETTINGS_LIST));
+        };
+        let text = plain(item.get_ref()).map(|value| fields::text(&value)).unwrap_or_default();
+        let mut parsed = Settings::default();
+        setting
+            .set(&mut parsed, &text)
+            .map_err(|cause| source.wrong(at, format!("{word} is not valid"), cause, SETTINGS_LIST))?;
+        fields.push((word, setting.value(&parsed).into()));
+    }
+    Ok(fields)
+}
+
+/// `"*.corp.example" = "internal_relay"`: the name without `*.`, and the fields.
+fn domain(
+    source: &Source<'_>,
+    key: &Spanned<toml::de::DeString<'_>>,
+    item: &Item<'_>,
+) -> Result<(String, Fields), Failure> {
+    let at = key.span().start;
+    let name: RecipientDomainPattern = key.get_ref().parse().map_err(|_| {
+        let what = format!("{} is not a domain", key.get_ref());
+        source.wrong(at, what, "", "write \"corp.example\" = \"authoritative\", with the quotes")
+    })?;
+    let wrong = |cause: String| {
+        let fix = "write authoritative, internal_relay or external_relay";
+        source.wrong(at, format!("the type of {name} is not valid"), cause, fix)
+    };
+    let DeValue::String(kind) = item.get_ref() else { return Err(wrong("it is not a text".to_owned())) };
+    let kind: DomainKind =
+        kind.parse().map_err(|error: posthouse_policy::connector::UnknownWord| wrong(error.to_string()))?;
+    Ok(domain_fields(&name.to_string(), &kind.to_string()))
+}
+
+/// Id and fields of an accepted domain.
+pub(super) fn domain_fields(name: &str, kind: &str) -> (String, Fields) {
+    let fields = vec![("name".to_owned(), name.into()), ("type".to_owned(), kind.into())];
+    (name.trim_start_matches("*.").to_owned(), fields)
+}
+
+fn client_ca(source: &Source<'_>, table: &Table<'_>) -> Result<Option<Fields>, Failure> {
+    let mut found = None;
+    for (key, item) in table {
+        let pem = match key.get_ref().as_ref() {
+            "pem" => source.text(item, "pem")?,
+            "cert" => crate::commands::tls::pem_file::certificates(&source.path(item, "cert")?)?,
+            other => return Err(source.unknown(key.span().start, other, ["cert", "pem"], "client_ca has cert or pem")),
+        };
+        found = Some(vec![("pem".to_owned(), pem.trim().into())]);
+    }
+    Ok(found)
+}

@@ -1,0 +1,151 @@
+//! Prints what a plan would change: `+` created, `-` deleted, `~` changed, with the keys that differ.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+
+use posthouse_proto::v1::{ReadUsageRequest, UsedRange};
+use serde_json::{Map, Value, json};
+
+use super::plan::{Difference, Plan, Planned, RANGES};
+use super::trial::Tried;
+use super::{Kind, called};
+use crate::client::Client;
+use crate::commands::connector::wizard::quoted;
+use crate::output::{ago, or_dash};
+use crate::parse::grouped;
+
+/// Ranges shown of one object; the others are counted.
+const RANGES_SHOWN: usize = 20;
+/// Deleted objects and ranges whose last use is looked up.
+const LOOKED_UP_MAX: usize = 1_000;
+
+/// Finds out when what would be deleted was last used. If nodes do not answer, it stays unknown.
+pub(super) async fn find_last_use(client: &mut Client, plan: &mut Plan) {
+    let mut request = ReadUsageRequest::default();
+    let (mut connectors, mut ranges, mut credentials) = (Vec::new(), Vec::new(), Vec::new());
+    for object in &mut plan.objects {
+        let Planned { id: (kind, name), change, differences, last_seen, .. } = object;
+        match (kind, *change) {
+            (Kind::Connector, "deleted") => {
+                request.connectors.push(name.clone());
+                connectors.push(last_seen);
+            }
+            (Kind::Credential, "deleted") => {
+                request.credentials.push(name.clone());
+                credentials.push(last_seen);
+            }
+            _ => {
+                for removed in differences.iter_mut().filter(|one| one.field == RANGES && one.after.is_empty()) {
+                    let range = removed.before.split(' ').next().unwrap_or_default().to_owned();
+                    request.ranges.push(UsedRange { connector: name.clone(), range });
+                    ranges.push(&mut removed.last_seen);
+                }
+            }
+        }
+    }
+    // The answer counts them in this order.
+    let mut wanted: Vec<&mut Option<String>> = connectors.into_iter().chain(ranges).chain(credentials).collect();
+    if wanted.is_empty() || wanted.len() > LOOKED_UP_MAX {
+        return;
+    }
+    let Ok(reply) = client.read(async |mut admin| admin.read_usage(request.clone()).await).await else { return };
+    if reply.usage.is_none_or(|scope| scope.unreachable.is_empty()) {
+        wanted.iter_mut().for_each(|last_seen| **last_seen = Some(String::new()));
+    }
+    for row in reply.rows {
+        let time = jiff::Timestamp::from_millisecond(row.last_ms).map(|time| time.to_string());
+        if let (Some(last_seen), Ok(time)) = (wanted.get_mut(row.index as usize), time) {
+            **last_seen = Some(time);
+        }
+    }
+}
+
+/// The differences for people.
+pub(super) fn text(plan: &Plan) -> String {
+    let mut text = String::new();
+    for object in &plan.objects {
+        let mark = match object.change {
+            "created" => '+',
+            "deleted" => '-',
+            _ => '~',
+        };
+        let _ = writeln!(text, "{mark} {}{}", called(&object.id), used(object.last_seen.as_deref()));
+        if object.change == "changed" {
+            text.push_str(&fields(&object.differences));
+        }
+    }
+    text
+}
+
+fn fields(differences: &[Difference]) -> String {
+    let width = differences.iter().map(|one| one.field.chars().count()).max().unwrap_or_default();
+    let (ranges, others): (Vec<_>, Vec<_>) = differences.iter().partition(|one| one.field == RANGES);
+    let mut text = String::new();
+    for Difference { field, before, after, .. } in others {
+        let _ = writeln!(text, "    {field:<width$}   {} -> {}", or_dash(before), or_dash(after));
+    }
+    for (index, range) in ranges.iter().take(RANGES_SHOWN).enumerate() {
+        let field = if index == 0 { RANGES } else { "" };
+        let change = match (range.before.as_str(), range.after.as_str()) {
+            ("", added) => format!("+ {added}"),
+            (removed, "") => format!("- {removed}{}", used(range.last_seen.as_deref())),
+            (before, after) => format!("~ {before} -> {after}"),
+        };
+        let _ = writeln!(text, "    {field:<width$}   {change}");
+    }
+    if ranges.len() > RANGES_SHOWN {
+        let _ = writeln!(text, "    {:<width$}   and {} more", "", grouped((ranges.len() - RANGES_SHOWN) as u64));
+    }
+    text
+}
+
+fn used(last_seen: Option<&str>) -> String {
+    match last_seen {
+        None => String::new(),
+        Some("") => "   never used".to_owned(),
+        Some(time) => format!("   last used {}", ago(time)),
+    }
+}
+
+/// `1 to change, 1 to create, none to delete`.
+pub(super) fn counts(plan: &Plan) -> String {
+    let count = |change: &str| match plan.objects.iter().filter(|object| object.change == change).count() {
+        0 => "none".to_owned(),
+        count => count.to_string(),
+    };
+    format!("{} to change, {} to create, {} to delete", count("changed"), count("created"), count("deleted"))
+}
+
+/// What stays although the files lack it.
+pub(super) fn left(plan: &Plan) -> Option<String> {
+    const SHOWN: usize = 5;
+    let names = plan.left.iter().take(SHOWN).cloned().collect::<Vec<_>>().join(", ");
+    let more = match plan.left.len().saturating_sub(SHOWN) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    (!plan.left.is_empty()).then(|| format!("only in the cluster, and left there: {names}{more}; --prune deletes them"))
+}
+
+/// The command line options that name the files.
+pub(super) fn options(files: &[PathBuf]) -> String {
+    files.iter().map(|file| format!("-f {}", quoted(&file.display().to_string()))).collect::<Vec<_>>().join(" ")
+}
+
+/// The differences for programs, as in `history diff`.
+pub(super) fn json(plan: &Plan, tried: &Tried) -> Map<String, Value> {
+    let name = |(kind, name): &super::Id| format!("{}/{name}", kind.word()).trim_end_matches('/').to_owned();
+    let objects = plan.objects.iter().map(|object| {
+        json!({"object": name(&object.id), "change": object.change, "fields": object.differences,
+               "last_seen": object.last_seen})
+    });
+    let refused = tried.refused.iter().map(|(id, problem)| {
+        json!({"object": name(id), "code": problem.code, "message": problem.message, "cause": problem.cause,
+               "fix": problem.fix})
+    });
+    Map::from_iter([
+        ("objects".to_owned(), objects.collect()),
+        ("left".to_owned(), json!(plan.left)),
+        ("refused".to_owned(), refused.collect()),
+    ])
+}
