@@ -27,8 +27,8 @@ use tonic::transport::{Channel, Server};
 use tonic::{Code, Request, Response, Status};
 
 use super::cluster::ca_sha256;
-use super::queue::ask_all;
-use super::resend::send_next;
+use super::messages::queue::ask_all;
+use super::messages::resend::send_next;
 use super::{
     AdminService, Context, ContextSlot, FrontLinkService, FrontReports, JoinService, LastBackup, PushedReadiness,
     SeenIdentities, serve_tls,
@@ -39,21 +39,21 @@ use crate::pki::{
     Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, IssuedKey, PeerIdentity, PeerInfo, Redacted,
     chain_public_key, sha256_hex,
 };
-use crate::protocol_log::LiveLog;
 use crate::queue::{DkimKeys, NodeFacts, QueueDeps, QueueError, QueueManager, QueueSettings};
 use crate::raft::fixtures::{CLUSTER, command, init_cluster};
 use crate::raft::{
     ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, HEARTBEAT, LocalFacts, LogLimits, RaftHandle, RaftOptions,
 };
-use crate::refusals::Refusals;
-use crate::sessions::Sessions;
+use crate::records::protocol_log::LiveLog;
+use crate::records::refusals::Refusals;
+use crate::records::sessions::Sessions;
+use crate::records::usage::UsageTracker;
 use crate::shadow::{Lease, ShadowDeps, Shadows};
 use crate::spool::{
     CHUNK_BYTES, MessageUpdate, NewMessage, RecipientOutcome, RecipientState, RetentionLimits, Spool, TrackingFilter,
     TrackingLimits,
 };
 use crate::tls::{Dialer, FailedHandshakes, join_channel, member_server_config};
-use crate::usage::UsageTracker;
 
 const TOKEN: &str = "token";
 const SECRET: &str = "secret";

@@ -6,17 +6,17 @@ use std::sync::{Arc, OnceLock};
 use posthouse_policy::state::StateView;
 use posthouse_runtime::shutdown::Scope;
 
-use super::backup::LastBackup;
+use super::cluster::backup::LastBackup;
 use crate::pki::DataKey;
-use crate::protocol_log::LiveLog;
 use crate::queue::QueueHandle;
 use crate::raft::{LocalFacts, RaftHandle};
-use crate::refusals::Refusals;
-use crate::sessions::Sessions;
+use crate::records::protocol_log::LiveLog;
+use crate::records::refusals::Refusals;
+use crate::records::sessions::Sessions;
+use crate::records::usage::UsageTracker;
 use crate::shadow::Shadows;
 use crate::spool::Spool;
 use crate::tls::{Dialer, FailedHandshakes};
-use crate::usage::UsageTracker;
 
 pub struct Context {
     /// Proposes changes and has the replicated state.

@@ -3,75 +3,35 @@
 
 #[cfg(test)]
 mod access_tests;
-mod address_names;
-mod administrators;
-mod allowlist;
-mod authority;
-mod backup;
-mod changes;
-mod clocks;
 mod cluster;
-mod connector;
-mod connector_fields;
+mod config;
 mod context;
 mod convert;
-mod copies;
-mod credential;
-mod dialogue;
-mod divergence;
-mod dkim;
-mod domain;
-mod expiry;
-mod explain;
-mod explain_session;
-mod front_link;
-mod fronts;
-mod history;
 pub mod http;
-mod join;
-mod learned;
-mod local;
-mod log;
-mod members;
-mod password_advice;
+mod messages;
 mod peers;
 mod problem;
-mod public_suffix;
-mod quarantine;
-mod queue;
-mod queue_export;
-mod queue_rules;
-mod queue_view;
-mod refusals;
-mod resend;
-mod restore;
+mod records;
 mod rights;
-mod route;
-mod route_login;
 mod rpc;
 mod service;
-mod sessions;
-mod tls;
-mod tracking;
-mod upgrade;
-mod usage;
-mod waiting;
+mod status;
 mod write;
 
 use posthouse_proto::problem::Exit;
 
-pub use backup::{Backup, LastBackup};
+pub use cluster::backup::{Backup, LastBackup};
+pub use cluster::front_link::{FrontLinkService, PushedReadiness, ReadinessWatch};
+pub use cluster::fronts::FrontReports;
+pub use cluster::join::JoinService;
+pub use cluster::local::{Lifecycle, LocalService};
 pub use context::{Context, ContextSlot};
-pub use copies::{CopyReport, watch_copies};
-pub use divergence::{STATE_DIFFERS, watch as watch_divergence};
-pub use expiry::{SeenIdentities, publish_certificate_expiry};
-pub use front_link::{FrontLinkService, PushedReadiness, ReadinessWatch};
-pub use fronts::FrontReports;
-pub use join::JoinService;
-pub use local::{Lifecycle, LocalService};
 pub(crate) use problem::carried;
 pub use rpc::{bind_local, peer, serve_local, serve_tls};
 pub use service::AdminService;
+pub use status::copies::{CopyReport, watch_copies};
+pub use status::divergence::{STATE_DIFFERS, watch as watch_divergence};
+pub use status::expiry::{SeenIdentities, publish_certificate_expiry};
 
 /// Makes the status of a failed call from exit code, stable code, and what failed, why, and how to fix it.
 #[must_use]

@@ -57,7 +57,8 @@ impl Admin for AdminService {
         request: Request<v1::ClusterStatusRequest>,
     ) -> Result<Response<v1::ClusterStatusReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        let (mut reply, waiting) = tokio::join!(super::cluster::status(&context), super::waiting::warnings(&context));
+        let (mut reply, waiting) =
+            tokio::join!(super::cluster::status(&context), super::status::waiting::warnings(&context));
         reply.warnings.extend(waiting);
         Ok(Response::new(reply))
     }
@@ -103,12 +104,12 @@ impl Admin for AdminService {
 
     async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::members::remove(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::cluster::members::remove(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn set_node(&self, request: Request<v1::SetNodeRequest>) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::members::set(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::cluster::members::set(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn finish_upgrade(
@@ -116,7 +117,7 @@ impl Admin for AdminService {
         request: Request<v1::FinishUpgradeRequest>,
     ) -> Result<Response<v1::FinishUpgradeReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::upgrade::finish(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::cluster::upgrade::finish(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn rotate_authority(
@@ -124,7 +125,7 @@ impl Admin for AdminService {
         request: Request<v1::RotateAuthorityRequest>,
     ) -> Result<Response<v1::RotateAuthorityReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::authority::rotate(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::cluster::authority::rotate(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn renew_certificate(
@@ -134,7 +135,7 @@ impl Admin for AdminService {
         let (context, actor) = self.open(&request, Right::View)?;
         let (peer, certificate_pem) = (peer(&request), &request.get_ref().certificate_pem);
         let (chain_pem, ca_pem) =
-            super::authority::renew(&context, &peer, certificate_pem, IdentityRole::Admin, &actor.who)?;
+            super::cluster::authority::renew(&context, &peer, certificate_pem, IdentityRole::Admin, &actor.who)?;
         Ok(Response::new(v1::RenewCertificateReply { chain_pem, ca_pem }))
     }
 
@@ -146,7 +147,7 @@ impl Admin for AdminService {
         if !actor.is_member {
             return Err(reject("PH-AUTH-001", "not permitted", "only members give each other data keys"));
         }
-        super::authority::add_data_key(&context, request.get_ref()).await?;
+        super::cluster::authority::add_data_key(&context, request.get_ref()).await?;
         Ok(Response::new(v1::AddDataKeyReply {}))
     }
 
@@ -155,7 +156,7 @@ impl Admin for AdminService {
         request: Request<v1::CreateBackupRequest>,
     ) -> Result<Response<v1::CreateBackupReply>, Status> {
         let (context, _) = self.open(&request, Right::Administer)?;
-        super::backup::create(&context, request.into_inner()).await.map(Response::new)
+        super::cluster::backup::create(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn put_administrator(
@@ -163,7 +164,7 @@ impl Admin for AdminService {
         request: Request<v1::PutAdministratorRequest>,
     ) -> Result<Response<v1::PutAdministratorReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::administrators::put(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::cluster::administrators::put(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_administrator(
@@ -181,7 +182,7 @@ impl Admin for AdminService {
         request: Request<v1::ListRequest>,
     ) -> Result<Response<v1::ListAdministratorsReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        Ok(Response::new(super::administrators::list(&context)))
+        Ok(Response::new(super::cluster::administrators::list(&context)))
     }
 
     async fn put_connector(
@@ -189,7 +190,7 @@ impl Admin for AdminService {
         request: Request<v1::PutConnectorRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::connector::put(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::config::connector::put(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_connector(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
@@ -204,7 +205,7 @@ impl Admin for AdminService {
         request: Request<v1::ListRequest>,
     ) -> Result<Response<v1::ListConnectorsReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        Ok(Response::new(super::connector::list(&context, request.get_ref()).await))
+        Ok(Response::new(super::config::connector::list(&context, request.get_ref()).await))
     }
 
     async fn add_allowlist_entries(
@@ -212,7 +213,7 @@ impl Admin for AdminService {
         request: Request<v1::AddAllowlistEntriesRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::allowlist::add(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::config::allowlist::add(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn remove_allowlist_entries(
@@ -220,7 +221,7 @@ impl Admin for AdminService {
         request: Request<v1::RemoveAllowlistEntriesRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::allowlist::remove(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::config::allowlist::remove(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_allowlist_entries(
@@ -229,9 +230,10 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::ListAllowlistEntriesReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
         let request = request.into_inner();
-        let mut reply = super::allowlist::list(&context.view(), &request)?;
+        let mut reply = super::config::allowlist::list(&context.view(), &request)?;
         if request.with_usage {
-            reply.usage = Some(super::usage::of_entries(&context, &mut reply.entries, &request.without).await?);
+            reply.usage =
+                Some(super::records::usage::of_entries(&context, &mut reply.entries, &request.without).await?);
         }
         Ok(Response::new(reply))
     }
@@ -241,7 +243,7 @@ impl Admin for AdminService {
         request: Request<v1::LintAllowlistRequest>,
     ) -> Result<Response<v1::LintAllowlistReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::allowlist::lint(&context, request.get_ref()).await.map(Response::new)
+        super::config::allowlist::lint(&context, request.get_ref()).await.map(Response::new)
     }
 
     async fn connector_overlaps(
@@ -249,17 +251,17 @@ impl Admin for AdminService {
         request: Request<v1::ConnectorOverlapsRequest>,
     ) -> Result<Response<v1::ConnectorOverlapsReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        Ok(Response::new(super::allowlist::overlaps(&context.view())))
+        Ok(Response::new(super::config::allowlist::overlaps(&context.view())))
     }
 
     async fn put_domain(&self, request: Request<v1::PutDomainRequest>) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::domain::put(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::config::domain::put(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_domain(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::domain::delete(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::config::domain::delete(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_domains(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListDomainsReply>, Status> {
@@ -271,7 +273,7 @@ impl Admin for AdminService {
 
     async fn put_route(&self, request: Request<v1::PutRouteRequest>) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::route::put(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::config::route::put(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_route(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
@@ -284,13 +286,13 @@ impl Admin for AdminService {
     async fn list_routes(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListRoutesReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
         let view = context.view();
-        let routes = view.state.routes.values().map(super::route::route_out).collect();
+        let routes = view.state.routes.values().map(super::config::route::route_out).collect();
         Ok(Response::new(v1::ListRoutesReply { routes, revision: view.revision }))
     }
 
     async fn test_route(&self, request: Request<v1::TestRouteRequest>) -> Result<Response<v1::TestRouteReply>, Status> {
         let (context, _) = self.open(&request, Right::operate_if(request.get_ref().connect))?;
-        Ok(Response::new(super::route::test(&context, request.into_inner()).await?))
+        Ok(Response::new(super::config::route::test(&context, request.into_inner()).await?))
     }
 
     async fn list_learned_refusals(
@@ -298,7 +300,7 @@ impl Admin for AdminService {
         request: Request<v1::ListLearnedRefusalsRequest>,
     ) -> Result<Response<v1::ListLearnedRefusalsReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::learned::list(&context, request.into_inner()).await.map(Response::new)
+        super::messages::learned::list(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn forget_learned_refusals(
@@ -306,7 +308,7 @@ impl Admin for AdminService {
         request: Request<v1::ForgetLearnedRefusalsRequest>,
     ) -> Result<Response<v1::ForgetLearnedRefusalsReply>, Status> {
         let (context, _) = self.open(&request, Right::Operate)?;
-        super::learned::forget(&context, request.into_inner()).await.map(Response::new)
+        super::messages::learned::forget(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn add_dkim_key(
@@ -314,7 +316,7 @@ impl Admin for AdminService {
         request: Request<v1::AddDkimKeyRequest>,
     ) -> Result<Response<v1::AddDkimKeyReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::dkim::add(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::config::dkim::add(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn finish_dkim_rotation(
@@ -322,7 +324,7 @@ impl Admin for AdminService {
         request: Request<v1::FinishDkimRotationRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::dkim::finish_rotation(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::config::dkim::finish_rotation(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_dkim_key(
@@ -330,7 +332,7 @@ impl Admin for AdminService {
         request: Request<v1::DeleteDkimKeyRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::dkim::delete(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::config::dkim::delete(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_dkim_keys(
@@ -339,7 +341,7 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::ListDkimKeysReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
         let view = context.view();
-        Ok(Response::new(super::dkim::list(&view.state, view.revision)))
+        Ok(Response::new(super::config::dkim::list(&view.state, view.revision)))
     }
 
     async fn check_dkim_keys(
@@ -347,7 +349,7 @@ impl Admin for AdminService {
         request: Request<v1::CheckDkimKeysRequest>,
     ) -> Result<Response<v1::CheckDkimKeysReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::dkim::check(&context, request.into_inner()).await.map(Response::new)
+        super::config::dkim::check(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn put_credential(
@@ -355,7 +357,7 @@ impl Admin for AdminService {
         request: Request<v1::PutCredentialRequest>,
     ) -> Result<Response<v1::PutCredentialReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::credential::put(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::config::credential::put(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn test_credential(
@@ -363,7 +365,7 @@ impl Admin for AdminService {
         request: Request<v1::TestCredentialRequest>,
     ) -> Result<Response<v1::TestCredentialReply>, Status> {
         let (context, _) = self.open(&request, Right::Operate)?;
-        super::credential::test(&context, request.into_inner()).await.map(Response::new)
+        super::config::credential::test(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_credential(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
@@ -382,7 +384,7 @@ impl Admin for AdminService {
         let credentials = view.state.credentials.values().map(|found| convert::credential_out(found, now_ms));
         let mut credentials: Vec<v1::Credential> = credentials.collect();
         let usage = match request.get_ref().with_usage {
-            true => Some(super::usage::of_credentials(&context, &mut credentials).await),
+            true => Some(super::records::usage::of_credentials(&context, &mut credentials).await),
             false => None,
         };
         Ok(Response::new(v1::ListCredentialsReply { credentials, revision: view.revision, usage }))
@@ -393,7 +395,7 @@ impl Admin for AdminService {
         request: Request<v1::ListRequest>,
     ) -> Result<Response<v1::ListCertificatesReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        Ok(Response::new(super::tls::list(&context.view())))
+        Ok(Response::new(super::config::tls::list(&context.view())))
     }
 
     async fn import_certificate(
@@ -401,7 +403,7 @@ impl Admin for AdminService {
         request: Request<v1::ImportCertificateRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::tls::import(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::config::tls::import(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn issue_certificate(
@@ -409,7 +411,7 @@ impl Admin for AdminService {
         request: Request<v1::IssueCertificateRequest>,
     ) -> Result<Response<v1::IssueCertificateReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::tls::issue(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::config::tls::issue(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_certificate(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
@@ -424,7 +426,7 @@ impl Admin for AdminService {
         request: Request<v1::PutClientAuthoritiesRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::tls::put_client_authorities(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::config::tls::put_client_authorities(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_failed_handshakes(
@@ -432,12 +434,14 @@ impl Admin for AdminService {
         request: Request<v1::ListFailedHandshakesRequest>,
     ) -> Result<Response<v1::ListFailedHandshakesReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        Ok(Response::new(super::tls::failed_handshakes(&context, request.into_inner()).await))
+        Ok(Response::new(super::config::tls::failed_handshakes(&context, request.into_inner()).await))
     }
 
     async fn list_fronts(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListFrontsReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        Ok(Response::new(v1::ListFrontsReply { fronts: super::fronts::list(&context.view(), &context.fronts) }))
+        Ok(Response::new(v1::ListFrontsReply {
+            fronts: super::cluster::fronts::list(&context.view(), &context.fronts),
+        }))
     }
 
     async fn set_front_state(
@@ -445,7 +449,7 @@ impl Admin for AdminService {
         request: Request<v1::SetFrontStateRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::fronts::set_state(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::cluster::fronts::set_state(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn rotate_front_key(
@@ -453,7 +457,7 @@ impl Admin for AdminService {
         request: Request<v1::RotateFrontKeyRequest>,
     ) -> Result<Response<v1::RotateFrontKeyReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        super::fronts::rotate_key(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::cluster::fronts::rotate_key(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn set_node_weight(
@@ -485,7 +489,7 @@ impl Admin for AdminService {
         let (context, actor) = self.open(&request, Right::Administer)?;
         let v1::SetSettingsRequest { values, options } = request.into_inner();
         convert::check_postmaster(&context.view(), &values)?;
-        let warnings = super::address_names::change_warnings(&context.view().state, &values);
+        let warnings = super::status::address_names::change_warnings(&context.view().state, &values);
         let values = values.into_iter().map(|one| (one.key, one.value)).collect();
         let change = Change::SetSettings { values };
         Ok(Response::new(write(&context, &actor, options, change, warnings).await?))
@@ -501,7 +505,7 @@ impl Admin for AdminService {
 
     async fn explain_ip(&self, request: Request<v1::ExplainIpRequest>) -> Result<Response<v1::ExplainIpReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::learned::explain(&context, request.into_inner()).await.map(Response::new)
+        super::messages::learned::explain(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn queue_summary(
@@ -509,17 +513,19 @@ impl Admin for AdminService {
         request: Request<v1::QueueRequest>,
     ) -> Result<Response<v1::QueueSummaryReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::queue::summary(&context, request.into_inner()).await.map(Response::new)
+        super::messages::queue::summary(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn queue_list(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueListReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::queue::list(&context, request.into_inner()).await.map(Response::new)
+        super::messages::queue::list(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn queue_retry(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::queue::change(&context, &actor, request.into_inner(), super::queue::Verb::Retry).await.map(Response::new)
+        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Retry)
+            .await
+            .map(Response::new)
     }
 
     async fn queue_shape(
@@ -527,27 +533,27 @@ impl Admin for AdminService {
         request: Request<v1::QueueShapeRequest>,
     ) -> Result<Response<v1::QueueShapeReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::queue_view::shape(&context, request.into_inner()).await.map(Response::new)
+        super::messages::queue_view::shape(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn queue_show(&self, request: Request<v1::QueueShowRequest>) -> Result<Response<v1::QueueShowReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::queue_view::show(&context, request.into_inner()).await.map(Response::new)
+        super::messages::queue_view::show(&context, request.into_inner()).await.map(Response::new)
     }
 
-    type QueueReadStream = super::queue_export::Parts;
+    type QueueReadStream = super::messages::queue_export::Parts;
 
     async fn queue_read(
         &self,
         request: Request<v1::QueueReadRequest>,
     ) -> Result<Response<Self::QueueReadStream>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::queue_export::read(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::messages::queue_export::read(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn queue_bounce(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::queue::change(&context, &actor, request.into_inner(), super::queue::Verb::Bounce)
+        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Bounce)
             .await
             .map(Response::new)
     }
@@ -557,7 +563,7 @@ impl Admin for AdminService {
         request: Request<v1::QueueRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::queue::change(&context, &actor, request.into_inner(), super::queue::Verb::Redirect)
+        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Redirect)
             .await
             .map(Response::new)
     }
@@ -567,7 +573,7 @@ impl Admin for AdminService {
         request: Request<v1::QuarantineRequest>,
     ) -> Result<Response<v1::QuarantineReply>, Status> {
         let (context, actor) = self.open(&request, Right::operate_if(!request.get_ref().verb.is_empty()))?;
-        super::quarantine::decide(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::messages::quarantine::decide(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn add_queue_rule(
@@ -575,12 +581,12 @@ impl Admin for AdminService {
         request: Request<v1::AddQueueRuleRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::queue_rules::add(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::messages::queue_rules::add(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn cancel_queue_rule(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::queue_rules::cancel(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::messages::queue_rules::cancel(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_queue_rules(
@@ -588,12 +594,14 @@ impl Admin for AdminService {
         request: Request<v1::ListRequest>,
     ) -> Result<Response<v1::ListQueueRulesReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        Ok(Response::new(super::queue_rules::list(&context.view())))
+        Ok(Response::new(super::messages::queue_rules::list(&context.view())))
     }
 
     async fn queue_hold(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::queue::change(&context, &actor, request.into_inner(), super::queue::Verb::Hold).await.map(Response::new)
+        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Hold)
+            .await
+            .map(Response::new)
     }
 
     async fn queue_release(
@@ -601,14 +609,14 @@ impl Admin for AdminService {
         request: Request<v1::QueueRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::queue::change(&context, &actor, request.into_inner(), super::queue::Verb::Release)
+        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Release)
             .await
             .map(Response::new)
     }
 
     async fn queue_delete(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::queue::change(&context, &actor, request.into_inner(), super::queue::Verb::Delete)
+        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Delete)
             .await
             .map(Response::new)
     }
@@ -618,27 +626,27 @@ impl Admin for AdminService {
         request: Request<v1::ListLenienciesRequest>,
     ) -> Result<Response<v1::ListLenienciesReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::usage::leniencies(&context, request.into_inner()).await.map(Response::new)
+        super::records::usage::leniencies(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn read_log(&self, request: Request<v1::ReadLogRequest>) -> Result<Response<v1::ReadLogReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::log::read(&context, request.into_inner()).await.map(Response::new)
+        super::records::log::read(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn read_usage(&self, request: Request<v1::ReadUsageRequest>) -> Result<Response<v1::ReadUsageReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::usage::read(&context, request.into_inner()).await.map(Response::new)
+        super::records::usage::read(&context, request.into_inner()).await.map(Response::new)
     }
 
-    type LogSessionStream = super::dialogue::Lines;
+    type LogSessionStream = super::records::dialogue::Lines;
 
     async fn log_session(
         &self,
         request: Request<v1::LogSessionRequest>,
     ) -> Result<Response<Self::LogSessionStream>, Status> {
         let (context, _) = self.open(&request, Right::Operate)?;
-        super::dialogue::listen(&context, request.into_inner()).map(Response::new)
+        super::records::dialogue::listen(&context, request.into_inner()).map(Response::new)
     }
 
     async fn session_list(
@@ -646,7 +654,7 @@ impl Admin for AdminService {
         request: Request<v1::SessionRequest>,
     ) -> Result<Response<v1::SessionListReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::sessions::list(&context, request.into_inner()).await.map(Response::new)
+        super::records::sessions::list(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn session_kill(
@@ -654,7 +662,7 @@ impl Admin for AdminService {
         request: Request<v1::SessionRequest>,
     ) -> Result<Response<v1::SessionKillReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::sessions::kill(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::records::sessions::kill(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_refusals(
@@ -662,7 +670,7 @@ impl Admin for AdminService {
         request: Request<v1::ListRefusalsRequest>,
     ) -> Result<Response<v1::ListRefusalsReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::refusals::list(&context, request.into_inner()).await.map(Response::new)
+        super::records::refusals::list(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn message_trace(
@@ -670,7 +678,7 @@ impl Admin for AdminService {
         request: Request<v1::MessageTraceRequest>,
     ) -> Result<Response<v1::MessageTraceReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::tracking::trace(&context, request.into_inner()).await.map(Response::new)
+        super::messages::tracking::trace(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn message_export(
@@ -678,7 +686,7 @@ impl Admin for AdminService {
         request: Request<v1::MessageExportRequest>,
     ) -> Result<Response<v1::MessageExportReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::tracking::export(&context, request.into_inner()).await.map(Response::new)
+        super::messages::tracking::export(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn message_resend(
@@ -686,12 +694,12 @@ impl Admin for AdminService {
         request: Request<v1::MessageResendRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::resend::resend(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::messages::resend::resend(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_audit(&self, request: Request<v1::ListAuditRequest>) -> Result<Response<v1::ListAuditReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        Ok(Response::new(super::history::list(&context.view().state, request.get_ref())))
+        Ok(Response::new(super::config::history::list(&context.view().state, request.get_ref())))
     }
 
     async fn history_diff(
@@ -699,7 +707,7 @@ impl Admin for AdminService {
         request: Request<v1::HistoryDiffRequest>,
     ) -> Result<Response<v1::HistoryDiffReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        super::history::diff(&context.view(), request.get_ref()).map(Response::new)
+        super::config::history::diff(&context.view(), request.get_ref()).map(Response::new)
     }
 
     async fn rollback(&self, request: Request<v1::RollbackRequest>) -> Result<Response<v1::WriteReply>, Status> {
@@ -714,7 +722,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ChangeConfigurationRequest>,
     ) -> Result<Response<v1::ChangeConfigurationReply>, Status> {
-        let (context, actor) = self.open(&request, super::changes::right_for(request.get_ref()))?;
-        super::changes::change(&context, actor, request.into_inner()).await.map(Response::new)
+        let (context, actor) = self.open(&request, super::config::changes::right_for(request.get_ref()))?;
+        super::config::changes::change(&context, actor, request.into_inner()).await.map(Response::new)
     }
 }

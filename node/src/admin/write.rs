@@ -83,7 +83,7 @@ pub(super) async fn write(
         change,
     };
     if matches!(command.change, Change::Rollback { .. }) && !command.accept_risk {
-        super::public_suffix::check_rollback(&context.view(), &command)?;
+        super::config::public_suffix::check_rollback(&context.view(), &command)?;
     }
     let (revision, outcome) = if let Some(trial) = &actor.trial {
         trial.apply(&command)
@@ -127,9 +127,11 @@ macro_rules! merged_write {
             if !named {
                 options.if_revision = revision;
             }
-            match super::write::write($context, $actor, Some(options), change, warnings).await {
+            match $crate::admin::write::write($context, $actor, Some(options), change, warnings).await {
                 Err(status)
-                    if status.code() == tonic::Code::Aborted && !named && attempt < super::write::MERGE_ATTEMPTS =>
+                    if status.code() == tonic::Code::Aborted
+                        && !named
+                        && attempt < $crate::admin::write::MERGE_ATTEMPTS =>
                 {
                     tokio::time::sleep(std::time::Duration::from_millis(20)).await;
                 }

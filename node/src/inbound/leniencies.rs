@@ -9,7 +9,7 @@ use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::smtp::{Leniencies, Leniency};
 
 use super::metrics_names::LENIENCIES;
-use crate::usage::UsageTracker;
+use crate::records::usage::UsageTracker;
 
 /// The protocol errors that a connector accepts.
 pub(super) fn of(connector: &ReceiveConnector) -> Leniencies {

@@ -23,8 +23,8 @@ use super::metrics_names::{CONNECTIONS, count_limit, count_refusals};
 use super::opening::{Opened, connector_tls, server_tls, transcript};
 use super::prefixed::Prefixed;
 use super::{Bound, ListenerInfo, Shared};
-use crate::protocol_log::Transcript;
-use crate::refusals::{Refusal, RefusalKind};
+use crate::records::protocol_log::Transcript;
+use crate::records::refusals::{Refusal, RefusalKind};
 use crate::tls::Wanted;
 
 /// How long refusing a device may take, with the TLS handshake before the reply.

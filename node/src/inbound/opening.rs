@@ -16,8 +16,8 @@ use super::Shared;
 use super::leniencies;
 use super::mechanisms::mechanisms;
 use super::metrics_names::Taken;
-use crate::protocol_log::{Transcript, TranscriptLevel};
-use crate::sessions::SessionFacts;
+use crate::records::protocol_log::{Transcript, TranscriptLevel};
+use crate::records::sessions::SessionFacts;
 use crate::tls::Wanted;
 
 /// A connection that matched a receive connector.

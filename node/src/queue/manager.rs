@@ -10,12 +10,14 @@ use posthouse_runtime::clock::{WallClock, now_ms, uptime_ms};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_smtp::mail::BARE_POSTMASTER;
 
-use super::bounce::bounce_by_rule;
+use super::attempt::worker;
 use super::handle::QueueHandle;
 use super::index::QueueIndex;
-use super::rules::ActiveRules;
+use super::results::bounce::bounce_by_rule;
+use super::results::{delays, tls_reports};
+use super::scheduling::rules::ActiveRules;
 use super::shared::QueueShared;
-use super::{QueueDeps, QueueSettings, delays, route_metrics, tls_reports, worker};
+use super::{QueueDeps, QueueSettings, route_metrics};
 use crate::spool::{MessageId, Spool};
 
 /// The dispatcher's longest sleep. Bounds the delay if a wake-up is missed.

@@ -2,48 +2,17 @@
 //! dead next hop delays no others. The spool stores the messages; the queue's index of them is rebuilt from it at
 //! start.
 
-mod body_conversion;
-mod bounce;
-mod changes;
-mod decisions;
-mod delays;
-mod delivery;
-mod delivery_times;
-mod destinations;
-mod dkim_keys;
-mod dsn;
-mod failures;
-mod fair_queue;
-mod filter;
-mod final_step;
+mod attempt;
 mod handle;
-mod held_senders;
-mod idle_connections;
 mod index;
-mod interner;
-mod learned_refusals;
-mod listing;
 mod manager;
-mod message_body;
-mod next_message;
-mod outcomes;
-mod outgoing;
-mod pace;
-mod refusal;
-mod reply_actions;
+mod operator;
+mod results;
 mod route_metrics;
-mod rules;
-mod schedule;
-mod search;
-mod shape;
+mod scheduling;
 mod shared;
-mod test_route;
 #[cfg(test)]
 mod tests;
-mod tls_report_mail;
-mod tls_reports;
-mod transaction;
-mod worker;
 
 use std::sync::Arc;
 
@@ -52,15 +21,15 @@ use posthouse_policy::state::StateView;
 use posthouse_smtp::mail::Domain;
 use tokio::sync::watch;
 
-pub use dkim_keys::{DkimKeys, OpenDkimKey};
-pub use filter::QueueFilter;
+pub use attempt::dkim_keys::{DkimKeys, OpenDkimKey};
 pub use handle::{QueueHandle, WeakQueueHandle};
-pub use listing::{QueueList, QueueSummary, QueuedMessage, ShownMessage};
 pub use manager::QueueManager;
-pub use schedule::QueueSettings;
-pub use search::QueueSpan;
-pub use shape::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShapeRow};
-pub use test_route::RouteTest;
+pub use operator::filter::QueueFilter;
+pub use operator::listing::{QueueList, QueueSummary, QueuedMessage, ShownMessage};
+pub use operator::search::QueueSpan;
+pub use operator::shape::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShapeRow};
+pub use operator::test_route::RouteTest;
+pub use scheduling::schedule::QueueSettings;
 
 use crate::outbound::Outbound;
 use crate::spool::{CopyMark, SpoolError};
@@ -94,7 +63,7 @@ pub fn describe_metrics() {
     metrics::counter!(DSN_TOTAL).absolute(0);
     metrics::describe_counter!(TLS_REPORTS_TOTAL, "TLS reports to recipients' domains that were queued.");
     metrics::counter!(TLS_REPORTS_TOTAL).absolute(0);
-    delivery_times::describe();
+    results::delivery_times::describe();
     route_metrics::describe();
 }
 

@@ -9,7 +9,7 @@ use metrics::{describe_gauge, gauge};
 use posthouse_runtime::clock::now_ms;
 
 use super::manager::route;
-use super::search::PAGE_SCAN_MAX;
+use super::operator::search::PAGE_SCAN_MAX;
 use super::shared::QueueShared;
 use crate::spool::MessageId;
 

@@ -7,10 +7,10 @@ use metrics::{Counter, counter};
 use posthouse_runtime::shutdown::Scope;
 use tokio::sync::Notify;
 
-use super::delivery_times::DeliveryTimes;
-use super::final_step::FinalSteps;
-use super::idle_connections::IdleConnections;
+use super::attempt::fence::FinalSteps;
+use super::attempt::idle_connections::IdleConnections;
 use super::index::{Job, QueueIndex};
+use super::results::delivery_times::DeliveryTimes;
 use super::{FINISHED_TOTAL, QueueDeps};
 use crate::outbound::ATTEMPTS_TOTAL;
 use crate::spool::{CopyMark, Spool};

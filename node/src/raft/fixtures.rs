@@ -21,7 +21,7 @@ use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Request, Status};
 
 use super::handle::LogLimits;
-use super::store::{Owner, Store};
+use super::storage::store::{Owner, Store};
 use super::{Dial, ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, HEARTBEAT, LocalFacts, RaftHandle, RaftOptions};
 use crate::pki::{PeerIdentity, PeerInfo};
 

@@ -15,14 +15,15 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::apply_lag::{ApplyLag, ApplyProgress};
-use super::election_gate::ElectionGate;
-use super::log_store::{LogStore, repair_gap};
-use super::network::{Dial, Peers};
+use super::membership::election_gate::ElectionGate;
+use super::network::client::{Dial, Peers};
+use super::network::search;
 use super::pending_proposals::PendingProposals;
-use super::state_machine::StateMachine;
-use super::store::{MUST_CATCH_UP, Owner, REMOVED, Store, StoreError};
+use super::storage::log_store::{LogStore, repair_gap};
+use super::storage::state_machine::StateMachine;
+use super::storage::store::{MUST_CATCH_UP, Owner, REMOVED, Store, StoreError};
 use super::types::{Fatal, Proposal, Raft, RaftNode};
-use super::{membership, metrics, search};
+use super::{membership, metrics};
 
 /// Together with the election timeouts this determines failover. A follower waits twice the maximum and checks every
 /// one and a half heartbeats, so a killed leader is replaced within 2 × 150 + 75 ms and one election.

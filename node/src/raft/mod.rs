@@ -4,33 +4,20 @@
 
 mod apply_lag;
 mod codec;
-mod contacts;
-mod election_gate;
-mod hand_over;
 mod handle;
-mod log_store;
 mod membership;
 mod metrics;
 mod network;
 mod pending_proposals;
 mod propose;
-mod rebuild;
-mod search;
-mod service;
-mod snapshot_file;
 mod staleness;
-mod state_machine;
-mod store;
+mod storage;
 mod types;
 
 #[cfg(test)]
 mod cluster_tests;
 #[cfg(test)]
 pub(crate) mod fixtures;
-#[cfg(test)]
-mod membership_tests;
-#[cfg(test)]
-mod store_tests;
 
 pub use apply_lag::ApplyProgress;
 pub use codec::CodecError;
@@ -39,9 +26,9 @@ pub use handle::{
     RaftHandle, RaftOptions, RaftStatus, create_store,
 };
 pub use metrics::{APPLIED_INDEX, HAS_LEADER, IS_LEADER, LAG_ENTRIES, LEADER_CHANGES_TOTAL, PROPOSALS_TOTAL, TERM};
-pub use network::Dial;
+pub use network::client::Dial;
+pub use network::service::PeerService;
 pub use propose::{Announcement, COMMAND_BYTES_MAX, Committed, PROPOSE_DEADLINE, ProposeError};
-pub use rebuild::{LogPosition, Salvaged, decode_backup, salvage, write_rebuilt};
-pub use service::PeerService;
-pub use snapshot_file::SnapshotFileError;
-pub use store::StoreError;
+pub use storage::rebuild::{LogPosition, Salvaged, decode_backup, salvage, write_rebuilt};
+pub use storage::snapshot_file::SnapshotFileError;
+pub use storage::store::StoreError;

@@ -16,7 +16,7 @@ use tonic::Status;
 
 use super::handle::{QUORUM_RECENT, RaftHandle, WriteError};
 use super::metrics::PROPOSALS_TOTAL;
-use super::network::was_not_sent;
+use super::network::client::was_not_sent;
 use super::pending_proposals::{PendingProposal, ProposalState};
 
 /// Total time for a proposal, elections included.

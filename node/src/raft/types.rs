@@ -3,7 +3,7 @@
 use posthouse_policy::state::Outcome;
 use serde::{Deserialize, Serialize};
 
-use super::snapshot_file::SnapshotData;
+use super::storage::snapshot_file::SnapshotData;
 
 /// The types that openraft is instantiated with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -29,15 +29,15 @@ use crate::counts::{Counts, CountsService};
 use crate::inbound::{Inbound, InboundOptions};
 use crate::pickup::PickupOptions;
 use crate::pki::Identity;
-use crate::protocol_log::{self, ProtocolLog};
 use crate::queue::{NodeFacts, QueueDeps, QueueHandle, QueueManager, QueueSettings, WeakQueueHandle};
 use crate::raft::{LocalFacts, LogLimits, RaftHandle, RaftOptions};
-use crate::refusals::Refusals;
-use crate::sessions::Sessions;
+use crate::records::protocol_log::{self, ProtocolLog};
+use crate::records::refusals::Refusals;
+use crate::records::sessions::Sessions;
+use crate::records::usage::{UsageKey, UsageTracker};
 use crate::shadow::{self, Lease, ShadowDeps, Shadows};
 use crate::spool::{Spool, SpoolError, TrackingLimits};
 use crate::tls::{self, DeviceTls, Dialer, FailedHandshakes};
-use crate::usage::{UsageKey, UsageTracker};
 
 /// Pause between attempts to start on a full disk.
 const ROOM_INTERVAL: Duration = Duration::from_secs(2);

@@ -17,7 +17,7 @@ use crate::inbound::opening::{connector_tls, facts, server_tls, session_config};
 use crate::inbound::policy::{self, Recheck};
 use crate::inbound::xclient::{Reopened, reopen};
 use crate::inbound::{STATE_FRESH, tarpit};
-use crate::sessions::SessionFacts;
+use crate::records::sessions::SessionFacts;
 
 /// How often a session checks whether a process that was suspended has a newer state...
 const WAKING_LOOK: Duration = Duration::from_millis(20);

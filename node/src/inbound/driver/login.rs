@@ -17,7 +17,7 @@ use super::Driver;
 use crate::inbound::authenticate::Login;
 use crate::inbound::metrics_names::AUTH;
 use crate::inbound::policy::{self, SessionAuth};
-use crate::refusals::{Refusal, RefusalKind};
+use crate::records::refusals::{Refusal, RefusalKind};
 use crate::tls::{Hello, judge_client_certificate};
 
 /// State of a SCRAM exchange while the client's next message is awaited.

@@ -9,7 +9,7 @@ use posthouse_smtp::smtp::session::{CloseReason, Session, Stalled};
 use super::Driver;
 use crate::inbound::metrics_names::{count_limit, count_refusals, refused_lines};
 use crate::inbound::opening::{introduce, logging_level};
-use crate::refusals::{Refusal, RefusalKind};
+use crate::records::refusals::{Refusal, RefusalKind};
 
 /// What the client did before a refusal, and the cause that its reply does not have.
 #[derive(Default)]

@@ -1,7 +1,7 @@
 //! Finds messages that have been ready for so long that their senders must be notified.
 
 use super::{Job, QueueIndex};
-use crate::queue::search::PAGE_SCAN_MAX;
+use crate::queue::operator::search::PAGE_SCAN_MAX;
 use crate::queue::{MessageState, QueueSettings};
 use crate::spool::MessageId;
 

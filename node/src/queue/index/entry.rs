@@ -8,7 +8,7 @@ use posthouse_smtp::mail::{Domain, ReversePath};
 
 use super::FindRoute;
 use crate::queue::MessageState;
-use crate::queue::destinations::DestinationId;
+use crate::queue::scheduling::destinations::DestinationId;
 use crate::spool::{CopyMark, Redirect};
 
 #[derive(Debug)]

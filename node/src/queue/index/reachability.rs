@@ -9,7 +9,7 @@ use posthouse_policy::route::QueueAction;
 use super::entry::DomainPart;
 use super::{FindRoute, Job, NO_DESTINATION, QueueIndex};
 use crate::queue::MessageState;
-use crate::queue::destinations::DestinationId;
+use crate::queue::scheduling::destinations::DestinationId;
 
 /// After a restart, the interval between first attempts to destinations that were unreachable. A dead one occupies an
 /// attempt for up to half a minute, and new messages need attempts too.

@@ -9,7 +9,7 @@ use posthouse_smtp::mail::Domain;
 use super::entry::DomainPart;
 use super::{DOMAINS_MAX, FindRoute, Job, QueueIndex};
 use crate::queue::MessageState;
-use crate::queue::rules::{ActiveRules, RULE_BOUNCES_MAX};
+use crate::queue::scheduling::rules::{ActiveRules, RULE_BOUNCES_MAX};
 use crate::spool::{CopyMark, MessageId};
 
 impl QueueIndex {

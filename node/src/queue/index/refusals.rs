@@ -6,7 +6,7 @@ use posthouse_smtp::mail::ReversePath;
 
 use super::{Job, NextAttempt, QueueIndex};
 use crate::outbound::ReplyMeaning;
-use crate::queue::refusal::Refusal;
+use crate::queue::scheduling::refusal::Refusal;
 use crate::queue::{MessageState, ShareTotals};
 use crate::spool::MessageId;
 

@@ -7,7 +7,7 @@ use posthouse_smtp::mail::{AddressFilter, BARE_POSTMASTER, Domain, ReversePath};
 use super::QueueIndex;
 use super::entry::IndexEntry;
 use crate::queue::QueueFilter;
-use crate::queue::search::FoundMessage;
+use crate::queue::operator::search::FoundMessage;
 use crate::spool::MessageId;
 
 impl QueueIndex {

@@ -1,7 +1,7 @@
 //! Messages that are due for a long time without an attempt.
 
 use super::*;
-use crate::queue::delays::report_delays;
+use crate::queue::results::delays::report_delays;
 
 /// Checks for delays until `home` has received `reports` reports.
 async fn check_until_reported(test: &TestQueue, home: &FakeNextHop, reports: usize) {

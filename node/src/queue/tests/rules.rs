@@ -3,7 +3,7 @@
 use posthouse_policy::route::{QueueAction, QueueRule, RuleFilter};
 
 use super::*;
-use crate::queue::rules::ActiveRules;
+use crate::queue::scheduling::rules::ActiveRules;
 
 impl TestQueue {
     /// Replaces the queue rules. The last one is the newest.

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use self::name_server::Fact;
 use super::*;
 use crate::outbound::{Dns, DnsSettings, PolicySettings, TlsPolicies};
-use crate::queue::tls_reports::send_reports;
+use crate::queue::results::tls_reports::send_reports;
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
 

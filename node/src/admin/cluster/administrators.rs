@@ -1,0 +1,109 @@
+//! Administrators in the Admin API. Their certificate or token is returned once; the cluster keeps only hashes.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use posthouse_policy::state::{Administrator, AdministratorRole, Change, Versioned};
+use posthouse_proto::problem::code;
+use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use time::OffsetDateTime;
+use tonic::Status;
+
+use super::join::authority;
+use crate::admin::context::Context;
+use crate::admin::convert::machine_name;
+use crate::admin::problem::{internal, not_found, reject};
+use crate::admin::write::{Actor, write};
+use crate::pki::{IdentityRole, chain_public_key, random, sha256_hex};
+
+/// Prefix of a token, so that it is recognised in a file that was published by mistake.
+const TOKEN_PREFIX: &str = "PHT1-";
+
+fn role(text: &str) -> Result<AdministratorRole, Status> {
+    AdministratorRole::ALL.into_iter().find(|role| role.as_str() == text).ok_or_else(|| {
+        reject("PH-USER-004", "the role is not valid", format!("\"{text}\" is not viewer, operator or admin"))
+    })
+}
+
+/// Creates or changes an administrator, with a new certificate or token if requested.
+pub(in crate::admin) async fn put(
+    context: &Context,
+    actor: &Actor,
+    request: v1::PutAdministratorRequest,
+) -> Result<v1::PutAdministratorReply, Status> {
+    machine_name(&request.name)?;
+    let view = context.view();
+    let found = view.state.administrators.get(&request.name).map(|found| found.value.clone());
+    let mut administrator = match found {
+        Some(found) => found,
+        None if !request.create => return Err(not_found(code::USER_NOT_FOUND, "user", &request.name)),
+        None => Administrator {
+            name: request.name.clone(),
+            role: AdministratorRole::Viewer,
+            public_key: String::new(),
+            token_sha256: String::new(),
+            expires_at_ms: None,
+            disabled: false,
+            created_by: actor.who.clone(),
+            created_at_ms: now_ms(),
+        },
+    };
+    if !request.role.is_empty() {
+        administrator.role = role(&request.role)?;
+    }
+    administrator.disabled = request.disabled.unwrap_or(administrator.disabled);
+    match request.expires_in_secs {
+        None => {}
+        Some(0) => administrator.expires_at_ms = None,
+        Some(secs) => {
+            let ms = i64::try_from(secs).ok().and_then(|secs| secs.checked_mul(1000));
+            administrator.expires_at_ms = ms.and_then(|ms| now_ms().checked_add(ms));
+        }
+    }
+    let mut reply = v1::PutAdministratorReply::default();
+    if request.new_certificate {
+        let issued = authority(context)?
+            .issue_identity(IdentityRole::Admin, &request.name, OffsetDateTime::now_utc())
+            .map_err(|error| internal("the certificate cannot be made", error))?;
+        administrator.public_key = chain_public_key(&issued.chain_pem);
+        (reply.cert_pem, reply.key_pem) = (issued.chain_pem, issued.key_pem);
+    }
+    if request.new_token {
+        reply.token = format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(random::<32>()));
+        administrator.token_sha256 = sha256_hex(reply.token.as_bytes());
+    }
+    if let Some(facts) = &view.state.facts {
+        (reply.cluster, reply.ca_pem) = (facts.name.clone(), facts.ca_pem.clone());
+    }
+    reply.endpoints = view.state.members.values().map(|found| found.value.rpc_address.clone()).collect();
+    reply.role = administrator.role.as_str().to_owned();
+    let change = Change::PutAdministrator { create: request.create, administrator };
+    reply.written = Some(write(context, actor, request.options, change, vec![]).await?);
+    Ok(reply)
+}
+
+pub(in crate::admin) fn list(context: &Context) -> v1::ListAdministratorsReply {
+    let view = context.view();
+    let administrators = view.state.administrators.values().map(administrator_out).collect();
+    v1::ListAdministratorsReply { administrators, revision: view.revision }
+}
+
+fn administrator_out(found: &Versioned<Administrator>) -> v1::Administrator {
+    let one = &found.value;
+    let state = match (one.disabled, one.is_active(now_ms())) {
+        (true, _) => "disabled",
+        (false, true) => "active",
+        (false, false) => "expired",
+    };
+    v1::Administrator {
+        name: one.name.clone(),
+        role: one.role.as_str().to_owned(),
+        state: state.to_owned(),
+        has_certificate: !one.public_key.is_empty(),
+        has_token: !one.token_sha256.is_empty(),
+        expires_at: one.expires_at_ms.map(rfc3339).unwrap_or_default(),
+        created_by: one.created_by.clone(),
+        created_at: rfc3339(one.created_at_ms),
+        revision: found.revision,
+    }
+}

@@ -1,0 +1,86 @@
+//! Several changes in one call, for `posthousectl apply`: made one after another, or tried on a copy of the state, so
+//! that refusals are known before anything is changed.
+
+use std::sync::Arc;
+
+use posthouse_policy::state::Change;
+use posthouse_proto::v1::{self, configuration_change::Change as Requested};
+use tonic::Status;
+
+use super::{allowlist, connector, credential, domain, route, tls};
+use crate::admin::context::Context;
+use crate::admin::convert;
+use crate::admin::problem::{carried, reject};
+use crate::admin::rights::Right;
+use crate::admin::write::{Actor, Trial, write};
+
+/// The right that a request needs: to try new ranges, the same as to add them.
+pub(in crate::admin) fn right_for(request: &v1::ChangeConfigurationRequest) -> Right {
+    let is_of_ranges = |change: &v1::ConfigurationChange| {
+        matches!(change.change, Some(Requested::AddAllowlistEntries(_) | Requested::RemoveAllowlistEntries(_)))
+    };
+    let is_trial = request.dry_run && request.changes.iter().all(is_of_ranges);
+    if is_trial { Right::Operate } else { Right::Administer }
+}
+
+/// Makes or tries the changes in their order.
+pub(in crate::admin) async fn change(
+    context: &Arc<Context>,
+    mut actor: Actor,
+    request: v1::ChangeConfigurationRequest,
+) -> Result<v1::ChangeConfigurationReply, Status> {
+    if request.dry_run {
+        actor.trial = Some(Arc::new(Trial::new(context.view())));
+    }
+    let mut results = Vec::with_capacity(request.changes.len());
+    for change in request.changes {
+        results.push(match one(context, &actor, change.change).await {
+            Ok(write) => v1::ConfigurationChangeResult { write: Some(write), problem: None },
+            Err(status) if request.dry_run => {
+                let problem = carried(&status)
+                    .unwrap_or_else(|| v1::Problem { message: status.message().to_owned(), ..v1::Problem::default() });
+                v1::ConfigurationChangeResult { write: None, problem: Some(problem) }
+            }
+            Err(status) => return Err(status),
+        });
+        // A trial has no other point at which it waits.
+        tokio::task::yield_now().await;
+    }
+    Ok(v1::ChangeConfigurationReply { results })
+}
+
+async fn one(context: &Arc<Context>, actor: &Actor, change: Option<Requested>) -> Result<v1::WriteReply, Status> {
+    let delete = async |request: v1::NameRequest, change: fn(String) -> Change| {
+        write(context, actor, request.options, change(request.name), vec![]).await
+    };
+    match change {
+        Some(Requested::PutConnector(request)) => connector::put(context, actor, request).await,
+        Some(Requested::DeleteConnector(request)) => delete(request, |name| Change::DeleteConnector { name }).await,
+        Some(Requested::AddAllowlistEntries(request)) => allowlist::add(context, actor, request).await,
+        Some(Requested::RemoveAllowlistEntries(request)) => allowlist::remove(context, actor, request).await,
+        Some(Requested::PutDomain(request)) => domain::put(context, actor, request).await,
+        Some(Requested::DeleteDomain(request)) => domain::delete(context, actor, request).await,
+        Some(Requested::PutRoute(request)) => route::put(context, actor, request).await,
+        Some(Requested::DeleteRoute(request)) => delete(request, |name| Change::DeleteRoute { name }).await,
+        Some(Requested::PutCredential(request)) => {
+            credential::put(context, actor, request).await.map(|reply| reply.write.unwrap_or_default())
+        }
+        Some(Requested::DeleteCredential(request)) => {
+            delete(request, |name| Change::DeleteCredential { user: name.trim().to_lowercase() }).await
+        }
+        Some(Requested::ImportCertificate(request)) => tls::import(context, actor, request).await,
+        Some(Requested::DeleteCertificate(request)) => delete(request, |name| Change::DeleteCertificate { name }).await,
+        Some(Requested::PutClientAuthorities(request)) => tls::put_client_authorities(context, actor, request).await,
+        Some(Requested::SetSettings(request)) => {
+            convert::check_postmaster(&actor.view(context), &request.values)?;
+            let values = request.values.into_iter().map(|one| (one.key, one.value)).collect();
+            write(context, actor, request.options, Change::SetSettings { values }, vec![]).await
+        }
+        Some(Requested::RestoreObject(request)) => super::restore::restore(context, actor, request).await,
+        None => Err(reject(
+            posthouse_proto::problem::code::INTERNAL,
+            "the change is not known here",
+            "posthousectl is newer than this node",
+        )),
+    }
+}

@@ -1,0 +1,63 @@
+//! Receive connectors in the Admin API: create, change and list.
+
+use std::sync::Arc;
+
+use posthouse_policy::connector::ReceiveConnector;
+use posthouse_policy::state::Change;
+use posthouse_proto::v1;
+use tonic::Status;
+
+use super::connector_fields;
+use crate::admin::context::Context;
+use crate::admin::convert;
+use crate::admin::write::{Actor, merged_write};
+
+/// Creates a connector, or changes the parameters that the request names.
+pub(in crate::admin) async fn put(
+    context: &Context,
+    actor: &Actor,
+    request: v1::PutConnectorRequest,
+) -> Result<v1::WriteReply, Status> {
+    let v1::PutConnectorRequest { connector, create, options } = request;
+    let from = connector.unwrap_or_default();
+    let ranges = match &from.remote_ip_ranges {
+        Some(list) => Some(convert::ranges(&list.values)?),
+        None => None,
+    };
+    merged_write!(context, actor, options, |view| {
+        let found = view.state.connectors.get(&from.name);
+        let base = match found {
+            Some(found) if !create => (*found.value).clone(),
+            _ => ReceiveConnector::new(from.name.clone()),
+        };
+        let mut connector = Box::new(connector_fields::merge_connector(base, &from)?);
+        if let Some(wanted) = from.tls_certificate_name.as_deref().filter(|wanted| !wanted.is_empty()) {
+            connector.tls_certificate_name = Some(super::tls::certificate_name(&view.state, wanted)?);
+        }
+        let (ranges, mut warnings) = ranges.clone().map_or((None, vec![]), |(ranges, said)| (Some(ranges), said));
+        warnings.extend(from.fqdn.as_deref().and_then(|fqdn| name_of_client(context, fqdn)));
+        let revision = found.filter(|_| !create).map(|found| found.revision);
+        (Change::PutConnector { create, connector, ranges }, revision, warnings)
+    })
+}
+
+/// Warns if a client has the name that a connector is about to use. Mail servers refuse a server with their own name,
+/// because they take it for themselves.
+fn name_of_client(context: &Context, fqdn: &str) -> Option<String> {
+    let client = context.usages.addresses().client_named(fqdn).filter(|_| !fqdn.is_empty())?;
+    Some(format!(
+        "{client} calls itself {fqdn} too; a mail server then refuses to relay here: \"mail loops back to myself\""
+    ))
+}
+
+/// Lists the connectors, with usage if the request asks for it.
+pub(in crate::admin) async fn list(context: &Arc<Context>, request: &v1::ListRequest) -> v1::ListConnectorsReply {
+    let view = context.view();
+    let connectors = view.state.connectors.values().map(|found| connector_fields::connector_out(&view, found));
+    let mut connectors: Vec<v1::Connector> = connectors.collect();
+    let usage = match request.with_usage {
+        true => Some(crate::admin::records::usage::of_connectors(context, &mut connectors).await),
+        false => None,
+    };
+    v1::ListConnectorsReply { connectors, revision: view.revision, usage }
+}

@@ -1,0 +1,213 @@
+//! `explain ip`: which connector would accept a device's mail, and where the mail would go. Uses the same functions as
+//! SMTP sessions.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use posthouse_policy::connector::{
+    Explanation, Query, ReceiveConnector, Right, SMTP_PORT, Step, addressee, explain, quoted,
+};
+use posthouse_policy::credential::{Credential, Proof};
+use posthouse_policy::route::{MessageFacts, RuledMessage, SendConnector};
+use posthouse_policy::state::StateView;
+use posthouse_proto::problem::code;
+use posthouse_proto::v1;
+use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::{ForwardPath, Mailbox, Reply, reply};
+use tonic::Status;
+
+use super::explain_session::{Said, Sessions};
+use crate::admin::problem::{not_found, reject};
+
+/// Specific local addresses that one answer names.
+const NOTES_MAX: usize = 8;
+
+/// The reply that a device gets because the next hops of the route would refuse the message. The last argument is its
+/// size.
+pub(in crate::admin) type NextHopRefusal<'a> = &'a dyn Fn(&SendConnector, &Mailbox, Option<u64>) -> Option<Reply>;
+
+/// Explains what would happen to mail from a device, as far as this node knows.
+pub(in crate::admin) fn explain_ip(
+    view: &StateView,
+    request: &v1::ExplainIpRequest,
+    next_hop_refusal: NextHopRefusal<'_>,
+) -> Result<v1::ExplainIpReply, Status> {
+    let address = |field: &str, text: &str| {
+        text.parse::<IpAddr>()
+            .map(|address| address.to_canonical())
+            .map_err(|error| reject(code::EXPLAIN_ADDRESS, format!("{field} \"{text}\" is not an address"), error))
+    };
+    let source = address("ip", &request.ip)?;
+    let local_ip = match request.local_address.as_str() {
+        "" => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+        text => address("local address", text)?,
+    };
+    let port = match request.port {
+        0 => SMTP_PORT,
+        port => u16::try_from(port)
+            .map_err(|_| reject(code::EXPLAIN_ADDRESS, "the port is not valid", "it is 25, 587 or 465"))?,
+    };
+    let (local, now_ms) = (SocketAddr::new(local_ip, port), now_ms());
+    let decides = view.table.find(local, source, now_ms).map(|found| found.connector);
+    let sessions = decides.as_ref().map(|connector| Sessions::of(connector, &view.state, source));
+    let said = Said::read(request, sessions.as_ref())?;
+    let (sender, recipients) = (&said.sender, &said.recipients);
+    let credential = match request.user.as_str() {
+        "" => None,
+        user => Some(
+            view.state
+                .credentials
+                .get(&Credential::canonical_user(user))
+                .ok_or_else(|| not_found(code::CREDENTIAL_NOT_FOUND, "credential", user))?,
+        ),
+    };
+    let facts = credential.map(|found| {
+        move |connector: &ReceiveConnector| found.value.facts(Proof::Assumed, source, &connector.name, now_ms)
+    });
+    let query = Query {
+        local,
+        source,
+        now_ms,
+        tls: request.tls,
+        credential: facts.as_ref().map(|facts| facts as _),
+        sender,
+        recipients,
+    };
+    let mut answer = explain(&view.table, view, &query);
+    let offers_tls = answer.winner.as_ref().is_some_and(|winner| winner.connector.offers_tls());
+    if offers_tls && !answer.winner.as_ref().is_some_and(|winner| view.state.has_certificate(&winner.connector)) {
+        let mut services = view.state.members.values().flat_map(|member| &member.value.services);
+        let is_implicit = services.any(|service| service.port == port && service.implicit_tls);
+        without_certificate(&mut answer, request.tls || is_implicit);
+    }
+    let refused_form = decides.and_then(|connector| said.add_refusals(&mut answer, &connector));
+    refuse_size(&mut answer, request.size);
+    let user = credential.map(|found| found.value.user.as_str());
+    let name = answer.winner.as_ref().map(|winner| winner.connector.name.clone()).unwrap_or_default();
+    let meant = |recipient: ForwardPath| match &answer.winner {
+        Some(winner) => addressee(&winner.connector, &recipient, view).into_owned(),
+        None => recipient,
+    };
+    let recipients: Vec<ForwardPath> = recipients.iter().cloned().map(meant).collect();
+    // Routes match the rewritten sender. Refusing rules also match the original one.
+    let original = sender;
+    let sender = answer.winner.as_ref().map_or(sender, |winner| winner.connector.sender(sender));
+    let rule = recipients.iter().filter_map(ForwardPath::domain).find_map(|domain| {
+        let message = |sender| RuledMessage { domain, sender, original_sender: None, connector: &name, source, user };
+        [original, sender].into_iter().find_map(|sender| view.refusing_rule(&message(sender), now_ms))
+    });
+    if let Some(rule) = rule.filter(|_| answer.accepted) {
+        (answer.accepted, answer.reply) = (false, reply::refused_by_rule());
+        answer.why = format!("queue rule {} is: {rule}", rule.id);
+        answer.fixes = vec![format!("posthousectl queue rules cancel {}", rule.id)];
+        answer.steps.push(Step { step: format!("queue rule {}", rule.id), accepted: false, detail: rule.to_string() });
+    }
+    let refused_by = recipients.iter().filter_map(ForwardPath::mailbox).find_map(|recipient| {
+        let message = MessageFacts { domain: recipient.domain(), sender, connector: &name };
+        let route = view.certain_route(message)?;
+        next_hop_refusal(route, recipient, request.size).map(|refusal| (route, refusal))
+    });
+    let refused_by = refused_by.filter(|_| answer.accepted);
+    let refused_by_next_hop = refused_by.is_some();
+    if let Some((route, refusal)) = refused_by {
+        answer.steps.push(Step { step: "next hop".to_owned(), accepted: false, detail: refusal.to_string() });
+        answer.why = format!("the next hops of route {} would refuse it, as earlier messages have shown", route.name);
+        answer.fixes = vec![format!("after a correction there: posthousectl route forget {}", quoted(&route.name))];
+        (answer.accepted, answer.reply) = (false, refusal);
+    }
+    let candidates = answer.candidates.iter().map(|candidate| v1::ExplainCandidate {
+        connector: candidate.connector.name.clone(),
+        range: candidate.range.to_string(),
+        result: candidate.result.to_string(),
+        addresses: candidate.range.size().to_string(),
+    });
+    let steps = answer.steps.iter().map(|step| v1::ExplainStep {
+        step: step.step.clone(),
+        decision: if step.accepted { "accept" } else { "reject" }.to_owned(),
+        detail: step.detail.clone(),
+    });
+    let connector = answer.winner.as_ref().map_or("", |winner| winner.connector.name.as_str());
+    // Mail to `postmaster` goes to the configured postmaster address.
+    let reader = view.state.postmaster().map(Mailbox::domain);
+    let next_hop = match recipients.first().map(|recipient| recipient.domain().or(reader)) {
+        None => String::new(),
+        Some(None) => {
+            "no postmaster address is set, so it would stay queued (posthousectl settings set postmaster=ADDRESS)"
+                .to_owned()
+        }
+        Some(Some(domain)) => match view.routes.find(MessageFacts { domain, sender, connector }) {
+            Some(route) => format!("{} via route \"{}\"", super::route::destination(route), route.name),
+            None => "no route: it would wait (posthousectl route add)".to_owned(),
+        },
+    };
+    // Connectors bound to a specific local address apply only to devices that connect there. The request named no local
+    // address, so they are listed as notes.
+    let mut notes = Vec::new();
+    if local_ip.is_unspecified() {
+        for address in view.table.bound_addresses(port) {
+            let there = view.table.find(SocketAddr::new(address, port), source, now_ms);
+            let there = there.map(|found| found.connector.name.clone()).unwrap_or_default();
+            if there != name {
+                let decides = if there.is_empty() {
+                    "no connector takes".to_owned()
+                } else {
+                    format!("connector \"{there}\" decides about")
+                };
+                notes.push(format!("{decides} connections to {address}: ask again with --local-address {address}"));
+            }
+        }
+        notes.truncate(NOTES_MAX);
+    }
+    if view.state.members.values().any(|member| member.value.balancers.iter().any(|range| range.contains(source))) {
+        notes.push(format!(
+            "a node file lists {source} as a load balancer or SMTP proxy. Nodes close a load balancer's connections that \
+             have no PROXY header: mail of that machine itself must go to the address that clients use"
+        ));
+    }
+    Ok(v1::ExplainIpReply {
+        connector: answer.winner.as_ref().map(|winner| winner.connector.name.clone()).unwrap_or_default(),
+        range: answer.winner.as_ref().map(|winner| winner.range.to_string()).unwrap_or_default(),
+        verdict: if answer.accepted { "accept" } else { "reject" }.to_owned(),
+        reply: refused_form.unwrap_or_else(|| answer.reply.to_string()),
+        candidates: candidates.collect(),
+        steps: steps.collect(),
+        rights: answer.rights.iter().map(|right| right.to_string()).collect(),
+        revision: view.revision,
+        why: answer.why,
+        fixes: answer.fixes,
+        next_hop,
+        notes,
+        refused_by_next_hop,
+    })
+}
+
+/// Refuses a message that is larger than the connector allows.
+fn refuse_size(answer: &mut Explanation, size: Option<u64>) {
+    let (Some(size), Some(winner)) = (size, &answer.winner) else { return };
+    let connector = &winner.connector;
+    let is_free = answer.rights.contains(Right::BypassMessageSizeLimit);
+    if !answer.accepted || is_free || size <= connector.max_message_size {
+        return;
+    }
+    answer.why = format!("the connector accepts {} bytes", connector.max_message_size);
+    answer.fixes = vec![format!("posthousectl connector set {} --max-message-size {size}", quoted(&connector.name))];
+    (answer.accepted, answer.reply) = (false, reply::message_too_large());
+    answer.steps.push(Step { step: "size".to_owned(), accepted: false, detail: answer.reply.to_string() });
+}
+
+/// Corrects the answer for a connector whose certificate is missing: it offers no TLS, and a service with implicit TLS
+/// closes every connection.
+fn without_certificate(answer: &mut Explanation, uses_tls: bool) {
+    let why = "not offered: the cluster does not have the connector's certificate";
+    let Some(at) = answer.steps.iter().position(|step| step.step == "STARTTLS") else { return };
+    why.clone_into(&mut answer.steps[at].detail);
+    if uses_tls {
+        answer.steps[at].accepted = false;
+        answer.steps.truncate(at + 1);
+        (answer.accepted, answer.reply, answer.why) = (false, reply::starttls_not_offered(), why.to_owned());
+        let name = answer.winner.as_ref().map(|winner| winner.connector.name.as_str()).unwrap_or_default();
+        let choose = format!(
+            "choose one of posthousectl tls list: posthousectl connector set {name:?} --tls-certificate-name NAME"
+        );
+        answer.fixes = vec![choose];
+    }
+}

@@ -1,0 +1,18 @@
+//! Requests about the configuration: connectors, ranges, logins, domains, routes, keys and certificates.
+
+pub(super) mod allowlist;
+pub(super) mod changes;
+pub(super) mod connector;
+mod connector_fields;
+pub(super) mod credential;
+pub(super) mod dkim;
+pub(super) mod domain;
+pub(super) mod explain;
+mod explain_session;
+pub(super) mod history;
+mod password_advice;
+pub(super) mod public_suffix;
+mod restore;
+pub(super) mod route;
+mod route_login;
+pub(super) mod tls;

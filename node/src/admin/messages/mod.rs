@@ -1,0 +1,10 @@
+//! Requests about messages: the queues of all nodes, tracking, and sending again.
+
+pub(super) mod learned;
+pub(super) mod quarantine;
+pub(super) mod queue;
+pub(super) mod queue_export;
+pub(super) mod queue_rules;
+pub(super) mod queue_view;
+pub(super) mod resend;
+pub(super) mod tracking;

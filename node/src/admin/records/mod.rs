@@ -1,0 +1,7 @@
+//! Requests for what the nodes record: logs, dialogues, sessions, refusals and usage.
+
+pub(super) mod dialogue;
+pub(super) mod log;
+pub(crate) mod refusals;
+pub(crate) mod sessions;
+pub(crate) mod usage;

@@ -1,0 +1,320 @@
+//! Second copies of messages, for administrators: which messages have one copy and why, what waits for a lost node,
+//! takeovers, and the queue of a drained node that moves to another one.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use posthouse_policy::shadow::{has_delivery_lease, wants_copies};
+use posthouse_policy::state::{Change, ClusterState, Member, MemberState};
+use posthouse_proto::problem::code;
+use posthouse_proto::v1;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::admin::cluster::member_statuses;
+use crate::admin::context::Context;
+use crate::admin::problem::reject;
+use crate::admin::write::{Actor, write};
+use crate::shadow::{SINGLE_MESSAGES, ShadowStatus};
+use crate::spool::{MessageId, SpoolError};
+
+/// Label of a node that moves its queue while it is drained. As a part of the state it survives restarts.
+const MOVE_QUEUE: &str = "move-queue";
+const INTERVAL: Duration = Duration::from_millis(500);
+/// One copy for a shorter time, as when the other node restarts, needs no warning.
+const SINGLE_SECS_MAX: u64 = 60;
+/// Up to this number messages with one copy are counted. Beyond it the whole queue counts.
+const COUNTED_MAX: usize = 20_000;
+const PAGE_ENTRIES: usize = 1_000;
+const COUNT_INTERVAL: Duration = Duration::from_secs(5);
+/// Pause after a count, as a multiple of its duration: it reads every record.
+const COUNT_PAUSE: u32 = 200;
+
+/// What this node knows of second copies. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct CopyReport(Arc<Mutex<v1::CopyStatus>>);
+
+impl CopyReport {
+    #[must_use]
+    pub fn latest(&self) -> v1::CopyStatus {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// Keeps `report` up to date, and moves this node's queue while an administrator wants it. Runs until the scope ends.
+pub async fn watch_copies(context: Arc<Context>, report: CopyReport) {
+    let mut since: Option<Instant> = None;
+    let mut count_at = Instant::now();
+    let mut latest = v1::CopyStatus::default();
+    loop {
+        let (view, raft) = (context.view(), context.raft.status());
+        let own = view.state.members.get(&context.node_id);
+        context.shadows.hand_over(own.is_some_and(|found| moves_queue(&found.value)));
+
+        let is_voter = raft.voters.contains(&context.node_id);
+        let has_quorum = has_delivery_lease(context.raft.state_age().confirmed_ago, is_voter, raft.voters.len());
+        let cause = single_cause(&view.state, context.shadows.status(), has_quorum);
+        since = cause.map(|_| since.unwrap_or_else(Instant::now));
+        latest.single_secs = since.map_or(0, |since| since.elapsed().as_secs());
+        cause.unwrap_or_default().clone_into(&mut latest.cause);
+        if cause.is_none() {
+            latest.single = 0;
+        }
+        if Instant::now() >= count_at {
+            let began = Instant::now();
+            if let Err(error) = count(&context, cause.is_some(), &mut latest).await {
+                tracing::debug!(%error, "the copies of messages could not be counted");
+            }
+            count_at = Instant::now() + COUNT_INTERVAL.max(began.elapsed() * COUNT_PAUSE);
+        }
+        #[expect(clippy::cast_precision_loss, reason = "a gauge of some millions at most")]
+        metrics::gauge!(SINGLE_MESSAGES).set(latest.single as f64);
+        latest.clone_into(&mut report.0.lock().unwrap_or_else(PoisonError::into_inner));
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+async fn count(context: &Context, has_single: bool, latest: &mut v1::CopyStatus) -> Result<(), SpoolError> {
+    if has_single {
+        latest.single = count_single(context).await?;
+    }
+    latest.kept.clear();
+    latest.unclaimed = 0;
+    if context.shadows.status().copies > 0 {
+        let kept = context.spool.count_copies().await?;
+        for (owner, (messages, _)) in &kept {
+            if context.shadows.is_unclaimed(*owner).await? {
+                latest.unclaimed += messages;
+            }
+        }
+        let kept = kept.into_iter().filter(|(owner, _)| owner.node_id != context.node_id);
+        let kept =
+            kept.map(|(owner, (messages, _))| v1::KeptCopies { node: owner.node_id, epoch: owner.epoch, messages });
+        latest.kept = kept.collect();
+    }
+    Ok(())
+}
+
+/// How many messages should have a second copy.
+async fn count_single(context: &Context) -> Result<u64, SpoolError> {
+    let (mut after, mut counted) = (MessageId(0), 0);
+    while counted < COUNTED_MAX {
+        let page = context.spool.list_own(after, MessageId(u64::MAX), PAGE_ENTRIES).await?;
+        counted += page.len();
+        match page.last() {
+            Some(last) if page.len() >= PAGE_ENTRIES => after = last.id,
+            _ => return Ok(counted as u64),
+        }
+    }
+    Ok(context.queue.len() as u64)
+}
+
+/// Why messages of this node may have one copy. `None`: another node has all that it should have.
+fn single_cause(state: &ClusterState, shadow: ShadowStatus, has_quorum: bool) -> Option<&'static str> {
+    if !wants_copies(state) || state.members.len() < 2 || shadow.is_complete {
+        return None;
+    }
+    Some(match shadow {
+        _ if !has_quorum => "no_quorum",
+        ShadowStatus { shadow: None, .. } => "no_node",
+        ShadowStatus { has_no_room: true, .. } => "no_room",
+        ShadowStatus { is_connected: true, .. } => "catching_up",
+        _ => "no_answer",
+    })
+}
+
+fn moves_queue(member: &Member) -> bool {
+    member.state == MemberState::Draining && member.labels.contains_key(MOVE_QUEUE)
+}
+
+fn name_of(state: &ClusterState, id: u64) -> String {
+    state.members.get(&id).map_or_else(|| format!("node {id}"), |found| found.value.name.clone())
+}
+
+/// Adds what is known of copies to the status of each member. `answers` are in the same order; `None`: no answer.
+pub(in crate::admin) fn describe(
+    state: &ClusterState,
+    members: &mut [v1::Member],
+    answers: &[Option<v1::MemberStatusReply>],
+) {
+    for (member, answer) in members.iter_mut().zip(answers) {
+        let shadow = state.shadow_assignment(member.id).and_then(|assignment| assignment.shadow);
+        member.shadow = shadow.map(|id| name_of(state, id)).unwrap_or_default();
+        member.moves_queue = state.members.get(&member.id).is_some_and(|found| moves_queue(&found.value));
+        if let Some(answer) = answer {
+            let copies = answer.copies.clone().unwrap_or_default();
+            member.single_copies = copies.single;
+            member.single_copies_cause = copies.cause;
+            member.single_copies_secs = copies.single_secs;
+        } else {
+            // Copies of earlier epochs belong to a takeover.
+            let epoch = state.epoch_of(member.id);
+            let kept =
+                answers.iter().flatten().filter_map(|answer| answer.copies.as_ref()).flat_map(|copies| &copies.kept);
+            let own = kept.filter(|kept| kept.node == member.id && kept.epoch == epoch);
+            // Several nodes may have the same ones.
+            member.waiting_copies = own.map(|kept| kept.messages).max().unwrap_or(0);
+        }
+    }
+}
+
+/// The takeovers that are not finished.
+pub(in crate::admin) fn takeovers(state: &ClusterState, members: &[v1::Member]) -> Vec<v1::Takeover> {
+    let is_silent = |id: &u64| members.iter().any(|member| member.id == *id && !member.reachable);
+    let out = state.takeovers().map(|(primary, takeover)| {
+        let others = || takeover.other_holders.iter().copied().filter(|holder| *holder != takeover.successor);
+        let needed = std::iter::once(takeover.successor).chain(others());
+        v1::Takeover {
+            node: name_of(state, primary),
+            successor: name_of(state, takeover.successor),
+            holders: others().map(|id| name_of(state, id)).collect(),
+            waits_for: needed.filter(is_silent).map(|id| name_of(state, id)).collect(),
+        }
+    });
+    out.collect()
+}
+
+/// Warns of messages that have had one copy for a minute, and of those that wait for a node that does not answer.
+pub(in crate::admin) fn warnings(
+    state: &ClusterState,
+    members: &[v1::Member],
+    voters: usize,
+    has_quorum: bool,
+) -> Vec<String> {
+    let is_silent = |id: u64| members.iter().any(|member| member.id == id && !member.reachable);
+    let count = |messages: u64| if messages == 1 { "1 message".to_owned() } else { format!("{messages} messages") };
+    let mut warnings = Vec::new();
+    for member in members {
+        let (name, shadow) = (&member.name, &member.shadow);
+        if !member.single_copies_cause.is_empty() && member.single_copies_secs >= SINGLE_SECS_MAX {
+            let what = match member.single_copies {
+                0 => format!("{name} accepts messages with one copy"),
+                some => format!("{} of {name} may have one copy", count(some)),
+            };
+            let why = match member.single_copies_cause.as_str() {
+                "no_quorum" => "without a quorum no other node gets the second one".to_owned(),
+                "no_node" => "no other node can store the second one".to_owned(),
+                "no_room" => format!("{shadow} has no room for the second one"),
+                "catching_up" => format!("{shadow} is still getting the second ones"),
+                _ => format!("{shadow} does not answer"),
+            };
+            warnings.push(format!("{what}: {why}"));
+        }
+        if member.waiting_copies > 0 {
+            let why = match (voters, has_quorum) {
+                (..3, _) => "other nodes take over messages only if there are three voters",
+                (_, false) => "without a quorum no other node can take them over",
+                (_, true) => "another node takes them over soon",
+            };
+            warnings.push(format!("{} wait for {name}: {why}", count(member.waiting_copies)));
+        }
+        let holders: Vec<u64> = state.shadow_assignment(member.id).into_iter().flat_map(|one| one.holders()).collect();
+        if !member.reachable && !holders.is_empty() && holders.iter().all(|id| is_silent(*id)) {
+            let names: Vec<String> = holders.into_iter().map(|id| name_of(state, id)).collect();
+            let names = names.join(" or ");
+            warnings
+                .push(format!("messages that {name} accepted wait until it or {names} is started, which has copies"));
+        }
+    }
+    warnings
+}
+
+/// Warns of messages that no queue has. `answers` are in the order of `members`.
+pub(in crate::admin) fn unclaimed(members: &[v1::Member], answers: &[Option<v1::MemberStatusReply>]) -> Vec<String> {
+    let counts = answers.iter().map(|answer| answer.as_ref().and_then(|answer| answer.copies.as_ref()));
+    let warning = |(member, copies): (&v1::Member, Option<&v1::CopyStatus>)| {
+        let (name, messages) = (&member.name, copies.filter(|copies| copies.unclaimed > 0)?.unclaimed);
+        Some(format!(
+            "messages on {name} wait until all members have told whether they took them over: {messages}; remove nodes \
+             that are gone for good"
+        ))
+    };
+    members.iter().zip(counts).filter_map(warning).collect()
+}
+
+/// Refuses to move the queue of a node if no other one can take it.
+pub(in crate::admin) async fn check_move(context: &Context, node: &str) -> Result<(), Status> {
+    let view = context.view();
+    let members: Vec<Member> = view.state.members.values().map(|found| found.value.clone()).collect();
+    let answers = member_statuses(context, &members).await;
+    let (mut can_move, mut obstacles) = (false, Vec::new());
+    for (member, answer) in members.iter().zip(&answers) {
+        let name = &member.name;
+        match answer {
+            None if name == node => {
+                let cause = format!("{node} does not answer; a node that has copies takes them over by itself");
+                return Err(reject(code::NO_HEIR, format!("{node} cannot move its messages"), cause));
+            }
+            _ if name == node => {}
+            None => obstacles.push(format!("{name} does not answer")),
+            Some(_) if member.state == MemberState::Draining => obstacles.push(format!("{name} is drained")),
+            Some(_) => can_move = true,
+        }
+    }
+    if can_move {
+        return Ok(());
+    }
+    let cause = if obstacles.is_empty() { "there is no other node".to_owned() } else { obstacles.join(", ") };
+    Err(reject(code::NO_HEIR, format!("no other node can take the messages of {node}"), cause))
+}
+
+/// Notes in the state whether a node moves its queue while it is drained. `None`: it was noted so already.
+pub(in crate::admin) async fn note_move(
+    context: &Context,
+    actor: &Actor,
+    node: &str,
+    is_wanted: bool,
+    options: Option<v1::WriteOptions>,
+) -> Result<Option<v1::WriteReply>, Status> {
+    let view = context.view();
+    let Some(member) = view.state.member_named(node) else { return Ok(None) };
+    if member.labels.contains_key(MOVE_QUEUE) == is_wanted {
+        return Ok(None);
+    }
+    let labels = vec![(MOVE_QUEUE.to_owned(), is_wanted.then(|| "yes".to_owned()))];
+    let change = Change::SetMember { name: node.to_owned(), role: None, labels };
+    write(context, actor, options, change, vec![]).await.map(Some)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_time_with_one_copy_is_a_warning() {
+        let member = |single_copies, cause: &str, single_copies_secs| v1::Member {
+            name: "n1".to_owned(),
+            reachable: true,
+            shadow: "n2".to_owned(),
+            single_copies,
+            single_copies_cause: cause.to_owned(),
+            single_copies_secs,
+            ..v1::Member::default()
+        };
+        let warned = |member| warnings(&ClusterState::default(), &[member], 3, true);
+        assert!(warned(member(7, "no_answer", 59)).is_empty());
+        assert!(warned(member(0, "", 0)).is_empty());
+        assert_eq!(warned(member(7, "no_answer", 60)), ["7 messages of n1 may have one copy: n2 does not answer"]);
+        let busy = "1 message of n1 may have one copy: n2 is still getting the second ones";
+        assert_eq!(warned(member(1, "catching_up", 61)), [busy]);
+        let empty = "n1 accepts messages with one copy: without a quorum no other node gets the second one";
+        assert_eq!(warned(member(0, "no_quorum", 600)), [empty]);
+    }
+
+    #[test]
+    fn messages_that_wait_for_a_node_are_named_with_the_reason() {
+        let lost = v1::Member { name: "n2".to_owned(), waiting_copies: 5, ..v1::Member::default() };
+        let warned = |voters, has_quorum| {
+            let warnings = warnings(&ClusterState::default(), std::slice::from_ref(&lost), voters, has_quorum);
+            warnings.concat()
+        };
+        assert!(warned(3, true).ends_with("5 messages wait for n2: another node takes them over soon"));
+        assert!(warned(3, false).contains("without a quorum"));
+        assert!(warned(2, false).contains("only if there are three voters"));
+    }
+
+    #[test]
+    fn a_cluster_of_one_node_has_no_second_copies_to_miss() {
+        assert_eq!(single_cause(&ClusterState::default(), ShadowStatus::default(), true), None);
+    }
+}

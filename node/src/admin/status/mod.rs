@@ -1,0 +1,8 @@
+//! The warnings of `posthousectl status`, and the metrics about the same facts.
+
+pub(super) mod address_names;
+pub(super) mod clocks;
+pub(super) mod copies;
+pub(super) mod divergence;
+pub(super) mod expiry;
+pub(super) mod waiting;

@@ -1,0 +1,9 @@
+//! What administrators ask of the queue: searches, views and changes.
+
+mod changes;
+pub(super) mod filter;
+mod learned_refusals;
+pub(super) mod listing;
+pub(super) mod search;
+pub(super) mod shape;
+pub(super) mod test_route;

@@ -1,0 +1,189 @@
+//! Limits beside those that a route has for each node: what the next hop's replies allow, and the route's totals for
+//! the whole cluster.
+
+use std::collections::VecDeque;
+use std::net::IpAddr;
+
+use posthouse_policy::limits::RouteDemand;
+use posthouse_policy::route::SendConnector;
+use posthouse_smtp::mail::ReversePath;
+
+use super::{Destination, DestinationId, Destinations};
+use crate::outbound::{ReplyClass, ReplyMeaning};
+use crate::queue::ShareTotals;
+use crate::queue::scheduling::refusal::Refusal;
+use crate::spool::MessageId;
+
+/// How often the nodes learn of one another's needs.
+const SHARE_INTERVAL_MS: i64 = 200;
+
+/// When a message was taken for an attempt, and how many attempts to its destination ran then, this one included.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::queue) struct Began {
+    pub(in crate::queue) at_ms: i64,
+    pub(in crate::queue) active: usize,
+}
+
+impl Destinations {
+    /// Applies a refusal that is not about the message itself. Returns whether it begins something that an
+    /// administrator should know.
+    pub(in crate::queue) fn note_refusal(
+        &mut self,
+        id: DestinationId,
+        (sender, message): (&ReversePath, MessageId),
+        refusal: Refusal,
+        meaning: ReplyMeaning,
+        began: Began,
+        now_ms: i64,
+    ) -> bool {
+        let Some(destination) = self.get_mut(id) else { return false };
+        match meaning.class {
+            ReplyClass::SlowDown => {
+                destination.pace.slow_down(refusal, began.active, began.at_ms, now_ms);
+                false
+            }
+            ReplyClass::Quota | ReplyClass::Account => destination.pace.block(refusal, now_ms),
+            ReplyClass::Sender => {
+                let is_new = destination.held.hold(sender, message, refusal.clone(), now_ms);
+                if !destination.is_refused_as_a_whole(sender) {
+                    self.holding.insert(id);
+                    return is_new;
+                }
+                let held = std::mem::take(&mut destination.held);
+                let is_news = destination.pace.block(refusal, now_ms);
+                self.holding.remove(&id);
+                held.into_messages().for_each(|(source, message)| self.push(id, source, message));
+                is_news
+            }
+        }
+    }
+
+    /// The next hop accepted a message, or refused it for a reason of its own. Messages that waited for that are ready
+    /// again. Returns whether there may be some.
+    pub(in crate::queue) fn note_accepted(
+        &mut self,
+        id: DestinationId,
+        sender: &ReversePath,
+        began: Began,
+        now_ms: i64,
+    ) -> bool {
+        let Some(destination) = self.get_mut(id).filter(|destination| destination.is_limited()) else { return false };
+        let was_blocked = destination.pace.accepted(began.active, began.at_ms, now_ms);
+        let released: VecDeque<(IpAddr, MessageId)> = destination.held.accepted(sender, began.at_ms);
+        if destination.held.is_empty() {
+            self.holding.remove(&id);
+        }
+        let has_released = !released.is_empty();
+        released.into_iter().for_each(|(source, message)| self.push(id, source, message));
+        was_blocked || has_released
+    }
+
+    /// Keeps a message back if the next hop refuses its sender.
+    pub(in crate::queue) fn keep_back(
+        &mut self,
+        id: DestinationId,
+        sender: &ReversePath,
+        message: (IpAddr, MessageId),
+        now_ms: i64,
+    ) -> bool {
+        let probe_ms = self.get_mut(id).and_then(|destination| destination.held.keep_back(sender, message, now_ms));
+        probe_ms.inspect(|probe_ms| self.throttle_until(*probe_ms)).is_some()
+    }
+
+    /// Whether a message is ready for any destination, or waits there because its sender is held.
+    pub(in crate::queue) fn has_ready(&self) -> bool {
+        self.waiting() > 0 || !self.holding.is_empty()
+    }
+
+    /// Queues the probes of held senders that are due.
+    pub(in crate::queue) fn queue_probes(&mut self, now_ms: i64) {
+        for id in self.holding.clone() {
+            let Some(destination) = self.get_mut(id) else { continue };
+            let probes = destination.held.take_probes(now_ms);
+            let next_ms = destination.held.next_probe_ms();
+            probes.into_iter().for_each(|(source, message)| self.push(id, source, message));
+            if let Some(next_ms) = next_ms {
+                self.throttle_until(next_ms.max(now_ms.saturating_add(1)));
+            }
+        }
+    }
+
+    /// Lets the destination try one message now, whatever it refused before.
+    pub(in crate::queue) fn probe_now(&mut self, id: DestinationId, sender: &ReversePath, now_ms: i64) {
+        if let Some(destination) = self.get_mut(id) {
+            destination.pace.probe_now(now_ms);
+            destination.held.probe_now(sender, now_ms);
+        }
+    }
+
+    /// Reports to the other nodes what this one needs of the routes' totals, and takes its shares.
+    pub(in crate::queue) fn share_totals(&mut self, share: &ShareTotals, now_ms: i64) {
+        for id in self.sharing.clone() {
+            let Some(destination) = self.get_mut(id) else { continue };
+            // Zero if an administrator has just removed the totals.
+            let has_totals = destination.has_totals();
+            let count = |number: usize| if has_totals { u32::try_from(number).unwrap_or(u32::MAX) } else { 0 };
+            let (name, route) = (destination.name(), destination.route.as_deref());
+            let demand = RouteDemand {
+                destination: &name,
+                connections_total: route.and_then(|route| route.max_connections_total),
+                rate_total: route.and_then(|route| route.rate_per_minute_total),
+                hour_total: route.and_then(|route| route.rate_per_hour_total),
+                connections: count(destination.active + destination.idle),
+                messages: count(destination.ready.len() + destination.active),
+                sent: std::mem::take(&mut destination.sent),
+                wall_ms: now_ms,
+            };
+            destination.share = share(&demand);
+            if demand.connections > 0 || demand.messages > 0 {
+                self.throttle_until(now_ms.saturating_add(SHARE_INTERVAL_MS));
+            } else {
+                self.sharing.remove(&id);
+                self.remove_if_unused(id);
+            }
+        }
+    }
+}
+
+impl Destination {
+    /// Until when no message may be sent; `None` if one may be sent now.
+    pub(super) fn wait(&mut self, now_ms: i64) -> Option<i64> {
+        let is_used_up = self.has_totals() && self.share.messages == 0;
+        let share = is_used_up.then(|| now_ms.saturating_add(SHARE_INTERVAL_MS));
+        self.wait_for_rate(now_ms).max(self.pace.wait(now_ms)).max(share)
+    }
+
+    pub(super) fn has_totals(&self) -> bool {
+        let has_totals = |route: &SendConnector| {
+            let totals = [route.max_connections_total, route.rate_per_minute_total, route.rate_per_hour_total];
+            totals.iter().any(Option::is_some)
+        };
+        self.route.as_deref().is_some_and(has_totals)
+    }
+
+    /// Whether the refusal of `sender` concerns all messages. With `rewrite_from` the next hop gets them all from the
+    /// same sender, except reports. The first refusal may still be about something in a message.
+    fn is_refused_as_a_whole(&self, sender: &ReversePath) -> bool {
+        let is_rewritten = self.route.as_deref().is_some_and(|route| route.rewrite_from.is_some());
+        is_rewritten && *sender != ReversePath::Null && (self.pace.is_blocked() || self.held.are_several())
+    }
+
+    /// Whether the next hop has refused something that was not about a message.
+    pub(super) fn is_limited(&self) -> bool {
+        self.pace.is_limited() || !self.held.is_empty()
+    }
+
+    /// Why messages of `sender` wait, and when the next one is sent, if that is known.
+    pub(in crate::queue) fn obstacle(&self, sender: &ReversePath, now_ms: i64) -> Option<(&Refusal, Option<i64>)> {
+        self.held.obstacle(sender).or_else(|| self.pace.obstacle(now_ms))
+    }
+
+    /// The same on all nodes.
+    fn name(&self) -> String {
+        let route = self.route.as_ref().map(|route| route.name.as_str()).unwrap_or_default();
+        match &self.mx_domain {
+            Some(domain) => format!("{route} {domain}"),
+            None => route.to_owned(),
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! When a message is tried: the retry schedule, turns between sources, throttling of destinations, and queue rules.
+
+pub(super) mod destinations;
+mod fair_queue;
+mod held_senders;
+pub(super) mod pace;
+pub(super) mod refusal;
+pub(super) mod rules;
+pub(super) mod schedule;

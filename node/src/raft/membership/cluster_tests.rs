@@ -1,0 +1,130 @@
+//! Tests with complete members that leave, are replaced, move, or go on alone.
+#![allow(clippy::unwrap_used)]
+
+use std::time::Duration;
+
+use posthouse_policy::state::{AuditRecord, Change, Command, Outcome};
+
+use crate::raft::cluster_tests::{
+    applied, assert_equal_digests, dirs, first, join, leader_position, restart, three, wait_for_revision,
+    wait_for_voters,
+};
+use crate::raft::fixtures::{CLUSTER, TestNode, add_member, bind, command, put_domain, wait_until};
+use crate::raft::handle::LogLimits;
+use crate::raft::{salvage, write_rebuilt};
+
+fn remove(name: &str) -> Command {
+    command(Change::RemoveMember { name: name.to_owned() })
+}
+
+fn replace(name: &str, address: &str, lost: &str) -> Command {
+    let mut joins = add_member(name, address);
+    if let Change::AddMember { replaces, .. } = &mut joins.change {
+        *replaces = Some(lost.to_owned());
+    }
+    joins
+}
+
+#[test]
+fn a_removed_leader_leaves_the_group_and_learns_it() {
+    let dirs = dirs();
+    let mut nodes = three(&dirs);
+    let leader = nodes.remove(leader_position(&nodes));
+    applied(&leader, remove(&leader.name));
+    wait_for_voters(&nodes);
+    let last = applied(&nodes[0], put_domain("after.example")).revision;
+    wait_for_revision(&nodes, last);
+    assert_equal_digests(&nodes);
+    wait_until("the removed member knows it", || leader.handle.status().is_removed);
+    assert!(nodes.iter().all(|node| !node.handle.status().is_removed));
+    // It also knows it after a restart, before it reaches the others.
+    let (id, name) = (leader.id, leader.name.clone());
+    let address = leader.stop();
+    assert!(restart(id, &name, address, &dirs).handle.status().is_removed);
+}
+
+#[test]
+fn a_dead_member_is_replaced_in_one_change() {
+    let (dirs, fresh) = (dirs(), tempfile::tempdir().unwrap());
+    let mut nodes = three(&dirs);
+    let dead = nodes.remove((leader_position(&nodes) + 1) % 3);
+    let (name, lost) = (dead.name.clone(), dead.id);
+    dead.kill();
+    let listener = bind(None);
+    let address = listener.local_addr().unwrap().to_string();
+    let joined = applied(&nodes[0], replace(&name, &address, &name));
+    let Outcome::Applied { assigned: Some(id), .. } = joined.outcome else { panic!("no id was given out") };
+    // The lost voter keeps its place until the new one can take it.
+    assert!(nodes[0].handle.status().voters.contains(&lost));
+    nodes.push(TestNode::start(id, &name, listener, fresh.path(), LogLimits::default()));
+    wait_for_voters(&nodes);
+    let last = applied(&nodes[2], put_domain("after.example")).revision;
+    wait_for_revision(&nodes, last);
+    assert_equal_digests(&nodes);
+}
+
+#[test]
+fn two_members_that_moved_together_find_the_leader() {
+    let dirs = dirs();
+    let mut nodes = three(&dirs);
+    let last = applied(&nodes[0], put_domain("before.example")).revision;
+    wait_for_revision(&nodes, last);
+    let moved = [nodes.remove(2), nodes.remove(1)].map(|node| {
+        let (id, name) = (node.id, node.name.clone());
+        node.stop();
+        (id, name)
+    });
+    let anywhere = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
+    nodes.extend(moved.map(|(id, name)| restart(id, &name, anywhere, &dirs)));
+    let last = applied(&nodes[0], put_domain("after.example")).revision;
+    wait_for_revision(&nodes, last);
+    assert_equal_digests(&nodes);
+}
+
+#[test]
+fn a_survivor_goes_on_alone_and_the_others_are_shut_out() {
+    let (dirs, rebuilt, fresh) = (dirs(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut nodes = three(&dirs);
+    let last = applied(&nodes[0], put_domain("before.example")).revision;
+    wait_for_revision(&nodes, last);
+    let others: Vec<_> = nodes.split_off(1).into_iter().map(|node| (node.id, node.name.clone(), node.kill())).collect();
+    let address = nodes.pop().unwrap().stop();
+
+    let salvaged = salvage(dirs[0].path(), &dirs[0].path().join("raft.confirmed"), CLUSTER, 1).unwrap();
+    assert!(salvaged.last.index >= last);
+    let position = salvaged.last.after_rebuild();
+    let record = AuditRecord {
+        revision: position.index,
+        at_ms: 0,
+        who: String::new(),
+        from: String::new(),
+        what: "recovered".to_owned(),
+        reason: String::new(),
+    };
+    let state = salvaged.state.rebuilt_with(salvaged.state.members[&1].value.clone(), record);
+    write_rebuilt(rebuilt.path(), &rebuilt.path().join("raft.confirmed"), 1, &state, position).unwrap();
+
+    let survivor = TestNode::start(1, "n1", bind(Some(address)), rebuilt.path(), LogLimits::default());
+    let next = applied(&survivor, put_domain("alone.example")).revision;
+    assert!(next > position.index, "revisions only grow");
+    // The old majority returns and would be a cluster of its own.
+    let old: Vec<TestNode> = others.into_iter().map(|(id, name, address)| restart(id, &name, address, &dirs)).collect();
+    wait_until("both know that they are out", || old.iter().all(|node| node.handle.status().is_removed));
+    // A new member gets the state as a snapshot, because the log is empty before it.
+    let joined = join(&survivor, "n2", fresh.path(), LogLimits::default());
+    let both = [survivor, joined];
+    wait_for_voters(&both);
+    wait_for_revision(&both, next);
+    assert_equal_digests(&both);
+    assert!(both[1].handle.view().borrow().state.domains.contains_key("before.example"));
+}
+
+#[test]
+fn a_cluster_of_one_can_remove_nobody_else() {
+    let dir = tempfile::tempdir().unwrap();
+    let n1 = first(dir.path(), LogLimits::default());
+    let committed = n1.run(|handle| async move { handle.propose(remove("n1")).await }).unwrap();
+    assert!(matches!(committed.outcome, Outcome::Refused(_)), "{committed:?}");
+    std::thread::sleep(Duration::from_millis(500));
+    assert!(n1.handle.status().is_leader());
+}

@@ -1,0 +1,6 @@
+//! The `Peer` service between members, from both sides, and the addresses at which members were last reached.
+
+pub(super) mod client;
+mod contacts;
+pub(super) mod search;
+pub(super) mod service;
