@@ -6,7 +6,8 @@ use std::path::Path;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 
 use super::AppError;
-use crate::spool::{MessageId, RepairReport, repair};
+use crate::spool::repair;
+use crate::spool::{MessageId, RepairReport};
 
 /// Messages listed by id; the others are only counted.
 const NAMED_MAX: usize = 20;

@@ -1,25 +1,16 @@
 //! Sends messages to next hops: resolves a send connector to addresses, connects to one of them and runs SMTP
 //! transactions. Does not know the spool or the queue: it gets bytes, and returns one outcome per recipient.
 
-mod connect;
-mod connection;
-mod connection_counts;
-mod deadlines;
+mod connections;
 mod dns;
-mod dns_records;
 mod forbidden;
-mod health;
 mod learned;
 mod login_advice;
-mod name_server;
 mod oauth;
-mod open;
 mod reply_class;
 mod resolve;
-mod stream;
 #[cfg(test)]
 pub(crate) mod tests;
-mod tls;
 mod tls_policy;
 
 use std::net::SocketAddr;
@@ -28,17 +19,17 @@ use std::sync::Arc;
 use posthouse_policy::route::SendConnector;
 use rustls::sign::CertifiedKey;
 
-pub use connect::{NoConnection, Probe};
-pub use connection::{BodySource, Connection, NextTransaction, Sent};
-pub use deadlines::Deadlines;
+pub use connections::connect::{NoConnection, Probe};
+pub use connections::connection::{BodySource, Connection, NextTransaction, Sent};
+pub use connections::deadlines::Deadlines;
+pub use connections::health::NextHopHealth;
+pub use connections::tls::TlsConfigs;
 pub use dns::{Dns, DnsFailure, DnsSettings, LOOKUP_DEADLINE};
 pub use forbidden::ClusterAddresses;
-pub use health::NextHopHealth;
 pub use learned::{Learned, LearnedRefusal};
 pub use oauth::{KeptToken, RefreshTokens, Tokens};
 pub use reply_class::{ReplyClass, ReplyMeaning, host_of, reply_meaning};
 pub use resolve::{NextHop, Unreachable, no_route};
-pub use tls::TlsConfigs;
 pub use tls_policy::{DueReport, FindPolicySettings, PolicySettings, ReportAuthor, TlsPolicies, check_trust_anchors};
 
 pub use posthouse_smtp::smtp::client::{Downgrade, Extensions, Outcome, Transaction, WireForm};

@@ -81,6 +81,6 @@ impl SpoolError {
 
 impl From<WatermarkError> for SpoolError {
     fn from(error: WatermarkError) -> Self {
-        Self::Open { dir: error.dir, reason: super::store::with_repair_hint(&error.reason) }
+        Self::Open { dir: error.dir, reason: super::db::store::with_repair_hint(&error.reason) }
     }
 }

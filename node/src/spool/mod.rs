@@ -11,51 +11,14 @@
 //! The spool never decides when or where a message goes. It never retries a failed write: after an I/O error nothing is
 //! acknowledged until the node is restarted. Only after a write that found no space it goes on when there is some.
 
-mod append;
-mod arrival;
-mod change;
-mod committer;
 mod copies;
-#[cfg(test)]
-mod copy_tests;
-#[cfg(test)]
-mod copy_wait_tests;
-#[cfg(test)]
-mod damage_tests;
+mod db;
 mod error;
-mod frame;
-mod frame_queue;
-mod group_commit;
-#[cfg(test)]
-mod held_copy_tests;
-mod id;
-mod inbox;
-mod large_body;
-mod message_update;
-mod quarantine;
-mod reader;
-mod recent_cache;
-mod record;
-mod record_overlay;
-mod recover;
-mod repair;
-mod replication;
-mod retained;
-#[cfg(test)]
-mod retained_tests;
-mod send_again;
-mod space;
-mod store;
+mod recovery;
 #[cfg(test)]
 mod tests;
 mod tracking;
-mod tracking_query;
-#[cfg(test)]
-mod tracking_tests;
-mod upkeep;
-mod verify;
-mod wal_prealloc;
-mod write_batch;
+mod write;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -63,45 +26,45 @@ use std::sync::Arc;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use tokio::sync::oneshot;
 
-pub use append::{Append, CHUNK_BYTES};
-pub use arrival::{Arrival, CopyMark, PendingDomain};
-pub use committer::{SYNC_DELAY_MAX, WRITE_DELAY_MAX};
+pub use copies::frame::{CopiedChunk, CopiedRecord, FinishedMessage, Frame, FrameStream};
+pub use copies::replication::{CopyLink, CopyPart, MessageFate};
 pub use copies::{CopyEntry, CopyOwner};
-pub use error::SpoolError;
-pub use frame::{CopiedChunk, CopiedRecord, FinishedMessage, Frame, FrameStream};
-pub use id::{MessageId, MessageIdError};
-pub use message_update::{DsnMessage, MessageUpdate, RecipientOutcome, UpdateResult};
-pub use quarantine::{QuarantineEntry, QuarantinedMessage};
-pub use reader::{BodyReader, StoredMessage};
-pub use record::{
+pub use db::arrival::{Arrival, CopyMark, PendingDomain};
+pub use db::id::{MessageId, MessageIdError};
+pub use db::reader::{BodyReader, StoredMessage};
+pub use db::record::{
     FIRST_EPOCH, Held, MessageRecord, NewMessage, RECORD_FORMAT, REPLY_BYTES_MAX, Recipient, RecipientState, Redirect,
 };
-pub use recover::RecoveryReport;
-pub use repair::{RepairReport, repair};
-pub use replication::{CopyLink, CopyPart, MessageFate};
-pub use retained::{RESENDS_MAX, RetainedPage, RetainedPosition, RetentionLimits};
-pub use space::SpaceNeeds;
-pub use store::SpoolStats;
+pub use db::space::SpaceNeeds;
+pub use db::store::SpoolStats;
+pub use error::SpoolError;
+pub use recovery::quarantine::{QuarantineEntry, QuarantinedMessage};
+pub use recovery::recover::RecoveryReport;
+pub use recovery::repair::{RepairReport, repair};
+pub use recovery::verify::VerifyReport;
+pub use tracking::query::TrackingPage;
+pub use tracking::retained::{RESENDS_MAX, RetainedPage, RetainedPosition, RetentionLimits};
 pub use tracking::{
     EVENTS_PER_MESSAGE_MAX, TRACKING_RECORDS_MAX, TrackingEvent, TrackingEventKind, TrackingFilter, TrackingLimits,
     TrackingRecord, TrackingStatus,
 };
-pub use tracking_query::TrackingPage;
-pub use verify::VerifyReport;
+pub use write::append::{Append, CHUNK_BYTES};
+pub use write::committer::{SYNC_DELAY_MAX, WRITE_DELAY_MAX};
+pub use write::message_update::{DsnMessage, MessageUpdate, RecipientOutcome, UpdateResult};
 
-pub(crate) use record::cut;
+pub(crate) use db::record::cut;
 
 use crate::disk::wal_backup::WalBackup;
 use crate::disk::watermark::{self, Watermark};
-use change::{Answer, Change};
-use committer::Committer;
-use store::Store;
+use db::store::Store;
+use write::change::{Answer, Change};
+use write::committer::Committer;
 
 /// The spool of one node. Clones share it.
 #[derive(Clone)]
 pub struct Spool {
     store: Arc<Store>,
-    ids: Arc<id::IdSource>,
+    ids: Arc<db::id::IdSource>,
     committer: Arc<Committer>,
     newest_at_start: Option<MessageId>,
 }
@@ -122,7 +85,8 @@ impl Spool {
         limits: TrackingLimits,
         scope: &Scope,
     ) -> Result<(Self, RecoveryReport), SpoolError> {
-        repair::finish(dir).map_err(|error| SpoolError::Open { dir: dir.to_owned(), reason: error.to_string() })?;
+        recovery::repair::finish(dir)
+            .map_err(|error| SpoolError::Open { dir: dir.to_owned(), reason: error.to_string() })?;
         watermark::check_manifest(dir)?;
         let wal_backup = WalBackup::link(dir);
         let store = Arc::new(Store::open(dir, node_id, node_name)?);
@@ -132,13 +96,13 @@ impl Spool {
         let (epoch, had_copies) = store.load_epoch()?;
         store.set_epoch(epoch);
         store.had_copies.store(had_copies, std::sync::atomic::Ordering::SeqCst);
-        let (report, newest) = recover::recover(&store)?;
-        let ids = Arc::new(id::IdSource::new(node_id, newest));
+        let (report, newest) = recovery::recover::recover(&store)?;
+        let ids = Arc::new(db::id::IdSource::new(node_id, newest));
         let committer = Committer::start(Arc::clone(&store), Arc::clone(&ids), watermark)
             .map_err(|error| SpoolError::Open { dir: dir.to_owned(), reason: error.to_string() })?;
         let wanted = Arc::clone(&store.upkeep_wanted);
-        scope.spawn_until_ended(upkeep::run(Arc::downgrade(&store), wanted, limits));
-        scope.spawn_until_ended(wal_prealloc::run(Arc::downgrade(&store)));
+        scope.spawn_until_ended(write::upkeep::run(Arc::downgrade(&store), wanted, limits));
+        scope.spawn_until_ended(db::wal_prealloc::run(Arc::downgrade(&store)));
         Ok((Self { store, ids, committer: Arc::new(committer), newest_at_start: newest }, report))
     }
 
@@ -150,7 +114,7 @@ impl Spool {
     /// Cancel safe; the remaining messages are not read.
     pub fn verify(&self) -> impl Future<Output = Option<VerifyReport>> + Send + 'static {
         let (store, committer) = (Arc::downgrade(&self.store), Arc::downgrade(&self.committer));
-        verify::Verifier { store, committer, newest: self.newest_at_start }.run()
+        recovery::verify::Verifier { store, committer, newest: self.newest_at_start }.run()
     }
 
     /// Starts a new message.
@@ -178,7 +142,7 @@ impl Spool {
         let Some(backlog) = self.store.backlog() else { return Ok(self.store.take_arrivals()) };
         let store = Arc::clone(&self.store);
         run_blocking(move || {
-            let (mut page, next) = match recover::next_page(&store, backlog) {
+            let (mut page, next) = match recovery::recover::next_page(&store, backlog) {
                 Ok(found) => found,
                 Err(error) => {
                     // New messages do not depend on the backlog.
@@ -218,13 +182,13 @@ impl Spool {
             return Ok(Some(message));
         }
         let store = Arc::clone(&self.store);
-        run_blocking(move || reader::open(&store, id)).await
+        run_blocking(move || db::reader::open(&store, id)).await
     }
 
     /// Opens a message from the cache of recent ones, without waiting for the disk. `None` if it is not there.
     #[must_use]
     pub fn open_recent(&self, id: MessageId) -> Option<StoredMessage> {
-        reader::open_recent(&self.store, id)
+        db::reader::open_recent(&self.store, id)
     }
 
     /// How full the cache of recent messages is, in steps of 1/`steps`. It fills when messages arrive faster than they
@@ -418,8 +382,8 @@ impl Spool {
     /// Overwrites the first chunk of a message on disk.
     #[cfg(test)]
     pub(crate) fn damage(&self, id: MessageId) {
-        let body = self.store.family(store::BODY).expect("every spool has it");
-        self.store.db.put_cf(&body, store::chunk_key(id, 0), b"?").expect("the disk is well");
+        let body = self.store.family(db::store::BODY).expect("every spool has it");
+        self.store.db.put_cf(&body, db::store::chunk_key(id, 0), b"?").expect("the disk is well");
     }
 }
 

@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use posthouse_policy::connector::ShadowPolicy;
 use posthouse_smtp::mail::{Domain, Envelope, ForwardPath, ReversePath};
 
-use super::large_body::{LargeBody, ingest_with_retry};
+use super::db::{record, store};
+use super::write::large_body::{LargeBody, ingest_with_retry};
+use super::write::upkeep;
 use super::*;
 
 pub(super) const NOW: i64 = 1_795_000_000_000;

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::super::open::describe;
+use crate::outbound::connections::open::describe;
 
 /// Tokens are at most some kilobytes long.
 const BODY_BYTES_MAX: usize = 64 * 1024;

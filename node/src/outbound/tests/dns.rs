@@ -19,9 +19,9 @@ use super::dns_stub::{
     cname, mx, question, record, record_of, wire,
 };
 use super::{FakeNextHop, FakeReplies, outbound};
-use crate::outbound::connect::CONNECTS_MAX;
+use crate::outbound::connections::connect::CONNECTS_MAX;
+use crate::outbound::dns::name_server::Silence;
 use crate::outbound::dns::{MX_RECORDS_MAX, alternate_families, run_limited};
-use crate::outbound::name_server::Silence;
 use crate::outbound::*;
 
 /// The address of the good next hop, and one without a listener.

@@ -35,9 +35,9 @@ use self::secure_dns::{SecureAnswer, SecureDns};
 use self::sts::{FoundSts, StsPolicies};
 use self::sts_policy::StsMode;
 use self::tally::{CountedPolicy, FailedSession, Failure, PolicyKind, Tally};
-use super::connection::Connection;
+use super::connections::connection::Connection;
+use super::connections::open::OpenError;
 use super::dns::absolute;
-use super::open::OpenError;
 use super::resolve::NextHop;
 use super::{Outbound, POLICY_SESSIONS_TOTAL};
 

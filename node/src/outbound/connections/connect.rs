@@ -1,0 +1,451 @@
+//! Finds a next hop that accepts a connection: group by group, host by host, address by address, without those that
+//! failed lately. Collects every error for the reply to the sender.
+
+use std::net::SocketAddr;
+
+use base64::Engine;
+use posthouse_policy::route::{RouteAuth, SendConnector, SendTls};
+use posthouse_smtp::mail::{Domain, EnhancedCode, Reply, TlsDemand};
+use posthouse_smtp::smtp::client::{ClientAuth, ClientLogin, ClientToken, OUTCOME_BYTES_MAX, TlsUse};
+use tokio::time::{Instant, timeout_at};
+
+use super::connection::Connection;
+use super::health::HopVerdict;
+use super::open::{ConnectOptions, OpenError};
+use crate::outbound::login_advice::login_advice;
+use crate::outbound::oauth::Token;
+use crate::outbound::resolve::{self, Group, NextHop, Unreachable};
+use crate::outbound::tls_policy::{TEST_TIMEOUT, TlsContext, TlsPlan};
+use crate::outbound::{CONNECTIONS_TOTAL, Deadlines, Outbound};
+
+/// Addresses tried in one attempt at most (RFC 5321 §5.1: at least two should be). The last try is kept for an address
+/// that has not failed, or failed the longest ago: so every address gets its turn in a later attempt.
+pub(in crate::outbound) const CONNECTS_MAX: usize = 5;
+
+/// The code of `smtp::client` for a refused login (RFC 4954 §6).
+const LOGIN_REFUSED: EnhancedCode = EnhancedCode::new(4, 7, 8);
+
+/// No next hop of a route could be used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NoConnection {
+    /// The next hops that were tried, for tracking.
+    pub next_hop: String,
+    /// What was wrong with each, in one reply. Permanent only if the DNS rules out a delivery.
+    pub reply: Reply,
+    /// What a report to the sender quotes in place of `reply`, which names routes and addresses.
+    pub cause: Option<Unreachable>,
+    /// A next hop that serves other connections of ours refused one more (421). The message can use those, or a new one
+    /// soon.
+    pub busy: bool,
+}
+
+/// Where a route would send a message.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Probe {
+    /// The next hops in order, each with its MX preference and whether it is skipped now because it failed.
+    pub hops: Vec<(NextHop, Option<u16>, bool)>,
+    /// What a connection to each of them needs of TLS, on routes by MX.
+    pub tls: Vec<String>,
+    /// Hosts and addresses that cannot be used, and why.
+    pub unusable: Vec<Unreachable>,
+}
+
+/// The state of a search for a next hop.
+#[derive(Default)]
+struct Search {
+    tried: usize,
+    errors: Vec<Unreachable>,
+    busy: bool,
+    /// The first next hop that did not greet within the shorter timeout.
+    slow: Option<NextHop>,
+    tls: TlsContext,
+}
+
+impl Outbound {
+    /// Connects to the first next hop of `route` that can be used. Routes by MX need the recipient's `mx_domain`.
+    ///
+    /// # Errors
+    /// When none can be used. The reply is permanent only if the DNS rules out a delivery.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: an unfinished connection is dropped.
+    pub async fn connect(&self, route: &SendConnector, mx_domain: Option<&Domain>) -> Result<Connection, NoConnection> {
+        self.connect_except(route, mx_domain, &[], None).await
+    }
+
+    /// As [`Outbound::connect`], for messages with the demand `demand`, and without the next hops at `deferred_by`:
+    /// they have deferred the message.
+    ///
+    /// # Errors
+    /// As [`Outbound::connect`].
+    ///
+    /// # Cancel safety
+    /// As [`Outbound::connect`].
+    pub async fn connect_except(
+        &self,
+        route: &SendConnector,
+        mx_domain: Option<&Domain>,
+        deferred_by: &[SocketAddr],
+        demand: Option<TlsDemand>,
+    ) -> Result<Connection, NoConnection> {
+        self.find_connection(route, mx_domain, deferred_by, self.tls_context(route, mx_domain, demand, false)).await
+    }
+
+    async fn find_connection(
+        &self,
+        route: &SendConnector,
+        mx_domain: Option<&Domain>,
+        deferred_by: &[SocketAddr],
+        tls: impl Future<Output = TlsContext>,
+    ) -> Result<Connection, NoConnection> {
+        // Without a token there is no reason to disturb the smart hosts.
+        self.token(route).await.map_err(|why| {
+            let next_hop = route.smart_hosts.first().map(ToString::to_string).unwrap_or_default();
+            no_login(next_hop, local_error(7, 0, why))
+        })?;
+        let (groups, tls) = tokio::join!(self.groups(route, mx_domain), tls);
+        let mut search = Search { tls, ..Search::default() };
+        let groups = groups.unwrap_or_else(|unusable| {
+            search.errors.push(unusable);
+            Vec::new()
+        });
+        // Next hops that failed before are postponed when only the last try is left.
+        let mut postponed: Vec<(Instant, NextHop)> = Vec::new();
+        let mut groups = groups.into_iter().peekable();
+        'groups: while let Some(group) = groups.next() {
+            let Some(mut hops) = self.usable_hops(route, &group, &mut search.errors).await else { break };
+            hops.retain(|hop| !deferred_by.contains(&hop.addr));
+            for (index, hop) in hops.iter().enumerate() {
+                if search.tried == CONNECTS_MAX {
+                    break 'groups;
+                }
+                if search.tried + 1 == CONNECTS_MAX
+                    && let Some(failed_at) = self.health.failed_at(&route.name, hop.addr, Instant::now())
+                {
+                    postponed.push((failed_at, hop.clone()));
+                    continue;
+                }
+                let is_usable = |other: &NextHop| !self.health.is_skipped(&route.name, other.addr, Instant::now());
+                let has_alternative = groups.peek().is_some() || hops[index + 1..].iter().any(is_usable);
+                if let Some(connection) = self.try_hop(route, hop, has_alternative, &mut search).await {
+                    return Ok(connection);
+                }
+            }
+        }
+        postponed.sort_by_key(|(failed_at, _)| *failed_at);
+        for (index, (_, hop)) in postponed.iter().enumerate() {
+            if search.tried == CONNECTS_MAX {
+                break;
+            }
+            let has_alternative = index + 1 < postponed.len();
+            if let Some(connection) = self.try_hop(route, hop, has_alternative, &mut search).await {
+                return Ok(connection);
+            }
+        }
+        // No alternative was left: give the slow next hop the full timeout. Only one message waits for it at a time.
+        if let Some(hop) = search.slow.take().filter(|_| !search.busy && deferred_by.is_empty())
+            && !self.health.is_connecting(&route.name, hop.addr)
+            && let Ok(connection) = self.open_hop(route, &hop, false, &mut search).await
+        {
+            return Ok(connection);
+        }
+        let Search { errors, busy, .. } = search;
+        let next_hop = errors.iter().map(|one| one.label.as_str()).collect::<Vec<_>>().join(", ");
+        let cause = resolve::quotable(&errors).cloned();
+        let is_login = |one: &Unreachable| one.reply.enhanced == Some(LOGIN_REFUSED);
+        if let Some(first) = errors.first().filter(|_| errors.iter().all(is_login)) {
+            // All addresses refuse it for the same reason. The explanation is too long for a list.
+            let text = format!("{}: {}", first.label, first.reply.reason());
+            return Err(no_login(next_hop, Reply::new(451, Some(LOGIN_REFUSED), text)));
+        }
+        Err(NoConnection { next_hop, reply: resolve::none_usable(route, &errors), cause, busy })
+    }
+
+    /// As [`Outbound::connect`], whatever failed before: an administrator may have corrected it.
+    ///
+    /// # Errors
+    /// As [`Outbound::connect`].
+    ///
+    /// # Cancel safety
+    /// As [`Outbound::connect`].
+    pub async fn connect_again(
+        &self,
+        route: &SendConnector,
+        mx_domain: Option<&Domain>,
+    ) -> Result<Connection, NoConnection> {
+        self.tokens.retry_now(&route.name);
+        self.health.forget_route(&route.name);
+        self.find_connection(route, mx_domain, &[], self.tls_context(route, mx_domain, None, true)).await
+    }
+
+    /// Finds out where `route` would send a message, without connecting.
+    pub async fn probe(&self, route: &SendConnector, mx_domain: Option<&Domain>) -> Probe {
+        let mut probe = Probe::default();
+        let (groups, tls) = tokio::join!(self.groups(route, mx_domain), self.tls_context(route, mx_domain, None, true));
+        let groups = match groups {
+            Ok(groups) => groups,
+            Err(unusable) => {
+                probe.unusable.push(unusable);
+                return probe;
+            }
+        };
+        let until = Instant::now() + TEST_TIMEOUT;
+        for group in groups {
+            let Some(hops) = self.usable_hops(route, &group, &mut probe.unusable).await else { break };
+            for hop in hops {
+                if route.mx {
+                    match timeout_at(until, self.tls_in_words(route, &hop, &tls)).await {
+                        Ok(Ok(words)) => probe.tls.push(words),
+                        Err(_) => {
+                            probe.tls.push("more time: the name servers are slow to tell what it demands".to_owned())
+                        }
+                        Ok(Err(reply)) => {
+                            probe.unusable.push(Unreachable { label: hop.label(), reply, lasting: false });
+                            continue;
+                        }
+                    }
+                }
+                let is_skipped = self.health.is_skipped(&route.name, hop.addr, Instant::now());
+                probe.hops.push((hop, group.preference, is_skipped));
+            }
+        }
+        probe
+    }
+
+    /// The addresses of a group that can be used; the others are added to `errors`.
+    ///
+    /// `None` if one of its mail servers is this cluster itself. RFC 5321 §5.1: then this group and all after it are
+    /// skipped.
+    async fn usable_hops(
+        &self,
+        route: &SendConnector,
+        group: &Group,
+        errors: &mut Vec<Unreachable>,
+    ) -> Option<Vec<NextHop>> {
+        let mut hops = Vec::new();
+        for found in self.addresses(route, group).await {
+            match found {
+                Ok((found, unusable)) => {
+                    hops.extend(found);
+                    errors.extend(unusable);
+                }
+                Err(is_self) => {
+                    errors.push(is_self);
+                    if route.mx {
+                        return None;
+                    }
+                }
+            }
+        }
+        Some(hops)
+    }
+
+    /// Connects to a next hop unless it is skipped because it failed. With an alternative it has less time to greet.
+    async fn try_hop(
+        &self,
+        route: &SendConnector,
+        hop: &NextHop,
+        has_alternative: bool,
+        search: &mut Search,
+    ) -> Option<Connection> {
+        let reply = match self.health.check(&route.name, hop.addr, Instant::now()) {
+            HopVerdict::Skip(reply) => reply,
+            HopVerdict::Try => match self.open_hop(route, hop, has_alternative, search).await {
+                Ok(connection) => return Some(connection),
+                Err(reply) => reply,
+            },
+        };
+        // Only a demand of the sender fails a message here.
+        let lasting = reply.code.is_permanent() && !reply.is_received;
+        search.errors.push(Unreachable { label: hop.label(), reply, lasting });
+        None
+    }
+
+    /// Connects to a next hop, and records the result in its health.
+    async fn open_hop(
+        &self,
+        route: &SendConnector,
+        hop: &NextHop,
+        has_alternative: bool,
+        search: &mut Search,
+    ) -> Result<Connection, Reply> {
+        let mut ticket = self.health.begin_connection(&route.name, hop.addr, Instant::now());
+        let error = match self.open(route, hop, has_alternative, &search.tls).await {
+            Ok(mut connection) => {
+                self.health.succeeded(&mut ticket);
+                connection.keep(ticket);
+                metrics::counter!(CONNECTIONS_TOTAL).increment(1);
+                return Ok(connection);
+            }
+            Err(error) => error,
+        };
+        // An address without a network route costs no time: a machine without IPv6 knows at once.
+        search.tried += usize::from(!matches!(error, OpenError::NoNetworkRoute(_)));
+        let had_less_time = has_alternative && self.deadlines.greeting_with_alternative < self.deadlines.greeting;
+        if had_less_time && search.slow.is_none() && matches!(error, OpenError::NoGreeting(_)) {
+            search.slow = Some(hop.clone());
+        }
+        // Other domains may use the same server.
+        let is_about_domain = matches!(error, OpenError::Policy(_));
+        // A temporary refusal, such as for a quota, needs no correction.
+        let is_wrong_login = matches!(error, OpenError::Login { is_permanent: true, .. });
+        let mut reply = error.into_reply();
+        if is_wrong_login && let Some(auth) = &route.auth {
+            let advice = login_advice(&reply.text(), auth.oauth.is_some());
+            reply = reply.with_suffix(&format!("- {advice}"));
+        }
+        if reply.code.0 == 421 && ticket.is_over_limit(Instant::now()) {
+            search.busy = true;
+        } else if !is_about_domain {
+            self.health.failed(&route.name, hop.addr, &reply, Instant::now());
+        }
+        tracing::debug!(next_hop = hop.label(), %reply, "next hop cannot be used");
+        Err(reply)
+    }
+
+    async fn open(
+        &self,
+        route: &SendConnector,
+        hop: &NextHop,
+        has_alternative: bool,
+        context: &TlsContext,
+    ) -> Result<Connection, OpenError> {
+        let mut deadlines = self.deadlines;
+        if has_alternative {
+            deadlines.greeting = deadlines.greeting.min(deadlines.greeting_with_alternative);
+        }
+        let plan = self.tls_plan(route, hop, context).await?;
+        if route.is_tls_on_connect(hop.addr.port()) {
+            match self.log_in(route, hop, TlsUse::OnConnect, deadlines, &plan).await {
+                // The port is only a hint: Exchange expects STARTTLS on its port 465.
+                Err(OpenError::ClearGreeting(_)) if route.tls_on_connect.is_none() => {
+                    tracing::debug!(next_hop = hop.label(), "next hop greeted before TLS, trying STARTTLS");
+                }
+                opened => return self.finish_plan(hop, context, &plan, opened).await,
+            }
+        }
+        let tls = match plan.tls() {
+            SendTls::Off => TlsUse::Off,
+            SendTls::Opportunistic => TlsUse::Opportunistic,
+            SendTls::Required | SendTls::Verified => TlsUse::Required,
+        };
+        let opened = match self.log_in(route, hop, tls, deadlines, &plan).await {
+            // RFC 7435 §3: where TLS is optional, clear text is better than nothing. On a new connection, since the
+            // state of the old one is unknown. Not if the route has a client certificate, which clear text cannot show.
+            Err(OpenError::Handshake(reply))
+                if tls == TlsUse::Opportunistic && route.tls_certificate_name.is_none() =>
+            {
+                tracing::debug!(next_hop = hop.label(), %reply, "falling back to clear text");
+                let opened = self.log_in(route, hop, TlsUse::Off, deadlines, &plan).await;
+                // Many servers offer no login in clear text. The cause is the handshake, so the reply names both.
+                opened.map_err(|error| match error {
+                    OpenError::Other(why) => OpenError::Other(join_replies(&reply, &why)),
+                    other => other,
+                })
+            }
+            opened => opened,
+        };
+        self.finish_plan(hop, context, &plan, opened).await
+    }
+
+    /// Connects to `hop`, and once more if it refuses an access token: that may have been revoked.
+    async fn log_in(
+        &self,
+        route: &SendConnector,
+        hop: &NextHop,
+        tls: TlsUse,
+        deadlines: Deadlines,
+        plan: &TlsPlan,
+    ) -> Result<Connection, OpenError> {
+        let token = self.token(route).await.map_err(|why| OpenError::Other(local_error(7, 0, why)))?;
+        let options = self.connect_options(route, hop, tls, token.as_ref(), plan).map_err(OpenError::Other)?;
+        let mut opened = Connection::open(hop, options, deadlines).await;
+        let Some(mut token) = token else { return opened };
+        let is_refused = matches!(opened, Err(OpenError::Login { is_permanent: true, .. }));
+        if is_refused
+            && let Some(auth) = &route.auth
+            && self.tokens.refused(&route.name, auth, &token.text)
+            && let Ok(Some(newer)) = self.token(route).await
+        {
+            token = newer;
+            let options = self.connect_options(route, hop, tls, Some(&token), plan).map_err(OpenError::Other)?;
+            opened = Connection::open(hop, options, deadlines).await;
+        }
+        let mut connection = opened?;
+        connection.end_login_at(token.usable_until);
+        Ok(connection)
+    }
+
+    /// The access token for the login of `route`; `None` if it needs none.
+    async fn token(&self, route: &SendConnector) -> Result<Option<Token>, String> {
+        match &route.auth {
+            Some(RouteAuth { oauth: None, .. }) | None => Ok(None),
+            Some(auth @ RouteAuth { oauth: Some(client), .. }) => {
+                self.access_token(route, auth, client).await.map(Some)
+            }
+        }
+    }
+
+    fn connect_options(
+        &self,
+        route: &SendConnector,
+        hop: &NextHop,
+        tls: TlsUse,
+        token: Option<&Token>,
+        plan: &TlsPlan,
+    ) -> Result<ConnectOptions, Reply> {
+        let certificate = match tls {
+            TlsUse::Off => None,
+            // If it cannot be read the message waits: a next hop that relays by certificate would reject it for good.
+            _ => (self.find_certificate)(route).map_err(|why| local_error(7, 5, why))?,
+        };
+        let tls_config = match &plan.check {
+            Some(check) => check.config(certificate),
+            None if plan.is_verified_by_route() && route.tls != SendTls::Verified => {
+                self.tls.config(&SendConnector { tls: SendTls::Verified, ..route.clone() }, certificate)
+            }
+            None => self.tls.config(route, certificate),
+        };
+        let tls_config = tls_config.map_err(|why| local_error(7, 5, why))?;
+        let auth = match (&route.auth, token) {
+            (None, _) => None,
+            (Some(auth), Some(token)) => Some(ClientLogin::Token(ClientToken {
+                user: auth.user.clone(),
+                token: token.text.to_string(),
+                host: hop.host.clone(),
+                port: hop.addr.port(),
+            })),
+            (Some(auth), None) => {
+                let password = (self.open_secret)(route).map_err(|why| local_error(7, 0, why))?;
+                let nonce = base64::engine::general_purpose::STANDARD.encode(rand::random::<[u8; 18]>());
+                Some(ClientLogin::Password(ClientAuth { user: auth.user.clone(), password, nonce }))
+            }
+        };
+        Ok(ConnectOptions {
+            auth,
+            helo: route.fqdn.clone().unwrap_or_else(|| self.fqdn.clone()),
+            source: route.source_for(hop.addr.ip()),
+            tls,
+            tls_config,
+            server_name: plan.server_name.clone(),
+        })
+    }
+}
+
+/// The error in clear text, with the TLS error before it.
+fn join_replies(tls: &Reply, clear: &Reply) -> Reply {
+    let text = format!("{}; then in clear text: {}", tls.lines.join(" "), clear.lines.join(" "));
+    Reply::new(clear.code.0, clear.enhanced, text).shortened(OUTCOME_BYTES_MAX)
+}
+
+/// The result if the route cannot log in. `reply` tells administrators what to do; a report to the sender does not.
+fn no_login(next_hop: String, reply: Reply) -> NoConnection {
+    let quoted = local_error(7, 0, "the relay cannot log in to its smart host".to_owned());
+    let cause = Some(Unreachable { label: next_hop.clone(), reply: quoted, lasting: false });
+    NoConnection { next_hop, reply, cause, busy: false }
+}
+
+/// A temporary error of this node's configuration.
+fn local_error(subject: u16, detail: u16, text: String) -> Reply {
+    Reply::new(451, Some(EnhancedCode::new(4, subject, detail)), text)
+}

@@ -1,0 +1,445 @@
+//! An open connection to a next hop. Moves bytes between the socket and `smtp::client`, which has the protocol, and
+//! applies the deadlines.
+
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use posthouse_smtp::mail::{EnhancedCode, Reply, TlsDemand};
+use posthouse_smtp::smtp::client::{Action, Client, Extensions, Outcome, Phase, Transaction};
+use tokio::io::{AsyncRead as _, AsyncReadExt, AsyncWrite as _, AsyncWriteExt, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, Sleep, sleep_until, timeout, timeout_at};
+
+use super::counts::ConnectionTicket;
+use super::open::describe;
+use super::stream::Stream;
+use crate::outbound::Deadlines;
+use crate::outbound::resolve::NextHop;
+
+/// The size of the read buffer, which an idle connection keeps.
+const READ_BYTES: usize = 4 * 1024;
+/// After a failed write, how long to wait for a reply that the next hop sent before it closed the connection.
+const FINAL_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Provides the bytes of a message.
+pub trait BodySource: Send {
+    /// The next piece; `None` after the last. An error ends the connection without an end of mail data.
+    fn next_piece(&mut self) -> impl Future<Output = Result<Option<Vec<u8>>, String>> + Send;
+}
+
+/// Provides the message after the current one, so that it can be announced behind it (RFC 2920).
+pub trait NextTransaction: Send {
+    /// The next message for a connection that has carried `messages`, if there is one that needs no more than the next
+    /// hop `offers`. The caller must send it next: with [`Connection::send_next`], or on another connection if this one
+    /// breaks.
+    fn next(&mut self, offers: &Extensions, messages: u32) -> Option<Transaction>;
+}
+
+/// No message follows.
+impl NextTransaction for () {
+    fn next(&mut self, _: &Extensions, _: u32) -> Option<Transaction> {
+        None
+    }
+}
+
+/// The result of sending a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sent {
+    /// One outcome per recipient, in order.
+    pub outcomes: Vec<Outcome>,
+    /// The connection was closed before the next hop replied to anything about this message.
+    pub unanswered: bool,
+}
+
+/// A connection on which messages can be sent.
+pub struct Connection {
+    pub(in crate::outbound) stream: Stream,
+    pub(in crate::outbound) client: Client,
+    pub(in crate::outbound) deadlines: Deadlines,
+    next_hop: String,
+    addr: SocketAddr,
+    messages: u32,
+    closed: bool,
+    /// Recipients of the transaction that was announced behind the last message.
+    announced: Option<usize>,
+    buffer: Box<[u8]>,
+    /// The deadline for a reply.
+    timer: Pin<Box<Sleep>>,
+    /// Counts this connection while it is open.
+    ticket: Option<ConnectionTicket>,
+    /// When the access token of its login ends. Providers ask that sessions end before.
+    login_ends: Option<Instant>,
+    /// The demand of the messages for which it was made.
+    tls_demand: Option<TlsDemand>,
+    /// For administrators who test a route: what TLS had to prove, and what it did.
+    tls_in_words: String,
+}
+
+impl std::fmt::Debug for Connection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Connection").field("next_hop", &self.next_hop).field("messages", &self.messages).finish()
+    }
+}
+
+/// What `smtp::client` needs from its caller.
+pub(in crate::outbound) enum Event {
+    Ready,
+    StartTls,
+    /// Derive the SCRAM key with this salt and number of iterations.
+    Derive(Vec<u8>, u32),
+    NeedBody,
+    Finished(Sent),
+    Closed(Option<Reply>),
+}
+
+impl Connection {
+    pub(in crate::outbound) fn new(stream: TcpStream, client: Client, hop: &NextHop, deadlines: Deadlines) -> Self {
+        Self {
+            stream: Stream::Plain(stream),
+            client,
+            deadlines,
+            next_hop: hop.label(),
+            addr: hop.addr,
+            messages: 0,
+            closed: false,
+            announced: None,
+            buffer: vec![0; READ_BYTES].into_boxed_slice(),
+            timer: Box::pin(sleep_until(Instant::now())),
+            ticket: None,
+            login_ends: None,
+            tls_demand: None,
+            tls_in_words: String::new(),
+        }
+    }
+
+    pub(in crate::outbound) fn note_tls(&mut self, demand: Option<TlsDemand>, in_words: String) {
+        (self.tls_demand, self.tls_in_words) = (demand, in_words);
+    }
+
+    /// The demand of the messages for which it was made.
+    #[must_use]
+    pub fn tls_demand(&self) -> Option<TlsDemand> {
+        self.tls_demand
+    }
+
+    /// What TLS had to prove, and what it did. Only on connections by MX of
+    /// [`Outbound::connect_again`](crate::outbound::Outbound).
+    #[must_use]
+    pub fn tls_in_words(&self) -> &str {
+        &self.tls_in_words
+    }
+
+    /// Sends no more messages after `end`.
+    pub(super) fn end_login_at(&mut self, end: Instant) {
+        self.login_ends = Some(end);
+    }
+
+    /// Keeps `ticket` until the connection is dropped.
+    pub(in crate::outbound) fn keep(&mut self, ticket: ConnectionTicket) {
+        self.ticket = Some(ticket);
+    }
+
+    /// The next hop's name in tracking and reports.
+    #[must_use]
+    pub fn next_hop(&self) -> &str {
+        &self.next_hop
+    }
+
+    #[must_use]
+    pub fn addr(&self) -> SocketAddr {
+        self.addr
+    }
+
+    /// Whether it uses TLS.
+    #[must_use]
+    pub fn is_secure(&self) -> bool {
+        self.client.is_secure()
+    }
+
+    /// The extensions that the next hop offers.
+    #[must_use]
+    pub fn offers(&self) -> &Extensions {
+        self.client.extensions()
+    }
+
+    /// How many messages it has carried.
+    #[must_use]
+    pub fn messages(&self) -> u32 {
+        self.messages
+    }
+
+    /// Whether another message can be sent.
+    #[must_use]
+    pub fn is_open(&self) -> bool {
+        self.is_idle() && self.login_ends.is_none_or(|end| Instant::now() < end)
+    }
+
+    fn is_idle(&self) -> bool {
+        !self.closed && self.client.phase() == Phase::Ready
+    }
+
+    /// Whether the next message was announced already: [`Connection::send_next`] sends it.
+    #[must_use]
+    pub fn has_announced(&self) -> bool {
+        self.announced.is_some()
+    }
+
+    /// Sends one message. When its last bytes are ready `following` may provide the next one, which is announced behind
+    /// them if the next hop offers PIPELINING.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: the connection must be dropped afterwards, and the next hop may have taken the message.
+    pub async fn send(
+        &mut self,
+        transaction: Transaction,
+        body: &mut impl BodySource,
+        following: &mut (impl NextTransaction + ?Sized),
+    ) -> Sent {
+        let recipients = transaction.recipients.len();
+        self.client.begin(transaction);
+        self.finish_transaction(recipients, body, following).await
+    }
+
+    /// Sends the message that was announced; only if [`Connection::has_announced`].
+    ///
+    /// # Cancel safety
+    /// As [`Connection::send`].
+    pub async fn send_next(
+        &mut self,
+        body: &mut impl BodySource,
+        following: &mut (impl NextTransaction + ?Sized),
+    ) -> Sent {
+        let recipients = self.announced.take().unwrap_or_default();
+        self.finish_transaction(recipients, body, following).await
+    }
+
+    async fn finish_transaction(
+        &mut self,
+        recipients: usize,
+        body: &mut impl BodySource,
+        following: &mut (impl NextTransaction + ?Sized),
+    ) -> Sent {
+        self.messages += 1;
+        loop {
+            match self.drive().await {
+                Event::Finished(sent) => {
+                    // The next hop may have sent a 421 together with the last reply.
+                    self.note_close();
+                    return sent;
+                }
+                Event::NeedBody => self.send_body(body, following).await,
+                Event::Ready | Event::StartTls | Event::Derive(..) => {}
+                Event::Closed(reply) => {
+                    let closed = || Reply::new(451, Some(EnhancedCode::new(4, 4, 2)), "connection closed");
+                    let outcome = Outcome::deferred(&reply.unwrap_or_else(closed));
+                    return Sent { outcomes: vec![outcome; recipients], unanswered: true };
+                }
+            }
+        }
+    }
+
+    /// Waits until the next hop closes the idle connection. Anything that it sends ends the connection too.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn wait_for_close(&mut self) {
+        let read = self.stream.read(&mut self.buffer).await;
+        handle_read(&mut self.client, &self.buffer, read);
+        self.note_close();
+    }
+
+    /// Sends `QUIT` and closes the connection.
+    pub async fn quit(mut self) {
+        let deadline = self.deadlines.quit;
+        let quit = async {
+            if self.is_idle() {
+                self.client.quit();
+                self.drive().await;
+            }
+            if !self.closed {
+                let _ = self.stream.shutdown().await;
+            }
+        };
+        let _ = timeout(deadline, quit).await;
+    }
+
+    /// Sends and reads for the client until it needs something from the caller.
+    pub(in crate::outbound) async fn drive(&mut self) -> Event {
+        // One deadline for each reply, in however many pieces it comes.
+        let mut awaited = None;
+        loop {
+            while let Some(action) = self.client.poll_action() {
+                match action {
+                    Action::Send(bytes) => self.write(&bytes).await,
+                    Action::StartTls => return Event::StartTls,
+                    Action::Derive { salt, iterations } => return Event::Derive(salt, iterations),
+                    Action::Ready => return Event::Ready,
+                    Action::NeedBody => return Event::NeedBody,
+                    Action::Finished { outcomes, unanswered } => return Event::Finished(Sent { outcomes, unanswered }),
+                    Action::Close(reply) => {
+                        self.closed = true;
+                        return Event::Closed(reply);
+                    }
+                }
+            }
+            if self.closed || self.client.phase() == Phase::Closed {
+                self.closed = true;
+                return Event::Closed(None);
+            }
+            let reply = (self.client.phase(), self.client.heard());
+            let until = match awaited {
+                Some((same, until)) if same == reply => until,
+                _ => Instant::now() + self.deadlines.of(reply.0),
+            };
+            awaited = Some((reply, until));
+            self.read(until).await;
+        }
+    }
+
+    async fn read(&mut self, until: Instant) {
+        let Self { stream, buffer, timer, .. } = self;
+        // Replies come within milliseconds and deadlines are minutes away. One timer that is moved when it fires saves
+        // half of the cost of reading a reply.
+        if timer.deadline() > until {
+            timer.as_mut().reset(until);
+        }
+        let read = poll_fn(|context| {
+            let mut read = ReadBuf::new(buffer);
+            if let Poll::Ready(result) = Pin::new(&mut *stream).poll_read(context, &mut read) {
+                return Poll::Ready(result.map(|()| read.filled().len()));
+            }
+            while timer.as_mut().poll(context).is_ready() {
+                if Instant::now() >= until {
+                    return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+                }
+                timer.as_mut().reset(until);
+            }
+            Poll::Pending
+        })
+        .await;
+        handle_read(&mut self.client, &self.buffer, read);
+    }
+
+    async fn write(&mut self, bytes: &[u8]) {
+        self.write_while_reading(bytes, 0, self.deadlines.of(self.client.phase())).await;
+    }
+
+    /// Writes `bytes`, and reads while the next hop does not take them: it may reply to an earlier command, or refuse
+    /// the message before its end. The first `body_end` bytes belong to a message.
+    async fn write_while_reading(&mut self, bytes: &[u8], body_end: usize, deadline: Duration) {
+        let until = Instant::now() + deadline;
+        let mut written = 0;
+        while written < bytes.len() {
+            self.client.set_sending(written < body_end);
+            let moved = timeout_at(until, write_or_read(&mut self.stream, &bytes[written..], &mut self.buffer)).await;
+            match moved {
+                Ok(Moved::Wrote(Ok(0))) => return self.read_final_reply(&io::ErrorKind::WriteZero.into()).await,
+                Ok(Moved::Wrote(Ok(count))) => written += count,
+                Ok(Moved::Wrote(Err(error))) => return self.read_final_reply(&error).await,
+                Ok(Moved::Read(read)) => {
+                    handle_read(&mut self.client, &self.buffer, read);
+                    if self.client.phase() == Phase::Closed {
+                        // The rest must not be sent.
+                        return;
+                    }
+                }
+                Err(_) => return self.client.handle_timeout(),
+            }
+        }
+        self.client.set_sending(false);
+        match timeout_at(until, self.stream.flush()).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => self.read_final_reply(&error).await,
+            Err(_) => self.client.handle_timeout(),
+        }
+    }
+
+    /// After a failed write: reads the reply that may explain why the next hop closed the connection.
+    async fn read_final_reply(&mut self, error: &io::Error) {
+        if let Ok(Ok(count @ 1..)) = timeout(FINAL_REPLY_TIMEOUT, self.stream.read(&mut self.buffer)).await {
+            self.client.handle_bytes(&self.buffer[..count]);
+        }
+        self.client.handle_disconnected(&describe(error));
+    }
+
+    /// Sends a message's data. The end of mail data and an announced transaction go out together with the last piece.
+    async fn send_body(&mut self, body: &mut impl BodySource, following: &mut (impl NextTransaction + ?Sized)) {
+        let mut piece = body.next_piece().await;
+        while self.client.phase() == Phase::Body {
+            match piece {
+                Ok(Some(bytes)) => {
+                    self.client.handle_body(bytes);
+                    piece = body.next_piece().await;
+                }
+                Ok(None) => {}
+                Err(why) => return self.client.handle_body_failed(&why),
+            }
+            let is_last = matches!(piece, Ok(None));
+            if is_last {
+                self.client.handle_body_end();
+            }
+            let mut out = self.take_output();
+            let body_end = out.len();
+            if is_last && let Some(next) = following.next(self.client.extensions(), self.messages) {
+                let recipients = next.recipients.len();
+                self.announced = self.client.begin_next(next).then_some(recipients);
+                out.append(&mut self.take_output());
+            }
+            self.write_while_reading(&out, body_end, self.deadlines.data_block).await;
+            if is_last {
+                return;
+            }
+        }
+    }
+
+    /// Takes the bytes that the client wants to send. While a message is being sent it has no other actions.
+    fn take_output(&mut self) -> Vec<u8> {
+        let mut out = Vec::new();
+        while let Some(Action::Send(mut bytes)) = self.client.poll_action() {
+            if out.is_empty() {
+                out = bytes;
+            } else {
+                out.append(&mut bytes);
+            }
+        }
+        out
+    }
+
+    fn note_close(&mut self) {
+        if self.client.phase() == Phase::Closed {
+            self.closed = true;
+        }
+    }
+}
+
+enum Moved {
+    Wrote(io::Result<usize>),
+    Read(io::Result<usize>),
+}
+
+/// Writes if possible, otherwise reads.
+async fn write_or_read(stream: &mut Stream, bytes: &[u8], buffer: &mut [u8]) -> Moved {
+    poll_fn(|context| {
+        if let Poll::Ready(wrote) = Pin::new(&mut *stream).poll_write(context, bytes) {
+            return Poll::Ready(Moved::Wrote(wrote));
+        }
+        let mut read = ReadBuf::new(buffer);
+        let result = Pin::new(&mut *stream).poll_read(context, &mut read);
+        result.map(|result| Moved::Read(result.map(|()| read.filled().len())))
+    })
+    .await
+}
+
+/// Gives the client what was read from the socket into `buffer`.
+fn handle_read(client: &mut Client, buffer: &[u8], read: io::Result<usize>) {
+    match read {
+        Ok(0) => client.handle_disconnected("closed by the next hop"),
+        Ok(count) => client.handle_bytes(&buffer[..count]),
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => client.handle_timeout(),
+        Err(error) => client.handle_disconnected(&describe(&error)),
+    }
+}

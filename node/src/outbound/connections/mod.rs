@@ -1,0 +1,10 @@
+//! Connections to next hops: finding a host that answers, the opening dialogue, TLS and deadlines.
+
+pub(super) mod connect;
+pub(super) mod connection;
+mod counts;
+pub(super) mod deadlines;
+pub(super) mod health;
+pub(super) mod open;
+mod stream;
+pub(super) mod tls;

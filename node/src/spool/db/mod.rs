@@ -1,0 +1,11 @@
+//! The database of the spool, and the formats of what it stores.
+
+pub(super) mod arrival;
+pub(super) mod id;
+pub(super) mod reader;
+mod recent_cache;
+pub(super) mod record;
+pub(super) mod record_overlay;
+pub(super) mod space;
+pub(super) mod store;
+pub(super) mod wal_prealloc;

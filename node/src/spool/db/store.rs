@@ -1,0 +1,531 @@
+//! The spool's RocksDB: column families, options, keys and the state that all parts of the spool share. Its functions
+//! block and are never called on an async worker.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use rocksdb::{
+    BlockBasedOptions, BoundColumnFamily, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, DBWithThreadMode,
+    IteratorMode, MultiThreaded, Options, ReadOptions, WriteBatch, WriteOptions,
+};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::recent_cache::RecentCache;
+use super::space::{MEMTABLE_BYTES_MAX, SpacePlan};
+use crate::disk;
+use crate::spool::copies::frame_queue::FrameQueue;
+use crate::spool::recovery::recover::Backlog;
+use crate::spool::tracking::retained::Retention;
+use crate::spool::{Arrival, MessageId, MessageRecord, SpoolError};
+
+pub(in crate::spool) type Db = DBWithThreadMode<MultiThreaded>;
+pub(in crate::spool) type Family<'a> = Arc<BoundColumnFamily<'a>>;
+
+/// Records of messages in the queue, by id.
+pub(in crate::spool) const META: &str = "meta";
+/// Message content, by id and chunk number.
+pub(in crate::spool) const BODY: &str = "body";
+/// Message tracking: heads by id, steps by id and sequence.
+pub(in crate::spool) const TRACKING: &str = "trace";
+/// Quarantined messages; see `quarantine.rs` for the keys.
+pub(in crate::spool) const QUARANTINE: &str = "quarantine";
+/// Delivered messages that are kept for resending; see `retained.rs` for the keys.
+pub(in crate::spool) const RETAINED: &str = "sent";
+
+const MIB: usize = 1024 * 1024;
+/// Memtables per column family, the one in use included.
+const MEMTABLES_MAX: i32 = 4;
+/// Tracking is read in order, mostly by compaction, and each block is one read.
+const TRACKING_BLOCK_BYTES: usize = 32 * 1024;
+/// Smooths writeback: the longest stall of a commit fell from 29-54 ms to 5-17 ms.
+const WAL_BYTES_PER_SYNC: u64 = 512 * 1024;
+/// Logs that RocksDB keeps for recycling.
+const RECYCLED_LOGS: usize = 2;
+/// Larger chunks go to blob files, which compactions do not rewrite each time.
+const BLOB_BYTES_MIN: u64 = 4 * 1024;
+/// About how much of the body tables one compaction rewrites.
+const COMPACTION_BYTES_MAX: u64 = 256 * MIB as u64;
+/// Lets a memtable insertion start at the position of the last one instead of the top, which is faster because deleted
+/// ids lie together, far from new ones. The prefix is the first byte of the id, which stays the same for months.
+/// RocksDB before 9.2 crashes if ranges are deleted with this option (HISTORY.md); `Cargo.lock` has a newer one.
+pub(in crate::spool) const INSERT_HINT: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.1";
+/// Leaves file descriptors for sockets.
+const OPEN_FILES_MAX: i32 = 256;
+/// Messages tried at either end of the queue to find out whether an unreadable message or the disk is at fault.
+const OTHERS_TRIED: usize = 3;
+
+/// The database, and the state that all parts of the spool share.
+pub(in crate::spool) struct Store {
+    pub(in crate::spool) db: Db,
+    pub(in crate::spool) plan: SpacePlan,
+    pub(in crate::spool) node_id: u64,
+    pub(in crate::spool) node_name: String,
+    opened: Instant,
+    failing: OnceLock<String>,
+    /// Messages found at start that the queue has not fetched.
+    backlog: Mutex<Option<Backlog>>,
+    /// Messages committed since then that the queue has not fetched.
+    arrivals: Mutex<Vec<Arrival>>,
+    pub(in crate::spool) arrived: Notify,
+    recent: Mutex<RecentCache>,
+    /// Held while a message is released or deleted from quarantine.
+    pub(in crate::spool) quarantine_lock: Mutex<()>,
+    /// Whether RocksDB starts compactions by itself.
+    pub(super) compactions_allowed: AtomicBool,
+    /// Whether they merge what has gathered while they were not allowed.
+    pub(super) is_catching_up: AtomicBool,
+    /// Whether compactions may move messages between blob files.
+    pub(in crate::spool) blob_gc_enabled: AtomicBool,
+    /// Chunks of messages that were never committed, as id and count. The next batch deletes them.
+    pub(in crate::spool) abandoned: Mutex<Vec<(MessageId, u32)>>,
+    pub(in crate::spool) counters: Counters,
+    pub(in crate::spool) retention: Retention,
+    /// What the node with the copies still has to store.
+    pub(in crate::spool) frames: FrameQueue,
+    /// This node's epoch. Messages of earlier ones were taken over.
+    epoch: AtomicU64,
+    /// Whether another node ever had copies of this spool's messages.
+    pub(in crate::spool) had_copies: AtomicBool,
+    /// Messages of other nodes of which some chunks have arrived, and not their records.
+    arriving: Mutex<HashSet<MessageId>>,
+    /// Ends that were sent to another node, and not confirmed when the connection closed. The next batch notes them.
+    pub(in crate::spool) lost_ends: Mutex<Vec<MessageId>>,
+    /// Messages that all recipients have, though a failed disk could not record it: no other node must deliver them.
+    unrecorded: Mutex<HashSet<MessageId>>,
+    /// Starts upkeep before its interval is over.
+    pub(in crate::spool) upkeep_wanted: Arc<Notify>,
+    #[cfg(test)]
+    pub(in crate::spool) break_writes: AtomicBool,
+}
+
+/// What the spool holds, and what it has done since it was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SpoolStats {
+    /// Messages in the queue.
+    pub messages: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
+    /// Messages in quarantine.
+    pub quarantined: u64,
+    /// Messages committed.
+    pub commits: u64,
+    /// Synced writes.
+    pub syncs: u64,
+    /// Messages in message tracking.
+    pub tracked: u64,
+    /// Copies of other nodes' messages.
+    pub copies: u64,
+    /// Messages accepted with one copy although another node should have had one.
+    pub single_copies: u64,
+    /// Messages accepted with a second copy.
+    pub copied: u64,
+}
+
+/// Counters for metrics, upkeep and tests.
+#[derive(Debug, Default)]
+pub(in crate::spool) struct Counters {
+    pub(in crate::spool) messages: AtomicU64,
+    pub(in crate::spool) bytes: AtomicU64,
+    /// Briefly negative when a message is released before its quarantine is counted.
+    pub(in crate::spool) quarantined: AtomicI64,
+    pub(in crate::spool) commits: AtomicU64,
+    pub(in crate::spool) syncs: AtomicU64,
+    pub(in crate::spool) tracked: AtomicU64,
+    pub(in crate::spool) tracking_bytes: AtomicU64,
+    /// Copies of other nodes' messages, and own messages that another node has taken over.
+    pub(in crate::spool) copies: AtomicU64,
+    pub(in crate::spool) copy_bytes: AtomicU64,
+    /// Bytes deleted since the last compaction.
+    pub(in crate::spool) freed_bytes: AtomicU64,
+    /// Start of the synced write in progress, as milliseconds since `opened` plus one; 0 if there is none.
+    pub(super) sync_began_ms: AtomicU64,
+    /// Duration of the latest synced write.
+    pub(super) sync_took_ms: AtomicU64,
+}
+
+impl Store {
+    /// Opens or creates the database in `dir`.
+    pub(in crate::spool) fn open(dir: &Path, node_id: u64, node_name: &str) -> Result<Self, SpoolError> {
+        std::fs::create_dir_all(dir).map_err(|error| SpoolError::Open {
+            dir: dir.to_owned(),
+            reason: format!("the directory cannot be made: {error}"),
+        })?;
+        let plan = SpacePlan::for_dir(dir);
+        let compactions_allowed = plan.begins_with_compactions(dir);
+        let options =
+            database_options(disk::is_low_on_space(dir), plan).map_err(|error| open_error(dir, error.as_ref()))?;
+        let families = families_for(plan.memtable_bytes(), compactions_allowed);
+        let db = Db::open_cf_descriptors(&options, dir, families).map_err(|error| open_error(dir, error.as_ref()))?;
+        crate::spool::write::large_body::remove_leftovers(dir)
+            .map_err(|error| SpoolError::Open { dir: dir.to_owned(), reason: error.to_string() })?;
+        Ok(Self {
+            db,
+            plan,
+            node_id,
+            node_name: node_name.to_owned(),
+            opened: Instant::now(),
+            failing: OnceLock::new(),
+            backlog: Mutex::new(None),
+            arrivals: Mutex::new(Vec::new()),
+            arrived: Notify::new(),
+            recent: Mutex::new(RecentCache::default()),
+            quarantine_lock: Mutex::new(()),
+            compactions_allowed: AtomicBool::new(compactions_allowed),
+            is_catching_up: AtomicBool::new(false),
+            blob_gc_enabled: AtomicBool::new(false),
+            abandoned: Mutex::new(Vec::new()),
+            counters: Counters::default(),
+            retention: Retention::default(),
+            frames: FrameQueue::default(),
+            epoch: AtomicU64::new(crate::spool::FIRST_EPOCH),
+            had_copies: AtomicBool::new(false),
+            arriving: Mutex::default(),
+            unrecorded: Mutex::default(),
+            lost_ends: Mutex::default(),
+            upkeep_wanted: Arc::new(Notify::new()),
+            #[cfg(test)]
+            break_writes: AtomicBool::new(false),
+        })
+    }
+
+    pub(in crate::spool) fn epoch(&self) -> u64 {
+        self.epoch.load(Ordering::SeqCst)
+    }
+
+    pub(in crate::spool) fn set_epoch(&self, epoch: u64) {
+        self.epoch.store(epoch, Ordering::SeqCst);
+    }
+
+    /// The disk has failed, and cannot record that these messages are delivered.
+    pub(in crate::spool) fn note_unrecorded(&self, ids: impl IntoIterator<Item = MessageId>) {
+        self.unrecorded.lock().unwrap_or_else(PoisonError::into_inner).extend(ids);
+    }
+
+    pub(in crate::spool) fn is_delivered_unrecorded(&self, id: MessageId) -> bool {
+        self.unrecorded.lock().unwrap_or_else(PoisonError::into_inner).contains(&id)
+    }
+
+    /// A chunk of another node's message arrives before its record: `verify` must not delete it.
+    pub(in crate::spool) fn note_arriving(&self, id: MessageId) {
+        self.arriving.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
+    }
+
+    pub(in crate::spool) fn forget_arriving(&self, id: MessageId) {
+        self.arriving.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+    }
+
+    pub(in crate::spool) fn is_arriving(&self, id: MessageId) -> bool {
+        self.arriving.lock().unwrap_or_else(PoisonError::into_inner).contains(&id)
+    }
+
+    /// Whether this node made the id of a message.
+    pub(in crate::spool) fn is_own_id(&self, id: MessageId) -> bool {
+        id.is_from(self.node_id)
+    }
+
+    /// Finds a column family.
+    pub(in crate::spool) fn family(&self, name: &str) -> Result<Family<'_>, SpoolError> {
+        self.db.cf_handle(name).ok_or_else(|| SpoolError::Io(format!("column family {name} is missing")))
+    }
+
+    /// Writes `batch`. With `sync` it is durable when this returns.
+    ///
+    /// The first failure ends all writing. The state after a failed fsync is unknown: a second one may report success
+    /// although the kernel has dropped the pages.
+    ///
+    /// A full disk is the exception ([`SpoolError::NoRoom`]). RocksDB then writes nothing until there is space, and
+    /// recovers by itself: it writes all memtables to new tables and begins a new log (`DBImpl::ResumeImpl`). So no
+    /// acknowledged message depends on the file whose write or sync failed.
+    pub(in crate::spool) fn write(&self, batch: WriteBatch, sync: bool) -> Result<(), SpoolError> {
+        self.check_writes()?;
+        let mut options = WriteOptions::default();
+        options.set_sync(sync);
+        let began = self.since_opened_ms();
+        if sync {
+            self.counters.sync_began_ms.store(began + 1, Ordering::Relaxed);
+        }
+        let written = self.db.write_opt(batch, &options);
+        if sync {
+            self.counters.sync_took_ms.store(self.since_opened_ms().saturating_sub(began), Ordering::Relaxed);
+            self.counters.sync_began_ms.store(0, Ordering::Relaxed);
+            self.counters.syncs.fetch_add(1, Ordering::Relaxed);
+        }
+        written.map_err(|error| self.write_error(&error))
+    }
+
+    /// What a failed write means: a full disk passes, any other failure lasts.
+    pub(in crate::spool) fn write_error(&self, error: &rocksdb::Error) -> SpoolError {
+        if disk::is_no_space_error(error.as_ref()) { SpoolError::NoRoom } else { self.fail(error.as_ref()) }
+    }
+
+    fn since_opened_ms(&self) -> u64 {
+        u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX - 1)
+    }
+
+    /// Duration of the latest synced write, or of the one in progress if that is already longer.
+    pub(in crate::spool) fn commit_latency_ms(&self) -> u64 {
+        let took = self.counters.sync_took_ms.load(Ordering::Relaxed);
+        match self.counters.sync_began_ms.load(Ordering::Relaxed) {
+            0 => took,
+            // A write that has just begun says nothing about the disk, so the last duration still counts.
+            began => self.since_opened_ms().saturating_sub(began - 1).max(took),
+        }
+    }
+
+    /// Fails once a write has failed.
+    pub(in crate::spool) fn check_writes(&self) -> Result<(), SpoolError> {
+        if let Some(reason) = self.failing.get() {
+            return Err(SpoolError::Failing(reason.clone()));
+        }
+        #[cfg(test)]
+        if self.break_writes.load(Ordering::SeqCst) {
+            return Err(self.fail("Input/output error (injected)"));
+        }
+        Ok(())
+    }
+
+    /// Ends all writing. Only the first reason is kept.
+    pub(in crate::spool) fn fail(&self, reason: &str) -> SpoolError {
+        if self.failing.set(reason.to_owned()).is_ok() {
+            tracing::error!(reason, "spool failed; no mail is accepted or delivered until the node is restarted");
+            metrics::gauge!(crate::spool::FAILING).set(1.0);
+        }
+        SpoolError::Io(reason.to_owned())
+    }
+
+    pub(in crate::spool) fn failing(&self) -> Option<String> {
+        self.failing.get().cloned()
+    }
+
+    pub(in crate::spool) fn is_failing(&self) -> bool {
+        self.failing.get().is_some()
+    }
+
+    /// Reads a record. A damaged record is the fault of that message, not of the disk.
+    pub(in crate::spool) fn record(&self, id: MessageId) -> Result<Option<MessageRecord>, SpoolError> {
+        let found = self.db.get_pinned_cf(&self.family(META)?, key(id));
+        let Some(bytes) = found.map_err(|error| self.read_error(id, &error))? else { return Ok(None) };
+        MessageRecord::decode(&bytes).map(Some).map_err(|error| SpoolError::Damaged { id, reason: error.to_string() })
+    }
+
+    /// Reads one chunk of a message.
+    pub(in crate::spool) fn chunk(&self, id: MessageId, chunk: u32) -> Result<Option<Vec<u8>>, SpoolError> {
+        let mut options = ReadOptions::default();
+        // Messages are read once, so caching them gains nothing.
+        options.fill_cache(false);
+        let found = self.db.get_cf_opt(&self.family(BODY)?, chunk_key(id, chunk), &options);
+        found.map_err(|error| match error.kind() {
+            // If other messages can be read, only a bad sector is at fault, and the disk stays in use.
+            rocksdb::ErrorKind::IOError if self.can_read_others(id) => {
+                tracing::error!(message.id = %id, %error, "message cannot be read but others can; it stays queued");
+                SpoolError::Io(error.to_string())
+            }
+            _ => self.read_error(id, &error),
+        })
+    }
+
+    /// Whether another message can be read, or there is none to try. A failed disk reads none.
+    pub(in crate::spool) fn can_read_others(&self, id: MessageId) -> bool {
+        let (Ok(meta), Ok(body)) = (self.family(META), self.family(BODY)) else { return false };
+        // From both ends of the queue, because neighbours may lie in the same damaged place.
+        let ends = [IteratorMode::Start, IteratorMode::End].into_iter();
+        let known = ends.flat_map(|end| self.db.iterator_cf(&meta, end).take(OTHERS_TRIED));
+        let others = known.filter_map(|item| item.ok().and_then(|(stored, _)| id_of(&stored)));
+        let others: Vec<MessageId> = others.filter(|other| *other != id).collect();
+        let is_there = |other: &MessageId| matches!(self.db.get_pinned_cf(&body, chunk_key(*other, 0)), Ok(Some(_)));
+        others.is_empty() || others.iter().any(is_there)
+    }
+
+    fn read_error(&self, id: MessageId, error: &rocksdb::Error) -> SpoolError {
+        match error.kind() {
+            rocksdb::ErrorKind::Corruption => SpoolError::Damaged { id, reason: error.to_string() },
+            _ => self.fail(error.as_ref()),
+        }
+    }
+
+    pub(in crate::spool) fn backlog(&self) -> Option<Backlog> {
+        *self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(in crate::spool) fn set_backlog(&self, backlog: Option<Backlog>) {
+        *self.backlog.lock().unwrap_or_else(PoisonError::into_inner) = backlog;
+    }
+
+    /// The cache of messages that were committed moments ago.
+    pub(in crate::spool) fn recent(&self) -> MutexGuard<'_, RecentCache> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds messages for the queue. The caller notifies `arrived`.
+    pub(in crate::spool) fn add_arrivals(&self, arrivals: impl IntoIterator<Item = Arrival>) {
+        self.arrivals.lock().unwrap_or_else(PoisonError::into_inner).extend(arrivals);
+    }
+
+    /// Takes the messages that were committed since the last call.
+    pub(in crate::spool) fn take_arrivals(&self) -> Vec<Arrival> {
+        std::mem::take(&mut *self.arrivals.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(in crate::spool) fn stats(&self) -> SpoolStats {
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        SpoolStats {
+            messages: read(&self.counters.messages),
+            bytes: read(&self.counters.bytes),
+            quarantined: u64::try_from(self.counters.quarantined.load(Ordering::Relaxed)).unwrap_or(0),
+            commits: read(&self.counters.commits),
+            syncs: read(&self.counters.syncs),
+            tracked: read(&self.counters.tracked),
+            copies: read(&self.counters.copies),
+            single_copies: self.frames.single(),
+            copied: self.frames.copied(),
+        }
+    }
+}
+
+pub(in crate::spool) const ID_BYTES: usize = 8;
+
+/// Big-endian, so that keys sort by acceptance and old ranges can be compacted away.
+pub(in crate::spool) fn key(id: MessageId) -> [u8; ID_BYTES] {
+    id.0.to_be_bytes()
+}
+
+pub(in crate::spool) fn chunk_key(id: MessageId, chunk: u32) -> [u8; ID_BYTES + 4] {
+    let mut out = [0; ID_BYTES + 4];
+    out[..ID_BYTES].copy_from_slice(&key(id));
+    out[ID_BYTES..].copy_from_slice(&chunk.to_be_bytes());
+    out
+}
+
+pub(in crate::spool) fn step_key(id: MessageId, sequence: u64) -> [u8; ID_BYTES + 8] {
+    let mut out = [0; ID_BYTES + 8];
+    out[..ID_BYTES].copy_from_slice(&key(id));
+    out[ID_BYTES..].copy_from_slice(&sequence.to_be_bytes());
+    out
+}
+
+/// The id at the start of a key.
+pub(in crate::spool) fn id_of(stored: &[u8]) -> Option<MessageId> {
+    let bytes: [u8; ID_BYTES] = stored.get(..ID_BYTES)?.try_into().ok()?;
+    Some(MessageId(u64::from_be_bytes(bytes)))
+}
+
+/// The column families, for a disk that is large enough.
+pub(in crate::spool) fn families() -> [ColumnFamilyDescriptor; 6] {
+    families_for(MEMTABLE_BYTES_MAX, true)
+}
+
+/// The column families. Add new ones at the end: `repair` relies on the same numbers in every spool.
+fn families_for(memtable_bytes: u64, compactions_allowed: bool) -> [ColumnFamilyDescriptor; 6] {
+    let memtable_bytes = usize::try_from(memtable_bytes).unwrap_or(usize::MAX);
+    let family = |name, mut options: Options| {
+        options.set_write_buffer_size(memtable_bytes);
+        options.set_disable_auto_compactions(!compactions_allowed);
+        ColumnFamilyDescriptor::new(name, options)
+    };
+    [
+        family(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, options_by_id()),
+        family(META, meta_options()),
+        family(BODY, body_options()),
+        family(TRACKING, tracking_options()),
+        family(QUARANTINE, Options::default()),
+        family(RETAINED, tracking_options()),
+    ]
+}
+
+pub(in crate::spool) fn open_error(dir: &Path, reason: &str) -> SpoolError {
+    // RocksDB has no error kind for a lock that another process holds.
+    if reason.contains("lock") && (reason.contains("LOCK") || reason.contains("lock hold")) {
+        SpoolError::Locked { dir: dir.to_owned() }
+    } else {
+        SpoolError::Open { dir: dir.to_owned(), reason: with_repair_hint(&with_blob_name(reason)) }
+    }
+}
+
+/// Adds a blob file's name to errors that give only its number.
+fn with_blob_name(reason: &str) -> String {
+    let number =
+        reason.split_once("lob file #").and_then(|(_, rest)| rest.split(|one: char| !one.is_ascii_digit()).next());
+    match number.and_then(|digits| digits.parse::<u64>().ok()) {
+        Some(number) => format!("{reason} ({number:06}.blob)"),
+        None => reason.to_owned(),
+    }
+}
+
+/// Adds how to repair a damaged spool. A full or read-only disk is no damage.
+pub(in crate::spool) fn with_repair_hint(reason: &str) -> String {
+    if disk::is_no_space_error(reason) || reason.contains("Read-only file system") {
+        return reason.to_owned();
+    }
+    format!("{reason}. With the node stopped, posthouse repair-spool builds a new one from everything that can be read")
+}
+
+fn database_options(low_on_space: bool, plan: SpacePlan) -> Result<Options, rocksdb::Error> {
+    let mut options = Options::default();
+    // RocksDB preallocates 64 MiB and more for each file, whatever the file will hold.
+    if low_on_space || plan.memtable_bytes() < MEMTABLE_BYTES_MAX {
+        options = options.get_options_from_string("allow_fallocate=false")?;
+    }
+    options.create_if_missing(true);
+    options.create_missing_column_families(true);
+    options.set_recycle_log_file_num(RECYCLED_LOGS);
+    options.set_allow_concurrent_memtable_write(false);
+    options.set_wal_bytes_per_sync(WAL_BYTES_PER_SYNC);
+    options.set_max_total_wal_size(plan.log_bytes());
+    // All column families are flushed together, so that a log ends for all of them at once and every log reaches its
+    // full size.
+    options.set_atomic_flush(true);
+    // A recycled log ends with older, well-formed records, so `AbsoluteConsistency` and `TolerateCorruptedTailRecords`
+    // cannot tell its end from damage, and RocksDB silently stops recycling with them. `PointInTime` replays up to the
+    // first incomplete record. A commit whose sync returned comes before that, unless the disk changed acknowledged
+    // data; the watermark finds that.
+    options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+    options.set_paranoid_checks(true);
+    options.set_max_open_files(OPEN_FILES_MAX);
+    options.set_keep_log_file_num(4);
+    options.set_max_log_file_size(4 * MIB);
+    options.set_stats_dump_period_sec(0);
+    options.set_max_background_jobs(2);
+    Ok(options)
+}
+
+/// Options of column families whose keys start with an id.
+fn options_by_id() -> Options {
+    // The hint only affects speed, so an error in it does not matter.
+    Options::default().get_options_from_string(INSERT_HINT).unwrap_or_default()
+}
+
+fn body_options() -> Options {
+    let mut options = options_by_id();
+    options.set_max_write_buffer_number(MEMTABLES_MAX);
+    // Most messages are encoded attachments, which hardly shrink, and the processor limits a relay.
+    options.set_compression_type(DBCompressionType::None);
+    options.set_enable_blob_files(true);
+    options.set_min_blob_size(BLOB_BYTES_MIN);
+    options.set_blob_compression_type(DBCompressionType::None);
+    options.set_enable_blob_gc(true);
+    // Upkeep raises it while there is free space.
+    options.set_blob_gc_age_cutoff(0.0);
+    options.set_max_compaction_bytes(COMPACTION_BYTES_MAX);
+    options
+}
+
+fn meta_options() -> Options {
+    let mut options = options_by_id();
+    options.set_max_write_buffer_number(MEMTABLES_MAX);
+    options.set_compression_type(DBCompressionType::None);
+    options
+}
+
+fn tracking_options() -> Options {
+    let mut options = options_by_id();
+    options.set_compression_type(DBCompressionType::Lz4);
+    // The newest files are soon rewritten.
+    options.set_min_level_to_compress(1);
+    let mut blocks = BlockBasedOptions::default();
+    blocks.set_block_size(TRACKING_BLOCK_BYTES);
+    options.set_block_based_table_factory(&blocks);
+    options
+}

@@ -1,0 +1,383 @@
+//! Message tracking: what happened to a message, kept after the message itself is deleted. Every entry is written in
+//! the same batch as the change that it describes, so tracking and spool always agree.
+//!
+//! The field names of the serialized types are a storage format that released versions read.
+
+pub(super) mod query;
+pub(super) mod retained;
+#[cfg(test)]
+mod retained_tests;
+#[cfg(test)]
+mod tests;
+
+use std::borrow::Cow;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use posthouse_smtp::mail::{AddressFilter, ReversePath, subject_has};
+use serde::{Deserialize, Serialize};
+
+use super::{MessageId, MessageRecord, RecipientState};
+
+/// Events per message. Further ones are dropped, except those that end the message or a recipient.
+pub const EVENTS_PER_MESSAGE_MAX: u16 = 200;
+/// Messages in the answer to one search.
+pub const TRACKING_RECORDS_MAX: usize = 10_000;
+
+/// How much tracking is kept. The oldest messages are deleted first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TrackingLimits {
+    /// Maximum age of a message.
+    pub age: Duration,
+    /// Maximum size before compression.
+    pub bytes: u64,
+}
+
+impl Default for TrackingLimits {
+    /// As Exchange's `MessageTrackingLogMaxAge` and `MessageTrackingLogMaxDirectorySize`: 30 days, 1000 MB.
+    fn default() -> Self {
+        Self { age: Duration::from_secs(30 * 24 * 3600), bytes: 1000 * 1024 * 1024 }
+    }
+}
+
+/// A message and its events.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TrackingRecord {
+    pub id: MessageId,
+    /// The `Message-ID`, with angle brackets.
+    pub message_id: String,
+    /// The device's address.
+    pub client_ip: IpAddr,
+    /// The receive connector that accepted it.
+    pub connector: String,
+    /// The sender; `<>` for the null reverse-path.
+    pub sender: String,
+    pub recipients: Vec<String>,
+    pub status: TrackingStatus,
+    /// The node that accepted it.
+    pub node: String,
+    /// The SMTP session.
+    pub session_id: String,
+    /// The front that forwarded the connection.
+    pub front: Option<String>,
+    /// The credential that the device used.
+    pub user: Option<String>,
+    pub subject: String,
+    /// The address in `Sender`, or else in `From`, if it is not `sender`.
+    pub header_sender: String,
+    /// Size in bytes.
+    pub size: u64,
+    /// Time of acceptance in Unix milliseconds.
+    pub received_at_ms: i64,
+    /// The events, oldest first, starting with `accepted`.
+    pub events: Vec<TrackingEvent>,
+}
+
+impl TrackingRecord {
+    /// Whether the message was stored and then refused, because it got no second copy.
+    #[must_use]
+    pub fn was_withdrawn(&self) -> bool {
+        self.events.iter().any(|event| event.event == TrackingEventKind::Deleted && event.detail == WITHDRAWN)
+    }
+}
+
+/// The detail of the event that ends such a message.
+pub(super) const WITHDRAWN: &str = "no second copy in time: the client was asked to send it again";
+
+/// The delivery status of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TrackingStatus {
+    /// Accepted and not attempted yet.
+    Queued,
+    /// Attempted, and to be attempted again.
+    Deferred,
+    /// Delivered to all recipients.
+    Delivered,
+    /// Failed permanently for all recipients.
+    Failed,
+    /// Delivered to some recipients and failed permanently for the others.
+    Partial,
+    /// Deleted by an administrator.
+    Deleted,
+}
+
+impl TrackingStatus {
+    pub const ALL: [Self; 6] =
+        [Self::Queued, Self::Deferred, Self::Delivered, Self::Failed, Self::Partial, Self::Deleted];
+
+    /// Parses a status, in any case.
+    #[must_use]
+    pub fn parse(word: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|status| status.as_str().eq_ignore_ascii_case(word))
+    }
+
+    /// The status as shown and stored.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Queued => "queued",
+            Self::Deferred => "deferred",
+            Self::Delivered => "delivered",
+            Self::Failed => "failed",
+            Self::Partial => "partial",
+            Self::Deleted => "deleted",
+        }
+    }
+
+    /// The status of the message with this record.
+    #[must_use]
+    pub fn of(record: &MessageRecord) -> Self {
+        let count = |state| record.recipients.iter().filter(|recipient| recipient.state == state).count();
+        let attempted = record.recipients.iter().any(|recipient| recipient.attempts > 0);
+        match (count(RecipientState::Pending), count(RecipientState::Delivered), count(RecipientState::Failed)) {
+            (0, _, 0) => Self::Delivered,
+            (0, 0, _) => Self::Failed,
+            (0, _, _) => Self::Partial,
+            _ if attempted => Self::Deferred,
+            _ => Self::Queued,
+        }
+    }
+}
+
+/// An event in a message's life.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrackingEvent {
+    /// Time in Unix milliseconds.
+    pub at_ms: i64,
+    pub event: TrackingEventKind,
+    /// The node on which it happened.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub node: String,
+    /// `host:port [address]` of the next hop.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub next_hop: String,
+    /// The recipient concerned; empty for all.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub recipient: String,
+    /// The next hop's reply, or our own text if there was none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reply: String,
+    /// Further details, such as the administrator.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub detail: String,
+}
+
+/// Kinds of events.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TrackingEventKind {
+    /// The message was committed to the spool.
+    #[default]
+    Accepted,
+    /// A delivery attempt was made.
+    Attempt,
+    /// A next hop accepted the message.
+    Delivered,
+    /// Delivery failed temporarily.
+    Deferred,
+    /// Delivery failed permanently.
+    Failed,
+    /// A delivery status notification was queued.
+    Dsn,
+    /// An administrator deleted it.
+    Deleted,
+    /// An administrator holds it.
+    Held,
+    /// An administrator released it.
+    Released,
+    /// An administrator set another next hop, or returned to the routes.
+    Redirected,
+    /// Not delivered within its lifetime.
+    Expired,
+    /// Moved to quarantine: damaged, or it crashed delivery workers.
+    Quarantined,
+    /// An administrator resent it as a new message.
+    Resent,
+    /// This node took it over from another one.
+    TakenOver,
+}
+
+impl TrackingEventKind {
+    /// The kind as shown and stored.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Accepted => "accepted",
+            Self::Attempt => "attempt",
+            Self::Delivered => "delivered",
+            Self::Deferred => "deferred",
+            Self::Failed => "failed",
+            Self::Dsn => "dsn",
+            Self::Deleted => "deleted",
+            Self::Held => "held",
+            Self::Released => "released",
+            Self::Redirected => "redirected",
+            Self::Expired => "expired",
+            Self::Quarantined => "quarantined",
+            Self::Resent => "resent",
+            Self::TakenOver => "taken_over",
+        }
+    }
+
+    /// Whether it ends the delivery to a recipient or notifies the sender. Each recipient has few such events.
+    pub(super) fn is_final(self) -> bool {
+        matches!(self, Self::Delivered | Self::Failed | Self::Expired | Self::Deleted | Self::Dsn)
+    }
+}
+
+/// Conditions for a search. A message must meet all that are set.
+#[derive(Clone, Debug, Default)]
+pub struct TrackingFilter {
+    pub id: Option<MessageId>,
+    /// The `Message-ID`, with or without angle brackets.
+    pub message_id: Option<String>,
+    /// The sender, also as the device gave it.
+    pub sender: Option<AddressFilter>,
+    /// One of the recipients.
+    pub recipient: Option<AddressFilter>,
+    /// The device's address: first and last of a range.
+    pub client: Option<(IpAddr, IpAddr)>,
+    /// The receive connector.
+    pub connector: Option<String>,
+    /// The credential, in any case.
+    pub user: Option<String>,
+    /// The SMTP session.
+    pub session_id: Option<String>,
+    /// Part of the `Subject`, in any case.
+    pub subject: Option<String>,
+    /// The current status.
+    pub status: Option<TrackingStatus>,
+    /// Accepted at this time or later, in Unix milliseconds.
+    pub since_ms: Option<i64>,
+    /// Maximum number of messages, newest first; zero means 100.
+    pub limit: usize,
+}
+
+impl TrackingFilter {
+    pub(super) fn limit(&self) -> usize {
+        if self.limit == 0 { 100 } else { self.limit.min(TRACKING_RECORDS_MAX) }
+    }
+
+    /// Whether the head meets the conditions. The status is known only from the steps.
+    pub(super) fn matches(&self, id: MessageId, head: &TrackingHead<'_>) -> bool {
+        let same = |wanted: &Option<String>, found: &str| {
+            wanted.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(found))
+        };
+        self.id.is_none_or(|wanted| wanted == id)
+            && self.message_id.as_ref().is_none_or(|wanted| bare(wanted) == bare(&head.message_id))
+            && self.sender.as_ref().is_none_or(|wanted| {
+                wanted.means(&head.sender) || head.original_sender.as_ref().is_some_and(|one| wanted.means(one))
+            })
+            && self.recipient.as_ref().is_none_or(|wanted| head.recipients.iter().any(|one| wanted.means(one)))
+            && self.subject.as_ref().is_none_or(|part| subject_has(&head.subject, part))
+            && self.client.is_none_or(|(first, last)| {
+                let ip = head.client_ip.to_canonical();
+                ip.is_ipv4() == first.is_ipv4() && (first..=last).contains(&ip)
+            })
+            && self
+                .user
+                .as_ref()
+                .is_none_or(|wanted| head.user.as_ref().is_some_and(|user| user.eq_ignore_ascii_case(wanted)))
+            && same(&self.connector, &head.connector)
+            && same(&self.session_id, &head.session_id)
+            && self.since_ms.is_none_or(|since| head.received_at_ms >= since)
+    }
+}
+
+fn bare(message_id: &str) -> &str {
+    message_id.trim().trim_start_matches('<').trim_end_matches('>')
+}
+
+/// The facts about a message that never change, written at its commit.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct TrackingHead<'a> {
+    pub(super) message_id: Cow<'a, str>,
+    pub(super) client_ip: IpAddr,
+    pub(super) connector: Cow<'a, str>,
+    pub(super) sender: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) original_sender: Option<String>,
+    pub(super) recipients: Vec<String>,
+    pub(super) node: Cow<'a, str>,
+    pub(super) session_id: Cow<'a, str>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) front: Option<Cow<'a, str>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) user: Option<Cow<'a, str>>,
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub(super) subject: Cow<'a, str>,
+    #[serde(default, skip_serializing_if = "str::is_empty")]
+    pub(super) header_sender: Cow<'a, str>,
+    pub(super) size: u64,
+    pub(super) received_at_ms: i64,
+}
+
+/// The size of an entry as [`TrackingLimits::bytes`] counts it.
+pub(super) fn entry_bytes(stored: &[u8], value: &[u8]) -> u64 {
+    (stored.len() + value.len()) as u64
+}
+
+/// The events of one later change.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct TrackingStep {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) status: Option<TrackingStatus>,
+    pub(super) events: Vec<TrackingEvent>,
+}
+
+impl<'a> TrackingHead<'a> {
+    pub(super) fn of(record: &'a MessageRecord, node: &'a str) -> Self {
+        Self {
+            message_id: record.message_id.as_str().into(),
+            client_ip: record.source_addr,
+            connector: record.connector.as_str().into(),
+            sender: record.reverse_path.text(),
+            original_sender: record.original_sender.as_ref().map(ReversePath::text),
+            recipients: record.recipients.iter().map(|recipient| recipient.path.text()).collect(),
+            node: node.into(),
+            session_id: record.session_id.as_str().into(),
+            front: record.front.as_deref().map(Cow::from),
+            user: record.user.as_deref().map(Cow::from),
+            subject: record.subject.as_str().into(),
+            header_sender: record.header_sender.as_str().into(),
+            size: record.length,
+            received_at_ms: record.received_at_ms,
+        }
+    }
+
+    /// Combines the head with the later steps, in order.
+    pub(super) fn join(self, id: MessageId, steps: Vec<TrackingStep>) -> TrackingRecord {
+        let mut status = TrackingStatus::Queued;
+        let accepted = TrackingEvent {
+            at_ms: self.received_at_ms,
+            event: TrackingEventKind::Accepted,
+            node: self.node.to_string(),
+            detail: self.original_sender.map(|original| format!("sender was {original}")).unwrap_or_default(),
+            ..TrackingEvent::default()
+        };
+        let mut events = vec![accepted];
+        for step in steps {
+            status = step.status.unwrap_or(status);
+            events.extend(step.events);
+        }
+        TrackingRecord {
+            id,
+            message_id: self.message_id.into_owned(),
+            client_ip: self.client_ip,
+            connector: self.connector.into_owned(),
+            sender: self.sender,
+            recipients: self.recipients,
+            status,
+            node: self.node.into_owned(),
+            session_id: self.session_id.into_owned(),
+            front: self.front.map(Cow::into_owned),
+            user: self.user.map(Cow::into_owned),
+            subject: self.subject.into_owned(),
+            header_sender: self.header_sender.into_owned(),
+            size: self.size,
+            received_at_ms: self.received_at_ms,
+            events,
+        }
+    }
+}

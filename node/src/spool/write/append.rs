@@ -1,0 +1,211 @@
+//! A message that is arriving. Memory use is bounded whatever its size: full chunks are written as they come, without a
+//! sync. A small message is written only with the batch that commits it. Of a large one, most goes to a table file of
+//! its own (`large_body.rs`).
+
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use posthouse_policy::connector::ShadowPolicy;
+use posthouse_runtime::shutdown::run_blocking;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::change::Change;
+use super::committer::Committer;
+use super::group_commit::OpenMessage;
+use super::large_body::{BATCHED_CHUNKS_MAX, COMPACTION_WAIT_MAX, LargeBody, ingest_with_retry};
+use crate::spool::copies::frame_queue::{ARRIVING_BYTES_MAX, COPY_WAIT_MAX, REQUIRED_COPY_WAIT_MAX};
+use crate::spool::db::record::BodyHasher;
+use crate::spool::db::store::Store;
+use crate::spool::{MessageId, MessageRecord, NewMessage, SpoolError};
+
+/// Size of a chunk, and the most content that a session keeps in memory.
+pub const CHUNK_BYTES: usize = 256 * 1024;
+
+/// A message that is arriving. Dropping it without [`Append::commit`] removes it.
+pub struct Append {
+    id: MessageId,
+    store: Arc<Store>,
+    committer: Arc<Committer>,
+    /// Lets the committer wait for this message, until it has the commit or the first full chunk.
+    open: Option<OpenMessage>,
+    buffer: Vec<u8>,
+    /// Chunks sent to the disk. They are deleted if the message is not committed.
+    chunks: u32,
+    /// The table file for the chunks after the first few.
+    large: Option<LargeBody>,
+    /// Whether another node gets the chunks as they arrive.
+    shadow: ShadowPolicy,
+    /// The connection on which it has them.
+    sent_on: Option<u64>,
+    /// How long the client may still wait for room there, if the message need not have two copies.
+    copy_wait_left: Duration,
+    /// How long a large message may wait for a compaction that blocks it.
+    pub(in crate::spool) compaction_wait_max: Duration,
+    sum: Option<BodyHasher>,
+}
+
+impl Append {
+    pub(in crate::spool) fn new(id: MessageId, store: Arc<Store>, committer: Arc<Committer>) -> Self {
+        let open = Some(committer.open_message());
+        Self {
+            id,
+            store,
+            committer,
+            open,
+            buffer: Vec::new(),
+            chunks: 0,
+            large: None,
+            shadow: ShadowPolicy::Off,
+            sent_on: None,
+            copy_wait_left: COPY_WAIT_MAX,
+            compaction_wait_max: COMPACTION_WAIT_MAX,
+            sum: Some(BodyHasher::new()),
+        }
+    }
+
+    /// The id of the message once it is committed.
+    #[must_use]
+    pub fn id(&self) -> MessageId {
+        self.id
+    }
+
+    /// Sends a large message to another node while it arrives, so that little is left to send at its end.
+    pub fn copy_early(&mut self, shadow: ShadowPolicy) {
+        self.shadow = shadow;
+    }
+
+    /// Sends a chunk to the other node. Where a slow link has no room, the client waits: up to ten seconds for each
+    /// chunk if the message must have two copies, else one for all.
+    async fn copy_chunk(&mut self, chunk: u32, bytes: &[u8]) {
+        let frames = &self.store.frames;
+        let wait_max = match self.shadow {
+            ShadowPolicy::Require => REQUIRED_COPY_WAIT_MAX,
+            ShadowPolicy::Prefer if !frames.is_behind() => self.copy_wait_left,
+            ShadowPolicy::Prefer | ShadowPolicy::Off => return self.sent_on = None,
+        };
+        if chunk > 0 && self.sent_on.is_none() {
+            return;
+        }
+        let began = Instant::now();
+        self.sent_on = frames.send_chunk(self.sent_on, (self.id, chunk, bytes), ARRIVING_BYTES_MAX, wait_max).await;
+        self.copy_wait_left = self.copy_wait_left.saturating_sub(began.elapsed());
+    }
+
+    /// Adds content. Returns when at most [`CHUNK_BYTES`] are left in memory.
+    ///
+    /// # Errors
+    /// When the disk fails or the spool is closed.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: after a cancelled write the message can only be dropped.
+    pub async fn write(&mut self, mut bytes: Vec<u8>) -> Result<(), SpoolError> {
+        if let Some(reason) = self.store.failing() {
+            return Err(SpoolError::Failing(reason));
+        }
+        if self.sum.is_none() {
+            return Err(SpoolError::Closed);
+        }
+        if self.buffer.is_empty() && bytes.len() <= CHUNK_BYTES {
+            self.buffer = bytes;
+            return Ok(());
+        }
+        while self.buffer.len() + bytes.len() > CHUNK_BYTES {
+            let rest = bytes.split_off((CHUNK_BYTES - self.buffer.len()).min(bytes.len()));
+            self.buffer.append(&mut bytes);
+            bytes = rest;
+            self.put_chunk().await?;
+        }
+        self.buffer.append(&mut bytes);
+        Ok(())
+    }
+
+    async fn put_chunk(&mut self) -> Result<(), SpoolError> {
+        // This message now waits for the committer, or for a compaction, so the committer must not wait for it.
+        drop(self.open.take());
+        let bytes = std::mem::take(&mut self.buffer);
+        // Put back once the chunk is written: a message that may lack a chunk cannot be committed.
+        let mut sum = self.sum.take().ok_or(SpoolError::Closed)?;
+        sum.add(&bytes);
+        let chunk = self.chunks;
+        // Counted before it is sent, because from then on the chunk may be on disk.
+        self.chunks = chunk.checked_add(1).ok_or(SpoolError::TooLarge)?;
+        self.copy_chunk(chunk, &bytes).await;
+        if chunk >= BATCHED_CHUNKS_MAX {
+            self.put_large(chunk, bytes).await?;
+        } else {
+            let (done, answer) = oneshot::channel();
+            let change = Change::Chunk { id: self.id, chunk, bytes, done };
+            self.committer.send(change).await?;
+            answer.await.map_err(|_| SpoolError::Closed)??;
+        }
+        self.sum = Some(sum);
+        Ok(())
+    }
+
+    async fn put_large(&mut self, chunk: u32, bytes: Vec<u8>) -> Result<(), SpoolError> {
+        let (begun, store, id) = (self.large.take(), Arc::clone(&self.store), self.id);
+        let large = run_blocking(move || {
+            let mut large = begun.map_or_else(|| LargeBody::create(store, id), Ok)?;
+            large.put(chunk, &bytes).map(|()| large)
+        });
+        self.large = Some(large.await?);
+        Ok(())
+    }
+
+    /// Commits the message. When this returns `Ok`, the message is durable and in the queue. Only then may the client
+    /// receive its `250`.
+    ///
+    /// # Errors
+    /// When the disk fails or the spool is closed. The message is then not accepted.
+    ///
+    /// # Cancel safety
+    /// A commit that is cancelled after it was sent to the committer still happens: the message is delivered
+    /// although the client received no reply.
+    pub async fn commit(mut self, message: NewMessage) -> Result<(), SpoolError> {
+        if let Some(reason) = self.store.failing() {
+            return Err(SpoolError::Failing(reason));
+        }
+        let Some(mut sum) = self.sum.take() else { return Err(SpoolError::Closed) };
+        if let Some(mut large) = self.large.take() {
+            let last = std::mem::take(&mut self.buffer);
+            sum.add(&last);
+            let chunk = self.chunks;
+            if !last.is_empty() {
+                self.chunks = chunk.checked_add(1).ok_or(SpoolError::TooLarge)?;
+                self.copy_chunk(chunk, &last).await;
+                large = run_blocking(move || large.put(chunk, &last).map(|()| large)).await?;
+            }
+            ingest_with_retry(large, self.compaction_wait_max).await?;
+        }
+        let tail = std::mem::take(&mut self.buffer);
+        let chunks = self.chunks + u32::from(!tail.is_empty());
+        let needs_copy = message.shadow == ShadowPolicy::Require;
+        let owner = (self.store.node_id, self.store.epoch());
+        let record = Arc::new(MessageRecord::new(self.id, owner, message, sum.finish_with(&tail, chunks)));
+        if self.chunks > 0 && !tail.is_empty() {
+            // The record follows its last chunk.
+            self.copy_chunk(self.chunks, &tail).await;
+        }
+        let tail = (!tail.is_empty()).then_some((self.chunks, tail));
+        let (done, answer) = oneshot::channel();
+        self.committer.send(Change::Commit { record, tail, needs_copy, sent_on: self.sent_on, done }).await?;
+        drop(self.open.take());
+        // The committer owns the chunks from here, so that dropping this does not delete them.
+        let chunks = std::mem::take(&mut self.chunks);
+        let committed = answer.await.map_err(|_| SpoolError::Closed)?;
+        if committed.is_err() {
+            self.chunks = chunks;
+        }
+        committed
+    }
+}
+
+impl Drop for Append {
+    fn drop(&mut self) {
+        if self.chunks > 0 {
+            let mut abandoned = self.store.abandoned.lock().unwrap_or_else(PoisonError::into_inner);
+            abandoned.push((self.id, self.chunks));
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! The write path: changes are collected, written in one batch and synced together.
+
+pub(super) mod append;
+pub(super) mod change;
+pub(super) mod committer;
+mod group_commit;
+mod inbox;
+pub(super) mod large_body;
+pub(super) mod message_update;
+pub(super) mod upkeep;
+mod write_batch;
