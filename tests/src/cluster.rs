@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::netns::{in_namespace, inside};
+use crate::faults::netns::{in_namespace, inside};
 use crate::strict_log::repeated_key;
 use crate::wait::{report, until};
 

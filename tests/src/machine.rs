@@ -1,5 +1,5 @@
 //! Debian machines with a systemd of their own, for packages and units: containers that boot a copy of the directory of
-//! `tests/machine.sh`, each in a network namespace of [`crate::netns::Lab`].
+//! `tests/machine.sh`, each in a network namespace of [`crate::faults::netns::Lab`].
 
 use std::io::Write;
 use std::path::{Path, PathBuf};

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 #[allow(dead_code, unreachable_pub)]
-#[path = "../../../../tests/src/signed_zones.rs"]
+#[path = "../../../../tests/src/servers/signed_zones.rs"]
 mod signed_zones;
 
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! TLS reports: the counts of a day leave as one message that receivers can read.
 
 #[allow(dead_code, unreachable_pub)]
-#[path = "../../../../tests/src/name_server.rs"]
+#[path = "../../../../tests/src/servers/name_server.rs"]
 mod name_server;
 
 use std::io::Read;

@@ -1,0 +1,9 @@
+//! Disks, networks and processes that fail on demand.
+
+pub mod disk;
+pub mod netns;
+pub mod on_disk;
+pub mod power;
+pub mod slow_link;
+pub mod strace;
+pub mod strikes;

@@ -1,0 +1,12 @@
+//! Servers inside the test: next hops, name servers and the endpoints of providers.
+
+pub mod bind;
+pub mod http_proxy;
+pub mod mail_server;
+pub mod name_server;
+pub mod next_hop;
+pub mod provider;
+pub mod signed_zones;
+pub mod submission_server;
+pub mod tls_server;
+pub mod token_endpoint;

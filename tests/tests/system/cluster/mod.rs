@@ -1,0 +1,12 @@
+//! Members that fail, move, are replaced and are upgraded.
+
+mod drills;
+mod failover;
+mod lost_raft_data;
+mod members;
+mod moved_members;
+mod persistence;
+mod procedures;
+mod released;
+mod rolling_upgrade;
+mod sick_nodes;

@@ -1,0 +1,12 @@
+//! What next hops meet: routes, providers, signatures, reports and the queue.
+
+mod dkim;
+mod next_hops;
+mod oauth;
+mod provider_pages;
+mod providers;
+mod queue;
+mod queue_rules;
+mod reports;
+mod routes;
+mod tls_policies;

@@ -1,0 +1,171 @@
+//! What becomes of the messages and the copies on a disk that has failed for good, or is full. Needs root.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use posthouse_tests::clients::never_retry::OnDrop;
+use posthouse_tests::faults::on_disk::{NODE, OnDisk};
+use posthouse_tests::{Book, Load, TestCluster, until};
+use serde_json::json;
+
+use super::shadow::shadow_of;
+
+const SOON: Duration = Duration::from_secs(60);
+/// Leftovers of a takeover are looked at every 30 seconds.
+const QUIET: Duration = Duration::from_secs(120);
+
+fn load<'a>(target: SocketAddr, book: &'a Book, prefix: &'a str) -> Load<'a> {
+    Load { target, book, prefix, pace: Duration::ZERO, bytes: None, seed: 1 }
+}
+
+fn until_copied(cluster: &TestCluster, index: usize) {
+    until(SOON, "another node has every message", || {
+        cluster.node_page(index, "/metrics").1.contains("posthouse_shadow_complete 1").then_some(())
+    });
+}
+
+/// The node whose copies are on the disk of the test.
+fn primary_of_the_disk(cluster: &TestCluster) -> usize {
+    until(SOON, "a node has its copies on n3", || (0..NODE).find(|index| shadow_of(cluster, *index) == Some(NODE)))
+}
+
+/// Lets devices send while `meanwhile` runs, and some time before.
+fn under_load<T>(target: SocketAddr, book: &Book, meanwhile: impl FnOnce() -> T) -> T {
+    let (load, stop) =
+        (Load { pace: Duration::from_millis(100), ..load(target, book, "load") }, AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let _stop = OnDrop(&stop);
+        scope.spawn(|| load.run(6, &stop));
+        until_more(book, 50);
+        meanwhile()
+    })
+}
+
+fn until_more(book: &Book, messages: usize) {
+    let wanted = book.promised() + messages;
+    until(SOON, "more messages are accepted", || (book.promised() >= wanted).then_some(()));
+}
+
+fn until_given_away(cluster: &TestCluster, messages: usize) {
+    until(SOON, "other nodes have all of them", || {
+        let queue = cluster.ctl.try_json(&["queue", "summary"])?;
+        (queue["messages"] == messages && queue["by_node"]["n3"] == 0 && queue["arriving"] == json!([])).then_some(())
+    });
+}
+
+/// The second copies are not all that another node gets: what only this disk has is read from it, without a restart.
+#[test]
+fn a_failed_disk_gives_away_what_can_be_read() {
+    let OnDisk { cluster, hop, disk } = OnDisk::start(512, "");
+    hop.greets(false);
+    let (target, book) = (cluster.nodes[NODE].smtp, Book::default());
+    cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "off"]);
+    load(target, &book, "single").burst(2, 10);
+    cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
+    until_copied(&cluster, NODE);
+    load(target, &book, "copied").burst(2, 10);
+    disk.fail();
+    // No device comes: the node notices by itself.
+    until_given_away(&cluster, 40);
+    hop.greets(true);
+    let account = book.settle(&hop, QUIET);
+    account.demand_whole();
+    assert_eq!(account.most, 1);
+}
+
+#[test]
+fn copies_leave_a_failed_disk() {
+    let OnDisk { cluster, hop, disk } = OnDisk::start(512, "");
+    hop.greets(false);
+    cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
+    let first = primary_of_the_disk(&cluster);
+    until_copied(&cluster, first);
+    let (target, book) = (cluster.nodes[first].smtp, Book::default());
+    load(target, &book, "before").burst(1, 5);
+    disk.fail();
+    until(SOON, "messages get two copies again", || {
+        load(target, &book, "after").send(1).ok()?;
+        (shadow_of(&cluster, first)? == 1 - first).then_some(())
+    });
+    until_copied(&cluster, first);
+    hop.greets(true);
+    book.settle(&hop, QUIET).demand_whole();
+}
+
+#[test]
+fn a_disk_that_fails_under_load_loses_no_message() {
+    let OnDisk { cluster, hop, disk } = OnDisk::start(512, "");
+    cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
+    (0..3).for_each(|index| until_copied(&cluster, index));
+    let book = Book::default();
+    under_load(cluster.smtp, &book, || {
+        // Messages wait in all spools, and leave while the disk fails.
+        hop.greets(false);
+        until_more(&book, 100);
+        hop.greets(true);
+        disk.fail();
+        until_more(&book, 100);
+    });
+    let account = book.settle(&hop, QUIET);
+    account.demand_whole();
+    assert!(account.most <= 2, "{} times at the next hop", account.most);
+}
+
+#[test]
+fn copies_leave_a_disk_that_fills_under_load() {
+    let OnDisk { mut cluster, hop, disk } = OnDisk::start(512, "");
+    hop.greets(false);
+    cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
+    let (first, book) = (primary_of_the_disk(&cluster), Book::default());
+    until_copied(&cluster, first);
+    let filler = under_load(cluster.nodes[first].smtp, &book, || {
+        let filler = disk.fill();
+        until(SOON, "the other node gets the copies", || shadow_of(&cluster, first).filter(|shadow| *shadow != NODE));
+        until_more(&book, 50);
+        filler
+    });
+    until_copied(&cluster, first);
+    // The takeover needs the vote of this node.
+    std::fs::remove_file(filler).unwrap();
+    cluster.wait_healthy();
+    cluster.kill_node(first);
+    hop.greets(true);
+    book.settle(&hop, QUIET).demand_whole();
+}
+
+/// The failed disk could not record the takeover. After its repair, the node accepts messages before it learns of it.
+#[test]
+fn mail_accepted_after_an_unknown_takeover_is_kept() {
+    let OnDisk { mut cluster, hop, disk } = OnDisk::start(512, "");
+    hop.greets(false);
+    let (target, before, after) = (cluster.nodes[NODE].smtp, Book::default(), Book::default());
+    until_copied(&cluster, NODE);
+    load(target, &before, "before").burst(1, 5);
+    disk.fail();
+    until_given_away(&cluster, 5);
+    let healthy = cluster.nodes[0].rpc.to_string();
+    until(SOON, "the takeover is over", || {
+        (cluster.ctl.try_json(&["status", "--endpoint", &healthy])?["takeovers"] == json!([])).then_some(())
+    });
+    (0..3).for_each(|index| cluster.kill_node(index));
+    disk.cut();
+    disk.restore();
+    cluster.restart_node(NODE);
+    until(SOON, "it accepts messages alone", || load(target, &after, "after").send(5).ok());
+    // One member is missing, which might have them.
+    cluster.restart_node(0);
+    until(SOON, "status names the messages", || {
+        let warnings = cluster.ctl.try_json(&["status", "--endpoint", &healthy])?["warnings"].to_string();
+        warnings.contains("messages on n3 wait until all members have told").then_some(())
+    });
+    cluster.restart_node(1);
+    hop.greets(true);
+    after.settle(&hop, QUIET).demand_whole();
+    before.settle(&hop, QUIET).demand_whole();
+    until(SOON, "all queues are empty", || {
+        (cluster.ctl.try_json(&["queue", "summary"])?["messages"] == 0).then_some(())
+    });
+    assert_eq!([&before, &after].map(|book| book.account(&hop).most), [1, 1]);
+}

@@ -1,0 +1,158 @@
+//! Disks that fill while the next hop is down: messages are refused with `452` before a write fails, and once the next
+//! hop is back everything is delivered, the space is free again and the node accepts messages without a restart. One
+//! disk of 300 MiB; `POSTHOUSE_TEST_FULL=1` adds four, up to 8 GiB. Needs root.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use posthouse_tests::clients::never_retry::OnDrop;
+use posthouse_tests::cluster::{PATIENT, Stage};
+use posthouse_tests::dice::is_full;
+use posthouse_tests::faults::disk::Disk;
+use posthouse_tests::faults::on_disk::{NODE, on_disk};
+use posthouse_tests::{Book, Load, NextHop, TestCluster, try_http_get, until};
+
+const SOON: Duration = Duration::from_secs(60);
+const QUIET: Duration = Duration::from_secs(30);
+/// A disk counts as full when no message was accepted for this long.
+const FULL_AFTER: Duration = Duration::from_secs(3);
+const DEVICES: u64 = 8;
+
+fn free_mib(path: &Path) -> u64 {
+    let found = rustix::fs::statvfs(path).unwrap();
+    (found.f_bavail * found.f_frsize) >> 20
+}
+
+/// Takes space for data of other programs.
+fn take(path: &Path, mib: u32) {
+    let status = Command::new("fallocate").args(["-l", &format!("{mib}M")]).arg(path).status().unwrap();
+    assert!(status.success());
+}
+
+/// Sends until no message has been accepted for [`FULL_AFTER`].
+fn fill(load: &Load<'_>) {
+    let stop = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let _stop = OnDrop(&stop);
+        scope.spawn(|| load.run(DEVICES, &stop));
+        let (mut accepted, mut since) = (0, Instant::now());
+        while since.elapsed() < FULL_AFTER {
+            std::thread::sleep(Duration::from_millis(100));
+            if load.book.promised() != accepted {
+                (accepted, since) = (load.book.promised(), Instant::now());
+            }
+        }
+    });
+}
+
+/// Fills a disk of `mib` MiB, of which `others_mib` belong to other programs, and empties it.
+fn fill_and_empty(mib: u32, others_mib: u32, bytes: Option<usize>) {
+    let disk = Disk::new(mib);
+    if others_mib > 0 {
+        take(&disk.path().join("others"), others_mib);
+    }
+    let place = on_disk(disk.path());
+    let node_lines = "[queue]\nglitch_retry_interval = \"1s\"\n";
+    let stage = Stage { place: &place, cluster_lines: PATIENT, node_lines, ..Stage::loopback() };
+    let mut cluster = TestCluster::start_on(&stage);
+    cluster.sink.kill();
+    let hop = NextHop::start(cluster.sink_addr);
+    cluster.wait_healthy();
+    let free_before = free_mib(&disk.path());
+    hop.greets(false);
+
+    let (book, target) = (Book::default(), cluster.nodes[NODE].smtp);
+    let load = |prefix| Load { target, book: &book, prefix, pace: Duration::ZERO, bytes, seed: 1 };
+    let began = Instant::now();
+    fill(&load("fills"));
+    let (accepted, free_full, filled) = (book.promised(), free_mib(&disk.path()), began.elapsed());
+    for reply in book.refusals().keys() {
+        assert!(reply.starts_with("452 4.3.1 "), "a full disk is no lasting error: {reply}");
+    }
+    assert!(!book.refusals().is_empty() && free_full < free_before / 2, "{free_full} of {free_before} MiB are free");
+
+    hop.greets(true);
+    let began = Instant::now();
+    book.settle(&hop, QUIET).demand_whole();
+    let delivered = began.elapsed();
+    let http = cluster.nodes[NODE].http;
+    until(SOON, "the node is ready again", || {
+        try_http_get(http, "/readyz").is_ok_and(|page| page.0 == 200).then_some(())
+    });
+    until(SOON, "the space is free again", || (free_mib(&disk.path()) > free_before * 2 / 3).then_some(()));
+    until(SOON, "it accepts messages again", || load("after").send(1).ok());
+    book.settle(&hop, QUIET).demand_whole();
+    let log = cluster.procs[NODE].as_ref().unwrap().log_text();
+    assert!(!log.contains("spool failed"), "{log}");
+    println!(
+        "FULL {mib} MiB, {others_mib} of others: accepted {accepted} messages in {filled:.0?}, {free_full} of \
+         {free_before} MiB left; delivered after {delivered:.0?}, now {} MiB free; refused {:?}",
+        free_mib(&disk.path()),
+        book.refusals(),
+    );
+}
+
+/// The second value is what other programs take. With much of it, the share at which the node leaves the rotation must
+/// not count it.
+#[test]
+fn disks_fill_and_empty() {
+    fill_and_empty(300, 0, None);
+    if is_full() {
+        fill_and_empty(1_000, 600, None);
+        fill_and_empty(3_000, 2_450, Some(1_500_000));
+        fill_and_empty(4_000, 3_300, Some(200_000));
+        fill_and_empty(8_000, 6_000, Some(400_000));
+    }
+}
+
+/// Another program takes the last block while messages wait, and gives the space back later.
+#[test]
+fn a_disk_that_others_fill_completely_recovers() {
+    let disk = Disk::new(512);
+    let place = on_disk(disk.path());
+    let node_lines = "[queue]\nglitch_retry_interval = \"1s\"\n";
+    let stage = Stage { place: &place, cluster_lines: PATIENT, node_lines, ..Stage::loopback() };
+    let mut cluster = TestCluster::start_on(&stage);
+    cluster.sink.kill();
+    let hop = NextHop::start(cluster.sink_addr);
+    cluster.wait_healthy();
+    hop.greets(false);
+    let (book, target) = (Book::default(), cluster.nodes[NODE].smtp);
+    let load = |prefix| Load { target, book: &book, prefix, pace: Duration::ZERO, bytes: Some(20_000), seed: 1 };
+    load("waits").send(500).unwrap();
+
+    let stop = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let _stop = OnDrop(&stop);
+        scope.spawn(|| load("during").run(DEVICES, &stop));
+        // Twice, because the node gives up its reserved space after the first time.
+        let fillers = [1, 2].map(|number| {
+            let filler = disk.path().join(format!("filler-{number}"));
+            std::fs::rename(disk.fill(), &filler).unwrap();
+            std::thread::sleep(Duration::from_secs(3));
+            filler
+        });
+        hop.greets(true);
+        std::thread::sleep(Duration::from_secs(3));
+        fillers.iter().for_each(|filler| std::fs::remove_file(filler).unwrap());
+    });
+    book.settle(&hop, QUIET).demand_whole();
+    until(SOON, "it accepts messages again", || load("after").send(1).ok());
+    // What was stored after the full disk must survive the process, too.
+    hop.greets(false);
+    load("kept").send(50).unwrap();
+    cluster.kill_node(NODE);
+    cluster.restart_node(NODE);
+    hop.greets(true);
+    let account = book.settle(&hop, QUIET);
+    account.demand_whole();
+    println!(
+        "FULL by others: {} promised, {} delivered again; refused {:?}",
+        account.promised,
+        account.duplicates,
+        book.refusals()
+    );
+}

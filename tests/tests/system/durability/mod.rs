@@ -1,0 +1,15 @@
+//! An accepted message is not lost: crashes, power cuts, failing disks and second copies.
+
+mod crash_points;
+mod disk_errors;
+mod durable_order;
+mod fail_points;
+mod failed_disks;
+mod full_disks;
+mod kill_ledger;
+mod last_copies;
+mod power_cut;
+mod shadow;
+mod sick_starts;
+mod slow_links;
+mod storm;

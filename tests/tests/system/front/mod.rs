@@ -1,0 +1,10 @@
+//! Fronts and other load balancers before the nodes.
+
+mod balance;
+mod balancers;
+mod flood;
+mod health;
+mod operations;
+mod shared_address;
+mod trust;
+mod vip;

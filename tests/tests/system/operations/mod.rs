@@ -1,0 +1,19 @@
+//! What administrators do and see: installation, commands, files, logs and metrics.
+
+mod admin;
+mod config;
+mod config_files;
+mod first_steps;
+mod foreign_text;
+mod import;
+mod log_session;
+mod log_tail;
+mod logs;
+mod metrics;
+mod monitoring;
+mod packages;
+mod protocol_log;
+mod refusals;
+mod sessions;
+mod status;
+mod usage;

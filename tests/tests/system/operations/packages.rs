@@ -1,0 +1,443 @@
+//! Installs and upgrades Posthouse as the manual says, on Debian machines that have nothing but the packages: the test
+//! runs the commands of docs/install.md and docs/upgrading.md.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use posthouse_tests::clients::never_retry::{OnDrop, Tally};
+use posthouse_tests::cluster::PATIENT;
+use posthouse_tests::faults::netns::{INTERFACE, Lab, inside, need_root, run};
+use posthouse_tests::machine::{DIRECTORY, Machine};
+use posthouse_tests::{Device, Outcome, Proc, binary, repository, until};
+use regex::Regex;
+use tempfile::TempDir;
+
+#[path = "../../../../deploy/commit.rs"]
+#[allow(dead_code)]
+mod commit;
+
+const SOON: Duration = Duration::from_secs(120);
+/// The shared address of docs/install.md.
+const SHARED: Ipv4Addr = Ipv4Addr::new(10, 20, 0, 25);
+const PRINTER: &str = "10.20.31.7";
+/// The mail server of the page, which is also the way to the printers.
+const MAIL_SERVER: &str = "10.20.0.5";
+
+#[test]
+fn the_manual_leads_from_packages_to_a_printer_that_relays() {
+    need_root();
+    let Some(directory) = std::env::var_os(DIRECTORY).filter(|directory| !directory.is_empty()) else {
+        println!("NOT RUN: needs a machine to boot: {DIRECTORY}=$(bash tests/machine.sh)");
+        return;
+    };
+    let began = Instant::now();
+    let step = |what: &str| println!("{:>5.1} s: {what}", began.elapsed().as_secs_f64());
+    let dir = tempfile::tempdir().unwrap();
+    let packages = build(dir.path());
+    step("packages are built");
+    lintian_is_content(&packages, dir.path());
+    step("packages are checked");
+    let script = |name: &str| repository().join("tests").join(name).display().to_string();
+    let places = [Path::new(&directory), &dir.path().join("packages")].map(|path| path.display().to_string());
+    println!("{}", run("unshare", &["--mount", "bash", &script("rpm.sh"), &places[0], &places[1]]));
+    step("packages for rpm were installed, upgraded and removed");
+    println!("{}", run("bash", &[&script("image.sh"), &places[0], &places[1]]));
+    step("a node ran in a container");
+    let mut site = Site::boot(Path::new(&directory), dir, &packages);
+    step("three machines have booted");
+    let done = site.follow("install.md", &[0, 1, 2]);
+    assert!(done >= 9, "only {done} blocks of commands were found");
+    step("docs/install.md was followed");
+    site.a_printer_relays();
+    site.examples_and_pages_are_there();
+    site.services_are_confined();
+    site.a_reload_logs_no_problem();
+    step("a printer relays, and a front was reloaded");
+    site.an_upgrade_refuses_no_client(&packages);
+    step("docs/upgrading.md was followed under load");
+    site.the_address_survives_its_machine();
+    site.purged_packages_leave_accepted_mail();
+    step("a machine was lost, and packages were purged and installed again");
+}
+
+/// Builds both packages from the programs of this build.
+fn build(dir: &Path) -> Vec<PathBuf> {
+    let out = dir.join("packages");
+    let mut command = Command::new("bash");
+    command.arg(repository().join("deploy/packages.sh")).arg("--out").arg(&out);
+    command.arg("--rpm").arg("--programs").arg(binary("posthouse").parent().unwrap());
+    // Packing would take longer than everything else.
+    std::fs::write(dir.join(".rpmmacros"), "%_binary_payload w0.gzdio\n").unwrap();
+    command.env("HOME", dir);
+    command.envs([("DPKG_DEB_COMPRESSOR_TYPE", "none"), ("DEB_BUILD_OPTIONS", "noautodbgsym")]);
+    command.envs([("DEBFULLNAME", "Posthouse"), ("DEBEMAIL", "posthouse@example.org")]);
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let packages = String::from_utf8(output.stdout).unwrap();
+    let packages: Vec<_> = packages.lines().filter(|line| line.ends_with(".deb")).map(PathBuf::from).collect();
+    assert_eq!(packages.len(), 2, "{packages:?}");
+    packages
+}
+
+/// Packs a package anew after a change of its files. Returns the new one.
+fn repack(package: &Path, into: &Path, change: &str, compression: &str) -> PathBuf {
+    let files = into.join("files");
+    let pack = format!("dpkg-deb --root-owner-group -Z{compression} --build . \"$2\"");
+    let script = format!("set -e; dpkg-deb --raw-extract \"$0\" \"$1\"; cd \"$1\"; {change}; {pack}");
+    let (old, files, new) = (package.to_str().unwrap(), files.to_str().unwrap(), into.to_str().unwrap());
+    run("sh", &["-c", &script, old, files, new]);
+    std::fs::remove_dir_all(files).unwrap();
+    let made = std::fs::read_dir(into).unwrap().map(|entry| entry.unwrap().path());
+    let name = package.file_name().unwrap().to_str().unwrap().split('_').next().unwrap().to_owned();
+    made.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with(&format!("{name}_"))).max().unwrap()
+}
+
+/// Without the programs: their size makes it take half a minute, and it finds nothing in them.
+fn lintian_is_content(packages: &[PathBuf], dir: &Path) {
+    let into = dir.join("lintian");
+    std::fs::create_dir(&into).unwrap();
+    let change = "for program in usr/bin/*; do cp /bin/true \"$program\"; done; \
+                  find usr lib -type f 2>/dev/null | sort | xargs md5sum >DEBIAN/md5sums";
+    let small: Vec<_> = packages.iter().map(|package| repack(package, &into, change, "xz")).collect();
+    let mut command = Command::new("lintian");
+    // For uploads to Debian's archive.
+    command.args(["--allow-root", "--fail-on", "error,warning", "--suppress-tags", "initial-upload-closes-no-bugs"]);
+    let output = command.args(small).output().expect("lintian; tests/run.sh installs it");
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && said.trim().is_empty(), "{said}");
+}
+
+/// The commands of a page, each with the machines that the text before it names. Others are for no machine of the
+/// cluster.
+fn steps(page: &str) -> Vec<(Vec<usize>, String)> {
+    let text = std::fs::read_to_string(repository().join("docs").join(page)).unwrap();
+    let block = Regex::new(r"(?ms)^ *```sh\n(.*?)^ *```$").unwrap();
+    let place = Regex::new(r"[Oo]n (each machine|n1|n2 and n3)\b").unwrap();
+    let found = block.captures_iter(&text).filter_map(|found| {
+        let before = text[..found.get(0).unwrap().start()].trim_end().rsplit("\n\n").next().unwrap();
+        let machines = match &place.captures_iter(before).last()?[1] {
+            "n1" => vec![0],
+            "n2 and n3" => vec![1, 2],
+            _ => vec![0, 1, 2],
+        };
+        Some((machines, found[1].to_owned()))
+    });
+    found.collect()
+}
+
+/// Three machines, and the office with its printers and mail server.
+struct Site {
+    machines: Vec<Option<Machine>>,
+    /// What each machine's administrator has typed as its name and address.
+    own: [String; 3],
+    /// What the cluster printed for new members: the word before `add`, and the token.
+    tokens: Vec<(String, String)>,
+    mail_server: Option<Proc>,
+    lab: Lab,
+    dir: TempDir,
+}
+
+impl Site {
+    fn boot(directory: &Path, dir: TempDir, packages: &[PathBuf]) -> Self {
+        let mut lab = Lab::new();
+        let address = |netns: &str, address: &str| {
+            run("ip", &["-n", netns, "addr", "add", &format!("{address}/24"), "dev", INTERFACE]);
+        };
+        let office = lab.host("office", &[]);
+        address(&office, MAIL_SERVER);
+        // The devices of `Tally` are in the second range.
+        lab.owns("office", "10.20.31.0/24");
+        lab.owns("office", "10.98.31.0/24");
+        let hosts = format!("{MAIL_SERVER} mail.corp.example\n");
+        let machines = (1..=3).map(|number| {
+            let name = format!("n{number}");
+            let netns = lab.host(&name, &[]);
+            address(&netns, &format!("10.20.0.1{number}"));
+            run("ip", &["-n", &netns, "route", "add", "default", "via", MAIL_SERVER]);
+            let machine = Machine::boot(directory, dir.path(), &name, &netns, &hosts);
+            packages.iter().for_each(|package| machine.bring(package));
+            Some(machine)
+        });
+        let machines = machines.collect();
+        let mut site = Self { machines, own: Default::default(), tokens: Vec::new(), mail_server: None, lab, dir };
+        site.start_mail_server();
+        site
+    }
+
+    fn start_mail_server(&mut self) {
+        let (maildir, listen) = (self.dir.path().join("maildir"), format!("{MAIL_SERVER}:25"));
+        let args = ["sink", "--listen", &listen, "--maildir", maildir.to_str().unwrap()].map(str::to_owned);
+        let netns = self.lab.netns("office");
+        let server = Proc::start_in(Some(&netns), "mail-server", self.dir.path(), &binary("posthouse"), &args);
+        self.mail_server = Some(server);
+        let listen: SocketAddr = listen.parse().unwrap();
+        until(SOON, "the mail server listens", || {
+            inside(Some(&netns), || std::net::TcpStream::connect(listen).ok()).map(drop)
+        });
+    }
+
+    fn machine(&self, index: usize) -> &Machine {
+        self.machines[index].as_ref().unwrap()
+    }
+
+    /// Runs the commands of a page, on the machines in this order. Returns the number of its blocks.
+    fn follow(&mut self, page: &str, order: &[usize]) -> usize {
+        let steps = steps(page);
+        for (machines, script) in &steps {
+            for index in order.iter().filter(|index| machines.contains(index)) {
+                self.type_in(*index, script);
+            }
+        }
+        steps.len()
+    }
+
+    fn type_in(&mut self, index: usize, script: &str) {
+        let mut script = script.to_owned();
+        let example = "name=n1 address=10.20.0.11\n";
+        if let Some(rest) = script.strip_prefix(example) {
+            self.own[index] =
+                example.replace("n1", &format!("n{}", index + 1)).replace(".11", &format!(".1{}", index + 1));
+            script = rest.to_owned();
+        }
+        for (kind, token) in &self.tokens {
+            script = script.replace(&format!("{kind} add --token TOKEN"), &format!("{kind} add --token {token}"));
+        }
+        assert!(!script.contains("TOKEN"), "{script}");
+        script = script.replace("\n[cluster]\n", &format!("\n[cluster]\n{PATIENT}"));
+        // Administrators look again until the cluster is healthy.
+        let at = script.find("sudo posthousectl status").unwrap_or(script.len());
+        let (change, look) = script.split_at(at);
+        let said = self.machine(index).run(&format!("{}{change}", self.own[index]));
+        let token = Regex::new(r"posthousectl (node|front) add --token (\S+)").unwrap();
+        self.tokens.extend(token.captures_iter(&said).map(|found| (found[1].to_owned(), found[2].to_owned())));
+        if !look.is_empty() {
+            let mut last = String::new();
+            until(SOON, "the cluster is healthy", || {
+                let (succeeded, said) = self.machine(index).try_run(look);
+                last = said;
+                succeeded.then_some(())
+            });
+            println!("{last}");
+        }
+    }
+
+    /// Sends from the printer of the page to the shared address.
+    fn scan(&self, id: &str) -> Outcome {
+        self.lab.at("office", || Device::new(PRINTER, SocketAddr::new(SHARED.into(), 25)).send(id, "a@partner.example"))
+    }
+
+    /// The ids of all messages at the mail server.
+    fn arrived(&self) -> BTreeSet<String> {
+        let Ok(entries) = std::fs::read_dir(self.dir.path().join("maildir/new")) else { return BTreeSet::new() };
+        let messages = entries.flatten().filter_map(|entry| std::fs::read_to_string(entry.path()).ok());
+        let id = |message: String| {
+            let found =
+                message.lines().find_map(|line| line.strip_prefix("Message-ID: <")?.strip_suffix("@device.example>"));
+            found.map(str::to_owned)
+        };
+        messages.filter_map(id).collect()
+    }
+
+    fn a_printer_relays(&self) {
+        let outcome = self.scan("first");
+        assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
+        until(SOON, "the page arrives", || self.arrived().contains("first").then_some(()));
+        let trace = self.machine(0).run(&format!("sudo posthousectl message trace --client-ip {PRINTER}"));
+        assert!(trace.contains("a@partner.example"), "{trace}");
+    }
+
+    /// The files that the manual names are in the packages.
+    fn examples_and_pages_are_there(&self) {
+        self.machine(0).run(
+            "cd /usr/share/doc/posthouse/examples
+             ls node.toml front.toml monitoring/{alerts.yml,prometheus.yml,grafana-dashboard.json}
+             ls /usr/share/{bash-completion/completions/,zsh/vendor-completions/_}posthouse{,ctl}
+             man --where posthouse posthousectl posthousectl-connector-create",
+        );
+    }
+
+    /// systemd-analyze counts what a service could still do: 20 is an exposure of 2.0.
+    fn services_are_confined(&self) {
+        for unit in ["posthouse-node", "posthouse-front"] {
+            let said = self
+                .machine(0)
+                .run(&format!("sudo systemd-analyze security --threshold=20 {unit}.service | tail -n 1"));
+            println!("{}", said.trim());
+        }
+    }
+
+    /// The main process of the front, and its program.
+    fn front_process(&self, index: usize) -> String {
+        self.machine(index)
+            .run("pid=$(systemctl show -P MainPID posthouse-front); echo $pid $(sudo readlink /proc/$pid/exe)")
+    }
+
+    /// Also drains it, which needs a filter on its sockets.
+    fn a_reload_logs_no_problem(&self) {
+        let (machine, before) = (self.machine(0), self.front_process(0));
+        machine.run("sudo journalctl --sync; date '+%F %T.%6N' >since; sudo systemctl reload posthouse-front");
+        until(SOON, "another process serves", || (self.front_process(0) != before).then_some(()));
+        machine.run("sudo posthousectl front drain front-n1");
+        until(SOON, "it releases the address", || {
+            machine.try_run("! curl --fail --silent http://127.0.0.1:9190/readyz").0.then_some(())
+        });
+        machine.run("sudo posthousectl front resume front-n1");
+        let log =
+            machine.run("sudo journalctl --sync; sudo journalctl -o cat -u posthouse-front --since \"$(cat since)\"");
+        let has_level = |line: &&str| line.contains("\"level\":\"ERROR\"") || line.contains("\"level\":\"WARN\"");
+        // The test's own machine allows fewer open files than the unit asks for.
+        let problems: Vec<_> =
+            log.lines().filter(has_level).filter(|line| !line.contains("the limit of open files")).collect();
+        assert!(log.contains("listening for devices") && problems.is_empty(), "{problems:#?}");
+    }
+
+    fn an_upgrade_refuses_no_client(&mut self, packages: &[PathBuf]) {
+        let into = self.dir.path().join("newer");
+        std::fs::create_dir(&into).unwrap();
+        let change = "sed -i 's/^Version: .*/&.1/' DEBIAN/control";
+        let newer: Vec<_> = packages.iter().map(|package| repack(package, &into, change, "none")).collect();
+        for machine in self.machines.iter().flatten() {
+            machine.run("rm *.deb");
+            newer.iter().for_each(|package| machine.bring(package));
+        }
+        self.machine(0).run("sudo posthousectl allowlist add printers 10.98.31.0/24");
+        let status = self.machine(0).run("sudo posthousectl cluster status -o json");
+        let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+        let leader = ["n1", "n2", "n3"].iter().position(|name| status["leader"] == *name).unwrap();
+        let before: Vec<_> = (0..3).map(|index| self.front_process(index)).collect();
+        let (tally, stop, office) = (Tally::default(), AtomicBool::new(false), self.lab.netns("office"));
+        std::thread::scope(|scope| {
+            let _stop = OnDrop(&stop);
+            scope.spawn(|| inside(Some(&office), || tally.storm(6, SocketAddr::new(SHARED.into(), 25), &stop)));
+            let done = self.follow("upgrading.md", &[(leader + 1) % 3, (leader + 2) % 3, leader]);
+            assert_eq!(done, 1);
+        });
+        for (index, before) in before.iter().enumerate() {
+            let version = self.machine(index).run("dpkg-query --show --showformat '${Version}' posthouse");
+            assert!(version.ends_with(".1"), "{version}");
+            let now = self.front_process(index);
+            assert!(now != *before && now.trim().ends_with("/usr/bin/posthouse"), "{before} {now}");
+        }
+        let failed = tally.failed.into_inner().unwrap();
+        let tried = tally.tried.into_inner();
+        for message in &failed {
+            println!("{} on \"{}\": {:?}", message.id, message.node, message.outcome);
+        }
+        assert!(failed.is_empty() && tried > 50, "{} of {tried} messages were not accepted", failed.len());
+        let promised: BTreeSet<_> = tally.taken.into_inner().unwrap().into_keys().collect();
+        self.all_arrive(&promised);
+        println!("UPGRADE of three machines: messages {tried}, refused 0, lost 0");
+    }
+
+    #[track_caller]
+    fn all_arrive(&self, promised: &BTreeSet<String>) {
+        until(SOON, "all accepted messages arrive", || {
+            let is_complete = promised.is_subset(&self.arrived());
+            if !is_complete {
+                // Do not wait for the next attempt, a minute later.
+                self.machines.iter().flatten().for_each(|machine| {
+                    machine.try_run("sudo posthousectl queue retry --all");
+                });
+            }
+            is_complete.then_some(())
+        });
+    }
+
+    /// The machine that has the shared address.
+    fn holder(&self) -> usize {
+        let has = |index: &usize| self.machines[*index].is_some() && self.lab.has(&format!("n{}", index + 1), SHARED);
+        until(SOON, "a machine has the address", || (0..3).find(has))
+    }
+
+    fn the_address_survives_its_machine(&mut self) {
+        let holder = self.holder();
+        self.lab.cable(&format!("n{}", holder + 1), false);
+        self.machines[holder] = None;
+        let began = Instant::now();
+        until(SOON, "the address answers again", || {
+            matches!(self.scan("survivor"), Outcome::Promised(_)).then_some(())
+        });
+        println!("GAP after the loss of a machine: {} ms", began.elapsed().as_millis());
+        self.all_arrive(&BTreeSet::from(["survivor".to_owned()]));
+    }
+
+    fn purged_packages_leave_accepted_mail(&mut self) {
+        let holder = self.holder();
+        let index = (0..3).find(|index| *index != holder && self.machines[*index].is_some()).unwrap();
+        self.mail_server = None;
+        let mut promised = BTreeSet::new();
+        let list = format!("sudo posthousectl queue list --on-node n{} -o name", index + 1);
+        until(SOON, "a message waits on the machine", || {
+            let id = format!("waits-{}", promised.len());
+            assert!(matches!(self.scan(&id), Outcome::Promised(_)));
+            promised.insert(id);
+            let (succeeded, waiting) = self.machine(index).try_run(&list);
+            (succeeded && !waiting.trim().is_empty()).then_some(())
+        });
+        let said = self.machine(index).run("sudo apt purge posthouse posthousectl");
+        assert!(said.contains("/var/lib/posthouse is kept"), "{said}");
+        let left = self.machine(index).run("sudo find /etc /lib /run /usr /var -xdev -name '*posthouse*' | sort");
+        let keepalived = "/etc/systemd/system/keepalived.service.d/posthouse.conf";
+        assert_eq!(left.lines().collect::<Vec<_>>(), [keepalived, "/var/lib/posthouse"]);
+
+        for (machines, script) in steps("install.md") {
+            if machines.len() == 3 && (script.contains("apt install") || script.contains("node.toml")) {
+                self.type_in(index, &script);
+            }
+        }
+        self.start_mail_server();
+        self.all_arrive(&promised);
+    }
+}
+
+/// In a clone, and in an archive of it. Neither needs Git when the program is built.
+#[test]
+fn the_commit_is_found_in_clones_and_archives() {
+    let dir = tempfile::tempdir().unwrap();
+    let (clone, archive) = (dir.path().join("clone"), dir.path().join("archive"));
+    std::fs::create_dir_all(clone.join("deploy")).unwrap();
+    std::fs::create_dir(&archive).unwrap();
+    for file in [".gitattributes", "deploy/commit.txt"] {
+        std::fs::copy(repository().join(file), clone.join(file)).unwrap();
+    }
+    assert_eq!(commit::commit(&clone), None);
+    let script = "set -e; cd \"$0\"; git init -q; git add .; \
+                  git -c user.name=test -c user.email=test@example.org commit -q -m test; \
+                  git archive HEAD | tar -x -C \"$1\"; git rev-parse HEAD";
+    let head = run("sh", &["-c", script, clone.to_str().unwrap(), archive.to_str().unwrap()]);
+    let expected = Some(head[..12].to_owned());
+    assert_eq!(commit::commit(&clone), expected);
+    assert_eq!(commit::commit(&archive), expected);
+    run("git", &["-C", clone.to_str().unwrap(), "pack-refs", "--all"]);
+    assert_eq!(commit::commit(&clone), expected, "with packed references");
+}
+
+/// `cargo install --git` builds without the flags of `.cargo/config.toml`, and shows only warnings of this script.
+#[test]
+fn a_release_build_has_its_commit_and_warns_of_missing_flags() {
+    let dir = tempfile::tempdir().unwrap();
+    let (node, script) = (repository().join("node"), dir.path().join("build"));
+    let mut compiler = Command::new("rustc");
+    compiler.args(["--edition", "2024", "-o"]).arg(&script).arg(node.join("build.rs"));
+    compiler.env("CARGO_MANIFEST_DIR", &node).env("CARGO_PKG_VERSION", env!("CARGO_PKG_VERSION"));
+    assert!(compiler.status().unwrap().success());
+    let says = |profile: &str, features: &str| {
+        let mut build = Command::new(&script);
+        build.env_remove("POSTHOUSE_COMMIT").env("PROFILE", profile);
+        build.env("CARGO_CFG_TARGET_ARCH", "x86_64").env("CARGO_CFG_TARGET_FEATURE", features);
+        String::from_utf8(build.output().unwrap().stdout).unwrap()
+    };
+    let version = |commit: &str| format!("cargo::rustc-env=POSTHOUSE_VERSION={}{commit}\n", env!("CARGO_PKG_VERSION"));
+    let ours = says("release", "fxsr,sse,sse2,sse4.2");
+    assert!(!ours.contains("cargo::warning"), "{ours}");
+    // Vendored sources have neither.
+    let commit = commit::commit(&repository()).map(|commit| format!(" ({commit})")).unwrap_or_default();
+    assert!(ours.contains(&version(&commit)), "{ours}");
+    let other = says("debug", "fxsr,sse,sse2");
+    assert!(other.contains("cargo::warning=built without SSE4.2") && other.contains(&version("")), "{other}");
+}

@@ -1,0 +1,150 @@
+//! A node's memory use does not depend on the size of a message.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use base64::Engine as _;
+use posthouse_tests::clients::dialog::Dialog;
+use posthouse_tests::clients::never_retry::OnDrop;
+use posthouse_tests::clients::tls_dialog::Talk;
+use posthouse_tests::cluster::{PATIENT, Proc, START, Stage, binary};
+use posthouse_tests::{TestCluster, until};
+
+const MIB: u64 = 1024 * 1024;
+/// The size of one message.
+const MESSAGE: u64 = 100 * MIB;
+/// Maximum rise of a node's memory during one message. Its first megabyte stays in a memtable, and a few more are on
+/// their way to the other node, in buffers that the allocator keeps for some seconds.
+const RISE_MAX: u64 = MESSAGE / 4;
+/// Maximum rise over all messages. A spool that writes large messages through its memtables takes 90 MiB for the first.
+const TOTAL_RISE_MAX: u64 = MESSAGE / 2;
+/// Number of messages of each kind.
+const MESSAGES_EACH: usize = 2;
+/// Bytes per write, chosen so that writes do not align with any buffer.
+const PIECE: usize = 60_007;
+
+/// How a message is sent.
+#[derive(Clone, Copy, Debug)]
+enum By {
+    Data,
+    Bdat,
+}
+
+/// Sends one message of [`MESSAGE`] octets, generated during sending.
+fn send(target: SocketAddr, by: By) {
+    let mut dialog = Dialog::connect("127.0.31.7".parse().unwrap(), target).unwrap();
+    dialog.stream.set_read_timeout(Some(Duration::from_secs(120))).unwrap();
+    assert!(dialog.reply().unwrap().starts_with("220"));
+    for line in ["EHLO device.example", "MAIL FROM:<scan@corp.example>", "RCPT TO:<x@partner.example>"] {
+        let reply = dialog.command(line).unwrap();
+        assert!(reply.starts_with("250"), "{line}: {reply}");
+    }
+    let header = b"Subject: large\r\n\r\n";
+    let line = [&[b'x'; 76][..], b"\r\n"].concat();
+    let piece: Vec<u8> = line.iter().copied().cycle().take(line.len() * (PIECE / line.len())).collect();
+    let pieces = MESSAGE / piece.len() as u64;
+    match by {
+        By::Data => {
+            assert!(dialog.command("DATA").unwrap().starts_with("354"));
+            dialog.send(header).unwrap();
+            for _ in 0..pieces {
+                dialog.send(&piece).unwrap();
+            }
+            dialog.send(b".\r\n").unwrap();
+        }
+        By::Bdat => {
+            // The whole message in one chunk, as sent by clients that have its size in advance.
+            let size = header.len() as u64 + pieces * piece.len() as u64;
+            dialog.send(format!("BDAT {size} LAST\r\n").as_bytes()).unwrap();
+            dialog.send(header).unwrap();
+            for _ in 0..pieces {
+                dialog.send(&piece).unwrap();
+            }
+        }
+    }
+    let reply = dialog.reply().unwrap();
+    assert!(reply.starts_with("250 2.6.0"), "{by:?}: {reply}");
+    dialog.command("QUIT").unwrap();
+}
+
+/// Waits until the sink has the whole message, and removes it there. A report of its failure does not count.
+fn take_from_sink(cluster: &TestCluster) {
+    let dir = cluster.path().join("maildir/new");
+    let file =
+        until(Duration::from_secs(120), "the sink has the message", || std::fs::read_dir(&dir).ok()?.next()?.ok());
+    let size = file.metadata().unwrap().len();
+    assert!(size > MESSAGE / 100 * 95, "the sink has a message of {size} octets");
+    std::fs::remove_file(file.path()).unwrap();
+}
+
+/// How far the memory of the first node rises at most while it receives, copies and delivers one message.
+fn rise_during_message(cluster: &TestCluster, by: By) -> u64 {
+    let node = cluster.procs[0].as_ref().unwrap();
+    let (before, is_done) = (node.resident(), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let watching = scope.spawn(|| {
+            let mut peak = before;
+            while !is_done.load(Ordering::SeqCst) {
+                peak = peak.max(node.resident());
+                std::thread::sleep(Duration::from_millis(5));
+            }
+            peak - before
+        });
+        let done = OnDrop(&is_done);
+        send(cluster.nodes[0].smtp, by);
+        take_from_sink(cluster);
+        drop(done);
+        watching.join().unwrap()
+    })
+}
+
+/// Not of the node that has the copies: it writes them through its memtables, which have a limit of their own.
+#[test]
+fn large_messages_do_not_raise_memory() {
+    let mut cluster = TestCluster::start_on(&Stage { cluster_lines: PATIENT, ..Stage::loopback() });
+    let limit = (2 * MESSAGE).to_string();
+    cluster.sink.kill();
+    let (listen, maildir) = (cluster.sink_addr.to_string(), cluster.path().join("maildir"));
+    let args = ["sink", "--listen", &listen, "--maildir", maildir.to_str().unwrap(), "--max-message-size", &limit];
+    cluster.sink = Proc::start("sink", cluster.path(), &binary("posthouse"), &args.map(str::to_owned));
+    cluster.wait_healthy();
+    cluster.ctl.ok(&["connector", "set", "printers", "--max-message-size", &limit]);
+    until(START, "another node gets copies", || {
+        cluster.node_page(0, "/metrics").1.lines().any(|line| line == "posthouse_shadow_complete 1").then_some(())
+    });
+    let node = cluster.procs[0].as_ref().unwrap();
+    let cold = node.resident();
+    for by in [By::Data, By::Bdat].repeat(MESSAGES_EACH) {
+        let rise = rise_during_message(&cluster, by);
+        println!("{by:?}: a rise of {} KiB while a message of 100 MiB passed", rise / 1024);
+        assert!(rise <= RISE_MAX, "{by:?}: resident memory rose by {} KiB", rise / 1024);
+    }
+    let rise = node.resident().saturating_sub(cold);
+    println!("all messages together: a rise of {} KiB", rise / 1024);
+    assert!(rise <= TOTAL_RISE_MAX, "all messages together raised resident memory by {} KiB", rise / 1024);
+}
+
+/// Hashing a password needs 19 MiB, so many failed logins must not exhaust a node's memory.
+#[test]
+fn failed_logins_do_not_raise_memory() {
+    let cluster = TestCluster::start();
+    let slow = ["--auth-tarpit-interval", "0s", "--max-logon-failures", "0", "--max-protocol-errors", "0"];
+    cluster.ctl.ok(&[&["connector", "set", "submission"][..], &slow].concat());
+    let node = cluster.procs[0].as_ref().unwrap();
+    let guess = |round: usize| {
+        let encode = |number: usize| base64::engine::general_purpose::STANDARD.encode(format!("\0u{number}\0guess"));
+        let guesses: Vec<String> =
+            (0..10).map(|number| format!("AUTH PLAIN {}", encode(round * 10 + number))).collect();
+        let steps: Vec<&str> = std::iter::once("EHLO d.example").chain(guesses.iter().map(String::as_str)).collect();
+        let heard = Talk::starttls(cluster.nodes[0].submission).say(&steps);
+        assert!(heard.last().starts_with("535"), "{heard:?}");
+    };
+    guess(0);
+    let before = node.resident();
+    (1..6).for_each(guess);
+    let rise = node.resident().saturating_sub(before);
+    println!("MEMORY 50 failed logins: {} MiB more", rise / MIB);
+    assert!(rise < 100 * MIB, "{} MiB more after 50 failed logins", rise / MIB);
+}
