@@ -9,7 +9,6 @@ pub mod counts;
 pub mod disk;
 pub mod health;
 pub mod inbound;
-pub mod outbound;
 pub mod pickup;
 pub mod pki;
 pub mod queue;

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use posthouse_front::FrontConfig;
 use posthouse_node::app::AppError;
 use posthouse_node::config::NodeConfig;
-use posthouse_node::outbound::check_trust_anchors;
 use posthouse_node::pki::Identity;
+use posthouse_outbound::check_trust_anchors;
 use socket2::{Domain, Socket, Type};
 
 /// What `check-config` warns of for a node.

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use posthouse_outbound::fake::outbound;
 use posthouse_policy::connector::ShadowPolicy;
 use posthouse_policy::limits::RouteShare;
 use posthouse_policy::state::{
@@ -34,7 +35,6 @@ use super::{
     SeenIdentities, serve_tls,
 };
 use crate::counts::{Counts, CountsService};
-use crate::outbound::tests::outbound;
 use crate::pki::{
     Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, IssuedKey, PeerIdentity, PeerInfo, Redacted,
     chain_public_key, sha256_hex,

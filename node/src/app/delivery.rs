@@ -5,6 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_outbound::{
+    ClusterAddresses, Deadlines, Dns, DnsSettings, FindCertificate, LOOKUP_DEADLINE, Learned, MxRules, NextHopHealth,
+    Outbound, PolicySettings, TlsConfigs, TlsPolicies, Tokens,
+};
 use posthouse_policy::route::SendConnector;
 use posthouse_policy::state::{ClusterState, SealedSecret, StateView};
 use posthouse_runtime::shutdown::Scope;
@@ -14,10 +18,6 @@ use tokio::time::Instant;
 use super::AppError;
 use super::refresh_tokens::ClusterRefreshTokens;
 use crate::config::NodeConfig;
-use crate::outbound::{
-    ClusterAddresses, Deadlines, Dns, DnsSettings, FindCertificate, LOOKUP_DEADLINE, Learned, MxRules, NextHopHealth,
-    Outbound, PolicySettings, TlsConfigs, TlsPolicies, Tokens,
-};
 use crate::pki::{DataKey, Identity, dkim_key_context, route_password_context};
 use crate::queue::{DkimKeys, QueueHandle};
 use crate::raft::RaftHandle;

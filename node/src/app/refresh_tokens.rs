@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use posthouse_outbound::{KeptToken, RefreshTokens};
 use posthouse_policy::state::{Change, Command, Outcome, RefreshToken, RefusalKind};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::Scope;
 
-use crate::outbound::{KeptToken, RefreshTokens};
 use crate::pki::{DataKey, refresh_token_context, sha256_hex};
 use crate::raft::RaftHandle;
 

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, Weak};
 use std::time::Duration;
 
+use posthouse_outbound::Outbound;
 use posthouse_policy::route::QueueRule;
 use posthouse_runtime::clock::now_ms;
 use tokio::time::Instant;
@@ -11,7 +12,6 @@ use tokio::time::Instant;
 use super::index::QueueIndex;
 use super::shared::QueueShared;
 use super::{MESSAGES, MessageState, OLDEST_AGE_SECONDS};
-use crate::outbound::Outbound;
 use crate::spool::{MessageId, MessageRecord, Spool};
 
 /// Access to a running queue. Clones refer to the same queue.

@@ -16,6 +16,7 @@ mod tests;
 
 use std::sync::Arc;
 
+use posthouse_outbound::Outbound;
 use posthouse_policy::limits::{RouteDemand, RouteShare};
 use posthouse_policy::state::StateView;
 use posthouse_smtp::mail::Domain;
@@ -31,7 +32,6 @@ pub use operator::shape::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShapeRow};
 pub use operator::test_route::RouteTest;
 pub use scheduling::schedule::QueueSettings;
 
-use crate::outbound::Outbound;
 use crate::spool::{CopyMark, SpoolError};
 
 /// Messages by `state`: active, ready, retry, held.

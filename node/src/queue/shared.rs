@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use metrics::{Counter, counter};
+use posthouse_outbound::ATTEMPTS_TOTAL;
 use posthouse_runtime::shutdown::Scope;
 use tokio::sync::Notify;
 
@@ -12,7 +13,6 @@ use super::attempt::idle_connections::IdleConnections;
 use super::index::{Job, QueueIndex};
 use super::results::delivery_times::DeliveryTimes;
 use super::{FINISHED_TOTAL, QueueDeps};
-use crate::outbound::ATTEMPTS_TOTAL;
 use crate::spool::{CopyMark, Spool};
 
 pub(super) struct QueueShared {

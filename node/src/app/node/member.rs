@@ -129,7 +129,7 @@ impl Node {
         let outbound = delivery::outbound(&self.config, &identity, fqdn.clone(), own, &raft, key, &member_scope)?;
         crate::spool::describe_metrics();
         crate::queue::describe_metrics();
-        crate::outbound::describe_metrics();
+        posthouse_outbound::describe_metrics();
         tls::describe_metrics();
         let (outbound, counts) = (Arc::new(outbound), Counts::new());
         member_scope.spawn_until_ended(Arc::clone(&outbound).refresh_policies());

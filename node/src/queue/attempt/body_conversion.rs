@@ -2,9 +2,9 @@
 //! missing; what cannot be converted without loss is returned to the sender.
 
 use memchr::memmem;
+use posthouse_outbound::{Downgrade, Extensions};
 use posthouse_smtp::mail::{BodyType, EnhancedCode, Reply};
 
-use crate::outbound::{Downgrade, Extensions};
 use crate::queue::shared::QueueShared;
 use crate::spool::{MessageRecord, SpoolError};
 

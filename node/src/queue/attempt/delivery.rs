@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use metrics::counter;
+use posthouse_outbound::{ATTEMPTS_TOTAL, Connection, Outcome, ReplyClass, Sent, reply_meaning};
 use posthouse_policy::route::{SendConnector, SmartHost};
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{BodyType, Reply, TlsDemand};
@@ -12,7 +13,6 @@ use super::message_body::MessageBody;
 use super::next_message::{ConnectionTarget, NextInQueue};
 use super::outgoing::prepare;
 use super::transaction::{mx_domain, no_route_reply, transaction};
-use crate::outbound::{ATTEMPTS_TOTAL, Connection, Outcome, ReplyClass, Sent, reply_meaning};
 use crate::queue::index::Job;
 use crate::queue::results::outcomes::{AttemptResult, RecipientIndexes};
 use crate::queue::shared::QueueShared;

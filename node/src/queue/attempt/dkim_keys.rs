@@ -3,12 +3,12 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use posthouse_outbound::DnsFailure;
 use posthouse_policy::state::{ClusterState, DkimKey, SealedSecret};
 use posthouse_smtp::mail::Domain;
 use posthouse_smtp::mail::dkim::signing_domain;
 use posthouse_smtp::mail::dkim_key::{FoundRecord, SigningKey, compare_record, record_name};
 
-use crate::outbound::DnsFailure;
 use crate::queue::handle::QueueHandle;
 
 /// Opened keys at most. More are only in use where keys are replaced all the time.

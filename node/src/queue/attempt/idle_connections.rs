@@ -5,11 +5,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use posthouse_outbound::Connection;
 use posthouse_policy::route::SendConnector;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::outbound::Connection;
 use crate::queue::index::Job;
 use crate::queue::scheduling::destinations::DestinationKey;
 

@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 
 use memchr::memmem;
+use posthouse_outbound::{BodySource, Downgrade};
 
 use super::fence::FinalStep;
-use crate::outbound::{BodySource, Downgrade};
 use crate::spool::{BodyReader, SpoolError};
 
 /// Longer than the header of any accepted message: `max_header_size` is 4 MiB at most.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use posthouse_outbound::{Extensions, NextTransaction, Transaction};
 use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::Domain;
@@ -12,7 +13,6 @@ use super::idle_connections::is_same_route;
 use super::message_body::MessageBody;
 use super::outgoing::is_sent_unchanged;
 use super::transaction::{mx_domain, transaction};
-use crate::outbound::{Extensions, NextTransaction, Transaction};
 use crate::queue::index::Job;
 use crate::queue::results::outcomes::{RecipientIndexes, pending_recipients};
 use crate::queue::scheduling::destinations::DestinationId;

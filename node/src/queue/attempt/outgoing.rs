@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use posthouse_outbound::{BodySource, Downgrade, Extensions, Transaction, WireForm};
 use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::dkim::Signer;
@@ -15,7 +16,6 @@ use tokio::time::timeout;
 
 use super::body_conversion::{Conversion, find_conversion, needs_no_conversion};
 use super::message_body::{HeaderChange, MessageBody};
-use crate::outbound::{BodySource, Downgrade, Extensions, Transaction, WireForm};
 use crate::queue::results::dsn::is_own_report;
 use crate::queue::shared::QueueShared;
 use crate::spool::{MessageRecord, SpoolError};

@@ -1,9 +1,9 @@
 //! The SMTP transaction for a message: what the next hop is sent as sender, recipients and DSN parameters.
 
+use posthouse_outbound::{Transaction, no_route};
 use posthouse_smtp::mail::dsn_parameters::xtext_encode;
 use posthouse_smtp::mail::{BARE_POSTMASTER, BodyType, Domain, EnhancedCode, ForwardPath, Mailbox, Reply, TlsDemand};
 
-use crate::outbound::{Transaction, no_route};
 use crate::queue::index::Job;
 use crate::queue::results::dsn::reverse_path;
 use crate::queue::results::outcomes::RecipientIndexes;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use posthouse_outbound::{Connection, Outcome, host_of};
 use posthouse_runtime::clock::now_ms;
 
 use super::delivery::{deliver, try_other_next_hops};
 use super::idle_connections::IdleSlot;
 use super::next_message::{ConnectionTarget, NextInQueue, OpenedMessage};
-use crate::outbound::{Connection, Outcome, host_of};
 use crate::queue::index::Job;
 use crate::queue::results::failures::{catch_crash, handle_unreadable};
 use crate::queue::results::outcomes::{PendingWrites, finish_job, record_outcomes, retry_at};

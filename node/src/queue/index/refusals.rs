@@ -1,11 +1,11 @@
 //! What refusals that are not about a message mean for the others: those of the same destination, or of the same
 //! sender.
 
+use posthouse_outbound::ReplyMeaning;
 use posthouse_runtime::clock::rfc3339;
 use posthouse_smtp::mail::ReversePath;
 
 use super::{Job, NextAttempt, QueueIndex};
-use crate::outbound::ReplyMeaning;
 use crate::queue::scheduling::refusal::Refusal;
 use crate::queue::{MessageState, ShareTotals};
 use crate::spool::MessageId;

@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
+use posthouse_outbound::{ReplyClass, ReplyMeaning};
 use posthouse_smtp::mail::ReversePath;
 
 use super::reachability::PROBE_INTERVAL_MS;
 use super::*;
-use crate::outbound::{ReplyClass, ReplyMeaning};
 use crate::queue::QueueSettings;
 use crate::queue::route_metrics::WaitingByRoute;
 use crate::spool::{CopyMark, Redirect};

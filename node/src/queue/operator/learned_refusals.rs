@@ -1,10 +1,10 @@
 //! What the next hops of this node refuse, as deliveries have shown: for `posthousectl explain` and `route refused`.
 
+use posthouse_outbound::LearnedRefusal;
 use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::{Mailbox, Reply};
 use tokio::time::Instant;
 
-use crate::outbound::LearnedRefusal;
 use crate::queue::handle::QueueHandle;
 
 impl QueueHandle {

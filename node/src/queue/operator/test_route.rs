@@ -1,9 +1,9 @@
 //! Finds out what would happen to a message on a route, without sending one: for `posthousectl route test`.
 
+use posthouse_outbound::Probe;
 use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::Domain;
 
-use crate::outbound::Probe;
 use crate::queue::handle::QueueHandle;
 
 /// The result of a test.

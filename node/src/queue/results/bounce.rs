@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use posthouse_outbound::Outcome;
 use posthouse_policy::route::QueueRule;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{EnhancedCode, Reply};
 
 use super::failures::{catch_crash, handle_unreadable};
 use super::outcomes::{AttemptResult, PendingWrites, pending_recipients, record_outcomes, retry_at};
-use crate::outbound::Outcome;
 use crate::queue::QueueFilter;
 use crate::queue::index::Job;
 use crate::queue::shared::QueueShared;

@@ -1,11 +1,11 @@
 //! Decides what the outcome of a job means for each recipient: its new state, its next attempt, the tracking event, and
 //! whether the sender gets a report.
 
+use posthouse_outbound::{Outcome, ReplyClass, ReplyMeaning, Unreachable, reply_meaning};
 use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::{Notify, Reply};
 
 use super::dsn::ReportedRecipient;
-use crate::outbound::{Outcome, ReplyClass, ReplyMeaning, Unreachable, reply_meaning};
 use crate::queue::scheduling::pace::REFUSED_RETRY_MS;
 use crate::queue::scheduling::refusal::Refusal;
 use crate::queue::scheduling::schedule::{AfterDeferral, after_deferral};

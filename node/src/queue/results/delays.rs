@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use posthouse_outbound::Outcome;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{EnhancedCode, Reply};
 use tokio::time::{Instant, sleep_until};
 
 use super::failures::{catch_crash, handle_unreadable};
 use super::outcomes::{AttemptResult, PendingWrites, pending_recipients, record_outcomes, retry_at};
-use crate::outbound::Outcome;
 use crate::queue::index::Job;
 use crate::queue::shared::QueueShared;
 use crate::spool::MessageId;

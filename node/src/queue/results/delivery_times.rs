@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use metrics::{Histogram, describe_histogram, histogram};
+use posthouse_outbound::Outcome;
 
 use super::outcomes::AttemptResult;
-use crate::outbound::Outcome;
 
 /// From the acceptance of a message until a next hop took it.
 const DELIVERY_SECONDS: &str = "posthouse_queue_delivery_seconds";

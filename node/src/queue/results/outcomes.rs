@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use metrics::counter;
+use posthouse_outbound::{ATTEMPTS_TOTAL, Outcome, Unreachable};
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::Domain;
 use posthouse_smtp::mail::dsn::ReportKind;
@@ -12,7 +13,6 @@ use posthouse_smtp::mail::dsn::ReportKind;
 use super::decisions::{Decisions, JobFacts};
 use super::dsn::build_reports;
 use super::failures::retry_after_disk_error;
-use crate::outbound::{ATTEMPTS_TOTAL, Outcome, Unreachable};
 use crate::queue::index::{Job, NextAttempt};
 use crate::queue::shared::QueueShared;
 use crate::queue::{DSN_TOTAL, FINISHED_TOTAL};

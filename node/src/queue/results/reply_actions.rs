@@ -4,12 +4,12 @@
 use std::sync::atomic::Ordering;
 
 use metrics::counter;
+use posthouse_outbound::{ATTEMPTS_TOTAL, Outcome, ReplyClass, ReplyMeaning, reply_meaning};
 use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::now_ms;
 use tokio::time::Instant;
 
 use super::outcomes::{AttemptResult, RecipientIndexes};
-use crate::outbound::{ATTEMPTS_TOTAL, Outcome, ReplyClass, ReplyMeaning, reply_meaning};
 use crate::queue::index::Job;
 use crate::queue::shared::QueueShared;
 use crate::spool::MessageRecord;

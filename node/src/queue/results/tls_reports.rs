@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::counter;
+use posthouse_outbound::{DueReport, ReportAuthor};
 use posthouse_policy::connector::ShadowPolicy;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{Envelope, ForwardPath, Mailbox, ReversePath, TlsDemand};
 
 use super::dsn::CONNECTOR;
 use super::tls_report_mail::ReportMail;
-use crate::outbound::{DueReport, ReportAuthor};
 use crate::queue::TLS_REPORTS_TOTAL;
 use crate::queue::shared::QueueShared;
 use crate::spool::{NewMessage, SpoolError};

@@ -1,9 +1,9 @@
 //! Messages whose senders demand TLS (RFC 8689), among others for the same next hop.
 
+use posthouse_outbound::fake::server_tls;
 use posthouse_smtp::mail::{Ret, TlsDemand};
 
 use super::*;
-use crate::outbound::tests::server_tls;
 
 async fn put(test: &TestQueue, from: &str, demand: Option<TlsDemand>) {
     let to = ForwardPath::try_from("a@x.example".to_owned()).unwrap();

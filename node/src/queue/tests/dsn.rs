@@ -1,10 +1,10 @@
 //! Reports to senders and to `dsn_copy_to`.
 
+use posthouse_outbound::fake::unused_address;
 use posthouse_policy::route::RouteAuth;
 use posthouse_smtp::mail::Ret;
 
 use super::*;
-use crate::outbound::tests::unused_address;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn sender_gets_one_delay_and_one_failure_report() {

@@ -23,6 +23,8 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
+use posthouse_outbound::fake::{FakeNextHop, FakeReplies, outbound, route};
+use posthouse_outbound::{MxRules, NextHopHealth};
 use posthouse_policy::connector::ShadowPolicy;
 use posthouse_policy::limits::RouteShare;
 use posthouse_policy::route::{SendConnector, SendTls};
@@ -32,8 +34,6 @@ use posthouse_smtp::mail::{AddressFilter, BodyType, Domain, Envelope, ForwardPat
 use tokio::sync::watch;
 
 use super::*;
-use crate::outbound::tests::{FakeNextHop, FakeReplies, outbound, route};
-use crate::outbound::{MxRules, NextHopHealth};
 use crate::spool::{CopyMark, MessageId, NewMessage, Spool, TrackingFilter, TrackingLimits, TrackingStatus};
 
 /// A queue with its spool in a temporary directory.

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
+use posthouse_outbound::fake::short_deadlines;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::outbound::tests::short_deadlines;
 
 /// What the next hop did with each message, by recipient.
 #[derive(Default)]

@@ -9,12 +9,12 @@ use std::net::UdpSocket;
 
 use flate2::read::GzDecoder;
 use mail_parser::{MessageParser, MimeHeaders};
+use posthouse_outbound::{Dns, DnsSettings, PolicySettings, TlsPolicies};
 use posthouse_runtime::clock::now_ms;
 use serde_json::{Value, json};
 
 use self::name_server::Fact;
 use super::*;
-use crate::outbound::{Dns, DnsSettings, PolicySettings, TlsPolicies};
 use crate::queue::results::tls_reports::send_reports;
 
 const DAY_MS: i64 = 24 * 3600 * 1000;

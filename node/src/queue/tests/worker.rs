@@ -1,9 +1,9 @@
 //! Deliveries: routes, conversions, crashes and disk errors.
 
+use posthouse_outbound::fake::unused_address;
 use posthouse_policy::route::RouteAuth;
 
 use super::*;
-use crate::outbound::tests::unused_address;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn message_that_crashes_twice_is_quarantined() {

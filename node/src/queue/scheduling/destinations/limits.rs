@@ -4,12 +4,12 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
+use posthouse_outbound::{ReplyClass, ReplyMeaning};
 use posthouse_policy::limits::RouteDemand;
 use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::ReversePath;
 
 use super::{Destination, DestinationId, Destinations};
-use crate::outbound::{ReplyClass, ReplyMeaning};
 use crate::queue::ShareTotals;
 use crate::queue::scheduling::refusal::Refusal;
 use crate::spool::MessageId;

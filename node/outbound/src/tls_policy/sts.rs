@@ -56,13 +56,13 @@ pub(super) struct FoundSts {
 }
 
 /// All known policies.
-pub(in crate::outbound) struct StsPolicies {
+pub(crate) struct StsPolicies {
     slots: Mutex<HashMap<String, Arc<Slot>>>,
     file: Option<Arc<Mutex<StsFile>>>,
     /// The port of policy hosts: 443. Tests use another one.
-    pub(in crate::outbound) port: u16,
+    pub(crate) port: u16,
     /// The time for a policy file.
-    pub(in crate::outbound) fetch_timeout: Duration,
+    pub(crate) fetch_timeout: Duration,
 }
 
 struct Slot {

@@ -11,8 +11,8 @@ use rand::{Rng, SeedableRng};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
-use super::{outbound, route};
-use crate::outbound::*;
+use crate::fake::{outbound, route};
+use crate::*;
 
 /// Number of generated messages.
 const MESSAGES: usize = 10_000;

@@ -24,7 +24,7 @@ pub(super) enum Evidence {
 
 /// The check for one connection.
 #[derive(Debug)]
-pub(in crate::outbound) struct CertificateCheck {
+pub(crate) struct CertificateCheck {
     evidence: Evidence,
     /// Whether the handshake fails with a wrong certificate.
     is_needed: bool,
@@ -38,7 +38,7 @@ impl CertificateCheck {
     }
 
     /// What was wrong with the certificate, if anything was.
-    pub(in crate::outbound) fn fault(&self) -> Option<&(Failure, String)> {
+    pub(crate) fn fault(&self) -> Option<&(Failure, String)> {
         self.fault.get()
     }
 
@@ -46,7 +46,7 @@ impl CertificateCheck {
     ///
     /// # Errors
     /// When rustls refuses.
-    pub(in crate::outbound) fn config(
+    pub(crate) fn config(
         self: &Arc<Self>,
         certificate: Option<Arc<CertifiedKey>>,
     ) -> Result<Arc<ClientConfig>, String> {

@@ -26,7 +26,7 @@ const FAILURES_MAX: usize = 20;
 /// What went wrong, as RFC 8460 §4.3 names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(in crate::outbound) enum Failure {
+pub(crate) enum Failure {
     StarttlsNotSupported,
     CertificateHostMismatch,
     CertificateExpired,

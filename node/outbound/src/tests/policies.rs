@@ -15,16 +15,17 @@ use posthouse_policy::route::{AddressSpace, SendConnector, SendTls};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_smtp::mail::{Domain, TlsDemand};
 use rustls::ServerConfig;
-use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
+use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use self::signed_zones::{Signed, SignedZones, TLSA};
+use super::EHLO_TLS;
 use super::dns_stub::{A, MX, NOERROR, NXDOMAIN, Packet, Query, SERVFAIL, Stub, a, mx, record};
-use super::{EHLO_TLS, FakeNextHop, FakeReplies, outbound};
-use crate::outbound::{Dns, DnsSettings, MxRules, Outbound, PolicySettings, TlsPolicies};
+use crate::fake::{FakeNextHop, FakeReplies, outbound, server_tls};
+use crate::{Dns, DnsSettings, MxRules, Outbound, PolicySettings, TlsPolicies};
 
 /// The type of TXT records.
 const TXT: u16 = 16;
@@ -33,16 +34,6 @@ fn by_mx() -> SendConnector {
     let mut route = SendConnector::new("mx");
     (route.mx, route.address_spaces, route.tls) = (true, vec![AddressSpace::All], SendTls::Opportunistic);
     route
-}
-
-/// TLS with a new self-signed certificate.
-pub(crate) fn server_tls(names: &[&str]) -> (Arc<ServerConfig>, CertificateDer<'static>) {
-    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let made =
-        rcgen::generate_simple_self_signed(names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>()).unwrap();
-    let (key, certificate) = (PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()), made.cert.der().clone());
-    let config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![certificate.clone()], key.into());
-    (Arc::new(config.unwrap()), certificate)
 }
 
 /// A node that asks this name server and connects to mail servers on loopback.

@@ -17,24 +17,24 @@ use tokio_rustls::TlsConnector;
 
 use super::connection::{Connection, Event};
 use super::stream::Stream;
-use crate::outbound::Deadlines;
-use crate::outbound::resolve::NextHop;
+use crate::Deadlines;
+use crate::resolve::NextHop;
 
 /// How to connect to a next hop.
-pub(in crate::outbound) struct ConnectOptions {
+pub(crate) struct ConnectOptions {
     /// The name for `EHLO`.
     pub(super) helo: String,
     /// The local address to connect from.
-    pub(in crate::outbound) source: Option<IpAddr>,
-    pub(in crate::outbound) auth: Option<ClientLogin>,
-    pub(in crate::outbound) tls: TlsUse,
+    pub(crate) source: Option<IpAddr>,
+    pub(crate) auth: Option<ClientLogin>,
+    pub(crate) tls: TlsUse,
     pub(super) tls_config: Arc<ClientConfig>,
     /// The name for SNI; `None`: that of the host.
-    pub(in crate::outbound) server_name: Option<String>,
+    pub(crate) server_name: Option<String>,
 }
 
 /// Why a connection could not be opened.
-pub(in crate::outbound) enum OpenError {
+pub(crate) enum OpenError {
     /// The TLS handshake failed, or the next hop closed the connection right after it.
     Handshake(Reply),
     /// This machine has no route to the address.
@@ -70,11 +70,7 @@ impl OpenError {
 
 impl Connection {
     /// Connects to `hop` until messages can be sent.
-    pub(in crate::outbound) async fn open(
-        hop: &NextHop,
-        options: ConnectOptions,
-        deadlines: Deadlines,
-    ) -> Result<Self, OpenError> {
+    pub(crate) async fn open(hop: &NextHop, options: ConnectOptions, deadlines: Deadlines) -> Result<Self, OpenError> {
         let stream = connect(hop.addr, options.source, &deadlines).await?;
         // Commands are small and each waits for its reply. A failure here only costs speed.
         let _ = stream.set_nodelay(true);
@@ -189,7 +185,7 @@ async fn dial(addr: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream>
 }
 
 /// The words of an error: `connection refused` for `Connection refused (os error 111)`.
-pub(in crate::outbound) fn describe(error: &io::Error) -> String {
+pub(crate) fn describe(error: &io::Error) -> String {
     let text = error.to_string();
     let Some((words, _)) = text.split_once(" (os error") else { return text };
     let mut letters = words.chars();

@@ -17,8 +17,8 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout, timeout_at};
 use super::counts::ConnectionTicket;
 use super::open::describe;
 use super::stream::Stream;
-use crate::outbound::Deadlines;
-use crate::outbound::resolve::NextHop;
+use crate::Deadlines;
+use crate::resolve::NextHop;
 
 /// The size of the read buffer, which an idle connection keeps.
 const READ_BYTES: usize = 4 * 1024;
@@ -57,9 +57,9 @@ pub struct Sent {
 
 /// A connection on which messages can be sent.
 pub struct Connection {
-    pub(in crate::outbound) stream: Stream,
-    pub(in crate::outbound) client: Client,
-    pub(in crate::outbound) deadlines: Deadlines,
+    pub(crate) stream: Stream,
+    pub(crate) client: Client,
+    pub(crate) deadlines: Deadlines,
     next_hop: String,
     addr: SocketAddr,
     messages: u32,
@@ -86,7 +86,7 @@ impl std::fmt::Debug for Connection {
 }
 
 /// What `smtp::client` needs from its caller.
-pub(in crate::outbound) enum Event {
+pub(crate) enum Event {
     Ready,
     StartTls,
     /// Derive the SCRAM key with this salt and number of iterations.
@@ -97,7 +97,7 @@ pub(in crate::outbound) enum Event {
 }
 
 impl Connection {
-    pub(in crate::outbound) fn new(stream: TcpStream, client: Client, hop: &NextHop, deadlines: Deadlines) -> Self {
+    pub(crate) fn new(stream: TcpStream, client: Client, hop: &NextHop, deadlines: Deadlines) -> Self {
         Self {
             stream: Stream::Plain(stream),
             client,
@@ -116,7 +116,7 @@ impl Connection {
         }
     }
 
-    pub(in crate::outbound) fn note_tls(&mut self, demand: Option<TlsDemand>, in_words: String) {
+    pub(crate) fn note_tls(&mut self, demand: Option<TlsDemand>, in_words: String) {
         (self.tls_demand, self.tls_in_words) = (demand, in_words);
     }
 
@@ -127,7 +127,7 @@ impl Connection {
     }
 
     /// What TLS had to prove, and what it did. Only on connections by MX of
-    /// [`Outbound::connect_again`](crate::outbound::Outbound).
+    /// [`Outbound::connect_again`](crate::Outbound).
     #[must_use]
     pub fn tls_in_words(&self) -> &str {
         &self.tls_in_words
@@ -139,7 +139,7 @@ impl Connection {
     }
 
     /// Keeps `ticket` until the connection is dropped.
-    pub(in crate::outbound) fn keep(&mut self, ticket: ConnectionTicket) {
+    pub(crate) fn keep(&mut self, ticket: ConnectionTicket) {
         self.ticket = Some(ticket);
     }
 
@@ -268,7 +268,7 @@ impl Connection {
     }
 
     /// Sends and reads for the client until it needs something from the caller.
-    pub(in crate::outbound) async fn drive(&mut self) -> Event {
+    pub(crate) async fn drive(&mut self) -> Event {
         // One deadline for each reply, in however many pieces it comes.
         let mut awaited = None;
         loop {

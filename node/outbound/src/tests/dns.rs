@@ -18,11 +18,11 @@ use super::dns_stub::{
     A, AAAA, FORMERR, MX, NOERROR, NOTIMP, NS, NXDOMAIN, Packet, Query, REFUSED, SERVFAIL, Script, Stub, a, aaaa,
     cname, mx, question, record, record_of, wire,
 };
-use super::{FakeNextHop, FakeReplies, outbound};
-use crate::outbound::connections::connect::CONNECTS_MAX;
-use crate::outbound::dns::name_server::Silence;
-use crate::outbound::dns::{MX_RECORDS_MAX, alternate_families, run_limited};
-use crate::outbound::*;
+use crate::connections::connect::CONNECTS_MAX;
+use crate::dns::name_server::Silence;
+use crate::dns::{MX_RECORDS_MAX, alternate_families, run_limited};
+use crate::fake::{FakeNextHop, FakeReplies, outbound};
+use crate::*;
 
 /// The address of the good next hop, and one without a listener.
 const GOOD: [u8; 4] = [127, 0, 0, 1];

@@ -23,15 +23,15 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// knows a name.
 const GONE_AFTER: Duration = Duration::from_secs(3600);
 
-pub(in crate::outbound) struct NameServer {
-    pub(in crate::outbound) addr: SocketAddr,
+pub(crate) struct NameServer {
+    pub(crate) addr: SocketAddr,
     resolver: TokioResolver,
     silence: Mutex<Silence>,
 }
 
 /// When a name server did not answer.
 #[derive(Default)]
-pub(in crate::outbound) struct Silence {
+pub(crate) struct Silence {
     last: Option<Instant>,
     /// The first time since its last answer.
     since: Option<Instant>,
@@ -39,7 +39,7 @@ pub(in crate::outbound) struct Silence {
 
 impl Silence {
     /// Records the end of a query. Returns true if the server `was_silent` and may come back.
-    pub(in crate::outbound) fn note(&mut self, was_silent: bool, now: Instant) -> bool {
+    pub(crate) fn note(&mut self, was_silent: bool, now: Instant) -> bool {
         if !was_silent {
             self.since = None;
             return false;
@@ -50,7 +50,7 @@ impl Silence {
 }
 
 impl NameServer {
-    pub(in crate::outbound) fn new(addr: &SocketAddr, options: &ResolverOpts) -> Result<Self, String> {
+    pub(crate) fn new(addr: &SocketAddr, options: &ResolverOpts) -> Result<Self, String> {
         let mut server = NameServerConfig::udp_and_tcp(addr.ip());
         server.connections.iter_mut().for_each(|connection: &mut ConnectionConfig| connection.port = addr.port());
         let config = ResolverConfig::from_parts(None, Vec::new(), vec![server]);
@@ -67,7 +67,7 @@ impl NameServer {
     }
 
     /// Sends one query. Returns also whether the server did not answer and may come back.
-    pub(in crate::outbound) async fn query(
+    pub(crate) async fn query(
         &self,
         name: &Name,
         kind: RecordType,

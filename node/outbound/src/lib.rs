@@ -1,8 +1,11 @@
 //! Sends messages to next hops: resolves a send connector to addresses, connects to one of them and runs SMTP
 //! transactions. Does not know the spool or the queue: it gets bytes, and returns one outcome per recipient.
+#![forbid(unsafe_code)]
 
 mod connections;
 mod dns;
+#[cfg(any(test, feature = "testing"))]
+pub mod fake;
 mod forbidden;
 mod learned;
 mod login_advice;
@@ -10,7 +13,7 @@ mod oauth;
 mod reply_class;
 mod resolve;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 mod tls_policy;
 
 use std::net::SocketAddr;

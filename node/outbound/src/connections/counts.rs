@@ -14,11 +14,11 @@ const SERVED_LATELY: Duration = Duration::from_secs(5);
 const UNDECIDED_FOR: Duration = Duration::from_secs(1);
 
 /// A route, and one of its next hops.
-pub(in crate::outbound) type HopKey = (String, SocketAddr);
+pub(crate) type HopKey = (String, SocketAddr);
 
 /// The connections to all next hops. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(in crate::outbound) struct ConnectionCounts(Arc<Mutex<HashMap<HopKey, Counts>>>);
+pub(crate) struct ConnectionCounts(Arc<Mutex<HashMap<HopKey, Counts>>>);
 
 #[derive(Debug, Default)]
 struct Counts {
@@ -33,7 +33,7 @@ struct Counts {
 
 /// One connection, counted from its first packet until this is dropped.
 #[derive(Debug)]
-pub(in crate::outbound) struct ConnectionTicket {
+pub(crate) struct ConnectionTicket {
     counts: ConnectionCounts,
     key: HopKey,
     is_open: bool,
@@ -41,7 +41,7 @@ pub(in crate::outbound) struct ConnectionTicket {
 
 impl ConnectionCounts {
     /// Counts a connection that is being made.
-    pub(in crate::outbound) fn begin(&self, key: HopKey, now: Instant) -> ConnectionTicket {
+    pub(crate) fn begin(&self, key: HopKey, now: Instant) -> ConnectionTicket {
         let mut counts = self.lock();
         if !counts.contains_key(&key) {
             counts.retain(|_, counts| counts.is_in_use(now));
@@ -62,12 +62,12 @@ impl ConnectionCounts {
 }
 
 impl ConnectionTicket {
-    pub(in crate::outbound) fn key(&self) -> &HopKey {
+    pub(crate) fn key(&self) -> &HopKey {
         &self.key
     }
 
     /// The next hop has accepted the connection.
-    pub(in crate::outbound) fn opened(&mut self) {
+    pub(crate) fn opened(&mut self) {
         self.is_open = true;
         if let Some(counts) = self.counts.lock().get_mut(&self.key) {
             (counts.open, counts.connecting) = (counts.open + 1, counts.connecting.saturating_sub(1));

@@ -3,7 +3,6 @@
 
 mod dns;
 mod dns_stub;
-mod fake;
 mod policies;
 mod smuggling;
 
@@ -23,10 +22,8 @@ use rustls::{RootCertStore, ServerConfig};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
-pub(crate) use fake::{FakeNextHop, FakeReplies, Taken, outbound, route, short_deadlines, unused_address};
-pub(crate) use policies::server_tls;
-
 use super::connections::connect::CONNECTS_MAX;
+use super::fake::*;
 use super::*;
 
 struct Pieces(Vec<Result<Vec<u8>, String>>);

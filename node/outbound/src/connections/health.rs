@@ -43,7 +43,7 @@ struct Failure {
 
 /// Whether to try a next hop now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::outbound) enum HopVerdict {
+pub(crate) enum HopVerdict {
     Try,
     /// It failed lately, with this reply.
     Skip(Reply),
@@ -57,7 +57,7 @@ impl NextHopHealth {
     }
 
     /// Decides whether to try `addr`. After a failure only one caller at a time is told to try it again.
-    pub(in crate::outbound) fn check(&self, route: &str, addr: SocketAddr, now: Instant) -> HopVerdict {
+    pub(crate) fn check(&self, route: &str, addr: SocketAddr, now: Instant) -> HopVerdict {
         match self.lock().get_mut(&key(route, addr)) {
             None => HopVerdict::Try,
             Some(failure) if failure.skip_until <= now => {
@@ -89,12 +89,12 @@ impl NextHopHealth {
     }
 
     /// The next hop accepted a connection.
-    pub(in crate::outbound) fn succeeded(&self, ticket: &mut ConnectionTicket) {
+    pub(crate) fn succeeded(&self, ticket: &mut ConnectionTicket) {
         ticket.opened();
         self.lock().remove(ticket.key());
     }
 
-    pub(in crate::outbound) fn failed(&self, route: &str, addr: SocketAddr, reply: &Reply, now: Instant) {
+    pub(crate) fn failed(&self, route: &str, addr: SocketAddr, reply: &Reply, now: Instant) {
         let (mut failures, key) = (self.lock(), key(route, addr));
         if failures.len() >= REMEMBERED_MAX && !failures.contains_key(&key) {
             failures.retain(|_, known| known.skip_until > now);
@@ -115,7 +115,7 @@ impl NextHopHealth {
     }
 
     /// Forgets the failures of one route.
-    pub(in crate::outbound) fn forget_route(&self, route: &str) {
+    pub(crate) fn forget_route(&self, route: &str) {
         self.lock().retain(|(of, _), _| of != route);
     }
 

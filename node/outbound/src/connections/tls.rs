@@ -43,7 +43,7 @@ impl TlsConfigs {
     }
 
     /// The authorities for routes that set none.
-    pub(in crate::outbound) fn roots(&self) -> Arc<RootCertStore> {
+    pub(crate) fn roots(&self) -> Arc<RootCertStore> {
         Arc::clone(&self.roots)
     }
 
@@ -51,7 +51,7 @@ impl TlsConfigs {
     ///
     /// # Errors
     /// When the route's authorities cannot be read. The message waits until an administrator corrects them.
-    pub(in crate::outbound) fn config(
+    pub(crate) fn config(
         &self,
         route: &SendConnector,
         certificate: Option<Arc<CertifiedKey>>,
@@ -89,7 +89,7 @@ impl TlsConfigs {
     ///
     /// # Errors
     /// As [`TlsConfigs::config`].
-    pub(in crate::outbound) fn https(&self, route: &SendConnector) -> Result<Arc<ClientConfig>, String> {
+    pub(crate) fn https(&self, route: &SendConnector) -> Result<Arc<ClientConfig>, String> {
         let mut roots = RootCertStore::clone(&self.roots);
         if !route.tls_ca_pem.is_empty() {
             roots.roots.extend(authorities(route)?.roots);

@@ -29,11 +29,11 @@ const REPLACEMENT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// An access token in use.
 #[derive(Clone)]
-pub(in crate::outbound) struct Token {
-    pub(in crate::outbound) text: Arc<str>,
+pub(crate) struct Token {
+    pub(crate) text: Arc<str>,
     renew_at: Instant,
     /// When it is no longer used.
-    pub(in crate::outbound) usable_until: Instant,
+    pub(crate) usable_until: Instant,
 }
 
 /// The token of a route and the result of its last request.

@@ -54,7 +54,7 @@ impl Default for Deadlines {
 }
 
 impl Deadlines {
-    pub(in crate::outbound) fn of(&self, phase: Phase) -> Duration {
+    pub(crate) fn of(&self, phase: Phase) -> Duration {
         match phase {
             Phase::Greeting => self.greeting,
             Phase::Ehlo | Phase::StartTls | Phase::Handshake | Phase::Auth => self.ehlo,

@@ -1,4 +1,5 @@
 //! A next hop on loopback with configurable replies and faults, and what tests need to send to it.
+#![allow(clippy::unwrap_used)]
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,11 +11,12 @@ use base64::engine::general_purpose::STANDARD;
 use posthouse_policy::credential::{Binding, ClientFirst, ScramKeys};
 use posthouse_policy::route::{AddressSpace, SendConnector, SendTls, SmartHost};
 use posthouse_runtime::shutdown::Scope;
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use rustls::{RootCertStore, ServerConfig};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use crate::outbound::{
+use crate::{
     ClusterAddresses, Deadlines, Dns, DnsSettings, Learned, MxRules, NextHopHealth, Outbound, PolicySettings,
     TlsConfigs, TlsPolicies, Tokens,
 };
@@ -22,41 +24,41 @@ use crate::outbound::{
 /// How a next hop replies. Recipients named `refuse…` always get 550, and `defer…` 450. Messages of senders named
 /// `foreign…` get the 550 of an account that may not send as them.
 #[derive(Clone, Debug)]
-pub(crate) struct FakeReplies {
-    pub(crate) greeting: &'static str,
-    pub(crate) ehlo: &'static str,
+pub struct FakeReplies {
+    pub greeting: &'static str,
+    pub ehlo: &'static str,
     /// The reply to `MAIL`.
-    pub(crate) to_mail: &'static str,
+    pub to_mail: &'static str,
     /// The reply to the end of mail data; empty: the connection is dropped instead.
-    pub(crate) after_dot: &'static str,
+    pub after_dot: &'static str,
     /// Stops replying at this command.
-    pub(crate) stall_at: &'static str,
+    pub stall_at: &'static str,
     /// Replies 220 to STARTTLS and then sends something that is not TLS.
-    pub(crate) breaks_tls: bool,
+    pub breaks_tls: bool,
     /// Sends this reply after the first bytes of mail data, and closes.
-    pub(crate) interrupts: &'static str,
-    pub(crate) greeting_delay: Duration,
+    pub interrupts: &'static str,
+    pub greeting_delay: Duration,
     /// Before the reply to the end of mail data.
-    pub(crate) message_delay: Duration,
+    pub message_delay: Duration,
     /// To a login with a wrong password.
-    pub(crate) to_login: &'static str,
+    pub to_login: &'static str,
     /// Whether messages of `<>` get the 550 of an account that may not send as them.
-    pub(crate) refuses_reports: bool,
+    pub refuses_reports: bool,
     /// Messages at a time. The others get Microsoft's 432.
-    pub(crate) at_once: usize,
+    pub at_once: usize,
     /// Messages on one connection. After the last one it closes without a reply.
-    pub(crate) messages_max: usize,
+    pub messages_max: usize,
     /// Connections at a time. The others are greeted with 421.
-    pub(crate) connections_max: usize,
+    pub connections_max: usize,
     /// Refused and deferred recipients on one connection. Then it replies 421 and closes.
-    pub(crate) errors_max: usize,
+    pub errors_max: usize,
     /// Recipients of one message. The others get 452.
-    pub(crate) recipients_max: usize,
+    pub recipients_max: usize,
     /// Recipients after which the connection is cut, as some firewalls do.
-    pub(crate) cut_after: usize,
+    pub cut_after: usize,
     /// Requires a login by SCRAM-SHA-256 with this password.
-    pub(crate) password: Option<&'static str>,
-    pub(crate) tls: Option<Arc<ServerConfig>>,
+    pub password: Option<&'static str>,
+    pub tls: Option<Arc<ServerConfig>>,
 }
 
 impl Default for FakeReplies {
@@ -87,37 +89,37 @@ impl Default for FakeReplies {
 
 /// A message that the next hop took.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Taken {
-    pub(crate) from: String,
-    pub(crate) to: Vec<String>,
-    pub(crate) data: Vec<u8>,
-    pub(crate) secure: bool,
+pub struct Taken {
+    pub from: String,
+    pub to: Vec<String>,
+    pub data: Vec<u8>,
+    pub secure: bool,
 }
 
 /// A running next hop.
 #[derive(Clone)]
-pub(crate) struct FakeNextHop {
-    pub(crate) addr: SocketAddr,
-    pub(crate) taken: Arc<Mutex<Vec<Taken>>>,
+pub struct FakeNextHop {
+    pub addr: SocketAddr,
+    pub taken: Arc<Mutex<Vec<Taken>>>,
     /// Every MAIL and RCPT command.
-    pub(crate) commands: Arc<Mutex<Vec<String>>>,
-    pub(crate) connections: Arc<AtomicUsize>,
+    pub commands: Arc<Mutex<Vec<String>>>,
+    pub connections: Arc<AtomicUsize>,
     /// Messages whose data has arrived, accepted or not.
-    pub(crate) received: Arc<AtomicUsize>,
+    pub received: Arc<AtomicUsize>,
     /// Messages whose data has arrived and that have no reply yet.
     in_progress: Arc<AtomicUsize>,
     /// The highest number of concurrent connections.
-    pub(crate) most_open: Arc<AtomicUsize>,
+    pub most_open: Arc<AtomicUsize>,
     open: Arc<AtomicUsize>,
-    pub(crate) replies: Arc<Mutex<FakeReplies>>,
+    pub replies: Arc<Mutex<FakeReplies>>,
 }
 
 impl FakeNextHop {
-    pub(crate) async fn start(scope: &Scope, replies: FakeReplies) -> Self {
+    pub async fn start(scope: &Scope, replies: FakeReplies) -> Self {
         Self::start_on(scope, SocketAddr::from(([127, 0, 0, 1], 0)), replies).await
     }
 
-    pub(crate) async fn start_on(scope: &Scope, addr: SocketAddr, replies: FakeReplies) -> Self {
+    pub async fn start_on(scope: &Scope, addr: SocketAddr, replies: FakeReplies) -> Self {
         let listener = TcpListener::bind(addr).await.unwrap();
         let hop = Self {
             addr: listener.local_addr().unwrap(),
@@ -151,7 +153,7 @@ impl FakeNextHop {
         hop
     }
 
-    pub(crate) fn taken(&self) -> Vec<Taken> {
+    pub fn taken(&self) -> Vec<Taken> {
         self.taken.lock().unwrap().clone()
     }
 
@@ -314,7 +316,7 @@ async fn read_data(stream: &mut (impl AsyncBufReadExt + Unpin)) -> Option<Vec<u8
 }
 
 /// An address without a listener. The socket stays bound, so that no other program gets the port.
-pub(crate) fn unused_address() -> SocketAddr {
+pub fn unused_address() -> SocketAddr {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
     let addr = socket.local_addr().unwrap();
@@ -323,7 +325,7 @@ pub(crate) fn unused_address() -> SocketAddr {
 }
 
 /// A route to `hosts`, in order.
-pub(crate) fn route(hosts: &[SocketAddr], tls: SendTls) -> SendConnector {
+pub fn route(hosts: &[SocketAddr], tls: SendTls) -> SendConnector {
     let mut route = SendConnector::new("out");
     route.enabled = true;
     route.address_spaces = vec![AddressSpace::All];
@@ -334,7 +336,7 @@ pub(crate) fn route(hosts: &[SocketAddr], tls: SendTls) -> SendConnector {
 }
 
 /// An [`Outbound`] that trusts only the certificate `trusted`. Has the real deadlines, for slow test machines.
-pub(crate) fn outbound(trusted: Option<rustls::pki_types::CertificateDer<'static>>) -> Outbound {
+pub fn outbound(trusted: Option<CertificateDer<'static>>) -> Outbound {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let mut roots = RootCertStore::empty();
     if let Some(trusted) = trusted {
@@ -347,7 +349,7 @@ pub(crate) fn outbound(trusted: Option<rustls::pki_types::CertificateDer<'static
         open_secret: Arc::new(|_| Ok("secret".to_owned())),
         tokens: Tokens::default(),
         find_certificate: Arc::new(|_| Ok(None)),
-        tls: TlsConfigs::new(crate::tls::opportunistic_client_config().unwrap(), roots),
+        tls: TlsConfigs::new(posthouse_runtime::client_tls::opportunistic_client_config().unwrap(), roots),
         policies: TlsPolicies::open(None, None, Arc::new(PolicySettings::default)).unwrap(),
         dns: Dns::new(&DnsSettings { servers: vec!["127.0.0.1:1".parse().unwrap()], ..DnsSettings::default() })
             .unwrap(),
@@ -358,8 +360,18 @@ pub(crate) fn outbound(trusted: Option<rustls::pki_types::CertificateDer<'static
     }
 }
 
+/// TLS with a new self-signed certificate.
+pub fn server_tls(names: &[&str]) -> (Arc<ServerConfig>, CertificateDer<'static>) {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let made =
+        rcgen::generate_simple_self_signed(names.iter().map(|&name| name.to_owned()).collect::<Vec<_>>()).unwrap();
+    let (key, certificate) = (PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()), made.cert.der().clone());
+    let config = ServerConfig::builder().with_no_client_auth().with_single_cert(vec![certificate.clone()], key.into());
+    (Arc::new(config.unwrap()), certificate)
+}
+
 /// Short deadlines, for next hops that do not reply.
-pub(crate) fn short_deadlines() -> Deadlines {
+pub fn short_deadlines() -> Deadlines {
     let short = Duration::from_millis(400);
     Deadlines {
         connect: short,

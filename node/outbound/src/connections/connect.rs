@@ -12,15 +12,15 @@ use tokio::time::{Instant, timeout_at};
 use super::connection::Connection;
 use super::health::HopVerdict;
 use super::open::{ConnectOptions, OpenError};
-use crate::outbound::login_advice::login_advice;
-use crate::outbound::oauth::Token;
-use crate::outbound::resolve::{self, Group, NextHop, Unreachable};
-use crate::outbound::tls_policy::{TEST_TIMEOUT, TlsContext, TlsPlan};
-use crate::outbound::{CONNECTIONS_TOTAL, Deadlines, Outbound};
+use crate::login_advice::login_advice;
+use crate::oauth::Token;
+use crate::resolve::{self, Group, NextHop, Unreachable};
+use crate::tls_policy::{TEST_TIMEOUT, TlsContext, TlsPlan};
+use crate::{CONNECTIONS_TOTAL, Deadlines, Outbound};
 
 /// Addresses tried in one attempt at most (RFC 5321 §5.1: at least two should be). The last try is kept for an address
 /// that has not failed, or failed the longest ago: so every address gets its turn in a later attempt.
-pub(in crate::outbound) const CONNECTS_MAX: usize = 5;
+pub(crate) const CONNECTS_MAX: usize = 5;
 
 /// The code of `smtp::client` for a refused login (RFC 4954 §6).
 const LOGIN_REFUSED: EnhancedCode = EnhancedCode::new(4, 7, 8);

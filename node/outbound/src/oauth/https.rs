@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::outbound::connections::open::describe;
+use crate::connections::open::describe;
 
 /// Tokens are at most some kilobytes long.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -32,10 +32,10 @@ const PROXY_BYTES_MAX: usize = 8 * 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The answer of an endpoint.
-pub(in crate::outbound) struct Answer {
-    pub(in crate::outbound) status: u16,
+pub(crate) struct Answer {
+    pub(crate) status: u16,
     pub(super) retry_after: Option<Duration>,
-    pub(in crate::outbound) body: Vec<u8>,
+    pub(crate) body: Vec<u8>,
 }
 
 /// Sends `form` to `url`, on a connection to the first usable of `addresses`. These belong to the proxy if there is
@@ -66,7 +66,7 @@ pub(super) async fn post(
 }
 
 /// Connects to the first usable of `addresses`.
-pub(in crate::outbound) async fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, String> {
+pub(crate) async fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, String> {
     let mut last = "it has no address".to_owned();
     for address in addresses {
         last = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
@@ -112,7 +112,7 @@ async fn exchange(url: &HttpsUrl, stream: TlsStream<TcpStream>, form: String) ->
 }
 
 /// Runs the connection until the answer is complete.
-pub(in crate::outbound) async fn drive<T>(answer: impl Future<Output = T>, connection: impl Future) -> T {
+pub(crate) async fn drive<T>(answer: impl Future<Output = T>, connection: impl Future) -> T {
     match select(pin!(answer), pin!(connection)).await {
         Either::Left((answer, _)) => answer,
         // What the connection had read before its end is still delivered.
@@ -120,7 +120,7 @@ pub(in crate::outbound) async fn drive<T>(answer: impl Future<Output = T>, conne
     }
 }
 
-pub(in crate::outbound) async fn read(response: Response<Incoming>) -> Result<Answer, String> {
+pub(crate) async fn read(response: Response<Incoming>) -> Result<Answer, String> {
     let status = response.status().as_u16();
     // The other form, a date, would depend on the clock.
     let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse().ok());

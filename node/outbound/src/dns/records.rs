@@ -12,7 +12,7 @@ const TEXTS_MAX: usize = 100;
 
 impl Dns {
     /// The name servers in the order of asking, and at the end those that did not answer lately.
-    pub(in crate::outbound) fn server_addresses(&self) -> Vec<SocketAddr> {
+    pub(crate) fn server_addresses(&self) -> Vec<SocketAddr> {
         let servers = self.servers();
         let (silent, answering): (Vec<_>, Vec<_>) = servers.iter().partition(|server| server.was_silent());
         answering.into_iter().chain(silent).map(|server| server.addr).collect()
