@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 use posthouse_benches::relay::process;
 use posthouse_benches::relay::relays::{node, start_node};
 use posthouse_node::queue::MESSAGES;
-use posthouse_node::spool::{NewMessage, Spool, TrackingLimits};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_smtp::mail::{Envelope, ForwardPath, ReversePath};
+use posthouse_storage::spool::{NewMessage, Spool, TrackingLimits};
 use posthouse_tests::{Ctl, binary, free_port, try_http_get, until};
 use tokio::task::JoinSet;
 

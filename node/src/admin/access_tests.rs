@@ -21,6 +21,10 @@ use posthouse_proto::v1::{
 };
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_smtp::mail::{Domain, Envelope, ForwardPath, ReversePath};
+use posthouse_storage::spool::{
+    CHUNK_BYTES, MessageUpdate, NewMessage, RecipientOutcome, RecipientState, RetentionLimits, Spool, TrackingFilter,
+    TrackingLimits,
+};
 use time::OffsetDateTime;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
@@ -49,10 +53,6 @@ use crate::records::refusals::Refusals;
 use crate::records::sessions::Sessions;
 use crate::records::usage::UsageTracker;
 use crate::shadow::{Lease, ShadowDeps, Shadows};
-use crate::spool::{
-    CHUNK_BYTES, MessageUpdate, NewMessage, RecipientOutcome, RecipientState, RetentionLimits, Spool, TrackingFilter,
-    TrackingLimits,
-};
 use crate::tls::{Dialer, FailedHandshakes, join_channel, member_server_config};
 
 const TOKEN: &str = "token";

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use posthouse_policy::state::StateView;
 use posthouse_runtime::shutdown::Scope;
+use posthouse_storage::spool::Spool;
 
 use super::cluster::backup::LastBackup;
 use crate::pki::DataKey;
@@ -15,7 +16,6 @@ use crate::records::refusals::Refusals;
 use crate::records::sessions::Sessions;
 use crate::records::usage::UsageTracker;
 use crate::shadow::Shadows;
-use crate::spool::Spool;
 use crate::tls::{Dialer, FailedHandshakes};
 
 pub struct Context {

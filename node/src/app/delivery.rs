@@ -12,6 +12,7 @@ use posthouse_outbound::{
 use posthouse_policy::route::SendConnector;
 use posthouse_policy::state::{ClusterState, SealedSecret, StateView};
 use posthouse_runtime::shutdown::Scope;
+use posthouse_storage::spool::{RetentionLimits, Spool};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -22,7 +23,6 @@ use crate::pki::{DataKey, Identity, dkim_key_context, route_password_context};
 use crate::queue::{DkimKeys, QueueHandle};
 use crate::raft::RaftHandle;
 use crate::shadow::Shadows;
-use crate::spool::{RetentionLimits, Spool};
 use crate::tls::{self, DeviceTls, TlsError};
 
 /// How recently a quorum must have confirmed the state; the same limit as for sessions.

@@ -63,7 +63,7 @@ pub enum AppError {
     Raft(#[from] crate::raft::RaftError),
     /// The spool cannot be opened.
     #[error(transparent)]
-    Spool(#[from] crate::spool::SpoolError),
+    Spool(#[from] posthouse_storage::spool::SpoolError),
     /// The first log entry was not committed.
     #[error("cluster init: {0}")]
     Init(String),

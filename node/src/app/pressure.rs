@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use metrics::gauge;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_storage::spool::{SpaceNeeds, Spool};
 use tokio::time::Instant;
 
 use super::node::FRONTS_NOTICE;
 use crate::health::{DiskProbe, Level, Pressure, PressureFlip, PressureSettings, Resource};
-use crate::spool::{SpaceNeeds, Spool};
 
 /// How often disk and memory are read. Exchange polls every two seconds, in which another program can fill a disk.
 const POLL: Duration = Duration::from_millis(250);
@@ -251,8 +251,9 @@ fn group_memory_bytes(root: &Path, own: &str) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use posthouse_storage::spool::TrackingLimits;
+
     use super::*;
-    use crate::spool::TrackingLimits;
 
     #[test]
     fn this_machine_can_be_read() {

@@ -9,11 +9,11 @@ use std::path::Path;
 use posthouse_policy::backup::{BackupHeader, open};
 use posthouse_policy::state::{AuditRecord, ClusterState, Member, MemberRole, MemberState};
 use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_storage::disk::set_owner;
 use time::OffsetDateTime;
 
 use super::{AppError, RAFT_WATERMARK, leave};
 use crate::config::NodeConfig;
-use crate::disk::set_owner;
 use crate::pki::{Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, Redacted, chain_public_key};
 use crate::raft::{LogPosition, Salvaged, decode_backup, salvage, write_rebuilt};
 

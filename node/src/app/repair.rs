@@ -4,10 +4,10 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_storage::spool::repair;
+use posthouse_storage::spool::{MessageId, RepairReport};
 
 use super::AppError;
-use crate::spool::repair;
-use crate::spool::{MessageId, RepairReport};
 
 /// Messages listed by id; the others are only counted.
 const NAMED_MAX: usize = 20;

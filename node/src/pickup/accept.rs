@@ -15,6 +15,7 @@ use posthouse_smtp::mail::header_repair::{DefaultFields, RepairedHeader, repair,
 use posthouse_smtp::mail::rewrite::author_addresses;
 use posthouse_smtp::mail::trace_header::{HeaderEnd, HeaderScan, date_rfc5322};
 use posthouse_smtp::mail::{BodyType, Envelope, Mailbox, ReversePath, TlsDemand, header_firewall, reply};
+use posthouse_storage::spool::{Append, CHUNK_BYTES, NewMessage, SpoolError};
 use rustix::fs::OFlags;
 use tokio::fs::{File, OpenOptions};
 use tokio::io::AsyncReadExt;
@@ -22,7 +23,6 @@ use tokio::io::AsyncReadExt;
 use super::folder::Taken;
 use super::line_ends::LineEnds;
 use super::{Pickup, envelope};
-use crate::spool::{Append, CHUNK_BYTES, NewMessage, SpoolError};
 
 /// The client of these messages in tracking and logs.
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);

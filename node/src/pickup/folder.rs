@@ -10,9 +10,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use posthouse_runtime::shutdown::run_blocking;
+use posthouse_storage::spool::MessageId;
 use tokio::time::Instant;
-
-use crate::spool::MessageId;
 
 /// A file is complete when it has not changed for this long.
 const UNCHANGED_MIN: Duration = Duration::from_secs(2);

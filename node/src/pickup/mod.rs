@@ -19,10 +19,10 @@ use metrics::counter;
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_storage::spool::{MessageId, Spool, SpoolError, TrackingFilter};
 use tokio::sync::watch;
 
 use crate::config::PickupSection;
-use crate::spool::{MessageId, Spool, SpoolError, TrackingFilter};
 use accept::Failure;
 use folder::{Folder, Found, Taken};
 

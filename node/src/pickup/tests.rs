@@ -7,9 +7,9 @@ use std::os::unix::fs::symlink;
 use posthouse_policy::connector::{PermissionGroup, ReceiveConnector, ShadowPolicy};
 use posthouse_policy::state::{ClusterState, Versioned};
 use posthouse_smtp::mail::BodyType;
+use posthouse_storage::spool::{Arrival, TrackingLimits};
 
 use super::*;
-use crate::spool::{Arrival, TrackingLimits};
 
 struct TestFolder {
     directory: tempfile::TempDir,

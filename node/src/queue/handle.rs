@@ -7,12 +7,12 @@ use std::time::Duration;
 use posthouse_outbound::Outbound;
 use posthouse_policy::route::QueueRule;
 use posthouse_runtime::clock::now_ms;
+use posthouse_storage::spool::{MessageId, MessageRecord, Spool};
 use tokio::time::Instant;
 
 use super::index::QueueIndex;
 use super::shared::QueueShared;
 use super::{MESSAGES, MessageState, OLDEST_AGE_SECONDS};
-use crate::spool::{MessageId, MessageRecord, Spool};
 
 /// Access to a running queue. Clones refer to the same queue.
 #[derive(Clone)]

@@ -9,6 +9,7 @@ use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::{WallClock, now_ms, uptime_ms};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_smtp::mail::BARE_POSTMASTER;
+use posthouse_storage::spool::{MessageId, Spool};
 
 use super::attempt::worker;
 use super::handle::QueueHandle;
@@ -18,7 +19,6 @@ use super::results::{delays, tls_reports};
 use super::scheduling::rules::ActiveRules;
 use super::shared::QueueShared;
 use super::{QueueDeps, QueueSettings, route_metrics};
-use crate::spool::{MessageId, Spool};
 
 /// The dispatcher's longest sleep. Bounds the delay if a wake-up is missed.
 const SLEEP_MAX: Duration = Duration::from_secs(5);

@@ -20,6 +20,7 @@ use posthouse_outbound::Outbound;
 use posthouse_policy::limits::{RouteDemand, RouteShare};
 use posthouse_policy::state::StateView;
 use posthouse_smtp::mail::Domain;
+use posthouse_storage::spool::{CopyMark, SpoolError};
 use tokio::sync::watch;
 
 pub use attempt::dkim_keys::{DkimKeys, OpenDkimKey};
@@ -31,8 +32,6 @@ pub use operator::search::QueueSpan;
 pub use operator::shape::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShapeRow};
 pub use operator::test_route::RouteTest;
 pub use scheduling::schedule::QueueSettings;
-
-use crate::spool::{CopyMark, SpoolError};
 
 /// Messages by `state`: active, ready, retry, held.
 pub const MESSAGES: &str = "posthouse_queue_messages";

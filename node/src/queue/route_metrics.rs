@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use metrics::{describe_gauge, gauge};
 use posthouse_runtime::clock::now_ms;
+use posthouse_storage::spool::MessageId;
 
 use super::manager::route;
 use super::operator::search::PAGE_SCAN_MAX;
 use super::shared::QueueShared;
-use crate::spool::MessageId;
 
 /// Messages that wait for a route or are being sent, without held ones.
 const MESSAGES: &str = "posthouse_queue_route_messages";

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use metrics::{Counter, counter};
 use posthouse_outbound::ATTEMPTS_TOTAL;
 use posthouse_runtime::shutdown::Scope;
+use posthouse_storage::spool::{CopyMark, Spool};
 use tokio::sync::Notify;
 
 use super::attempt::fence::FinalSteps;
@@ -13,7 +14,6 @@ use super::attempt::idle_connections::IdleConnections;
 use super::index::{Job, QueueIndex};
 use super::results::delivery_times::DeliveryTimes;
 use super::{FINISHED_TOTAL, QueueDeps};
-use crate::spool::{CopyMark, Spool};
 
 pub(super) struct QueueShared {
     pub(super) spool: Spool,

@@ -158,7 +158,7 @@ impl RaftError {
     /// Whether the cause is a full disk: the start may succeed once there is space.
     #[must_use]
     pub fn is_disk_full(&self) -> bool {
-        matches!(self, Self::Store(error) if crate::disk::is_no_space_error(&error.to_string()))
+        matches!(self, Self::Store(error) if posthouse_storage::disk::is_no_space_error(&error.to_string()))
     }
 }
 

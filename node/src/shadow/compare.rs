@@ -9,12 +9,12 @@ use std::time::Duration;
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_client::ShadowClient;
 use posthouse_runtime::clock::now_ms;
+use posthouse_storage::spool::{CopyEntry, CopyLink, FinishedMessage, MessageFate, MessageId, SpoolError};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use super::sender::Target;
 use super::{Complete, Shared, wire};
-use crate::spool::{CopyEntry, CopyLink, FinishedMessage, MessageFate, MessageId, SpoolError};
 
 /// Messages compared at a time.
 const PAGE_ENTRIES: usize = 10_000;

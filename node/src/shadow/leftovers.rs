@@ -8,11 +8,11 @@ use std::time::Duration;
 use posthouse_policy::shadow::{DELIVERY_LEASE, keeps_copies};
 use posthouse_policy::state::{ShadowAssignment, Versioned};
 use posthouse_proto::v1 as pb;
+use posthouse_storage::spool::{CopyOwner, MessageFate, MessageId, SpoolError};
 use tokio::time::Instant;
 
 use super::Shared;
 use super::takeover::{FETCHED_AT_ONCE, PAGE_TIMEOUT, TakeoverError};
-use crate::spool::{CopyOwner, MessageFate, MessageId, SpoolError};
 
 /// The assignments of all nodes.
 type Shadowed = BTreeMap<u64, Versioned<ShadowAssignment>>;

@@ -22,6 +22,7 @@ use metrics::{counter, describe_counter, describe_gauge, gauge};
 use posthouse_policy::state::{ClusterState, Command};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::Scope;
+use posthouse_storage::spool::{CopyOwner, MessageId, Spool, SpoolError};
 use tokio::sync::Notify;
 
 pub use lease::Lease;
@@ -29,7 +30,6 @@ pub use receiver::ShadowService;
 
 use crate::queue::QueueHandle;
 use crate::raft::RaftHandle;
-use crate::spool::{CopyOwner, MessageId, Spool, SpoolError};
 use crate::tls::Dialer;
 
 /// Messages accepted with one copy although a second node should have one.
@@ -177,7 +177,7 @@ impl Shadows {
             link,
             avoided: Mutex::default(),
             resigned_at: AtomicU64::new(0),
-            gave_up_before: AtomicU64::new(crate::spool::FIRST_EPOCH),
+            gave_up_before: AtomicU64::new(posthouse_storage::spool::FIRST_EPOCH),
             asked_before: AtomicU64::new(0),
             hands_over: AtomicBool::new(false),
             is_alone: AtomicBool::new(false),

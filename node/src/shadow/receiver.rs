@@ -9,6 +9,7 @@ use posthouse_policy::shadow::keeps_copies;
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_server::{Shadow, ShadowServer};
+use posthouse_storage::spool::{CopyOwner, FrameStream, MessageId, SpoolError};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -16,7 +17,6 @@ use tonic::{Request, Response, Status, Streaming};
 use super::wire::{self, MESSAGE_BYTES_MAX};
 use super::{Shadows, Shared};
 use crate::pki::{PeerIdentity, PeerInfo};
-use crate::spool::{CopyOwner, FrameStream, MessageId, SpoolError};
 
 /// How long the state may need to arrive that names this node.
 const STATE_WAIT: Duration = Duration::from_secs(3);

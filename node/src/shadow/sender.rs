@@ -8,6 +8,7 @@ use posthouse_policy::shadow::DELIVERY_LEASE;
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_client::ShadowClient;
 use posthouse_runtime::clock::uptime_ms;
+use posthouse_storage::spool::CopyLink;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -15,7 +16,6 @@ use tonic::transport::Channel;
 
 use super::wire::{self, MESSAGE_BYTES_MAX};
 use super::{Shared, compare};
-use crate::spool::CopyLink;
 
 /// Time for connecting, and for the first reply.
 const CONNECT_MAX: Duration = Duration::from_secs(4);

@@ -12,11 +12,11 @@ use posthouse_policy::state::{Change, ClusterState};
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_client::ShadowClient;
 use posthouse_runtime::clock::uptime_ms;
+use posthouse_storage::spool::{CopyEntry, CopyOwner, MessageFate, MessageId, SpoolError};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use super::{Shared, TAKEN_OVER_TOTAL, wire};
-use crate::spool::{CopyEntry, CopyOwner, MessageFate, MessageId, SpoolError};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long messages that were taken over stay queued while next hops may still reply to what they got. New messages

@@ -1,8 +1,7 @@
 //! Conversion between the spool's types and those of `shadow.proto`.
 
 use posthouse_proto::v1 as pb;
-
-use crate::spool::{CopiedChunk, CopiedRecord, CopyEntry, CopyPart, FinishedMessage, Frame, MessageId};
+use posthouse_storage::spool::{CopiedChunk, CopiedRecord, CopyEntry, CopyPart, FinishedMessage, Frame, MessageId};
 
 /// Largest message of this service: a frame has 1 MiB, or a single record with thousands of recipients.
 pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 20;

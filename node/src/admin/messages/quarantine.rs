@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_storage::spool::QuarantinedMessage;
 use tonic::{Request, Status};
 
 use super::queue::ids;
@@ -12,7 +13,6 @@ use crate::admin::context::Context;
 use crate::admin::peers::ask_some;
 use crate::admin::problem::{internal, reject};
 use crate::admin::write::Actor;
-use crate::spool::QuarantinedMessage;
 
 /// Lists quarantined messages, returns them to the queue, or deletes them.
 pub(in crate::admin) async fn decide(

@@ -13,6 +13,7 @@ use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, admin_client::AdminClient};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_smtp::mail::{AddressError, AddressFilter, Domain};
+use posthouse_storage::spool::MessageId;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -22,7 +23,6 @@ use crate::admin::peers::{ask_some, includes_us, unknown_node};
 use crate::admin::problem::{internal, problem, reject, status};
 use crate::admin::write::Actor;
 use crate::queue::{MessageState, QueueError, QueueFilter, QueueHandle, QueueList, QueueSpan, QueuedMessage};
-use crate::spool::MessageId;
 
 /// Rows returned by default.
 const LIMIT_DEFAULT: usize = 100;

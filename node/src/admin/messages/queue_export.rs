@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::stream::{self, Stream, StreamExt};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, admin_client::AdminClient};
+use posthouse_storage::spool::{SpoolError, StoredMessage};
 use tonic::{Request, Status};
 
 use super::queue::ids;
@@ -15,7 +16,6 @@ use crate::admin::context::Context;
 use crate::admin::peers::{includes_us, others, unknown_node};
 use crate::admin::problem::{internal, reject, said};
 use crate::admin::write::Actor;
-use crate::spool::{SpoolError, StoredMessage};
 
 /// Time limit for another node's first answer and for each part.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,6 +7,7 @@ use posthouse_policy::route::{QueueAction, QueueRule};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::rfc3339;
 use posthouse_smtp::mail::ReversePath;
+use posthouse_storage::spool::{RecipientState, Redirect};
 use tonic::{Request, Status};
 
 use super::queue::{ask_all, filter, ids, message_out, more, own, stretch};
@@ -14,7 +15,6 @@ use crate::admin::context::Context;
 use crate::admin::peers::{ask, unknown_node};
 use crate::admin::problem::reject;
 use crate::queue::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShownMessage};
-use crate::spool::{RecipientState, Redirect};
 
 /// Counts the messages of all nodes by a common property and by age.
 pub(in crate::admin) async fn shape(

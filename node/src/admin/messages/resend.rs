@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::AddressFilter;
+use posthouse_storage::spool::{MessageId, RESENDS_MAX, RetainedPosition, Spool, SpoolError, TrackingFilter};
 use tonic::{Request, Status};
 
 use super::tracking::messages;
@@ -14,7 +15,6 @@ use crate::admin::context::Context;
 use crate::admin::peers::{ask_some, unknown_node};
 use crate::admin::problem::{internal, reject};
 use crate::admin::write::Actor;
-use crate::spool::{MessageId, RESENDS_MAX, RetainedPosition, Spool, SpoolError, TrackingFilter};
 
 /// Most messages that one call sends again on each node. The caller continues from the position in the reply.
 const MESSAGES_MAX: usize = 256;

@@ -9,13 +9,15 @@ use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::tracking::merge;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_storage::spool::{
+    MessageId, SpoolError, TrackingEventKind, TrackingFilter, TrackingRecord, TrackingStatus,
+};
 use tonic::{Request, Status};
 
 use super::queue::{ids, limit, recipients, senders};
 use crate::admin::context::Context;
 use crate::admin::peers::ask_some;
 use crate::admin::problem::{internal, reject};
-use crate::spool::{MessageId, SpoolError, TrackingEventKind, TrackingFilter, TrackingRecord, TrackingStatus};
 
 /// Lists the newest matching messages of all nodes, or the next page.
 pub(in crate::admin) async fn trace(

@@ -8,6 +8,7 @@ use posthouse_policy::shadow::{has_delivery_lease, wants_copies};
 use posthouse_policy::state::{Change, ClusterState, Member, MemberState};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_storage::spool::{MessageId, SpoolError};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -16,7 +17,6 @@ use crate::admin::context::Context;
 use crate::admin::problem::reject;
 use crate::admin::write::{Actor, write};
 use crate::shadow::{SINGLE_MESSAGES, ShadowStatus};
-use crate::spool::{MessageId, SpoolError};
 
 /// Label of a node that moves its queue while it is drained. As a part of the state it survives restarts.
 const MOVE_QUEUE: &str = "move-queue";

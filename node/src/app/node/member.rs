@@ -12,6 +12,7 @@ use posthouse_proto::v1::{
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_smtp::mail::Domain;
+use posthouse_storage::spool::{Spool, SpoolError, TrackingLimits};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -36,7 +37,6 @@ use crate::records::refusals::Refusals;
 use crate::records::sessions::Sessions;
 use crate::records::usage::{UsageKey, UsageTracker};
 use crate::shadow::{self, Lease, ShadowDeps, Shadows};
-use crate::spool::{Spool, SpoolError, TrackingLimits};
 use crate::tls::{self, DeviceTls, Dialer, FailedHandshakes};
 
 /// Pause between attempts to start on a full disk.
@@ -127,7 +127,7 @@ impl Node {
         let own = sockets.addresses();
         let key = data_key.clone();
         let outbound = delivery::outbound(&self.config, &identity, fqdn.clone(), own, &raft, key, &member_scope)?;
-        crate::spool::describe_metrics();
+        posthouse_storage::spool::describe_metrics();
         crate::queue::describe_metrics();
         posthouse_outbound::describe_metrics();
         tls::describe_metrics();

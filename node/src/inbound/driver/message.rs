@@ -9,12 +9,12 @@ use posthouse_smtp::mail::header_repair::{DefaultFields, RepairedHeader, repair,
 use posthouse_smtp::mail::trace_header::{HeaderFacts, ReceivedInfo, date_rfc5322, received};
 use posthouse_smtp::mail::{Envelope, Mailbox, Reply, ReversePath, TlsDemand, header_firewall, reply};
 use posthouse_smtp::smtp::session::{MessageLimit, Session};
+use posthouse_storage::spool::{NewMessage, SpoolError};
 
 use super::{Driver, Message};
 use crate::inbound::author;
 use crate::inbound::metrics_names::{LOCAL_HOPS, STRIPPED, count_limit};
 use crate::inbound::policy::{self, Recheck};
-use crate::spool::{NewMessage, SpoolError};
 
 /// Spare bytes behind the message. Delivery from memory appends the end of mail data and the next message's commands
 /// there without copying the message.

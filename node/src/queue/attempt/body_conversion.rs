@@ -4,9 +4,9 @@
 use memchr::memmem;
 use posthouse_outbound::{Downgrade, Extensions};
 use posthouse_smtp::mail::{BodyType, EnhancedCode, Reply};
+use posthouse_storage::spool::{MessageRecord, SpoolError};
 
 use crate::queue::shared::QueueShared;
-use crate::spool::{MessageRecord, SpoolError};
 
 /// How a message is sent to a next hop.
 pub(in crate::queue) enum Conversion {

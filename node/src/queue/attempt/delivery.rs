@@ -7,6 +7,7 @@ use posthouse_outbound::{ATTEMPTS_TOTAL, Connection, Outcome, ReplyClass, Sent, 
 use posthouse_policy::route::{SendConnector, SmartHost};
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{BodyType, Reply, TlsDemand};
+use posthouse_storage::spool::MessageRecord;
 use tokio::time::Instant;
 
 use super::message_body::MessageBody;
@@ -16,7 +17,6 @@ use super::transaction::{mx_domain, no_route_reply, transaction};
 use crate::queue::index::Job;
 use crate::queue::results::outcomes::{AttemptResult, RecipientIndexes};
 use crate::queue::shared::QueueShared;
-use crate::spool::MessageRecord;
 
 /// Next hops that may defer a message in one attempt. Each may take minutes; Postfix tries two
 /// (`smtp_mx_session_limit`).

@@ -6,8 +6,9 @@ use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use posthouse_storage::spool::{CopyMark, MessageId};
+
 use crate::queue::DeliveryLease;
-use crate::spool::{CopyMark, MessageId};
 
 /// All final steps of this node.
 #[derive(Debug, Default)]

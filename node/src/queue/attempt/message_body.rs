@@ -4,9 +4,9 @@ use std::collections::VecDeque;
 
 use memchr::memmem;
 use posthouse_outbound::{BodySource, Downgrade};
+use posthouse_storage::spool::{BodyReader, SpoolError};
 
 use super::fence::FinalStep;
-use crate::spool::{BodyReader, SpoolError};
 
 /// Longer than the header of any accepted message: `max_header_size` is 4 MiB at most.
 const HEADER_BYTES_MAX: usize = 5 << 20;

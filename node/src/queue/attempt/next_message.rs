@@ -6,6 +6,7 @@ use posthouse_outbound::{Extensions, NextTransaction, Transaction};
 use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::Domain;
+use posthouse_storage::spool::{MessageRecord, StoredMessage};
 use tokio::time::Instant;
 
 use super::fence::FinalStep;
@@ -17,7 +18,6 @@ use crate::queue::index::Job;
 use crate::queue::results::outcomes::{RecipientIndexes, pending_recipients};
 use crate::queue::scheduling::destinations::DestinationId;
 use crate::queue::shared::QueueShared;
-use crate::spool::{MessageRecord, StoredMessage};
 
 /// Recipients of one transaction at most; the others follow in the next one. Postfix's `smtpd_recipient_limit`: it
 /// closes the connection on clients that exceed it by far, before any recipient has the message.

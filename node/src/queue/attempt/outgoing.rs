@@ -12,13 +12,13 @@ use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::dkim::Signer;
 use posthouse_smtp::mail::rewrite::{author_addresses, rewrite_from};
 use posthouse_smtp::mail::{BodyType, Domain, Mailbox, Reply};
+use posthouse_storage::spool::{MessageRecord, SpoolError};
 use tokio::time::timeout;
 
 use super::body_conversion::{Conversion, find_conversion, needs_no_conversion};
 use super::message_body::{HeaderChange, MessageBody};
 use crate::queue::results::dsn::is_own_report;
 use crate::queue::shared::QueueShared;
-use crate::spool::{MessageRecord, SpoolError};
 
 /// Old authors that a new `Reply-To` has at most.
 const REPLY_TO_MAX: usize = 5;

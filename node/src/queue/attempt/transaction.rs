@@ -3,12 +3,12 @@
 use posthouse_outbound::{Transaction, no_route};
 use posthouse_smtp::mail::dsn_parameters::xtext_encode;
 use posthouse_smtp::mail::{BARE_POSTMASTER, BodyType, Domain, EnhancedCode, ForwardPath, Mailbox, Reply, TlsDemand};
+use posthouse_storage::spool::{MessageRecord, Recipient};
 
 use crate::queue::index::Job;
 use crate::queue::results::dsn::reverse_path;
 use crate::queue::results::outcomes::RecipientIndexes;
 use crate::queue::shared::QueueShared;
-use crate::spool::{MessageRecord, Recipient};
 
 /// Why a message to the bare postmaster waits.
 const NO_POSTMASTER: &str = "no postmaster address is set: posthousectl settings set postmaster=ADDRESS";

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use posthouse_outbound::{Connection, Outcome, host_of};
 use posthouse_runtime::clock::now_ms;
+use posthouse_storage::spool::SpoolError;
 
 use super::delivery::{deliver, try_other_next_hops};
 use super::idle_connections::IdleSlot;
@@ -14,7 +15,6 @@ use crate::queue::results::failures::{catch_crash, handle_unreadable};
 use crate::queue::results::outcomes::{PendingWrites, finish_job, record_outcomes, retry_at};
 use crate::queue::results::reply_actions::{keep_refused, note_replies};
 use crate::queue::shared::QueueShared;
-use crate::spool::SpoolError;
 
 /// Time until a message is tried again that waits for the delivery lease.
 const LEASE_RETRY_MS: i64 = 1_000;

@@ -4,11 +4,11 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use posthouse_smtp::mail::Domain;
+use posthouse_storage::spool::{MessageId, Redirect};
 
 use super::entry::DomainPart;
 use super::{Origin, QueueIndex};
 use crate::queue::MessageState;
-use crate::spool::{MessageId, Redirect};
 
 impl QueueIndex {
     /// Makes these messages due at once. Returns those that are tried now: not those that are held or active.

@@ -1,9 +1,10 @@
 //! Finds messages that have been ready for so long that their senders must be notified.
 
+use posthouse_storage::spool::MessageId;
+
 use super::{Job, QueueIndex};
 use crate::queue::operator::search::PAGE_SCAN_MAX;
 use crate::queue::{MessageState, QueueSettings};
-use crate::spool::MessageId;
 
 /// Messages taken at a time. The report about each holds its header in memory.
 const TAKEN_MAX: usize = 16;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use posthouse_policy::route::{MessageFacts, QueueAction, RuledMessage, SendConnector, SmartHost};
 use posthouse_smtp::mail::{Domain, ReversePath};
+use posthouse_storage::spool::{CopyMark, Redirect};
 
 use super::FindRoute;
 use crate::queue::MessageState;
 use crate::queue::scheduling::destinations::DestinationId;
-use crate::spool::{CopyMark, Redirect};
 
 #[derive(Debug)]
 pub(super) struct IndexEntry {

@@ -17,12 +17,12 @@ use std::sync::Arc;
 
 use posthouse_policy::route::{MessageFacts, QueueAction, QueueRule, SendConnector};
 use posthouse_smtp::mail::{BARE_POSTMASTER, Domain};
+use posthouse_storage::spool::{Arrival, CopyMark, MessageId, PendingDomain};
 
 use self::entry::{DomainPart, IndexEntry, Origin};
 use super::MessageState;
 use super::scheduling::destinations::{Began, DestinationId, DestinationKey, Destinations};
 use super::scheduling::rules::ActiveRules;
-use crate::spool::{Arrival, CopyMark, MessageId, PendingDomain};
 use interner::Interner;
 
 /// The value of a destination that was not chosen yet.

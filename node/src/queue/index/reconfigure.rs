@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use posthouse_policy::route::QueueRule;
 use posthouse_smtp::mail::Domain;
+use posthouse_storage::spool::{CopyMark, MessageId};
 
 use super::entry::DomainPart;
 use super::{DOMAINS_MAX, FindRoute, Job, QueueIndex};
 use crate::queue::MessageState;
 use crate::queue::scheduling::rules::{ActiveRules, RULE_BOUNCES_MAX};
-use crate::spool::{CopyMark, MessageId};
 
 impl QueueIndex {
     /// Applies new routes. Ready messages are queued again. Domains whose route changed are due at once, those with a

@@ -4,11 +4,11 @@
 use posthouse_outbound::ReplyMeaning;
 use posthouse_runtime::clock::rfc3339;
 use posthouse_smtp::mail::ReversePath;
+use posthouse_storage::spool::MessageId;
 
 use super::{Job, NextAttempt, QueueIndex};
 use crate::queue::scheduling::refusal::Refusal;
 use crate::queue::{MessageState, ShareTotals};
-use crate::spool::MessageId;
 
 impl QueueIndex {
     /// The next hop refused the message of `job` for a reason of ours. Returns whether an administrator should know.

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use posthouse_policy::route::SendConnector;
+use posthouse_storage::spool::MessageId;
 
 use super::entry::DomainPart;
 use super::{FindRoute, NO_DESTINATION, QueueIndex};
 use crate::queue::MessageState;
 use crate::queue::route_metrics::{Waiting, WaitingByRoute};
-use crate::spool::MessageId;
 
 impl QueueIndex {
     /// Adds the messages from `from` on to `waiting`, and returns where to continue after `scan_max` of them. A message

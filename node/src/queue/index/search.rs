@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use posthouse_smtp::mail::{AddressFilter, BARE_POSTMASTER, Domain, ReversePath};
+use posthouse_storage::spool::MessageId;
 
 use super::QueueIndex;
 use super::entry::IndexEntry;
 use crate::queue::QueueFilter;
 use crate::queue::operator::search::FoundMessage;
-use crate::spool::MessageId;
 
 impl QueueIndex {
     /// The messages after `after` that match `filter` as far as the index can tell, oldest first. Stops after

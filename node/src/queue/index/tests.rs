@@ -5,12 +5,12 @@ use std::net::IpAddr;
 
 use posthouse_outbound::{ReplyClass, ReplyMeaning};
 use posthouse_smtp::mail::ReversePath;
+use posthouse_storage::spool::{CopyMark, Redirect};
 
 use super::reachability::PROBE_INTERVAL_MS;
 use super::*;
 use crate::queue::QueueSettings;
 use crate::queue::route_metrics::WaitingByRoute;
-use crate::spool::{CopyMark, Redirect};
 
 const NOW: i64 = 1_000_000;
 

@@ -8,6 +8,10 @@ use futures_util::future::join_all;
 use posthouse_policy::route::SmartHost;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{AddressFilter, Domain};
+use posthouse_storage::spool::{
+    MessageId, MessageRecord, MessageUpdate, REPLY_BYTES_MAX, Recipient, RecipientOutcome, RecipientState, Redirect,
+    SpoolError, TrackingEvent, TrackingEventKind, cut,
+};
 use tokio::sync::oneshot;
 
 use crate::queue::handle::QueueHandle;
@@ -15,10 +19,6 @@ use crate::queue::results::bounce::bounce;
 use crate::queue::results::failures::{catch_crash, handle_unreadable};
 use crate::queue::results::outcomes::retry_at;
 use crate::queue::{FINISHED_TOTAL, QueueError, QueueFilter};
-use crate::spool::{
-    MessageId, MessageRecord, MessageUpdate, REPLY_BYTES_MAX, Recipient, RecipientOutcome, RecipientState, Redirect,
-    SpoolError, TrackingEvent, TrackingEventKind, cut,
-};
 
 /// Messages changed at a time.
 const CHANGES_AT_ONCE: usize = 64;

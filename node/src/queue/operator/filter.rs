@@ -2,9 +2,9 @@
 
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_smtp::mail::{AddressFilter, Domain};
+use posthouse_storage::spool::{MessageId, MessageRecord, Recipient};
 
 use crate::queue::MessageState;
-use crate::spool::{MessageId, MessageRecord, Recipient};
 
 /// Selects messages. Every field that is given must match; text is compared without regard to case.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

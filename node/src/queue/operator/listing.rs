@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::dsn::DSN_HEADER_BYTES_MAX;
+use posthouse_storage::spool::{MessageId, MessageRecord};
 
 use super::search::{FoundMessage, QueueSpan, Search};
 use crate::queue::handle::QueueHandle;
 use crate::queue::{MessageState, QueueError, QueueFilter};
-use crate::spool::{MessageId, MessageRecord};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueSummary {

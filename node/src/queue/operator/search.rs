@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use posthouse_smtp::mail::Domain;
+use posthouse_storage::spool::{MessageId, MessageRecord, SpoolError};
 
 use crate::queue::handle::QueueHandle;
 use crate::queue::{MessageState, QueueError, QueueFilter};
-use crate::spool::{MessageId, MessageRecord, SpoolError};
 
 /// Messages of one page at most; their records are read together.
 pub(super) const PAGE_MESSAGES_MAX: usize = 512;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use posthouse_runtime::clock::now_ms;
+use posthouse_storage::spool::MessageId;
 
 use super::listing::last_error;
 use super::search::{PAGE_MESSAGES_MAX, QueueSpan, Search};
 use crate::queue::handle::QueueHandle;
 use crate::queue::{QueueError, QueueFilter};
-use crate::spool::MessageId;
 
 /// Upper bounds of the age columns, in minutes. One more column has the older messages.
 pub const SHAPE_MINUTES: [i64; 6] = [5, 10, 20, 40, 80, 160];

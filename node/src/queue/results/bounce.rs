@@ -6,13 +6,13 @@ use posthouse_outbound::Outcome;
 use posthouse_policy::route::QueueRule;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{EnhancedCode, Reply};
+use posthouse_storage::spool::SpoolError;
 
 use super::failures::{catch_crash, handle_unreadable};
 use super::outcomes::{AttemptResult, PendingWrites, pending_recipients, record_outcomes, retry_at};
 use crate::queue::QueueFilter;
 use crate::queue::index::Job;
 use crate::queue::shared::QueueShared;
-use crate::spool::SpoolError;
 
 /// Time until a rule returns a message for which this node has no delivery lease.
 const LEASE_RETRY_MS: i64 = 1_000;

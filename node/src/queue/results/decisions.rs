@@ -4,15 +4,15 @@
 use posthouse_outbound::{Outcome, ReplyClass, ReplyMeaning, Unreachable, reply_meaning};
 use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::{Notify, Reply};
+use posthouse_storage::spool::{
+    MessageRecord, REPLY_BYTES_MAX, Recipient, RecipientOutcome, RecipientState, TrackingEvent, TrackingEventKind, cut,
+};
 
 use super::dsn::ReportedRecipient;
 use crate::queue::scheduling::pace::REFUSED_RETRY_MS;
 use crate::queue::scheduling::refusal::Refusal;
 use crate::queue::scheduling::schedule::{AfterDeferral, after_deferral};
 use crate::queue::{NodeFacts, QueueSettings};
-use crate::spool::{
-    MessageRecord, REPLY_BYTES_MAX, Recipient, RecipientOutcome, RecipientState, TrackingEvent, TrackingEventKind, cut,
-};
 
 /// What the decisions about the recipients of one job depend on.
 pub(in crate::queue) struct JobFacts<'a> {

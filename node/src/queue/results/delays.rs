@@ -8,13 +8,13 @@ use futures_util::future::join_all;
 use posthouse_outbound::Outcome;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{EnhancedCode, Reply};
+use posthouse_storage::spool::MessageId;
 use tokio::time::{Instant, sleep_until};
 
 use super::failures::{catch_crash, handle_unreadable};
 use super::outcomes::{AttemptResult, PendingWrites, pending_recipients, record_outcomes, retry_at};
 use crate::queue::index::Job;
 use crate::queue::shared::QueueShared;
-use crate::spool::MessageId;
 
 /// The longest time between two checks. A message that expires may still be sent until the next one.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

@@ -15,9 +15,9 @@ use posthouse_smtp::mail::dsn::{
 use posthouse_smtp::mail::{
     BodyType, Envelope, ForwardPath, Mailbox, OriginalRecipient, Reply, Ret, ReversePath, TlsDemand,
 };
+use posthouse_storage::spool::{BodyReader, DsnMessage, MessageId, MessageRecord, NewMessage};
 
 use crate::queue::shared::QueueShared;
-use crate::spool::{BodyReader, DsnMessage, MessageId, MessageRecord, NewMessage};
 
 /// The connector name in the records of our own reports.
 pub(super) const CONNECTOR: &str = "dsn";

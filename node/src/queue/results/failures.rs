@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use posthouse_runtime::clock::now_ms;
+use posthouse_storage::spool::SpoolError;
 
 use super::outcomes::retry_at;
 use crate::queue::index::Job;
 use crate::queue::shared::QueueShared;
-use crate::spool::SpoolError;
 
 /// Time until a message is tried again after a disk error.
 const DISK_RETRY: Duration = Duration::from_secs(60);

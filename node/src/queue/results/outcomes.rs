@@ -9,6 +9,10 @@ use posthouse_outbound::{ATTEMPTS_TOTAL, Outcome, Unreachable};
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::Domain;
 use posthouse_smtp::mail::dsn::ReportKind;
+use posthouse_storage::spool::{
+    MessageId, MessageRecord, MessageUpdate, PendingUpdate, Recipient, RecipientOutcome, RecipientState, SpoolError,
+    TrackingStatus, UpdateResult,
+};
 
 use super::decisions::{Decisions, JobFacts};
 use super::dsn::build_reports;
@@ -16,10 +20,6 @@ use super::failures::retry_after_disk_error;
 use crate::queue::index::{Job, NextAttempt};
 use crate::queue::shared::QueueShared;
 use crate::queue::{DSN_TOTAL, FINISHED_TOTAL};
-use crate::spool::{
-    MessageId, MessageRecord, MessageUpdate, PendingUpdate, Recipient, RecipientOutcome, RecipientState, SpoolError,
-    TrackingStatus, UpdateResult,
-};
 
 /// Deliveries of one connection that are not synced yet, at most. Bounds what a crash makes us send twice, however slow
 /// the disk is.

@@ -7,12 +7,12 @@ use metrics::counter;
 use posthouse_outbound::{ATTEMPTS_TOTAL, Outcome, ReplyClass, ReplyMeaning, reply_meaning};
 use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::now_ms;
+use posthouse_storage::spool::MessageRecord;
 use tokio::time::Instant;
 
 use super::outcomes::{AttemptResult, RecipientIndexes};
 use crate::queue::index::Job;
 use crate::queue::shared::QueueShared;
-use crate::spool::MessageRecord;
 
 /// Defers the recipients that the next hop refused for good for a reason of ours. Returns whether it refused any, for
 /// good or not.

@@ -9,12 +9,12 @@ use posthouse_outbound::{DueReport, ReportAuthor};
 use posthouse_policy::connector::ShadowPolicy;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{Envelope, ForwardPath, Mailbox, ReversePath, TlsDemand};
+use posthouse_storage::spool::{NewMessage, SpoolError};
 
 use super::dsn::CONNECTOR;
 use super::tls_report_mail::ReportMail;
 use crate::queue::TLS_REPORTS_TOTAL;
 use crate::queue::shared::QueueShared;
-use crate::spool::{NewMessage, SpoolError};
 
 /// How often ended days are looked for, and counts are stored.
 const INTERVAL: Duration = Duration::from_secs(300);

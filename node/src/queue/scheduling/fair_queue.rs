@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
-use crate::spool::MessageId;
+use posthouse_storage::spool::MessageId;
 
 /// Messages in turn by source, and in order within a source.
 #[derive(Debug, Default)]

@@ -5,10 +5,10 @@ use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 
 use posthouse_smtp::mail::ReversePath;
+use posthouse_storage::spool::MessageId;
 
 use super::pace::REFUSED_RETRY_MS;
 use super::refusal::Refusal;
-use crate::spool::MessageId;
 
 /// Senders held on one destination at most. The messages of further ones are only deferred.
 const SENDERS_MAX: usize = 10_000;

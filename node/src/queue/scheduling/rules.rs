@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use posthouse_policy::route::{QueueAction, QueueRule, RuledMessage};
 use posthouse_policy::state::ClusterState;
-
-use crate::spool::MessageRecord;
+use posthouse_storage::spool::MessageRecord;
 
 /// Messages that rules return at a time. The report about each holds its header in memory.
 pub(in crate::queue) const RULE_BOUNCES_MAX: usize = 16;

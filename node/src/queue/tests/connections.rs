@@ -1,10 +1,10 @@
 //! What a next hop sees: the number of connections, the times of attempts, and the commands.
 
 use posthouse_smtp::mail::dsn_parameters::{OriginalRecipient, Ret, parse_envid};
+use posthouse_storage::spool::TrackingEventKind;
 use tokio::time::Instant;
 
 use super::*;
-use crate::spool::TrackingEventKind;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn successive_messages_share_a_connection() {

@@ -31,10 +31,12 @@ use posthouse_policy::route::{SendConnector, SendTls};
 use posthouse_policy::state::{ClusterState, Settings, StateView, Versioned};
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_smtp::mail::{AddressFilter, BodyType, Domain, Envelope, ForwardPath, ReversePath};
+use posthouse_storage::spool::{
+    CopyMark, MessageId, NewMessage, Spool, TrackingFilter, TrackingLimits, TrackingStatus,
+};
 use tokio::sync::watch;
 
 use super::*;
-use crate::spool::{CopyMark, MessageId, NewMessage, Spool, TrackingFilter, TrackingLimits, TrackingStatus};
 
 /// A queue with its spool in a temporary directory.
 struct TestQueue {

@@ -1,9 +1,9 @@
 //! Refusals that are not about a message: none of them fails one, or uses up its retries.
 
 use posthouse_policy::route::RouteAuth;
+use posthouse_storage::spool::TrackingEventKind;
 
 use super::*;
-use crate::spool::TrackingEventKind;
 
 /// A route whose messages have a connection each, and would be retried after an hour.
 fn separate(hop: &FakeNextHop) -> SendConnector {

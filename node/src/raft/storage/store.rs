@@ -7,15 +7,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft::StorageIOError;
 use posthouse_policy::state::{CommandDecodeError, SnapshotError};
+use posthouse_storage::disk;
+use posthouse_storage::disk::wal_backup::WalBackup;
+use posthouse_storage::disk::watermark::{Watermark, WatermarkError, check_manifest};
 use rocksdb::{
     BlockBasedOptions, BoundColumnFamily, Cache, ColumnFamilyDescriptor, DB, LogLevel, Options, WriteBatch,
     WriteOptions,
 };
 
 use super::snapshot_file::SnapshotFileError;
-use crate::disk;
-use crate::disk::wal_backup::WalBackup;
-use crate::disk::watermark::{Watermark, WatermarkError, check_manifest};
 use crate::raft::codec::{CodecError, IdentityRecord, from_record, to_record};
 use crate::raft::types::StorageError;
 

@@ -8,11 +8,11 @@ use posthouse_outbound::{ReplyClass, ReplyMeaning};
 use posthouse_policy::limits::RouteDemand;
 use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::ReversePath;
+use posthouse_storage::spool::MessageId;
 
 use super::{Destination, DestinationId, Destinations};
 use crate::queue::ShareTotals;
 use crate::queue::scheduling::refusal::Refusal;
-use crate::spool::MessageId;
 
 /// How often the nodes learn of one another's needs.
 const SHARE_INTERVAL_MS: i64 = 200;

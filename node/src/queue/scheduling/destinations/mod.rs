@@ -11,6 +11,7 @@ use std::sync::Arc;
 use posthouse_policy::limits::RouteShare;
 use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::Domain;
+use posthouse_storage::spool::MessageId;
 
 pub(in crate::queue) use limits::Began;
 
@@ -18,7 +19,6 @@ use super::fair_queue::FairQueue;
 use super::held_senders::HeldSenders;
 use super::pace::Pace;
 use crate::queue::attempt::idle_connections::is_same_route;
-use crate::spool::MessageId;
 
 /// Attempts at a time for messages without a route: each only records that there is none.
 const NO_ROUTE_ATTEMPTS: usize = 4;

@@ -52,7 +52,7 @@ pub use write::append::{Append, CHUNK_BYTES};
 pub use write::committer::{SYNC_DELAY_MAX, WRITE_DELAY_MAX};
 pub use write::message_update::{DsnMessage, MessageUpdate, RecipientOutcome, UpdateResult};
 
-pub(crate) use db::record::cut;
+pub use db::record::cut;
 
 use crate::disk::wal_backup::WalBackup;
 use crate::disk::watermark::{self, Watermark};
@@ -374,14 +374,14 @@ impl Spool {
     }
 
     /// Makes the next write fail.
-    #[cfg(test)]
-    pub(crate) fn break_writes(&self) {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn break_writes(&self) {
         self.store.break_writes.store(true, std::sync::atomic::Ordering::SeqCst);
     }
 
     /// Overwrites the first chunk of a message on disk.
-    #[cfg(test)]
-    pub(crate) fn damage(&self, id: MessageId) {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn damage(&self, id: MessageId) {
         let body = self.store.family(db::store::BODY).expect("every spool has it");
         self.store.db.put_cf(&body, db::store::chunk_key(id, 0), b"?").expect("the disk is well");
     }

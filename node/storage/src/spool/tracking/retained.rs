@@ -272,8 +272,8 @@ impl Spool {
     }
 
     /// Drops the column family of retained messages, so that reading it fails.
-    #[cfg(test)]
-    pub(crate) fn lose_retained(&self) {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn lose_retained(&self) {
         self.store.db.drop_cf(RETAINED).expect("every spool has it");
     }
 

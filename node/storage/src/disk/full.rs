@@ -12,7 +12,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 const RECOVERY_MAX: Duration = Duration::from_secs(120);
 
 /// A database that found no space.
-pub(crate) struct FullDisk {
+pub struct FullDisk {
     /// Free bytes with which RocksDB continues.
     needed: u64,
     has_space_since: Option<Instant>,
@@ -20,13 +20,13 @@ pub(crate) struct FullDisk {
 
 impl FullDisk {
     /// `memtable_bytes`: size of the largest memtable.
-    pub(crate) fn new(memtable_bytes: u64) -> Self {
+    pub fn new(memtable_bytes: u64) -> Self {
         Self { needed: memtable_bytes, has_space_since: None }
     }
 
     /// Pauses before the next attempt to write. `free` returns the free bytes. Returns false if RocksDB has had space
     /// for so long that only a restart helps. Blocking.
-    pub(crate) fn pause(&mut self, free: impl Fn() -> u64) -> bool {
+    pub fn pause(&mut self, free: impl Fn() -> u64) -> bool {
         std::thread::sleep(PAUSE);
         self.may_continue(free(), Instant::now())
     }

@@ -3,31 +3,31 @@
 
 mod full;
 mod manifest;
-pub(crate) mod wal_backup;
+pub mod wal_backup;
 pub mod watermark;
 
 use std::io;
 use std::path::Path;
 
-pub(crate) use full::FullDisk;
+pub use full::FullDisk;
 
 /// Below this much free space, files are not preallocated. RocksDB reserves 64 MiB for each log, which would leave
 /// nothing for other files.
 const PREALLOCATION_FREE_MIN: u64 = 512 << 20;
 
 /// Whether an error text reports a full disk. It is the text of ENOSPC, for which RocksDB has no error kind of its own.
-pub(crate) fn is_no_space_error(text: &str) -> bool {
+pub fn is_no_space_error(text: &str) -> bool {
     text.contains("No space left on device")
 }
 
 /// Whether a database in `dir` should not preallocate files.
-pub(crate) fn is_low_on_space(dir: &Path) -> bool {
+pub fn is_low_on_space(dir: &Path) -> bool {
     free_bytes(dir) < PREALLOCATION_FREE_MIN
 }
 
 /// The free bytes available to this process, none if no file can be created. If the disk does not report them, space
 /// counts as unlimited.
-pub(crate) fn free_bytes(dir: &Path) -> u64 {
+pub fn free_bytes(dir: &Path) -> u64 {
     rustix::fs::statvfs(dir).map_or(u64::MAX, |disk| {
         // File systems without fixed inodes report 0 of 0.
         let has_inodes = disk.f_files == 0 || disk.f_favail > 0;
@@ -36,7 +36,7 @@ pub(crate) fn free_bytes(dir: &Path) -> u64 {
 }
 
 /// Gives a file, or a directory with everything in it, to a user.
-pub(crate) fn set_owner(path: &Path, uid: u32, gid: u32) -> io::Result<()> {
+pub fn set_owner(path: &Path, uid: u32, gid: u32) -> io::Result<()> {
     if path.symlink_metadata()?.is_dir() {
         for entry in std::fs::read_dir(path)? {
             set_owner(&entry?.path(), uid, gid)?;
@@ -46,6 +46,6 @@ pub(crate) fn set_owner(path: &Path, uid: u32, gid: u32) -> io::Result<()> {
 }
 
 /// The size of the disk in bytes.
-pub(crate) fn size_bytes(dir: &Path) -> u64 {
+pub fn size_bytes(dir: &Path) -> u64 {
     rustix::fs::statvfs(dir).map_or(u64::MAX, |disk| disk.f_blocks.saturating_mul(disk.f_frsize))
 }

@@ -26,7 +26,7 @@ use super::manifest;
 use super::wal_backup::{self, BACKUP_DIR};
 
 /// The file that holds the watermark.
-pub(crate) const FILE: &str = "CONFIRMED";
+pub const FILE: &str = "CONFIRMED";
 /// Time between two syncs of that file.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// Offsets of two copies, one sector each, which are written in turn: a power cut damages only one of them.
@@ -57,7 +57,7 @@ impl WatermarkError {
 }
 
 /// The watermark of an open database.
-pub(crate) struct Watermark {
+pub struct Watermark {
     dir: PathBuf,
     file: File,
     /// The same content in another directory.
@@ -82,7 +82,7 @@ impl Watermark {
     ///
     /// # Errors
     /// When the database has fewer writes than were synced, or the disk fails.
-    pub(crate) fn open(dir: &Path, found: u64) -> Result<Self, WatermarkError> {
+    pub fn open(dir: &Path, found: u64) -> Result<Self, WatermarkError> {
         Self::open_files(dir, None, found)
     }
 
@@ -91,7 +91,7 @@ impl Watermark {
     ///
     /// # Errors
     /// When the database has fewer writes than were synced, or the disk fails.
-    pub(crate) fn open_with_copy(dir: &Path, copy: &Path, found: u64) -> Result<Self, WatermarkError> {
+    pub fn open_with_copy(dir: &Path, copy: &Path, found: u64) -> Result<Self, WatermarkError> {
         let confirmed = read_file(copy).map_err(|error| WatermarkError::new(copy, error.to_string()))?.write;
         if found < confirmed && read(dir)?.write <= found {
             return Err(WatermarkError::new(
@@ -130,7 +130,7 @@ impl Watermark {
     }
 
     /// Records that a sync confirmed every write up to `write`.
-    pub(crate) fn confirm(&mut self, write: u64) -> io::Result<()> {
+    pub fn confirm(&mut self, write: u64) -> io::Result<()> {
         if write <= self.confirmed.write {
             return Ok(());
         }
@@ -139,7 +139,7 @@ impl Watermark {
     }
 
     /// Syncs the watermark if that is due. Call it after the callers of a write were answered.
-    pub(crate) fn sync_if_due(&mut self) -> io::Result<()> {
+    pub fn sync_if_due(&mut self) -> io::Result<()> {
         if self.synced.elapsed() < SYNC_INTERVAL {
             return Ok(());
         }
@@ -180,7 +180,7 @@ fn unless_full(written: io::Result<()>) -> io::Result<()> {
 ///
 /// # Errors
 /// When the MANIFEST is refused, or the disk fails.
-pub(crate) fn check_manifest(dir: &Path) -> Result<(), WatermarkError> {
+pub fn check_manifest(dir: &Path) -> Result<(), WatermarkError> {
     let refused = |reason: String| {
         let advice = format!("Restore it. To continue without the missing files, remove {FILE}");
         Err(WatermarkError::with_advice(dir, reason, advice))
@@ -214,7 +214,7 @@ pub(crate) fn check_manifest(dir: &Path) -> Result<(), WatermarkError> {
 }
 
 /// The last synced write; `None` without a readable watermark.
-pub(crate) fn confirmed_write(dir: &Path) -> Option<u64> {
+pub fn confirmed_write(dir: &Path) -> Option<u64> {
     read(dir).ok().map(|confirmed| confirmed.write).filter(|write| *write > 0)
 }
 

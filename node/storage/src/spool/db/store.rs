@@ -97,7 +97,7 @@ pub(in crate::spool) struct Store {
     unrecorded: Mutex<HashSet<MessageId>>,
     /// Starts upkeep before its interval is over.
     pub(in crate::spool) upkeep_wanted: Arc<Notify>,
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub(in crate::spool) break_writes: AtomicBool,
 }
 
@@ -186,7 +186,7 @@ impl Store {
             unrecorded: Mutex::default(),
             lost_ends: Mutex::default(),
             upkeep_wanted: Arc::new(Notify::new()),
-            #[cfg(test)]
+            #[cfg(any(test, feature = "testing"))]
             break_writes: AtomicBool::new(false),
         })
     }
@@ -280,7 +280,7 @@ impl Store {
         if let Some(reason) = self.failing.get() {
             return Err(SpoolError::Failing(reason.clone()));
         }
-        #[cfg(test)]
+        #[cfg(any(test, feature = "testing"))]
         if self.break_writes.load(Ordering::SeqCst) {
             return Err(self.fail("Input/output error (injected)"));
         }

@@ -12,12 +12,12 @@ pub(super) const BACKUP_DIR: &str = "logs-before-start";
 const ABANDONED_DIR: &str = "logs-given-up";
 
 /// Hard links to the logs of a database.
-pub(crate) struct WalBackup(Option<PathBuf>);
+pub struct WalBackup(Option<PathBuf>);
 
 impl WalBackup {
     /// Links every log in `dir`. Links from an earlier start that was refused stay as they are. A file system without
     /// hard links saves nothing.
-    pub(crate) fn link(dir: &Path) -> Self {
+    pub fn link(dir: &Path) -> Self {
         let backup = dir.join(BACKUP_DIR);
         if !dir.join(FILE).exists() {
             // An administrator removed the watermark to continue without these logs. The next damage needs the
@@ -38,7 +38,7 @@ impl WalBackup {
     }
 
     /// Removes the links once the database has proved complete.
-    pub(crate) fn remove(self) {
+    pub fn remove(self) {
         if let Some(backup) = self.0
             && let Err(error) = std::fs::remove_dir_all(&backup)
         {
@@ -48,7 +48,7 @@ impl WalBackup {
 }
 
 /// The logs that were saved before a start that was refused.
-pub(crate) fn saved_logs(dir: &Path) -> Vec<PathBuf> {
+pub fn saved_logs(dir: &Path) -> Vec<PathBuf> {
     logs(&dir.join(BACKUP_DIR))
 }
 

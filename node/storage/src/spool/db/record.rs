@@ -169,7 +169,7 @@ impl Redirect {
     }
 
     /// Whether `before` already has the same effect.
-    pub(crate) fn changes_nothing(&self, before: Option<&Self>) -> bool {
+    pub fn changes_nothing(&self, before: Option<&Self>) -> bool {
         let Some(before) = before else { return self.to.is_empty() };
         let to = Some(self.to.as_str()).filter(|to| !to.is_empty());
         if self.domains.is_empty() {
@@ -179,7 +179,7 @@ impl Redirect {
     }
 
     /// Merges this redirect with the earlier ones. `None` if all recipients follow the routes again.
-    pub(crate) fn after(mut self, before: Option<&Self>) -> Option<Self> {
+    pub fn after(mut self, before: Option<&Self>) -> Option<Self> {
         let mut all: Vec<Self> =
             before.into_iter().flat_map(|one| std::iter::once(one).chain(&one.before)).cloned().collect();
         all.retain_mut(|old| {
@@ -430,7 +430,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// Cuts `text` to at most `max` bytes, at a character boundary.
-pub(crate) fn cut(text: &str, max: usize) -> &str {
+pub fn cut(text: &str, max: usize) -> &str {
     if text.len() <= max {
         return text;
     }
