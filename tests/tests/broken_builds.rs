@@ -1,6 +1,6 @@
 //! Checks that the tests detect mistakes. Each entry of the table is a mistake of a line or two, and the quickest test
 //! that must fail because of it. Run this by hand: it makes each mistake in a copy of the work tree, builds it and runs
-//! its test (docs/testing.md has the command). It is not part of the normal test run, because the table quotes source
+//! its test (docs/internals/testing.md has the command). It is not part of the normal test run, because the table quotes source
 //! text and test names, and every rename would break it. The first test lists outdated entries within a second; adapt
 //! them when you run it.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
@@ -592,7 +592,7 @@ fn every_mistake_has_its_place_and_its_test() {
 }
 
 #[test]
-#[ignore = "builds the node once for each mistake; docs/testing.md has the command"]
+#[ignore = "builds the node once for each mistake; docs/internals/testing.md has the command"]
 fn every_mistake_is_noticed() {
     let wanted = std::env::var("POSTHOUSE_BREAKS").unwrap_or_default();
     let is_wanted = |one: &&Break| wanted.split(',').any(|words| one.what.contains(words.trim()));

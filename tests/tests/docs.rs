@@ -57,12 +57,12 @@ fn index_of_the_architecture_is_right() {
 
 #[test]
 fn cited_decisions_are_listed() {
-    let page = std::fs::read_to_string(repository().join("docs/decisions.md")).unwrap();
+    let page = std::fs::read_to_string(repository().join("docs/internals/decisions.md")).unwrap();
     let cited = Regex::new(r"ADR (\d{4})").unwrap();
     for (path, text) in texts(".rs") {
         for number in cited.captures_iter(&text) {
             let row = Regex::new(&format!(r"(?m)^\| \[?{}\b", &number[1])).unwrap();
-            assert!(row.is_match(&page), "{} cites ADR {}, which docs/decisions.md lacks", path.display(), &number[1]);
+            assert!(row.is_match(&page), "{} cites ADR {}, which the decisions lack", path.display(), &number[1]);
         }
     }
 }

@@ -151,7 +151,7 @@ fn a_storm_of_faults_fails_no_device() {
 }
 
 #[test]
-#[ignore = "five minutes; docs/testing.md has the command"]
+#[ignore = "five minutes; docs/internals/testing.md has the command"]
 fn a_storm_fails_no_device_for_five_minutes() {
     storm(Duration::from_secs(300));
 }

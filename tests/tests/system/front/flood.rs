@@ -233,7 +233,7 @@ fn a_flood_hardly_delays_mail() {
 }
 
 #[test]
-#[ignore = "two minutes and 12,000 open files; docs/testing.md has the command"]
+#[ignore = "two minutes and 12,000 open files; docs/internals/testing.md has the command"]
 fn a_flood_of_six_thousand_hardly_delays_mail() {
     flood(Flood { idle: 4_000, idle_tls: 1_000, slow: 1_000, churn: 200, lasts: Duration::from_secs(60) });
 }

@@ -677,7 +677,7 @@ fn front_kills_show_only_gaps() {
 }
 
 #[test]
-#[ignore = "five minutes; docs/testing.md has the command"]
+#[ignore = "five minutes; docs/internals/testing.md has the command"]
 fn front_kills_show_only_gaps_for_five_minutes() {
     kill_fronts(15, Duration::from_secs(20));
 }
