@@ -6,7 +6,10 @@ use clap::Command;
 use crate::cli;
 
 /// A line: the command, its arguments in brackets, its flags.
-const RELEASED: &str = include_str!("../../tests/released/0.1.0/posthousectl.txt");
+const RELEASES: [&str; 2] = [
+    include_str!("../../tests/released/0.1.0/posthousectl.txt"),
+    include_str!("../../tests/released/0.2.0/posthousectl.txt"),
+];
 
 fn has_flag(command: &Command, name: &str) -> bool {
     command
@@ -15,10 +18,10 @@ fn has_flag(command: &Command, name: &str) -> bool {
 }
 
 #[test]
-fn commands_of_0_1_0_are_accepted() {
+fn released_commands_are_accepted() {
     let mut top = cli::command();
     top.build();
-    for line in RELEASED.lines() {
+    for line in RELEASES.into_iter().flat_map(str::lines) {
         let words = line.split(' ').take_while(|word| !word.starts_with(['[', '<', '-']));
         let command = words.fold(&top, |command, word| {
             command.find_subcommand(word).unwrap_or_else(|| panic!("no command {word:?}: {line}"))

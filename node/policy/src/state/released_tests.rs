@@ -4,21 +4,39 @@
 
 use super::{COMMAND_VERSION, ClusterState, Command, ObjectKey, apply};
 
-/// The state of a 0.1.0 cluster with all kinds of objects. Each line has the key in hexadecimal and the value without
-/// its version byte.
-const OBJECTS: &str = include_str!("../../../../tests/released/0.1.0/objects.txt");
-/// The log of that cluster. Each line has the revision and the command without its version byte.
-const LOG: &str = include_str!("../../../../tests/released/0.1.0/log.txt");
-/// The digest that its nodes reported.
-const DIGEST: &str = "2521528f404d3f3a";
+/// What a cluster of a released version with all kinds of objects stored.
+struct Release {
+    version: &'static str,
+    /// Its state. Each line has the key in hexadecimal and the value without its version byte.
+    objects: &'static str,
+    /// Its log. Each line has the revision and the command without its version byte.
+    log: &'static str,
+    /// The digest that its nodes reported.
+    digest: &'static str,
+}
+
+const RELEASES: [Release; 2] = [
+    Release {
+        version: "0.1.0",
+        objects: include_str!("../../../../tests/released/0.1.0/objects.txt"),
+        log: include_str!("../../../../tests/released/0.1.0/log.txt"),
+        digest: "2521528f404d3f3a",
+    },
+    Release {
+        version: "0.2.0",
+        objects: include_str!("../../../../tests/released/0.2.0/objects.txt"),
+        log: include_str!("../../../../tests/released/0.2.0/log.txt"),
+        digest: "031e2f79f28e3535",
+    },
+];
 
 fn lines(text: &str) -> impl Iterator<Item = (&str, &str)> {
     text.lines().map(|line| line.split_once(' ').unwrap())
 }
 
-fn released_state() -> ClusterState {
+fn released_state(objects: &str) -> ClusterState {
     let mut state = ClusterState::default();
-    for (key, value) in lines(OBJECTS) {
+    for (key, value) in lines(objects) {
         state.restore_object(&bytes(key), &[b"\x01", value.as_bytes()].concat()).unwrap();
     }
     state
@@ -33,26 +51,30 @@ fn text(state: &ClusterState, key: &ObjectKey) -> String {
 }
 
 #[test]
-fn objects_of_0_1_0_keep_their_bytes() {
-    let state = released_state();
-    for (key, value) in lines(OBJECTS) {
-        let key = ObjectKey::from_bytes(&bytes(key)).unwrap();
-        assert_eq!(text(&state, &key), format!("\x01{value}"), "{key:?}");
+fn released_objects_keep_their_bytes() {
+    for Release { version, objects, digest, .. } in RELEASES {
+        let state = released_state(objects);
+        for (key, value) in lines(objects) {
+            let key = ObjectKey::from_bytes(&bytes(key)).unwrap();
+            assert_eq!(text(&state, &key), format!("\x01{value}"), "{version}: {key:?}");
+        }
+        assert_eq!(state.digest.to_string(), digest, "{version}");
     }
-    assert_eq!(state.digest.to_string(), DIGEST);
 }
 
 #[test]
-fn log_of_0_1_0_gives_the_same_state() {
-    let mut state = ClusterState::default();
-    for (revision, command) in lines(LOG) {
-        let command = Command::decode(&[&[COMMAND_VERSION], command.as_bytes()].concat()).unwrap();
-        apply(&mut state, &command, revision.parse().unwrap());
+fn released_logs_give_the_same_state() {
+    for Release { version, objects, log, digest } in RELEASES {
+        let mut state = ClusterState::default();
+        for (revision, command) in lines(log) {
+            let command = Command::decode(&[&[COMMAND_VERSION], command.as_bytes()].concat()).unwrap();
+            apply(&mut state, &command, revision.parse().unwrap());
+        }
+        let released = released_state(objects);
+        for key in released.object_keys() {
+            assert_eq!(text(&state, &key), text(&released, &key), "{version}: {key:?}");
+        }
+        assert_eq!(state, released, "{version}");
+        assert_eq!(state.digest.to_string(), digest, "{version}");
     }
-    let released = released_state();
-    for key in released.object_keys() {
-        assert_eq!(text(&state, &key), text(&released, &key), "{key:?}");
-    }
-    assert_eq!(state, released);
-    assert_eq!(state.digest.to_string(), DIGEST);
 }
