@@ -1,22 +1,19 @@
-//! The command tree and the global options. The options of each command are in `commands/`.
+//! The command tree, and the call of the command that was typed. The options of each command are in `commands/`.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
-use std::time::Duration;
 
-use clap::builder::FalseyValueParser;
 use clap::parser::ValueSource;
-use clap::{ArgMatches, Args, CommandFactory, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory, Parser, Subcommand};
+use serde_json::json;
 
 use crate::commands::{
-    allowlist, backup, cluster, completion, connector, context, credential, dkim, domain, explain, front, history, log,
+    allowlist, cluster, completion, connector, context, credential, dkim, domain, explain, front, history, log,
     message, node, queue, route, session, settings, status, tls, user,
 };
 use crate::config_files::{apply, export};
-use crate::error::Failure;
-use crate::import;
-use crate::output::Format;
-use crate::{parse, parser_error};
+use crate::console::{Console, Global};
+use crate::error::{Exit, Failure};
+use crate::{backup, import, output, parser_error};
 
 /// Manage a Posthouse cluster
 #[derive(Debug, Parser)]
@@ -51,55 +48,6 @@ pub(crate) struct Cli {
     pub(crate) global: Global,
     #[command(subcommand)]
     pub(crate) command: Command,
-}
-
-/// Options of every command.
-#[derive(Clone, Debug, Args)]
-#[command(next_help_heading = "Global options")]
-pub(crate) struct Global {
-    /// Use this context instead of the current one; for `cluster init`, the context to create
-    #[arg(long, global = true, value_name = "NAME", env = "POSTHOUSECTL_CONTEXT", hide_env = true)]
-    pub(crate) context: Option<String>,
-    /// Connect to this member: HOST:PORT or unix:/path; repeat it, and they are tried in order
-    #[arg(
-        long,
-        global = true,
-        value_name = "HOST:PORT",
-        env = "POSTHOUSECTL_ENDPOINT",
-        hide_env = true,
-        value_delimiter = ','
-    )]
-    pub(crate) endpoint: Vec<String>,
-    /// Connect to the node or front with this local socket
-    #[arg(long, global = true, value_name = "PATH", env = "POSTHOUSECTL_SOCKET", hide_env = true)]
-    pub(crate) socket: Option<PathBuf>,
-    /// This node must answer, for the whole cluster; for the messages or sessions of one node: --on-node
-    #[arg(long, global = true, value_name = "NAME", env = "POSTHOUSECTL_NODE", hide_env = true)]
-    pub(crate) node: Option<String>,
-    /// Time limit of each call
-    #[arg(long, global = true, value_name = "TIME", env = "POSTHOUSECTL_TIMEOUT", hide_env = true, default_value = "10s", value_parser = parse::patience)]
-    pub(crate) timeout: Duration,
-    /// Directory of contexts.toml [default: $XDG_CONFIG_HOME/posthouse]
-    #[arg(long, global = true, value_name = "DIR", env = "POSTHOUSECTL_CONFIG_DIR", hide_env = true)]
-    pub(crate) config_dir: Option<PathBuf>,
-    /// Output format
-    #[arg(
-        short,
-        long,
-        global = true,
-        value_enum,
-        value_name = "FORMAT",
-        env = "POSTHOUSECTL_OUTPUT",
-        hide_env = true,
-        default_value_t
-    )]
-    pub(crate) output: Format,
-    /// Tables without headings
-    #[arg(long, global = true, env = "POSTHOUSECTL_NO_HEADERS", hide_env = true, value_parser = FalseyValueParser::new())]
-    pub(crate) no_headers: bool,
-    /// Answer yes to the question before a dangerous change
-    #[arg(short, long, global = true, env = "POSTHOUSECTL_YES", hide_env = true, value_parser = FalseyValueParser::new())]
-    pub(crate) yes: bool,
 }
 
 /// The commands, in the order of the help page.
@@ -260,6 +208,55 @@ pub(crate) fn refuse_empty(command: &clap::Command, given: &ArgMatches) -> Resul
             "give a value, or leave the option out; --sender '<>' selects messages without a sender",
         )),
     }
+}
+
+/// Runs one command. Returns the exit code.
+///
+/// # Errors
+/// The error to print.
+pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure> {
+    let exit = match typed {
+        // Its caller may choose the exit code.
+        Command::Apply(args) => return apply::run(args, &console).await,
+        Command::Diff(args) => apply::diff(args, &console).await,
+        Command::Export(args) => export::run(args, &console).await,
+        Command::Status(args) => status::run(args, &console).await,
+        Command::Explain(command) => explain::run(command, &Cli::command(), &console).await,
+        Command::Cluster(command) => cluster::run(command, &console).await,
+        Command::Node(command) => node::run(command, &console).await,
+        Command::Front(command) => front::run(command, &console).await,
+        Command::Connector(command) => connector::run(*command, &console).await,
+        Command::Allowlist(command) => allowlist::run(command, &console).await,
+        Command::Credential(command) => credential::run(command, &console).await,
+        Command::Domain(command) => domain::run(command, &console).await,
+        Command::Route(command) => route::run(*command, &console).await,
+        Command::Dkim(command) => dkim::run(command, &console).await,
+        Command::Settings(command) => settings::run(command, &console).await,
+        Command::Queue(command) => queue::run(command, &console).await,
+        Command::Session(command) => session::run(command, &console).await,
+        Command::Log(command) => log::run(command, &console).await,
+        Command::Message(command) => message::run(command, &console).await,
+        Command::Tls(command) => tls::run(command, &console).await,
+        Command::History(command) => history::run(command, &console).await,
+        Command::Import(command) => import::run(command, &console),
+        Command::Backup(command) => backup::run(command, &console).await,
+        Command::User(command) => user::run(command, &console).await,
+        Command::ApiToken(command) => user::run_token(command, &console).await,
+        Command::Context(command) => context::run(command, &console),
+        Command::Completion(args) => completion::run(&args, command()),
+        Command::Version => version(&console),
+    };
+    exit.map(|exit| exit as u8)
+}
+
+fn version(console: &Console) -> Result<Exit, Failure> {
+    if console.out.format.is_json() {
+        let (version, commit) = (env!("CARGO_PKG_VERSION"), option_env!("POSTHOUSE_COMMIT"));
+        console.out.json("version", &json!({"version": version, "commit": commit}))?;
+    } else {
+        output::text(concat!("posthousectl ", env!("POSTHOUSE_VERSION"), "\n"))?;
+    }
+    Ok(Exit::Done)
 }
 
 #[cfg(test)]

@@ -2,12 +2,16 @@
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use crate::cli::Global;
+use clap::Args;
+use clap::builder::FalseyValueParser;
+
 use crate::client::{Client, Target, nowhere_to_go};
 use crate::context::ContextStore;
 use crate::error::{Exit, Failure, code};
-use crate::output::Out;
+use crate::output::{Format, Out};
+use crate::parse;
 
 /// Default socket of a node for local calls.
 pub(crate) const NODE_SOCKET: &str = "/run/posthouse/node.sock";
@@ -149,4 +153,53 @@ impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         Self::new(Exit::Other, code::FILE, "the output cannot be written", error.to_string(), "")
     }
+}
+
+/// Options of every command.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Global options")]
+pub(crate) struct Global {
+    /// Use this context instead of the current one; for `cluster init`, the context to create
+    #[arg(long, global = true, value_name = "NAME", env = "POSTHOUSECTL_CONTEXT", hide_env = true)]
+    pub(crate) context: Option<String>,
+    /// Connect to this member: HOST:PORT or unix:/path; repeat it, and they are tried in order
+    #[arg(
+        long,
+        global = true,
+        value_name = "HOST:PORT",
+        env = "POSTHOUSECTL_ENDPOINT",
+        hide_env = true,
+        value_delimiter = ','
+    )]
+    pub(crate) endpoint: Vec<String>,
+    /// Connect to the node or front with this local socket
+    #[arg(long, global = true, value_name = "PATH", env = "POSTHOUSECTL_SOCKET", hide_env = true)]
+    pub(crate) socket: Option<PathBuf>,
+    /// This node must answer, for the whole cluster; for the messages or sessions of one node: --on-node
+    #[arg(long, global = true, value_name = "NAME", env = "POSTHOUSECTL_NODE", hide_env = true)]
+    pub(crate) node: Option<String>,
+    /// Time limit of each call
+    #[arg(long, global = true, value_name = "TIME", env = "POSTHOUSECTL_TIMEOUT", hide_env = true, default_value = "10s", value_parser = parse::patience)]
+    pub(crate) timeout: Duration,
+    /// Directory of contexts.toml [default: $XDG_CONFIG_HOME/posthouse]
+    #[arg(long, global = true, value_name = "DIR", env = "POSTHOUSECTL_CONFIG_DIR", hide_env = true)]
+    pub(crate) config_dir: Option<PathBuf>,
+    /// Output format
+    #[arg(
+        short,
+        long,
+        global = true,
+        value_enum,
+        value_name = "FORMAT",
+        env = "POSTHOUSECTL_OUTPUT",
+        hide_env = true,
+        default_value_t
+    )]
+    pub(crate) output: Format,
+    /// Tables without headings
+    #[arg(long, global = true, env = "POSTHOUSECTL_NO_HEADERS", hide_env = true, value_parser = FalseyValueParser::new())]
+    pub(crate) no_headers: bool,
+    /// Answer yes to the question before a dangerous change
+    #[arg(short, long, global = true, env = "POSTHOUSECTL_YES", hide_env = true, value_parser = FalseyValueParser::new())]
+    pub(crate) yes: bool,
 }

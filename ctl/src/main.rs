@@ -1,5 +1,6 @@
 //! posthousectl: everything an administrator does, over gRPC to any node.
 
+pub(crate) mod backup;
 mod cli;
 mod client;
 mod commands;
@@ -18,6 +19,7 @@ mod parser_error;
 mod range_list;
 #[cfg(test)]
 mod released_tests;
+mod secret_files;
 pub(crate) mod watch;
 
 use std::ffi::OsString;
@@ -42,7 +44,7 @@ fn main() -> ExitCode {
                 let page = help::with_pages(cli::command()).try_get_matches_from(&args);
                 page.err().unwrap_or(error).exit()
             }
-            _ => (parser_error::format_of(&args), Err(parser_error::refused(&error, &command, &args))),
+            _ => (parser_error::format_of(&args), Err(parser_error::refused(&error, &cli::command(), &args))),
         },
     };
     match done {
@@ -59,5 +61,5 @@ fn run(cli: Cli) -> Result<u8, Failure> {
     let runtime = runtime.map_err(|error| {
         Failure::new(Exit::Other, code::FILE, "the program cannot start", error.to_string(), "free memory or files")
     })?;
-    runtime.block_on(commands::run(cli.command, Console::new(cli.global)))
+    runtime.block_on(cli::run(cli.command, Console::new(cli.global)))
 }

@@ -10,7 +10,8 @@ use crate::error::Failure;
 use crate::help;
 use crate::output::Format;
 
-/// The parser's error as a [`Failure`]. `args` are the words that were typed, the program's name first.
+/// The parser's error as a [`Failure`]. `args` are the words that were typed, the program's name first. `command`
+/// is a tree that has not parsed them: parsing adds the global options to each command, and so to its usage line.
 pub(crate) fn refused(error: &clap::Error, command: &Command, args: &[OsString]) -> Failure {
     let path = path(command, args);
     let help = format!("posthousectl{path} --help");
@@ -36,7 +37,11 @@ pub(crate) fn refused(error: &clap::Error, command: &Command, args: &[OsString])
                 "a number and its unit are one word",
                 format!("write {number}{arg}"),
             ),
-            None => Failure::usage(format!("unexpected argument '{arg}'"), format!("usage: {}", usage_of(&path)), fix),
+            None => Failure::usage(
+                format!("unexpected argument '{arg}'"),
+                format!("usage: {}", usage_of(command, &path)),
+                fix,
+            ),
         },
         ErrorKind::InvalidSubcommand => {
             let word = text(ContextKind::InvalidSubcommand);
@@ -44,7 +49,7 @@ pub(crate) fn refused(error: &clap::Error, command: &Command, args: &[OsString])
             Failure::usage(format!("unknown command: posthousectl{path} {word}"), why, fix)
         }
         ErrorKind::MissingRequiredArgument => {
-            let usage = usage_of(&path);
+            let usage = usage_of(command, &path);
             Failure::usage(format!("missing: {arg}"), format!("usage: {usage}"), fix)
         }
         ErrorKind::InvalidValue if value.is_empty() => {
@@ -113,9 +118,8 @@ fn path(command: &Command, args: &[OsString]) -> String {
 }
 
 /// The usage line of the command at `path`.
-fn usage_of(path: &str) -> String {
-    let tree = crate::cli::command();
-    let found = path.split_whitespace().try_fold(&tree, |at, name| at.find_subcommand(name));
+fn usage_of(tree: &Command, path: &str) -> String {
+    let found = path.split_whitespace().try_fold(tree, |at, name| at.find_subcommand(name));
     found.map(|found| help::usage(found, &format!("posthousectl{path}"))).unwrap_or_default()
 }
 
@@ -146,8 +150,8 @@ mod tests {
 
     fn refusal(line: &str) -> String {
         let args: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-        let mut command = crate::cli::command();
-        let error = crate::cli::parse(&mut command, &args).unwrap_err();
+        let command = crate::cli::command();
+        let error = crate::cli::parse(&mut command.clone(), &args).unwrap_err();
         refused(&error, &command, &args).render(Format::Table)
     }
 

@@ -3,7 +3,6 @@
 use clap::Args;
 use clap_complete::Shell;
 
-use crate::cli;
 use crate::error::{Exit, Failure};
 use crate::output;
 
@@ -17,13 +16,13 @@ pub(crate) struct CompletionArgs {
     shell: Shell,
 }
 
-/// Prints the completion script.
+/// Prints the completion script of the command `tree`.
 ///
 /// # Errors
 /// When standard output cannot be written.
-pub(crate) fn run(args: &CompletionArgs) -> Result<Exit, Failure> {
+pub(crate) fn run(args: &CompletionArgs, mut tree: clap::Command) -> Result<Exit, Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut cli::command(), "posthousectl", &mut script);
+    clap_complete::generate(args.shell, &mut tree, "posthousectl", &mut script);
     output::raw(&String::from_utf8_lossy(&script))?;
     Ok(Exit::Done)
 }

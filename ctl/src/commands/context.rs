@@ -6,12 +6,12 @@ use clap::{Args, Subcommand};
 use posthouse_runtime::text_file;
 use serde_json::{Value, json};
 
-use super::tls::pem_file;
 use crate::client::{Client, Target};
 use crate::console::Console;
 use crate::context::{Context, Contexts};
 use crate::error::{Exit, Failure, code};
 use crate::output::{self, Rows, or_dash};
+use crate::secret_files::pem_file;
 
 /// `context …`.
 #[derive(Debug, Subcommand)]

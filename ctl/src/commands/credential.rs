@@ -2,25 +2,25 @@
 //! cluster makes it. It is never a flag's value, because other users and the shell's history would see it.
 
 use std::io::{self, IsTerminal};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use posthouse_proto::v1::{
     Credential, ListCredentialsReply, ListRequest, NameRequest, PutCredentialReply, PutCredentialRequest, StringList,
     TestCredentialRequest,
 };
-use posthouse_runtime::text_file;
 use serde_json::Value;
 
-use super::queue::recipients;
-use super::usage::{note_missing, seen};
-use super::{Noun, suggest};
+use super::shared::messages::recipients;
+use super::shared::noun::{Noun, suggest};
+use super::shared::usage::{note_missing, seen};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Cell, Format, Rows, Tone, due, or_dash, short_time};
 use crate::parse::{self, Expiry};
+use crate::secret_files::password_file::{password_in, password_of_stdin};
 
 /// `credential …`.
 #[derive(Debug, Subcommand)]
@@ -386,29 +386,6 @@ impl PasswordFlags {
             ));
         }
         Ok(Password::Given(text))
-    }
-}
-
-/// The first line of a password file.
-///
-/// # Errors
-/// When it cannot be read, or the line is too long.
-pub(crate) fn password_in(path: &Path) -> io::Result<String> {
-    text_file::read_password(path).inspect(|password| warn_of_spaces(password))
-}
-
-/// The first line of standard input.
-///
-/// # Errors
-/// As [`password_in`].
-pub(super) fn password_of_stdin() -> io::Result<String> {
-    text_file::first_line(io::stdin().lock()).inspect(|password| warn_of_spaces(password))
-}
-
-/// A space at the end is seldom meant, and no device shows it.
-fn warn_of_spaces(password: &str) {
-    if password.trim() != password {
-        output::note("warning  the password begins or ends with a space, which belongs to it");
     }
 }
 

@@ -10,13 +10,14 @@ use posthouse_proto::v1::{
 use posthouse_runtime::text_file::{self, Foreign};
 use serde_json::json;
 
-use super::tls::pem_file;
-use super::{Noun, complete, suggest};
+use super::shared::nodes::complete;
+use super::shared::noun::{Noun, suggest};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{Cell, Rows, Tone};
+use crate::secret_files::pem_file;
 
 /// `dkim …`.
 #[derive(Debug, Subcommand)]

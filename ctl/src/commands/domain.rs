@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand, ValueEnum};
 use posthouse_proto::v1::{Domain, ListDomainsReply, ListRequest, NameRequest, PutDomainRequest};
 
-use super::{Noun, suggest};
+use super::shared::noun::{Noun, suggest};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use clap::{Args, Subcommand};
 use posthouse_proto::v1::{AuditRecord, HistoryDiffReply, HistoryDiffRequest, ListAuditRequest, RollbackRequest};
 
-use super::{Noun, connector, route, suggest};
+use super::shared::noun::{Noun, suggest};
+use super::{connector, route};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
@@ -196,8 +197,8 @@ const OBJECT: Noun = Noun { name: "object", missing: "PH-HIST-002", list: "histo
 
 /// The names of the connectors and routes, as `--object` takes them.
 async fn objects(client: &mut Client) -> Result<Vec<String>, Failure> {
-    let connectors = connector::names(client).await?.into_iter().map(|name| format!("connector/{name}"));
-    let routes = route::names(client).await?.into_iter().map(|name| format!("route/{name}"));
+    let connectors = connector::lookup::names(client).await?.into_iter().map(|name| format!("connector/{name}"));
+    let routes = route::lookup::names(client).await?.into_iter().map(|name| format!("route/{name}"));
     Ok(connectors.chain(routes).collect())
 }
 

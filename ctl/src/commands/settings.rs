@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use posthouse_proto::v1::{ListRequest, ListSettingsReply, SetSettingsRequest, SettingValue};
 
-use super::Noun;
+use super::shared::noun::Noun;
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code, nearest};

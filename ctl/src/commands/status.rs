@@ -3,8 +3,8 @@
 use clap::Args;
 use posthouse_proto::v1::{CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member, Takeover};
 
-use super::cluster::local;
 use super::front;
+use super::shared::local;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{Cell, Format, Out, Page, Rows, Tone, due, or_dash};

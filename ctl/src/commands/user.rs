@@ -12,7 +12,7 @@ use posthouse_proto::v1::{
 };
 use serde_json::json;
 
-use super::{Noun, suggest};
+use super::shared::noun::{Noun, suggest};
 use crate::client::Client;
 use crate::console::Console;
 use crate::context::{Context, Contexts};

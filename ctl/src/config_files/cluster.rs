@@ -5,7 +5,9 @@ use posthouse_proto::v1::{AllowlistEntry, Certificate, ListAllowlistEntriesReque
 use super::secrets::Facts;
 use super::{Fields, Kind, Object, Objects, RangeFacts, fields, read};
 use crate::client::Client;
-use crate::commands::{allowlist, connector, settings};
+use crate::commands::connector::lookup;
+use crate::commands::settings;
+use crate::commands::shared::ranges;
 use crate::error::Failure;
 
 /// How often it is read again because it changed meanwhile.
@@ -50,13 +52,13 @@ async fn last_change(client: &mut Client) -> Result<u64, Failure> {
 async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64), Failure> {
     let mut objects = Objects::new();
     let all = ListRequest::default;
-    let connectors = connector::connectors(client).await?;
+    let connectors = lookup::connectors(client).await?;
     for found in connectors.connectors {
         let object =
             Object { fields: fields::of(Kind::Connector, &found), revision: found.revision, ..Object::default() };
         objects.insert((Kind::Connector, found.name), object);
     }
-    for entry in allowlist::pages(client, ListAllowlistEntriesRequest::default()).await?.entries {
+    for entry in ranges::pages(client, ListAllowlistEntriesRequest::default()).await?.entries {
         let Some(object) = objects.get_mut(&(Kind::Connector, entry.connector.clone())) else { continue };
         if let Ok(range) = entry.range.parse() {
             object.ranges.insert(range, facts(entry));

@@ -16,8 +16,8 @@ use super::cluster::Cluster;
 use super::read::Files;
 use super::secrets::{self, Missing, Passwords, uses_oauth};
 use super::{Fields, Id, Kind, Object, RangeFacts, called, field, fields};
-use crate::commands::connector::wizard::quoted;
 use crate::error::{Exit, Failure, code};
+use crate::output::quoted;
 
 /// Ranges of one change: the history keeps no larger one, so that it could not be rolled back.
 const BATCH: usize = 2_000;

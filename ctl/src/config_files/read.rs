@@ -450,7 +450,7 @@ fn client_ca(source: &Source<'_>, table: &Table<'_>) -> Result<Option<Fields>, F
     for (key, item) in table {
         let pem = match key.get_ref().as_ref() {
             "pem" => source.text(item, "pem")?,
-            "cert" => crate::commands::tls::pem_file::certificates(&source.path(item, "cert")?)?,
+            "cert" => crate::secret_files::pem_file::certificates(&source.path(item, "cert")?)?,
             other => return Err(source.unknown(key.span().start, other, ["cert", "pem"], "client_ca has cert or pem")),
         };
         found = Some(vec![("pem".to_owned(), pem.trim().into())]);

@@ -9,11 +9,10 @@ use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{Fields, Id, Kind, Object, called, field, fields};
-use crate::commands::connector::wizard::quoted;
-use crate::commands::credential;
 use crate::commands::route::login::oauth_secret_in;
-use crate::commands::tls::pem_file;
 use crate::error::{Exit, Failure, code};
+use crate::output::quoted;
+use crate::secret_files::{password_file, pem_file};
 
 /// Something that is new in the cluster and has no secret yet.
 #[derive(Debug)]
@@ -112,7 +111,7 @@ impl Passwords {
         };
         if let Some(path) = &object.password_file {
             let fix = "write the password into the first line of that file";
-            let read = if uses_oauth(object) { oauth_secret_in(path) } else { credential::password_in(path) };
+            let read = if uses_oauth(object) { oauth_secret_in(path) } else { password_file::password_in(path) };
             return match read {
                 Ok(password) if !password.is_empty() => Ok(Some(password)),
                 Ok(_) => Err(refused(format!("{} is empty", path.display()), fix)),

@@ -10,8 +10,7 @@ use super::plan::{Difference, Plan, Planned, RANGES};
 use super::trial::Tried;
 use super::{Kind, called};
 use crate::client::Client;
-use crate::commands::connector::wizard::quoted;
-use crate::output::{ago, or_dash};
+use crate::output::{ago, or_dash, quoted};
 use crate::parse::grouped;
 
 /// Ranges shown of one object; the others are counted.

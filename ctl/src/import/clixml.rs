@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::records::{Field, Record};
+use super::record::{Field, Record};
 use super::xml::Element;
 
 /// Lists in lists; deeper ones are references to themselves.

@@ -7,18 +7,21 @@
 mod clixml;
 mod exchange;
 mod findings;
+mod found;
 mod iis;
 mod new_rights;
 mod postfix;
+mod record;
 mod records;
 mod report;
 mod sending;
 mod servers;
 #[cfg(test)]
 mod tests;
+mod versions;
 mod xml;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -28,10 +31,11 @@ use posthouse_policy::connector::{
 
 use self::findings::Findings;
 use self::report::Report;
-use self::servers::{ANONYMOUS_RELAY, Connector, DEFAULT, Preference, Relay, Version, merge};
+use self::servers::{DEFAULT, Preference, merge};
 use super::config_files::imported::{Imported, write_files};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
+use versions::{ANONYMOUS_RELAY, Connector, Relay};
 
 /// `import …`.
 #[derive(Debug, Subcommand)]
@@ -113,15 +117,6 @@ struct OutputFlags {
     prefer: Vec<String>,
 }
 
-/// What an importer found.
-#[derive(Debug, Default)]
-struct Found {
-    servers: BTreeSet<String>,
-    versions: Vec<Version>,
-    /// Domains and routes.
-    objects: Vec<Imported>,
-}
-
 /// Runs `import`.
 ///
 /// # Errors
@@ -186,24 +181,4 @@ fn is_wanted(connector: &Connector, findings: &mut Findings) -> bool {
         }
     }
     true
-}
-
-/// A name that is easy to type: `Relay (EX01)` of server EX01 is `relay`.
-fn slug(original: &str, server: &str) -> String {
-    /// Longest name of a connector.
-    const CHARS_MAX: usize = 64;
-    let words = |text: &str| -> Vec<String> {
-        let is_between = |c: char| !(c.is_alphanumeric() || matches!(c, '.' | '_'));
-        let words = text.split(is_between).map(|word| word.trim_matches('.').to_lowercase());
-        words.filter(|word| !word.is_empty()).collect()
-    };
-    let (all, of_server) = (words(original), words(server));
-    let is_server =
-        |at: usize| !of_server.is_empty() && all.get(at..at + of_server.len()) == Some(of_server.as_slice());
-    let own = (0..all.len()).find(|at| is_server(*at));
-    let kept = all.iter().enumerate().filter(|(at, _)| own.is_none_or(|own| *at < own || *at >= own + of_server.len()));
-    let short = kept.map(|(_, word)| word.as_str()).collect::<Vec<_>>().join("-");
-    let name = if short.is_empty() { all.join("-") } else { short };
-    let name: String = name.chars().take(CHARS_MAX).collect();
-    if name.is_empty() { "connector".to_owned() } else { name }
 }

@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use posthouse_policy::connector::RemoteIpRange;
 use serde_json::Value;
 
-use super::super::config_files::imported::Keys;
 use super::findings::Findings;
-use super::servers::{Connector, Relay, Version, neighbour, ports, without};
+use super::versions::{Connector, Relay, Version, neighbour, ports, without};
+use crate::config_files::imported::Keys;
 
 /// Takes such addresses out of the connectors that relay, and names them. Returns whether there were any: then a wider
 /// range may have them now.

@@ -6,13 +6,14 @@ use std::path::PathBuf;
 use serde::Serialize;
 
 use super::findings::{Findings, Lost, Task};
-use super::records::RIGHTS;
-use super::servers::{Connector, Difference, Merged, Relay, listed};
-use super::{Found, Imported};
-use crate::commands::connector::wizard::quoted;
+use super::found::Found;
+use super::record::RIGHTS;
+use super::servers::{Difference, Merged, listed};
+use super::versions::{Connector, Relay};
+use crate::config_files::imported::Imported;
 use crate::console::Console;
 use crate::error::Failure;
-use crate::output::{self, Cell, Format, Page, Rows, Tone};
+use crate::output::{self, Cell, Format, Page, Rows, Tone, quoted};
 
 /// Names shown in a table cell; the others are counted.
 const NAMES_SHOWN: usize = 2;

@@ -2,9 +2,9 @@
 
 use posthouse_policy::route::SmartHost;
 
-use super::super::config_files::imported::{Imported, Keys};
 use super::findings::Findings;
-use super::slug;
+use super::found::slug;
+use crate::config_files::imported::{Imported, Keys};
 use crate::error::Failure;
 
 /// More than a cluster needs.

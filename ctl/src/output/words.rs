@@ -96,6 +96,15 @@ pub(crate) fn addresses(range: &str, count: &str) -> String {
     }
 }
 
+/// In quotes where the shell needs them (POSIX Shell 2.2).
+pub(crate) fn quoted(word: &str) -> String {
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@%+".contains(c);
+    if !word.is_empty() && word.chars().all(plain) {
+        return word.to_owned();
+    }
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

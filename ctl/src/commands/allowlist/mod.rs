@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
-use posthouse_policy::state::{HISTORY_OBJECTS_MAX, HISTORY_OBJECTS_PER_CHANGE_MAX};
+use posthouse_policy::state::HISTORY_OBJECTS_MAX;
 use posthouse_proto::v1::{
     AddAllowlistEntriesRequest, ChangeConfigurationRequest, ConfigurationChange, ConfigurationChangeResult,
     LintAllowlistRequest, ListAllowlistEntriesReply, ListAllowlistEntriesRequest, RemoveAllowlistEntriesRequest,
@@ -15,9 +15,11 @@ use posthouse_proto::v1::{
 };
 use posthouse_runtime::text_file::{self, Foreign};
 
-use super::connector::{self, CONNECTOR};
-use super::usage::note_missing;
-use super::{complete, suggest};
+use super::connector::lookup::{self, CONNECTOR};
+use super::shared::nodes::complete;
+use super::shared::noun::suggest;
+use super::shared::ranges::{BATCH, pages};
+use super::shared::usage::note_missing;
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
@@ -127,7 +129,7 @@ async fn list(console: &Console, name: String) -> Result<Exit, Failure> {
             print(console, "allowlist-list", &reply)?;
             Ok(Exit::Done)
         }
-        Err(failure) => Err(suggest(CONNECTOR, failure, &name, connector::names(&mut client)).await),
+        Err(failure) => Err(suggest(CONNECTOR, failure, &name, lookup::names(&mut client)).await),
     }
 }
 
@@ -146,38 +148,12 @@ async fn find(console: &Console, ip: String) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// All pages of an answer, with the revision of the last one. A node that does not answer about the use of ranges is
-/// not asked again for the next page.
-///
-/// # Errors
-/// The cluster's answer, or that no endpoint answered.
-pub(crate) async fn pages(
-    client: &mut Client,
-    mut request: ListAllowlistEntriesRequest,
-) -> Result<ListAllowlistEntriesReply, Failure> {
-    let mut all = ListAllowlistEntriesReply::default();
-    loop {
-        let page = client.read(async |mut admin| admin.list_allowlist_entries(request.clone()).await).await?;
-        all.revision = page.revision;
-        request.without = page.usage.as_ref().map(|usage| usage.unreachable.clone()).unwrap_or_default();
-        all.usage = page.usage;
-        all.entries.extend(page.entries);
-        match all.entries.last() {
-            Some(last) if page.more => {
-                request.after_connector.clone_from(&last.connector);
-                request.after_range.clone_from(&last.range);
-            }
-            _ => return Ok(all),
-        }
-    }
-}
-
 async fn lint(console: &Console, name: String) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
     let request = LintAllowlistRequest { connector: name.clone() };
     let reply = match client.read(async |mut admin| admin.lint_allowlist(request.clone()).await).await {
         Ok(reply) => reply,
-        Err(failure) => return Err(suggest(CONNECTOR, failure, &name, connector::names(&mut client)).await),
+        Err(failure) => return Err(suggest(CONNECTOR, failure, &name, lookup::names(&mut client)).await),
     };
     console.out.list("allowlist-lint", &reply, "findings", "range", || {
         let mut rows = Rows::new(&["CONNECTOR", "RANGE", "PROBLEM", "+WHY", "FIX"]);
@@ -241,8 +217,6 @@ fn print(console: &Console, schema: &str, reply: &ListAllowlistEntriesReply) -> 
     Ok(())
 }
 
-/// Ranges of one change: as many as the history can restore.
-pub(super) const BATCH: usize = HISTORY_OBJECTS_PER_CHANGE_MAX;
 /// Ranges of one change in a list that is too long for the history. Its Raft log entry, with notes, stays well below
 /// the limit of 4 MB.
 const LARGE_BATCH: usize = 5_000;
@@ -346,7 +320,7 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
             // An older node cannot try it.
             Err(failure) if failure.is_unknown_call() && !args.write.dry_run => WriteReply::default(),
             Err(failure) => {
-                return Err(suggest(CONNECTOR, failure, &args.connector, connector::names(&mut client)).await);
+                return Err(suggest(CONNECTOR, failure, &args.connector, lookup::names(&mut client)).await);
             }
         };
     }
@@ -361,7 +335,7 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
         let reply = match client.write(async |mut admin| admin.add_allowlist_entries(request.clone()).await).await {
             Ok(reply) => reply,
             Err(failure) => {
-                let failure = suggest(CONNECTOR, failure, &args.connector, connector::names(&mut client)).await;
+                let failure = suggest(CONNECTOR, failure, &args.connector, lookup::names(&mut client)).await;
                 if done > 0 {
                     output::note(&format!(
                         "{done} of {} ranges were added before this; repeat the command to add the rest",
@@ -439,7 +413,7 @@ async fn remove(args: RemoveArgs, console: &Console) -> Result<Exit, Failure> {
             deed.extra.insert("ranges".to_owned(), ranges.into());
             finish(console, &mut client, &args.write, reply, deed).await
         }
-        Err(failure) => Err(suggest(CONNECTOR, failure, &args.connector, connector::names(&mut client)).await),
+        Err(failure) => Err(suggest(CONNECTOR, failure, &args.connector, lookup::names(&mut client)).await),
     }
 }
 

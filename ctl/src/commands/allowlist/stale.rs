@@ -12,11 +12,12 @@ use posthouse_proto::v1::{
 };
 use serde_json::json;
 
-use super::{BATCH, pages};
 use crate::client::Client;
-use crate::commands::connector::{self, CONNECTOR};
-use crate::commands::usage::{before, was_seen_since};
-use crate::commands::{complete, suggest};
+use crate::commands::connector::lookup::{self, CONNECTOR};
+use crate::commands::shared::nodes::complete;
+use crate::commands::shared::noun::suggest;
+use crate::commands::shared::ranges::{BATCH, pages};
+use crate::commands::shared::usage::{before, was_seen_since};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish, gains_table};
@@ -113,7 +114,7 @@ async fn find(client: &mut Client, args: &StaleArgs) -> Result<Found, Failure> {
     };
     match pages(client, request).await {
         Ok(reply) => Ok(stale(reply, args.days)),
-        Err(failure) => Err(suggest(CONNECTOR, failure, &name, connector::names(client)).await),
+        Err(failure) => Err(suggest(CONNECTOR, failure, &name, lookup::names(client)).await),
     }
 }
 

@@ -1,6 +1,5 @@
 //! `cluster`: creates a cluster, shows its members, and lets machines join.
 
-pub(crate) mod local;
 pub(super) mod upgrade;
 
 use std::time::Duration;
@@ -12,8 +11,8 @@ use posthouse_proto::v1::{
 };
 use serde_json::{Value, json};
 
+use super::shared::noun::{Noun, suggest};
 use super::status::{headline, serving, warnings};
-use super::{Noun, suggest};
 use crate::client::Client;
 use crate::console::{Console, NODE_SOCKET};
 use crate::context::Context;

@@ -6,10 +6,11 @@ use clap::Args;
 use posthouse_proto::v1::{ListAllowlistEntriesRequest, UsageScope};
 use serde_json::json;
 
-use super::{CONNECTOR, names, with_usage};
-use crate::commands::allowlist::pages;
-use crate::commands::usage::{before, was_seen_since};
-use crate::commands::{complete, suggest};
+use super::lookup::{CONNECTOR, names, with_usage};
+use crate::commands::shared::nodes::complete;
+use crate::commands::shared::noun::suggest;
+use crate::commands::shared::ranges::pages;
+use crate::commands::shared::usage::{before, was_seen_since};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{Rows, ago, or_dash};

@@ -8,9 +8,11 @@ use jiff::Timestamp;
 use posthouse_proto::v1::{Connector, LeniencySwitch, LeniencyUse, ListLenienciesRequest};
 use serde_json::json;
 
-use super::{CONNECTOR, connectors, names, values};
-use crate::commands::usage::{before, was_seen_since};
-use crate::commands::{complete, suggest};
+use super::lookup::{CONNECTOR, connectors, names};
+use super::words::values;
+use crate::commands::shared::nodes::complete;
+use crate::commands::shared::noun::suggest;
+use crate::commands::shared::usage::{before, was_seen_since};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Rows, ago};

@@ -3,8 +3,10 @@
 use clap::Args;
 use posthouse_proto::v1::{ConnectorOverlapsRequest, ExplainIpRequest};
 
-use super::{CONNECTOR, bind_words, find, names, values};
-use crate::commands::{explain, suggest};
+use super::lookup::{CONNECTOR, find, names};
+use super::words::{bind_words, values};
+use crate::commands::explain;
+use crate::commands::shared::noun::suggest;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Format, Rows};

@@ -4,24 +4,28 @@ pub(crate) mod flags;
 mod hits;
 mod leniencies;
 mod look;
+pub(crate) mod lookup;
 mod shortcuts;
 pub(crate) mod show;
 pub(crate) mod wizard;
+mod words;
 
 use clap::{Args, Subcommand};
-use posthouse_proto::v1::{Connector, ListConnectorsReply, ListRequest, NameRequest, PutConnectorRequest, StringList};
+use posthouse_proto::v1::{Connector, ListConnectorsReply, NameRequest, PutConnectorRequest};
 
-use super::usage::note_missing;
-use super::{Noun, suggest};
+use super::shared::noun::suggest;
+use super::shared::usage::note_missing;
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, confirm_gains, finish};
-use crate::output::{Cell, Format, Rows, Tone, ago, is_any, limit, or_dash, size};
+use crate::output::{Format, Rows, ago, or_dash, size};
 use crate::parse::grouped;
 use flags::ConnectorFlags;
-use shortcuts::{Template, has, offers_login};
+use lookup::{CONNECTOR, find, names, with_usage};
+use shortcuts::Template;
 use wizard::Wizard;
+use words::{auth_word, bind_words, range_words, rate_words, relay_word, state_word, tls_word, values};
 
 /// `connector …`.
 #[derive(Debug, Subcommand)]
@@ -107,8 +111,6 @@ pub(crate) struct NamedArgs {
     write: WriteFlags,
 }
 
-pub(crate) const CONNECTOR: Noun = Noun { name: "connector", missing: "PH-CONN-001", list: "connector list" };
-
 pub(crate) async fn run(command: ConnectorCommand, console: &Console) -> Result<Exit, Failure> {
     match command {
         ConnectorCommand::List => list(console, &with_usage(&mut console.client().await?).await?),
@@ -129,34 +131,6 @@ pub(crate) async fn run(command: ConnectorCommand, console: &Console) -> Result<
         ConnectorCommand::Hits(args) => hits::run(args, console).await,
         ConnectorCommand::Leniencies(args) => leniencies::run(args, console).await,
     }
-}
-
-/// All connectors.
-///
-/// # Errors
-/// When the cluster does not answer.
-pub(crate) async fn connectors(client: &mut Client) -> Result<ListConnectorsReply, Failure> {
-    client.read(async |mut admin| admin.list_connectors(ListRequest::default()).await).await
-}
-
-/// All connectors, with when they were last used.
-///
-/// # Errors
-/// When the cluster does not answer.
-pub(super) async fn with_usage(client: &mut Client) -> Result<ListConnectorsReply, Failure> {
-    client.read(async |mut admin| admin.list_connectors(ListRequest { with_usage: true }).await).await
-}
-
-/// The names of all connectors, for suggestions.
-///
-/// # Errors
-/// When the cluster does not answer.
-pub(crate) async fn names(client: &mut Client) -> Result<Vec<String>, Failure> {
-    Ok(connectors(client).await?.connectors.into_iter().map(|connector| connector.name).collect())
-}
-
-pub(crate) async fn find(client: &mut Client, name: &str) -> Result<Connector, Failure> {
-    CONNECTOR.find(connectors(client).await?.connectors, name, |connector| &connector.name)
 }
 
 async fn create(mut args: CreateArgs, console: &Console) -> Result<Exit, Failure> {
@@ -362,78 +336,10 @@ fn list(console: &Console, reply: &ListConnectorsReply) -> Result<Exit, Failure>
     Ok(Exit::Done)
 }
 
-pub(super) fn state_word(connector: &Connector) -> Cell {
-    match connector.enabled {
-        Some(false) => Cell::toned(Tone::Warning, "disabled"),
-        _ if connector.warnings.is_empty() => Cell::toned(Tone::Good, "enabled"),
-        _ => Cell::toned(Tone::Warning, "enabled !"),
-    }
-}
-
-/// `600/min`.
-pub(super) fn rate_words(messages: u64) -> String {
-    if messages == 0 { limit(0) } else { format!("{}/min", grouped(messages)) }
-}
-
-pub(super) fn values(list: &Option<StringList>) -> &[String] {
-    list.as_ref().map_or(&[], |list| &list.values)
-}
-
-/// `:25` for every address of both families, else the bindings themselves.
-pub(super) fn bind_words(bindings: &[String]) -> String {
-    let wildcard = |binding: &String| {
-        let (address, port) = binding.rsplit_once(':')?;
-        matches!(address, "0.0.0.0" | "[::]").then(|| format!(":{port}"))
-    };
-    let mut words: Vec<String> =
-        bindings.iter().map(|binding| wildcard(binding).unwrap_or_else(|| binding.clone())).collect();
-    let mut seen = std::collections::BTreeSet::new();
-    words.retain(|word| seen.insert(word.clone()));
-    or_dash(&words.join(" "))
-}
-
-/// The first ranges and how many more; `any` for all addresses.
-fn range_words(ranges: &[String], count: u64) -> Cell {
-    if ranges.iter().any(|range| is_any(range)) {
-        return "any".into();
-    }
-    let count = usize::try_from(count).unwrap_or(usize::MAX).max(ranges.len());
-    let first = |shown: usize| {
-        let words = ranges.iter().take(shown).map(String::as_str).collect::<Vec<_>>().join(", ");
-        match count.saturating_sub(shown) {
-            0 => or_dash(&words),
-            more => format!("{words} +{}", grouped(more as u64)),
-        }
-    };
-    Cell::with_short(first(2), first(1))
-}
-
-/// Where clients may send: anonymous ones, or those that log in where a login is required.
-fn relay_word(connector: &Connector) -> &str {
-    let authenticated = connector.effective_rights.iter().find(|line| line.starts_with("authenticated:"));
-    let relays = authenticated.is_some_and(|line| line.contains("accept_any_recipient"));
-    if auth_word(connector) == "required" && relays { "external" } else { &connector.relay }
-}
-
-pub(super) fn auth_word(connector: &Connector) -> &'static str {
-    if !offers_login(values(&connector.auth_mechanism)) {
-        return "-";
-    }
-    if connector.relay == "none" { "required" } else { "optional" }
-}
-
-pub(super) fn tls_word(connector: &Connector) -> &'static str {
-    if connector.require_tls == Some(true) {
-        "required"
-    } else if has(values(&connector.auth_mechanism), "tls") {
-        "optional"
-    } else {
-        "off"
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use posthouse_proto::v1::StringList;
+
     use super::*;
 
     fn list_of(values: &[&str]) -> Option<StringList> {

@@ -6,7 +6,7 @@ use posthouse_policy::connector::ShadowPolicy;
 use posthouse_proto::v1::Connector;
 use serde_json::Value;
 
-use super::{auth_word, bind_words, state_word, tls_word, values};
+use super::words::{auth_word, bind_words, rate_words, state_word, tls_word, values};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Format, ago, flattened, is_any, limit, plain, size};
@@ -174,7 +174,7 @@ fn in_words(name: &str, value: &Value) -> String {
         Some(secs) if name.ends_with("_secs") => time(Duration::from_secs(secs)),
         Some(millis) if name.ends_with("_ms") => time(Duration::from_millis(millis)),
         Some(0) if name.starts_with("max_inbound") || name == "max_protocol_errors" => limit(0),
-        Some(messages) if name == "message_rate_limit" => super::rate_words(messages),
+        Some(messages) if name == "message_rate_limit" => rate_words(messages),
         Some(number) => grouped(number),
         None => plain(value),
     }

@@ -9,6 +9,7 @@ use posthouse_policy::connector::RemoteIpRange;
 use super::flags::ConnectorFlags;
 use super::shortcuts::Template;
 use crate::error::{Exit, Failure, code};
+use crate::output::quoted;
 use crate::parse;
 
 /// Tries per question, so that a script with wrong answers ends.
@@ -156,15 +157,6 @@ impl<R: BufRead, W: Write> Wizard<R, W> {
 pub(in crate::commands) fn command(typed: impl Iterator<Item = String>, flags: &[String]) -> String {
     let kept = typed.filter(|word| word != "--wizard").chain(flags.iter().cloned()).map(|word| quoted(&word));
     std::iter::once("posthousectl".to_owned()).chain(kept).collect::<Vec<_>>().join(" ")
-}
-
-/// In quotes where the shell needs them (POSIX Shell 2.2).
-pub(crate) fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@%+".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

@@ -66,12 +66,12 @@ pub(crate) struct IpArgs {
     helo: String,
 }
 
-pub(crate) async fn run(command: ExplainCommand, console: &Console) -> Result<Exit, Failure> {
+pub(crate) async fn run(command: ExplainCommand, tree: &clap::Command, console: &Console) -> Result<Exit, Failure> {
     match command {
         ExplainCommand::Ip(args) => ip(args, console).await,
         ExplainCommand::Code(words) => {
             let wanted = words.join(" ");
-            match words::find(&wanted) {
+            match words::find(&wanted, tree) {
                 Some(explanation) => words::print(&explanation, console),
                 None => explain_code(&wanted, console),
             }

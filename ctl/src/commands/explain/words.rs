@@ -1,9 +1,7 @@
 //! Explains SMTP replies and settings: `explain '550 5.7.54'`, `explain connector.message-rate-limit`.
 
-use clap::CommandFactory;
 use serde_json::json;
 
-use crate::cli::Cli;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output;
@@ -406,14 +404,14 @@ const REPLIES: &[KnownReply] = &[
     ),
 ];
 
-/// Explains a reply or a setting.
-pub(crate) fn find(wanted: &str) -> Option<Explanation> {
-    reply(wanted).or_else(|| setting(wanted))
+/// Explains a reply, or a setting with its help in the command `tree`.
+pub(crate) fn find(wanted: &str, tree: &clap::Command) -> Option<Explanation> {
+    reply(wanted).or_else(|| setting(wanted, tree))
 }
 
 /// Finds a reply by its code and enhanced code, or by the enhanced code alone. Its text chooses among several meanings;
 /// without it, all of them are given.
-fn reply(wanted: &str) -> Option<Explanation> {
+pub(crate) fn reply(wanted: &str) -> Option<Explanation> {
     let is_enhanced =
         |word: &str| word.split('.').count() == 3 && word.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     let (first, rest) = wanted.trim().split_once(' ').unwrap_or_else(|| (wanted.trim(), ""));
@@ -441,11 +439,10 @@ fn reply(wanted: &str) -> Option<Explanation> {
 }
 
 /// `connector.NAME`: the help of its flag, in any spelling of the name.
-fn setting(wanted: &str) -> Option<Explanation> {
+fn setting(wanted: &str, tree: &clap::Command) -> Option<Explanation> {
     let fold = |word: &str| word.replace(['-', '_'], "").to_ascii_lowercase();
     let name = wanted.trim().strip_prefix("connector.")?;
-    let cli = Cli::command();
-    let set = cli.find_subcommand("connector")?.find_subcommand("set")?;
+    let set = tree.find_subcommand("connector")?.find_subcommand("set")?;
     let names = |arg: &clap::Arg| {
         let aliases = arg.get_visible_aliases().unwrap_or_default();
         arg.get_long().into_iter().chain(aliases).any(|long| fold(long) == fold(name))
@@ -475,6 +472,10 @@ pub(crate) fn print(explanation: &Explanation, console: &Console) -> Result<Exit
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    fn find(wanted: &str) -> Option<Explanation> {
+        super::find(wanted, &crate::cli::command())
+    }
 
     #[test]
     fn a_reply_is_known_as_the_device_shows_it() {

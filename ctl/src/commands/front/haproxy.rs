@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use clap::Args;
 use posthouse_proto::v1::Member;
 
-use super::check_word;
+use super::word::check_word;
 use crate::error::{Exit, Failure};
 
 /// Flags of `front render haproxy`.

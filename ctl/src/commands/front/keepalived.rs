@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use posthouse_proto::v1::{Front, Setting};
 
-use super::check_word;
+use super::word::check_word;
 use crate::error::{Exit, Failure, nearest};
 
 /// Flags of `front render keepalived`.

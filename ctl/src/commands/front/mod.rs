@@ -2,6 +2,7 @@
 
 mod haproxy;
 mod keepalived;
+mod word;
 
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use posthouse_proto::v1::{
 };
 use serde_json::json;
 
-use super::cluster::local;
-use super::{Noun, suggest};
+use super::shared::local;
+use super::shared::noun::{Noun, suggest};
 use crate::client::Client;
 use crate::console::{Console, FRONT_SOCKET};
 use crate::error::{Exit, Failure};
@@ -187,16 +188,6 @@ async fn list(console: &Console) -> Result<Exit, Failure> {
         page.print()?;
     }
     Ok(Exit::Done)
-}
-
-/// Refuses a flag whose value would not be one word of a rendered file.
-pub(super) fn check_word(flag: &str, value: &str) -> Result<(), Failure> {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,@%+=~[]*".contains(c);
-    if !value.is_empty() && value.chars().all(is_plain) {
-        return Ok(());
-    }
-    let message = format!("{flag} {value:?} is not valid");
-    Err(Failure::usage(message, "it must be one word in the file", "use letters, digits and -_./: without spaces"))
 }
 
 /// The table of fronts.

@@ -7,7 +7,7 @@ use clap::{Args, ValueEnum};
 use posthouse_proto::v1::{LogLine, ReadLogRequest};
 use serde_json::{Map, Value};
 
-use crate::commands::complete;
+use crate::commands::shared::nodes::complete;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output;

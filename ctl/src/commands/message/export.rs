@@ -12,9 +12,9 @@ use posthouse_proto::v1::{MessageExportRequest, TraceEvent, TracedMessage};
 use posthouse_runtime::csv_cell::without_formula;
 use serde_json::{Map, Value};
 
-use super::TracedFlags;
-use crate::commands::complete;
-use crate::commands::queue::pages::Progress;
+use super::filter::TracedFlags;
+use crate::commands::shared::nodes::complete;
+use crate::commands::shared::paging::Progress;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output;

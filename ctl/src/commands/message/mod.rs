@@ -1,25 +1,28 @@
 //! `message`: message tracking of all nodes.
 
 mod export;
+mod filter;
 mod pages;
 mod resend;
 
 use std::fmt::Write as _;
 
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use posthouse_proto::v1::{
     LetterFilter, ListRefusalsRequest, MessageTraceReply, MessageTraceRequest, TraceEvent, TracedMessage,
 };
 
-use super::queue::{note_arriving, recipients, sender, short_error};
 use super::session::refused;
-use super::{ROWS_MAX, complete};
+use super::shared::messages::{note_arriving, recipients, sender, short_error};
+use super::shared::nodes::complete;
+use super::shared::paging::ROWS_MAX;
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::output::{self, Cell, Format, Rows, Tone, ago, or_dash, short_time, size};
 use crate::parse;
+use filter::TracedFlags;
 
 /// Longer than tracking is kept.
 const EVER_SECS: u64 = 100 * 365 * 24 * 3600;
@@ -67,106 +70,6 @@ pub(crate) struct ShowArgs {
     /// Message id, or the InternalId that the client got
     #[arg(value_name = "ID")]
     id: String,
-}
-
-/// Filters of delivered and queued messages.
-#[derive(Debug, Args)]
-pub(super) struct MessageFlags {
-    /// Client address, range or network
-    #[arg(long, alias = "client", value_name = "RANGE", default_value = "", hide_default_value = true)]
-    client_ip: String,
-    /// Sender address; @corp.example matches the whole domain
-    #[arg(long, alias = "from", value_name = "ADDRESS", default_value = "", hide_default_value = true)]
-    sender: String,
-    /// Recipient address; @corp.example matches the whole domain
-    #[arg(long, aliases = ["to", "rcpt"], value_name = "ADDRESS", default_value = "", hide_default_value = true)]
-    recipient: String,
-    /// Receive connector that accepted the message
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
-    connector: String,
-    /// Submitted with this login
-    #[arg(long, alias = "user", value_name = "USER", default_value = "", hide_default_value = true)]
-    credential: String,
-    /// Message id
-    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
-    id: String,
-    /// Message-ID field, with or without angle brackets
-    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
-    message_id: String,
-    /// SMTP session: the id at the end of each refusal
-    #[arg(long, alias = "session", value_name = "ID", default_value = "", hide_default_value = true)]
-    session_id: String,
-}
-
-impl MessageFlags {
-    /// Whether there is no filter.
-    pub(super) fn is_empty(&self) -> bool {
-        let Self { id, message_id, sender, recipient, client_ip, connector, credential, session_id } = self;
-        [id, message_id, sender, recipient, client_ip, connector, credential, session_id]
-            .into_iter()
-            .all(String::is_empty)
-    }
-
-    /// The filters for a request.
-    pub(super) fn request(self) -> LetterFilter {
-        let Self { id, message_id, sender, recipient, client_ip, connector, credential, session_id } = self;
-        // In an SMTP reply the session's id is in brackets.
-        let session_id = session_id.trim_matches(['[', ']']).to_owned();
-        LetterFilter {
-            id,
-            message_id,
-            sender,
-            recipient,
-            client_ip,
-            connector,
-            credential,
-            session_id,
-            ..LetterFilter::default()
-        }
-    }
-}
-
-/// Filters of message tracking.
-#[derive(Debug, Args)]
-pub(super) struct TracedFlags {
-    #[command(flatten)]
-    messages: MessageFlags,
-    /// Subject contains this text (case-insensitive)
-    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
-    subject: String,
-    /// Delivery status
-    #[arg(long, value_enum)]
-    status: Option<Status>,
-}
-
-/// The delivery status of a message.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Status {
-    /// not tried yet
-    Queued,
-    /// will be tried again
-    Deferred,
-    /// to all recipients
-    Delivered,
-    /// delivered to some, failed for the others
-    Partial,
-    /// for all recipients
-    Failed,
-    /// by an administrator
-    Deleted,
-}
-
-impl TracedFlags {
-    /// Whether there is no filter.
-    pub(super) fn is_empty(&self) -> bool {
-        self.messages.is_empty() && self.subject.is_empty() && self.status.is_none()
-    }
-
-    /// The filters for a request.
-    pub(super) fn request(self) -> LetterFilter {
-        let status = self.status.as_ref().map(parse::word).unwrap_or_default();
-        LetterFilter { subject: self.subject, status, ..self.messages.request() }
-    }
 }
 
 /// Runs `message …`.

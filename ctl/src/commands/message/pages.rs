@@ -10,8 +10,7 @@ use posthouse_proto::v1::{LetterFilter, MessageTraceRequest, TracedMessage};
 use serde::Serialize;
 
 use crate::client::Client;
-use crate::commands::ROWS_MAX;
-use crate::commands::queue::pages::{Progress, add_names};
+use crate::commands::shared::paging::{Progress, ROWS_MAX, add_names};
 use crate::error::Failure;
 use crate::output::short_time;
 use crate::parse::grouped;

@@ -7,15 +7,14 @@ use jiff::Timestamp;
 use posthouse_proto::v1::{MessageResendRequest, QueueChangeReply};
 use serde_json::json;
 
-use super::MessageFlags;
-use crate::commands::queue::messages;
-use crate::commands::queue::pages::Progress;
-use crate::commands::{complete_change, of_which_node};
+use super::filter::MessageFlags;
+use crate::commands::shared::messages::messages;
+use crate::commands::shared::nodes::{complete_change, of_which_node};
+use crate::commands::shared::paging::Progress;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::MessageWriteFlags;
-use crate::output;
-use crate::parse;
+use crate::{output, parse};
 
 /// Options of `message resend`.
 #[derive(Debug, Args)]

@@ -2,24 +2,29 @@
 
 mod move_queue;
 mod remove;
+mod state;
 
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use posthouse_proto::v1::{
-    JoinClusterRequest, Label, ListNodesReply, ListRequest, Member, SessionRequest, SetNodeRequest,
-    SetNodeStateRequest, SetNodeWeightRequest, WriteOptions, WriteReply,
+    JoinClusterRequest, Label, Member, SessionRequest, SetNodeRequest, SetNodeWeightRequest, WriteOptions, WriteReply,
 };
 use tokio::time::Instant;
 
-use super::cluster::{local, upgrade};
-use super::{Noun, complete, status, suggest};
+use super::cluster::upgrade;
+use super::shared::local;
+use super::shared::nodes::complete;
+use super::shared::noun::suggest;
+use super::status;
 use crate::client::Client;
 use crate::console::{Console, NODE_SOCKET};
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Format, or_dash};
 use crate::parse;
+use remove::RemoveArgs;
+use state::{NODE, Wanted, nodes, set_state};
 
 /// `node …`.
 #[derive(Debug, Subcommand)]
@@ -71,32 +76,6 @@ pub(crate) struct AddArgs {
     /// Name of the lost node that this one replaces
     #[arg(long, value_name = "NODE")]
     replaces: Option<String>,
-}
-
-/// Flags of `node remove`.
-#[derive(Debug, Args)]
-#[command(before_help = "Examples:
-  posthousectl node remove n3
-  posthousectl node remove n3 --move-queue
-  posthousectl node remove n3 --force --reason 'its disk is lost'
-
-The node is drained first, and its queue must be empty: with --move-queue another node takes its messages. A removed node
-loses every right at once.")]
-pub(crate) struct RemoveArgs {
-    /// Name of the node
-    #[arg(value_name = "NODE")]
-    pub(super) name: String,
-    /// Remove it although it has messages or does not answer; messages that only it had are lost
-    #[arg(long)]
-    pub(super) force: bool,
-    /// Move its messages to another node, instead of waiting until they are delivered
-    #[arg(long, conflicts_with = "force")]
-    pub(super) move_queue: bool,
-    /// How long to wait for its queue without progress
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse::duration)]
-    pub(super) patience: Duration,
-    #[command(flatten)]
-    pub(super) write: WriteFlags,
 }
 
 /// Flags of `node leave`.
@@ -193,8 +172,6 @@ pub(crate) struct SetArgs {
     write: WriteFlags,
 }
 
-pub(super) const NODE: Noun = Noun { name: "node", missing: "PH-NODE-001", list: "node list" };
-
 pub(crate) async fn run(command: NodeCommand, console: &Console) -> Result<Exit, Failure> {
     match command {
         NodeCommand::List => list(console).await,
@@ -274,10 +251,6 @@ async fn set(args: SetArgs, console: &Console) -> Result<Exit, Failure> {
     }
 }
 
-pub(super) async fn nodes(client: &mut Client) -> Result<ListNodesReply, Failure> {
-    client.read(async |mut admin| admin.list_nodes(ListRequest::default()).await).await
-}
-
 async fn list(console: &Console) -> Result<Exit, Failure> {
     let reply = nodes(&mut console.client().await?).await?;
     console.out.list("node-list", &reply, "nodes", "name", || status::nodes(&reply.nodes))?;
@@ -322,41 +295,6 @@ fn show(console: &Console, member: &Member) -> Result<Exit, Failure> {
     page.facts(&facts);
     page.print()?;
     Ok(Exit::Done)
-}
-
-/// The state that a node is to have.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Wanted {
-    Active,
-    Draining { force: bool, move_queue: bool },
-}
-
-pub(super) async fn set_state(
-    console: &Console,
-    client: &mut Client,
-    node: &str,
-    wanted: Wanted,
-    write: &WriteFlags,
-) -> Result<Exit, Failure> {
-    let (state, schema, done) = match wanted {
-        Wanted::Active => ("active", "node-resume", "resumed"),
-        Wanted::Draining { .. } => ("draining", "node-drain", "draining"),
-    };
-    let request = SetNodeStateRequest {
-        node: node.to_owned(),
-        state: state.to_owned(),
-        force: matches!(wanted, Wanted::Draining { force: true, .. }),
-        options: Some(write.options(false)),
-        move_queue: matches!(wanted, Wanted::Draining { move_queue: true, .. }),
-    };
-    match client.write(async |mut admin| admin.set_node_state(request.clone()).await).await {
-        Ok(reply) => finish(console, client, write, reply, Deed::new(schema, "node", node, done)).await,
-        Err(failure) => {
-            let names =
-                async { Ok(nodes(client).await?.nodes.into_iter().map(|member| member.name).collect::<Vec<_>>()) };
-            Err(suggest(NODE, failure, node, names).await)
-        }
-    }
 }
 
 async fn drain(args: DrainArgs, console: &Console) -> Result<Exit, Failure> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use posthouse_proto::v1::{ClusterStatusReply, Member};
 use tokio::time::Instant;
 
-use super::NODE;
+use super::state::NODE;
 use crate::client::Client;
 use crate::error::{Exit, Failure, code};
 use crate::output;

@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
+use clap::Args;
 use posthouse_proto::v1::RemoveNodeRequest;
 use tokio::time::Instant;
 
 use super::move_queue;
-use super::{NODE, RemoveArgs, Wanted, nodes, set_state};
+use super::state::{NODE, Wanted, nodes, set_state};
 use crate::client::Client;
-use crate::commands::suggest;
+use crate::commands::shared::noun::suggest;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
-use crate::mutation::{Deed, finish};
+use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output;
-use crate::parse::grouped;
+use crate::parse::{self, grouped};
 
 /// Time between two checks of the queue.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -92,4 +93,30 @@ async fn until_empty(client: &mut Client, name: &str, patience: Duration) -> Res
         }
         tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// Flags of `node remove`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl node remove n3
+  posthousectl node remove n3 --move-queue
+  posthousectl node remove n3 --force --reason 'its disk is lost'
+
+The node is drained first, and its queue must be empty: with --move-queue another node takes its messages. A removed node
+loses every right at once.")]
+pub(crate) struct RemoveArgs {
+    /// Name of the node
+    #[arg(value_name = "NODE")]
+    pub(super) name: String,
+    /// Remove it although it has messages or does not answer; messages that only it had are lost
+    #[arg(long)]
+    pub(super) force: bool,
+    /// Move its messages to another node, instead of waiting until they are delivered
+    #[arg(long, conflicts_with = "force")]
+    pub(super) move_queue: bool,
+    /// How long to wait for its queue without progress
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse::duration)]
+    pub(super) patience: Duration,
+    #[command(flatten)]
+    pub(super) write: WriteFlags,
 }

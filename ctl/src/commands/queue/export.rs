@@ -12,11 +12,13 @@ use tempfile::NamedTempFile;
 use tokio::time::timeout;
 use tonic::Streaming;
 
+use super::filter::{FilterFlags, which_messages};
 use super::named::{all_are_there, are_all};
 use super::pages::{self, Messages};
-use super::{FilterFlags, reads_first, which_messages};
 use crate::client::Client;
-use crate::commands::{ROWS_MAX, complete};
+use crate::commands::shared::messages::reads_first;
+use crate::commands::shared::nodes::complete;
+use crate::commands::shared::paging::{self, ROWS_MAX};
 use crate::console::Console;
 use crate::error::{Exit, Failure, code, deepest_cause};
 use crate::output;
@@ -119,7 +121,7 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
         let more = if dry_run { "" } else { "; repeat the command for them" };
         output::note(&format!("there may be more messages{more}"));
     }
-    pages::add_names(&mut sum.arriving, messages.arriving);
+    paging::add_names(&mut sum.arriving, messages.arriving);
     sum.unreachable.extend(messages.unreachable);
     sum.unreachable.sort_unstable();
     sum.unreachable.dedup();
@@ -208,7 +210,7 @@ async fn take_moved(
     for some in gone.chunks(ROWS_MAX as usize) {
         let request = QueueRequest { ids: some.to_vec(), limit: ROWS_MAX, ..QueueRequest::default() };
         let reply = client.read(async |mut admin| admin.queue_list(request.clone()).await).await?;
-        pages::add_names(&mut sum.arriving, reply.arriving);
+        paging::add_names(&mut sum.arriving, reply.arriving);
         sum.unreachable.extend(reply.unreachable);
         sum.gone.extend(some.iter().filter(|id| reply.messages.iter().all(|one| one.id != **id)).cloned());
         for message in reply.messages {

@@ -1,6 +1,7 @@
 //! `queue`: the message queues of all nodes.
 
 mod export;
+mod filter;
 mod named;
 pub(super) mod pages;
 mod quarantine;
@@ -11,19 +12,22 @@ use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use clap::builder::NonEmptyStringValueParser;
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use posthouse_proto::v1::{QueueChangeReply, QueueListReply, QueueRequest, QueueSummaryReply, QueuedMessage};
 use serde_json::json;
 
-use super::{complete, complete_change, of_which_node};
+use super::shared::messages::{messages, note_arriving, reads_first, recipients, sender, short_error};
+use super::shared::nodes::{complete, complete_change, of_which_node};
+use super::shared::paging::{self, Progress};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::MessageWriteFlags;
 use crate::output::{self, Cell, Format, Rows, Tone, ago, due, or_dash, size};
-use crate::parse::{self, age, grouped};
+use crate::parse::{age, grouped};
+use filter::{FilterFlags, which_messages};
 use named::{all_are_there, are_all};
-use pages::{Messages, Progress};
+use pages::Messages;
 
 /// A node that makes no progress for this long is treated as unreachable, because it cannot read its disk.
 const STANDSTILL: Duration = Duration::from_secs(60);
@@ -108,79 +112,6 @@ pub(crate) enum QueueCommand {
     Quarantine(quarantine::QuarantineCommand),
 }
 
-/// The delivery state of a queued message.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum State {
-    /// due to be sent now
-    Ready,
-    /// waiting for its next attempt
-    Retry,
-    /// being sent
-    Active,
-    /// until released
-    Held,
-}
-
-/// Filters that are known when a message is accepted.
-#[derive(Debug, Default, Args)]
-pub(super) struct OriginFlags {
-    /// Recipient domain
-    #[arg(long, value_name = "DOMAIN", default_value = "", hide_default_value = true)]
-    domain: String,
-    /// Sender address; @corp.example matches the whole domain
-    #[arg(long, alias = "from", value_name = "ADDRESS", default_value = "", hide_default_value = true)]
-    sender: String,
-    /// Client address, range or network
-    #[arg(long, alias = "client", value_name = "RANGE", default_value = "", hide_default_value = true)]
-    client_ip: String,
-    /// Receive connector that accepted the message
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
-    connector: String,
-    /// Submitted with this login
-    #[arg(long, alias = "user", value_name = "USER", default_value = "", hide_default_value = true)]
-    credential: String,
-}
-
-impl OriginFlags {
-    pub(super) fn is_empty(&self) -> bool {
-        let Self { domain, sender, connector, client_ip, credential } = self;
-        [domain, sender, connector, client_ip, credential].into_iter().all(String::is_empty)
-    }
-
-    pub(super) fn request(self) -> QueueRequest {
-        let Self { domain, sender, connector, client_ip, credential } = self;
-        QueueRequest { domain, sender, connector, client_ip, credential, ..QueueRequest::default() }
-    }
-}
-
-/// Filters of queued messages.
-#[derive(Debug, Default, Args)]
-pub(crate) struct FilterFlags {
-    #[command(flatten)]
-    origin: OriginFlags,
-    /// Recipient address; @corp.example matches the whole domain
-    #[arg(long, alias = "rcpt", value_name = "ADDRESS", default_value = "", hide_default_value = true)]
-    recipient: String,
-    /// Last error contains this text (case-insensitive)
-    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
-    error: String,
-    /// State in the queue
-    #[arg(long, value_enum)]
-    state: Option<State>,
-    /// Accepted more than this time ago
-    #[arg(long, alias = "older", value_name = "TIME", value_parser = parse::duration)]
-    older_than: Option<Duration>,
-    /// Accepted less than this time ago
-    #[arg(long, alias = "younger", value_name = "TIME", value_parser = parse::duration)]
-    younger_than: Option<Duration>,
-    /// Message id; repeat it for several
-    #[arg(long, value_name = "ID", value_delimiter = ',')]
-    id: Vec<String>,
-    /// Only messages of this node
-    #[arg(long, value_name = "NODE", default_value = "", hide_default_value = true)]
-    on_node: String,
-}
-
 /// Options of `queue summary`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
@@ -242,31 +173,6 @@ pub(crate) struct RedirectArgs {
     change: ChangeArgs,
 }
 
-impl FilterFlags {
-    pub(super) fn is_empty(&self) -> bool {
-        let texts = [&self.recipient, &self.error, &self.on_node];
-        let ages = [self.older_than, self.younger_than];
-        self.id.is_empty()
-            && self.origin.is_empty()
-            && self.state.is_none()
-            && ages.iter().all(Option::is_none)
-            && texts.iter().all(|text| text.is_empty())
-    }
-
-    pub(super) fn request(self) -> QueueRequest {
-        QueueRequest {
-            ids: self.id,
-            recipient: self.recipient,
-            state: self.state.as_ref().map(parse::word).unwrap_or_default(),
-            node: self.on_node,
-            older_than_secs: self.older_than.map(|age| age.as_secs()),
-            younger_than_secs: self.younger_than.map(|age| age.as_secs()),
-            error: self.error,
-            ..self.origin.request()
-        }
-    }
-}
-
 /// Runs `queue …`.
 ///
 /// # Errors
@@ -301,21 +207,6 @@ async fn summary(args: SummaryArgs, console: &Console) -> Result<Exit, Failure> 
     }
     note_arriving(&reply.arriving);
     complete(&reply.unreachable, &reads_first("its messages are not counted"))
-}
-
-/// What is missing because a node did not answer, and a common reason for it.
-pub(super) fn reads_first(what: &str) -> String {
-    format!("{what} (a node that has just started reads its queue first)")
-}
-
-/// Says whose messages may be missing because no queue has them at the moment.
-pub(super) fn note_arriving(from: &[String]) {
-    if !from.is_empty() {
-        let from = from.join(", ");
-        output::note(&format!(
-            "messages of {from} may be missing: another node is taking them over (posthousectl status)"
-        ));
-    }
 }
 
 fn describe(reply: &QueueSummaryReply, headers: bool) -> String {
@@ -389,15 +280,6 @@ fn note_others(reply: &QueueListReply, format: Format) {
     }
 }
 
-/// The first recipient and how many more.
-pub(super) fn recipients(list: &[String]) -> String {
-    match list {
-        [] => "-".to_owned(),
-        [one] => one.clone(),
-        [first, rest @ ..] => format!("{first} +{}", rest.len()),
-    }
-}
-
 fn row(message: &QueuedMessage) -> [Cell; 12] {
     let next = match message.state.as_str() {
         "held" => Cell::toned(Tone::Warning, "held"),
@@ -421,46 +303,6 @@ fn row(message: &QueuedMessage) -> [Cell; 12] {
     ]
 }
 
-/// A reverse-path; reports have the null one.
-pub(super) fn sender(address: &str) -> &str {
-    if address.is_empty() { "<>" } else { address }
-}
-
-/// The reason in an error of a next hop: `connection refused`, or its reply.
-pub(super) fn short_error(reply: &str) -> String {
-    hop_and_reason(reply).1
-}
-
-/// An error with its next hop: `mx1.partner.example:25: connection refused`.
-pub(super) fn hop_error(reply: &str) -> String {
-    match hop_and_reason(reply) {
-        ("", reason) => reason,
-        (hop, reason) => format!("{hop}: {reason}"),
-    }
-}
-
-/// Nodes write `451 4.4.1 no next hop of route R took the message: HOP said REPLY; HOP said REPLY`, and for a failed
-/// connection, which has no reply, `451 4.4.1 connection failed: Connection refused (os error 111)`.
-fn hop_and_reason(reply: &str) -> (&str, String) {
-    // Nodes of 0.1.0 write "letter".
-    let tried = [" took the message: ", " took the letter: "].iter().find_map(|words| reply.split_once(words));
-    let (hop, reply) = match tried.and_then(|(_, tried)| tried.split_once(" said ")) {
-        Some((hop, replies)) => {
-            let others = replies.split_once("; ").filter(|(_, others)| others.contains(" said "));
-            (hop, others.map_or(replies, |(first, _)| first))
-        }
-        None => ("", reply),
-    };
-    let Some((_, cause)) = reply.split_once("4.4.1 connection ") else { return (hop, reply.to_owned()) };
-    let cause = cause.trim_start_matches("failed: ");
-    (hop, cause.split(" (os error").next().unwrap_or(cause).to_lowercase())
-}
-
-/// `1 message`, `1,204 messages`.
-pub(super) fn messages(count: u64) -> String {
-    if count == 1 { "1 message".to_owned() } else { format!("{} messages", grouped(count)) }
-}
-
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verb {
     Retry,
@@ -469,15 +311,6 @@ enum Verb {
     Release,
     Bounce,
     Redirect,
-}
-
-/// The error when neither a filter nor `--all` was given.
-pub(super) fn which_messages() -> Failure {
-    Failure::usage(
-        "no filter was given",
-        "without one, this would be every message of the cluster",
-        "add a filter such as --id, --domain, --sender or --recipient, or add --all",
-    )
 }
 
 async fn change(args: ChangeArgs, console: &Console, verb: Verb) -> Result<Exit, Failure> {
@@ -524,7 +357,7 @@ async fn change_to(args: ChangeArgs, to: String, console: &Console, verb: Verb) 
         sum.changed += reply.changed;
         sum.left += reply.left;
         sum.ids.extend(reply.ids);
-        pages::add_names(&mut sum.arriving, reply.arriving);
+        paging::add_names(&mut sum.arriving, reply.arriving);
         sum.unreachable.extend(reply.unreachable);
         sum.errors.extend(reply.errors);
         if reply.more.is_empty() {
@@ -611,34 +444,6 @@ fn print_change(console: &Console, verb: Verb, reply: &QueueChangeReply) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn each_option_is_a_filter() {
-        assert!(FilterFlags::default().is_empty());
-        assert!(!FilterFlags { on_node: "n1".into(), ..FilterFlags::default() }.is_empty());
-        assert!(!FilterFlags { state: Some(State::Retry), ..FilterFlags::default() }.is_empty());
-        assert!(!FilterFlags { older_than: Some(Duration::ZERO), ..FilterFlags::default() }.is_empty());
-        let origin = OriginFlags { client_ip: "10.0.0.0/8".into(), ..OriginFlags::default() };
-        assert!(!FilterFlags { origin, ..FilterFlags::default() }.is_empty());
-    }
-
-    #[test]
-    fn connection_errors_are_short() {
-        for (reply, short) in [
-            ("451 4.4.1 connection failed: Connection refused (os error 111)", "connection refused"),
-            ("451 4.4.1 connection timed out", "timed out"),
-            ("451 4.7.1 greylisted", "451 4.7.1 greylisted"),
-            ("", ""),
-        ] {
-            assert_eq!(short_error(reply), short);
-        }
-        let tried = "451 4.4.1 no next hop of route default took the message: a:25 said 451 4.4.1 connection failed: \
-                     Connection refused (os error 111); b:25 said 451 4.7.1 later";
-        assert_eq!(
-            (short_error(tried), hop_error(tried)),
-            ("connection refused".into(), "a:25: connection refused".into())
-        );
-    }
 
     #[test]
     fn the_largest_domains_come_first() {

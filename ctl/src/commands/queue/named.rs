@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use posthouse_proto::v1::QueueRequest;
 
-use super::reads_first;
 use crate::client::Client;
-use crate::commands::{ROWS_MAX, complete};
+use crate::commands::shared::messages::reads_first;
+use crate::commands::shared::nodes::complete;
+use crate::commands::shared::paging::ROWS_MAX;
 use crate::error::{Exit, Failure, code};
 
 /// Whether `count` messages are all that were `named`. A message is on one node, so then no other node matters.

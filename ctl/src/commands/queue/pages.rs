@@ -10,39 +10,14 @@ use posthouse_proto::v1::{
 };
 
 use crate::client::Client;
-use crate::commands::ROWS_MAX;
+use crate::commands::shared::paging::{Progress, ROWS_MAX, add_names};
 use crate::error::Failure;
-use crate::output;
 use crate::parse::grouped;
 
-/// Between two progress reports.
-const PROGRESS: Duration = Duration::from_secs(2);
 /// How long a list waits for the number of messages that it does not show.
 const COUNTS_FOR: Duration = Duration::from_secs(2);
 /// Rows of a shape; the others are summed up in one row.
 const SHAPE_ROWS_MAX: usize = 1000;
-
-/// Reports the progress of long work.
-pub(in crate::commands) struct Progress(Instant);
-
-impl Progress {
-    pub(in crate::commands) fn new() -> Self {
-        Self(Instant::now())
-    }
-
-    /// Prints the number of messages that are done.
-    pub(in crate::commands) fn say(&mut self, messages: u64) {
-        self.say_that(|| format!("{} messages so far", grouped(messages)));
-    }
-
-    /// Prints `words`, unless the last report was a moment ago.
-    pub(in crate::commands) fn say_that(&mut self, words: impl FnOnce() -> String) {
-        if self.0.elapsed() >= PROGRESS {
-            self.0 = Instant::now();
-            output::note(&words());
-        }
-    }
-}
 
 /// Counts messages over all nodes. If `patience` ends first, `more` has the nodes that are not done.
 pub(in crate::commands) async fn summary(
@@ -74,15 +49,6 @@ pub(in crate::commands) async fn summary(
 fn add(sums: &mut HashMap<String, u64>, more: HashMap<String, u64>) {
     for (key, count) in more {
         *sums.entry(key).or_default() += count;
-    }
-}
-
-/// Adds those that are not there yet.
-pub(in crate::commands) fn add_names(names: &mut Vec<String>, more: Vec<String>) {
-    for name in more {
-        if !names.contains(&name) {
-            names.push(name);
-        }
     }
 }
 

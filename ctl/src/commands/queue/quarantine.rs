@@ -5,8 +5,8 @@ use posthouse_proto::v1::{QuarantineReply, QuarantineRequest};
 use serde_json::json;
 
 use super::named::canonical;
-use super::{recipients, sender};
-use crate::commands::{complete, complete_change};
+use crate::commands::shared::messages::{recipients, sender};
+use crate::commands::shared::nodes::{complete, complete_change};
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::MessageWriteFlags;

@@ -5,9 +5,9 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use posthouse_proto::v1::{AddQueueRuleRequest, ListQueueRulesReply, ListRequest, NameRequest, QueueRequest};
 
-use super::OriginFlags;
+use super::filter::OriginFlags;
 use super::pages;
-use crate::commands::complete;
+use crate::commands::shared::nodes::complete;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};

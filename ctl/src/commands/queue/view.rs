@@ -4,12 +4,13 @@ use clap::{Args, ValueEnum};
 use posthouse_proto::v1::{QueueShapeReply, QueueShowReply, QueueShowRequest, QueuedMessage, Redirection};
 
 use super::export::beginning;
+use super::filter::FilterFlags;
 use super::named::why_missing;
 use super::pages;
-use super::{FilterFlags, hop_error, note_arriving, reads_first, sender, short_error};
 use crate::client::Client;
-use crate::commands::complete;
 use crate::commands::message::{self, story};
+use crate::commands::shared::messages::{hop_error, note_arriving, reads_first, sender, short_error};
+use crate::commands::shared::nodes::complete;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::output::{self, Rows, due, or_dash, short_time};

@@ -9,9 +9,9 @@ use posthouse_policy::route::OAUTH_SECRET_BYTES_MAX;
 use posthouse_proto::v1::Route;
 use posthouse_runtime::text_file::{self, Foreign};
 
-use crate::commands::credential;
 use crate::error::Failure;
 use crate::parse::{self, Expiry};
+use crate::secret_files::password_file;
 
 /// How to log in.
 #[derive(Debug, Args)]
@@ -68,14 +68,14 @@ impl LoginFlags {
             read.map(Some).map_err(|error| unreadable(&format!("{} cannot be read", path.display()), &error))
         };
         if self.auth_password_stdin {
-            let read = credential::password_of_stdin().map(Some);
+            let read = password_file::password_of_stdin().map(Some);
             let password =
                 read.map_err(|error| unreadable("the password cannot be read from standard input", &error))?;
             return Ok(Secrets { password, oauth: None });
         }
         let password = match &self.auth_password_file {
             None => None,
-            Some(path) => in_file(path, credential::password_in(path))?,
+            Some(path) => in_file(path, password_file::password_in(path))?,
         };
         let oauth = match &self.oauth_secret_file {
             None => None,

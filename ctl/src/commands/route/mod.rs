@@ -1,6 +1,7 @@
 //! `route`: send connectors, which decide where messages go.
 
 pub(crate) mod login;
+pub(crate) mod lookup;
 mod preset;
 mod refused;
 
@@ -10,19 +11,20 @@ use std::time::Duration;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueEnum};
 use posthouse_proto::v1::{
-    ListRequest, ListRoutesReply, NameRequest, PutRouteRequest, Route, StringList, TestRouteReply, TestRouteRequest,
+    ListRoutesReply, NameRequest, PutRouteRequest, Route, StringList, TestRouteReply, TestRouteRequest,
 };
 
-use super::queue::recipients;
-use super::tls::pem_file;
-use super::{Noun, suggest};
+use super::shared::messages::recipients;
+use super::shared::noun::suggest;
 use crate::client::Client;
 use crate::console::Console;
-use crate::error::{Exit, Failure, code};
+use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Cell, Rows, Tone, or_dash};
 use crate::parse;
+use crate::secret_files::pem_file;
 use login::{LoginFlags, Secrets};
+use lookup::{ROUTE, named, names, routes};
 use preset::PresetFlags;
 use refused::{ForgetArgs, RefusedArgs};
 
@@ -264,8 +266,6 @@ pub(crate) struct TestArgs {
     connect: bool,
 }
 
-pub(super) const ROUTE: Noun = Noun { name: "route", missing: code::ROUTE_NOT_FOUND, list: "route list" };
-
 pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
     match command {
@@ -307,14 +307,6 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
         RouteCommand::Test(args) => test(console, &mut client, args).await,
         RouteCommand::Refused(args) => refused::list(console, &mut client, args).await,
         RouteCommand::Forget(args) => refused::forget(console, &mut client, args).await,
-    }
-}
-
-/// The default name of a route for this address space. A name stays as it is.
-pub(super) fn named(pattern: &str) -> String {
-    match pattern.trim() {
-        "*" => "default".to_owned(),
-        other => other.trim_start_matches("*.").to_owned(),
     }
 }
 
@@ -421,14 +413,6 @@ fn describe(reply: &TestRouteReply, headers: bool) -> String {
         text.push_str(&format!("\n{}", rows.render(headers, "")));
     }
     text
-}
-
-async fn routes(client: &mut Client) -> Result<ListRoutesReply, Failure> {
-    client.read(async |mut admin| admin.list_routes(ListRequest::default()).await).await
-}
-
-pub(super) async fn names(client: &mut Client) -> Result<Vec<String>, Failure> {
-    Ok(routes(client).await?.routes.into_iter().map(|route| route.name).collect())
 }
 
 fn list(console: &Console, reply: &ListRoutesReply) -> Result<Exit, Failure> {

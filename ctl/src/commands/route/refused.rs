@@ -5,10 +5,10 @@ use clap::Args;
 use posthouse_proto::v1::{ForgetLearnedRefusalsRequest, LearnedRefusal, ListLearnedRefusalsRequest};
 use serde_json::json;
 
-use super::{ROUTE, named, names};
+use super::lookup::{ROUTE, named, names};
 use crate::client::Client;
-use crate::commands::complete;
-use crate::commands::suggest;
+use crate::commands::shared::nodes::complete;
+use crate::commands::shared::noun::suggest;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Format, Rows, due, size};

@@ -6,7 +6,8 @@ use clap::{Args, Subcommand};
 use posthouse_proto::v1::{SessionRequest, SmtpSession, WriteOptions};
 use serde_json::json;
 
-use super::{complete, note_more};
+use super::shared::nodes::complete;
+use super::shared::paging::note_more;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Format, Out, Rows, or_dash};

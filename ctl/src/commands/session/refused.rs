@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use posthouse_proto::v1::{ListRefusalsReply, ListRefusalsRequest, Refusal};
 
 use crate::client::Client;
-use crate::commands::complete;
 use crate::commands::explain::words;
+use crate::commands::shared::nodes::complete;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Rows, ago, or_dash};
@@ -85,7 +85,7 @@ pub(in crate::commands) fn print(reply: &ListRefusalsReply, console: &Console) -
     if !console.out.format.is_json() {
         let replies: BTreeSet<&str> = reply.refusals.iter().map(|refusal| refusal.reply.as_str()).collect();
         for text in replies.into_iter().filter(|text| !text.is_empty()).take(EXPLAINED_MAX) {
-            if let Some(explanation) = words::find(text) {
+            if let Some(explanation) = words::reply(text) {
                 output::note(&format!("\n{text}\n{}", explanation.text()));
             }
         }

@@ -1,8 +1,6 @@
 //! `tls`: certificates of the cluster, the CAs of client certificates, and TLS checks.
 
 mod check;
-pub(crate) mod pem_file;
-mod pfx_file;
 mod rotate;
 
 use std::path::PathBuf;
@@ -16,7 +14,7 @@ use posthouse_proto::v1::{
 };
 use serde_json::json;
 
-use super::{Noun, suggest};
+use super::shared::noun::{Noun, suggest};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
@@ -189,7 +187,7 @@ pub(crate) async fn run(command: TlsCommand, console: &Console) -> Result<Exit, 
             }
         }
         TlsCommand::ClientCa(ClientCaCommand::Set(args)) => {
-            let pem = pem_file::certificates(&args.cert)?;
+            let pem = crate::secret_files::pem_file::certificates(&args.cert)?;
             return put_client_ca(console, pem, &args.write, "replaced").await;
         }
         TlsCommand::ClientCa(ClientCaCommand::Clear { write }) => {
@@ -212,12 +210,22 @@ async fn names(client: &mut Client) -> Result<Vec<String>, Failure> {
 /// The chain and the private key of the files, as PEM.
 fn chain_and_key(args: &ImportArgs) -> Result<(String, String), Failure> {
     let ImportArgs { cert, key, password_file, .. } = args;
-    let bytes = pem_file::read(cert)?;
+    let bytes = crate::secret_files::pem_file::read(cert)?;
     match key.as_ref().filter(|key| *key != cert) {
-        None if pem_file::is_pkcs12(&bytes) => pfx_file::unpack(cert, &bytes, password_file.as_deref()),
-        Some(_) if pem_file::is_pkcs12(&bytes) => Err(pem_file::has_own_key(cert)),
-        Some(key) => Ok((pem_file::certificates_in(cert, &bytes)?, pem_file::private_key(key)?)),
-        None => Ok((pem_file::certificates_in(cert, &bytes)?, pem_file::private_key_in(cert, &bytes)?)),
+        None if crate::secret_files::pem_file::is_pkcs12(&bytes) => {
+            crate::secret_files::pfx_file::unpack(cert, &bytes, password_file.as_deref())
+        }
+        Some(_) if crate::secret_files::pem_file::is_pkcs12(&bytes) => {
+            Err(crate::secret_files::pem_file::has_own_key(cert))
+        }
+        Some(key) => Ok((
+            crate::secret_files::pem_file::certificates_in(cert, &bytes)?,
+            crate::secret_files::pem_file::private_key(key)?,
+        )),
+        None => Ok((
+            crate::secret_files::pem_file::certificates_in(cert, &bytes)?,
+            crate::secret_files::pem_file::private_key_in(cert, &bytes)?,
+        )),
     }
 }
 

@@ -9,13 +9,15 @@ use std::path::PathBuf;
 use posthouse_policy::connector::{Binding, PermissionGroup, RangeError, RemoteIpRange, Right};
 use serde_json::json;
 
-use super::super::config_files::imported::{Keys, connector_keys};
 use super::findings::Findings;
-use super::records::{self, CONNECTORS, Content, Record, is_list_separator};
-use super::servers::{ANONYMOUS_RELAY, DEFAULT, Relay, Version, ports};
-use super::{Found, slug};
-use crate::commands::connector::wizard::quoted;
+use super::found::{Found, slug};
+use super::record::{self, CONNECTORS, Record, is_list_separator};
+use super::records::{self, Content};
+use super::servers::DEFAULT;
+use super::versions::{ANONYMOUS_RELAY, Relay, Version, ports};
+use crate::config_files::imported::{Keys, connector_keys};
 use crate::error::{Failure, code};
+use crate::output::quoted;
 use rights::{Grants, Rights, anonymous_rights, server_and_name};
 use sending::{domains, routes};
 
@@ -108,12 +110,7 @@ pub(super) fn read(files: &[PathBuf], findings: &mut Findings) -> Result<Found, 
     for file in files {
         let Content::Records(found) = records::read(file)? else {
             let place = file.display().to_string();
-            return Err(records::wrong(
-                &place,
-                "this is no export of PowerShell",
-                "it is another XML file",
-                CONNECTORS,
-            ));
+            return Err(record::wrong(&place, "this is no export of PowerShell", "it is another XML file", CONNECTORS));
         };
         for record in found {
             if record.has("ExtendedRights") {
@@ -131,12 +128,7 @@ pub(super) fn read(files: &[PathBuf], findings: &mut Findings) -> Result<Found, 
     }
     if connectors.is_empty() {
         let place = files.first().map(|file| file.display().to_string()).unwrap_or_default();
-        return Err(records::wrong(
-            &place,
-            "there is no receive connector",
-            "the files have other objects",
-            CONNECTORS,
-        ));
+        return Err(record::wrong(&place, "there is no receive connector", "the files have other objects", CONNECTORS));
     }
     let mut found = Found { objects: domains(&accepted, findings)?, ..Found::default() };
     let mut later = Vec::new();

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use posthouse_policy::connector::{PermissionGroup, Right};
 
-use crate::commands::connector::wizard::quoted;
 use crate::error::Failure;
 use crate::import::findings::Findings;
-use crate::import::records::{Record, is_list_separator};
+use crate::import::record::{Record, is_list_separator};
+use crate::output::quoted;
 
 /// The anonymous logon, by its number and in English and German, without the authority before it.
 const ANONYMOUS: [&str; 3] = ["s-1-5-7", "anonymous logon", "anonymous-anmeldung"];

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::config_files::imported::{Imported, Keys};
 use crate::error::{Failure, code};
 use crate::import::findings::Findings;
-use crate::import::records::{Record, SEND_CONNECTORS, is_list_separator};
+use crate::import::record::{Record, SEND_CONNECTORS, is_list_separator};
 use crate::import::sending::{Routes, smart_host};
 
 /// Parameters of send connectors that are not carried over, with the values at which they do nothing.

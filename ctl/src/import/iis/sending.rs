@@ -2,13 +2,13 @@
 
 use serde_json::json;
 
-use super::VirtualServer;
-use crate::commands::connector::wizard::quoted;
+use super::server::VirtualServer;
 use crate::config_files::imported::Keys;
 use crate::error::{Failure, code};
 use crate::import::findings::Findings;
-use crate::import::records::wrong;
+use crate::import::record::wrong;
 use crate::import::sending::{Routes, smart_host};
+use crate::output::quoted;
 
 /// The bit of `RouteAction` for "TLS encryption" under Outbound Security.
 const ROUTE_ACTION_TLS: u64 = 4;

@@ -3,10 +3,10 @@
 
 use posthouse_policy::connector::RemoteIpRange;
 
-use super::VirtualServer;
 use super::relay_list::RelayList;
+use super::server::VirtualServer;
 use crate::error::Failure;
-use crate::import::records::Record;
+use crate::import::record::Record;
 
 /// The values that are used, beside `ServerBindings`.
 const VALUES: &[&str] = &[

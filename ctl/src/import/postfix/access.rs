@@ -10,7 +10,7 @@ use super::file::{Parameters, Table};
 use super::networks::{EVERYONE, Membership, cidr_key, indexed_key, is_cidr, my_networks};
 use crate::error::Failure;
 use crate::import::findings::Findings;
-use crate::import::records::wrong;
+use crate::import::record::wrong;
 
 /// Lists that every client has to pass. What they permit is still subject to [`RELAYING`].
 pub(super) const PASSED: [&str; 5] = [

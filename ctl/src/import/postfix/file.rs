@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use crate::error::Failure;
-use crate::import::records::{text_of, wrong};
+use crate::import::record::wrong;
+use crate::import::records::text_of;
 
 /// Parameters in parameters.
 const DEPTH_MAX: usize = 10;

@@ -8,7 +8,7 @@ use posthouse_policy::connector::RemoteIpRange;
 use super::file::{Entry, Parameters, Table, words};
 use crate::error::Failure;
 use crate::import::findings::Findings;
-use crate::import::records::wrong;
+use crate::import::record::wrong;
 
 pub(in crate::import) const EVERYONE: [RemoteIpRange; 2] = [RemoteIpRange::all_v4(), RemoteIpRange::all_v6()];
 const WITHOUT_EFFECT: &str = "Postfix never looks for it in such a table, so it has had no effect";

@@ -4,6 +4,7 @@
 mod iis_settings;
 mod postfix_rules;
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
@@ -11,10 +12,13 @@ use posthouse_policy::connector::Relation;
 use proptest::prelude::*;
 use serde_json::json;
 
+use super::found::{Found, slug};
 use super::iis::relay_list::{RelayList, parse};
 use super::postfix::access::{Outcome, networks};
 use super::postfix::file::Parameters;
-use super::records::{Content, Record, is_list_separator};
+use super::record::{Record, is_list_separator};
+use super::records::Content;
+use super::versions::Version;
 use super::*;
 use crate::output::Format;
 

@@ -6,10 +6,10 @@ use posthouse_proto::v1::UsageScope;
 use crate::console::Console;
 use crate::output;
 
-pub(super) use crate::output::ago as seen;
+pub(in crate::commands) use crate::output::ago as seen;
 
 /// Names the nodes that did not answer, because their records are missing from the answer.
-pub(super) fn note_missing(console: &Console, scope: Option<&UsageScope>) {
+pub(in crate::commands) fn note_missing(console: &Console, scope: Option<&UsageScope>) {
     let missing = scope.map(|scope| scope.unreachable.join(", ")).unwrap_or_default();
     if !missing.is_empty() && !console.out.format.is_json() {
         output::note(&format!("! {missing} did not answer: the last use may be later"));
@@ -17,7 +17,7 @@ pub(super) fn note_missing(console: &Console, scope: Option<&UsageScope>) {
 }
 
 /// Whether something was last seen at or after `since`.
-pub(super) fn was_seen_since(last_seen: &str, since: Option<Timestamp>) -> bool {
+pub(in crate::commands) fn was_seen_since(last_seen: &str, since: Option<Timestamp>) -> bool {
     match since {
         None => !last_seen.is_empty(),
         Some(since) => last_seen.parse::<Timestamp>().is_ok_and(|last| last >= since),
@@ -25,7 +25,7 @@ pub(super) fn was_seen_since(last_seen: &str, since: Option<Timestamp>) -> bool 
 }
 
 /// The time `ago` before now, by the clock of the node that answered.
-pub(super) fn before(scope: Option<&UsageScope>, ago: std::time::Duration) -> Option<Timestamp> {
+pub(in crate::commands) fn before(scope: Option<&UsageScope>, ago: std::time::Duration) -> Option<Timestamp> {
     let now: Timestamp = scope?.answered_at.parse().ok()?;
     now.checked_sub(ago).ok()
 }

@@ -9,8 +9,8 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::commands::connector::wizard::quoted;
 use crate::error::{Exit, Failure, code};
+use crate::output::quoted;
 
 /// The cluster has the same limit.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
@@ -45,7 +45,7 @@ pub(crate) fn certificates(path: &Path) -> Result<String, Failure> {
 }
 
 /// As [`certificates`], for a file that was read. It may be a pipe, which cannot be read twice.
-pub(super) fn certificates_in(path: &Path, bytes: &[u8]) -> Result<String, Failure> {
+pub(crate) fn certificates_in(path: &Path, bytes: &[u8]) -> Result<String, Failure> {
     let blocks = blocks(path, bytes)?;
     let mut pem = String::new();
     for Block { label, line, text } in &blocks {
@@ -99,7 +99,7 @@ pub(crate) fn private_key(path: &Path) -> Result<String, Failure> {
 }
 
 /// As [`private_key`], for a file that was read.
-pub(in crate::commands) fn private_key_in(path: &Path, bytes: &[u8]) -> Result<String, Failure> {
+pub(crate) fn private_key_in(path: &Path, bytes: &[u8]) -> Result<String, Failure> {
     let blocks = blocks(path, bytes)?;
     let mut keys = blocks.iter().filter(|block| block.label.ends_with("PRIVATE KEY"));
     let Some(key) = keys.next() else {
@@ -126,12 +126,12 @@ pub(in crate::commands) fn private_key_in(path: &Path, bytes: &[u8]) -> Result<S
 }
 
 /// Whether these are the octets of a PKCS#12 file (`.pfx`, `.p12`).
-pub(super) fn is_pkcs12(bytes: &[u8]) -> bool {
+pub(crate) fn is_pkcs12(bytes: &[u8]) -> bool {
     binary(bytes) == Some(Binary::Pkcs12)
 }
 
 /// The error for a PKCS#12 file beside another file with a key.
-pub(super) fn has_own_key(path: &Path) -> Failure {
+pub(crate) fn has_own_key(path: &Path) -> Failure {
     let fix =
         format!("leave out --key, or take only the certificate: {}", converted(path, "pkcs12 -nokeys -in", "-out"));
     refused(path, "it is a PKCS#12 file (.pfx, .p12), which has its own private key", fix)
@@ -141,7 +141,7 @@ pub(super) fn has_own_key(path: &Path) -> Failure {
 ///
 /// # Errors
 /// When it cannot be read or is too large.
-pub(in crate::commands) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+pub(crate) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     text_file::read_bytes(path, FILE_BYTES_MAX)
         .map_err(|error| refused(path, error.to_string(), "use a PEM file that you may read"))
 }

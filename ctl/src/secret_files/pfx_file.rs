@@ -15,7 +15,7 @@ use crate::error::{Exit, Failure, code};
 ///
 /// # Errors
 /// When the password is missing or wrong, or the file does not have one key with its certificate.
-pub(super) fn unpack(path: &Path, bytes: &[u8], password_file: Option<&Path>) -> Result<(String, String), Failure> {
+pub(crate) fn unpack(path: &Path, bytes: &[u8], password_file: Option<&Path>) -> Result<(String, String), Failure> {
     let archive = match password_file {
         Some(file) => {
             let password =

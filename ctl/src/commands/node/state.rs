@@ -1,0 +1,50 @@
+//! Reads the nodes of the cluster and sets the state of a node.
+
+use posthouse_proto::v1::{ListNodesReply, ListRequest, SetNodeStateRequest};
+
+use crate::client::Client;
+use crate::commands::shared::noun::{Noun, suggest};
+use crate::console::Console;
+use crate::error::{Exit, Failure};
+use crate::mutation::{Deed, WriteFlags, finish};
+
+pub(super) const NODE: Noun = Noun { name: "node", missing: "PH-NODE-001", list: "node list" };
+
+pub(super) async fn nodes(client: &mut Client) -> Result<ListNodesReply, Failure> {
+    client.read(async |mut admin| admin.list_nodes(ListRequest::default()).await).await
+}
+
+/// The state that a node is to have.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Wanted {
+    Active,
+    Draining { force: bool, move_queue: bool },
+}
+
+pub(super) async fn set_state(
+    console: &Console,
+    client: &mut Client,
+    node: &str,
+    wanted: Wanted,
+    write: &WriteFlags,
+) -> Result<Exit, Failure> {
+    let (state, schema, done) = match wanted {
+        Wanted::Active => ("active", "node-resume", "resumed"),
+        Wanted::Draining { .. } => ("draining", "node-drain", "draining"),
+    };
+    let request = SetNodeStateRequest {
+        node: node.to_owned(),
+        state: state.to_owned(),
+        force: matches!(wanted, Wanted::Draining { force: true, .. }),
+        options: Some(write.options(false)),
+        move_queue: matches!(wanted, Wanted::Draining { move_queue: true, .. }),
+    };
+    match client.write(async |mut admin| admin.set_node_state(request.clone()).await).await {
+        Ok(reply) => finish(console, client, write, reply, Deed::new(schema, "node", node, done)).await,
+        Err(failure) => {
+            let names =
+                async { Ok(nodes(client).await?.nodes.into_iter().map(|member| member.name).collect::<Vec<_>>()) };
+            Err(suggest(NODE, failure, node, names).await)
+        }
+    }
+}

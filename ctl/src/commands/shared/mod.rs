@@ -1,0 +1,9 @@
+//! What several command groups use. Nothing here imports a command group.
+
+pub(crate) mod local;
+pub(crate) mod messages;
+pub(crate) mod nodes;
+pub(crate) mod noun;
+pub(crate) mod paging;
+pub(crate) mod ranges;
+pub(super) mod usage;

@@ -1,0 +1,63 @@
+//! Requests that go to every node: which nodes are meant, and which did not answer.
+
+use std::collections::HashMap;
+
+use crate::console::Console;
+use crate::error::{Exit, Failure, code};
+
+/// Refuses `--node` for a change of messages unless the messages of one node or single ones are selected
+/// (`is_selected`). `--node` selects the node that answers, and the messages of all nodes would be changed.
+///
+/// # Errors
+/// When the messages are not selected.
+pub(crate) fn of_which_node(console: &Console, is_selected: bool) -> Result<(), Failure> {
+    match &console.global.node {
+        Some(node) if !is_selected => Err(Failure::usage(
+            format!("--node {node} does not select messages"),
+            "it selects the node that answers; the messages of every node would be changed",
+            format!(
+                "for the messages of this node: --on-node {node}; for all nodes, leave out --node (POSTHOUSECTL_NODE)"
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Reports the nodes that did not answer, after the answers of the others were printed. `what` is the consequence.
+///
+/// # Errors
+/// When a node did not answer.
+pub(crate) fn complete(unreachable: &[String], what: &str) -> Result<Exit, Failure> {
+    if unreachable.is_empty() {
+        return Ok(Exit::Done);
+    }
+    Err(Failure::new(
+        Exit::Unreachable,
+        code::PARTIAL,
+        format!("{} did not answer: {what}", unreachable.join(", ")),
+        "each node has its own messages and sessions",
+        "posthousectl cluster status, then repeat the command",
+    ))
+}
+
+/// Like [`complete`] after a change, with the `errors` that nodes answered.
+///
+/// # Errors
+/// When a node did not confirm the change.
+pub(crate) fn complete_change(
+    unreachable: &[String],
+    errors: &HashMap<String, String>,
+    what: &str,
+) -> Result<Exit, Failure> {
+    if errors.is_empty() {
+        return complete(unreachable, what);
+    }
+    let why = |node: &String| format!("{node}: {}", errors.get(node).map_or("no answer", String::as_str));
+    Err(Failure::new(
+        Exit::Unreachable,
+        code::PARTIAL,
+        format!("{} did not confirm the change: {what}", unreachable.join(", ")),
+        unreachable.iter().map(why).collect::<Vec<_>>().join("\n"),
+        "posthousectl cluster status, then repeat the command",
+    ))
+}

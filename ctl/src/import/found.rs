@@ -1,0 +1,35 @@
+//! What the reader of one product returns, and the names of imported objects.
+
+use std::collections::BTreeSet;
+
+use super::versions::Version;
+use crate::config_files::imported::Imported;
+
+/// What an importer found.
+#[derive(Debug, Default)]
+pub(super) struct Found {
+    pub(super) servers: BTreeSet<String>,
+    pub(super) versions: Vec<Version>,
+    /// Domains and routes.
+    pub(super) objects: Vec<Imported>,
+}
+
+/// A name that is easy to type: `Relay (EX01)` of server EX01 is `relay`.
+pub(super) fn slug(original: &str, server: &str) -> String {
+    /// Longest name of a connector.
+    const CHARS_MAX: usize = 64;
+    let words = |text: &str| -> Vec<String> {
+        let is_between = |c: char| !(c.is_alphanumeric() || matches!(c, '.' | '_'));
+        let words = text.split(is_between).map(|word| word.trim_matches('.').to_lowercase());
+        words.filter(|word| !word.is_empty()).collect()
+    };
+    let (all, of_server) = (words(original), words(server));
+    let is_server =
+        |at: usize| !of_server.is_empty() && all.get(at..at + of_server.len()) == Some(of_server.as_slice());
+    let own = (0..all.len()).find(|at| is_server(*at));
+    let kept = all.iter().enumerate().filter(|(at, _)| own.is_none_or(|own| *at < own || *at >= own + of_server.len()));
+    let short = kept.map(|(_, word)| word.as_str()).collect::<Vec<_>>().join("-");
+    let name = if short.is_empty() { all.join("-") } else { short };
+    let name: String = name.chars().take(CHARS_MAX).collect();
+    if name.is_empty() { "connector".to_owned() } else { name }
+}

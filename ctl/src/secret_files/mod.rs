@@ -1,0 +1,5 @@
+//! Reads the certificates, keys and passwords that administrators bring as files.
+
+pub(crate) mod password_file;
+pub(crate) mod pem_file;
+pub(super) mod pfx_file;
