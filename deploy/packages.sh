@@ -64,7 +64,7 @@ source=$work/posthouse-$version
 tree=$source/tree
 install -D -t "$tree/usr/bin" "$programs/posthouse" "$programs/posthousectl"
 for name in posthouse posthousectl; do
-    bash "$root/deploy/man.sh" "$programs/$name" "$tree/usr/share/man/man1"
+    "$root/deploy/man.sh" "$programs/$name" "$tree/usr/share/man/man1"
     for target in bash:bash-completion/completions/$name zsh:zsh/vendor-completions/_$name \
         fish:fish/vendor_completions.d/$name.fish; do
         mkdir -p "$tree/usr/share/$(dirname "${target#*:}")"
