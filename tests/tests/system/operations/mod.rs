@@ -14,6 +14,7 @@ mod monitoring;
 mod packages;
 mod protocol_log;
 mod refusals;
+mod scripts;
 mod sessions;
 mod status;
 mod usage;

@@ -32,7 +32,7 @@ const MAIL_SERVER: &str = "10.20.0.5";
 fn the_manual_leads_from_packages_to_a_printer_that_relays() {
     need_root();
     let Some(directory) = std::env::var_os(DIRECTORY).filter(|directory| !directory.is_empty()) else {
-        println!("NOT RUN: needs a machine to boot: {DIRECTORY}=$(bash tests/machine.sh)");
+        println!("NOT RUN: needs a machine to boot: {DIRECTORY}=$(tests/machine.sh)");
         return;
     };
     let began = Instant::now();
@@ -44,9 +44,9 @@ fn the_manual_leads_from_packages_to_a_printer_that_relays() {
     step("packages are checked");
     let script = |name: &str| repository().join("tests").join(name).display().to_string();
     let places = [Path::new(&directory), &dir.path().join("packages")].map(|path| path.display().to_string());
-    println!("{}", run("unshare", &["--mount", "bash", &script("rpm.sh"), &places[0], &places[1]]));
+    println!("{}", run("unshare", &["--mount", &script("rpm.sh"), &places[0], &places[1]]));
     step("packages for rpm were installed, upgraded and removed");
-    println!("{}", run("bash", &[&script("image.sh"), &places[0], &places[1]]));
+    println!("{}", run(&script("image.sh"), &[&places[0], &places[1]]));
     step("a node ran in a container");
     let mut site = Site::boot(Path::new(&directory), dir, &packages);
     step("three machines have booted");
@@ -68,8 +68,8 @@ fn the_manual_leads_from_packages_to_a_printer_that_relays() {
 /// Builds both packages from the programs of this build.
 fn build(dir: &Path) -> Vec<PathBuf> {
     let out = dir.join("packages");
-    let mut command = Command::new("bash");
-    command.arg(repository().join("deploy/packages.sh")).arg("--out").arg(&out);
+    let mut command = Command::new(repository().join("deploy/packages.sh"));
+    command.arg("--out").arg(&out);
     command.arg("--rpm").arg("--programs").arg(binary("posthouse").parent().unwrap());
     // Packing would take longer than everything else.
     std::fs::write(dir.join(".rpmmacros"), "%_binary_payload w0.gzdio\n").unwrap();
