@@ -36,17 +36,31 @@ pub fn binary(name: &str) -> PathBuf {
 /// Below the kernel's ephemeral ports, so that outgoing connections cannot take these ports.
 const PORTS: std::ops::Range<u16> = 15_000..32_000;
 const BLOCK: u16 = 100;
+/// The blocks with the ports of the quickstart, which the clusters in `tests/released` have in their state.
+const FIXED_BLOCKS: [u16; 10] = [22_400, 22_500, 23_400, 23_500, 24_400, 24_500, 25_400, 25_500, 27_100, 29_100];
 
 /// Port blocks locked by this process, and the unused ports of the last block.
 static OWN_PORTS: Mutex<(Vec<File>, std::ops::Range<u16>)> = Mutex::new((Vec::new(), 0..0));
 
-/// Locks a block of ports that no other process uses.
-fn port_block() -> (File, std::ops::Range<u16>) {
+/// The file whose lock stands for a block of ports.
+fn block_file(base: u16) -> File {
     // Not in TMPDIR: other test runs on this machine may have another one.
     let dir = Path::new("/tmp/posthouse-test-ports");
     std::fs::create_dir_all(dir).unwrap();
-    for base in PORTS.step_by(BLOCK.into()) {
-        let file = File::options().create(true).append(true).open(dir.join(base.to_string())).unwrap();
+    File::options().create(true).append(true).open(dir.join(base.to_string())).unwrap()
+}
+
+/// Waits until no other thread or process uses the fixed ports, and locks them until the file is closed.
+pub fn lock_fixed_ports() -> File {
+    let file = block_file(FIXED_BLOCKS[0]);
+    rustix::fs::flock(&file, rustix::fs::FlockOperation::LockExclusive).unwrap();
+    file
+}
+
+/// Locks a block of ports that no other process uses.
+fn port_block() -> (File, std::ops::Range<u16>) {
+    for base in PORTS.step_by(BLOCK.into()).filter(|base| !FIXED_BLOCKS.contains(base)) {
+        let file = block_file(base);
         if rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive).is_ok() {
             return (file, base..base + BLOCK);
         }

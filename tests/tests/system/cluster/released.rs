@@ -1,183 +1,54 @@
 //! The data and command lines of released versions still work. See `tests/released/README.md`.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::process::Command;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use posthouse_tests::cluster::{PATIENT, START, is_report};
-use posthouse_tests::{Ctl, Device, Outcome, Proc, Trust, Wire, binary, free_port, repository, until};
-use regex::{Captures, Regex};
-use serde_json::Value;
-
-/// Ports in the released state: the first three are those of the members, and a route leads to the sink.
-const MEMBERS: std::ops::RangeInclusive<u16> = 27101..=27103;
-const SINK: &str = "127.0.0.1:22526";
-
-/// The messages are older than the default limits allow.
-const OLD_MESSAGES: &str = "[queue]\nmessage_expiration_timeout = \"30000d\"\ndelay_notification_timeout = \"0s\"\n\
-                            [tracking]\nmax_age = \"30000d\"\n";
-
-/// Fields that change in a running cluster, and texts for people.
-const VOLATILE: [&str; 14] = [
-    "answered_at",
-    "attempts",
-    "count",
-    "events",
-    "first_seen",
-    "hits",
-    "last_error",
-    "last_seen",
-    "meaning",
-    "next_attempt_at",
-    "revision",
-    "state",
-    "status",
-    "usage",
-];
-
-fn released(name: &str) -> PathBuf {
-    repository().join("tests/released/0.1.0").join(name)
-}
-
-/// Locks a block of test ports, as `free_port` does.
-fn reserve(block: u16) -> File {
-    let dir = std::env::temp_dir().join("posthouse-test-ports");
-    std::fs::create_dir_all(&dir).unwrap();
-    let file = File::options().create(true).append(true).open(dir.join(block.to_string())).unwrap();
-    rustix::fs::flock(&file, rustix::fs::FlockOperation::LockExclusive).unwrap();
-    file
-}
-
-/// Moves a node or front file to `root`, with free ports except for those named in the state.
-fn adapt(file: &Path, root: &Path, more: &str) -> toml::Table {
-    let address = Regex::new(r"127\.0\.0\.1:(\d+)").unwrap();
-    let text = std::fs::read_to_string(file).unwrap().replace("/srv/posthouse", root.to_str().unwrap());
-    let text = address.replace_all(&text, |found: &Captures<'_>| {
-        let port = found[1].parse().unwrap();
-        format!("127.0.0.1:{}", if MEMBERS.contains(&port) { port } else { free_port() })
-    });
-    let text = text.replace("[cluster]\n", &format!("[cluster]\n{PATIENT}")) + more;
-    std::fs::write(file, &text).unwrap();
-    text.parse().unwrap()
-}
-
-fn address(file: &toml::Table, section: &str, index: usize, key: &str) -> SocketAddr {
-    file[section][index][key].as_str().unwrap().parse().unwrap()
-}
-
-/// Checks that everything in `then` is still in `now`. Later versions may add fields.
-fn assert_kept(now: &Value, then: &Value, place: &str) {
-    match then {
-        Value::Object(fields) => {
-            for (name, then) in fields.iter().filter(|(name, _)| !VOLATILE.contains(&name.as_str())) {
-                assert_kept(&now[name], then, &format!("{place}.{name}"));
-            }
-        }
-        Value::Array(items) => {
-            // Later versions have more settings.
-            let is_open = place.ends_with(".settings");
-            let length = now.as_array().map_or(0, Vec::len);
-            assert!(length == items.len() || is_open && length > items.len(), "{place}: {now}");
-            for (index, then) in items.iter().enumerate() {
-                let same = |now: &&Value| now["key"] == then["key"];
-                let found = if is_open { now.as_array().into_iter().flatten().find(same) } else { now.get(index) };
-                assert_kept(found.unwrap_or(&Value::Null), then, &format!("{place}[{index}]"));
-            }
-        }
-        _ => assert_eq!(now, then, "{place}"),
-    }
-}
+use jiff::Timestamp;
+use posthouse_tests::cluster::{PATIENT, START, is_report, lock_fixed_ports};
+use posthouse_tests::{Ctl, Device, Outcome, Proc, Trust, Wire, binary, repository, until};
+use serde_json::{Value, json};
+use tempfile::TempDir;
 
 #[test]
 fn data_of_0_1_0_opens_whole() {
-    let _ports = [reserve(22_500), reserve(27_100)];
-    let dir = tempfile::Builder::new().prefix("posthouse-test-").tempdir().unwrap();
-    let root = dir.path();
-    let unpacked = Command::new("tar").arg("-xf").arg(released("cluster.tar.zst")).arg("-C").arg(root).status();
-    assert!(unpacked.unwrap().success());
-
-    let start = |name: &str, args: &[&str]| {
-        let args: Vec<String> = args.iter().map(|&word| word.to_owned()).collect();
-        Proc::start(name, root, &binary("posthouse"), &args)
-    };
-    let mut nodes = Vec::new();
-    let mut submission = Vec::new();
-    for name in ["n1", "n2", "n3"] {
-        let file = root.join(name).join("node.toml");
-        submission.push(address(&adapt(&file, root, OLD_MESSAGES), "smtp", 1, "listen"));
-        nodes.push(start(name, &["node", "--config", file.to_str().unwrap()]));
-    }
-    let file = root.join("front/front.toml");
-    let front_address = address(&adapt(&file, root, ""), "listen", 0, "address");
-    let _front = start("front", &["front", "--config", file.to_str().unwrap()]);
-
-    let ctl = Ctl::new(&["--config-dir", root.join("ctl").to_str().unwrap(), "--context", "quickstart"]);
-    until(START, "three members are ready and have the same state", || {
-        let status = ctl.try_json(&["cluster", "status"])?;
-        let members = status["members"].as_array()?;
-        let agree = members.iter().all(|member| member["ready"] == true && member["digest"] == members[0]["digest"]);
-        (status["leader"].is_string() && members.len() == 3 && agree).then_some(())
-    });
-
-    let expected = |name: &str| -> Value {
-        serde_json::from_slice(&std::fs::read(root.join("expected").join(name)).unwrap()).unwrap()
-    };
-    for kind in ["connector", "allowlist", "domain", "route", "credential", "settings", "queue"] {
-        assert_kept(&ctl.json(&[kind, "list"]), &expected(&format!("{kind}_list.json")), kind);
-    }
-    let trace = ctl.json(&["message", "trace", "--since", "30000d"]);
-    assert_kept(&trace, &expected("message_trace_--since_1h.json"), "trace");
-    // Nodes have announced their new addresses since the release.
-    let (now, then) = (ctl.json(&["history", "list", "--limit", "1000"]), expected("history_list.json"));
-    let (now, then) = (now["records"].as_array().unwrap(), then["records"].as_array().unwrap());
-    assert!(now.ends_with(then), "{now:#?}");
-
-    let trust = Trust::of(&root.join("n1/data/ca.crt"));
-    for password in ["Kept.Password.1", "Kept.Password.2"] {
-        let mut wire = Wire::greeted("127.0.0.1", submission[0]).unwrap();
-        wire.expect_to("EHLO app.example", "250").unwrap();
-        let mut wire = wire.starttls(&trust).unwrap();
-        wire.expect_to("EHLO app.example", "250").unwrap();
-        let login = STANDARD.encode(format!("\0app@corp.example\0{password}"));
-        wire.expect_to(&format!("AUTH PLAIN {login}"), "235").unwrap();
-    }
-
-    // Start the sink last: the rule that held three of the messages has expired, so they leave at the first
-    // opportunity.
-    let maildir = root.join("maildir");
-    let _sink = start("sink", &["sink", "--listen", SINK, "--maildir", maildir.to_str().unwrap()]);
-    ctl.ok(&["route", "set", "waiting.example", "--to", SINK]);
-    ctl.ok(&["queue", "retry", "--all"]);
-    let outcome = until(START, "the front has a node", || {
-        let outcome = Device::new("127.0.31.7", front_address).send("today", "x@partner.example");
-        (!matches!(outcome, Outcome::NoBanner(_))).then_some(outcome)
-    });
-    assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
-    let queued = (0..12).map(|index| format!("<queued-{index}@kept.example>"));
-    let held = (0..3).map(|index| format!("<held-{index}@kept.example>"));
-    let others = ["<queued-large@kept.example>", "<today@device.example>"].map(str::to_owned);
-    let mut missing: Vec<String> = queued.chain(held).chain(others).collect();
-    until(START, "the messages arrive", || {
-        let arrived: Vec<String> = std::fs::read_dir(maildir.join("new"))
-            .ok()?
-            .map(|file| String::from_utf8_lossy(&std::fs::read(file.unwrap().path()).unwrap()).into_owned())
-            .filter(|message| !is_report(message))
-            .collect();
-        missing.retain(|id| !arrived.iter().any(|message| message.contains(id)));
-        missing.is_empty().then_some(())
-    });
-    for node in &mut nodes {
-        assert_eq!(node.terminate(), Some(0), "{}", node.name);
-    }
+    let mut cluster = Released::unpack("0.1.0");
+    cluster.start_unchanged();
+    cluster.both_passwords_log_in();
+    cluster.messages_leave_once();
+    cluster.stop();
 }
 
 #[test]
-fn flags_of_posthouse_0_1_0_are_accepted() {
-    for line in std::fs::read_to_string(released("posthouse.txt")).unwrap().lines() {
+fn data_of_0_2_0_opens_whole() {
+    let mut cluster = Released::unpack("0.2.0");
+    cluster.start_unchanged();
+    cluster.both_passwords_log_in();
+    cluster.user_and_token_are_viewers();
+    cluster.exported_files_change_nothing();
+    cluster.messages_leave_once();
+    cluster.stop();
+    cluster.backup_restores();
+}
+
+/// `n2` has 15 of the 16 messages, and `n1` has their copies.
+#[test]
+fn copies_of_0_2_0_are_taken_over() {
+    let mut cluster = Released::unpack("0.2.0");
+    cluster.start(&["n1", "n3"]);
+    let _sink = cluster.deliver_queue();
+    cluster.start(&["n2"]);
+    cluster.wait_ready(3);
+    cluster.assert_delivered_once(&queued_ids());
+}
+
+#[test]
+fn released_flags_of_posthouse_are_accepted() {
+    let lists = ["0.1.0", "0.2.0"].map(|version| std::fs::read_to_string(released(version, "posthouse.txt")).unwrap());
+    for line in lists.iter().flat_map(|list| list.lines()) {
         let mut words = line.split(' ');
         let command = words.next().unwrap();
         for flag in words.filter(|word| word.starts_with("--")) {
@@ -187,4 +58,266 @@ fn flags_of_posthouse_0_1_0_are_accepted() {
             assert!(!output.status.success() && !text.contains(&format!("'{flag}' found")), "{command} {flag}: {text}");
         }
     }
+}
+
+fn released(version: &str, name: &str) -> PathBuf {
+    repository().join("tests/released").join(version).join(name)
+}
+
+/// The cluster of a released version, run by the programs of this build. It keeps its ports, which are in its state.
+struct Released {
+    nodes: Vec<Proc>,
+    ctl: Ctl,
+    dir: TempDir,
+    /// The last field, so that the processes end before the next test starts its own.
+    _ports: File,
+}
+
+impl Released {
+    fn unpack(version: &str) -> Self {
+        let ports = lock_fixed_ports();
+        let dir = tempfile::Builder::new().prefix("posthouse-test-").tempdir().unwrap();
+        let root = dir.path().to_str().unwrap();
+        let unpacked =
+            Command::new("tar").arg("-xf").arg(released(version, "cluster.tar.zst")).args(["-C", root]).status();
+        assert!(unpacked.unwrap().success());
+        for name in ["n1/node.toml", "n2/node.toml", "n3/node.toml", "front/front.toml"] {
+            let file = dir.path().join(name);
+            let mut text = std::fs::read_to_string(&file).unwrap().replace("/srv/posthouse", root);
+            if !text.contains(PATIENT) {
+                text = text.replace("[cluster]\n", &format!("[cluster]\n{PATIENT}"));
+            }
+            if name.ends_with("node.toml") {
+                text += OLD_MESSAGES;
+            }
+            std::fs::write(file, text).unwrap();
+        }
+        let ctl = Ctl::new(&["--config-dir", &format!("{root}/ctl"), "--context", "quickstart"]);
+        Self { nodes: Vec::new(), ctl, dir, _ports: ports }
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.dir.path().join(name).display().to_string()
+    }
+
+    fn run(&self, name: &str, args: &[&str]) -> Proc {
+        let args: Vec<String> = args.iter().map(|&word| word.to_owned()).collect();
+        Proc::start(name, self.dir.path(), &binary("posthouse"), &args)
+    }
+
+    fn start(&mut self, names: &[&str]) {
+        for name in names {
+            let node = self.run(name, &["node", "--config", &self.path(&format!("{name}/node.toml"))]);
+            self.nodes.push(node);
+        }
+    }
+
+    fn stop(&mut self) {
+        for mut node in self.nodes.drain(..) {
+            assert_eq!(node.terminate(), Some(0), "{}", node.name);
+        }
+    }
+
+    fn wait_ready(&self, count: usize) {
+        until(START, "the members are ready and have the same state", || {
+            let status = self.ctl.try_json(&["cluster", "status"])?;
+            let members = status["members"].as_array()?;
+            let agree =
+                members.iter().all(|member| member["ready"] == true && member["digest"] == members[0]["digest"]);
+            (status["leader"].is_string() && members.len() == count && agree).then_some(())
+        });
+    }
+
+    /// Starts all nodes, and compares their answers with every file in `expected/`.
+    fn start_unchanged(&mut self) {
+        self.start(&["n1", "n2", "n3"]);
+        self.wait_ready(3);
+        let files: Vec<_> =
+            std::fs::read_dir(self.path("expected")).unwrap().map(|file| file.unwrap().path()).collect();
+        assert!(files.len() >= 18, "{files:?}");
+        for file in files {
+            self.assert_answer(file.file_stem().unwrap().to_str().unwrap());
+        }
+    }
+
+    /// Runs the command that a file in `expected/` is named after, and compares the answer with the file.
+    fn assert_answer(&self, name: &str) {
+        let then = std::fs::read(self.path(&format!("expected/{name}.json"))).unwrap();
+        let then: Value = serde_json::from_slice(&then).unwrap();
+        if name == "history_list" {
+            // Nodes have announced their new version since the release.
+            let now = self.ctl.json(&["history", "list", "--limit", "1000"]);
+            assert!(now["records"].as_array().unwrap().ends_with(then["records"].as_array().unwrap()), "{now:#}");
+            return;
+        }
+        let words: Vec<&str> = name.split('_').map(|word| if word == "1h" { "30000d" } else { word }).collect();
+        assert_kept(&self.ctl.json(&words), &then, name);
+    }
+
+    fn both_passwords_log_in(&self) {
+        let trust = Trust::of(&self.dir.path().join("ca.pem"));
+        for password in ["Kept.Password.1", "Kept.Password.2"] {
+            // If the certificate has expired, the cluster renews it first.
+            let mut wire = until(START, "TLS begins", || {
+                let mut wire = Wire::greeted("127.0.0.1", SUBMISSION).ok()?;
+                wire.expect_to("EHLO app.example", "250").ok()?;
+                wire.starttls(&trust).ok()
+            });
+            wire.expect_to("EHLO app.example", "250").unwrap();
+            let reply = wire.auth_plain("app@corp.example", password).unwrap();
+            assert!(reply.starts_with("235"), "{password}: {reply}");
+        }
+    }
+
+    fn user_and_token_are_viewers(&self) {
+        for name in ["helpdesk", "monitoring"] {
+            let ctl = Ctl::new(&["--config-dir", &self.path(name)]);
+            ctl.ok(&["context", "add", name, "--from-file", &self.path(&format!("{name}.toml"))]);
+            let domains = ctl.ok(&["--context", name, "domain", "list"]);
+            assert!(domains.contains("partner-inside.example"), "{name}: {domains}");
+            let (code, said) = ctl.fails(&["--context", name, "domain", "add", "viewer.example"]);
+            assert_eq!(code, 4, "{name}: {said}");
+        }
+    }
+
+    fn exported_files_change_nothing(&self) {
+        let files = self.path("export.d");
+        self.ctl.ok(&["diff", "--file", &files, "--prune"]);
+        self.ctl.ok(&["apply", "--file", &files, "--prune", "--changed-exit-code", "10"]);
+    }
+
+    /// Also sends a new message through the front.
+    fn messages_leave_once(&self) {
+        let _front = self.run("front", &["front", "--config", &self.path("front/front.toml")]);
+        let _sink = self.deliver_queue();
+        let outcome = until(START, "the front has a node", || {
+            let outcome = Device::new("127.0.31.7", FRONT).send("today", "x@partner.example");
+            (!matches!(outcome, Outcome::NoBanner(_))).then_some(outcome)
+        });
+        assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
+        self.assert_delivered_once(&[queued_ids(), vec!["<today@device.example>".to_owned()]].concat());
+    }
+
+    /// Starts the sink and waits until it has the queued messages. The rule that held three of them has expired, so
+    /// the sink must not run before the queue has been compared.
+    fn deliver_queue(&self) -> Proc {
+        let sink = self.run("sink", &["sink", "--listen", SINK, "--maildir", &self.path("maildir")]);
+        let route = ["route", "set", "waiting.example", "--to", SINK, "--no-wait"];
+        until(START, "the route leads to the sink", || self.ctl.run(&route).status.success().then_some(()));
+        until(START, "the queued messages arrive", || {
+            self.ctl.run(&["queue", "retry", "--all"]);
+            let arrived = self.arrived();
+            queued_ids().iter().all(|id| arrived.contains_key(id)).then_some(())
+        });
+        sink
+    }
+
+    /// Waits until no node has a message left, and checks that the sink has each of these once, and no other.
+    fn assert_delivered_once(&self, ids: &[String]) {
+        until(START, "all queues are empty", || {
+            self.ctl.run(&["queue", "retry", "--all"]);
+            let (summary, status) = (self.ctl.try_json(&["queue", "summary"])?, self.ctl.try_json(&["status"])?);
+            let is_empty = summary["messages"] == 0 && summary["unreachable"] == json!([]);
+            (is_empty && status["takeovers"] == json!([])).then_some(())
+        });
+        assert_eq!(self.arrived(), ids.iter().map(|id| (id.clone(), 1)).collect());
+    }
+
+    /// How often the sink has each `Message-ID`.
+    fn arrived(&self) -> BTreeMap<String, usize> {
+        let mut counts = BTreeMap::new();
+        for file in std::fs::read_dir(self.path("maildir/new")).into_iter().flatten() {
+            let bytes = std::fs::read(file.unwrap().path()).unwrap();
+            let message = String::from_utf8_lossy(&bytes);
+            if !is_report(&message) {
+                let id = message.lines().find_map(|line| line.strip_prefix("Message-ID: ")).unwrap();
+                *counts.entry(id.to_owned()).or_default() += 1;
+            }
+        }
+        counts
+    }
+
+    /// Restores the backup on a node that has lost its disk, while all nodes are stopped.
+    fn backup_restores(&mut self) {
+        let (backup, passphrase) = (self.path("kept.backup"), self.path("passphrase"));
+        std::fs::write(&passphrase, "Kept.Backup.Passphrase.1\n").unwrap();
+        self.ctl.ok(&["backup", "verify", &backup, "--passphrase-file", &passphrase]);
+        std::fs::remove_dir_all(self.path("n1/data")).unwrap();
+        let restore = ["restore", &backup, "--config", &self.path("n1/node.toml"), "--passphrase-file", &passphrase];
+        let output = Command::new(binary("posthouse")).args(restore).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        self.start(&["n1"]);
+        self.wait_ready(1);
+        for kind in ["connector", "allowlist", "domain", "route", "credential", "settings", "dkim", "user"] {
+            self.assert_answer(&format!("{kind}_list"));
+        }
+        self.both_passwords_log_in();
+        self.stop();
+    }
+}
+
+const FRONT: SocketAddr = local(22_525);
+/// Port 587 of `n1`.
+const SUBMISSION: SocketAddr = local(23_587);
+/// Where the default route leads.
+const SINK: &str = "127.0.0.1:22526";
+
+const fn local(port: u16) -> SocketAddr {
+    SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), port)
+}
+
+/// The messages are older than the default limits allow.
+const OLD_MESSAGES: &str = "[queue]\nmessage_expiration_timeout = \"30000d\"\ndelay_notification_timeout = \"0s\"\n\
+                            [tracking]\nmax_age = \"30000d\"\n";
+
+fn queued_ids() -> Vec<String> {
+    let queued = (0..12).map(|index| format!("<queued-{index}@kept.example>"));
+    let held = (0..3).map(|index| format!("<held-{index}@kept.example>"));
+    queued.chain(held).chain(["<queued-large@kept.example>".to_owned()]).collect()
+}
+
+/// Checks that everything in `then` is still in `now`. Later versions may add fields.
+fn assert_kept(now: &Value, then: &Value, place: &str) {
+    match then {
+        Value::Object(fields) => {
+            for (name, then) in fields.iter().filter(|(name, _)| !is_volatile(place, name)) {
+                assert_kept(&now[name], then, &format!("{place}.{name}"));
+            }
+        }
+        Value::Array(items) => {
+            // Join tokens and queue rules are listed until they expire.
+            let ages = place.ends_with(".tokens") || place.ends_with(".rules");
+            let items: Vec<&Value> = items.iter().filter(|item| !(ages && has_expired(item))).collect();
+            // Later versions have more settings.
+            let is_open = place.ends_with(".settings");
+            let length = now.as_array().map_or(0, Vec::len);
+            assert!(length == items.len() || is_open && length > items.len(), "{place}: {now}");
+            for (index, then) in items.into_iter().enumerate() {
+                let same = |now: &&Value| now["key"] == then["key"];
+                let found = if is_open { now.as_array().into_iter().flatten().find(same) } else { now.get(index) };
+                assert_kept(found.unwrap_or(&Value::Null), then, &format!("{place}[{index}]"));
+            }
+        }
+        _ => assert_eq!(now, then, "{place}"),
+    }
+}
+
+fn has_expired(item: &Value) -> bool {
+    item["expires_at"].as_str().unwrap().parse::<Timestamp>().unwrap() <= Timestamp::now()
+}
+
+/// Whether a field changes in a running cluster, or is a text for people. `place` begins with the name of the answer.
+fn is_volatile(place: &str, field: &str) -> bool {
+    let fields: &[&str] = match place.split(['_', '.']).next().unwrap() {
+        "allowlist" | "connector" | "credential" => &["count", "first_seen", "hits", "last_seen", "usage"],
+        "front" => &["report", "reported_at"],
+        "message" => &["events", "status"],
+        "node" => &["applied", "digest", "lag", "level", "role", "version"],
+        "queue" => &["attempts", "by_state", "last_error", "next_attempt_at", "oldest_age_secs", "state"],
+        "settings" => &["meaning"],
+        // The cluster renews its own certificate.
+        "tls" if place.ends_with("[1]") => &["not_after"],
+        _ => &[],
+    };
+    field == "revision" || fields.contains(&field)
 }
