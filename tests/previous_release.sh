@@ -1,26 +1,38 @@
 #!/usr/bin/env bash
-# Builds `posthouse` of the previous release, with which the rolling upgrade is tested, once for each machine. Prints its
-# directory, or nothing if this clone does not have that commit.
+# Builds `posthouse` of the releases from which the rolling upgrade is tested, once for each machine. Prints a directory
+# that has VERSION/posthouse for each release, or nothing if this clone lacks one of the commits.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . deploy/lib.sh
 
-commit=613e8bbeadf9045221e118da01ea39766418609c # 0.1.0
-into="${XDG_CACHE_HOME:-$HOME/.cache}/posthouse-previous/$commit"
-if [ ! -x "$into/posthouse" ]; then
-    if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
-        echo "no rolling upgrade: this clone lacks commit $commit (git fetch --unshallow)" >&2
-        exit 0
+releases=(
+    0.1.0:613e8bbeadf9045221e118da01ea39766418609c
+    0.2.0:75dc478bc13601b887f60294791e6a3af7031638
+)
+
+cache="${XDG_CACHE_HOME:-$HOME/.cache}/posthouse-previous"
+work=
+trap 'rm -rf "$work"' EXIT
+for release in "${releases[@]}"; do
+    version=${release%:*} commit=${release#*:}
+    if [ ! -x "$cache/$commit/posthouse" ]; then
+        if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
+            echo "no rolling upgrade: this clone lacks commit $commit (git fetch --unshallow)" >&2
+            exit 0
+        fi
+        echo "building version $version, once for this machine" >&2
+        set_build_environment >&2
+        mkdir -p "$cache/$commit"
+        work=$(mktemp -d "$cache/$commit/XXXXXX")
+        git archive "$commit" | tar -x -m -C "$work"
+        # In the usual target directory, whose libraries it shares.
+        target=${CARGO_TARGET_DIR:-$work/target}
+        (cd "$work" && CARGO_TARGET_DIR=$target cargo build --locked --quiet -p posthouse-node --bin posthouse) >&2
+        # By a rename, so that an interrupted run leaves no partial program.
+        cp "$target/debug/posthouse" "$work/"
+        mv "$work/posthouse" "$cache/$commit/"
+        rm -rf "$work"
     fi
-    echo "building the previous release, once for this machine" >&2
-    set_build_environment >&2
-    mkdir -p "$into"
-    work=$(mktemp -d "$into/XXXXXX")
-    trap 'rm -rf "$work"' EXIT
-    git archive "$commit" | tar -x -C "$work"
-    # In the usual target directory, whose libraries it shares.
-    target=${CARGO_TARGET_DIR:-$work/target}
-    (cd "$work" && CARGO_TARGET_DIR=$target cargo build --locked --quiet -p posthouse-node --bin posthouse) >&2
-    cp "$target/debug/posthouse" "$into/"
-fi
-echo "$into"
+    [ "$(readlink "$cache/$version")" = "$commit" ] || ln -sfn "$commit" "$cache/$version"
+done
+echo "$cache"

@@ -1,4 +1,4 @@
-//! A cluster of the previous release is upgraded node by node, goes back, and is upgraded again, while devices that
+//! A cluster of a released version is upgraded node by node, goes back, and is upgraded again, while devices that
 //! never retry send messages and an administrator makes changes. No device is refused, no message is lost, and after
 //! each step all members have the same state: a field that older members ignore shows as a difference.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
@@ -9,24 +9,48 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::load::demand_load;
 use posthouse_tests::clients::never_retry::{OnDrop, Tally};
-use posthouse_tests::cluster::{PATIENT, Stage};
+use posthouse_tests::cluster::{PATIENT, START, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::strikes::in_rotation;
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Proc, TestCluster, binary, until};
+use posthouse_tests::{Device, Outcome, Proc, TestCluster, binary, free_port, until};
+use serde_json::json;
 
 /// The directory that `tests/previous_release.sh` prints.
 const PREVIOUS: &str = "POSTHOUSE_PREVIOUS";
 const SOON: Duration = Duration::from_secs(30);
 
 #[test]
-fn a_rolling_upgrade_fails_no_device() {
+fn upgrade_from_0_1_0_fails_no_device() {
+    let Some(old) = released_program("0.1.0") else { return };
+    upgrade_under_load(&old, 1);
+}
+
+#[test]
+fn upgrade_from_0_2_0_fails_no_device() {
+    let Some(old) = released_program("0.2.0") else { return };
+    let mut cluster = upgrade_under_load(&old, 2);
+    // The feature level is the same, so nodes can still go back. A node that runs another version than both others has
+    // its copies on that version.
+    cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
+    restart(&mut cluster, 0, &old);
+    copies_are_taken_over(&mut cluster, 0);
+    restart(&mut cluster, 1, &old);
+    copies_are_taken_over(&mut cluster, 2);
+}
+
+fn released_program(version: &str) -> Option<PathBuf> {
     let Some(previous) = std::env::var_os(PREVIOUS).filter(|directory| !directory.is_empty()) else {
-        println!("NOT RUN: needs the previous release: {PREVIOUS}=$(bash tests/previous_release.sh)");
-        return;
+        println!("NOT RUN: needs the previous releases: {PREVIOUS}=$(tests/previous_release.sh)");
+        return None;
     };
-    let (old, new) = (PathBuf::from(previous).join("posthouse"), binary("posthouse"));
-    let stage = Stage { program: Some(&old), cluster_lines: PATIENT, ..Stage::loopback() };
+    Some(PathBuf::from(previous).join(version).join("posthouse"))
+}
+
+/// Starts a cluster with the program `old`, which has the feature level `level`, and returns the upgraded cluster.
+fn upgrade_under_load(old: &Path, level: u32) -> TestCluster {
+    let new = binary("posthouse");
+    let stage = Stage { program: Some(old), cluster_lines: PATIENT, ..Stage::loopback() };
     let mut cluster = TestCluster::start_on(&stage);
     cluster.wait_healthy();
     (0..3).for_each(|index| in_rotation(&cluster, index));
@@ -42,7 +66,10 @@ fn a_rolling_upgrade_fails_no_device() {
             let at = Instant::now();
             restarts += 1;
             restart(cluster, index, program);
-            change_everything(cluster, index, restarts);
+            change_everything(cluster, index, restarts, level);
+            if level >= 2 {
+                until(START, "every message has two copies", || has_all_copies(cluster).then_some(()));
+            }
             let (name, took) = (&cluster.nodes[index].name, at.elapsed().as_millis());
             println!("{name} runs {} after {took} ms", program.display());
         };
@@ -50,19 +77,22 @@ fn a_rolling_upgrade_fails_no_device() {
         // The leader last, as docs/upgrading.md has it.
         let order = [(leader + 1) % 3, (leader + 2) % 3, leader];
         change_program(&mut cluster, order[0], &new);
-        let upgraded = cluster.nodes[order[0]].rpc.to_string();
-        let (code, said) = cluster.ctl.fails(&["node", "set", "n1", "--label", "site=north", "--endpoint", &upgraded]);
-        assert!(code != 0 && said.contains("cluster upgrade finish"), "a new change before the end: {code}: {said}");
+        if level < 2 {
+            let upgraded = cluster.nodes[order[0]].rpc.to_string();
+            let label = ["node", "set", "n1", "--label", "site=north", "--endpoint", &upgraded];
+            let (code, said) = cluster.ctl.fails(&label);
+            assert!(code != 0 && said.contains("cluster upgrade finish"), "a new change too early: {code}: {said}");
+        }
         order[1..].iter().for_each(|index| change_program(&mut cluster, *index, &new));
         let back = if is_full() { &order[..] } else { &order[..1] };
-        back.iter().for_each(|index| change_program(&mut cluster, *index, &old));
+        back.iter().for_each(|index| change_program(&mut cluster, *index, old));
         back.iter().for_each(|index| change_program(&mut cluster, *index, &new));
 
         cluster.ctl.ok(&["cluster", "upgrade", "finish"]);
         cluster.ctl.ok(&["node", "set", "n1", "--label", "site=north"]);
         until(SOON, "all members have the same state", || cluster.agrees().then_some(()));
         upgrade_front(&mut cluster, &new);
-        change_everything(&cluster, leader, restarts + 1);
+        change_everything(&cluster, leader, restarts + 1, 2);
     });
     let took = ran_since(began);
     let (ledger, failed) = (tally.ledger.into_inner().unwrap(), tally.failed.into_inner().unwrap());
@@ -82,6 +112,49 @@ fn a_rolling_upgrade_fails_no_device() {
         tally.slowest_banner_ms.into_inner()
     );
     demand_load(tried, took);
+    cluster
+}
+
+/// Whether each node has a shadow, and no message with a single copy.
+fn has_all_copies(cluster: &TestCluster) -> bool {
+    let Some(status) = cluster.ctl.try_json(&["cluster", "status"]) else { return false };
+    let members = status["members"].as_array().into_iter().flatten();
+    let copied = members.filter(|member| {
+        member["shadow"].as_str().is_some_and(|name| !name.is_empty()) && member["single_copies"] == 0
+    });
+    copied.count() == cluster.nodes.len()
+}
+
+/// Kills a node while a message waits in its queue. Another node delivers the copy, and the first does not deliver the
+/// message again when it is back.
+fn copies_are_taken_over(cluster: &mut TestCluster, index: usize) {
+    let domain = format!("waits{index}.example");
+    let closed = format!("127.0.0.1:{}", free_port());
+    cluster.ctl.ok(&["route", "add", &domain, "--to", &closed]);
+    until(START, "every node has the route and a shadow", || {
+        (cluster.agrees() && has_all_copies(cluster)).then_some(())
+    });
+    let id = format!("copied-{index}");
+    let outcome = Device::new("127.0.31.7", cluster.nodes[index].smtp).send(&id, &format!("x@{domain}"));
+    assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
+    cluster.kill_node(index);
+
+    let header = format!("<{id}@device.example>");
+    let count = |cluster: &TestCluster| cluster.deliveries().iter().filter(|text| text.contains(&header)).count();
+    let route = ["route", "set", &domain, "--to", &cluster.sink_addr.to_string(), "--no-wait"];
+    until(START, "the route leads to the sink", || cluster.ctl.run(&route).status.success().then_some(()));
+    until(START, "another node delivers the message", || {
+        cluster.ctl.run(&["queue", "retry", "--domain", &domain]);
+        (count(cluster) > 0).then_some(())
+    });
+    cluster.restart_node(index);
+    cluster.wait_healthy();
+    until(START, "the message has left all queues", || {
+        cluster.ctl.run(&["queue", "retry", "--domain", &domain]);
+        let summary = cluster.ctl.try_json(&["queue", "summary", "--domain", &domain])?;
+        (summary["messages"] == 0 && summary["unreachable"] == json!([]) && cluster.has_no_takeover()).then_some(())
+    });
+    assert_eq!(count(cluster), 1, "deliveries of {id}");
 }
 
 /// Stops a node as a service manager does, and starts it with this program.
@@ -93,10 +166,11 @@ fn restart(cluster: &mut TestCluster, index: usize, program: &Path) {
     in_rotation(cluster, index);
 }
 
-/// Makes one change of each kind through this node, and waits until all members have the same state.
-fn change_everything(cluster: &TestCluster, index: usize, number: usize) {
+/// Makes one change of each kind that the feature level allows through this node, and waits until all members have the
+/// same state.
+fn change_everything(cluster: &TestCluster, index: usize, number: usize, level: u32) {
     let node = &cluster.nodes[index];
-    let changes = format!(
+    let mut changes = format!(
         "connector create c{number} --template anonymous-relay --from 10.{number}.0.0/24
          connector set printers --max-message-size {number}0MB
          allowlist add printers 10.200.{number}.1 --note scanner --expires 90d --owner facilities --ticket 4711
@@ -109,6 +183,18 @@ fn change_everything(cluster: &TestCluster, index: usize, number: usize) {
          cluster join-token create --ttl 10m",
         node.name
     );
+    if level >= 2 {
+        changes += &format!(
+            "
+             connector create s{number} --from 10.{number}.1.0/24 --shadow require --strict-syntax true
+             route add r{number}.example --to a.corp.example:465 --rewrite-from a@corp.example --max-connections-total 3
+             dkim add k{number}.example --algorithm ed25519
+             node set {} --label rack=r{number}
+             api-token create t{number} --out {}/t{number}.toml",
+            node.name,
+            cluster.path().display()
+        );
+    }
     let (ctl, endpoint) = (&cluster.ctl, node.rpc.to_string());
     std::thread::scope(|scope| {
         for change in changes.lines() {
