@@ -55,28 +55,49 @@ pub const LOG_LINES_LOST: &str = "posthouse_log_lines_lost_total";
 /// `log.level` is applied after this and can turn them on.
 const LIBRARY_LEVELS: &str = "openraft=off,rustls=error,h2=warn,hyper=warn,tower=warn,tonic=warn";
 
-/// Modules of 0.1.0's only crate that are crates now, with their new log targets.
-const MOVED_TARGETS: [(&str, &str); 6] = [
+/// The start of a log target in released versions, and each start that such a target may have today. The first row that
+/// matches applies. A result that names no module selects no lines.
+const MOVED_TARGETS: [(&str, &str); 12] = [
+    ("posthouse_front::", "posthouse_front::backends:: posthouse_front::lifecycle:: posthouse_front::proxy::"),
+    (
+        "posthouse_node::admin::",
+        "posthouse_node::admin::cluster:: posthouse_node::admin::messages:: posthouse_node::admin::records:: \
+         posthouse_node::admin::status::",
+    ),
     ("posthouse_node::front", "posthouse_front"),
-    ("posthouse_node::smtp", "posthouse_smtp::smtp"),
+    ("posthouse_node::outbound::", "posthouse_outbound:: posthouse_outbound::connections::"),
+    ("posthouse_node::outbound", "posthouse_outbound"),
+    (
+        "posthouse_node::queue::",
+        "posthouse_node::queue::attempt:: posthouse_node::queue::operator:: posthouse_node::queue::results::",
+    ),
+    (
+        "posthouse_node::raft::",
+        "posthouse_node::raft::membership:: posthouse_node::raft::network:: posthouse_node::raft::storage::",
+    ),
+    ("posthouse_node::spool::copies", "posthouse_storage::spool::copies"),
+    (
+        "posthouse_node::spool::",
+        "posthouse_storage::spool::copies:: posthouse_storage::spool::db:: posthouse_storage::spool::recovery:: \
+         posthouse_storage::spool::write::",
+    ),
     ("posthouse_node::state", "posthouse_policy::state"),
-    ("posthouse_node", "posthouse_front"),
-    ("posthouse_node", "posthouse_policy"),
-    ("posthouse_node", "posthouse_smtp"),
+    ("posthouse_node::", "posthouse_node::records:: posthouse_smtp:: posthouse_storage::"),
+    ("posthouse_node", "posthouse_front posthouse_outbound posthouse_policy posthouse_smtp posthouse_storage"),
 ];
 
-/// Extends directives that were written for 0.1.0, such as `posthouse_node=debug`, to the crates that it was split
-/// into. The given directives come last, so that they take priority.
-fn for_all_crates(level: &str) -> String {
-    let directives = || level.split(',').map(str::trim);
-    let moved = directives().flat_map(|directive| {
-        let (target, rest) = directive.split_once('=').map_or((directive, None), |(target, rest)| (target, Some(rest)));
-        MOVED_TARGETS.iter().filter(move |(old, _)| *old == target).map(move |(_, new)| match rest {
-            Some(rest) => format!("{new}={rest}"),
-            None => (*new).to_owned(),
-        })
+/// Extends directives that were written for a released version, such as `posthouse_node::spool=debug`, to the modules
+/// that write those lines today. The given directives come last, so that they take priority.
+fn with_moved_targets(level: &str) -> String {
+    let given: Vec<&str> = level.split(',').map(str::trim).collect();
+    // Two directives can lead to the same target. The last directive wins, so it must be the more specific.
+    let mut sorted = given.clone();
+    sorted.sort_by_key(|directive| directive.find('=').unwrap_or(directive.len()));
+    let rows = sorted.into_iter().filter_map(|directive| {
+        MOVED_TARGETS.iter().find_map(|(old, starts)| Some((starts, directive.strip_prefix(old)?)))
     });
-    moved.chain(directives().map(str::to_owned)).collect::<Vec<_>>().join(",")
+    let moved = rows.flat_map(|(starts, rest)| starts.split(' ').map(move |start| format!("{start}{rest}")));
+    moved.chain(given.into_iter().map(str::to_owned)).collect::<Vec<_>>().join(",")
 }
 
 /// Sends log lines to where `log.output` says, unless that is standard output.
@@ -108,7 +129,7 @@ pub fn finish_logging() {
 /// # Errors
 /// When the level is not a filter, the output cannot be used, or logging was started before.
 pub fn start_logging(config: &LogSection) -> Result<(), TelemetryError> {
-    let filter = EnvFilter::try_new(format!("{LIBRARY_LEVELS},{}", for_all_crates(&config.level)))?;
+    let filter = EnvFilter::try_new(format!("{LIBRARY_LEVELS},{}", with_moved_targets(&config.level)))?;
     let sender = start_sender(&config.output)?;
     let json = match config.format {
         LogFormat::Json => true,
@@ -170,20 +191,86 @@ pub async fn upkeep(metrics: PrometheusHandle) {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
+    use std::path::Path;
+
+    use tracing_subscriber::filter::Targets;
+
     use super::*;
 
+    /// Modules that log, at least one of each folder: the target in 0.2.0 and today, after `posthouse_`.
+    const MODULES: [(&str, &str); 28] = [
+        ("front::check", "front::backends::check"),
+        ("front::forward", "front::proxy::forward"),
+        ("front::handover", "front::lifecycle::handover"),
+        ("node::admin::copies", "node::admin::status::copies"),
+        ("node::admin::join", "node::admin::cluster::join"),
+        ("node::admin::queue_export", "node::admin::messages::queue_export"),
+        ("node::admin::sessions", "node::admin::records::sessions"),
+        ("node::disk::wal_backup", "storage::disk::wal_backup"),
+        ("node::outbound::connect", "outbound::connections::connect"),
+        ("node::outbound::dns", "outbound::dns"),
+        ("node::outbound::tls_policy::sts", "outbound::tls_policy::sts"),
+        ("node::protocol_log::writer", "node::records::protocol_log::writer"),
+        ("node::queue::changes", "node::queue::operator::changes"),
+        ("node::queue::decisions", "node::queue::results::decisions"),
+        ("node::queue::manager", "node::queue::manager"),
+        ("node::queue::worker", "node::queue::attempt::worker"),
+        ("node::raft::hand_over", "node::raft::membership::hand_over"),
+        ("node::raft::service", "node::raft::network::service"),
+        ("node::raft::store", "node::raft::storage::store"),
+        ("node::refusals", "node::records::refusals"),
+        ("node::spool", "storage::spool"),
+        ("node::spool::recover", "storage::spool::recovery::recover"),
+        ("node::spool::replication", "storage::spool::copies::replication"),
+        ("node::spool::store", "storage::spool::db::store"),
+        ("node::spool::verify", "storage::spool::recovery::verify"),
+        ("node::spool::write_batch::copies", "storage::spool::write::write_batch::copies"),
+        ("node::tls::device", "node::tls::device"),
+        ("node::usage::file", "node::records::usage::file"),
+    ];
+
+    fn logs_debug(level: &str, module: &str) -> bool {
+        let filter: Targets = with_moved_targets(level).parse().unwrap();
+        filter.would_enable(&format!("posthouse_{module}"), &tracing::Level::DEBUG)
+    }
+
     #[test]
-    fn levels_of_0_1_0_reach_all_crates() {
-        for (level, expected) in [
-            ("info", "info"),
-            ("warn,posthouse_node::front=debug", "posthouse_front=debug,warn,posthouse_node::front=debug"),
-            (
-                "posthouse_node=debug",
-                "posthouse_front=debug,posthouse_policy=debug,posthouse_smtp=debug,posthouse_node=debug",
-            ),
+    fn levels_of_0_2_0_select_the_same_lines() {
+        for (old, _) in MODULES {
+            let parents = old.match_indices("::").map(|(end, _)| &old[..end]);
+            for target in parents.chain([old]) {
+                let level = format!("info,posthouse_{target}=debug");
+                for (before, today) in MODULES {
+                    // In 0.1.0 the front was a part of the node.
+                    let expected = before.starts_with(target) || target == "node";
+                    assert_eq!(logs_debug(&level, today), expected, "{level} and {today}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_more_specific_level_wins() {
+        for (level, module, expected) in [
+            ("posthouse_node::outbound=debug,posthouse_node=warn", "outbound::dns", true),
+            ("posthouse_node::spool::store=warn,posthouse_node::spool=debug", "storage::spool::db::store", false),
+            ("posthouse_storage=warn,posthouse_node=debug", "storage::spool", false),
+            ("posthouse_node::front=debug,posthouse_node=warn", "front::backends::check", true),
         ] {
-            assert_eq!(for_all_crates(level), expected);
+            assert_eq!(logs_debug(level, module), expected, "{level}");
+        }
+    }
+
+    /// Fails when a module moves again, so that `MOVED_TARGETS` follows.
+    #[test]
+    fn moved_modules_exist() {
+        for (_, today) in MODULES {
+            let (name, module) = today.split_once("::").unwrap();
+            let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(if name == "node" { "" } else { name });
+            let path = folder.join("src").join(module.replace("::", "/"));
+            assert!(path.is_dir() || path.with_extension("rs").is_file(), "{today}");
         }
     }
 }
