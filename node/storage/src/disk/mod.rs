@@ -46,6 +46,6 @@ pub fn set_owner(path: &Path, uid: u32, gid: u32) -> io::Result<()> {
 }
 
 /// The size of the disk in bytes.
-pub fn size_bytes(dir: &Path) -> u64 {
+pub(crate) fn size_bytes(dir: &Path) -> u64 {
     rustix::fs::statvfs(dir).map_or(u64::MAX, |disk| disk.f_blocks.saturating_mul(disk.f_frsize))
 }

@@ -48,7 +48,7 @@ impl WalBackup {
 }
 
 /// The logs that were saved before a start that was refused.
-pub fn saved_logs(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn saved_logs(dir: &Path) -> Vec<PathBuf> {
     logs(&dir.join(BACKUP_DIR))
 }
 

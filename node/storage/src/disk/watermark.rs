@@ -82,7 +82,7 @@ impl Watermark {
     ///
     /// # Errors
     /// When the database has fewer writes than were synced, or the disk fails.
-    pub fn open(dir: &Path, found: u64) -> Result<Self, WatermarkError> {
+    pub(crate) fn open(dir: &Path, found: u64) -> Result<Self, WatermarkError> {
         Self::open_files(dir, None, found)
     }
 
@@ -214,7 +214,7 @@ pub fn check_manifest(dir: &Path) -> Result<(), WatermarkError> {
 }
 
 /// The last synced write; `None` without a readable watermark.
-pub fn confirmed_write(dir: &Path) -> Option<u64> {
+pub(crate) fn confirmed_write(dir: &Path) -> Option<u64> {
     read(dir).ok().map(|confirmed| confirmed.write).filter(|write| *write > 0)
 }
 
