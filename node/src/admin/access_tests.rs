@@ -313,7 +313,7 @@ impl Member {
 
     /// Accepts a message that is delivered to all recipients and stored afterwards. Returns its id.
     async fn keep(&self) -> String {
-        self.context.spool.set_retention(RetentionLimits { age: Duration::from_secs(3600), bytes: 1 << 30 });
+        self.context.spool.tracking().set_retention(RetentionLimits { age: Duration::from_secs(3600), bytes: 1 << 30 });
         let id = self.take(b"Subject: x\r\n\r\n").await;
         let outcomes = [0, 1].map(|index| RecipientOutcome {
             index,
@@ -518,7 +518,7 @@ async fn a_damaged_message_keeps_no_other_from_being_sent_again() {
     assert_eq!((reply.changed, &reply.ids[..]), (2, &[ids[0].clone(), ids[2].clone()][..]));
     assert!(reply.unreachable == ["n1"] && reply.errors["n1"].contains(&ids[1]), "{reply:?}");
     // A read error does not end the call either, and what was sent before is still reported.
-    member.context.spool.lose_retained();
+    member.context.spool.tracking().lose_retained();
     let reply = resend().await;
     assert!(reply.unreachable == ["n1"] && reply.errors["n1"].contains("sent is missing"), "{reply:?}");
     member.stop().await;

@@ -146,7 +146,7 @@ pub(super) async fn keep_sent(mut views: watch::Receiver<Arc<StateView>>, spool:
         let age = Duration::from_secs(settings.keep_sent_hours.saturating_mul(3600));
         let wanted = RetentionLimits { age, bytes: settings.keep_sent_mib.saturating_mul(1 << 20) };
         if wanted != known {
-            spool.set_retention(wanted);
+            spool.tracking().set_retention(wanted);
             known = wanted;
         }
         if views.changed().await.is_err() {

@@ -158,7 +158,7 @@ impl Pickup {
             return Ok(true);
         }
         let filter = TrackingFilter { id: Some(id), limit: 1, ..TrackingFilter::default() };
-        Ok(self.options.spool.search_tracking(filter).await?.iter().any(|tracked| !tracked.was_withdrawn()))
+        Ok(self.options.spool.tracking().search(filter).await?.iter().any(|tracked| !tracked.was_withdrawn()))
     }
 }
 

@@ -149,7 +149,7 @@ async fn file_waits_for_a_required_second_copy() {
     let spool = test.spool.clone();
     test.scope.spawn_until_ended(async move {
         loop {
-            spool.expire_copies(tokio::time::Instant::now(), false).await;
+            spool.copies().expire(tokio::time::Instant::now(), false).await;
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     });

@@ -62,7 +62,7 @@ impl Reasons {
     fn now(shared: &Shared) -> Self {
         let spool = &shared.deps.spool;
         let changes = shared.link.changes.load(Ordering::SeqCst);
-        Self { changes, gaps: spool.copy_gaps(), quarantined: spool.stats().quarantined }
+        Self { changes, gaps: spool.copies().gaps(), quarantined: spool.stats().quarantined }
     }
 }
 
@@ -101,10 +101,10 @@ pub(super) async fn run(shared: &Arc<Shared>, target: &Target, link: &CopyLink, 
 async fn until_needed(shared: &Shared, known: Reasons, rest: Duration, interval: Duration) -> Result<(), SpoolError> {
     let (spool, began) = (&shared.deps.spool, Instant::now());
     loop {
-        send(shared, spool.unsent_copies(), Vec::new()).await?;
+        send(shared, spool.copies().unsent(), Vec::new()).await?;
         let now = Reasons::now(shared);
         let is_due = now.changes != known.changes || now != known && began.elapsed() >= rest;
-        if (is_due || began.elapsed() >= interval) && !spool.copies_are_behind() {
+        if (is_due || began.elapsed() >= interval) && !spool.copies().are_behind() {
             return Ok(());
         }
         tokio::select! {
@@ -118,7 +118,7 @@ async fn until_needed(shared: &Shared, known: Reasons, rest: Duration, interval:
 async fn compare(shared: &Shared, target: &Target, client: &mut ShadowClient<Channel>) -> Result<bool, CompareError> {
     let spool = &shared.deps.spool;
     // Clients wait for these.
-    let mut is_everything = send(shared, spool.unsent_copies(), Vec::new()).await?;
+    let mut is_everything = send(shared, spool.copies().unsent(), Vec::new()).await?;
     let mut after = MessageId(0);
     loop {
         let request = pb::ListCopiesRequest { primary: shared.node_id(), epoch: target.epoch, after: after.0 };
@@ -128,7 +128,7 @@ async fn compare(shared: &Shared, target: &Target, client: &mut ShadowClient<Cha
             return Err(CompareError::NotReady);
         }
         let mut until = reply.next.map_or(MessageId(u64::MAX), MessageId);
-        let own = spool.list_own(after, until, PAGE_ENTRIES).await?;
+        let own = spool.copies().list_own(after, until, PAGE_ENTRIES).await?;
         if own.len() >= PAGE_ENTRIES {
             until = own.last().map_or(until, |last| last.id);
         }
@@ -143,7 +143,7 @@ async fn compare(shared: &Shared, target: &Target, client: &mut ShadowClient<Cha
         is_everything &= send(shared, Vec::new(), finished).await?;
         for part in missing.chunks(SENT_AT_ONCE) {
             // Clients wait for the first ones.
-            is_everything &= send(shared, spool.unsent_copies(), Vec::new()).await?;
+            is_everything &= send(shared, spool.copies().unsent(), Vec::new()).await?;
             is_everything &= send(shared, part.to_vec(), Vec::new()).await?;
         }
         if !lost.is_empty() {
@@ -171,7 +171,7 @@ async fn sort_out(
     extra: Vec<CopyEntry>,
 ) -> Result<(Vec<FinishedMessage>, Vec<CopyEntry>), SpoolError> {
     let fates: BTreeMap<MessageId, MessageFate> =
-        shared.deps.spool.fates(extra.iter().map(|copy| copy.id).collect()).await?.into_iter().collect();
+        shared.deps.spool.copies().fates(extra.iter().map(|copy| copy.id).collect()).await?.into_iter().collect();
     let (mut finished, mut lost) = (Vec::new(), Vec::new());
     let written_before = now_ms() - WRITTEN_AFTER_MS;
     for copy in extra {
@@ -190,10 +190,10 @@ async fn sort_out(
 async fn send(shared: &Shared, ids: Vec<MessageId>, finished: Vec<FinishedMessage>) -> Result<bool, SpoolError> {
     let mut is_everything = true;
     if !finished.is_empty() {
-        shared.deps.spool.send_copies(Vec::new(), finished).await?;
+        shared.deps.spool.copies().send(Vec::new(), finished).await?;
     }
     for part in ids.chunks(SENT_AT_ONCE) {
-        is_everything &= shared.deps.spool.send_copies(part.to_vec(), Vec::new()).await?;
+        is_everything &= shared.deps.spool.copies().send(part.to_vec(), Vec::new()).await?;
     }
     Ok(is_everything)
 }
@@ -202,10 +202,10 @@ async fn send(shared: &Shared, ids: Vec<MessageId>, finished: Vec<FinishedMessag
 async fn send_noted_ends(shared: &Shared) -> Result<(), CompareError> {
     let mut after = MessageId(0);
     loop {
-        let page = shared.deps.spool.noted_ends(after).await?;
+        let page = shared.deps.spool.copies().noted_ends(after).await?;
         let Some(last) = page.last().copied() else { return Ok(()) };
         let ends = page.into_iter().map(|id| FinishedMessage { id, chunks: 0, length: 0 }).collect();
-        shared.deps.spool.send_copies(Vec::new(), ends).await?;
+        shared.deps.spool.copies().send(Vec::new(), ends).await?;
         after = last;
     }
 }

@@ -26,8 +26,8 @@ pub(super) async fn expire(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(EXPIRY_INTERVAL).await;
         let has_shadow = shared.status().shadow.is_some();
-        shared.deps.spool.expect_copies(has_shadow);
-        shared.deps.spool.expire_copies(Instant::now(), has_shadow).await;
+        shared.deps.spool.copies().set_wanted(has_shadow);
+        shared.deps.spool.copies().expire(Instant::now(), has_shadow).await;
     }
 }
 
@@ -115,7 +115,7 @@ impl Shared {
         }
         // This write has the last results, which may have waited for one.
         let written = tokio::time::timeout(WRITE_MAX, spool.probe()).await;
-        matches!(written, Ok(Ok(()))) && spool.copies_are_settled()
+        matches!(written, Ok(Ok(()))) && spool.copies().are_settled()
     }
 }
 

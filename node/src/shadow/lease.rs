@@ -49,13 +49,13 @@ impl Shared {
         let age = self.deps.raft.state_age().confirmed_ago;
         let (view, id) = (self.deps.raft.current_view(), self.node_id());
         let epoch = view.state.epoch_of(id);
-        if epoch > spool.epoch() {
+        if epoch > spool.copies().epoch() {
             // Another node has the messages of the epochs before.
             lease.set(0);
             if spool.is_failing() {
                 return;
             }
-            if let Err(error) = spool.begin_epoch(epoch).await {
+            if let Err(error) = spool.copies().begin_epoch(epoch).await {
                 tracing::error!(%error, "a takeover of this node's messages could not be stored");
                 return;
             }
@@ -63,8 +63,8 @@ impl Shared {
             tracing::warn!(epoch, "another node has taken over this node's messages");
         }
         // The state may be older than the spool after a power cut.
-        let epoch = epoch.max(spool.epoch());
-        let may_others_have_copies = spool.had_copies()
+        let epoch = epoch.max(spool.copies().epoch());
+        let may_others_have_copies = spool.copies().had_copies()
             || view.state.shadow_assignment(id).is_some()
             || view.state.takeovers().any(|(_, takeover)| takeover.successor == id);
         if self.is_resigned(&view.state) || !self.has_given_up(epoch) || epoch > view.state.epoch_of(id) {

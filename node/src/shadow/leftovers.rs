@@ -43,7 +43,7 @@ pub(super) async fn reclaim(shared: Arc<Shared>) {
 /// Returns whether none is left.
 async fn reclaim_all(shared: &Shared) -> Result<bool, TakeoverError> {
     let spool = &shared.deps.spool;
-    let owners: Vec<CopyOwner> = spool.count_copies().await?.into_keys().filter(|owner| owner.is_brought()).collect();
+    let owners: Vec<CopyOwner> = spool.copies().count().await?.into_keys().filter(|owner| owner.is_brought()).collect();
     if owners.is_empty() {
         return Ok(true);
     }
@@ -63,10 +63,11 @@ async fn reclaim_unknown(shared: &Shared, owner: CopyOwner) -> Result<(), Takeov
     let mut clients: Vec<_> = others.map(|member| shared.client(&member.rpc_address, &member.name)).collect();
     let mut after = Some(MessageId(0));
     while let Some(from) = after {
-        let (page, next) = spool.list_copies(owner, from, FETCHED_AT_ONCE).await?;
+        let (page, next) = spool.copies().list(owner, from, FETCHED_AT_ONCE).await?;
         let ids: Vec<MessageId> = page.iter().map(|entry| entry.id).collect();
         // A later takeover may have brought them back to this node.
-        let finished = spool.fates(ids.clone()).await?.into_iter().filter(|(_, fate)| *fate == MessageFate::Finished);
+        let finished =
+            spool.copies().fates(ids.clone()).await?.into_iter().filter(|(_, fate)| *fate == MessageFate::Finished);
         let mut known: BTreeSet<u64> = finished.map(|(id, _)| id.0).collect();
         for client in &mut clients {
             let request = pb::FindMessagesRequest { ids: ids.iter().map(|id| id.0).collect() };
@@ -75,13 +76,13 @@ async fn reclaim_unknown(shared: &Shared, owner: CopyOwner) -> Result<(), Takeov
         }
         let (others, own): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| known.contains(&id.0));
         tracing::info!(queued = own.len(), known = others.len(), "messages that no member knows are queued again");
-        spool.reclaim(owner, own, others).await?;
+        spool.copies().reclaim(owner, own, others).await?;
         // They have no copy yet.
         shared.note_change();
         after = next;
     }
     // An administrator finds those that cannot be read.
-    Ok(spool.quarantine_incomplete(owner).await?)
+    Ok(spool.copies().quarantine_incomplete(owner).await?)
 }
 
 /// Notes in the spool when a successor has all messages that it has asked for. If this machine joins a cluster again,
@@ -92,8 +93,8 @@ pub(super) async fn note_given(shared: Arc<Shared>) {
         let view = Arc::clone(&views.borrow_and_update());
         let is_finished = |epoch: &u64| view.state.epoch_of(id) > *epoch && !keeps_copies(&view.state, id, id, *epoch);
         // Without the note, all members are asked about these messages.
-        for epoch in spool.offered().await.unwrap_or_default().into_iter().rev().filter(is_finished) {
-            let _ = spool.note_given(epoch).await;
+        for epoch in spool.copies().offered().await.unwrap_or_default().into_iter().rev().filter(is_finished) {
+            let _ = spool.copies().note_given(epoch).await;
         }
         if views.changed().await.is_err() {
             return;
@@ -108,7 +109,7 @@ impl Shared {
     pub(super) async fn is_unclaimed(&self, owner: CopyOwner) -> Result<bool, SpoolError> {
         let id = self.node_id();
         let is_left = owner.node_id == id && !keeps_copies(&self.deps.raft.current_view().state, id, id, owner.epoch);
-        Ok(owner.is_brought() || is_left && !self.deps.spool.offered().await?.contains(&owner.epoch))
+        Ok(owner.is_brought() || is_left && !self.deps.spool.copies().offered().await?.contains(&owner.epoch))
     }
 
     pub(super) fn is_discarding(&self, owner: CopyOwner) -> bool {
@@ -121,7 +122,7 @@ impl Shared {
         // First the note, then the state. A connection does it the other way round, so one sees the other.
         note(Some(owner));
         let is_kept = keeps_copies(&self.deps.raft.current_view().state, self.node_id(), owner.node_id, owner.epoch);
-        let discarded = if is_kept { Ok(()) } else { self.deps.spool.discard_copies(owner).await };
+        let discarded = if is_kept { Ok(()) } else { self.deps.spool.copies().discard(owner).await };
         note(None);
         discarded
     }
@@ -159,10 +160,10 @@ pub(super) async fn clean(shared: Arc<Shared>) {
 /// Returns false if messages of this node are left that must be looked at again soon.
 async fn clean_now(shared: &Shared) -> Result<bool, SpoolError> {
     let (spool, id) = (&shared.deps.spool, shared.node_id());
-    let is_settled = shared.may_take_over(&shared.deps.raft.current_view().state, spool.epoch());
+    let is_settled = shared.may_take_over(&shared.deps.raft.current_view().state, spool.copies().epoch());
     let mut is_complete = is_settled;
     // First the copies, then the state: this node may become a shadow in between.
-    for (owner, (messages, _)) in spool.count_copies().await? {
+    for (owner, (messages, _)) in spool.copies().count().await? {
         let state = &shared.deps.raft.current_view().state;
         if owner.is_brought() || keeps_copies(state, id, owner.node_id, owner.epoch) {
             continue;
@@ -196,10 +197,10 @@ async fn forget_ends(shared: &Shared) -> Result<(), SpoolError> {
         return Ok(());
     }
     loop {
-        let page = spool.noted_ends(MessageId(0)).await?;
+        let page = spool.copies().noted_ends(MessageId(0)).await?;
         if page.is_empty() {
             return Ok(());
         }
-        spool.forget_ends(page).await?;
+        spool.copies().forget_ends(page).await?;
     }
 }

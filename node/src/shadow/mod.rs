@@ -164,11 +164,11 @@ impl Shadows {
     /// # Errors
     /// When the disk fails.
     pub async fn start(deps: ShadowDeps, scope: &Scope) -> Result<Self, SpoolError> {
-        let spool_id = deps.spool.id().await?;
+        let spool_id = deps.spool.copies().spool_id().await?;
         // The state may be older than the takeover of this node's messages: then the spool knows more.
         let epoch = deps.raft.current_view().state.epoch_of(deps.node_id);
-        if epoch > deps.spool.epoch() {
-            deps.spool.begin_epoch(epoch).await?;
+        if epoch > deps.spool.copies().epoch() {
+            deps.spool.copies().begin_epoch(epoch).await?;
         }
         let link = LinkFacts { answered_ms: AtomicU64::new(uptime_ms()), ..LinkFacts::default() };
         let shared = Arc::new(Shared {
@@ -219,7 +219,7 @@ impl Shadows {
     #[must_use]
     pub fn has_given_up(&self) -> bool {
         let epoch = self.shared.deps.raft.current_view().state.epoch_of(self.shared.node_id());
-        self.shared.has_given_up(epoch.max(self.shared.deps.spool.epoch()))
+        self.shared.has_given_up(epoch.max(self.shared.deps.spool.copies().epoch()))
     }
 
     /// Whether these copies are messages of this machine that wait until all members have told whether they know them.
@@ -270,7 +270,7 @@ impl Shared {
         let Some((epoch, shadow)) = assignment.and_then(|found| Some((found.epoch, found.shadow?))) else {
             return false;
         };
-        let (changes, gaps) = (self.link.changes.load(Ordering::SeqCst), self.deps.spool.copy_gaps());
+        let (changes, gaps) = (self.link.changes.load(Ordering::SeqCst), self.deps.spool.copies().gaps());
         let complete = *self.link.complete.lock().unwrap_or_else(PoisonError::into_inner);
         complete == Some(Complete { changes, gaps, shadow, epoch })
     }

@@ -152,9 +152,9 @@ impl Shadow for ShadowService {
         let (owner, after) = (CopyOwner { node_id: primary, epoch }, MessageId(after));
         let spool = &self.shared.deps.spool;
         if primary == self.shared.node_id() && !spool.is_failing() {
-            spool.note_offered(epoch).await.map_err(|error| failed(&error))?;
+            spool.copies().note_offered(epoch).await.map_err(|error| failed(&error))?;
         }
-        let found = spool.list_copies(owner, after, PAGE_ENTRIES).await;
+        let found = spool.copies().list(owner, after, PAGE_ENTRIES).await;
         let (entries, next) = found.map_err(|error| failed(&error))?;
         Ok(Response::new(pb::ListCopiesReply {
             is_ready: true,
@@ -180,7 +180,7 @@ impl Shadow for ShadowService {
         let (view, id) = (self.shared.deps.raft.current_view(), self.shared.node_id());
         let is_kept =
             move |owner: CopyOwner| !owner.is_brought() && keeps_copies(&view.state, id, owner.node_id, owner.epoch);
-        let known = self.shared.deps.spool.known(ids.into_iter().map(MessageId).collect(), is_kept).await;
+        let known = self.shared.deps.spool.copies().known(ids.into_iter().map(MessageId).collect(), is_kept).await;
         let known = known.map_err(|error| failed(&error))?.into_iter().map(|id| id.0).collect();
         Ok(Response::new(pb::FindMessagesReply { known }))
     }
@@ -203,14 +203,14 @@ impl Shadow for ShadowService {
                     let parts = parts.clone();
                     async move { parts.send(Ok(wire::part(part))).await.is_ok() }
                 };
-                match spool.read_copy(MessageId(entry.id), owner, send).await {
+                match spool.copies().read(MessageId(entry.id), owner, send).await {
                     Ok(true) => {}
                     Ok(false) => return,
                     // The others can be read. This one is asked for again, unless it is damaged.
                     Err(error) => {
                         tracing::error!(message.id = %MessageId(entry.id), %error, "a copy cannot be read");
                         if matches!(error, SpoolError::Damaged { .. })
-                            && let Err(error) = spool.quarantine_copy(MessageId(entry.id), owner, &error).await
+                            && let Err(error) = spool.copies().quarantine(MessageId(entry.id), owner, &error).await
                         {
                             tracing::error!(message.id = %MessageId(entry.id), %error, "a damaged copy cannot be quarantined");
                         }
@@ -241,12 +241,12 @@ async fn store(
             }
             let (number, notes_ends) = (frame.number, frame.notes_ends);
             let mut frame = wire::read_frame(frame);
-            let is_refused = frame.has_new() && !shared.deps.spool.has_room_for_copies();
+            let is_refused = frame.has_new() && !shared.deps.spool.copies().has_room();
             if is_refused {
                 // The ends of earlier messages make room.
                 frame.drop_new();
             }
-            let stored = shared.deps.spool.store_frame(&stream, frame, notes_ends).await;
+            let stored = shared.deps.spool.copies().store_frame(&stream, frame, notes_ends).await;
             let answer = stored.and_then(|answer| if is_refused { Err(SpoolError::NoRoom) } else { Ok(answer) });
             let answer = answer.unwrap_or_else(|error| {
                 let (done, answer) = oneshot::channel();

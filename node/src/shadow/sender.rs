@@ -70,7 +70,7 @@ impl Shared {
         let view = self.deps.raft.current_view();
         let assignment = view.state.shadow_assignment(self.node_id())?;
         let member = &view.state.members.get(&assignment.shadow?)?.value;
-        let is_current = assignment.epoch == self.deps.spool.epoch() && assignment.spool_id == self.spool_id;
+        let is_current = assignment.epoch == self.deps.spool.copies().epoch() && assignment.spool_id == self.spool_id;
         let is_confirmed = self.deps.raft.state_age().confirmed_ago < DELIVERY_LEASE;
         let may_copy = self.deps.lease.is_valid() || self.is_resigned(&view.state) && is_confirmed;
         (is_current && may_copy).then(|| Target {
@@ -118,7 +118,7 @@ async fn copy_to(shared: &Arc<Shared>, target: &Target) -> Ended {
         shared.avoid(target.id);
         return Ended::Broken;
     };
-    let Ok(Some(link)) = shared.deps.spool.open_copy_link(target.epoch).await else { return Ended::Broken };
+    let Ok(Some(link)) = shared.deps.spool.copies().open_link(target.epoch).await else { return Ended::Broken };
     shared.link.answered_ms.store(uptime_ms(), Ordering::Relaxed);
     shared.link.is_connected.store(true, Ordering::Relaxed);
     shared.link.refuses.store(false, Ordering::Relaxed);

@@ -50,8 +50,8 @@ pub(super) async fn give_up(shared: Arc<Shared>) {
         let spool = &shared.deps.spool;
         let epoch = match spool.is_failing() {
             // A failed disk cannot note its epoch, but the messages can often be read.
-            true => spool.epoch().max(shared.asked_before.load(Ordering::SeqCst)),
-            false => spool.epoch(),
+            true => spool.copies().epoch().max(shared.asked_before.load(Ordering::SeqCst)),
+            false => spool.copies().epoch(),
         };
         if !shared.has_given_up(epoch) {
             match give_up_before(&shared, epoch).await {
@@ -84,7 +84,7 @@ async fn give_up_before(shared: &Shared, epoch: u64) -> Result<u64, SpoolError> 
     let began = Instant::now();
     let (mut given_up, mut after, mut is_busy) = (0, MessageId(0), false);
     loop {
-        let page = spool.list_before(epoch, after).await?;
+        let page = spool.copies().list_before(epoch, after).await?;
         let Some(last) = page.last().copied() else {
             if !is_busy {
                 if is_failing {
@@ -101,7 +101,7 @@ async fn give_up_before(shared: &Shared, epoch: u64) -> Result<u64, SpoolError> 
         let all = page.len();
         let free = queue.give_up(page, began.elapsed() >= REPLIES_WAIT);
         is_busy |= free.len() < all;
-        given_up += if is_failing { free.len() as u64 } else { spool.give_up(free).await? };
+        given_up += if is_failing { free.len() as u64 } else { spool.copies().give_up(free).await? };
         after = last;
     }
 }
@@ -112,7 +112,7 @@ pub(super) async fn adopt(shared: Arc<Shared>) {
     let mut timer = TakeoverTimer::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let (view, epoch) = (shared.deps.raft.current_view(), shared.deps.spool.epoch());
+        let (view, epoch) = (shared.deps.raft.current_view(), shared.deps.spool.copies().epoch());
         let due = timer.due(&view.state, shared.node_id(), uptime_ms());
         shared.adopted().retain(|takeover| due.contains(takeover));
         if !shared.may_take_over(&view.state, epoch) {
@@ -139,7 +139,7 @@ pub(super) async fn collect(shared: Arc<Shared>) {
     let mut progress = Progress::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let (view, epoch) = (shared.deps.raft.current_view(), shared.deps.spool.epoch());
+        let (view, epoch) = (shared.deps.raft.current_view(), shared.deps.spool.copies().epoch());
         if !shared.may_take_over(&view.state, epoch) {
             continue;
         }
@@ -218,7 +218,7 @@ impl Shared {
             return Ok(0);
         }
         let (owner, from) = (CopyOwner { node_id: primary, epoch: ended }, name_of(state, primary));
-        let adopted = self.deps.spool.adopt_copies(owner, &from, epoch).await?;
+        let adopted = self.deps.spool.copies().adopt(owner, &from, epoch).await?;
         self.note_taken_over(adopted, &from);
         Ok(adopted)
     }
@@ -277,7 +277,7 @@ impl Shared {
             return Ok(false);
         }
         if keeps_copies(state, self.node_id(), primary, ended) {
-            self.deps.spool.quarantine_incomplete(CopyOwner { node_id: primary, epoch: ended }).await?;
+            self.deps.spool.copies().quarantine_incomplete(CopyOwner { node_id: primary, epoch: ended }).await?;
         }
         Ok(true)
     }
@@ -304,7 +304,7 @@ impl Shared {
                 return Ok(false);
             }
             let entries: Vec<CopyEntry> = reply.entries.iter().map(wire::read_entry).collect();
-            let fates = self.deps.spool.fates(entries.iter().map(|entry| entry.id).collect()).await?;
+            let fates = self.deps.spool.copies().fates(entries.iter().map(|entry| entry.id).collect()).await?;
             let missing: BTreeSet<MessageId> =
                 fates.into_iter().filter(|found| self.is_missing(*found)).map(|(id, _)| id).collect();
             let wanted: Vec<CopyEntry> = entries.into_iter().filter(|entry| missing.contains(&entry.id)).collect();
@@ -339,7 +339,7 @@ impl Shared {
 
     /// Whether none of these messages is left to fetch.
     pub(super) async fn has_all(&self, entries: &[CopyEntry]) -> Result<bool, SpoolError> {
-        let fates = self.deps.spool.fates(entries.iter().map(|entry| entry.id).collect()).await?;
+        let fates = self.deps.spool.copies().fates(entries.iter().map(|entry| entry.id).collect()).await?;
         Ok(!fates.into_iter().any(|found| self.is_missing(found)))
     }
 
@@ -353,7 +353,7 @@ impl Shared {
         from: &str,
         epoch: u64,
     ) -> Result<u64, TakeoverError> {
-        let fates = self.deps.spool.fates(entries.iter().map(|entry| entry.id).collect()).await?;
+        let fates = self.deps.spool.copies().fates(entries.iter().map(|entry| entry.id).collect()).await?;
         let damaged: BTreeSet<MessageId> =
             fates.into_iter().filter(|(_, fate)| *fate == MessageFate::Damaged).map(|(id, _)| id).collect();
         let request = pb::FetchCopiesRequest { primary, entries: entries.iter().map(wire::entry).collect() };
@@ -366,7 +366,7 @@ impl Shared {
             let Some(part) = part else { return Ok(fetched) };
             let part = wire::read_part(part);
             let ended = part.ended_message();
-            fetched += u64::from(self.deps.spool.adopt_part(part, from, epoch).await?);
+            fetched += u64::from(self.deps.spool.copies().adopt_part(part, from, epoch).await?);
             self.repaired
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)

@@ -42,13 +42,13 @@ pub(in crate::admin) async fn decide(
     }
     let options = request.options.clone().unwrap_or_default();
     let failed = |error| internal("messages that were set aside cannot be read or changed", error);
-    let mut here = context.spool.quarantined().await.map_err(failed)?;
+    let mut here = context.spool.quarantine().list().await.map_err(failed)?;
     here.retain(|message| wanted.is_empty() || wanted.contains(&message.id));
     if let Some(goes_on) = goes_on.filter(|_| !options.dry_run) {
         let who = if actor.is_member && !options.reason.is_empty() { "" } else { actor.who.as_str() };
         let by = format!("{who} {}", options.reason).trim().to_owned();
         for message in &here {
-            context.spool.resolve_quarantined(message.id, now_ms(), goes_on, &by).await.map_err(failed)?;
+            context.spool.quarantine().resolve(message.id, now_ms(), goes_on, &by).await.map_err(failed)?;
             tracing::info!(message.id = %message.id, goes_on, %by, "a person decided about a message that was set aside");
         }
     }

@@ -66,7 +66,7 @@ pub(in crate::admin) async fn resend(
         let who = if actor.is_member && !options.reason.is_empty() { "" } else { actor.who.as_str() };
         let by = format!("{who} {}", options.reason).trim().to_owned();
         let SentAgain { messages: sent, next, trouble } = if options.dry_run {
-            let page = context.spool.retained(filter, window, after, MESSAGES_MAX).await.map_err(failed)?;
+            let page = context.spool.tracking().retained(filter, window, after, MESSAGES_MAX).await.map_err(failed)?;
             SentAgain { messages: page.messages, next: page.next, trouble: None }
         } else {
             send_next(&context.spool, &filter, window, after, &by, BEGINS_FOR).await
@@ -114,7 +114,7 @@ pub(in crate::admin) async fn send_next(
 ) -> SentAgain {
     let (mut all, began) = (SentAgain { next: after, ..SentAgain::default() }, Instant::now());
     loop {
-        let page = match spool.retained(filter.clone(), window, all.next, RESENDS_MAX).await {
+        let page = match spool.tracking().retained(filter.clone(), window, all.next, RESENDS_MAX).await {
             Ok(page) => page,
             // Returns what was sent so far; without it the caller would send those messages twice.
             Err(error) => {
@@ -173,8 +173,8 @@ async fn send_again(
     recipient: Option<&AddressFilter>,
     by: &str,
 ) -> Result<Option<MessageId>, SpoolError> {
-    match spool.resend(id, at_ms, recipient, by).await {
-        Err(SpoolError::Busy) => spool.resend(id, at_ms, recipient, by).await,
+    match spool.tracking().resend(id, at_ms, recipient, by).await {
+        Err(SpoolError::Busy) => spool.tracking().resend(id, at_ms, recipient, by).await,
         done => done,
     }
 }

@@ -34,9 +34,9 @@ pub(in crate::admin) async fn trace(
     let arriving = if is_waiting(status) { context.shadows.arriving() } else { Vec::new() };
     let search = async {
         let (found, next) = if request.in_pages {
-            context.spool.search_tracking_page(filter, before).await?
+            context.spool.tracking().search_page(filter, before).await?
         } else {
-            (context.spool.search_tracking(filter).await?, None)
+            (context.spool.tracking().search(filter).await?, None)
         };
         Ok::<_, SpoolError>((without_moved(context, found, status).await?, next))
     };
@@ -159,7 +159,7 @@ pub(in crate::admin) async fn export(
     };
     if !request.without.contains(&context.node_name) {
         let page =
-            context.spool.export_tracking(filter, (request.since_ms, request.until_ms), one(&request.after)?).await;
+            context.spool.tracking().export(filter, (request.since_ms, request.until_ms), one(&request.after)?).await;
         let page = page.map_err(|error| internal("the tracking cannot be read", error))?;
         until(page.next.map(|id| id.to_string()).unwrap_or_default());
         reply.messages = page.messages.into_iter().map(trace_out).collect();

@@ -81,7 +81,7 @@ async fn count(context: &Context, has_single: bool, latest: &mut v1::CopyStatus)
     latest.kept.clear();
     latest.unclaimed = 0;
     if context.shadows.status().copies > 0 {
-        let kept = context.spool.count_copies().await?;
+        let kept = context.spool.copies().count().await?;
         for (owner, (messages, _)) in &kept {
             if context.shadows.is_unclaimed(*owner).await? {
                 latest.unclaimed += messages;
@@ -99,7 +99,7 @@ async fn count(context: &Context, has_single: bool, latest: &mut v1::CopyStatus)
 async fn count_single(context: &Context) -> Result<u64, SpoolError> {
     let (mut after, mut counted) = (MessageId(0), 0);
     while counted < COUNTED_MAX {
-        let page = context.spool.list_own(after, MessageId(u64::MAX), PAGE_ENTRIES).await?;
+        let page = context.spool.copies().list_own(after, MessageId(u64::MAX), PAGE_ENTRIES).await?;
         counted += page.len();
         match page.last() {
             Some(last) if page.len() >= PAGE_ENTRIES => after = last.id,

@@ -145,7 +145,7 @@ impl Node {
             },
             has_lease: {
                 let (lease, spool) = (lease.clone(), spool.clone());
-                Arc::new(move |copy| !spool.may_be_copied(copy) || lease.is_valid())
+                Arc::new(move |copy| !spool.copies().may_be_copied(copy) || lease.is_valid())
             },
             dkim_keys: Arc::new(delivery::dkim_keys(data_key.clone())),
         };

@@ -56,7 +56,7 @@ async fn record_crash(shared: &QueueShared, job: &Job) {
 /// Quarantines a message that is damaged. After any other error it is tried again.
 pub(in crate::queue) async fn handle_unreadable(shared: &QueueShared, job: &Job, error: SpoolError) {
     if let SpoolError::Damaged { reason, .. } = &error
-        && shared.spool.quarantine(job.id, now_ms(), reason).await.is_ok()
+        && shared.spool.quarantine().add(job.id, now_ms(), reason).await.is_ok()
     {
         shared.index().remove(job.id);
         return;

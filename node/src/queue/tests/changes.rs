@@ -87,7 +87,8 @@ async fn delete_affects_matching_recipients_only() {
     assert_eq!(hop.taken().into_iter().map(|taken| taken.to).collect::<Vec<_>>(), [["y@x.example"]]);
     let trace = test
         .spool
-        .search_tracking(TrackingFilter { id: Some(id), limit: 1, ..TrackingFilter::default() })
+        .tracking()
+        .search(TrackingFilter { id: Some(id), limit: 1, ..TrackingFilter::default() })
         .await
         .unwrap();
     let deleted = trace[0].events.iter().filter(|event| event.event.as_str() == "deleted");
@@ -132,7 +133,8 @@ async fn redirect_survives_a_restart() {
     assert_eq!((&first.taken()[0].to, first.taken().len()), (&vec!["y@y.example".to_owned()], 1));
     let trace = test
         .spool
-        .search_tracking(TrackingFilter { id: Some(id), limit: 1, ..TrackingFilter::default() })
+        .tracking()
+        .search(TrackingFilter { id: Some(id), limit: 1, ..TrackingFilter::default() })
         .await
         .unwrap();
     let event = trace[0].events.iter().find(|event| event.event.as_str() == "redirected").unwrap();

@@ -175,7 +175,8 @@ async fn connection_limit_of_a_next_hop_defers_nothing() {
     test.put_each("a@corp.example", (0..100).map(|index| format!("r{index}@x{index}.example"))).await;
     test.emptied().await;
     assert!(hop.connections.load(Ordering::SeqCst) > 2, "no connection was refused");
-    for message in test.spool.search_tracking(TrackingFilter { limit: 200, ..TrackingFilter::default() }).await.unwrap()
+    for message in
+        test.spool.tracking().search(TrackingFilter { limit: 200, ..TrackingFilter::default() }).await.unwrap()
     {
         assert!(message.events.iter().all(|event| event.event != TrackingEventKind::Deferred), "{message:?}");
     }
@@ -217,7 +218,8 @@ async fn recipients_over_the_limit_follow_at_once() {
     assert_eq!(attempts, 1, "a deferred recipient keeps the normal schedule");
     let trace = test
         .spool
-        .search_tracking(TrackingFilter { id: Some(id), limit: 1, ..TrackingFilter::default() })
+        .tracking()
+        .search(TrackingFilter { id: Some(id), limit: 1, ..TrackingFilter::default() })
         .await
         .unwrap();
     let deferred = trace[0].events.iter().filter(|event| event.event == TrackingEventKind::Deferred).count();

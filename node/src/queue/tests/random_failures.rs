@@ -188,7 +188,7 @@ async fn nothing_is_lost_by_an_unreliable_next_hop() {
     assert!(reports.len() > messages / 50, "too few were refused, the test shows nothing");
     assert!(duplicates > 0, "no reply was lost after the end of data, the test shows nothing");
     assert!(reports.iter().all(|report| report.from.is_empty()), "reports have the null reverse-path");
-    let traced = test.spool.search_tracking(TrackingFilter { limit: 10, ..TrackingFilter::default() }).await.unwrap();
+    let traced = test.spool.tracking().search(TrackingFilter { limit: 10, ..TrackingFilter::default() }).await.unwrap();
     assert!(traced.iter().all(|message| message.status != TrackingStatus::Queued));
     test.stop().await;
     scope.end();

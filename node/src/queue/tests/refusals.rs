@@ -28,7 +28,8 @@ async fn a_next_hop_with_room_for_three_gets_all_soon() {
     let received = hop.received.load(Ordering::SeqCst);
     assert!(received > 200, "the next hop refused nothing, the test shows nothing");
     assert!(received < 300, "{received} attempts for 200 messages");
-    for message in test.spool.search_tracking(TrackingFilter { limit: 300, ..TrackingFilter::default() }).await.unwrap()
+    for message in
+        test.spool.tracking().search(TrackingFilter { limit: 300, ..TrackingFilter::default() }).await.unwrap()
     {
         assert!(message.events.iter().all(|event| event.event != TrackingEventKind::Deferred), "{message:?}");
     }

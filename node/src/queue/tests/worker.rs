@@ -23,12 +23,13 @@ async fn message_that_crashes_twice_is_quarantined() {
     }
     test.emptied().await;
     assert_eq!(hop.taken().len(), 10);
-    let aside = test.spool.quarantine_entries().await.unwrap();
+    let aside = test.spool.quarantine().entries().await.unwrap();
     assert_eq!(aside.len(), 1);
     assert!(format!("{aside:?}").contains("crashed"), "{aside:?}");
     let trace = test
         .spool
-        .search_tracking(TrackingFilter { id: Some(bad), limit: 1, ..TrackingFilter::default() })
+        .tracking()
+        .search(TrackingFilter { id: Some(bad), limit: 1, ..TrackingFilter::default() })
         .await
         .unwrap();
     assert!(trace[0].events.iter().any(|event| event.event.as_str() == "quarantined"));
@@ -246,7 +247,8 @@ async fn long_replies_are_shortened() {
     test.emptied().await;
     let trace = test
         .spool
-        .search_tracking(TrackingFilter { id: Some(id), limit: 1, ..TrackingFilter::default() })
+        .tracking()
+        .search(TrackingFilter { id: Some(id), limit: 1, ..TrackingFilter::default() })
         .await
         .unwrap();
     let replies: Vec<_> = trace[0].events.iter().filter(|event| !event.reply.is_empty()).collect();

@@ -5,16 +5,18 @@
 //! written in the same way, together with their tracking events and notifications. Only the record of a complete
 //! delivery may wait for a later sync.
 //!
-//! `store` owns the database; `reader`, `recover`, `quarantine`, `retained` and `large_body` extend it, so these files
-//! use each other.
+//! `db` is the database alone. `copies`, `tracking` and `recovery` each have their own keys in it and their own state in
+//! memory, and `write` puts the changes of all three into one batch.
 //!
 //! The spool never decides when or where a message goes. It never retries a failed write: after an I/O error nothing is
 //! acknowledged until the node is restarted. Only after a write that found no space it goes on when there is some.
 
+mod arrivals;
 mod copies;
 mod db;
 mod error;
 mod recovery;
+mod state;
 #[cfg(test)]
 mod tests;
 mod tracking;
@@ -22,12 +24,13 @@ mod write;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use tokio::sync::oneshot;
 
 pub use copies::frame::{CopiedChunk, CopiedRecord, FinishedMessage, Frame, FrameStream};
-pub use copies::replication::{CopyLink, CopyPart, MessageFate};
+pub use copies::replication::{Copies, CopyLink, CopyPart, MessageFate};
 pub use copies::{CopyEntry, CopyOwner};
 pub use db::arrival::{Arrival, CopyMark, PendingDomain};
 pub use db::id::{MessageId, MessageIdError};
@@ -36,13 +39,12 @@ pub use db::record::{
     FIRST_EPOCH, Held, MessageRecord, NewMessage, RECORD_FORMAT, REPLY_BYTES_MAX, Recipient, RecipientState, Redirect,
 };
 pub use db::space::SpaceNeeds;
-pub use db::store::SpoolStats;
 pub use error::SpoolError;
-pub use recovery::quarantine::{QuarantineEntry, QuarantinedMessage};
+pub use recovery::quarantine::{Quarantine, QuarantineEntry, QuarantinedMessage};
 pub use recovery::recover::RecoveryReport;
 pub use recovery::repair::{RepairReport, repair};
 pub use recovery::verify::VerifyReport;
-pub use tracking::query::TrackingPage;
+pub use tracking::query::{Tracking, TrackingPage};
 pub use tracking::retained::{RESENDS_MAX, RetainedPage, RetainedPosition, RetentionLimits};
 pub use tracking::{
     EVENTS_PER_MESSAGE_MAX, TRACKING_RECORDS_MAX, TrackingEvent, TrackingEventKind, TrackingFilter, TrackingLimits,
@@ -57,6 +59,7 @@ pub use db::record::cut;
 use crate::disk::wal_backup::WalBackup;
 use crate::disk::watermark::{self, Watermark};
 use db::store::Store;
+use state::SpoolState;
 use write::change::{Answer, Change};
 use write::committer::Committer;
 
@@ -64,6 +67,7 @@ use write::committer::Committer;
 #[derive(Clone)]
 pub struct Spool {
     store: Arc<Store>,
+    state: Arc<SpoolState>,
     ids: Arc<db::id::IdSource>,
     committer: Arc<Committer>,
     newest_at_start: Option<MessageId>,
@@ -90,20 +94,39 @@ impl Spool {
         watermark::check_manifest(dir)?;
         let wal_backup = WalBackup::link(dir);
         let store = Arc::new(Store::open(dir, node_id, node_name)?);
+        write::large_body::remove_leftovers(dir)
+            .map_err(|error| SpoolError::Open { dir: dir.to_owned(), reason: error.to_string() })?;
         let watermark = Watermark::open(dir, store.db.latest_sequence_number())?;
         wal_backup.remove();
         store.set_brought_apart(cluster_id)?;
         let (epoch, had_copies) = store.load_epoch()?;
-        store.set_epoch(epoch);
-        store.had_copies.store(had_copies, std::sync::atomic::Ordering::SeqCst);
-        let (report, newest) = recovery::recover::recover(&store)?;
+        let state = Arc::new(SpoolState::new(epoch, had_copies));
+        let (report, newest) = recovery::recover::recover(&store, &state.arrivals)?;
         let ids = Arc::new(db::id::IdSource::new(node_id, newest));
-        let committer = Committer::start(Arc::clone(&store), Arc::clone(&ids), watermark)
+        let committer = Committer::start(Arc::clone(&store), Arc::clone(&state), Arc::clone(&ids), watermark)
             .map_err(|error| SpoolError::Open { dir: dir.to_owned(), reason: error.to_string() })?;
-        let wanted = Arc::clone(&store.upkeep_wanted);
-        scope.spawn_until_ended(write::upkeep::run(Arc::downgrade(&store), wanted, limits));
+        let wanted = Arc::clone(&state.upkeep_wanted);
+        scope.spawn_until_ended(write::upkeep::run(Arc::downgrade(&store), Arc::downgrade(&state), wanted, limits));
         scope.spawn_until_ended(db::wal_prealloc::run(Arc::downgrade(&store)));
-        Ok((Self { store, ids, committer: Arc::new(committer), newest_at_start: newest }, report))
+        Ok((Self { store, state, ids, committer: Arc::new(committer), newest_at_start: newest }, report))
+    }
+
+    /// Second copies, and takeovers.
+    #[must_use]
+    pub fn copies(&self) -> Copies<'_> {
+        Copies { spool: self }
+    }
+
+    /// Message tracking, and resending.
+    #[must_use]
+    pub fn tracking(&self) -> Tracking<'_> {
+        Tracking { spool: self }
+    }
+
+    /// Damaged messages, and messages that crashed delivery workers.
+    #[must_use]
+    pub fn quarantine(&self) -> Quarantine<'_> {
+        Quarantine { spool: self }
     }
 
     /// Reads every message that was here at start once, using about half of the time. Damaged messages go to
@@ -114,14 +137,15 @@ impl Spool {
     /// Cancel safe; the remaining messages are not read.
     pub fn verify(&self) -> impl Future<Output = Option<VerifyReport>> + Send + 'static {
         let (store, committer) = (Arc::downgrade(&self.store), Arc::downgrade(&self.committer));
-        recovery::verify::Verifier { store, committer, newest: self.newest_at_start }.run()
+        let copies = Arc::downgrade(&self.state.copies);
+        recovery::verify::Verifier { store, copies, committer, newest: self.newest_at_start }.run()
     }
 
     /// Starts a new message.
     #[must_use]
     pub fn begin(&self) -> Append {
         let id = self.ids.next(posthouse_runtime::clock::now_ms());
-        Append::new(id, Arc::clone(&self.store), Arc::clone(&self.committer))
+        Append::new(id, Arc::clone(&self.store), Arc::clone(&self.state), Arc::clone(&self.committer))
     }
 
     /// An id between those of all messages so far and all future ones.
@@ -139,21 +163,21 @@ impl Spool {
     /// # Cancel safety
     /// Not cancel safe: a page that was read but not returned is not delivered until the next start.
     pub async fn take_arrivals(&self) -> Result<Vec<Arrival>, SpoolError> {
-        let Some(backlog) = self.store.backlog() else { return Ok(self.store.take_arrivals()) };
-        let store = Arc::clone(&self.store);
+        let Some(backlog) = self.state.arrivals.backlog() else { return Ok(self.state.arrivals.take()) };
+        let (store, arrivals) = (Arc::clone(&self.store), Arc::clone(&self.state.arrivals));
         run_blocking(move || {
             let (mut page, next) = match recovery::recover::next_page(&store, backlog) {
                 Ok(found) => found,
                 Err(error) => {
                     // New messages do not depend on the backlog.
-                    let new = store.take_arrivals();
+                    let new = arrivals.take();
                     return if new.is_empty() { Err(error) } else { Ok(new) };
                 }
             };
-            store.set_backlog(next);
-            page.append(&mut store.take_arrivals());
+            arrivals.set_backlog(next);
+            page.append(&mut arrivals.take());
             // More pages may follow.
-            store.arrived.notify_one();
+            arrivals.arrived.notify_one();
             Ok(page)
         })
         .await
@@ -162,7 +186,7 @@ impl Spool {
     /// The next message of the start-up backlog that [`Spool::take_arrivals`] has not returned yet.
     #[must_use]
     pub fn backlog_next(&self) -> Option<MessageId> {
-        self.store.backlog().map(|backlog| backlog.next)
+        self.state.arrivals.backlog().map(|backlog| backlog.next)
     }
 
     /// Returns when there may be arrivals to take.
@@ -170,7 +194,7 @@ impl Spool {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn arrived(&self) {
-        self.store.arrived.notified().await;
+        self.state.arrivals.arrived.notified().await;
     }
 
     /// Reads a message's record and opens its body. `None` if the message is not in the queue.
@@ -188,14 +212,14 @@ impl Spool {
     /// Opens a message from the cache of recent ones, without waiting for the disk. `None` if it is not there.
     #[must_use]
     pub fn open_recent(&self, id: MessageId) -> Option<StoredMessage> {
-        db::reader::open_recent(&self.store, id)
+        db::reader::open_recent(&self.store, &self.state.recent, id)
     }
 
     /// How full the cache of recent messages is, in steps of 1/`steps`. It fills when messages arrive faster than they
     /// leave, and for some seconds when many are held or their next hop is slow.
     #[must_use]
     pub fn recent_cache_fill(&self, steps: usize) -> usize {
-        self.store.recent().fill_level(steps)
+        self.state.recent.lock().fill_level(steps)
     }
 
     /// Reads the records of `ids`, leaving out removed and damaged messages.
@@ -286,17 +310,6 @@ impl Spool {
         Ok(quarantined)
     }
 
-    /// Quarantines a damaged message.
-    ///
-    /// # Errors
-    /// When the disk fails.
-    pub async fn quarantine(&self, id: MessageId, at_ms: i64, reason: &str) -> Result<(), SpoolError> {
-        tracing::error!(message.id = %id, reason, "damaged message quarantined");
-        metrics::counter!(QUARANTINED_TOTAL).increment(1);
-        let reason = reason.to_owned();
-        self.change(|done| Change::Quarantine { id, at_ms, reason, done }).await.map(drop)
-    }
-
     /// Whether the disk has failed: nothing is accepted until the node is restarted.
     #[must_use]
     pub fn is_failing(&self) -> bool {
@@ -349,7 +362,19 @@ impl Spool {
     /// The spool's counters.
     #[must_use]
     pub fn stats(&self) -> SpoolStats {
-        self.store.stats()
+        let (counters, frames) = (&self.store.counters, &self.state.copies.frames);
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        SpoolStats {
+            messages: read(&counters.messages),
+            bytes: read(&counters.bytes),
+            quarantined: u64::try_from(counters.quarantined.load(Ordering::Relaxed)).unwrap_or(0),
+            commits: read(&counters.commits),
+            syncs: read(&counters.syncs),
+            tracked: read(&counters.tracked),
+            copies: read(&counters.copies),
+            single_copies: frames.single(),
+            copied: frames.copied(),
+        }
     }
 
     /// Ends the committer after the changes already sent to it, then RocksDB's background work. Later changes fail with
@@ -376,7 +401,7 @@ impl Spool {
     /// Makes the next write fail.
     #[cfg(any(test, feature = "testing"))]
     pub fn break_writes(&self) {
-        self.store.break_writes.store(true, std::sync::atomic::Ordering::SeqCst);
+        self.store.break_writes.store(true, Ordering::SeqCst);
     }
 
     /// Overwrites the first chunk of a message on disk.
@@ -385,6 +410,29 @@ impl Spool {
         let body = self.store.family(db::store::BODY).expect("every spool has it");
         self.store.db.put_cf(&body, db::store::chunk_key(id, 0), b"?").expect("the disk is well");
     }
+}
+
+/// What the spool holds, and what it has done since it was opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SpoolStats {
+    /// Messages in the queue.
+    pub messages: u64,
+    /// Their size in bytes.
+    pub bytes: u64,
+    /// Messages in quarantine.
+    pub quarantined: u64,
+    /// Messages committed.
+    pub commits: u64,
+    /// Synced writes.
+    pub syncs: u64,
+    /// Messages in message tracking.
+    pub tracked: u64,
+    /// Copies of other nodes' messages.
+    pub copies: u64,
+    /// Messages accepted with one copy although another node should have had one.
+    pub single_copies: u64,
+    /// Messages accepted with a second copy.
+    pub copied: u64,
 }
 
 /// An update from [`Spool::record_delivery`] that may not be written yet.

@@ -82,14 +82,14 @@ async fn upkeep_runs_by_itself() {
     let (at, scope) = (dir.path().to_owned(), Scope::new());
     let (limits, within) = (TrackingLimits { bytes: 0, ..TrackingLimits::default() }, scope.clone());
     let (spool, _) = run_blocking(move || Spool::open(&at, ("test", 1), "n1", limits, &within)).await.unwrap();
-    let known = || spool.search_tracking(TrackingFilter { limit: 10, ..TrackingFilter::default() });
+    let known = || spool.tracking().search(TrackingFilter { limit: 10, ..TrackingFilter::default() });
     store_message(&spool, b"x\r\n", &["a@x.example"]).await;
     assert_eq!(known().await.unwrap().len(), 1);
     // As after the delivery of a long queue.
     let freed_bytes = || spool.store.counters.freed_bytes.load(Ordering::Relaxed);
     spool.store.counters.freed_bytes.store(1 << 30, Ordering::Relaxed);
     // This starts upkeep at once.
-    spool.set_retention(RetentionLimits::default());
+    spool.tracking().set_retention(RetentionLimits::default());
     for _ in 0..1000 {
         if known().await.unwrap().is_empty() && freed_bytes() == 0 {
             break;
@@ -403,13 +403,13 @@ async fn damaged_messages_are_quarantined_with_a_reason() {
     assert!(reason(changed).contains("checksum"));
     assert!(reason(shorter).contains("5 bytes are stored, 7 were accepted"));
     assert!(reason(garbled).contains("decoded"));
-    assert_eq!((spool.quarantine_entries().await.unwrap().len(), spool.stats().quarantined), (4, 4));
+    assert_eq!((spool.quarantine().entries().await.unwrap().len(), spool.stats().quarantined), (4, 4));
     assert!(spool.open_message(changed).await.unwrap().is_none());
     drop(spool);
     let (spool, report) = open(dir.path()).await;
     assert_eq!((report.kept, report.quarantined.len()), (1, 0));
     assert_eq!(spool.verify().await.unwrap(), VerifyReport { whole: 1, ..VerifyReport::default() });
-    assert_eq!(spool.quarantine_entries().await.unwrap().len(), 4, "what was set aside stays");
+    assert_eq!(spool.quarantine().entries().await.unwrap().len(), 4, "what was set aside stays");
     assert_eq!(spool.stats().quarantined, 4);
 }
 
@@ -421,9 +421,9 @@ async fn changed_content_is_reported_as_damaged() {
     let body = spool.store.family(store::BODY).unwrap();
     spool.store.db.put_cf(&body, store::chunk_key(id, 1), vec![2; CHUNK_BYTES]).unwrap();
     assert!(matches!(read(&spool, id).await, Err(SpoolError::Damaged { .. })));
-    spool.quarantine(id, NOW, "the checksum is wrong").await.unwrap();
+    spool.quarantine().add(id, NOW, "the checksum is wrong").await.unwrap();
     assert!(spool.open_message(id).await.unwrap().is_none());
-    let trace = spool.search_tracking(TrackingFilter { id: Some(id), ..TrackingFilter::default() }).await.unwrap();
+    let trace = spool.tracking().search(TrackingFilter { id: Some(id), ..TrackingFilter::default() }).await.unwrap();
     assert_eq!(trace[0].events.last().unwrap().event, TrackingEventKind::Quarantined);
 }
 
@@ -437,7 +437,7 @@ async fn one_unreadable_message_does_not_fail_the_spool() {
             messages.push(store_message(&spool, &[number; 10_000], &["a@x.example"]).await);
             // Puts each message into a file of its own.
             spool.store.db.flush_cf(&spool.store.family(store::BODY).unwrap()).unwrap();
-            drop(spool.store.recent().remove(messages[usize::from(number)]));
+            drop(spool.state.recent.lock().remove(messages[usize::from(number)]));
         }
         let files = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
         let mut blobs: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "blob")).collect();
@@ -745,17 +745,19 @@ async fn quarantined_messages_are_released_or_deleted() {
     }
     spool.take_arrivals().await.unwrap();
     assert_eq!((spool.stats().messages, spool.stats().quarantined), (0, 3));
-    let aside = spool.quarantined().await.unwrap();
+    let aside = spool.quarantine().list().await.unwrap();
     assert_eq!(aside.iter().map(|message| message.id).collect::<Vec<_>>(), ids);
     assert!(aside[0].reason.contains("crashed") && aside[0].record.as_ref().unwrap().length == 300_000, "{aside:?}");
 
     assert!(
-        spool.resolve_quarantined(ids[0], posthouse_runtime::clock::now_ms(), true, "admin: mended").await.unwrap()
+        spool.quarantine().resolve(ids[0], posthouse_runtime::clock::now_ms(), true, "admin: mended").await.unwrap()
     );
-    assert!(spool.resolve_quarantined(ids[1], posthouse_runtime::clock::now_ms(), false, "admin: junk").await.unwrap());
+    assert!(
+        spool.quarantine().resolve(ids[1], posthouse_runtime::clock::now_ms(), false, "admin: junk").await.unwrap()
+    );
     for (id, goes_on) in [(ids[0], true), (ids[1], false), (MessageId(1), true)] {
         assert!(
-            !spool.resolve_quarantined(id, posthouse_runtime::clock::now_ms(), goes_on, "again").await.unwrap(),
+            !spool.quarantine().resolve(id, posthouse_runtime::clock::now_ms(), goes_on, "again").await.unwrap(),
             "it is decided"
         );
     }
@@ -767,9 +769,10 @@ async fn quarantined_messages_are_released_or_deleted() {
     );
     drop(spool);
     let (spool, report) = open(dir.path()).await;
-    assert_eq!((report.kept, spool.quarantined().await.unwrap().len()), (1, 1));
+    assert_eq!((report.kept, spool.quarantine().list().await.unwrap().len()), (1, 1));
     assert_eq!(read(&spool, ids[0]).await.unwrap(), vec![0; 300_000]);
-    let trace = spool.search_tracking(TrackingFilter { id: Some(ids[1]), ..TrackingFilter::default() }).await.unwrap();
+    let trace =
+        spool.tracking().search(TrackingFilter { id: Some(ids[1]), ..TrackingFilter::default() }).await.unwrap();
     assert_eq!(trace[0].events.last().map(|event| event.event), Some(TrackingEventKind::Deleted));
     assert_eq!(trace[0].status, TrackingStatus::Deleted);
 }

@@ -21,7 +21,7 @@ struct Copied {
 impl Copied {
     async fn start(dirs: &[TempDir; 2]) -> Self {
         let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
-        let link = first.open_copy_link(1).await.unwrap().unwrap();
+        let link = first.copies().open_link(1).await.unwrap().unwrap();
         let (id, mut committed) = send(&first, &vec![b'x'; 300_000], ShadowPolicy::Prefer).await;
         copy_until(&mut committed, &link, &second).await.unwrap();
         Self { first, second, link, id }
@@ -40,7 +40,7 @@ impl Copied {
 
     /// Copies what was sent and not waited for.
     async fn copy_rest(&self) {
-        while !self.first.copies_are_settled() {
+        while !self.first.copies().are_settled() {
             copy(self.link.next().await.unwrap(), &self.link, &self.second).await;
         }
     }
@@ -52,12 +52,12 @@ impl Copied {
     }
 
     async fn decide(&self, release: bool) {
-        assert!(self.change(self.first.resolve_quarantined(self.id, NOW, release, "admin")).await.unwrap());
+        assert!(self.change(self.first.quarantine().resolve(self.id, NOW, release, "admin")).await.unwrap());
     }
 
     /// The message as the second node queues it after the loss of the first; `None` if it is done.
     async fn taken_over(&self) -> Option<MessageRecord> {
-        self.second.adopt_copies(OWNER, "n1", 1).await.unwrap();
+        self.second.copies().adopt(OWNER, "n1", 1).await.unwrap();
         assert!(self.second.take_arrivals().await.unwrap().iter().all(|arrival| arrival.id == self.id));
         self.second.records(vec![self.id]).await.unwrap().pop()
     }
@@ -92,8 +92,8 @@ async fn a_message_that_crashes_workers_is_held_by_the_successor() {
     let copied = Copied::start(&dirs).await;
     copied.crash_twice().await;
     // The comparison finds nothing to do.
-    let own = copied.first.list_own(MessageId(0), MessageId(u64::MAX), 10).await.unwrap();
-    assert_eq!(own, copied.second.list_copies(OWNER, MessageId(0), 10).await.unwrap().0);
+    let own = copied.first.copies().list_own(MessageId(0), MessageId(u64::MAX), 10).await.unwrap();
+    assert_eq!(own, copied.second.copies().list(OWNER, MessageId(0), 10).await.unwrap().0);
     let held = copied.taken_over().await.unwrap().held.unwrap();
     assert!(held.by.contains("quarantine: it crashed a delivery worker"), "{held:?}");
 }
@@ -108,7 +108,7 @@ async fn released_and_deleted_messages_are_so_on_the_successor() {
     let deleted = Copied::start(&dirs[1]).await;
     deleted.crash_twice().await;
     deleted.decide(false).await;
-    assert!(deleted.second.count_copies().await.unwrap().is_empty());
+    assert!(deleted.second.copies().count().await.unwrap().is_empty());
     assert!(deleted.taken_over().await.is_none());
 }
 
@@ -121,9 +121,9 @@ async fn a_new_shadow_gets_what_is_in_quarantine() {
         copied
     };
     drop((link, second));
-    let link = first.open_copy_link(1).await.unwrap().unwrap();
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
     let copied = Copied { first, second: open_second(new.path()).await, link, id };
-    assert!(copied.change(copied.first.send_copies(vec![id], Vec::new())).await.unwrap());
+    assert!(copied.change(copied.first.copies().send(vec![id], Vec::new())).await.unwrap());
     assert!(copied.taken_over().await.unwrap().held.is_some());
     assert_eq!(read(&copied.second, id).await.unwrap().len(), 300_000);
 }
@@ -134,24 +134,25 @@ async fn a_node_that_returns_gives_up_its_quarantine() {
     let copied = Copied::start(&dirs).await;
     copied.crash_twice().await;
     let (first, id) = (&copied.first, copied.id);
-    first.begin_epoch(2).await.unwrap();
-    assert!(!first.resolve_quarantined(id, NOW, true, "admin").await.unwrap(), "another node decides");
-    assert_eq!(first.list_before(2, MessageId(0)).await.unwrap(), [id]);
-    assert_eq!(first.give_up(vec![id]).await.unwrap(), 1);
-    assert_eq!((first.quarantined().await.unwrap().len(), first.stats().quarantined), (0, 0));
-    assert_eq!(first.list_before(2, MessageId(0)).await.unwrap(), []);
+    first.copies().begin_epoch(2).await.unwrap();
+    assert!(!first.quarantine().resolve(id, NOW, true, "admin").await.unwrap(), "another node decides");
+    assert_eq!(first.copies().list_before(2, MessageId(0)).await.unwrap(), [id]);
+    assert_eq!(first.copies().give_up(vec![id]).await.unwrap(), 1);
+    assert_eq!((first.quarantine().list().await.unwrap().len(), first.stats().quarantined), (0, 0));
+    assert_eq!(first.copies().list_before(2, MessageId(0)).await.unwrap(), []);
     // A successor that lost its copy gets the message.
     let mut parts = Vec::new();
     first
-        .read_copy(id, OWNER, |part| {
+        .copies()
+        .read(id, OWNER, |part| {
             parts.push(part);
             std::future::ready(true)
         })
         .await
         .unwrap();
-    copied.second.discard_copies(OWNER).await.unwrap();
+    copied.second.copies().discard(OWNER).await.unwrap();
     for part in parts {
-        copied.second.adopt_part(part, "n1", 1).await.unwrap();
+        copied.second.copies().adopt_part(part, "n1", 1).await.unwrap();
     }
     assert!(copied.second.take_arrivals().await.unwrap()[0].held);
     assert_eq!(read(&copied.second, id).await.unwrap().len(), 300_000);
@@ -166,21 +167,22 @@ async fn a_damaged_message_is_replaced_by_its_copy() {
     // The copy does not learn of this attempt.
     let later = RecipientOutcome { next_attempt_ms: 77, ..outcome(0, RecipientState::Pending) };
     first.update(update(id, vec![later])).await.unwrap();
-    first.quarantine(id, NOW, "the checksum is wrong").await.unwrap();
-    assert_eq!(first.fates(vec![id]).await.unwrap(), [(id, MessageFate::Damaged)]);
+    first.quarantine().add(id, NOW, "the checksum is wrong").await.unwrap();
+    assert_eq!(first.copies().fates(vec![id]).await.unwrap(), [(id, MessageFate::Damaged)]);
     let mut parts = Vec::new();
     copied
         .second
-        .read_copy(id, OWNER, |part| {
+        .copies()
+        .read(id, OWNER, |part| {
             parts.push(part);
             std::future::ready(true)
         })
         .await
         .unwrap();
     for part in parts {
-        first.adopt_part(part, "n2", 1).await.unwrap();
+        first.copies().adopt_part(part, "n2", 1).await.unwrap();
     }
-    assert_eq!(first.fates(vec![id]).await.unwrap(), [(id, MessageFate::Here)]);
+    assert_eq!(first.copies().fates(vec![id]).await.unwrap(), [(id, MessageFate::Here)]);
     assert_eq!((first.stats().messages, first.stats().quarantined), (1, 0));
     assert_eq!(first.take_arrivals().await.unwrap()[0].id, id);
     assert_eq!(read(first, id).await.unwrap().len(), 300_000);
@@ -197,7 +199,7 @@ async fn no_part_of_a_copy_with_wrong_content_is_given_away() {
         parts += 1;
         std::future::ready(true)
     };
-    let read = second.read_copy(*id, OWNER, send).await;
+    let read = second.copies().read(*id, OWNER, send).await;
     assert!(matches!(read, Err(SpoolError::Damaged { .. })) && parts == 0, "{read:?}, {parts} parts");
 }
 
@@ -206,8 +208,8 @@ async fn a_damaged_copy_goes_to_quarantine() {
     let dirs = dirs();
     let copied = Copied::start(&dirs).await;
     let damage = SpoolError::Damaged { id: copied.id, reason: "chunk 1 of its copy is missing".to_owned() };
-    copied.second.quarantine_copy(copied.id, OWNER, &damage).await.unwrap();
-    assert!(copied.second.count_copies().await.unwrap().is_empty(), "the takeover can be finished without it");
-    let found = copied.second.quarantined().await.unwrap();
+    copied.second.copies().quarantine(copied.id, OWNER, &damage).await.unwrap();
+    assert!(copied.second.copies().count().await.unwrap().is_empty(), "the takeover can be finished without it");
+    let found = copied.second.quarantine().list().await.unwrap();
     assert!(found.len() == 1 && found[0].reason.contains("chunk 1"), "{found:?}");
 }

@@ -8,6 +8,7 @@ pub(super) mod frame_queue;
 mod held_tests;
 pub(super) mod replication;
 mod send_again;
+pub(super) mod state;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
@@ -18,6 +19,7 @@ use std::sync::atomic::Ordering;
 
 use rocksdb::{IteratorMode, ReadOptions};
 
+use self::state::CopyState;
 use super::db::record::MessageRecord;
 use super::db::store::{BODY, ID_BYTES, META, Store, TRACKING, chunk_key, id_of, key, step_key};
 use super::recovery::recover::scan_options;
@@ -394,6 +396,7 @@ impl Store {
     /// `None` after the last.
     pub(super) fn list_copies(
         &self,
+        state: &CopyState,
         owner: CopyOwner,
         after: MessageId,
         max: usize,
@@ -402,7 +405,7 @@ impl Store {
         if !self.is_stuck(owner) {
             return Ok((found, next));
         }
-        let (queued, more) = self.list_queued(owner.epoch, after, max)?;
+        let (queued, more) = self.list_queued(state, owner.epoch, after, max)?;
         found.extend(queued);
         // The page ends where the shorter list does.
         let next = next.into_iter().chain(more).min();
@@ -415,6 +418,7 @@ impl Store {
     /// workers. Without those whose delivery could not be recorded.
     fn list_queued(
         &self,
+        state: &CopyState,
         epoch: u64,
         after: MessageId,
         max: usize,
@@ -426,7 +430,7 @@ impl Store {
         for item in self.db.iterator_cf_opt(&self.family(META)?, options, IteratorMode::Start) {
             let (_, value) = item.map_err(io)?;
             let Ok(record) = MessageRecord::decode(&value) else { continue };
-            if record.epoch != epoch || self.is_delivered_unrecorded(record.id) {
+            if record.epoch != epoch || state.is_delivered_unrecorded(record.id) {
                 continue;
             }
             if found.len() >= max {

@@ -2,8 +2,8 @@
 //! takes messages over.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -11,21 +11,27 @@ use posthouse_runtime::shutdown::run_blocking;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::frame::{Frame, FrameBuilder, FrameStream};
-use super::frame_queue::{REQUIRED_COPY_WAIT_MAX, Released, RequiredCopy, Settled, Ticket};
+use super::frame::{Frame, FrameStream};
+use super::frame_queue::{REQUIRED_COPY_WAIT_MAX, RequiredCopy};
+use super::state::CopyState;
 use super::{CopyEntry, CopyOwner};
-use crate::spool::db::store::Store;
 use crate::spool::write::change::Change;
-use crate::spool::{Arrival, CopyMark, MessageId, MessageRecord, Spool, SpoolError};
+use crate::spool::{CopyMark, MessageId, MessageRecord, Spool, SpoolError};
 
 /// Records read at once to find messages or copies.
 const PAGE_ENTRIES: usize = 1_000;
 /// Copies that are deleted at once.
 const DISCARDED_AT_ONCE: usize = 500;
 
+/// Second copies: of this node's messages on another node, and of other nodes' messages here. See [`Spool::copies`].
+#[derive(Clone, Copy)]
+pub struct Copies<'a> {
+    pub(in crate::spool) spool: &'a Spool,
+}
+
 /// A connection to the node that gets the copies of this node's messages. Dropping it releases what waits for it.
 pub struct CopyLink {
-    store: Arc<Store>,
+    copies: Arc<CopyState>,
     number: u64,
 }
 
@@ -65,115 +71,48 @@ impl CopyPart {
     }
 }
 
-impl Store {
-    pub(in crate::spool) fn send_frame(&self, frame: FrameBuilder) -> Option<Ticket> {
-        let (ticket, ends) = self.frames.push(frame);
-        self.keep_ends(ends);
-        ticket
-    }
-
-    fn release_closed(&self, Released { settled, ends }: Released) {
-        self.keep_ends(ends);
-        self.release_settled(settled);
-    }
-
-    /// The next write notes these finished messages: the other node may still have them.
-    fn keep_ends(&self, ends: Vec<MessageId>) {
-        if !ends.is_empty() {
-            self.lost_ends.lock().unwrap_or_else(PoisonError::into_inner).extend(ends);
-        }
-    }
-
-    pub(in crate::spool) fn sent_again(&self, ids: &[MessageId], ticket: Ticket) {
-        if !ids.is_empty() {
-            self.accept(self.frames.sent_again(ids, ticket));
-        }
-    }
-
-    /// Answers callers and announces messages once the frames of `ticket` are stored elsewhere; at once without a
-    /// ticket.
-    pub(in crate::spool) fn settle(&self, ticket: Option<Ticket>, settled: Settled) {
-        self.release_settled(self.frames.settle(ticket, settled));
-    }
-
-    pub(in crate::spool) fn require(&self, required: Vec<RequiredCopy>) {
-        let confirmed = self.frames.require(required);
-        self.accept(confirmed);
-    }
-
-    fn release_settled(&self, all: impl IntoIterator<Item = Settled>) {
-        for Settled { answers, arrivals, patient } in all {
-            let has_arrivals = !arrivals.is_empty();
-            self.add_arrivals(arrivals);
-            answers.into_iter().chain(patient).for_each(crate::spool::write::change::PendingAnswer::succeed);
-            if has_arrivals {
-                self.arrived.notify_one();
-            }
-        }
-    }
-
-    fn accept(&self, required: Vec<RequiredCopy>) {
-        self.frames.count_copied(required.len());
-        let (mut answers, mut arrivals) = (Vec::new(), Vec::new());
-        for one in required {
-            arrivals.push(Arrival { copy: CopyMark::POSSIBLE, ..one.arrival });
-            answers.push(crate::spool::write::change::PendingAnswer::Done(one.done));
-        }
-        self.release_settled([Settled { answers, arrivals, ..Settled::default() }]);
-    }
-
-    /// Whether another node may need the content of a message that is not queued here: there is a copy, or one is
-    /// arriving.
-    pub(in crate::spool) fn may_be_copied(&self, id: MessageId) -> Result<bool, SpoolError> {
-        /// Longer than a message takes to arrive.
-        const ARRIVAL_MAX_MS: i64 = 3_600_000;
-        let is_young = posthouse_runtime::clock::now_ms().saturating_sub(id.made_at_ms()) < ARRIVAL_MAX_MS;
-        Ok(!self.is_own_id(id) && is_young || self.is_arriving(id) || !self.copy_owners(id)?.is_empty())
-    }
-}
-
 impl CopyLink {
     /// The next frame; `None` once the connection counts as closed.
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn next(&self) -> Option<Frame> {
-        self.store.frames.next(self.number).await
+        self.copies.frames.next(self.number).await
     }
 
     /// The other node has stored all frames up to `number`.
     pub fn confirm(&self, number: u64) {
-        let (settled, required) = self.store.frames.confirm(self.number, number);
-        self.store.release_settled(settled);
-        self.store.accept(required);
+        let (settled, required) = self.copies.frames.confirm(self.number, number);
+        self.copies.release_settled(settled);
+        self.copies.accept(required);
     }
 
     #[must_use]
     pub fn is_open(&self) -> bool {
-        self.store.frames.is_open(self.number)
+        self.copies.frames.is_open(self.number)
     }
 }
 
 impl Drop for CopyLink {
     fn drop(&mut self) {
-        self.store.release_closed(self.store.frames.end(self.number));
+        self.copies.release_closed(self.copies.frames.end(self.number));
     }
 }
 
-impl Spool {
+impl Copies<'_> {
     /// Identifies this spool. It changes when messages may be missing: on a new disk, and after a repair.
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn id(&self) -> Result<String, SpoolError> {
-        let store = Arc::clone(&self.store);
+    pub async fn spool_id(self) -> Result<String, SpoolError> {
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.load_id()).await
     }
 
     /// This node's epoch, which new messages get.
     #[must_use]
-    pub fn epoch(&self) -> u64 {
-        self.store.epoch()
+    pub fn epoch(self) -> u64 {
+        self.spool.state.copies.epoch()
     }
 
     /// Begins an epoch: another node has taken over the messages of those before. Durable when this returns. Waits for
@@ -181,13 +120,13 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn begin_epoch(&self, epoch: u64) -> Result<(), SpoolError> {
-        let store = Arc::clone(&self.store);
+    pub async fn begin_epoch(self, epoch: u64) -> Result<(), SpoolError> {
+        let (store, copies) = (Arc::clone(&self.spool.store), Arc::clone(&self.spool.state.copies));
         run_blocking(move || {
             store.save_epoch(epoch)?;
             // The other node of this connection may be the one that takes over.
-            store.release_closed(store.frames.end_all());
-            store.set_epoch(epoch);
+            copies.release_closed(copies.frames.end_all());
+            copies.set_epoch(epoch);
             Ok(())
         })
         .await
@@ -195,37 +134,37 @@ impl Spool {
 
     /// Whether another node ever had copies of these messages.
     #[must_use]
-    pub fn had_copies(&self) -> bool {
-        self.store.had_copies.load(Ordering::SeqCst)
+    pub fn had_copies(self) -> bool {
+        self.spool.state.copies.had_copies.load(Ordering::SeqCst)
     }
 
     /// Whether another node may have a copy of a message, and may take it over.
     #[must_use]
-    pub fn may_be_copied(&self, copy: CopyMark) -> bool {
-        copy.may_exist(self.store.frames.generation())
+    pub fn may_be_copied(self, copy: CopyMark) -> bool {
+        copy.may_exist(self.spool.state.copies.frames.generation())
     }
 
     /// Whether the other node has stored everything that was sent.
     #[must_use]
-    pub fn copies_are_settled(&self) -> bool {
-        self.store.frames.is_settled()
+    pub fn are_settled(self) -> bool {
+        self.spool.state.copies.frames.is_settled()
     }
 
     /// Rises when the other node lacks something that it should have, although the connection goes on.
     #[must_use]
-    pub fn copy_gaps(&self) -> u64 {
-        self.store.frames.gaps()
+    pub fn gaps(self) -> u64 {
+        self.spool.state.copies.frames.gaps()
     }
 
     /// Whether the other node stores copies more slowly than messages come.
     #[must_use]
-    pub fn copies_are_behind(&self) -> bool {
-        self.store.frames.is_behind()
+    pub fn are_behind(self) -> bool {
+        self.spool.state.copies.frames.is_behind()
     }
 
     /// Whether another node should have copies now. Only then messages with one copy are counted.
-    pub fn expect_copies(&self, is_wanted: bool) {
-        self.store.frames.set_wanted(is_wanted);
+    pub fn set_wanted(self, is_wanted: bool) {
+        self.spool.state.copies.frames.set_wanted(is_wanted);
     }
 
     /// From now on, the changes of messages that should have a copy are sent on the returned connection. `None` if
@@ -233,28 +172,28 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn open_copy_link(&self, epoch: u64) -> Result<Option<CopyLink>, SpoolError> {
+    pub async fn open_link(self, epoch: u64) -> Result<Option<CopyLink>, SpoolError> {
         if !self.had_copies() {
-            let store = Arc::clone(&self.store);
+            let store = Arc::clone(&self.spool.store);
             run_blocking(move || store.save_had_copies()).await?;
-            self.store.had_copies.store(true, Ordering::SeqCst);
+            self.spool.state.copies.had_copies.store(true, Ordering::SeqCst);
         }
-        let (number, released) = self.store.frames.open();
-        self.store.release_closed(released);
-        let link = CopyLink { store: Arc::clone(&self.store), number };
+        let (number, released) = self.spool.state.copies.frames.open();
+        self.spool.state.copies.release_closed(released);
+        let link = CopyLink { copies: Arc::clone(&self.spool.state.copies), number };
         // An epoch that begins after this closes the connection.
         Ok((self.epoch() == epoch).then_some(link))
     }
 
     /// Ends a connection whose node does not confirm in time, and refuses messages that must have two copies and did
     /// not get the second one. Call it several times a second. Without `has_shadow` they need not wait.
-    pub async fn expire_copies(&self, now: Instant, has_shadow: bool) {
+    pub async fn expire(self, now: Instant, has_shadow: bool) {
         let wait_max = if has_shadow { REQUIRED_COPY_WAIT_MAX } else { Duration::ZERO };
-        let (released, late) = self.store.frames.expire(now, wait_max);
-        self.store.release_closed(released);
+        let (released, late) = self.spool.state.copies.frames.expire(now, wait_max);
+        self.spool.state.copies.release_closed(released);
         // Together, so that they share a sync: others wait for the next call.
         let withdraw = |RequiredCopy { done, arrival, .. }| async move {
-            let removed = self.change(|done| Change::Withdraw { id: arrival.id, done }).await;
+            let removed = self.spool.change(|done| Change::Withdraw { id: arrival.id, done }).await;
             drop(done.send(removed.and(Err(SpoolError::NotCopied))));
         };
         join_all(late.into_iter().map(withdraw)).await;
@@ -262,8 +201,8 @@ impl Spool {
 
     /// Messages that must have two copies and were not sent over the present connection.
     #[must_use]
-    pub fn unsent_copies(&self) -> Vec<MessageId> {
-        self.store.frames.unsent()
+    pub fn unsent(self) -> Vec<MessageId> {
+        self.spool.state.copies.frames.unsent()
     }
 
     /// Stores what another node sent. The returned channel has the result: with `Ok` it is durable.
@@ -271,14 +210,14 @@ impl Spool {
     /// # Errors
     /// When the spool is closed.
     pub async fn store_frame(
-        &self,
+        self,
         stream: &FrameStream,
         frame: Frame,
         notes_ends: bool,
     ) -> Result<oneshot::Receiver<Result<(), SpoolError>>, SpoolError> {
         let (done, answer) = oneshot::channel();
         let stream = stream.clone();
-        self.committer.send(Change::StoreFrame { stream, frame, notes_ends, done }).await?;
+        self.spool.committer.send(Change::StoreFrame { stream, frame, notes_ends, done }).await?;
         Ok(answer)
     }
 
@@ -287,22 +226,22 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn list_copies(
-        &self,
+    pub async fn list(
+        self,
         owner: CopyOwner,
         after: MessageId,
         max: usize,
     ) -> Result<(Vec<CopyEntry>, Option<MessageId>), SpoolError> {
-        let store = Arc::clone(&self.store);
-        run_blocking(move || store.list_copies(owner, after, max)).await
+        let (store, copies) = (Arc::clone(&self.spool.store), Arc::clone(&self.spool.state.copies));
+        run_blocking(move || store.list_copies(&copies, owner, after, max)).await
     }
 
     /// The queued messages after `after` and up to `until` of which another node should have a copy, at most `max`.
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn list_own(&self, after: MessageId, until: MessageId, max: usize) -> Result<Vec<CopyEntry>, SpoolError> {
-        let store = Arc::clone(&self.store);
+    pub async fn list_own(self, after: MessageId, until: MessageId, max: usize) -> Result<Vec<CopyEntry>, SpoolError> {
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.list_own(after, until, max)).await
     }
 
@@ -310,11 +249,11 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn fates(&self, ids: Vec<MessageId>) -> Result<Vec<(MessageId, MessageFate)>, SpoolError> {
+    pub async fn fates(self, ids: Vec<MessageId>) -> Result<Vec<(MessageId, MessageFate)>, SpoolError> {
         if ids.is_empty() {
             return Ok(Vec::new());
         }
-        let store = Arc::clone(&self.store);
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || {
             let fate = |id: MessageId| {
                 Ok::<_, SpoolError>(if store.is_queued(id)? || store.held_in_quarantine(id)?.is_some() {
@@ -338,12 +277,12 @@ impl Spool {
     /// # Errors
     /// When the disk fails.
     pub async fn known(
-        &self,
+        self,
         ids: Vec<MessageId>,
         is_kept: impl Fn(CopyOwner) -> bool + Send + 'static,
     ) -> Result<Vec<MessageId>, SpoolError> {
         let fates = self.fates(ids).await?;
-        let store = Arc::clone(&self.store);
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || {
             let mut known = Vec::new();
             for (id, fate) in fates {
@@ -360,8 +299,8 @@ impl Spool {
 
     /// Whether there is room for other nodes' copies beside the space that own messages need.
     #[must_use]
-    pub fn has_room_for_copies(&self) -> bool {
-        self.store.has_room_for(self.store.plan.reserve())
+    pub fn has_room(self) -> bool {
+        self.spool.store.has_room_for(self.spool.store.plan.reserve())
     }
 
     /// Takes over all messages of `owner` of which this node has copies, as long as this node's own epoch lasts. `from`
@@ -369,13 +308,13 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails, or another epoch has begun.
-    pub async fn adopt_copies(&self, owner: CopyOwner, from: &str, epoch: u64) -> Result<u64, SpoolError> {
+    pub async fn adopt(self, owner: CopyOwner, from: &str, epoch: u64) -> Result<u64, SpoolError> {
         let (mut adopted, mut after) = (0, MessageId(0));
         loop {
-            let (page, next) = self.list_copies(owner, after, PAGE_ENTRIES).await?;
+            let (page, next) = self.list(owner, after, PAGE_ENTRIES).await?;
             if !page.is_empty() {
                 let (ids, from) = (page.iter().map(|entry| entry.id).collect(), from.to_owned());
-                adopted += self.change(|done| Change::Adopt { owner, ids, from, epoch, done }).await?;
+                adopted += self.spool.change(|done| Change::Adopt { owner, ids, from, epoch, done }).await?;
             }
             match next {
                 Some(next) => after = next,
@@ -388,8 +327,8 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn note_offered(&self, epoch: u64) -> Result<(), SpoolError> {
-        let store = Arc::clone(&self.store);
+    pub async fn note_offered(self, epoch: u64) -> Result<(), SpoolError> {
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.save_offered(epoch)).await
     }
 
@@ -397,17 +336,17 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn note_given(&self, epoch: u64) -> Result<(), SpoolError> {
-        let store = Arc::clone(&self.store);
+    pub async fn note_given(self, epoch: u64) -> Result<(), SpoolError> {
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.save_given(epoch)).await
     }
 
-    /// The epochs that [`Spool::note_offered`] noted last.
+    /// The epochs that [`Copies::note_offered`] noted last.
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn offered(&self) -> Result<Vec<u64>, SpoolError> {
-        let store = Arc::clone(&self.store);
+    pub async fn offered(self) -> Result<Vec<u64>, SpoolError> {
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.load_offered()).await
     }
 
@@ -415,17 +354,12 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn reclaim(
-        &self,
-        owner: CopyOwner,
-        own: Vec<MessageId>,
-        known: Vec<MessageId>,
-    ) -> Result<(), SpoolError> {
+    pub async fn reclaim(self, owner: CopyOwner, own: Vec<MessageId>, known: Vec<MessageId>) -> Result<(), SpoolError> {
         let from = if owner.is_brought() { "an earlier membership" } else { "this node's own disk" };
         let (from, epoch) = (from.to_owned(), self.epoch());
-        self.change(|done| Change::Adopt { owner, ids: own, from, epoch, done }).await?;
+        self.spool.change(|done| Change::Adopt { owner, ids: own, from, epoch, done }).await?;
         let copies = known.into_iter().map(|id| (id, owner)).collect();
-        self.change(|done| Change::DiscardCopies { copies, done }).await
+        self.spool.change(|done| Change::DiscardCopies { copies, done }).await
     }
 
     /// Stores a part of a message that this node takes over from the node named `from`, as long as its own epoch lasts.
@@ -433,15 +367,15 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails, or another epoch has begun.
-    pub async fn adopt_part(&self, part: CopyPart, from: &str, epoch: u64) -> Result<bool, SpoolError> {
+    pub async fn adopt_part(self, part: CopyPart, from: &str, epoch: u64) -> Result<bool, SpoolError> {
         match part {
             CopyPart::Chunk { id, chunk, bytes } => {
-                self.store.note_arriving(id);
-                self.change(|done| Change::Chunk { id, chunk, bytes, done }).await.map(|()| false)
+                self.spool.state.copies.note_arriving(id);
+                self.spool.change(|done| Change::Chunk { id, chunk, bytes, done }).await.map(|()| false)
             }
             CopyPart::Record(record) => {
                 let from = from.to_owned();
-                self.change(|done| Change::AdoptSent { record, from, epoch, done }).await
+                self.spool.change(|done| Change::AdoptSent { record, from, epoch, done }).await
             }
         }
     }
@@ -450,25 +384,25 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn quarantine_copy(&self, id: MessageId, owner: CopyOwner, cause: &SpoolError) -> Result<(), SpoolError> {
+    pub async fn quarantine(self, id: MessageId, owner: CopyOwner, cause: &SpoolError) -> Result<(), SpoolError> {
         metrics::counter!(crate::spool::QUARANTINED_TOTAL).increment(1);
         let reason = cause.to_string();
-        self.change(|done| Change::QuarantineCopy { id, owner, reason, done }).await
+        self.spool.change(|done| Change::QuarantineCopy { id, owner, reason, done }).await
     }
 
-    /// Moves copies of `owner`'s messages to quarantine that [`Spool::adopt_copies`] has left: a part of them is
+    /// Moves copies of `owner`'s messages to quarantine that [`Copies::adopt`] has left: a part of them is
     /// missing. Call it once no other node can have them.
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn quarantine_incomplete(&self, owner: CopyOwner) -> Result<(), SpoolError> {
+    pub async fn quarantine_incomplete(self, owner: CopyOwner) -> Result<(), SpoolError> {
         let mut after = Some(MessageId(0));
         while let Some(from) = after {
-            let (page, next) = self.list_copies(owner, from, PAGE_ENTRIES).await?;
+            let (page, next) = self.list(owner, from, PAGE_ENTRIES).await?;
             for CopyEntry { id, .. } in page {
                 let cause = SpoolError::Damaged { id, reason: "a part of its copy is missing".to_owned() };
                 tracing::error!(message.id = %id, %cause, "a message of a lost node cannot be delivered");
-                self.quarantine_copy(id, owner, &cause).await?;
+                self.quarantine(id, owner, &cause).await?;
             }
             after = next;
         }
@@ -479,8 +413,8 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn list_before(&self, epoch: u64, after: MessageId) -> Result<Vec<MessageId>, SpoolError> {
-        let store = Arc::clone(&self.store);
+    pub async fn list_before(self, epoch: u64, after: MessageId) -> Result<Vec<MessageId>, SpoolError> {
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.list_before(epoch, after, PAGE_ENTRIES)).await
     }
 
@@ -488,16 +422,16 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn give_up(&self, ids: Vec<MessageId>) -> Result<u64, SpoolError> {
-        self.change(|done| Change::GiveUp { ids, done }).await
+    pub async fn give_up(self, ids: Vec<MessageId>) -> Result<u64, SpoolError> {
+        self.spool.change(|done| Change::GiveUp { ids, done }).await
     }
 
     /// How many copies there are for each owner, and their size in bytes.
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn count_copies(&self) -> Result<BTreeMap<CopyOwner, (u64, u64)>, SpoolError> {
-        let store = Arc::clone(&self.store);
+    pub async fn count(self) -> Result<BTreeMap<CopyOwner, (u64, u64)>, SpoolError> {
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.count_copies()).await
     }
 
@@ -506,8 +440,8 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn count_kept(&self) -> Result<(u64, u64), SpoolError> {
-        let store = Arc::clone(&self.store);
+    pub async fn count_kept(self) -> Result<(u64, u64), SpoolError> {
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.count_kept()).await
     }
 
@@ -515,12 +449,12 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn discard_copies(&self, owner: CopyOwner) -> Result<(), SpoolError> {
+    pub async fn discard(self, owner: CopyOwner) -> Result<(), SpoolError> {
         let mut after = Some(MessageId(0));
         while let Some(from) = after {
-            let (page, next) = self.list_copies(owner, from, DISCARDED_AT_ONCE).await?;
+            let (page, next) = self.list(owner, from, DISCARDED_AT_ONCE).await?;
             let copies = page.iter().map(|entry| (entry.id, owner)).collect();
-            self.change(|done| Change::DiscardCopies { copies, done }).await?;
+            self.spool.change(|done| Change::DiscardCopies { copies, done }).await?;
             after = next;
         }
         Ok(())
@@ -530,8 +464,8 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn noted_ends(&self, after: MessageId) -> Result<Vec<MessageId>, SpoolError> {
-        let store = Arc::clone(&self.store);
+    pub async fn noted_ends(self, after: MessageId) -> Result<Vec<MessageId>, SpoolError> {
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.list_finished(after, PAGE_ENTRIES)).await
     }
 
@@ -539,7 +473,7 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn forget_ends(&self, ids: Vec<MessageId>) -> Result<(), SpoolError> {
-        self.change(|done| Change::ForgetEnds { ids, done }).await
+    pub async fn forget_ends(self, ids: Vec<MessageId>) -> Result<(), SpoolError> {
+        self.spool.change(|done| Change::ForgetEnds { ids, done }).await
     }
 }

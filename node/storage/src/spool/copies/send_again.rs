@@ -13,7 +13,7 @@ use super::{CopyOwner, StoredCopy};
 use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::Store;
 use crate::spool::write::change::{Change, CopyToSend};
-use crate::spool::{CHUNK_BYTES, CopyPart, MessageId, MessageRecord, Spool, SpoolError};
+use crate::spool::{CHUNK_BYTES, Copies, CopyPart, MessageId, MessageRecord, SpoolError};
 
 /// How long a chunk waits for room in the connection.
 const CHUNK_WAIT_MAX: Duration = REQUIRED_COPY_WAIT_MAX;
@@ -63,14 +63,14 @@ fn read_verified_copy(
     Ok(Some((copy, verify(store, &record)?)))
 }
 
-impl Spool {
+impl Copies<'_> {
     /// Sends messages again, as they are now, and the ends of others. Returns when the other node has stored them, or
     /// the connection is closed, and whether all were sent. A damaged message goes to quarantine, from where its copy
     /// replaces it.
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn send_copies(&self, ids: Vec<MessageId>, finished: Vec<FinishedMessage>) -> Result<bool, SpoolError> {
+    pub async fn send(self, ids: Vec<MessageId>, finished: Vec<FinishedMessage>) -> Result<bool, SpoolError> {
         let (mut messages, mut is_everything) = (Vec::new(), true);
         let (mut bytes, mut ends) = (0, Some(finished));
         for id in ids {
@@ -89,7 +89,7 @@ impl Spool {
             }
             if bytes >= CHUNK_BYTES * 2 {
                 let (messages, finished) = (std::mem::take(&mut messages), ends.take().unwrap_or_default());
-                is_everything &= self.change(|done| Change::SendCopies { messages, finished, done }).await?;
+                is_everything &= self.spool.change(|done| Change::SendCopies { messages, finished, done }).await?;
                 bytes = 0;
             }
         }
@@ -97,25 +97,25 @@ impl Spool {
         if messages.is_empty() && finished.is_empty() {
             return Ok(is_everything);
         }
-        Ok(self.change(|done| Change::SendCopies { messages, finished, done }).await? && is_everything)
+        Ok(self.spool.change(|done| Change::SendCopies { messages, finished, done }).await? && is_everything)
     }
 
     /// Reads a copy to send it to the node that takes it over: calls `send` with each part until it returns false.
     ///
     /// # Errors
     /// When the disk fails, or the copy is damaged.
-    pub async fn read_copy<S: Future<Output = bool>>(
-        &self,
+    pub async fn read<S: Future<Output = bool>>(
+        self,
         id: MessageId,
         owner: CopyOwner,
         mut send: impl FnMut(CopyPart) -> S,
     ) -> Result<bool, SpoolError> {
-        let store = Arc::clone(&self.store);
+        let store = Arc::clone(&self.spool.store);
         let Some((copy, mut last)) = run_blocking(move || read_verified_copy(&store, id, owner)).await? else {
             return Ok(true);
         };
         for chunk in 0..copy.chunks {
-            let store = Arc::clone(&self.store);
+            let store = Arc::clone(&self.spool.store);
             let bytes = match chunk + 1 == copy.chunks {
                 true => std::mem::take(&mut last),
                 false => run_blocking(move || read_chunk(&store, id, chunk)).await?,
@@ -128,8 +128,8 @@ impl Spool {
     }
 
     /// Reads a message. A large one is read twice, because each chunk that is sent overwrites the one there.
-    async fn prepare(&self, id: MessageId) -> Result<Prepared, SpoolError> {
-        let store = Arc::clone(&self.store);
+    async fn prepare(self, id: MessageId) -> Result<Prepared, SpoolError> {
+        let store = Arc::clone(&self.spool.store);
         let Some((record, body)) = run_blocking(move || read_verified(&store, id)).await? else {
             return Ok(Prepared::Gone);
         };
@@ -138,10 +138,10 @@ impl Spool {
         }
         let mut sent_on = None;
         for chunk in 0..record.chunks {
-            let store = Arc::clone(&self.store);
+            let store = Arc::clone(&self.spool.store);
             let bytes = run_blocking(move || read_chunk(&store, id, chunk)).await?;
             let sent = (id, chunk, bytes.as_slice());
-            sent_on = self.store.frames.send_chunk(sent_on, sent, AGAIN_BYTES_MAX, CHUNK_WAIT_MAX).await;
+            sent_on = self.spool.state.copies.frames.send_chunk(sent_on, sent, AGAIN_BYTES_MAX, CHUNK_WAIT_MAX).await;
             if sent_on.is_none() {
                 return Ok(Prepared::NotSent);
             }
@@ -150,9 +150,9 @@ impl Spool {
     }
 
     /// A message that was delivered while it was read also lacks its chunks.
-    async fn quarantine_if_queued(&self, id: MessageId, reason: String) -> Result<(), SpoolError> {
+    async fn quarantine_if_queued(self, id: MessageId, reason: String) -> Result<(), SpoolError> {
         let logged = reason.clone();
-        if self.change(|done| Change::Quarantine { id, at_ms: now_ms(), reason, done }).await? {
+        if self.spool.change(|done| Change::Quarantine { id, at_ms: now_ms(), reason, done }).await? {
             tracing::error!(message.id = %id, reason = logged, "damaged message quarantined");
             metrics::counter!(crate::spool::QUARANTINED_TOTAL).increment(1);
         }

@@ -56,7 +56,7 @@ pub(super) async fn copy_until(
 
 pub(in crate::spool) async fn copy(frame: Frame, link: &CopyLink, second: &Spool) {
     let number = frame.number;
-    second.store_frame(&FrameStream::new(OWNER), frame, false).await.unwrap().await.unwrap().unwrap();
+    second.copies().store_frame(&FrameStream::new(OWNER), frame, false).await.unwrap().await.unwrap().unwrap();
     link.confirm(number);
 }
 
@@ -64,7 +64,7 @@ pub(in crate::spool) async fn copy(frame: Frame, link: &CopyLink, second: &Spool
 async fn a_250_waits_for_the_second_copy() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
-    let link = first.open_copy_link(1).await.unwrap().unwrap();
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
     for shadow in [ShadowPolicy::Prefer, ShadowPolicy::Require] {
         let (id, mut committed) = send(&first, b"scan\r\n", shadow).await;
         let frame = link.next().await.unwrap();
@@ -80,7 +80,7 @@ async fn a_250_waits_for_the_second_copy() {
 async fn a_lost_connection_decides_by_policy() {
     let dir = tempfile::tempdir().unwrap();
     let (first, _) = open(dir.path()).await;
-    let link = first.open_copy_link(1).await.unwrap().unwrap();
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
     let (_, preferred) = send(&first, b"scan\r\n", ShadowPolicy::Prefer).await;
     link.next().await.unwrap();
     let (id, mut required) = send(&first, b"scan\r\n", ShadowPolicy::Require).await;
@@ -88,7 +88,7 @@ async fn a_lost_connection_decides_by_policy() {
     drop(link);
     preferred.await.unwrap().unwrap();
     assert!(tokio::time::timeout(Duration::from_millis(200), &mut required).await.is_err());
-    first.expire_copies(tokio::time::Instant::now(), false).await;
+    first.copies().expire(tokio::time::Instant::now(), false).await;
     assert_eq!(required.await.unwrap(), Err(SpoolError::NotCopied));
     assert!(first.open_message(id).await.unwrap().is_none(), "the client sends it again");
 }
@@ -97,7 +97,7 @@ async fn a_lost_connection_decides_by_policy() {
 async fn copies_become_messages_of_the_successor() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
-    let link = first.open_copy_link(1).await.unwrap().unwrap();
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
     // In one piece, in some, and in a table file of its own.
     let bodies = [1_000, 3 * CHUNK_BYTES + 10, 9 * CHUNK_BYTES + 10].map(|length| vec![b'x'; length]);
     let mut ids = Vec::new();
@@ -107,9 +107,9 @@ async fn copies_become_messages_of_the_successor() {
         ids.push(id);
     }
     assert!(second.take_arrivals().await.unwrap().is_empty(), "copies are not delivered");
-    assert_eq!(second.adopt_copies(OWNER, "n1", 9).await, Err(SpoolError::TakenOver), "in another epoch");
-    assert_eq!(second.adopt_copies(OWNER, "n1", 1).await.unwrap(), 3);
-    assert_eq!(second.adopt_copies(OWNER, "n1", 1).await.unwrap(), 0);
+    assert_eq!(second.copies().adopt(OWNER, "n1", 9).await, Err(SpoolError::TakenOver), "in another epoch");
+    assert_eq!(second.copies().adopt(OWNER, "n1", 1).await.unwrap(), 3);
+    assert_eq!(second.copies().adopt(OWNER, "n1", 1).await.unwrap(), 0);
     assert_eq!(second.take_arrivals().await.unwrap().len(), 3);
     for (id, body) in ids.iter().zip(&bodies) {
         assert!(read(&second, *id).await.unwrap() == *body, "{} bytes", body.len());
@@ -120,21 +120,21 @@ async fn copies_become_messages_of_the_successor() {
 async fn a_copy_ends_with_its_message() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
-    let link = first.open_copy_link(1).await.unwrap().unwrap();
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
     let (id, mut committed) = send(&first, b"scan\r\n", ShadowPolicy::Prefer).await;
     copy_until(&mut committed, &link, &second).await.unwrap();
-    assert_eq!(second.count_copies().await.unwrap()[&OWNER].0, 1);
+    assert_eq!(second.copies().count().await.unwrap()[&OWNER].0, 1);
     first.update(update(id, vec![outcome(0, RecipientState::Delivered)])).await.unwrap();
     copy(link.next().await.unwrap(), &link, &second).await;
-    assert!(second.count_copies().await.unwrap().is_empty());
-    assert_eq!(second.adopt_copies(OWNER, "n1", 1).await.unwrap(), 0);
+    assert!(second.copies().count().await.unwrap().is_empty());
+    assert_eq!(second.copies().adopt(OWNER, "n1", 1).await.unwrap(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_that_joins_again_sets_its_messages_apart() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
-    let link = first.open_copy_link(1).await.unwrap().unwrap();
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
     let (copied, mut committed) = send(&first, b"scan\r\n", ShadowPolicy::Prefer).await;
     copy_until(&mut committed, &link, &second).await.unwrap();
     let (alone, committed) = send(&first, b"scan\r\n", ShadowPolicy::Off).await;
@@ -145,9 +145,9 @@ async fn a_machine_that_joins_again_sets_its_messages_apart() {
     let again = open_second(dirs[0].path()).await;
     // Another node may have got them from a failed disk, too.
     assert!(again.open_message(copied).await.unwrap().is_none() && again.open_message(alone).await.unwrap().is_none());
-    let (owner, (messages, _)) = again.count_copies().await.unwrap().pop_first().unwrap();
+    let (owner, (messages, _)) = again.copies().count().await.unwrap().pop_first().unwrap();
     assert!(owner.is_brought() && owner.node_id == 1 && messages == 2);
-    again.reclaim(owner, vec![copied, alone], vec![]).await.unwrap();
+    again.copies().reclaim(owner, vec![copied, alone], vec![]).await.unwrap();
     assert_eq!(read(&again, copied).await.unwrap(), b"scan\r\n");
     assert_eq!(read(&again, alone).await.unwrap(), b"scan\r\n");
 }
@@ -167,7 +167,7 @@ async fn messages_without_any_copies_stay_when_a_machine_joins_again() {
 async fn no_frame_follows_a_refused_one() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
-    let link = first.open_copy_link(1).await.unwrap().unwrap();
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
     let (_, _committed) = send(&first, &vec![b'x'; CHUNK_BYTES + 10], ShadowPolicy::Prefer).await;
     let stream = FrameStream::new(OWNER);
     let (done, answer) = oneshot::channel();
@@ -179,16 +179,16 @@ async fn no_frame_follows_a_refused_one() {
     while link.next().await.is_some_and(|frame| frame.records.is_empty()) {}
     let (_, mut committed) = send(&first, b"scan\r\n", ShadowPolicy::Prefer).await;
     let next = link.next().await.unwrap();
-    let stored = second.store_frame(&stream, next, false).await.unwrap().await.unwrap();
+    let stored = second.copies().store_frame(&stream, next, false).await.unwrap().await.unwrap();
     assert_eq!(stored, Err(SpoolError::NoRoom), "a message could lack a part");
-    assert!(second.count_copies().await.unwrap().is_empty() && committed.try_recv().is_err());
+    assert!(second.copies().count().await.unwrap().is_empty() && committed.try_recv().is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_incomplete_copy_does_not_hold_up_the_others() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
-    let link = first.open_copy_link(1).await.unwrap().unwrap();
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
     let mut ids = Vec::new();
     for _ in 0..2 {
         let (id, mut committed) = send(&first, &vec![b'x'; 2 * CHUNK_BYTES], ShadowPolicy::Require).await;
@@ -196,12 +196,12 @@ async fn an_incomplete_copy_does_not_hold_up_the_others() {
         ids.push(id);
     }
     second.store.db.delete_cf(&second.store.family(store::BODY).unwrap(), store::chunk_key(ids[0], 1)).unwrap();
-    assert_eq!(second.adopt_copies(OWNER, "n1", 1).await.unwrap(), 1);
+    assert_eq!(second.copies().adopt(OWNER, "n1", 1).await.unwrap(), 1);
     assert_eq!(second.take_arrivals().await.unwrap()[0].id, ids[1]);
-    assert_eq!(second.count_copies().await.unwrap()[&OWNER].0, 1, "another node may have all of it");
-    second.quarantine_incomplete(OWNER).await.unwrap();
-    assert!(second.count_copies().await.unwrap().is_empty());
-    assert_eq!(second.quarantined().await.unwrap()[0].id, ids[0], "an administrator finds it");
+    assert_eq!(second.copies().count().await.unwrap()[&OWNER].0, 1, "another node may have all of it");
+    second.copies().quarantine_incomplete(OWNER).await.unwrap();
+    assert!(second.copies().count().await.unwrap().is_empty());
+    assert_eq!(second.quarantine().list().await.unwrap()[0].id, ids[0], "an administrator finds it");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -216,15 +216,15 @@ async fn a_disk_that_takes_no_more_writes_still_gives_its_messages() {
     }
     // The third one has crashed workers.
     assert!(!spool.record_crash(ids[2], 1).await.unwrap() && spool.record_crash(ids[2], 2).await.unwrap());
-    assert!(spool.list_copies(OWNER, MessageId(0), 9).await.unwrap().0.is_empty(), "they are queued");
+    assert!(spool.copies().list(OWNER, MessageId(0), 9).await.unwrap().0.is_empty(), "they are queued");
     spool.break_writes();
     let delivered = update(ids.pop().unwrap(), vec![outcome(0, RecipientState::Delivered)]);
     assert!(spool.record_delivery(delivered).await.unwrap().written().await.is_err() && spool.is_failing());
-    let (page, next) = spool.list_copies(OWNER, MessageId(0), 1).await.unwrap();
-    let (rest, end) = spool.list_copies(OWNER, next.unwrap(), 1).await.unwrap();
+    let (page, next) = spool.copies().list(OWNER, MessageId(0), 1).await.unwrap();
+    let (rest, end) = spool.copies().list(OWNER, next.unwrap(), 1).await.unwrap();
     let listed: Vec<MessageId> = page.iter().chain(&rest).map(|entry| entry.id).collect();
     assert_eq!((listed, end), (ids.clone(), None));
-    assert!(spool.list_copies(CopyOwner { epoch: 2, ..OWNER }, MessageId(0), 9).await.unwrap().0.is_empty());
+    assert!(spool.copies().list(CopyOwner { epoch: 2, ..OWNER }, MessageId(0), 9).await.unwrap().0.is_empty());
 
     let second = tempfile::tempdir().unwrap();
     let second = open_second(second.path()).await;
@@ -234,9 +234,9 @@ async fn a_disk_that_takes_no_more_writes_still_gives_its_messages() {
             let parts = parts.clone();
             async move { parts.send(part).await.is_ok() }
         };
-        assert!(spool.read_copy(*id, OWNER, send).await.unwrap());
+        assert!(spool.copies().read(*id, OWNER, send).await.unwrap());
         while let Ok(part) = sent.try_recv() {
-            second.adopt_part(part, "n1", 1).await.unwrap();
+            second.copies().adopt_part(part, "n1", 1).await.unwrap();
         }
     }
     assert_eq!(read(&second, ids[1]).await.unwrap().len(), 300_000);
@@ -253,20 +253,22 @@ async fn a_new_cluster_begins_without_the_epochs_of_the_old_one() {
     };
     let (spool, _) = open_in("old").await.unwrap();
     // Another node has taken over its messages once.
-    spool.begin_epoch(2).await.unwrap();
+    spool.copies().begin_epoch(2).await.unwrap();
     let (id, committed) = send(&spool, b"scan\r\n", ShadowPolicy::Prefer).await;
     committed.await.unwrap().unwrap();
     spool.close().await;
     drop(spool);
     let (spool, _) = open_in("old").await.unwrap();
-    assert!(spool.epoch() == 2 && spool.open_message(id).await.unwrap().is_some(), "nothing has changed");
+    assert!(spool.copies().epoch() == 2 && spool.open_message(id).await.unwrap().is_some(), "nothing has changed");
     spool.close().await;
     drop(spool);
     // The first node of a new cluster has the same id.
     let (spool, _) = open_in("new").await.unwrap();
-    let (owner, _) = spool.count_copies().await.unwrap().pop_first().unwrap();
-    assert!(spool.epoch() == FIRST_EPOCH && owner.is_brought() && spool.open_message(id).await.unwrap().is_none());
-    spool.reclaim(owner, vec![id], Vec::new()).await.unwrap();
+    let (owner, _) = spool.copies().count().await.unwrap().pop_first().unwrap();
+    assert!(
+        spool.copies().epoch() == FIRST_EPOCH && owner.is_brought() && spool.open_message(id).await.unwrap().is_none()
+    );
+    spool.copies().reclaim(owner, vec![id], Vec::new()).await.unwrap();
     assert_eq!(read(&spool, id).await.unwrap(), b"scan\r\n");
 }
 
@@ -274,7 +276,7 @@ async fn a_new_cluster_begins_without_the_epochs_of_the_old_one() {
 async fn a_new_cluster_inherits_no_copies() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
-    let link = first.open_copy_link(1).await.unwrap().unwrap();
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
     let (_, mut committed) = send(&first, b"scan\r\n", ShadowPolicy::Require).await;
     copy_until(&mut committed, &link, &second).await.unwrap();
     second.close().await;
@@ -282,8 +284,8 @@ async fn a_new_cluster_inherits_no_copies() {
     let dir = dirs[1].path().to_owned();
     let opened = run_blocking(move || Spool::open(&dir, ("new", 2), "n2", TrackingLimits::default(), &Scope::new()));
     let (second, _) = opened.await.unwrap();
-    assert_eq!(second.adopt_copies(OWNER, "n1", 1).await.unwrap(), 0, "this is another node 1");
-    let owners: Vec<CopyOwner> = second.count_copies().await.unwrap().into_keys().collect();
+    assert_eq!(second.copies().adopt(OWNER, "n1", 1).await.unwrap(), 0, "this is another node 1");
+    let owners: Vec<CopyOwner> = second.copies().count().await.unwrap().into_keys().collect();
     assert_eq!(owners, [CopyOwner { node_id: 0, epoch: FIRST_EPOCH }]);
 }
 
@@ -294,22 +296,22 @@ async fn messages_that_a_successor_may_lack_are_brought_along() {
         let first = open(dir.path()).await.0;
         let (id, committed) = send(&first, b"scan\r\n", ShadowPolicy::Off).await;
         committed.await.unwrap().unwrap();
-        first.begin_epoch(2).await.unwrap();
-        assert_eq!(first.give_up(vec![id]).await.unwrap(), 1);
-        first.note_offered(1).await.unwrap();
+        first.copies().begin_epoch(2).await.unwrap();
+        assert_eq!(first.copies().give_up(vec![id]).await.unwrap(), 1);
+        first.copies().note_offered(1).await.unwrap();
         if was_given {
-            first.note_given(1).await.unwrap();
+            first.copies().note_given(1).await.unwrap();
         }
         // A drain often ends a second epoch, which has no messages.
-        first.note_offered(2).await.unwrap();
-        first.note_given(2).await.unwrap();
-        assert_eq!(first.offered().await.unwrap(), [2, 1]);
-        assert_eq!(first.count_kept().await.unwrap(), (u64::from(!was_given), 0));
+        first.copies().note_offered(2).await.unwrap();
+        first.copies().note_given(2).await.unwrap();
+        assert_eq!(first.copies().offered().await.unwrap(), [2, 1]);
+        assert_eq!(first.copies().count_kept().await.unwrap(), (u64::from(!was_given), 0));
         first.close().await;
         drop(first);
         let again = open_second(dir.path()).await;
-        let (owner, _) = again.count_copies().await.unwrap().pop_first().unwrap();
-        assert_eq!((owner.is_brought(), again.offered().await.unwrap()), (!was_given, vec![]));
+        let (owner, _) = again.copies().count().await.unwrap().pop_first().unwrap();
+        assert_eq!((owner.is_brought(), again.copies().offered().await.unwrap()), (!was_given, vec![]));
     }
 }
 
@@ -318,7 +320,7 @@ async fn a_repaired_spool_knows_its_earlier_membership() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("spool");
     let first = open(&path).await.0;
-    first.begin_epoch(2).await.unwrap();
+    first.copies().begin_epoch(2).await.unwrap();
     let (id, committed) = send(&first, b"scan\r\n", ShadowPolicy::Prefer).await;
     committed.await.unwrap().unwrap();
     first.close().await;
@@ -326,9 +328,9 @@ async fn a_repaired_spool_knows_its_earlier_membership() {
     let to_repair = path.clone();
     run_blocking(move || repair(&to_repair, "then")).await.unwrap();
     let again = open_second(&path).await;
-    assert_eq!(again.epoch(), FIRST_EPOCH);
+    assert_eq!(again.copies().epoch(), FIRST_EPOCH);
     assert!(again.open_message(id).await.unwrap().is_none(), "another node may have delivered it");
-    assert!(again.count_copies().await.unwrap().keys().any(|owner| owner.is_brought()));
+    assert!(again.copies().count().await.unwrap().keys().any(|owner| owner.is_brought()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -337,21 +339,21 @@ async fn a_message_that_comes_back_keeps_its_content() {
     let first = open(dir.path()).await.0;
     let (id, committed) = send(&first, b"scan\r\n", ShadowPolicy::Off).await;
     committed.await.unwrap().unwrap();
-    first.begin_epoch(2).await.unwrap();
-    first.give_up(vec![id]).await.unwrap();
-    assert_eq!(first.known(vec![id], |_| true).await.unwrap(), [id]);
-    assert_eq!(first.known(vec![id], |_| false).await.unwrap(), [], "this copy is about to be deleted");
+    first.copies().begin_epoch(2).await.unwrap();
+    first.copies().give_up(vec![id]).await.unwrap();
+    assert_eq!(first.copies().known(vec![id], |_| true).await.unwrap(), [id]);
+    assert_eq!(first.copies().known(vec![id], |_| false).await.unwrap(), [], "this copy is about to be deleted");
     let record = first.store.copy(id, OWNER).unwrap().unwrap().record;
-    first.adopt_part(CopyPart::Chunk { id, chunk: 0, bytes: b"scan\r\n".to_vec() }, "n2", 2).await.unwrap();
-    first.discard_copies(OWNER).await.unwrap();
-    assert!(first.adopt_part(CopyPart::Record(record), "n2", 2).await.unwrap());
+    first.copies().adopt_part(CopyPart::Chunk { id, chunk: 0, bytes: b"scan\r\n".to_vec() }, "n2", 2).await.unwrap();
+    first.copies().discard(OWNER).await.unwrap();
+    assert!(first.copies().adopt_part(CopyPart::Record(record), "n2", 2).await.unwrap());
     assert_eq!(read(&first, id).await.unwrap(), b"scan\r\n");
 }
 
 /// Two spools, of which the second has the copy of one small message.
 async fn one_copy(dirs: [&Path; 2]) -> (Spool, Spool, MessageId) {
     let (first, second) = (open(dirs[0]).await.0, open_second(dirs[1]).await);
-    let link = first.open_copy_link(1).await.unwrap().unwrap();
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
     let (id, mut committed) = send(&first, b"scan\r\n", ShadowPolicy::Require).await;
     copy_until(&mut committed, &link, &second).await.unwrap();
     (first, second, id)
@@ -366,9 +368,9 @@ async fn copies_for_other_nodes_are_brought_along() {
     let dir = dirs[1].path().to_owned();
     let opened = run_blocking(move || Spool::open(&dir, ("test", 4), "n2", TrackingLimits::default(), &Scope::new()));
     let (again, _) = opened.await.unwrap();
-    let (owner, _) = again.count_copies().await.unwrap().pop_first().unwrap();
+    let (owner, _) = again.copies().count().await.unwrap().pop_first().unwrap();
     assert!(owner.is_brought());
-    again.reclaim(owner, vec![id], Vec::new()).await.unwrap();
+    again.copies().reclaim(owner, vec![id], Vec::new()).await.unwrap();
     assert_eq!(read(&again, id).await.unwrap(), b"scan\r\n");
 }
 
@@ -383,10 +385,10 @@ async fn a_copy_whose_content_a_repair_has_not_found_does_not_count() {
     let to_repair = path.clone();
     run_blocking(move || repair(&to_repair, "then")).await.unwrap();
     let second = open_second(&path).await;
-    let own = first.list_own(MessageId(0), MessageId(u64::MAX), 10).await.unwrap();
-    let (copies, _) = second.list_copies(OWNER, MessageId(0), 10).await.unwrap();
+    let own = first.copies().list_own(MessageId(0), MessageId(u64::MAX), 10).await.unwrap();
+    let (copies, _) = second.copies().list(OWNER, MessageId(0), 10).await.unwrap();
     assert!(copies[0].id == id && copies[0].digest != own[0].digest, "a comparison sends it again");
-    assert_eq!(second.adopt_copies(OWNER, "n1", 1).await.unwrap(), 0, "a takeover fetches it");
+    assert_eq!(second.copies().adopt(OWNER, "n1", 1).await.unwrap(), 0, "a takeover fetches it");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -395,9 +397,9 @@ async fn a_damaged_message_is_no_reason_to_delete_a_whole_one_elsewhere() {
     let spool = open(dir.path()).await.0;
     let (id, committed) = send(&spool, b"scan\r\n", ShadowPolicy::Off).await;
     committed.await.unwrap().unwrap();
-    assert_eq!(spool.known(vec![id], |_| true).await.unwrap(), [id]);
-    spool.quarantine(id, 1, "the checksum is wrong").await.unwrap();
-    assert_eq!(spool.known(vec![id], |_| true).await.unwrap(), []);
+    assert_eq!(spool.copies().known(vec![id], |_| true).await.unwrap(), [id]);
+    spool.quarantine().add(id, 1, "the checksum is wrong").await.unwrap();
+    assert_eq!(spool.copies().known(vec![id], |_| true).await.unwrap(), []);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -415,10 +417,10 @@ async fn a_damaged_message_is_not_sent_over_its_good_copy() {
             None => spool.store.db.delete_cf(&body, key).unwrap(),
         }
         drop(body);
-        let link = spool.open_copy_link(1).await.unwrap().unwrap();
-        assert!(!spool.send_copies(vec![id], Vec::new()).await.unwrap());
-        assert_eq!(spool.fates(vec![id]).await.unwrap(), [(id, MessageFate::Damaged)], "{size}, {wrong:?}");
-        while !spool.copies_are_settled() {
+        let link = spool.copies().open_link(1).await.unwrap().unwrap();
+        assert!(!spool.copies().send(vec![id], Vec::new()).await.unwrap());
+        assert_eq!(spool.copies().fates(vec![id]).await.unwrap(), [(id, MessageFate::Damaged)], "{size}, {wrong:?}");
+        while !spool.copies().are_settled() {
             let frame = link.next().await.unwrap();
             assert!(!frame.has_new(), "{size}, {wrong:?}");
             link.confirm(frame.number);

@@ -20,43 +20,47 @@ const LONG: Duration = Duration::from_secs(60);
 /// Waits until a write waits for the other node, and lets the time pass for which a message does.
 async fn let_wait(spool: &Spool) {
     let late = loop {
-        match spool.store.frames.late_at() {
+        match spool.state.copies.frames.late_at() {
             Some(at) => break at,
             None => tokio::time::sleep(Duration::from_millis(5)).await,
         }
     };
-    spool.expire_copies(late, true).await;
+    spool.copies().expire(late, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_node_delays_messages_by_a_second_only() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
-    let link = first.open_copy_link(1).await.unwrap().unwrap();
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
     let (late, mut committed) = send(&first, b"scan\r\n", ShadowPolicy::Prefer).await;
     assert!(timeout(MOMENT, &mut committed).await.is_err());
     let_wait(&first).await;
     timeout(LONG, committed).await.unwrap().unwrap().unwrap();
-    assert!(link.is_open() && first.copies_are_behind());
+    assert!(link.is_open() && first.copies().are_behind());
     // The next one does not wait, unless it must have two copies.
     let (single, committed) = send(&first, b"scan\r\n", ShadowPolicy::Prefer).await;
     timeout(LONG, committed).await.unwrap().unwrap().unwrap();
     let (_, mut committed) = send(&first, b"scan\r\n", ShadowPolicy::Require).await;
     assert!(timeout(MOMENT, &mut committed).await.is_err());
-    assert_eq!((first.stats().single_copies, first.copy_gaps()), (0, 1), "no other node was expected to have copies");
+    assert_eq!(
+        (first.stats().single_copies, first.copies().gaps()),
+        (0, 1),
+        "no other node was expected to have copies"
+    );
 
     // The other node catches up. It gets the one that is missing with the next comparison.
     copy_until(&mut committed, &link, &second).await.unwrap();
-    assert!(!first.copies_are_behind());
-    let copies = second.count_copies().await.unwrap();
+    assert!(!first.copies().are_behind());
+    let copies = second.copies().count().await.unwrap();
     assert_eq!(copies.values().map(|(messages, _)| messages).sum::<u64>(), 2);
     let arrivals = first.take_arrivals().await.unwrap();
     let mark = |id: MessageId| arrivals.iter().find(|arrival| arrival.id == id).unwrap().copy;
-    assert!(first.may_be_copied(mark(late)) && !first.may_be_copied(mark(single)));
-    let sent = tokio::join!(first.send_copies(vec![single], Vec::new()), async {
+    assert!(first.copies().may_be_copied(mark(late)) && !first.copies().may_be_copied(mark(single)));
+    let sent = tokio::join!(first.copies().send(vec![single], Vec::new()), async {
         copy(link.next().await.unwrap(), &link, &second).await;
     });
-    assert!(sent.0.unwrap() && first.may_be_copied(mark(single)), "from now on its delivery needs the lease");
+    assert!(sent.0.unwrap() && first.copies().may_be_copied(mark(single)), "from now on its delivery needs the lease");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -65,8 +69,8 @@ async fn a_comparison_waits_for_a_slow_node() {
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
     let (id, committed) = send(&first, b"scan\r\n", ShadowPolicy::Prefer).await;
     committed.await.unwrap().unwrap();
-    let link = first.open_copy_link(1).await.unwrap().unwrap();
-    let mut sent = std::pin::pin!(first.send_copies(vec![id], Vec::new()));
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
+    let mut sent = std::pin::pin!(first.copies().send(vec![id], Vec::new()));
     tokio::select! {
         _ = &mut sent => panic!("the copy is not there yet"),
         () = let_wait(&first) => {}
@@ -80,10 +84,10 @@ async fn a_comparison_waits_for_a_slow_node() {
 async fn a_silent_connection_is_closed() {
     let dir = tempfile::tempdir().unwrap();
     let (first, _) = open(dir.path()).await;
-    let link = first.open_copy_link(1).await.unwrap().unwrap();
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
     let (_, committed) = send(&first, b"scan\r\n", ShadowPolicy::Prefer).await;
     link.next().await.unwrap();
-    first.expire_copies(Instant::now() + Duration::from_secs(3), true).await;
+    first.copies().expire(Instant::now() + Duration::from_secs(3), true).await;
     timeout(LONG, committed).await.unwrap().unwrap().unwrap();
     assert!(!link.is_open());
 }
@@ -94,7 +98,7 @@ async fn a_large_message_arrives_as_fast_as_its_copy() {
     const AHEAD_MAX: u64 = 3 << 20;
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
-    let link = first.open_copy_link(1).await.unwrap().unwrap();
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
     let mut append = first.begin();
     append.copy_early(ShadowPolicy::Require);
     let arrived = Arc::new(AtomicU64::new(0));
@@ -126,5 +130,5 @@ async fn a_large_message_arrives_as_fast_as_its_copy() {
     };
     committed.unwrap().unwrap();
     assert_eq!(chunks, 24, "each was sent once");
-    assert_eq!(second.count_copies().await.unwrap().values().next().unwrap().1, 24 * CHUNK_BYTES as u64);
+    assert_eq!(second.copies().count().await.unwrap().values().next().unwrap().1, 24 * CHUNK_BYTES as u64);
 }

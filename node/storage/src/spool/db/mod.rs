@@ -3,7 +3,7 @@
 pub(super) mod arrival;
 pub(super) mod id;
 pub(super) mod reader;
-mod recent_cache;
+pub(super) mod recent_cache;
 pub(super) mod record;
 pub(super) mod record_overlay;
 pub(super) mod space;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use posthouse_runtime::shutdown::run_blocking;
 
+use super::recent_cache::SharedRecentCache;
 use super::record::BodyHasher;
 use super::store::Store;
 use crate::spool::{MessageId, MessageRecord, SpoolError};
@@ -38,8 +39,12 @@ pub(in crate::spool) fn open(store: &Arc<Store>, id: MessageId) -> Result<Option
 }
 
 /// Opens a message from the cache of recent ones.
-pub(in crate::spool) fn open_recent(store: &Arc<Store>, id: MessageId) -> Option<StoredMessage> {
-    let (record, bytes) = store.recent().take_body(id)?;
+pub(in crate::spool) fn open_recent(
+    store: &Arc<Store>,
+    cache: &SharedRecentCache,
+    id: MessageId,
+) -> Option<StoredMessage> {
+    let (record, bytes) = cache.lock().take_body(id)?;
     let body = body(store, &record, Some(bytes), true);
     Some(StoredMessage { record, body })
 }

@@ -2,7 +2,7 @@
 //! sent from memory instead of being read and verified again. Other messages are read from disk.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::spool::{MessageId, MessageRecord};
 
@@ -85,6 +85,16 @@ impl CachedMessage {
     fn size(&self) -> usize {
         let body = self.body.as_ref().map_or(0, Vec::capacity);
         body + MESSAGE_BYTES + self.record.recipients.len() * RECIPIENT_BYTES
+    }
+}
+
+/// The cache that the committer fills and deliveries read.
+#[derive(Default)]
+pub(in crate::spool) struct SharedRecentCache(Mutex<RecentCache>);
+
+impl SharedRecentCache {
+    pub(in crate::spool) fn lock(&self) -> MutexGuard<'_, RecentCache> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -116,7 +116,7 @@ impl Store {
     /// Bytes on disk that become free once all messages are delivered.
     pub(in crate::spool) fn freeable_bytes(&self) -> u64 {
         let counters = &self.counters;
-        let parts = [&counters.bytes, &counters.freed_bytes, &self.retention.bytes];
+        let parts = [&counters.bytes, &counters.freed_bytes, &counters.retained_bytes];
         parts.into_iter().fold(0, |sum, part| sum.saturating_add(part.load(Ordering::Relaxed)))
     }
 

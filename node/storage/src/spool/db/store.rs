@@ -1,25 +1,19 @@
-//! The spool's RocksDB: column families, options, keys and the state that all parts of the spool share. Its functions
-//! block and are never called on an async worker.
+//! The spool's RocksDB: column families, options, keys, and counters of what it holds. It has no state of the spool's
+//! features. Its functions block and are never called on an async worker.
 
-use std::collections::HashSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use rocksdb::{
     BlockBasedOptions, BoundColumnFamily, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, DBWithThreadMode,
     IteratorMode, MultiThreaded, Options, ReadOptions, WriteBatch, WriteOptions,
 };
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::recent_cache::RecentCache;
 use super::space::{MEMTABLE_BYTES_MAX, SpacePlan};
 use crate::disk;
-use crate::spool::copies::frame_queue::FrameQueue;
-use crate::spool::recovery::recover::Backlog;
-use crate::spool::tracking::retained::Retention;
-use crate::spool::{Arrival, MessageId, MessageRecord, SpoolError};
+use crate::spool::{MessageId, MessageRecord, SpoolError};
 
 pub(in crate::spool) type Db = DBWithThreadMode<MultiThreaded>;
 pub(in crate::spool) type Family<'a> = Arc<BoundColumnFamily<'a>>;
@@ -30,9 +24,9 @@ pub(in crate::spool) const META: &str = "meta";
 pub(in crate::spool) const BODY: &str = "body";
 /// Message tracking: heads by id, steps by id and sequence.
 pub(in crate::spool) const TRACKING: &str = "trace";
-/// Quarantined messages; see `quarantine.rs` for the keys.
+/// Quarantined messages; see `recovery/quarantine.rs` for the keys.
 pub(in crate::spool) const QUARANTINE: &str = "quarantine";
-/// Delivered messages that are kept for resending; see `retained.rs` for the keys.
+/// Delivered messages that are kept for resending; see `tracking/retained.rs` for the keys.
 pub(in crate::spool) const RETAINED: &str = "sent";
 
 const MIB: usize = 1024 * 1024;
@@ -57,7 +51,7 @@ const OPEN_FILES_MAX: i32 = 256;
 /// Messages tried at either end of the queue to find out whether an unreadable message or the disk is at fault.
 const OTHERS_TRIED: usize = 3;
 
-/// The database, and the state that all parts of the spool share.
+/// The database of one node.
 pub(in crate::spool) struct Store {
     pub(in crate::spool) db: Db,
     pub(in crate::spool) plan: SpacePlan,
@@ -65,63 +59,15 @@ pub(in crate::spool) struct Store {
     pub(in crate::spool) node_name: String,
     opened: Instant,
     failing: OnceLock<String>,
-    /// Messages found at start that the queue has not fetched.
-    backlog: Mutex<Option<Backlog>>,
-    /// Messages committed since then that the queue has not fetched.
-    arrivals: Mutex<Vec<Arrival>>,
-    pub(in crate::spool) arrived: Notify,
-    recent: Mutex<RecentCache>,
-    /// Held while a message is released or deleted from quarantine.
-    pub(in crate::spool) quarantine_lock: Mutex<()>,
     /// Whether RocksDB starts compactions by itself.
     pub(super) compactions_allowed: AtomicBool,
     /// Whether they merge what has gathered while they were not allowed.
     pub(super) is_catching_up: AtomicBool,
     /// Whether compactions may move messages between blob files.
     pub(in crate::spool) blob_gc_enabled: AtomicBool,
-    /// Chunks of messages that were never committed, as id and count. The next batch deletes them.
-    pub(in crate::spool) abandoned: Mutex<Vec<(MessageId, u32)>>,
     pub(in crate::spool) counters: Counters,
-    pub(in crate::spool) retention: Retention,
-    /// What the node with the copies still has to store.
-    pub(in crate::spool) frames: FrameQueue,
-    /// This node's epoch. Messages of earlier ones were taken over.
-    epoch: AtomicU64,
-    /// Whether another node ever had copies of this spool's messages.
-    pub(in crate::spool) had_copies: AtomicBool,
-    /// Messages of other nodes of which some chunks have arrived, and not their records.
-    arriving: Mutex<HashSet<MessageId>>,
-    /// Ends that were sent to another node, and not confirmed when the connection closed. The next batch notes them.
-    pub(in crate::spool) lost_ends: Mutex<Vec<MessageId>>,
-    /// Messages that all recipients have, though a failed disk could not record it: no other node must deliver them.
-    unrecorded: Mutex<HashSet<MessageId>>,
-    /// Starts upkeep before its interval is over.
-    pub(in crate::spool) upkeep_wanted: Arc<Notify>,
     #[cfg(any(test, feature = "testing"))]
     pub(in crate::spool) break_writes: AtomicBool,
-}
-
-/// What the spool holds, and what it has done since it was opened.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SpoolStats {
-    /// Messages in the queue.
-    pub messages: u64,
-    /// Their size in bytes.
-    pub bytes: u64,
-    /// Messages in quarantine.
-    pub quarantined: u64,
-    /// Messages committed.
-    pub commits: u64,
-    /// Synced writes.
-    pub syncs: u64,
-    /// Messages in message tracking.
-    pub tracked: u64,
-    /// Copies of other nodes' messages.
-    pub copies: u64,
-    /// Messages accepted with one copy although another node should have had one.
-    pub single_copies: u64,
-    /// Messages accepted with a second copy.
-    pub copied: u64,
 }
 
 /// Counters for metrics, upkeep and tests.
@@ -138,6 +84,8 @@ pub(in crate::spool) struct Counters {
     /// Copies of other nodes' messages, and own messages that another node has taken over.
     pub(in crate::spool) copies: AtomicU64,
     pub(in crate::spool) copy_bytes: AtomicU64,
+    /// Size of the delivered messages that are kept for resending.
+    pub(in crate::spool) retained_bytes: AtomicU64,
     /// Bytes deleted since the last compaction.
     pub(in crate::spool) freed_bytes: AtomicU64,
     /// Start of the synced write in progress, as milliseconds since `opened` plus one; 0 if there is none.
@@ -159,8 +107,6 @@ impl Store {
             database_options(disk::is_low_on_space(dir), plan).map_err(|error| open_error(dir, error.as_ref()))?;
         let families = families_for(plan.memtable_bytes(), compactions_allowed);
         let db = Db::open_cf_descriptors(&options, dir, families).map_err(|error| open_error(dir, error.as_ref()))?;
-        crate::spool::write::large_body::remove_leftovers(dir)
-            .map_err(|error| SpoolError::Open { dir: dir.to_owned(), reason: error.to_string() })?;
         Ok(Self {
             db,
             plan,
@@ -168,57 +114,13 @@ impl Store {
             node_name: node_name.to_owned(),
             opened: Instant::now(),
             failing: OnceLock::new(),
-            backlog: Mutex::new(None),
-            arrivals: Mutex::new(Vec::new()),
-            arrived: Notify::new(),
-            recent: Mutex::new(RecentCache::default()),
-            quarantine_lock: Mutex::new(()),
             compactions_allowed: AtomicBool::new(compactions_allowed),
             is_catching_up: AtomicBool::new(false),
             blob_gc_enabled: AtomicBool::new(false),
-            abandoned: Mutex::new(Vec::new()),
             counters: Counters::default(),
-            retention: Retention::default(),
-            frames: FrameQueue::default(),
-            epoch: AtomicU64::new(crate::spool::FIRST_EPOCH),
-            had_copies: AtomicBool::new(false),
-            arriving: Mutex::default(),
-            unrecorded: Mutex::default(),
-            lost_ends: Mutex::default(),
-            upkeep_wanted: Arc::new(Notify::new()),
             #[cfg(any(test, feature = "testing"))]
             break_writes: AtomicBool::new(false),
         })
-    }
-
-    pub(in crate::spool) fn epoch(&self) -> u64 {
-        self.epoch.load(Ordering::SeqCst)
-    }
-
-    pub(in crate::spool) fn set_epoch(&self, epoch: u64) {
-        self.epoch.store(epoch, Ordering::SeqCst);
-    }
-
-    /// The disk has failed, and cannot record that these messages are delivered.
-    pub(in crate::spool) fn note_unrecorded(&self, ids: impl IntoIterator<Item = MessageId>) {
-        self.unrecorded.lock().unwrap_or_else(PoisonError::into_inner).extend(ids);
-    }
-
-    pub(in crate::spool) fn is_delivered_unrecorded(&self, id: MessageId) -> bool {
-        self.unrecorded.lock().unwrap_or_else(PoisonError::into_inner).contains(&id)
-    }
-
-    /// A chunk of another node's message arrives before its record: `verify` must not delete it.
-    pub(in crate::spool) fn note_arriving(&self, id: MessageId) {
-        self.arriving.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
-    }
-
-    pub(in crate::spool) fn forget_arriving(&self, id: MessageId) {
-        self.arriving.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
-    }
-
-    pub(in crate::spool) fn is_arriving(&self, id: MessageId) -> bool {
-        self.arriving.lock().unwrap_or_else(PoisonError::into_inner).contains(&id)
     }
 
     /// Whether this node made the id of a message.
@@ -343,44 +245,6 @@ impl Store {
         match error.kind() {
             rocksdb::ErrorKind::Corruption => SpoolError::Damaged { id, reason: error.to_string() },
             _ => self.fail(error.as_ref()),
-        }
-    }
-
-    pub(in crate::spool) fn backlog(&self) -> Option<Backlog> {
-        *self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(in crate::spool) fn set_backlog(&self, backlog: Option<Backlog>) {
-        *self.backlog.lock().unwrap_or_else(PoisonError::into_inner) = backlog;
-    }
-
-    /// The cache of messages that were committed moments ago.
-    pub(in crate::spool) fn recent(&self) -> MutexGuard<'_, RecentCache> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Adds messages for the queue. The caller notifies `arrived`.
-    pub(in crate::spool) fn add_arrivals(&self, arrivals: impl IntoIterator<Item = Arrival>) {
-        self.arrivals.lock().unwrap_or_else(PoisonError::into_inner).extend(arrivals);
-    }
-
-    /// Takes the messages that were committed since the last call.
-    pub(in crate::spool) fn take_arrivals(&self) -> Vec<Arrival> {
-        std::mem::take(&mut *self.arrivals.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-
-    pub(in crate::spool) fn stats(&self) -> SpoolStats {
-        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        SpoolStats {
-            messages: read(&self.counters.messages),
-            bytes: read(&self.counters.bytes),
-            quarantined: u64::try_from(self.counters.quarantined.load(Ordering::Relaxed)).unwrap_or(0),
-            commits: read(&self.counters.commits),
-            syncs: read(&self.counters.syncs),
-            tracked: read(&self.counters.tracked),
-            copies: read(&self.counters.copies),
-            single_copies: self.frames.single(),
-            copied: self.frames.copied(),
         }
     }
 }

@@ -231,7 +231,7 @@ async fn count_messages(spool: &Spool, messages: &BTreeMap<MessageId, Vec<u8>>) 
     let mut found = Found::default();
     for (id, bytes) in messages {
         let quarantined: Vec<_> =
-            spool.quarantine_entries().await.unwrap().into_iter().map(|message| message.id).collect();
+            spool.quarantine().entries().await.unwrap().into_iter().map(|message| message.id).collect();
         match spool.open_message(*id).await {
             Ok(None) if quarantined.contains(id) => found.reported += 1,
             Ok(None) => found.silent.push(*id),
@@ -404,7 +404,7 @@ async fn a_damaged_blob_does_not_fail_compactions() {
     store_message(&spool, b"another", &["a@x.example"]).await;
     // Nothing was discarded, so after its release the message has the same damaged content.
     let damaged = report.quarantined[0].id;
-    assert!(spool.resolve_quarantined(damaged, posthouse_runtime::clock::now_ms(), true, "admin").await.unwrap());
+    assert!(spool.quarantine().resolve(damaged, posthouse_runtime::clock::now_ms(), true, "admin").await.unwrap());
     let read = read(&spool, damaged).await;
     assert!(
         matches!(&read, Err(SpoolError::Damaged { reason, .. }) if reason.contains("checksum is wrong")),

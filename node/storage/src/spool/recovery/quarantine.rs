@@ -7,15 +7,33 @@
 //! a damaged message is whole: it is fetched, and replaces the message.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use posthouse_runtime::shutdown::run_blocking;
 use rocksdb::{IteratorMode, ReadOptions, WriteBatch};
 
 use crate::spool::db::record::Held;
 use crate::spool::db::store::{BODY, ID_BYTES, META, QUARANTINE, Store, chunk_key, id_of, key};
+use crate::spool::state::SpoolState;
+use crate::spool::write::change::Change;
 use crate::spool::write::message_update::MessageUpdate;
 use crate::spool::{Arrival, MessageId, MessageRecord, Spool, SpoolError, TrackingEvent, TrackingEventKind};
+
+/// The quarantine of a spool. See [`Spool::quarantine`].
+#[derive(Clone, Copy)]
+pub struct Quarantine<'a> {
+    pub(in crate::spool) spool: &'a Spool,
+}
+
+/// Held while a message is released or deleted from quarantine.
+#[derive(Default)]
+pub(in crate::spool) struct QuarantineLock(Mutex<()>);
+
+impl QuarantineLock {
+    pub(in crate::spool) fn lock(&self) -> MutexGuard<'_, ()> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 /// A quarantined message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -221,19 +239,19 @@ impl Store {
     }
 
     /// Moves a message back to the queue. Returns whether it was in quarantine.
-    fn release(&self, id: MessageId) -> Result<bool, SpoolError> {
-        let _guard = self.quarantine_lock.lock().unwrap_or_else(PoisonError::into_inner);
+    fn release(&self, state: &SpoolState, id: MessageId) -> Result<bool, SpoolError> {
+        let _guard = state.quarantine.lock();
         let mut batch = WriteBatch::default();
         let Some(stored) = self.leave_quarantine(&mut batch, id)? else { return Ok(false) };
         let mut record =
             MessageRecord::decode(&stored).map_err(|error| SpoolError::Damaged { id, reason: error.to_string() })?;
-        if record.crashes > 0 && record.epoch < self.epoch() {
+        if record.crashes > 0 && record.epoch < state.copies.epoch() {
             // Another node has taken it over, and holds it.
             return Ok(false);
         }
         // It starts again: no crashes counted, and the next attempt now.
         record.crashes = 0;
-        (record.owner, record.epoch) = (self.node_id, self.epoch());
+        (record.owner, record.epoch) = (self.node_id, state.copies.epoch());
         record.recipients.iter_mut().for_each(|recipient| recipient.next_attempt_ms = 0);
         let encoded = record.encode().map_err(|error| SpoolError::Encode(error.to_string()))?;
         batch.put_cf(&self.family(META)?, key(id), encoded);
@@ -241,14 +259,14 @@ impl Store {
         self.counters.quarantined.fetch_sub(1, Ordering::Relaxed);
         self.counters.messages.fetch_add(1, Ordering::Relaxed);
         self.counters.bytes.fetch_add(record.length, Ordering::Relaxed);
-        self.add_arrivals([Arrival::of(&record)]);
-        self.arrived.notify_one();
+        state.arrivals.add([Arrival::of(&record)]);
+        state.arrivals.arrived.notify_one();
         Ok(true)
     }
 
     /// Deletes a message from quarantine. Returns whether it was there.
-    fn discard(&self, id: MessageId) -> Result<bool, SpoolError> {
-        let _guard = self.quarantine_lock.lock().unwrap_or_else(PoisonError::into_inner);
+    fn discard(&self, state: &SpoolState, id: MessageId) -> Result<bool, SpoolError> {
+        let _guard = state.quarantine.lock();
         let (items, quarantine) = (self.quarantined_items(id)?, self.family(QUARANTINE)?);
         let mut batch = WriteBatch::default();
         items.iter().for_each(|(stored, _)| batch.delete_cf(&quarantine, stored));
@@ -263,13 +281,24 @@ impl Store {
     }
 }
 
-impl Spool {
+impl Quarantine<'_> {
+    /// Quarantines a damaged message.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn add(self, id: MessageId, at_ms: i64, reason: &str) -> Result<(), SpoolError> {
+        tracing::error!(message.id = %id, reason, "damaged message quarantined");
+        metrics::counter!(crate::spool::QUARANTINED_TOTAL).increment(1);
+        let reason = reason.to_owned();
+        self.spool.change(|done| Change::Quarantine { id, at_ms, reason, done }).await.map(drop)
+    }
+
     /// The quarantined messages, oldest first.
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn quarantined(&self) -> Result<Vec<QuarantinedMessage>, SpoolError> {
-        let store = Arc::clone(&self.store);
+    pub async fn list(self) -> Result<Vec<QuarantinedMessage>, SpoolError> {
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.quarantined_messages()).await
     }
 
@@ -277,8 +306,8 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn quarantine_entries(&self) -> Result<Vec<QuarantineEntry>, SpoolError> {
-        let store = Arc::clone(&self.store);
+    pub async fn entries(self) -> Result<Vec<QuarantineEntry>, SpoolError> {
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.quarantine_entries()).await
     }
 
@@ -287,20 +316,17 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails, or the record of a message to be released cannot be read.
-    pub async fn resolve_quarantined(
-        &self,
-        id: MessageId,
-        at_ms: i64,
-        release: bool,
-        by: &str,
-    ) -> Result<bool, SpoolError> {
-        let store = Arc::clone(&self.store);
-        let found = run_blocking(move || if release { store.release(id) } else { store.discard(id) }).await?;
+    pub async fn resolve(self, id: MessageId, at_ms: i64, release: bool, by: &str) -> Result<bool, SpoolError> {
+        let (store, state) = (Arc::clone(&self.spool.store), Arc::clone(&self.spool.state));
+        let resolve = move || if release { store.release(&state, id) } else { store.discard(&state, id) };
+        let found = run_blocking(resolve).await?;
         if found {
             let event = if release { TrackingEventKind::Released } else { TrackingEventKind::Deleted };
-            let node = self.store.node_name.clone();
+            let node = self.spool.store.node_name.clone();
             let event = TrackingEvent { at_ms, event, node, detail: by.to_owned(), ..TrackingEvent::default() };
-            self.update(MessageUpdate { id, at_ms, outcomes: vec![], events: vec![event], reports: vec![] }).await?;
+            self.spool
+                .update(MessageUpdate { id, at_ms, outcomes: vec![], events: vec![event], reports: vec![] })
+                .await?;
         }
         Ok(found)
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use rocksdb::{Direction, IteratorMode, ReadOptions, WriteBatch};
 
 use super::quarantine::{QuarantineEntry, move_to_quarantine};
+use crate::spool::arrivals::Arrivals;
 use crate::spool::db::store::{BODY, META, QUARANTINE, Store, TRACKING, id_of, key};
 use crate::spool::{Arrival, MessageId, MessageRecord, SpoolError};
 
@@ -39,7 +40,10 @@ fn stored_bytes(store: &Store) -> Result<u64, SpoolError> {
 }
 
 /// Reads all records. Returns the report and the newest id on disk. Blocking; a million messages take seconds.
-pub(in crate::spool) fn recover(store: &Store) -> Result<(RecoveryReport, Option<MessageId>), SpoolError> {
+pub(in crate::spool) fn recover(
+    store: &Store,
+    arrivals: &Arrivals,
+) -> Result<(RecoveryReport, Option<MessageId>), SpoolError> {
     let mut report = RecoveryReport::default();
     let (mut oldest, mut newest) = (None, None);
     let meta = store.family(META)?;
@@ -67,12 +71,13 @@ pub(in crate::spool) fn recover(store: &Store) -> Result<(RecoveryReport, Option
     store.counters.bytes.store(report.bytes, Ordering::Relaxed);
     store.counters.quarantined.store(count_quarantined(store), Ordering::Relaxed);
     if let (Some(next), Some(last)) = (oldest, newest) {
-        store.set_backlog(Some(Backlog { next, last }));
+        arrivals.set_backlog(Some(Backlog { next, last }));
     }
     store.count_retained()?;
     // The last run may have stopped before a compaction, so its deleted bytes are counted again.
     store.count_copies()?;
-    let others = [&store.retention.bytes, &store.counters.copy_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
+    let others =
+        [&store.counters.retained_bytes, &store.counters.copy_bytes].map(|bytes| bytes.load(Ordering::Relaxed));
     let kept = others.into_iter().fold(report.bytes, u64::saturating_add);
     store.counters.freed_bytes.store(stored_bytes(store)?.saturating_sub(kept), Ordering::Relaxed);
     // Ids are never reused, not even those of tracked or half-received messages.

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use super::quarantine::reason_key;
 use super::recover::scan_options;
+use crate::spool::copies::state::CopyState;
 use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::{BODY, ID_BYTES, META, QUARANTINE, Store, TRACKING, chunk_key, id_of, key};
 use crate::spool::tracking::entry_bytes;
@@ -36,6 +37,7 @@ pub struct VerifyReport {
 /// A verification of all messages up to `newest`.
 pub(in crate::spool) struct Verifier {
     pub(in crate::spool) store: Weak<Store>,
+    pub(in crate::spool) copies: Weak<CopyState>,
     pub(in crate::spool) committer: Weak<Committer>,
     /// The newest id at start. Later messages need no check.
     pub(in crate::spool) newest: Option<MessageId>,
@@ -49,9 +51,9 @@ impl Verifier {
         let began = Instant::now();
         let mut next = Some(Position::Tracking(MessageId(0)));
         while let Some(position) = next {
-            let store = self.store.upgrade()?;
+            let (store, copies) = (self.store.upgrade()?, self.copies.upgrade()?);
             let page_began = Instant::now();
-            let page = run_blocking(move || page(&store, position, newest)).await;
+            let page = run_blocking(move || page(&store, &copies, position, newest)).await;
             let page = page.inspect_err(|error| tracing::error!(%error, "spool verification failed")).ok()?;
             report.whole += page.whole;
             report.abandoned += page.abandoned;
@@ -103,11 +105,11 @@ struct Page {
     next: Option<Position>,
 }
 
-fn page(store: &Arc<Store>, position: Position, newest: MessageId) -> Result<Page, SpoolError> {
+fn page(store: &Arc<Store>, copies: &CopyState, position: Position, newest: MessageId) -> Result<Page, SpoolError> {
     match position {
         Position::Tracking(from) => count_tracking(store, from, newest),
         Position::Messages(from) => verify_messages(store, from, newest),
-        Position::Orphans(from) => delete_orphans(store, from, newest),
+        Position::Orphans(from) => delete_orphans(store, copies, from, newest),
     }
 }
 
@@ -218,7 +220,7 @@ fn check(
 }
 
 /// Deletes chunks without a record.
-fn delete_orphans(store: &Store, from: MessageId, newest: MessageId) -> Result<Page, SpoolError> {
+fn delete_orphans(store: &Store, copies: &CopyState, from: MessageId, newest: MessageId) -> Result<Page, SpoolError> {
     let began = Instant::now();
     let mut page = Page::default();
     let body = store.family(BODY)?;
@@ -251,7 +253,7 @@ fn delete_orphans(store: &Store, from: MessageId, newest: MessageId) -> Result<P
                 // is read before the one to which it can move.
                 let is_owned = has(META, &key(id))?
                     || has(QUARANTINE, &quarantined)?
-                    || store.may_be_copied(id)?
+                    || copies.may_be_copied(store, id)?
                     || store.is_queued(id)?
                     || store.is_quarantined(id)?
                     || store.is_retained(id)?;

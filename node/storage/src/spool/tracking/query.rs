@@ -25,6 +25,12 @@ const ARRIVAL_MAX_MS: i64 = 3600 * 1000;
 /// local time instead of UTC is ahead by half a day at most.
 const IDS_AHEAD_MAX_MS: i64 = 24 * 3600 * 1000;
 
+/// Message tracking, and the delivered messages that are kept for resending. See [`Spool::tracking`].
+#[derive(Clone, Copy)]
+pub struct Tracking<'a> {
+    pub(in crate::spool) spool: &'a Spool,
+}
+
 /// One page of an export.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrackingPage {
@@ -53,27 +59,27 @@ impl TrackingScan {
     }
 }
 
-impl Spool {
+impl Tracking<'_> {
     /// Finds the messages that match `filter`, newest first.
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn search_tracking(&self, filter: TrackingFilter) -> Result<Vec<TrackingRecord>, SpoolError> {
-        let store = Arc::clone(&self.store);
+    pub async fn search(self, filter: TrackingFilter) -> Result<Vec<TrackingRecord>, SpoolError> {
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.search_tracking(&filter, TrackingScan::WHOLE)).await.map(|(found, _)| found)
     }
 
-    /// One page of [`Spool::search_tracking`], with the messages before `before`. If there may be more, the second
+    /// One page of [`Tracking::search`], with the messages before `before`. If there may be more, the second
     /// value is the last message examined: pass it as `before` for the next page.
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn search_tracking_page(
-        &self,
+    pub async fn search_page(
+        self,
         filter: TrackingFilter,
         before: Option<MessageId>,
     ) -> Result<(Vec<TrackingRecord>, Option<MessageId>), SpoolError> {
-        let store = Arc::clone(&self.store);
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.search_tracking(&filter, TrackingScan::page(before))).await
     }
 
@@ -82,19 +88,19 @@ impl Spool {
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn export_tracking(
-        &self,
+    pub async fn export(
+        self,
         filter: TrackingFilter,
         period: (i64, i64),
         after: Option<MessageId>,
     ) -> Result<TrackingPage, SpoolError> {
-        let store = Arc::clone(&self.store);
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.export_tracking(&filter, period, after, PAGE_TIME)).await
     }
 }
 
 impl Store {
-    /// See [`Spool::search_tracking_page`].
+    /// See [`Tracking::search_page`].
     pub(in crate::spool) fn search_tracking(
         &self,
         filter: &TrackingFilter,
@@ -143,7 +149,7 @@ impl Store {
         Ok((found, None))
     }
 
-    /// See [`Spool::export_tracking`]; stops after `time`.
+    /// See [`Tracking::export`]; stops after `time`.
     pub(super) fn export_tracking(
         &self,
         filter: &TrackingFilter,

@@ -17,7 +17,7 @@ use super::TrackingHead;
 use crate::spool::db::reader;
 use crate::spool::db::store::{BODY, ID_BYTES, RETAINED, Store, chunk_key, id_of, key};
 use crate::spool::{
-    MessageId, MessageRecord, MessageUpdate, NewMessage, RecipientState, Spool, SpoolError, TrackingEvent,
+    MessageId, MessageRecord, MessageUpdate, NewMessage, RecipientState, SpoolError, Tracking, TrackingEvent,
     TrackingEventKind, TrackingFilter, TrackingStatus,
 };
 
@@ -43,12 +43,11 @@ pub struct RetentionLimits {
     pub bytes: u64,
 }
 
-/// The current limits, and the size of what is kept.
+/// The current limits.
 #[derive(Debug, Default)]
 pub(in crate::spool) struct Retention {
     age_ms: AtomicI64,
     bytes_max: AtomicU64,
-    pub(in crate::spool) bytes: AtomicU64,
     /// Prevents two prunings at once, which would subtract the same messages twice.
     pruning: Mutex<()>,
 }
@@ -73,8 +72,48 @@ impl Retention {
     }
 
     /// Whether the size limit is exceeded.
-    pub(in crate::spool) fn is_over_limit(&self) -> bool {
-        self.bytes.load(Ordering::Relaxed) > self.bytes_max.load(Ordering::Relaxed)
+    pub(in crate::spool) fn is_over_limit(&self, store: &Store) -> bool {
+        store.counters.retained_bytes.load(Ordering::Relaxed) > self.bytes_max.load(Ordering::Relaxed)
+    }
+
+    /// Deletes messages that are too old, and the oldest while their total size exceeds its limit or the `free` bytes
+    /// of the disk: retained messages go before new mail is refused.
+    pub(in crate::spool) fn prune(&self, store: &Store, now_ms: i64, free: u64) -> Result<(), SpoolError> {
+        let _pruning = self.pruning.lock().unwrap_or_else(PoisonError::into_inner);
+        let keep_from = now_ms.saturating_sub(self.age_ms.load(Ordering::Relaxed));
+        let all = store.counters.retained_bytes.load(Ordering::Relaxed);
+        let max = self.bytes_max.load(Ordering::Relaxed).min(free);
+        // Deletes 10 % more than needed, so that the next message does not start this resent.
+        let mut excess = if all > max { all - max / 10 * 9 } else { 0 };
+        let (mut from, mut done) = ((0, MessageId(0)), false);
+        while !done {
+            let (mut batch, mut messages, mut bytes) = (WriteBatch::default(), 0, 0);
+            let (sent, body) = (store.family(RETAINED)?, store.family(BODY)?);
+            done = true;
+            store.for_each_retained(from, |(at_ms, id), (length, chunks)| {
+                if at_ms >= keep_from && bytes >= excess {
+                    return Ok(false);
+                }
+                if messages >= DELETED_PER_WRITE {
+                    (from, done) = ((at_ms, id), false);
+                    return Ok(false);
+                }
+                (messages, bytes) = (messages + 1, bytes + length);
+                batch.delete_cf(&sent, time_key((at_ms, id)));
+                batch.delete_cf(&sent, record_key(id));
+                (0..chunks).for_each(|chunk| batch.delete_cf(&body, chunk_key(id, chunk)));
+                Ok(true)
+            })?;
+            if messages == 0 {
+                return Ok(());
+            }
+            store.write(batch, false)?;
+            excess = excess.saturating_sub(bytes);
+            store.counters.freed_bytes.fetch_add(bytes, Ordering::Relaxed);
+            let left = |all: u64| Some(all.saturating_sub(bytes));
+            let _ = store.counters.retained_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, left);
+        }
+        Ok(())
     }
 }
 
@@ -115,7 +154,7 @@ impl Store {
         batch.put_cf(&family, record_key(record.id), encoded);
         let size = [&record.length.to_be_bytes()[..], &record.chunks.to_be_bytes()].concat();
         batch.put_cf(&family, time_key((at_ms, record.id)), size);
-        self.retention.bytes.fetch_add(record.length, Ordering::Relaxed);
+        self.counters.retained_bytes.fetch_add(record.length, Ordering::Relaxed);
         Ok(())
     }
 
@@ -138,7 +177,7 @@ impl Store {
             bytes += length;
             Ok(true)
         })?;
-        self.retention.bytes.store(bytes, Ordering::Relaxed);
+        self.counters.retained_bytes.store(bytes, Ordering::Relaxed);
         Ok(())
     }
 
@@ -160,46 +199,6 @@ impl Store {
             {
                 break;
             }
-        }
-        Ok(())
-    }
-
-    /// Deletes messages that are too old, and the oldest while their total size exceeds its limit or the `free` bytes
-    /// of the disk: retained messages go before new mail is refused.
-    pub(in crate::spool) fn prune_retained(&self, now_ms: i64, free: u64) -> Result<(), SpoolError> {
-        let _pruning = self.retention.pruning.lock().unwrap_or_else(PoisonError::into_inner);
-        let keep_from = now_ms.saturating_sub(self.retention.age_ms.load(Ordering::Relaxed));
-        let all = self.retention.bytes.load(Ordering::Relaxed);
-        let max = self.retention.bytes_max.load(Ordering::Relaxed).min(free);
-        // Deletes 10 % more than needed, so that the next message does not start this resent.
-        let mut excess = if all > max { all - max / 10 * 9 } else { 0 };
-        let (mut from, mut done) = ((0, MessageId(0)), false);
-        while !done {
-            let (mut batch, mut messages, mut bytes) = (WriteBatch::default(), 0, 0);
-            let (sent, body) = (self.family(RETAINED)?, self.family(BODY)?);
-            done = true;
-            self.for_each_retained(from, |(at_ms, id), (length, chunks)| {
-                if at_ms >= keep_from && bytes >= excess {
-                    return Ok(false);
-                }
-                if messages >= DELETED_PER_WRITE {
-                    (from, done) = ((at_ms, id), false);
-                    return Ok(false);
-                }
-                (messages, bytes) = (messages + 1, bytes + length);
-                batch.delete_cf(&sent, time_key((at_ms, id)));
-                batch.delete_cf(&sent, record_key(id));
-                (0..chunks).for_each(|chunk| batch.delete_cf(&body, chunk_key(id, chunk)));
-                Ok(true)
-            })?;
-            if messages == 0 {
-                return Ok(());
-            }
-            self.write(batch, false)?;
-            excess = excess.saturating_sub(bytes);
-            self.counters.freed_bytes.fetch_add(bytes, Ordering::Relaxed);
-            let left = |all: u64| Some(all.saturating_sub(bytes));
-            let _ = self.retention.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, left);
         }
         Ok(())
     }
@@ -246,13 +245,13 @@ impl Store {
     }
 }
 
-impl Spool {
+impl Tracking<'_> {
     /// Sets how many delivered messages are kept from now on. Upkeep soon deletes the others.
-    pub fn set_retention(&self, limits: RetentionLimits) {
-        let retention = &self.store.retention;
+    pub fn set_retention(self, limits: RetentionLimits) {
+        let retention = &self.spool.state.retention;
         retention.age_ms.store(i64::try_from(limits.age.as_millis()).unwrap_or(i64::MAX), Ordering::Relaxed);
         retention.bytes_max.store(limits.bytes, Ordering::Relaxed);
-        self.store.upkeep_wanted.notify_one();
+        self.spool.state.upkeep_wanted.notify_one();
     }
 
     /// One page of the kept messages that match `filter` and were completed in `period` (from its first millisecond to
@@ -261,20 +260,20 @@ impl Spool {
     /// # Errors
     /// When the disk fails.
     pub async fn retained(
-        &self,
+        self,
         filter: TrackingFilter,
         period: (i64, i64),
         after: Option<RetainedPosition>,
         messages_max: usize,
     ) -> Result<RetainedPage, SpoolError> {
-        let store = Arc::clone(&self.store);
+        let store = Arc::clone(&self.spool.store);
         run_blocking(move || store.retained_page(&filter, period, after, messages_max)).await
     }
 
     /// Drops the column family of retained messages, so that reading it fails.
     #[cfg(any(test, feature = "testing"))]
-    pub fn lose_retained(&self) {
-        self.store.db.drop_cf(RETAINED).expect("every spool has it");
+    pub fn lose_retained(self) {
+        self.spool.store.db.drop_cf(RETAINED).expect("every spool has it");
     }
 
     /// Resends a kept message: queues a new message with the same content for the recipients to whom it was delivered,
@@ -284,13 +283,13 @@ impl Spool {
     /// # Errors
     /// When the disk fails or is low on space, or the message is damaged.
     pub async fn resend(
-        &self,
+        self,
         id: MessageId,
         at_ms: i64,
         recipient: Option<&AddressFilter>,
         by: &str,
     ) -> Result<Option<MessageId>, SpoolError> {
-        let store = Arc::clone(&self.store);
+        let store = Arc::clone(&self.spool.store);
         let found = run_blocking(move || {
             let Some(record) = store.retained_record(id)? else { return Ok(None) };
             if !store.has_room_for(record.length.saturating_mul(RESENDS_MAX as u64)) {
@@ -307,7 +306,7 @@ impl Spool {
         if recipients.is_empty() {
             return Ok(None);
         }
-        let mut resent = self.begin();
+        let mut resent = self.spool.begin();
         // The administrator waits for the answer.
         resent.compaction_wait_max = Duration::ZERO;
         let new_id = resent.id();
@@ -344,12 +343,12 @@ impl Spool {
             })
             .await?;
         for (about, detail) in [(id, format!("again as {new_id}: {by}")), (new_id, format!("{id} once more: {by}"))] {
-            let node = self.store.node_name.clone();
+            let node = self.spool.store.node_name.clone();
             let event =
                 TrackingEvent { at_ms, event: TrackingEventKind::Resent, node, detail, ..TrackingEvent::default() };
             let note =
                 MessageUpdate { id: about, at_ms, outcomes: Vec::new(), events: vec![event], reports: Vec::new() };
-            self.update(note).await?;
+            self.spool.update(note).await?;
         }
         Ok(Some(new_id))
     }

@@ -19,7 +19,7 @@ async fn finish(spool: &Spool, id: MessageId, at_ms: i64, states: &[RecipientSta
 
 /// Stores three messages that are delivered at `at_ms` and retained.
 async fn keep_three(spool: &Spool, at_ms: i64) -> Vec<MessageId> {
-    spool.set_retention(DAY);
+    spool.tracking().set_retention(DAY);
     let mut messages = Vec::new();
     for _ in 0..3 {
         let id = store_message(spool, b"x", &["a@x.example"]).await;
@@ -33,14 +33,14 @@ async fn kept(spool: &Spool, filter: TrackingFilter, window: (i64, i64)) -> Vec<
     // Pages of one message must give the same result as a single page.
     let (mut after, mut singly) = (None, Vec::new());
     loop {
-        let page = spool.retained(filter.clone(), window, after, 1).await.unwrap();
+        let page = spool.tracking().retained(filter.clone(), window, after, 1).await.unwrap();
         singly.extend(page.messages);
         after = page.next;
         if after.is_none() {
             break;
         }
     }
-    assert_eq!(spool.retained(filter, window, None, 1000).await.unwrap().messages, singly);
+    assert_eq!(spool.tracking().retained(filter, window, None, 1000).await.unwrap().messages, singly);
     singly
 }
 
@@ -55,7 +55,7 @@ async fn retained_messages_can_be_resent() {
         kept(&spool, TrackingFilter::default(), ALWAYS).await.is_empty(),
         "nothing is kept unless somebody wants it"
     );
-    spool.set_retention(DAY);
+    spool.tracking().set_retention(DAY);
     let bytes: Vec<u8> = (0..700_000_usize).map(|at| (at % 251) as u8).collect();
     let sent = store_message(&spool, &bytes, &["a@x.example", "b@y.example", "c@z.example"]).await;
     let refused = store_message(&spool, b"x", &["a@x.example"]).await;
@@ -66,7 +66,7 @@ async fn retained_messages_can_be_resent() {
     drop(spool);
 
     let (spool, report) = open(dir.path()).await;
-    spool.set_retention(DAY);
+    spool.tracking().set_retention(DAY);
     assert_eq!(report.kept, 0, "it waits for nobody");
     assert_eq!(spool.verify().await.unwrap().abandoned, 0, "its chunks are retained");
     assert_eq!(kept(&spool, TrackingFilter::default(), ALWAYS).await, [sent], "what nobody got was never sent");
@@ -83,17 +83,18 @@ async fn retained_messages_can_be_resent() {
         );
     }
 
-    let again = spool.resend(sent, now + 5, None, "admin: they lost it").await.unwrap().unwrap();
+    let again = spool.tracking().resend(sent, now + 5, None, "admin: they lost it").await.unwrap().unwrap();
     assert_eq!(read(&spool, again).await.unwrap(), bytes);
     let record = spool.open_message(again).await.unwrap().unwrap().record;
     let paths: Vec<_> = record.pending().map(|(_, recipient)| recipient.path.to_string()).collect();
     assert_eq!(paths, ["a@x.example", "c@z.example"], "whoever refused it is not asked again");
-    let single = spool.resend(sent, now + 5, whom("C@z.example").as_ref(), "admin").await.unwrap().unwrap();
+    let single = spool.tracking().resend(sent, now + 5, whom("C@z.example").as_ref(), "admin").await.unwrap().unwrap();
     assert_eq!(spool.open_message(single).await.unwrap().unwrap().record.recipients.len(), 1);
-    assert_eq!(spool.resend(sent, now, whom("b@y.example").as_ref(), "admin").await.unwrap(), None);
-    assert_eq!(spool.resend(gone, now, None, "admin").await.unwrap(), None);
+    assert_eq!(spool.tracking().resend(sent, now, whom("b@y.example").as_ref(), "admin").await.unwrap(), None);
+    assert_eq!(spool.tracking().resend(gone, now, None, "admin").await.unwrap(), None);
     for (id, other) in [(sent, again), (again, sent)] {
-        let trace = spool.search_tracking(TrackingFilter { id: Some(id), ..TrackingFilter::default() }).await.unwrap();
+        let trace =
+            spool.tracking().search(TrackingFilter { id: Some(id), ..TrackingFilter::default() }).await.unwrap();
         let told = trace[0].events.iter().find(|event| event.event == TrackingEventKind::Resent).unwrap();
         assert!(told.detail.contains(&other.to_string()) && told.detail.contains("they lost it"), "{told:?}");
     }
@@ -112,7 +113,7 @@ async fn a_damaged_retained_record_hides_no_other() {
     assert_eq!(kept(&spool, TrackingFilter::default(), ALWAYS).await, messages);
     let last = TrackingFilter { id: Some(messages[2]), ..TrackingFilter::default() };
     assert_eq!(kept(&spool, last, ALWAYS).await, messages[2..]);
-    assert!(matches!(spool.resend(messages[1], now, None, "admin").await, Err(SpoolError::Damaged { .. })));
+    assert!(matches!(spool.tracking().resend(messages[1], now, None, "admin").await, Err(SpoolError::Damaged { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,7 +126,7 @@ async fn a_page_of_retained_messages_is_bounded() {
     let place = [&b"t"[..], &now.to_be_bytes(), &messages[1].0.to_be_bytes()].concat();
     let size = [&(64_u64 << 20).to_be_bytes()[..], &1_u32.to_be_bytes()].concat();
     spool.store.db.put_cf(&spool.store.family("sent").unwrap(), place, size).unwrap();
-    let page = spool.retained(TrackingFilter::default(), ALWAYS, None, 16).await.unwrap();
+    let page = spool.tracking().retained(TrackingFilter::default(), ALWAYS, None, 16).await.unwrap();
     assert_eq!((&page.messages[..], page.next), (&messages[..2], Some((now, messages[1]))));
 }
 
@@ -133,7 +134,7 @@ async fn a_page_of_retained_messages_is_bounded() {
 async fn resending_needs_disk_space() {
     let dir = tempfile::tempdir().unwrap();
     let (spool, _) = open(dir.path()).await;
-    spool.set_retention(DAY);
+    spool.tracking().set_retention(DAY);
     let id = store_message(&spool, b"x", &["a@x.example"]).await;
     finish(&spool, id, now_ms(), &[RecipientState::Delivered]).await;
     let (sent, place) = (spool.store.family("sent").unwrap(), [&b"r"[..], &id.0.to_be_bytes()].concat());
@@ -141,7 +142,7 @@ async fn resending_needs_disk_space() {
     // No disk is that large.
     record.length = u64::MAX;
     spool.store.db.put_cf(&sent, &place, record.encode().unwrap()).unwrap();
-    assert_eq!(spool.resend(id, now_ms(), None, "admin").await, Err(SpoolError::Tight));
+    assert_eq!(spool.tracking().resend(id, now_ms(), None, "admin").await, Err(SpoolError::Tight));
     assert_eq!((spool.stats().messages, spool.is_failing()), (0, false));
 }
 
@@ -149,7 +150,7 @@ async fn resending_needs_disk_space() {
 async fn retention_deletes_the_oldest_first() {
     let dir = tempfile::tempdir().unwrap();
     let (spool, _) = open(dir.path()).await;
-    spool.set_retention(DAY);
+    spool.tracking().set_retention(DAY);
     let now = now_ms();
     let mut messages = Vec::new();
     for index in 0..10 {
@@ -159,21 +160,21 @@ async fn retention_deletes_the_oldest_first() {
     }
     // Upkeep may have pruned already, with the same result.
     let store = Arc::clone(&spool.store);
-    store.prune_retained(now, u64::MAX).unwrap();
+    spool.state.retention.prune(&store, now, u64::MAX).unwrap();
     assert_eq!(kept(&spool, TrackingFilter::default(), ALWAYS).await, messages);
-    spool.set_retention(RetentionLimits { age: Duration::from_secs(450), bytes: 1 << 30 });
-    store.prune_retained(now, u64::MAX).unwrap();
+    spool.tracking().set_retention(RetentionLimits { age: Duration::from_secs(450), bytes: 1 << 30 });
+    spool.state.retention.prune(&store, now, u64::MAX).unwrap();
     assert_eq!(kept(&spool, TrackingFilter::default(), ALWAYS).await, messages[3..]);
     assert!(store.chunk(messages[0], 0).unwrap().is_none() && store.chunk(messages[3], 0).unwrap().is_some());
     // Five and a half fit, and a tenth of the limit stays free.
-    spool.set_retention(RetentionLimits { bytes: 55_000, ..DAY });
-    store.prune_retained(now, u64::MAX).unwrap();
+    spool.tracking().set_retention(RetentionLimits { bytes: 55_000, ..DAY });
+    spool.state.retention.prune(&store, now, u64::MAX).unwrap();
     assert_eq!(kept(&spool, TrackingFilter::default(), ALWAYS).await, messages[6..]);
     // The disk has room for two and a half.
-    store.prune_retained(now, 25_000).unwrap();
+    spool.state.retention.prune(&store, now, 25_000).unwrap();
     assert_eq!(kept(&spool, TrackingFilter::default(), ALWAYS).await, messages[8..]);
-    spool.set_retention(RetentionLimits::default());
-    store.prune_retained(now, u64::MAX).unwrap();
+    spool.tracking().set_retention(RetentionLimits::default());
+    spool.state.retention.prune(&store, now, u64::MAX).unwrap();
     assert!(kept(&spool, TrackingFilter::default(), ALWAYS).await.is_empty(), "switched off, nothing stays");
     assert!(store.chunk(messages[9], 0).unwrap().is_none());
 }

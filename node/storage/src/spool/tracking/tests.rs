@@ -38,7 +38,7 @@ async fn tracking_is_searchable_by_every_field() {
     assert!(!spool.delete(other, NOW, "admin alice").await.unwrap());
     drop(spool);
     let (spool, _) = open(dir.path()).await;
-    let all = spool.search_tracking(TrackingFilter::default()).await.unwrap();
+    let all = spool.tracking().search(TrackingFilter::default()).await.unwrap();
     assert_eq!(all.iter().map(|record| record.id).collect::<Vec<_>>(), vec![other, id], "newest first");
     assert_eq!((all[0].status, all[1].status), (TrackingStatus::Deleted, TrackingStatus::Delivered));
     let kinds: Vec<_> = all[1].events.iter().map(|event| event.event).collect();
@@ -57,10 +57,10 @@ async fn tracking_is_searchable_by_every_field() {
         TrackingFilter { subject: text("SCAN"), ..TrackingFilter::default() },
         TrackingFilter { status: Some(TrackingStatus::Delivered), ..TrackingFilter::default() },
     ] {
-        let found = spool.search_tracking(filter.clone()).await.unwrap();
+        let found = spool.tracking().search(filter.clone()).await.unwrap();
         assert_eq!(found.iter().map(|record| record.id).collect::<Vec<_>>(), vec![id], "{filter:?}");
     }
-    let count = async |filter| spool.search_tracking(filter).await.unwrap().len();
+    let count = async |filter| spool.tracking().search(filter).await.unwrap().len();
     let from = |text: &str| TrackingFilter { sender: AddressFilter::sender(text).ok(), ..TrackingFilter::default() };
     for (sender, messages) in
         [("printer@corp.example", 2), ("@Corp.example", 2), ("Root@printer17", 1), ("@printer17", 1), ("<>", 0)]
@@ -89,7 +89,7 @@ async fn tracking_time_is_the_end_of_arrival() {
     tokio::time::sleep(Duration::from_millis(20)).await;
     let since_ms = Some(posthouse_runtime::clock::now_ms());
     append.commit(new_message(&["a@x.example"])).await.unwrap();
-    let found = spool.search_tracking(TrackingFilter { since_ms, ..TrackingFilter::default() }).await.unwrap();
+    let found = spool.tracking().search(TrackingFilter { since_ms, ..TrackingFilter::default() }).await.unwrap();
     assert_eq!(found.iter().map(|record| record.id).collect::<Vec<_>>(), [id]);
 }
 
@@ -159,7 +159,7 @@ async fn an_export_has_every_event_once() {
     let all = async |filter: &TrackingFilter, window| {
         let (mut messages, mut after, mut pages) = (Vec::new(), None, 0);
         loop {
-            let page = spool.export_tracking(filter.clone(), window, after).await.unwrap();
+            let page = spool.tracking().export(filter.clone(), window, after).await.unwrap();
             messages.extend(page.messages);
             pages += 1;
             after = page.next;
@@ -199,7 +199,7 @@ async fn an_export_allows_for_a_clock_set_back() {
     let id = store_message(&spool, b"message", &["a@x.example"]).await;
     let until = posthouse_runtime::clock::now_ms() + 1;
     for (window, messages) in [((began, until), vec![id]), ((until, until + 24 * 3_600_000), vec![])] {
-        let page = spool.export_tracking(TrackingFilter::default(), window, None).await.unwrap();
+        let page = spool.tracking().export(TrackingFilter::default(), window, None).await.unwrap();
         assert_eq!(page.messages.iter().map(|message| message.id).collect::<Vec<_>>(), messages);
     }
 }
@@ -241,7 +241,8 @@ async fn tracking_is_bounded() {
     }
     spool.update(update(ids[9], vec![outcome(0, RecipientState::Delivered)])).await.unwrap();
     let last = spool
-        .search_tracking(TrackingFilter { id: Some(ids[9]), ..TrackingFilter::default() })
+        .tracking()
+        .search(TrackingFilter { id: Some(ids[9]), ..TrackingFilter::default() })
         .await
         .unwrap()
         .remove(0);
@@ -257,12 +258,12 @@ async fn tracking_is_bounded() {
     let each = head.len() as u64 + 8;
     upkeep::prune_tracking(&spool.store, posthouse_runtime::clock::now_ms(), limit(all - each * 7)).unwrap();
     let left: Vec<_> =
-        spool.search_tracking(TrackingFilter::default()).await.unwrap().iter().map(|record| record.id).collect();
+        spool.tracking().search(TrackingFilter::default()).await.unwrap().iter().map(|record| record.id).collect();
     assert_eq!(left, vec![ids[9], ids[8], ids[7]]);
     let late = posthouse_runtime::clock::now_ms() + 31 * 24 * 3600 * 1000;
     upkeep::prune_tracking(&spool.store, late, TrackingLimits::default()).unwrap();
     assert_eq!(bytes(&spool), 0);
-    assert!(spool.search_tracking(TrackingFilter::default()).await.unwrap().is_empty());
+    assert!(spool.tracking().search(TrackingFilter::default()).await.unwrap().is_empty());
     assert_eq!(spool.stats().tracked, 0);
 }
 
@@ -282,7 +283,7 @@ async fn every_recipients_end_is_tracked() {
         spool.update(MessageUpdate { events: to.iter().map(event).collect(), ..update(id, outcomes) }).await.unwrap();
     }
     let trace =
-        spool.search_tracking(TrackingFilter { id: Some(id), ..TrackingFilter::default() }).await.unwrap().remove(0);
+        spool.tracking().search(TrackingFilter { id: Some(id), ..TrackingFilter::default() }).await.unwrap().remove(0);
     let told = trace.events.iter().filter(|event| event.event == TrackingEventKind::Delivered);
     assert!(told.map(|event| &event.recipient).eq(&to), "{:?}", trace.events);
 }

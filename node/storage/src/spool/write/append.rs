@@ -2,7 +2,7 @@
 //! sync. A small message is written only with the batch that commits it. Of a large one, most goes to a table file of
 //! its own (`large_body.rs`).
 
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use posthouse_policy::connector::ShadowPolicy;
@@ -17,6 +17,7 @@ use super::large_body::{BATCHED_CHUNKS_MAX, COMPACTION_WAIT_MAX, LargeBody, inge
 use crate::spool::copies::frame_queue::{ARRIVING_BYTES_MAX, COPY_WAIT_MAX, REQUIRED_COPY_WAIT_MAX};
 use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::Store;
+use crate::spool::state::SpoolState;
 use crate::spool::{MessageId, MessageRecord, NewMessage, SpoolError};
 
 /// Size of a chunk, and the most content that a session keeps in memory.
@@ -26,6 +27,7 @@ pub const CHUNK_BYTES: usize = 256 * 1024;
 pub struct Append {
     id: MessageId,
     store: Arc<Store>,
+    state: Arc<SpoolState>,
     committer: Arc<Committer>,
     /// Lets the committer wait for this message, until it has the commit or the first full chunk.
     open: Option<OpenMessage>,
@@ -46,11 +48,17 @@ pub struct Append {
 }
 
 impl Append {
-    pub(in crate::spool) fn new(id: MessageId, store: Arc<Store>, committer: Arc<Committer>) -> Self {
+    pub(in crate::spool) fn new(
+        id: MessageId,
+        store: Arc<Store>,
+        state: Arc<SpoolState>,
+        committer: Arc<Committer>,
+    ) -> Self {
         let open = Some(committer.open_message());
         Self {
             id,
             store,
+            state,
             committer,
             open,
             buffer: Vec::new(),
@@ -78,7 +86,7 @@ impl Append {
     /// Sends a chunk to the other node. Where a slow link has no room, the client waits: up to ten seconds for each
     /// chunk if the message must have two copies, else one for all.
     async fn copy_chunk(&mut self, chunk: u32, bytes: &[u8]) {
-        let frames = &self.store.frames;
+        let frames = &self.state.copies.frames;
         let wait_max = match self.shadow {
             ShadowPolicy::Require => REQUIRED_COPY_WAIT_MAX,
             ShadowPolicy::Prefer if !frames.is_behind() => self.copy_wait_left,
@@ -181,7 +189,7 @@ impl Append {
         let tail = std::mem::take(&mut self.buffer);
         let chunks = self.chunks + u32::from(!tail.is_empty());
         let needs_copy = message.shadow == ShadowPolicy::Require;
-        let owner = (self.store.node_id, self.store.epoch());
+        let owner = (self.store.node_id, self.state.copies.epoch());
         let record = Arc::new(MessageRecord::new(self.id, owner, message, sum.finish_with(&tail, chunks)));
         if self.chunks > 0 && !tail.is_empty() {
             // The record follows its last chunk.
@@ -204,8 +212,21 @@ impl Append {
 impl Drop for Append {
     fn drop(&mut self) {
         if self.chunks > 0 {
-            let mut abandoned = self.store.abandoned.lock().unwrap_or_else(PoisonError::into_inner);
-            abandoned.push((self.id, self.chunks));
+            self.state.abandoned.add(self.id, self.chunks);
         }
+    }
+}
+
+/// Chunks of messages that were never committed, as id and count. The next batch deletes them.
+#[derive(Default)]
+pub(in crate::spool) struct AbandonedChunks(Mutex<Vec<(MessageId, u32)>>);
+
+impl AbandonedChunks {
+    fn add(&self, id: MessageId, chunks: u32) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((id, chunks));
+    }
+
+    pub(super) fn take(&self) -> Vec<(MessageId, u32)> {
+        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -32,6 +32,7 @@ use crate::spool::copies::frame_queue::RequiredCopy;
 use crate::spool::db::id::IdSource;
 use crate::spool::db::record_overlay::RecordOverlay;
 use crate::spool::db::store::{Counters, Store};
+use crate::spool::state::SpoolState;
 
 /// How long a complete delivery may be written without a sync. The sync of the next message usually covers it.
 pub const SYNC_DELAY_MAX: Duration = Duration::from_millis(50);
@@ -64,6 +65,7 @@ impl Committer {
     /// Starts the thread that writes to `store`.
     pub(in crate::spool) fn start(
         store: Arc<Store>,
+        state: Arc<SpoolState>,
         ids: Arc<IdSource>,
         watermark: Watermark,
     ) -> std::io::Result<Self> {
@@ -75,7 +77,7 @@ impl Committer {
         let thread = std::thread::Builder::new().name("spool-commit".to_owned()).spawn(move || {
             raise_priority();
             let group_commit = GroupCommit::new(counted);
-            match CommitLoop::new(&store, &ids, receiver, &guard.deliveries, watermark, group_commit) {
+            match CommitLoop::new(&store, &state, &ids, receiver, &guard.deliveries, watermark, group_commit) {
                 Ok(commits) => commits.run(),
                 Err(error) => drop(store.fail(&error.to_string())),
             }
@@ -174,6 +176,7 @@ impl Drop for ExitGuard {
 /// The state of the committer's thread.
 struct CommitLoop<'a> {
     store: &'a Store,
+    state: &'a SpoolState,
     ids: &'a IdSource,
     families: Families<'a>,
     changes: Inbox,
@@ -196,6 +199,7 @@ struct CommitLoop<'a> {
 impl<'a> CommitLoop<'a> {
     fn new(
         store: &'a Store,
+        state: &'a SpoolState,
         ids: &'a IdSource,
         changes: mpsc::Receiver<Change>,
         deliveries: &'a DeliveryQueue,
@@ -204,6 +208,7 @@ impl<'a> CommitLoop<'a> {
     ) -> Result<Self, SpoolError> {
         Ok(Self {
             store,
+            state,
             ids,
             families: Families::of(store)?,
             changes: Inbox::new(changes),
@@ -282,7 +287,7 @@ impl<'a> CommitLoop<'a> {
     fn commit(&mut self, mut group: ChangeGroup) -> ControlFlow<()> {
         let capacity = self.batch_capacity.max(group.bytes + BATCH_CAPACITY_MIN);
         let (families, last_step, overlay) = (&self.families, &mut self.last_step, &mut self.overlay);
-        let mut batch = BatchBuilder::new(self.store, families, self.ids, last_step, overlay, capacity);
+        let mut batch = BatchBuilder::new(self.store, self.state, families, self.ids, last_step, overlay, capacity);
 
         // Deliveries come first because they happened first: a later deletion must find the message gone.
         let mut delivered = std::mem::take(&mut *self.deliveries.lock()).waiting;
@@ -301,10 +306,8 @@ impl<'a> CommitLoop<'a> {
                 change => change.refuse_message(&SpoolError::NoRoom).into_iter().for_each(|other| batch.add(other)),
             }
         }
-        let abandoned = std::mem::take(&mut *self.store.abandoned.lock().unwrap_or_else(PoisonError::into_inner));
-        batch.delete_abandoned(abandoned);
-        let lost_ends = std::mem::take(&mut *self.store.lost_ends.lock().unwrap_or_else(PoisonError::into_inner));
-        batch.note_lost_ends(&lost_ends);
+        batch.delete_abandoned(self.state.abandoned.take());
+        batch.note_lost_ends(&self.state.copies.take_lost_ends());
 
         let is_sync_due = self.unsynced_since.is_some_and(|since| since.elapsed() >= SYNC_DELAY_MAX);
         let has_unsynced = self.unsynced_since.is_some() || batch.has_deliveries;
@@ -320,10 +323,10 @@ impl<'a> CommitLoop<'a> {
         self.batch_capacity = (batch.batch.size_in_bytes() * 5 / 4).clamp(BATCH_CAPACITY_MIN, BATCH_CAPACITY_MAX);
 
         let ended = std::mem::take(&mut batch.ended);
-        write(self.store, batch, &mut self.changes, &mut self.watermark, &self.metrics);
+        write(self.store, self.state, batch, &mut self.changes, &mut self.watermark, &self.metrics);
         self.overlay.end_batch();
         if self.store.is_failing() {
-            self.store.note_unrecorded(ended);
+            self.state.copies.note_unrecorded(ended);
         }
         if let Err(error) = self.watermark.sync_if_due() {
             self.store.fail(&error.to_string());
@@ -340,6 +343,7 @@ impl<'a> CommitLoop<'a> {
 /// Writes a batch, then answers its callers and announces its messages to the queue.
 fn write(
     store: &Store,
+    state: &SpoolState,
     batch: BatchBuilder<'_>,
     changes: &mut Inbox,
     watermark: &mut Watermark,
@@ -349,7 +353,7 @@ fn write(
         batch;
     let started = Instant::now();
     // Before the write, so that both disks work at the same time.
-    let ticket = frame.and_then(|frame| store.send_frame(frame));
+    let ticket = frame.and_then(|frame| state.copies.send_frame(frame));
     let written = if batch.is_empty() {
         Ok(store.db.latest_sequence_number())
     } else {
@@ -368,33 +372,33 @@ fn write(
         metrics.commit_seconds.record(started.elapsed().as_secs_f64());
     }
     if totals.single > 0 {
-        store.frames.count_single(totals.single);
-        store.frames.note_gap();
+        state.copies.frames.count_single(totals.single);
+        state.copies.frames.note_gap();
     }
     totals.count(&store.counters, metrics);
     if !recent.is_empty() {
         let now_ms = posthouse_runtime::clock::uptime_ms();
-        let mut cache = store.recent();
+        let mut cache = state.recent.lock();
         recent.into_iter().for_each(|(record, body)| cache.insert(record, body, now_ms));
     }
     let has_arrivals = !arrivals.is_empty();
     // Not before the write: a message that is not durable must not be delivered.
-    store.add_arrivals(arrivals);
+    state.arrivals.add(arrivals);
     answers.into_iter().for_each(PendingAnswer::succeed);
     if !settled.is_empty() {
-        store.settle(ticket, settled);
+        state.copies.settle(ticket, settled);
     }
     if !required.is_empty() {
         let with_ticket =
             |(one, is_sent): (RequiredCopy, bool)| RequiredCopy { ticket: ticket.filter(|_| is_sent), ..one };
-        store.require(required.into_iter().map(with_ticket).collect());
+        state.copies.require(required.into_iter().map(with_ticket).collect());
     }
     if let Some(ticket) = ticket {
-        store.sent_again(&sent_again, ticket);
+        state.copies.sent_again(&sent_again, ticket);
     }
     // After the answers, so that the delivery does not delay the `250` that a device waits for.
     if has_arrivals {
-        store.arrived.notify_one();
+        state.arrivals.arrived.notify_one();
     }
 }
 

@@ -4,7 +4,7 @@
 //! that finds no space stops all deliveries.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use posthouse_runtime::shutdown::run_blocking;
@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::large_body::BATCHED_CHUNKS_MAX;
 use super::write_batch::PROBE;
 use crate::spool::db::store::{BODY, ID_BYTES, META, Store, TRACKING, chunk_key, id_of, key};
+use crate::spool::state::SpoolState;
 use crate::spool::tracking::{TrackingLimits, entry_bytes};
 use crate::spool::{MessageId, SpoolError};
 
@@ -37,11 +38,16 @@ const TABLES_PER_ROUND: usize = 500;
 const EVICTED_AT_ONCE: usize = 100;
 
 /// Runs upkeep at intervals, or when `wanted` is notified, until the spool is closed.
-pub(in crate::spool) async fn run(store: Weak<Store>, wanted: Arc<Notify>, limits: TrackingLimits) {
+pub(in crate::spool) async fn run(
+    store: Weak<Store>,
+    state: Weak<SpoolState>,
+    wanted: Arc<Notify>,
+    limits: TrackingLimits,
+) {
     let mut last_round = Instant::now();
     loop {
         let is_wanted = tokio::time::timeout(LOOK_INTERVAL, wanted.notified()).await.is_ok();
-        let Some(store) = store.upgrade() else { return };
+        let (Some(store), Some(state)) = (store.upgrade(), state.upgrade()) else { return };
         let since = last_round.elapsed();
         let is_due = run_blocking(move || {
             if store.failing().is_some() {
@@ -53,16 +59,16 @@ pub(in crate::spool) async fn run(store: Weak<Store>, wanted: Arc<Notify>, limit
             if !is_wanted && since < INTERVAL && !(since >= SHORT_INTERVAL && can_relieve(&store)) {
                 return false;
             }
-            while store.recent().evict_old(posthouse_runtime::clock::uptime_ms(), EVICTED_AT_ONCE) {}
+            while state.recent.lock().evict_old(posthouse_runtime::clock::uptime_ms(), EVICTED_AT_ONCE) {}
             let limits = TrackingLimits { bytes: limits.bytes.min(store.plan.tracking_bytes_max()), ..limits };
             if let Err(error) = prune_tracking(&store, posthouse_runtime::clock::now_ms(), limits) {
                 tracing::warn!(%error, "old message tracking was not deleted");
             }
-            if let Err(error) = store.prune_retained(posthouse_runtime::clock::now_ms(), store.free_bytes()) {
+            if let Err(error) = state.retention.prune(&store, posthouse_runtime::clock::now_ms(), store.free_bytes()) {
                 tracing::warn!(%error, "old retained messages were not deleted");
             }
             let free = store.free_bytes();
-            let freed = update_blob_gc(&store, free).and_then(|()| delete_large_body_tables(&store));
+            let freed = update_blob_gc(&store, free).and_then(|()| delete_large_body_tables(&store, &state));
             if let Err(error) = freed.and_then(|()| compact(&store, free)) {
                 tracing::warn!(%error, "disk space of delivered messages was not freed");
             }
@@ -118,14 +124,14 @@ pub(in crate::spool) fn prune_tracking(store: &Store, now_ms: i64, limits: Track
 
 /// Deletes table files of large messages that were delivered. Each has only one message, so nothing has to be
 /// rewritten.
-fn delete_large_body_tables(store: &Store) -> Result<(), SpoolError> {
+fn delete_large_body_tables(store: &Store, state: &SpoolState) -> Result<(), SpoolError> {
     let freed_bytes = &store.counters.freed_bytes;
     if freed_bytes.load(Ordering::Relaxed) == 0 {
         return Ok(());
     }
     let io = |error: rocksdb::Error| SpoolError::Io(error.to_string());
     // Releasing a message from quarantine writes its chunks again.
-    let _alone = store.quarantine_lock.lock().unwrap_or_else(PoisonError::into_inner);
+    let _alone = state.quarantine.lock();
     let mut gone = Vec::new();
     for table in store.db.live_files().map_err(io)? {
         let (Some(first), Some(last)) = (table.start_key, table.end_key) else { continue };
@@ -135,7 +141,7 @@ fn delete_large_body_tables(store: &Store) -> Result<(), SpoolError> {
         }
         if gone.len() >= TABLES_PER_ROUND {
             // The next round deletes the others.
-            store.upkeep_wanted.notify_one();
+            state.upkeep_wanted.notify_one();
             break;
         }
     }
@@ -188,7 +194,7 @@ pub(in crate::spool) fn update_blob_gc(store: &Store, free: u64) -> Result<(), S
 /// Size of all queued and retained messages, and of copies.
 fn stored_bytes(store: &Store) -> u64 {
     let counters = &store.counters;
-    let parts = [&counters.bytes, &counters.copy_bytes, &store.retention.bytes];
+    let parts = [&counters.bytes, &counters.copy_bytes, &counters.retained_bytes];
     parts.into_iter().fold(0, |sum, part| sum.saturating_add(part.load(Ordering::Relaxed)))
 }
 
@@ -256,7 +262,7 @@ mod tests {
         let leaves = store_message(&spool, &bytes, &["a@x.example"]).await;
         let before = used(dir.path());
         deliver(&spool, leaves).await;
-        delete_large_body_tables(&spool.store).unwrap();
+        delete_large_body_tables(&spool.store, &spool.state).unwrap();
         shrinks_to(dir.path(), before * 3 / 4).await;
         drop(spool);
         let (spool, _) = open(dir.path()).await;

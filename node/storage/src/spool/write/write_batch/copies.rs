@@ -16,7 +16,7 @@ impl BatchBuilder<'_> {
     /// copy of it may still arrive.
     pub(super) fn store_frame(&mut self, owner: CopyOwner, frame: Frame, notes_ends: bool) -> Result<(), SpoolError> {
         for chunk in frame.chunks {
-            self.store.note_arriving(chunk.id);
+            self.state.copies.note_arriving(chunk.id);
             self.batch.put_cf(&self.families.body, chunk_key(chunk.id, chunk.chunk), chunk.bytes);
         }
         for one in frame.records {
@@ -30,7 +30,7 @@ impl BatchBuilder<'_> {
             }
             self.batch.put(stored, copy_value(one.length, one.chunks, &one.record));
             if one.chunks > 1 {
-                self.store.forget_arriving(one.id);
+                self.state.copies.forget_arriving(one.id);
             }
             if one.is_new {
                 self.new_copies.insert(one.id);
@@ -71,7 +71,7 @@ impl BatchBuilder<'_> {
             let encoded = record.encode().map_err(|error| SpoolError::Encode(error.to_string()))?;
             match &mut self.frame {
                 Some(frame) if sent_on.is_none_or(|link| link == frame.link) => {
-                    self.store.frames.note_sent_again();
+                    self.state.copies.frames.note_sent_again();
                     frame.add_message(&record, encoded, body);
                     self.sent_again.push(id);
                 }
@@ -90,7 +90,7 @@ impl BatchBuilder<'_> {
 
     /// Fails if another node has taken over this node's messages since `epoch`, and with them these.
     fn check_epoch(&self, epoch: u64) -> Result<(), SpoolError> {
-        if self.store.epoch() == epoch { Ok(()) } else { Err(SpoolError::TakenOver) }
+        if self.state.copies.epoch() == epoch { Ok(()) } else { Err(SpoolError::TakenOver) }
     }
 
     /// Makes copies of `owner` messages of this node, in its epoch. `from` is the owner's name. Returns how many.
@@ -139,7 +139,7 @@ impl BatchBuilder<'_> {
     pub(super) fn adopt_sent(&mut self, record: &[u8], from: &str, epoch: u64) -> Result<bool, SpoolError> {
         self.check_epoch(epoch)?;
         let record = MessageRecord::decode(record).map_err(|error| SpoolError::Encode(error.to_string()))?;
-        self.store.forget_arriving(record.id);
+        self.state.copies.forget_arriving(record.id);
         let id = record.id;
         let is_here = self.has_message(id)? || self.store.held_in_quarantine(id)?.is_some();
         if is_here || self.store.is_noted_finished(id)? {
@@ -162,7 +162,8 @@ impl BatchBuilder<'_> {
         if self.store.is_quarantined(id)? {
             // It was damaged here. If only its content was, the record here may know of more deliveries than the copy.
             let is_current = |own: &MessageRecord| {
-                (own.owner, own.epoch) == (self.store.node_id, self.store.epoch()) && own.checksum == record.checksum
+                (own.owner, own.epoch) == (self.store.node_id, self.state.copies.epoch())
+                    && own.checksum == record.checksum
             };
             record = self.store.quarantined_record(id)?.filter(is_current).unwrap_or(record);
             self.store.drop_quarantined(&mut self.batch, id)?;
@@ -170,7 +171,7 @@ impl BatchBuilder<'_> {
         }
         // A disk that was lost had the head, too.
         let is_tracked = record.owner == self.store.node_id && self.store.is_tracked(id)?;
-        (record.owner, record.epoch, record.wants_copy) = (self.store.node_id, self.store.epoch(), true);
+        (record.owner, record.epoch, record.wants_copy) = (self.store.node_id, self.state.copies.epoch(), true);
         if !is_tracked {
             let head = to_json(&TrackingHead::of(&record, from))?;
             self.totals.tracking_bytes += entry_bytes(&key(id), &head);
@@ -198,7 +199,7 @@ impl BatchBuilder<'_> {
                 given_up += u64::from(self.give_up_quarantined(id)?);
                 continue;
             };
-            if record.epoch >= self.store.epoch() {
+            if record.epoch >= self.state.copies.epoch() {
                 self.overlay.insert(id, Some(record));
                 continue;
             }
@@ -216,7 +217,7 @@ impl BatchBuilder<'_> {
 
     /// Gives up a message that crashed workers: another node holds it. Returns whether it was in quarantine.
     fn give_up_quarantined(&mut self, id: MessageId) -> Result<bool, SpoolError> {
-        let held = self.store.held_in_quarantine(id)?.filter(|record| record.epoch < self.store.epoch());
+        let held = self.store.held_in_quarantine(id)?.filter(|record| record.epoch < self.state.copies.epoch());
         let Some(record) = held else { return Ok(false) };
         self.store.leave_quarantine(&mut self.batch, id)?;
         self.keep_for_successor(&record)?;
@@ -256,7 +257,7 @@ impl BatchBuilder<'_> {
             self.totals.copy_bytes_removed += copy.length;
             let has_others = self.store.copy_owners(id)?.iter().any(|other| *other != owner);
             // The same message may be coming back, as a copy or to be delivered from here.
-            let is_coming = self.new_copies.contains(&id) || self.store.is_arriving(id);
+            let is_coming = self.new_copies.contains(&id) || self.state.copies.is_arriving(id);
             if !has_others && !is_coming && !self.has_message(id)? && !self.store.is_retained(id)? {
                 self.delete_chunks(id, copy.chunks);
             }

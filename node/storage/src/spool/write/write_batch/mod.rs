@@ -19,6 +19,7 @@ use crate::spool::db::record::{BodyHasher, Held, RecipientState, Redirect};
 use crate::spool::db::record_overlay::RecordOverlay;
 use crate::spool::db::store::{BODY, Family, META, Store, TRACKING, chunk_key, key, step_key};
 use crate::spool::recovery::quarantine::{held_copy, move_to_quarantine};
+use crate::spool::state::SpoolState;
 use crate::spool::tracking::{
     EVENTS_PER_MESSAGE_MAX, TrackingEvent, TrackingEventKind, TrackingHead, TrackingStatus, TrackingStep, entry_bytes,
 };
@@ -51,6 +52,7 @@ impl<'a> Families<'a> {
 /// A batch that is being built, and what follows once it is written.
 pub(in crate::spool) struct BatchBuilder<'a> {
     store: &'a Store,
+    state: &'a SpoolState,
     families: &'a Families<'a>,
     ids: &'a IdSource,
     /// Sequence of the last tracking step.
@@ -111,6 +113,7 @@ impl<'a> BatchBuilder<'a> {
     /// Starts a batch with `capacity` bytes reserved.
     pub(in crate::spool) fn new(
         store: &'a Store,
+        state: &'a SpoolState,
         families: &'a Families<'a>,
         ids: &'a IdSource,
         last_step: &'a mut u64,
@@ -119,6 +122,7 @@ impl<'a> BatchBuilder<'a> {
     ) -> Self {
         Self {
             store,
+            state,
             families,
             ids,
             last_step,
@@ -130,8 +134,8 @@ impl<'a> BatchBuilder<'a> {
             arrivals: Vec::new(),
             recent: Vec::new(),
             totals: BatchTotals::default(),
-            generation: store.frames.generation(),
-            frame: store.frames.begin(),
+            generation: state.copies.frames.generation(),
+            frame: state.copies.frames.begin(),
             settled: Settled::default(),
             required: Vec::new(),
             sent_again: Vec::new(),
@@ -288,7 +292,7 @@ impl<'a> BatchBuilder<'a> {
     ) -> bool {
         let Some(frame) = self.frame.as_ref().filter(|_| record.wants_copy) else { return false };
         let is_small = record.chunks == 0 || tail.is_some_and(|(chunk, _)| *chunk == 0);
-        sent_on == Some(frame.link) || is_small && (needs_copy || !self.store.frames.is_behind())
+        sent_on == Some(frame.link) || is_small && (needs_copy || !self.state.copies.frames.is_behind())
     }
 
     /// Announces a new message to the queue and answers its caller, once it is stored wherever it is written.
@@ -328,9 +332,9 @@ impl<'a> BatchBuilder<'a> {
         is_copied: bool,
     ) -> Result<Arrival, SpoolError> {
         let mut record = record;
-        if record.epoch != self.store.epoch() {
+        if record.epoch != self.state.copies.epoch() {
             // Another node took over this node's messages while it arrived, and cannot know of it.
-            Arc::make_mut(&mut record).epoch = self.store.epoch();
+            Arc::make_mut(&mut record).epoch = self.state.copies.epoch();
         }
         let encoded = record.encode().map_err(|error| SpoolError::Encode(error.to_string()))?;
         let head = to_json(&TrackingHead::of(&record, &self.store.node_name))?;
@@ -357,7 +361,7 @@ impl<'a> BatchBuilder<'a> {
         self.totals.bytes_added += record.length;
         let copy = match record.wants_copy {
             true if !is_copied => {
-                self.store.frames.note_unmarked();
+                self.state.copies.frames.note_unmarked();
                 CopyMark::none_in(self.generation)
             }
             true => CopyMark::POSSIBLE,
@@ -401,7 +405,8 @@ impl<'a> BatchBuilder<'a> {
             }
             let id = self.ids.next(at_ms);
             let digest = BodyHasher::new().finish_with(&report.bytes, 1);
-            let message = MessageRecord::new(id, (self.store.node_id, self.store.epoch()), report.message, digest);
+            let message =
+                MessageRecord::new(id, (self.store.node_id, self.state.copies.epoch()), report.message, digest);
             let copies = self.frame.is_some() && message.wants_copy;
             let arrival = self.commit(Arc::new(message), Some((0, report.bytes)), copies)?;
             if copies {
@@ -418,7 +423,7 @@ impl<'a> BatchBuilder<'a> {
         }
         limit_events(record, &mut events);
         self.put_tracking_step(id, Some(status), events)?;
-        if finished && self.store.retention.applies_to(record) {
+        if finished && self.state.retention.applies_to(record) {
             self.retain(record, at_ms)?;
         } else if finished {
             self.remove(record)?;
@@ -489,7 +494,7 @@ impl<'a> BatchBuilder<'a> {
 
     /// Returns whether the message was found.
     fn quarantine(&mut self, id: MessageId, at_ms: i64, reason: &str) -> Result<bool, SpoolError> {
-        drop(self.store.recent().remove(id));
+        drop(self.state.recent.lock().remove(id));
         let meta = match self.overlay.get(id) {
             Some(None) => return Ok(false),
             // With the latest recipient states: a released message must not go again to recipients that have it.
@@ -520,7 +525,7 @@ impl<'a> BatchBuilder<'a> {
     /// The record of a message that an administrator changes; `None` if another node has taken the message over, which
     /// would not learn of the change.
     fn own_record(&mut self, id: MessageId) -> Result<Option<MessageRecord>, SpoolError> {
-        Ok(self.record(id)?.filter(|record| record.epoch >= self.store.epoch()))
+        Ok(self.record(id)?.filter(|record| record.epoch >= self.state.copies.epoch()))
     }
 
     /// Reads a record with the changes of this batch applied.
@@ -533,7 +538,7 @@ impl<'a> BatchBuilder<'a> {
     /// [`BatchBuilder::record`] for a caller that changes the record in place and puts it back into the overlay.
     fn take_record(&mut self, id: MessageId) -> Result<Option<Arc<MessageRecord>>, SpoolError> {
         // Out of the cache, because the record is about to change and a worker must not send the old one.
-        let unchanged = self.store.recent().remove(id);
+        let unchanged = self.state.recent.lock().remove(id);
         match (self.overlay.take(id), unchanged) {
             (Some(known), _) => Ok(known),
             // The cache holds more messages than the overlay.
@@ -558,7 +563,7 @@ impl<'a> BatchBuilder<'a> {
         match &mut self.frame {
             Some(frame) if record.wants_copy => frame.add_end(FinishedMessage { id, chunks, length }),
             // A node may have a copy that it got before.
-            None if record.wants_copy && self.store.frames.is_wanted() => self.batch.put(finished_key(id), []),
+            None if record.wants_copy && self.state.copies.frames.is_wanted() => self.batch.put(finished_key(id), []),
             _ => {}
         }
         // Another node may return with a message that was taken over from it.
@@ -576,8 +581,8 @@ impl<'a> BatchBuilder<'a> {
         self.totals.bytes_removed += record.length;
         self.totals.bytes_retained += record.length;
         self.overlay.insert(record.id, None);
-        if self.store.retention.is_over_limit() {
-            self.store.upkeep_wanted.notify_one();
+        if self.state.retention.is_over_limit(self.store) {
+            self.state.upkeep_wanted.notify_one();
         }
         Ok(())
     }

@@ -1,0 +1,40 @@
+//! The spool's state in memory. Each feature defines its part; this joins the parts for the committer and for upkeep,
+//! which work for all features.
+
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+
+use super::arrivals::Arrivals;
+use super::copies::state::CopyState;
+use super::db::recent_cache::SharedRecentCache;
+use super::recovery::quarantine::QuarantineLock;
+use super::tracking::retained::Retention;
+use super::write::append::AbandonedChunks;
+
+pub(super) struct SpoolState {
+    pub(super) arrivals: Arc<Arrivals>,
+    pub(super) copies: Arc<CopyState>,
+    pub(super) retention: Retention,
+    pub(super) quarantine: QuarantineLock,
+    pub(super) recent: SharedRecentCache,
+    pub(super) abandoned: AbandonedChunks,
+    /// Starts upkeep before its interval is over.
+    pub(super) upkeep_wanted: Arc<Notify>,
+}
+
+impl SpoolState {
+    /// `epoch` and `had_copies` are as the database has them.
+    pub(super) fn new(epoch: u64, had_copies: bool) -> Self {
+        let arrivals = Arc::new(Arrivals::default());
+        Self {
+            copies: Arc::new(CopyState::new(epoch, had_copies, Arc::clone(&arrivals))),
+            arrivals,
+            retention: Retention::default(),
+            quarantine: QuarantineLock::default(),
+            recent: SharedRecentCache::default(),
+            abandoned: AbandonedChunks::default(),
+            upkeep_wanted: Arc::default(),
+        }
+    }
+}
