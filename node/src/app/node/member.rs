@@ -1,14 +1,13 @@
-//! Starts the parts of a member in order: Raft, spool, queue, the services for members and fronts, and last the SMTP
-//! sockets.
+//! Starts the parts of a member in order: storage, delivery, administration, cluster services, and last receiving.
 
-use std::path::Path;
-use std::sync::{Arc, OnceLock, PoisonError};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use posthouse_outbound::Outbound;
 use posthouse_policy::state::{Command, StateView};
-use posthouse_proto::v1::{
-    SeenAddress, SharedAddress, admin_server::AdminServer, front_link_server::FrontLinkServer, join_server::JoinServer,
-};
+use posthouse_proto::v1::{admin_server::AdminServer, front_link_server::FrontLinkServer, join_server::JoinServer};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_smtp::mail::Domain;
@@ -18,20 +17,18 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::transport::Server;
 
+use super::local_facts::FactSources;
 use super::{Node, Running};
-use crate::admin::{
-    AdminService, Context, CopyReport, FrontLinkService, FrontReports, JoinService, LastBackup, PushedReadiness,
-    SeenIdentities, serve_tls,
-};
+use crate::admin::{AdminService, Context, FrontLinkService, FrontReports, JoinService, SeenIdentities, serve_tls};
 use crate::app::identity_renewal::renew_node;
 use crate::app::{AppError, backup, bootstrap, delivery, renewal};
 use crate::config::{NodeConfig, ProtocolLogFormat};
 use crate::counts::{Counts, CountsService};
-use crate::inbound::{Inbound, InboundOptions};
+use crate::inbound::{Inbound, InboundOptions, Sockets};
 use crate::pickup::PickupOptions;
-use crate::pki::Identity;
-use crate::queue::{NodeFacts, QueueDeps, QueueHandle, QueueManager, QueueSettings, WeakQueueHandle};
-use crate::raft::{LocalFacts, LogLimits, RaftHandle, RaftOptions};
+use crate::pki::{DataKey, Identity};
+use crate::queue::{NodeFacts, QueueDeps, QueueHandle, QueueManager, QueueSettings};
+use crate::raft::{LogLimits, RaftHandle, RaftOptions};
 use crate::records::protocol_log::{self, ProtocolLog};
 use crate::records::refusals::Refusals;
 use crate::records::sessions::Sessions;
@@ -48,6 +45,29 @@ const LOCKED_INTERVAL: Duration = Duration::from_millis(100);
 /// need a second TLS record for nine bytes.
 const HTTP2_FRAME_BYTES: u32 = 256 << 10;
 
+/// What every step of the start needs.
+struct Starting {
+    identity: Identity,
+    dir: PathBuf,
+    data_key: DataKey,
+    dialer: Dialer,
+    facts: Arc<FactSources>,
+    /// Runs the member's tasks.
+    scope: Scope,
+}
+
+struct Storage {
+    raft: RaftHandle,
+    spool: Spool,
+}
+
+struct Delivery {
+    outbound: Arc<Outbound>,
+    counts: Counts,
+    queue: QueueHandle,
+    shadows: Shadows,
+}
+
 impl Node {
     /// Starts all parts of a member. `cluster init` passes `first`, the first command for the log.
     pub(in crate::app) async fn start_member(
@@ -59,8 +79,28 @@ impl Node {
         let key_dir = dir.clone();
         let data_key = run_blocking(move || Identity::load_data_key(&key_dir)).await?;
         let dialer = Dialer::new(&identity)?;
-        let member_scope = Scope::new();
-        let advertise = self.config.advertise();
+        let (rpc, sockets) = self.bind_ports().await?;
+        let facts = Arc::new(FactSources::load(&dir, self.readiness.subscribe(), dialer.clone()).await);
+        let starting = Starting { identity, dir, data_key, dialer, facts, scope: Scope::new() };
+
+        let storage = self.start_storage(&starting, first).await?;
+        let delivery = self.start_delivery(&starting, &storage, sockets.addresses()).await?;
+        let (context, protocol_log) = self.start_administration(&starting, &storage, &delivery).await?;
+        self.start_cluster_services(&starting, &context, &delivery, rpc)?;
+        let inbound = self.start_receiving(&starting, &context, delivery, protocol_log, sockets);
+
+        let Starting { identity, dir, scope, .. } = starting;
+        self.announce(&scope, &context, &identity);
+        let free_enough_bytes = self.config.health.disk_free_enough_mib << 20;
+        self.pressure.start(dir.join("spool"), free_enough_bytes, self.disk.clone(), storage.spool, &scope);
+        let (cluster, address) = (identity.cluster, self.config.advertise());
+        let _ = self.running.set(Running { inbound, member_scope: scope, cluster: cluster.clone() });
+        tracing::info!(%cluster, node.id = identity.node_id, %address, "this node is a member");
+        Ok(())
+    }
+
+    /// Binds the cluster port and the SMTP sockets, so that a port in use fails the start before any store is opened.
+    async fn bind_ports(&self) -> Result<(TcpListener, Sockets), AppError> {
         let rpc = TcpListener::bind(self.config.cluster.listen).await.map_err(|source| AppError::Bind {
             what: "cluster port",
             address: self.config.cluster.listen.to_string(),
@@ -71,21 +111,13 @@ impl Node {
             address: address.to_string(),
             source,
         })?;
+        Ok((rpc, sockets))
+    }
 
-        let sessions = Arc::new(std::sync::atomic::AtomicU64::new(0));
-        let queued = Arc::new(OnceLock::<WeakQueueHandle>::new());
-        let used = Arc::new(OnceLock::<UsageTracker>::new());
-        let backup_file = dir.join("last-backup");
-        let last_backup = run_blocking(move || LastBackup::load(backup_file)).await;
-        let copies = CopyReport::default();
-        let local_facts = self.local_facts(
-            Arc::clone(&sessions),
-            Arc::clone(&queued),
-            Arc::clone(&used),
-            last_backup.clone(),
-            copies.clone(),
-            &dialer,
-        );
+    /// Opens Raft's store and the spool.
+    async fn start_storage(&self, starting: &Starting, first: Option<Command>) -> Result<Storage, AppError> {
+        let Starting { identity, dir, data_key, dialer, facts, scope } = starting;
+        let advertise = self.config.advertise();
         let options = RaftOptions {
             data_dir: dir.join("raft"),
             watermark_copy: dir.join(crate::app::RAFT_WATERMARK),
@@ -100,13 +132,13 @@ impl Node {
             election_timeout_max: self.config.cluster.election_timeout_max,
             limits: LogLimits::every(self.config.cluster.snapshot_count),
             dialer: Arc::new(dialer.clone()),
-            local_facts: Arc::clone(&local_facts),
+            local_facts: facts.reader(),
             data_key: Arc::new({
                 let key = data_key.clone();
                 move || key.to_bytes()
             }),
         };
-        let raft = self.open_raft(options, &member_scope).await?;
+        let raft = self.open_raft(options, scope).await?;
         let views = raft.view();
         dialer.check_keys(move |name, key| {
             let view = views.borrow();
@@ -117,26 +149,35 @@ impl Node {
             bootstrap::first_command(&raft, command).await.map_err(AppError::Init)?;
         }
 
-        let spool = self.open_spool(&dir, &identity, &member_scope).await?;
+        let spool = self.open_spool(dir, identity, scope).await?;
+        Ok(Storage { raft, spool })
+    }
+
+    /// Starts the queue and the second copies. `own` are this node's SMTP sockets, to which it must not deliver.
+    async fn start_delivery(
+        &self,
+        starting: &Starting,
+        storage: &Storage,
+        own: Vec<SocketAddr>,
+    ) -> Result<Delivery, AppError> {
+        let (Starting { identity, data_key, dialer, facts, scope, .. }, Storage { raft, spool }) = (starting, storage);
         let fqdn = self.config.fqdn();
-        let facts = Arc::new(NodeFacts {
+        let node = Arc::new(NodeFacts {
             node_id: identity.node_id,
             name: identity.name.clone(),
             fqdn: Domain::parse(&fqdn).map_err(|error| AppError::Fqdn { fqdn: fqdn.clone(), source: error })?,
         });
-        let own = sockets.addresses();
-        let key = data_key.clone();
-        let outbound = delivery::outbound(&self.config, &identity, fqdn.clone(), own, &raft, key, &member_scope)?;
+        let outbound = delivery::outbound(&self.config, identity, fqdn, own, raft, data_key.clone(), scope)?;
         posthouse_storage::spool::describe_metrics();
         crate::queue::describe_metrics();
         posthouse_outbound::describe_metrics();
         tls::describe_metrics();
         let (outbound, counts) = (Arc::new(outbound), Counts::new());
-        member_scope.spawn_until_ended(Arc::clone(&outbound).refresh_policies());
+        scope.spawn_until_ended(Arc::clone(&outbound).refresh_policies());
         let lease = Lease::default();
         let deps = QueueDeps {
             view: raft.view(),
-            node: facts,
+            node,
             outbound: Arc::clone(&outbound),
             settings: queue_settings(&self.config),
             share_totals: {
@@ -149,7 +190,7 @@ impl Node {
             },
             dkim_keys: Arc::new(delivery::dkim_keys(data_key.clone())),
         };
-        let queue = QueueManager::start(spool.clone(), deps, &member_scope);
+        let queue = QueueManager::start(spool.clone(), deps, scope);
         shadow::describe_metrics();
         let shadows = ShadowDeps {
             raft: raft.clone(),
@@ -159,66 +200,100 @@ impl Node {
             node_id: identity.node_id,
             lease,
         };
-        let shadows = Shadows::start(shadows, &member_scope).await?;
-        member_scope.spawn_until_ended(delivery::deliver_while_member(raft.clone(), shadows.clone(), queue.clone()));
-        member_scope.spawn_until_ended(delivery::keep_sent(raft.view(), spool.clone()));
-        forget_quarantined(&spool, &queue, &member_scope);
-        let _ = queued.set(queue.downgrade());
+        let shadows = Shadows::start(shadows, scope).await?;
+        scope.spawn_until_ended(delivery::deliver_while_member(raft.clone(), shadows.clone(), queue.clone()));
+        scope.spawn_until_ended(delivery::keep_sent(raft.view(), spool.clone()));
+        forget_quarantined(spool, &queue, scope);
+        let _ = facts.queue.set(queue.downgrade());
+        Ok(Delivery { outbound, counts, queue, shadows })
+    }
 
-        let failed_handshakes = Arc::new(FailedHandshakes::default());
-        let open = Sessions::default();
-        let protocol_log = ProtocolLog::start(protocol_log_settings(&self.config, &dir), &member_scope);
-        let refusals = Refusals::start(dir.join("refused"), self.config.tracking.max_age, &member_scope);
-        let usages = UsageTracker::start(dir.join("usage"), still_there(raft.view()), &member_scope).await;
-        let _ = used.set(usages.clone());
+    /// Starts the records of sessions, and makes all parts available to the admin API.
+    async fn start_administration(
+        &self,
+        starting: &Starting,
+        storage: &Storage,
+        delivery: &Delivery,
+    ) -> Result<(Arc<Context>, ProtocolLog), AppError> {
+        let (Starting { identity, dir, data_key, dialer, facts, scope }, Storage { raft, spool }) = (starting, storage);
+        let protocol_log = ProtocolLog::start(protocol_log_settings(&self.config, dir), scope);
+        let refusals = Refusals::start(dir.join("refused"), self.config.tracking.max_age, scope);
+        let usages = UsageTracker::start(dir.join("usage"), still_there(raft.view()), scope).await;
+        let _ = facts.usages.set(usages.clone());
         let identities = Arc::new(SeenIdentities::default());
         identities.note(identity.role, &identity.name, &identity.public_key(), identity.expires_at_ms()?);
         let context = Arc::new(Context {
             raft: raft.clone(),
             spool: spool.clone(),
-            queue: queue.clone(),
-            shadows: shadows.clone(),
-            dialer,
+            queue: delivery.queue.clone(),
+            shadows: delivery.shadows.clone(),
+            dialer: dialer.clone(),
             data_key: data_key.clone(),
-            identities: Arc::clone(&identities),
-            failed_handshakes: Arc::clone(&failed_handshakes),
+            identities,
+            failed_handshakes: Arc::new(FailedHandshakes::default()),
             live: protocol_log.live(),
-            refusals: refusals.clone(),
-            scope: member_scope.clone(),
-            usages: usages.clone(),
-            sessions: open.clone(),
+            refusals,
+            scope: scope.clone(),
+            usages,
+            sessions: Sessions::default(),
             node_name: identity.name.clone(),
             node_id: identity.node_id,
             process: now_ms(),
-            local_facts,
-            last_backup,
+            local_facts: facts.reader(),
+            last_backup: facts.last_backup.clone(),
             data_dir: dir.clone(),
             fronts: FrontReports::default(),
             own_uid: self.own_uid,
         });
         let _ = self.slot.set(Arc::clone(&context));
-        member_scope.spawn_until_ended(crate::admin::watch_divergence(Arc::clone(&context)));
-        member_scope.spawn_until_ended(crate::admin::watch_copies(Arc::clone(&context), copies));
-        member_scope.spawn_until_ended(backup::daily(Arc::clone(&context), self.config.backup.clone()));
-        crate::counts::start(&counts, raft.view(), context.dialer.clone(), identity.node_id, &member_scope);
+        scope.spawn_until_ended(crate::admin::watch_divergence(Arc::clone(&context)));
+        scope.spawn_until_ended(crate::admin::watch_copies(Arc::clone(&context), facts.copies.clone()));
+        scope.spawn_until_ended(backup::daily(Arc::clone(&context), self.config.backup.clone()));
+        Ok((context, protocol_log))
+    }
+
+    /// Serves members, fronts and administrators on the cluster port, and starts the renewal of certificates.
+    fn start_cluster_services(
+        &self,
+        starting: &Starting,
+        context: &Arc<Context>,
+        delivery: &Delivery,
+        rpc: TcpListener,
+    ) -> Result<(), AppError> {
+        let (Starting { identity, dir, data_key, scope, .. }, raft) = (starting, &context.raft);
+        crate::counts::start(&delivery.counts, raft.view(), context.dialer.clone(), identity.node_id, scope);
         let router = Server::builder()
             .max_frame_size(HTTP2_FRAME_BYTES)
             .add_service(raft.peer_server())
-            .add_service(CountsService::server(&counts, raft.view()))
-            .add_service(shadows.server())
+            .add_service(CountsService::server(&delivery.counts, raft.view()))
+            .add_service(delivery.shadows.server())
             .add_service(AdminServer::new(AdminService::new(Arc::clone(&self.slot))))
             .add_service(JoinServer::new(JoinService::new(Arc::clone(&self.slot))))
             .add_service(FrontLinkServer::new(FrontLinkService::new(
                 Arc::clone(&self.slot),
                 self.readiness.subscribe(),
-                member_scope.clone(),
+                scope.clone(),
             )));
         let (renewed, server) = watch::channel(tls::member_server_config(&identity)?);
-        member_scope.spawn_until_ended(renew_node(Arc::clone(&context), identity.clone(), renewed, dir.clone()));
-        let cluster_id = identity.cluster_id.clone();
-        serve_tls(rpc, server, cluster_id, identities, router, self.has_many_clients(), &member_scope);
-        member_scope.spawn_until_ended(renewal::renew_certificates(raft.clone(), data_key.clone()));
+        scope.spawn_until_ended(renew_node(Arc::clone(context), identity.clone(), renewed, dir.clone()));
+        let (cluster_id, identities) = (identity.cluster_id.clone(), Arc::clone(&context.identities));
+        serve_tls(rpc, server, cluster_id, identities, router, self.has_many_clients(), scope);
+        scope.spawn_until_ended(renewal::renew_certificates(raft.clone(), data_key.clone()));
+        Ok(())
+    }
 
+    /// Starts SMTP and the pickup folders.
+    fn start_receiving(
+        &self,
+        starting: &Starting,
+        context: &Context,
+        delivery: Delivery,
+        protocol_log: ProtocolLog,
+        sockets: Sockets,
+    ) -> Inbound {
+        let Starting { identity, dir, data_key, facts, scope, .. } = starting;
+        let (Context { raft, spool, .. }, Delivery { outbound, counts, .. }) = (context, delivery);
+        let fqdn = self.config.fqdn();
         let admission = self.admission.subscribe();
         let pickup = PickupOptions {
             view: raft.view(),
@@ -238,22 +313,22 @@ impl Node {
                     let raft = raft.clone();
                     Arc::new(move || raft.state_age())
                 },
-                spool,
+                spool: spool.clone(),
                 tls: Arc::new(DeviceTls::new(data_key.clone())),
-                failed_handshakes,
-                data_key,
+                failed_handshakes: Arc::clone(&context.failed_handshakes),
+                data_key: data_key.clone(),
                 node_name: identity.name.clone(),
                 fqdn,
                 front_clocks: dir.join("front-clocks.json"),
                 proxy: self.config.proxy_protocol.clone(),
                 xclient: self.config.xclient.clone(),
                 admission: self.admission.subscribe(),
-                sessions,
-                open,
-                usages,
+                sessions: Arc::clone(&facts.sessions),
+                open: context.sessions.clone(),
+                usages: context.usages.clone(),
                 counts,
                 protocol_log,
-                refusals,
+                refusals: context.refusals.clone(),
                 find_size_refusal: {
                     let outbound = Arc::clone(&outbound);
                     Arc::new(move |view, size| {
@@ -266,15 +341,8 @@ impl Node {
                 }),
             },
         );
-        crate::pickup::start(&self.config.pickup, &pickup, &member_scope);
-        self.announce(&member_scope, &context, &identity);
-        let free_enough_bytes = self.config.health.disk_free_enough_mib << 20;
-        let disk = self.disk.clone();
-        self.pressure.start(dir.join("spool"), free_enough_bytes, disk, context.spool.clone(), &member_scope);
-        let cluster = identity.cluster.clone();
-        let _ = self.running.set(Running { inbound, member_scope, cluster: cluster.clone() });
-        tracing::info!(%cluster, node.id = identity.node_id, address = %advertise, "this node is a member");
-        Ok(())
+        crate::pickup::start(&self.config.pickup, &pickup, scope);
+        inbound
     }
 
     /// Opens the Raft log and state. Waits while the disk is full.
@@ -321,36 +389,6 @@ impl Node {
             () = tokio::time::sleep(ROOM_INTERVAL) => true,
             () = self.scope.ended() => false,
         }
-    }
-
-    fn local_facts(
-        &self,
-        sessions: Arc<std::sync::atomic::AtomicU64>,
-        queue: Arc<OnceLock<WeakQueueHandle>>,
-        usages: Arc<OnceLock<UsageTracker>>,
-        last_backup: LastBackup,
-        copies: CopyReport,
-        dialer: &Dialer,
-    ) -> Arc<dyn Fn() -> LocalFacts + Send + Sync> {
-        let (readiness, dialer) = (self.readiness.subscribe(), dialer.clone());
-        Arc::new(move || {
-            let PushedReadiness { ready, reason, .. } = readiness.borrow().clone();
-            // Raft calls this, and the queue refers to Raft: neither would end if it kept the queue.
-            let queue = queue.get().and_then(WeakQueueHandle::upgrade);
-            LocalFacts {
-                ready,
-                reason,
-                sessions: sessions.load(std::sync::atomic::Ordering::Relaxed),
-                queued: queue.as_ref().map_or(0, |queue| queue.len() as u64),
-                quarantined: queue.as_ref().map_or(0, QueueHandle::quarantined),
-                version: env!("CARGO_PKG_VERSION").to_owned(),
-                trust: dialer.trust(),
-                backup_at_ms: last_backup.at_ms(),
-                shared_addresses: usages.get().map(shared_addresses).unwrap_or_default(),
-                seen_addresses: usages.get().map(seen_addresses).unwrap_or_default(),
-                copies: copies.latest(),
-            }
-        })
     }
 }
 
@@ -406,30 +444,4 @@ fn still_there(view: watch::Receiver<Arc<StateView>>) -> impl Fn(&UsageKey) -> b
             UsageKey::Credential(user) => view.state.credentials.contains_key(&**user),
         }
     }
-}
-
-/// Addresses that many devices seem to share.
-fn shared_addresses(usages: &UsageTracker) -> Vec<SharedAddress> {
-    let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
-    let found = usages.addresses().list(now_ms()).into_iter();
-    let told = found.map(|found| SharedAddress {
-        address: found.source.to_string(),
-        connector: found.connector.to_string(),
-        range: found.range.to_string(),
-        names: count(found.names),
-        senders: count(found.senders),
-    });
-    told.collect()
-}
-
-/// What this node has seen of addresses that may be shared.
-fn seen_addresses(usages: &UsageTracker) -> Vec<SeenAddress> {
-    let seen = usages.addresses().seen(now_ms()).into_iter().map(|seen| SeenAddress {
-        address: seen.source.to_string(),
-        connector: seen.connector.to_string(),
-        range: seen.range.to_string(),
-        names: seen.names,
-        senders: seen.senders,
-    });
-    seen.collect()
 }

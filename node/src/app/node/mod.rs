@@ -1,6 +1,7 @@
 //! Runs a node: starts the services of its configuration file, makes it a member on request, and drains it on a signal.
 
 mod announce;
+mod local_facts;
 mod member;
 mod readiness;
 

@@ -1,0 +1,93 @@
+//! Collects what a member reports about itself to the other members and to `posthousectl status`.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use posthouse_proto::v1::{SeenAddress, SharedAddress};
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::run_blocking;
+use tokio::sync::watch;
+
+use crate::admin::{CopyReport, LastBackup, PushedReadiness};
+use crate::queue::{QueueHandle, WeakQueueHandle};
+use crate::raft::LocalFacts;
+use crate::records::usage::UsageTracker;
+use crate::tls::Dialer;
+
+/// Where the facts come from. Raft needs them first, so the parts that start later are added later.
+pub(super) struct FactSources {
+    pub(super) sessions: Arc<AtomicU64>,
+    /// Weak, because Raft reads it and the queue refers to Raft: neither would end otherwise.
+    pub(super) queue: OnceLock<WeakQueueHandle>,
+    pub(super) usages: OnceLock<UsageTracker>,
+    pub(super) last_backup: LastBackup,
+    pub(super) copies: CopyReport,
+    readiness: watch::Receiver<PushedReadiness>,
+    dialer: Dialer,
+}
+
+impl FactSources {
+    pub(super) async fn load(data_dir: &Path, readiness: watch::Receiver<PushedReadiness>, dialer: Dialer) -> Self {
+        let backup_file = data_dir.join("last-backup");
+        Self {
+            sessions: Arc::default(),
+            queue: OnceLock::new(),
+            usages: OnceLock::new(),
+            last_backup: run_blocking(move || LastBackup::load(backup_file)).await,
+            copies: CopyReport::default(),
+            readiness,
+            dialer,
+        }
+    }
+
+    /// A function that returns the current facts.
+    pub(super) fn reader(self: &Arc<Self>) -> Arc<dyn Fn() -> LocalFacts + Send + Sync> {
+        let sources = Arc::clone(self);
+        Arc::new(move || sources.read())
+    }
+
+    fn read(&self) -> LocalFacts {
+        let PushedReadiness { ready, reason, .. } = self.readiness.borrow().clone();
+        let queue = self.queue.get().and_then(WeakQueueHandle::upgrade);
+        LocalFacts {
+            ready,
+            reason,
+            sessions: self.sessions.load(Ordering::Relaxed),
+            queued: queue.as_ref().map_or(0, |queue| queue.len() as u64),
+            quarantined: queue.as_ref().map_or(0, QueueHandle::quarantined),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            trust: self.dialer.trust(),
+            backup_at_ms: self.last_backup.at_ms(),
+            shared_addresses: self.usages.get().map(shared_addresses).unwrap_or_default(),
+            seen_addresses: self.usages.get().map(seen_addresses).unwrap_or_default(),
+            copies: self.copies.latest(),
+        }
+    }
+}
+
+/// Addresses that many devices seem to share.
+fn shared_addresses(usages: &UsageTracker) -> Vec<SharedAddress> {
+    let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+    let found = usages.addresses().list(now_ms()).into_iter();
+    let told = found.map(|found| SharedAddress {
+        address: found.source.to_string(),
+        connector: found.connector.to_string(),
+        range: found.range.to_string(),
+        names: count(found.names),
+        senders: count(found.senders),
+    });
+    told.collect()
+}
+
+/// What this node has seen of addresses that may be shared.
+fn seen_addresses(usages: &UsageTracker) -> Vec<SeenAddress> {
+    let seen = usages.addresses().seen(now_ms()).into_iter().map(|seen| SeenAddress {
+        address: seen.source.to_string(),
+        connector: seen.connector.to_string(),
+        range: seen.range.to_string(),
+        names: seen.names,
+        senders: seen.senders,
+    });
+    seen.collect()
+}
