@@ -1,6 +1,6 @@
-//! Checks that pages for engineers and operators match the code: paths exist, each decision cited in a comment is
-//! listed, and docs/limits.md has the values of the constants that it names. The programs' crates test commands and
-//! links.
+//! Checks that pages for engineers and operators match the code: paths exist, ARCHITECTURE.md names every source
+//! folder, each decision cited in a comment is listed, and docs/limits.md has the values of the constants that it
+//! names. The programs' crates test commands and links.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,21 +38,58 @@ fn paths_in_the_manual_exist() {
     }
 }
 
-#[test]
-fn index_of_the_architecture_is_right() {
+/// Entries of a source folder beyond which it no longer shows its parts at a glance.
+const FOLDER_ENTRIES_MAX: usize = 25;
+
+/// The folders that have Rust or protobuf sources, each with the number of sources that are not unit tests.
+fn source_folders() -> BTreeMap<PathBuf, usize> {
+    let (mut sources, mut folders) = (Vec::new(), BTreeMap::new());
+    files(&repository(), ".rs", &mut sources);
+    files(&repository(), ".proto", &mut sources);
+    for source in sources {
+        let path = source.strip_prefix(repository()).unwrap();
+        let mut modules = path.iter().skip_while(|name| *name != "src").map(|name| name.to_string_lossy());
+        let is_unit_test = modules.any(|name| name.trim_end_matches(".rs").ends_with("tests"));
+        *folders.entry(path.parent().unwrap().to_owned()).or_default() += usize::from(!is_unit_test);
+    }
+    folders
+}
+
+/// The folders in the index of ARCHITECTURE.md: the first cell of each row, and the subfolders in the second cell.
+fn indexed_folders() -> BTreeSet<PathBuf> {
     let page = std::fs::read_to_string(repository().join("ARCHITECTURE.md")).unwrap();
     let (_, index) = page.split_once("## Where to look for what").unwrap();
-    let file = Regex::new(r"`([\w/]+(?:\.(?:rs|sh|proto)|/))`").unwrap();
-    let mut checked = 0;
-    for row in index.lines().filter(|line| line.starts_with("| `")) {
-        let (folder, files) = row.trim_start_matches("| `").split_once('`').unwrap();
-        for found in file.captures_iter(files).filter(|found| &found[1] != "metrics_names.rs") {
-            let path = repository().join(folder).join(&found[1]);
-            assert!(path.exists(), "ARCHITECTURE.md: there is no {}", path.display());
-            checked += 1;
-        }
+    let subfolder = Regex::new(r"`([\w/]+)/`").unwrap();
+    let mut named = BTreeSet::new();
+    for row in index.lines().filter_map(|line| line.strip_prefix("| `")) {
+        let (folder, content) = row.split_once('`').unwrap();
+        named.insert(PathBuf::from(folder));
+        named.extend(subfolder.captures_iter(content).map(|found| Path::new(folder).join(&found[1])));
     }
-    assert!(checked > 60, "only {checked} files are in the index");
+    named
+}
+
+#[test]
+fn folders_of_the_architecture_exist() {
+    let mut missing = indexed_folders();
+    missing.retain(|folder| !repository().join(folder).is_dir());
+    assert!(missing.is_empty(), "ARCHITECTURE.md names folders that do not exist: {missing:?}");
+}
+
+#[test]
+fn the_architecture_names_every_source_folder() {
+    let (named, mut left_out) = (indexed_folders(), source_folders());
+    // A single module with its tests counts as a file.
+    left_out.retain(|folder, sources| *sources > 1 && !named.contains(folder));
+    assert!(left_out.is_empty(), "add these folders to ARCHITECTURE.md: {:?}", left_out.keys());
+}
+
+#[test]
+fn source_folders_are_small() {
+    for folder in source_folders().keys() {
+        let entries = std::fs::read_dir(repository().join(folder)).unwrap().count();
+        assert!(entries <= FOLDER_ENTRIES_MAX, "{} has {entries} entries: group them in subfolders", folder.display());
+    }
 }
 
 #[test]
