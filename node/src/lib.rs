@@ -1,4 +1,4 @@
-//! The rooms of the relay node and front. See ARCHITECTURE.md for which may know which.
+//! The modules of the program `posthouse`. ARCHITECTURE.md has their jobs and rules.
 #![forbid(unsafe_code)]
 
 pub mod accept;

@@ -1,5 +1,5 @@
 #!/bin/sh
-# One message with curl. What each variable is: ../tests/system/clients.rs.
+# One message with curl. What each variable is: ../tests/system/receiving/clients.rs.
 scheme=smtp
 [ "$MODE" != implicit ] || scheme=smtps
 set -- --silent --show-error --verbose --ipv4 --max-time 60 --interface "$SOURCE" --crlf --upload-file "$MESSAGE" \

@@ -1,5 +1,5 @@
 #!/bin/sh
-# One message with msmtp. What each variable is: ../tests/system/clients.rs.
+# One message with msmtp. What each variable is: ../tests/system/receiving/clients.rs.
 set -- --file=/dev/null --debug --host=127.0.0.1 --port="$PORT" --source-ip="$SOURCE" --domain=printer.example \
     --timeout=30 --from="$MAIL_FROM"
 case $MODE in

@@ -1,5 +1,5 @@
 #!/usr/bin/perl
-# One message with Perl's Net::SMTP. What each variable is: ../tests/system/clients.rs.
+# One message with Perl's Net::SMTP. What each variable is: ../tests/system/receiving/clients.rs.
 use strict;
 use warnings;
 use Net::SMTP;

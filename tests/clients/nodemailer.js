@@ -1,4 +1,4 @@
-// One message with nodemailer. What each variable is: ../tests/system/clients.rs.
+// One message with nodemailer. What each variable is: ../tests/system/receiving/clients.rs.
 'use strict';
 const fs = require('fs');
 const nodemailer = require('nodemailer');

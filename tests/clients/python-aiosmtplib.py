@@ -1,4 +1,4 @@
-"""One message with aiosmtplib. What each variable is: ../tests/system/clients.rs."""
+"""One message with aiosmtplib. What each variable is: ../tests/system/receiving/clients.rs."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""One message with Python's smtplib. What each variable is: ../tests/system/clients.rs."""
+"""One message with Python's smtplib. What each variable is: ../tests/system/receiving/clients.rs."""
 
 import os
 import smtplib

@@ -1,6 +1,6 @@
 #!/bin/sh
 # One message with s-nail. It composes its own header, so that it takes the body alone; and it cannot choose a source
-# address, so that PORT is a forwarder's. What each variable is: ../tests/system/clients.rs.
+# address, so that PORT is a forwarder's. What each variable is: ../tests/system/receiving/clients.rs.
 subject=$(sed -n 's/^Subject: //p' "$MESSAGE")
 login=
 auth=none

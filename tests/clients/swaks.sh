@@ -1,5 +1,5 @@
 #!/bin/sh
-# One message with swaks. What each variable is: ../tests/system/clients.rs.
+# One message with swaks. What each variable is: ../tests/system/receiving/clients.rs.
 # swaks ends the message with a line end of its own: the file's last one would make an empty line.
 printf %s "$(cat "$MESSAGE")" >"$MESSAGE.swaks"
 set -- --server 127.0.0.1 --port "$PORT" --local-interface "$SOURCE" --helo printer.example --timeout 30s \

@@ -1,6 +1,6 @@
 //! Raft: openraft with its storage in RocksDB and gRPC between members. This module turns committed log entries into
-//! the cluster state and publishes it. What a change means is decided by [`posthouse_policy::state::apply`]. No type of openraft,
-//! RocksDB or gRPC leaves this module, except the services to mount.
+//! the cluster state and publishes it. What a change means is decided by [`posthouse_policy::state::apply`]. No type of
+//! openraft, RocksDB or gRPC leaves this module, except the services to mount.
 
 mod apply_lag;
 mod codec;

@@ -1,6 +1,7 @@
 //! How old this member's state is. The state is confirmed as of the moment at which a quorum last answered the leader,
 //! once everything committed at that moment is applied here. So a member that is cut off, or was paused, notices that
-//! it may have missed a revoked permission. Pure: time is an argument, in milliseconds of [`posthouse_runtime::clock::uptime_ms`].
+//! it may have missed a revoked permission. Pure: time is an argument, in milliseconds of
+//! [`posthouse_runtime::clock::uptime_ms`].
 
 use std::time::Duration;
 

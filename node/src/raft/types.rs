@@ -20,8 +20,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Responder = openraft::impls::OneshotResponder<Self>;
 }
 
-/// An encoded [`posthouse_policy::state::Command`]. The log stores and sends the bytes unchanged, so only `apply` has to
-/// understand them.
+/// An encoded [`posthouse_policy::state::Command`]. The log stores and sends the bytes unchanged, so only `apply` has
+/// to understand them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal(pub(crate) Vec<u8>);
 

@@ -1,5 +1,6 @@
 //! Copies of accepted messages on a second node, and takeovers of lost nodes. `spool` stores copies, and
-//! `posthouse_policy::shadow` decides which node has them; this module moves them between nodes and proposes the decisions.
+//! `posthouse_policy::shadow` decides which node has them; this module moves them between nodes and proposes the
+//! decisions.
 //!
 //! It never delivers a message. The queue asks it for the delivery lease before it ends one that another node may have.
 

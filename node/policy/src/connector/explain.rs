@@ -1,5 +1,5 @@
-//! Explains how a device would be treated, and why, without sending mail. All verdicts come from [`super::ranges::table`] and
-//! [`super::permission`], as in sessions; this module only adds the texts.
+//! Explains how a device would be treated, and why, without sending mail. All verdicts come from
+//! [`super::ranges::table`] and [`super::permission`], as in sessions; this module only adds the texts.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,5 +1,5 @@
-//! Cluster commands of the Admin API: member status, join tokens, draining nodes, and waiting until every node uses a
-//! change.
+//! Requests about the cluster. This file has member status, join tokens, draining nodes, and waiting until every node
+//! uses a change; its modules have members, fronts, administrators, the CA, backups and upgrades.
 
 pub(super) mod administrators;
 pub(super) mod authority;

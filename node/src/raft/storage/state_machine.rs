@@ -1,9 +1,9 @@
-//! The Raft state machine: passes committed entries to [`posthouse_policy::state::apply`], writes the changed objects as one batch
-//! and publishes the new [`StateView`]. Nothing else publishes it.
+//! The Raft state machine: passes committed entries to [`posthouse_policy::state::apply`], writes the changed objects
+//! as one batch and publishes the new [`StateView`]. Nothing else publishes it.
 //!
-//! **Durability.** The batch is not synced. The log entries were synced before they were acknowledged, log and state share
-//! one write-ahead log, and the log is purged only with a synced write. So what a power cut takes from the state is
-//! still in the log and is applied again. A received snapshot replaces state and log in one synced batch.
+//! **Durability.** The batch is not synced. The log entries were synced before they were acknowledged, log and state
+//! share one write-ahead log, and the log is purged only with a synced write. So what a power cut takes from the state
+//! is still in the log and is applied again. A received snapshot replaces state and log in one synced batch.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -5,8 +5,8 @@
 //! written in the same way, together with their tracking events and notifications. Only the record of a complete
 //! delivery may wait for a later sync.
 //!
-//! `db` is the database alone. `copies`, `tracking` and `recovery` each have their own keys in it and their own state in
-//! memory, and `write` puts the changes of all three into one batch.
+//! `db` is the database alone. `copies`, `tracking` and `recovery` each have their own keys in it and their own state
+//! in memory, and `write` puts the changes of all three into one batch.
 //!
 //! The spool never decides when or where a message goes. It never retries a failed write: after an I/O error nothing is
 //! acknowledged until the node is restarted. Only after a write that found no space it goes on when there is some.

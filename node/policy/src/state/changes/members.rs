@@ -18,7 +18,7 @@ pub const VOTERS_MAX: usize = 7;
 const KEYS_MAX: usize = 2;
 const LABELS_MAX: usize = 16;
 const LABEL_LENGTH_MAX: usize = 63;
-/// The part of a node's id that is in the ids of its messages (see `spool::id`).
+/// The part of a node's id that is in the ids of its messages (see `spool::db::id`).
 const MESSAGE_ID_BITS: u64 = 0x3ff;
 
 /// Checks a join token and counts one use.
