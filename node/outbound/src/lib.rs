@@ -7,6 +7,7 @@ mod dns;
 #[cfg(any(test, feature = "testing"))]
 pub mod fake;
 mod forbidden;
+mod https;
 mod learned;
 mod login_advice;
 mod oauth;

@@ -6,7 +6,7 @@ use posthouse_policy::route::OAuthGrant;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::https::Answer;
+use crate::https::Answer;
 
 /// Characters of the provider's explanation that an error text has.
 const DESCRIPTION_CHARS_MAX: usize = 200;
@@ -155,7 +155,7 @@ mod tests {
     use super::*;
 
     fn answer(status: u16, body: &str) -> Answer {
-        Answer { status, retry_after: None, body: body.as_bytes().to_vec() }
+        Answer { status, retry_after: None, media_type: None, body: body.as_bytes().to_vec() }
     }
 
     fn refused(answer: &Answer, grant: OAuthGrant) -> TokenError {

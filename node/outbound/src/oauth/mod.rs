@@ -2,7 +2,6 @@
 //! are only in memory, and in no log.
 
 mod answer;
-pub(super) mod https;
 mod refresh;
 mod request;
 mod schedule;
@@ -25,6 +24,7 @@ use self::request::Moment;
 pub(super) use self::schedule::Token;
 use self::schedule::{Need, TokenState};
 use super::{Dns, Outbound, TOKEN_REQUESTS_TOTAL};
+use crate::https::{self, HttpsError, Method};
 
 /// The time for a request, and for a connection that waits for the request of another one. Less than posthousectl
 /// waits, so that `route test` can name the cause.
@@ -241,13 +241,25 @@ impl TokenRequest {
             };
             let found = dns.smart_host(host, port).await.map_err(|error| format!("{host}: {error}"))?;
             let addresses: Vec<SocketAddr> = found.into_iter().map(|ip| SocketAddr::new(ip, port)).collect();
-            https::post(url, &addresses, client.proxy.is_some(), tls, form).await
+            let answer = https::request(url, &addresses, client.proxy.is_some(), tls, Method::PostForm(form)).await;
+            answer.map_err(|error| no_answer(&url.host, error))
         };
         match timeout(REQUEST_TIMEOUT, answer).await {
             Ok(Ok(answer)) => answer::read(&answer, &url.host, client.grant),
             Ok(Err(why)) => Err(TokenError::soon(format!("no access token: {why}"))),
             Err(_) => Err(TokenError::soon(format!("no access token: {} did not answer in time", url.host))),
         }
+    }
+}
+
+fn no_answer(host: &str, error: HttpsError) -> String {
+    match error {
+        HttpsError::Connect(why) => why,
+        HttpsError::Handshake(error) => format!(
+            "the TLS handshake with {host} failed: {error}; if a firewall inspects TLS, add its CA to those of each node's \
+             machine, or name it and the smart host's CA with --tls-ca-file"
+        ),
+        HttpsError::Answer(why) => format!("{host} gave no valid answer: {why}"),
     }
 }
 

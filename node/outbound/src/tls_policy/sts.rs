@@ -7,24 +7,16 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use http_body_util::Full;
-use hyper::Request;
-use hyper::body::Bytes;
-use hyper::client::conn::http1;
-use hyper::header::{ACCEPT, CONTENT_TYPE, HOST};
-use hyper_util::rt::TokioIo;
 use posthouse_policy::route::{HttpsUrl, SendConnector};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
-use rustls::pki_types::ServerName;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_rustls::TlsConnector;
 
 use super::super::Outbound;
 use super::super::dns::DnsFailure;
 use super::super::forbidden::forbidden;
-use super::super::oauth::https;
+use super::super::https::{self, HttpsError, Method};
 use super::sts_file::{KnownPolicy, StsFile};
 use super::sts_policy::{StsMode, StsPolicy, policy_id};
 use super::tally::Failure;
@@ -271,35 +263,21 @@ impl Outbound {
         if addresses.is_empty() {
             return Err(failed(format!("the DNS names an address for {host} where no request of ours goes")));
         }
-        let stream = https::connect(&addresses).await.map_err(|why| failed(format!("{host}: {why}")))?;
-        let handshake_failed = |error: std::io::Error| {
-            let is_refused = error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>());
-            let failure = if is_refused { Failure::StsWebpkiInvalid } else { Failure::StsPolicyFetchError };
-            (failure, format!("{host}: {error}"))
-        };
-        let name = ServerName::try_from(host.clone()).map_err(|error| failed(format!("{host}: {error}")))?;
         let tls = self.tls.https(&SendConnector::default()).map_err(failed)?;
-        let stream = TlsConnector::from(tls).connect(name, stream).await.map_err(handshake_failed)?;
-        let request = Request::get(url.path.as_str())
-            .header(HOST, url.authority().trim_end_matches(":443"))
-            .header(ACCEPT, "text/plain")
-            .body(Full::new(Bytes::new()))
-            .map_err(|error| failed(error.to_string()))?;
-        let broken = |why: String| failed(format!("{host} gave no valid answer: {why}"));
-        let shaken = http1::handshake(TokioIo::new(stream)).await;
-        let (mut sender, connection) = shaken.map_err(|error| broken(error.to_string()))?;
-        let answer = async move {
-            let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
-            let media_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-            let is_text = media_type.is_none_or(|value| value.trim().to_ascii_lowercase().starts_with("text/plain"));
-            Ok::<_, String>((is_text, https::read(response).await?))
-        };
-        let (is_text, answer) = https::drive(answer, connection).await.map_err(broken)?;
+        let answer =
+            https::request(&url, &addresses, false, tls, Method::GetText).await.map_err(|error| match error {
+                HttpsError::Connect(why) => failed(format!("{host}: {why}")),
+                HttpsError::Handshake(error) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) => {
+                    (Failure::StsWebpkiInvalid, format!("{host}: {error}"))
+                }
+                HttpsError::Handshake(error) => failed(format!("{host}: {error}")),
+                HttpsError::Answer(why) => failed(format!("{host} gave no valid answer: {why}")),
+            })?;
         if answer.status != 200 {
             return Err(failed(format!("{host} answered {}", answer.status)));
         }
         // Some servers let every user store other files.
-        if !is_text {
+        if answer.media_type.is_some_and(|media_type| !media_type.starts_with("text/plain")) {
             return Err(failed(format!("the file of {host} is not text/plain")));
         }
         let policy = StsPolicy::parse(&String::from_utf8_lossy(&answer.body));

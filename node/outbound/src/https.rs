@@ -1,4 +1,5 @@
-//! A POST request to a token endpoint: one connection, no redirects, everything limited.
+//! The HTTPS client, for token endpoints and MTA-STS policies: one connection per request, no redirects, and answers of
+//! limited size. It resolves no name, so it connects only to addresses that its caller has checked.
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,49 +25,65 @@ use tokio_rustls::client::TlsStream;
 
 use crate::connections::open::describe;
 
-/// Tokens are at most some kilobytes long.
+/// Tokens are at most some kilobytes long. RFC 8461 §3.3 suggests this limit for a policy.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 /// The header of a proxy's answer.
 const PROXY_BYTES_MAX: usize = 8 * 1024;
 /// For each address of the endpoint or proxy, so that one dead address leaves time for the others.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The answer of an endpoint.
+/// What a request asks for.
+pub(crate) enum Method {
+    /// `GET` of plain text.
+    GetText,
+    /// `POST` of this URL-encoded form, for an answer in JSON.
+    PostForm(String),
+}
+
+/// The answer of an endpoint, with any status.
 pub(crate) struct Answer {
     pub(crate) status: u16,
-    pub(super) retry_after: Option<Duration>,
+    pub(crate) retry_after: Option<Duration>,
+    /// `Content-Type`, in lower case.
+    pub(crate) media_type: Option<String>,
     pub(crate) body: Vec<u8>,
 }
 
-/// Sends `form` to `url`, on a connection to the first usable of `addresses`. These belong to the proxy if there is
+/// The step at which a request failed.
+#[derive(Debug)]
+pub(crate) enum HttpsError {
+    /// No connection to the endpoint, directly or through the proxy.
+    Connect(String),
+    /// Contains a [`rustls::Error`] if TLS failed, and not the connection below it.
+    Handshake(io::Error),
+    /// The answer is not HTTP, incomplete or too long.
+    Answer(String),
+}
+
+/// Sends a request to `url`, on a connection to the first usable of `addresses`. These belong to the proxy if there is
 /// one. The caller limits the time.
 ///
 /// # Cancel safety
 /// Cancel safe: the connection is dropped.
-pub(super) async fn post(
+pub(crate) async fn request(
     url: &HttpsUrl,
     addresses: &[SocketAddr],
     is_proxy: bool,
     tls: Arc<ClientConfig>,
-    form: String,
-) -> Result<Answer, String> {
+    method: Method,
+) -> Result<Answer, HttpsError> {
     let host = &url.host;
-    let mut stream = connect(addresses).await?;
+    let name = ServerName::try_from(host.clone()).map_err(|error| HttpsError::Connect(format!("{host}: {error}")))?;
+    let mut stream = connect(addresses).await.map_err(HttpsError::Connect)?;
     if is_proxy {
-        open_tunnel(&mut stream, url).await?;
+        open_tunnel(&mut stream, url).await.map_err(HttpsError::Connect)?;
     }
-    let name = ServerName::try_from(host.clone()).map_err(|error| format!("{host}: {error}"))?;
-    let stream = TlsConnector::from(tls).connect(name, stream).await.map_err(|error| {
-        format!(
-            "the TLS handshake with {host} failed: {error}; if a firewall inspects TLS, add its CA to those of each node's \
-             machine, or name it and the smart host's CA with --tls-ca-file"
-        )
-    })?;
-    exchange(url, stream, form).await.map_err(|error| format!("{host} gave no valid answer: {error}"))
+    let stream = TlsConnector::from(tls).connect(name, stream).await.map_err(HttpsError::Handshake)?;
+    exchange(url, stream, method).await.map_err(HttpsError::Answer)
 }
 
 /// Connects to the first usable of `addresses`.
-pub(crate) async fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, String> {
+async fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, String> {
     let mut last = "it has no address".to_owned();
     for address in addresses {
         last = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
@@ -99,20 +116,18 @@ async fn open_tunnel(stream: &mut TcpStream, url: &HttpsUrl) -> Result<(), Strin
     }
 }
 
-async fn exchange(url: &HttpsUrl, stream: TlsStream<TcpStream>, form: String) -> Result<Answer, String> {
-    let request = Request::post(url.path.as_str())
-        .header(HOST, url.authority().trim_end_matches(":443"))
-        .header(CONTENT_TYPE, "application/x-www-form-urlencoded")
-        .header(ACCEPT, "application/json")
-        .body(Full::new(Bytes::from(form)))
-        .map_err(|error| error.to_string())?;
+async fn exchange(url: &HttpsUrl, stream: TlsStream<TcpStream>, method: Method) -> Result<Answer, String> {
+    let head = Request::builder().uri(url.path.as_str()).header(HOST, url.authority().trim_end_matches(":443"));
+    let (head, body) = match method {
+        Method::GetText => (head.method("GET").header(ACCEPT, "text/plain"), Bytes::new()),
+        Method::PostForm(form) => {
+            let head = head.method("POST").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+            (head.header(ACCEPT, "application/json"), Bytes::from(form))
+        }
+    };
+    let request = head.body(Full::new(body)).map_err(|error| error.to_string())?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
     let answer = async move { read(sender.send_request(request).await.map_err(|error| error.to_string())?).await };
-    drive(answer, connection).await
-}
-
-/// Runs the connection until the answer is complete.
-pub(crate) async fn drive<T>(answer: impl Future<Output = T>, connection: impl Future) -> T {
     match select(pin!(answer), pin!(connection)).await {
         Either::Left((answer, _)) => answer,
         // What the connection had read before its end is still delivered.
@@ -120,10 +135,12 @@ pub(crate) async fn drive<T>(answer: impl Future<Output = T>, connection: impl F
     }
 }
 
-pub(crate) async fn read(response: Response<Incoming>) -> Result<Answer, String> {
+async fn read(response: Response<Incoming>) -> Result<Answer, String> {
     let status = response.status().as_u16();
     // The other form, a date, would depend on the clock.
     let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse().ok());
+    let media_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let media_type = media_type.map(|value| value.trim().to_ascii_lowercase());
     let body = Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await.map_err(|error| error.to_string())?;
-    Ok(Answer { status, retry_after: seconds.map(Duration::from_secs), body: body.to_bytes().to_vec() })
+    Ok(Answer { status, retry_after: seconds.map(Duration::from_secs), media_type, body: body.to_bytes().to_vec() })
 }
