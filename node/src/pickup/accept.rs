@@ -11,10 +11,11 @@ use posthouse_policy::connector::{
 use posthouse_policy::route::RuledMessage;
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::now_ms;
-use posthouse_smtp::mail::header_repair::{DefaultFields, RepairedHeader, repair, repair_start};
+use posthouse_smtp::mail::header_intake::HeaderIntake;
+use posthouse_smtp::mail::header_repair::{RepairedHeader, repair_start};
 use posthouse_smtp::mail::rewrite::author_addresses;
 use posthouse_smtp::mail::trace_header::{HeaderEnd, HeaderScan, date_rfc5322};
-use posthouse_smtp::mail::{BodyType, Envelope, Mailbox, ReversePath, TlsDemand, header_firewall, reply};
+use posthouse_smtp::mail::{BodyType, Envelope, Mailbox, ReversePath, TlsDemand};
 use posthouse_storage::spool::{Append, CHUNK_BYTES, NewMessage, SpoolError};
 use rustix::fs::OFlags;
 use tokio::fs::{File, OpenOptions};
@@ -200,19 +201,21 @@ impl Pickup {
     ) -> Result<RepairedHeader, Failure> {
         let connector = client.connector;
         let by = connector.fqdn.as_deref().unwrap_or(&self.options.fqdn);
-        let own = [by, self.options.fqdn.as_str()];
-        let ours = |name: &str| own.iter().any(|own| own.eq_ignore_ascii_case(name)) || view.state.is_own_name(name);
-        let hops = header_firewall::hops(&header, ours);
-        let is_loop = connector.max_local_hop_count > 0 && hops.local > connector.max_local_hop_count;
-        if is_loop || received.saturating_add(hops.earlier) > connector.max_hop_count {
-            return refused(reply::hop_count_exceeded().to_string());
-        }
-        let keeps_routing = client.rights().contains(Right::AcceptHeadersRouting);
-        let (header, _) = header_firewall::strip(header, keeps_routing, ours);
-        let (id, date) = (append.id(), date_rfc5322(now_ms()));
-        let from = sender.mailbox().map_or_else(|| format!("postmaster@{}", self.options.fqdn), Mailbox::text);
-        let generated = format!("{id}@{by}");
-        let repaired = repair(header, &DefaultFields { date: &date, from: &from, message_id: &generated });
+        let (id, date) = (append.id().to_string(), date_rfc5322(now_ms()));
+        let intake = HeaderIntake {
+            received,
+            max_hop_count: connector.max_hop_count,
+            max_local_hop_count: connector.max_local_hop_count,
+            keeps_routing: client.rights().contains(Right::AcceptHeadersRouting),
+            by_fqdn: by,
+            node_fqdn: &self.options.fqdn,
+            id: &id,
+            date: &date,
+            sender,
+        };
+        // Only a client that has logged in can be a foreign author.
+        let taken = intake.take_in(header, |name| view.state.is_own_name(name), |_| false);
+        let (repaired, _) = taken.map_err(|refusal| Failure::Refused(refusal.reply().to_string()))?;
         let added = format!("Received: by {by} (pickup folder)\r\n\tid {id}; {date}\r\n{}", repaired.added);
         Ok(RepairedHeader { added, ..repaired })
     }

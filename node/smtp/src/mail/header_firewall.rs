@@ -21,18 +21,18 @@ pub struct Stripped {
 
 /// Hops recorded in `Received` fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Hops {
+pub(super) struct Hops {
     /// Hops of this cluster.
-    pub local: u32,
+    pub(super) local: u32,
     /// Hops whose own fields were removed earlier.
-    pub earlier: u32,
+    pub(super) earlier: u32,
 }
 
 /// Prefixes, in lower case, of fields that are never accepted from outside.
 const ORGANIZATION: [&[u8]; 2] = [b"x-ms-exchange-organization-", b"x-ms-exchange-forest-"];
 
-/// Removes fields from `header`, a block of whole lines. `keep_routing` is the right `accept_headers_routing`; for
-/// `is_ours` see [`hops`].
+/// Removes fields from `header`, a block of whole lines. `keep_routing` is the right `accept_headers_routing`.
+/// `is_ours` gets the name after `by` (RFC 5321 §4.4) and returns whether it is a name of this cluster.
 #[must_use]
 pub fn strip(header: Vec<u8>, keep_routing: bool, is_ours: impl Fn(&str) -> bool) -> (Vec<u8>, Stripped) {
     let mut stripped = Stripped::default();
@@ -62,10 +62,9 @@ pub fn strip(header: Vec<u8>, keep_routing: bool, is_ours: impl Fn(&str) -> bool
     (kept.concat(), stripped)
 }
 
-/// Counts the hops in `Received` fields. `is_ours` gets the name after `by` (RFC 5321 §4.4) and returns whether it is
-/// one of this cluster.
+/// Counts the hops in `Received` fields. For `is_ours` see [`strip`].
 #[must_use]
-pub fn hops(header: &[u8], is_ours: impl Fn(&str) -> bool) -> Hops {
+pub(super) fn hops(header: &[u8], is_ours: impl Fn(&str) -> bool) -> Hops {
     let mut hops = Hops::default();
     for field in fields(header).filter(|field| is_received(field)) {
         hops.local += u32::from(is_local_hop(field, &is_ours));

@@ -29,13 +29,13 @@ const MESSAGE_ID_MAX: usize = 900;
 
 /// Values for fields that are missing or unusable.
 #[derive(Clone, Copy, Debug)]
-pub struct DefaultFields<'a> {
+pub(super) struct DefaultFields<'a> {
     /// From [`date_rfc5322`](super::trace_header::date_rfc5322).
-    pub date: &'a str,
+    pub(super) date: &'a str,
     /// The author's address.
-    pub from: &'a str,
+    pub(super) from: &'a str,
     /// Without angle brackets.
-    pub message_id: &'a str,
+    pub(super) message_id: &'a str,
 }
 
 /// A repaired header.
@@ -78,7 +78,7 @@ fn is_mailbox_line(header: &[u8]) -> bool {
 
 /// Repairs the fields of a header.
 #[must_use]
-pub fn repair(header: Vec<u8>, defaults: &DefaultFields<'_>) -> RepairedHeader {
+pub(super) fn repair(header: Vec<u8>, defaults: &DefaultFields<'_>) -> RepairedHeader {
     let is_signed = fields(&header).any(|field| is_one_of(name_of(field), &SIGNATURES));
     let mut found = Found { is_signed, ..Found::default() };
     // Most headers need no change and are not copied.

@@ -13,6 +13,7 @@ pub mod envelope;
 pub mod header_fields;
 pub mod header_firewall;
 mod header_folding;
+pub mod header_intake;
 pub mod header_repair;
 pub mod reply;
 pub mod rewrite;

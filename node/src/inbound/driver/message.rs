@@ -5,9 +5,10 @@ use std::sync::Arc;
 use metrics::counter;
 use posthouse_policy::connector::{ShadowPolicy, Standing};
 use posthouse_runtime::clock::now_ms;
-use posthouse_smtp::mail::header_repair::{DefaultFields, RepairedHeader, repair, repair_start};
+use posthouse_smtp::mail::header_intake::{HeaderIntake, HeaderRefusal};
+use posthouse_smtp::mail::header_repair::RepairedHeader;
 use posthouse_smtp::mail::trace_header::{HeaderFacts, ReceivedInfo, date_rfc5322, received};
-use posthouse_smtp::mail::{Envelope, Mailbox, Reply, ReversePath, TlsDemand, header_firewall, reply};
+use posthouse_smtp::mail::{Envelope, Reply, ReversePath, TlsDemand, reply};
 use posthouse_smtp::smtp::session::{MessageLimit, Session};
 use posthouse_storage::spool::{NewMessage, SpoolError};
 
@@ -66,33 +67,30 @@ impl Driver<'_> {
 
     /// Repairs the header, adds `Received`, and removes fields that the sender may not set.
     pub(super) async fn header(&mut self, session: &Session, block: Vec<u8>, facts: &HeaderFacts) -> Result<(), Reply> {
-        let date = date_rfc5322(now_ms());
-        let block = repair_start(block);
-        // RFC 5321 §6.3. `max_local_hop_count` finds a loop through this cluster sooner.
-        let own = [self.by_fqdn.as_str(), self.shared.options.fqdn.as_str()];
-        let ours = |name: &str| {
-            own.iter().any(|own| own.eq_ignore_ascii_case(name)) || self.shared.view().state.is_own_name(name)
+        let Some(message) = &self.message else { return Err(reply::insufficient_system_resources()) };
+        let (id, date) = (message.append.id().to_string(), date_rfc5322(now_ms()));
+        let connector = self.opened.as_ref().map(|opened| &opened.connector);
+        let intake = HeaderIntake {
+            received: facts.received,
+            max_hop_count: connector.map_or(u32::MAX, |connector| connector.max_hop_count),
+            max_local_hop_count: connector.map_or(0, |connector| connector.max_local_hop_count),
+            keeps_routing: self.keeps_routing,
+            by_fqdn: &self.by_fqdn,
+            node_fqdn: &self.shared.options.fqdn,
+            id: &id,
+            date: &date,
+            sender: &message.envelope.reverse_path,
         };
-        if facts.received > 0
-            && let Some(connector) = self.opened.as_ref().map(|opened| &opened.connector)
-        {
-            let hops = header_firewall::hops(&block, ours);
-            let limit = if connector.max_local_hop_count > 0 && hops.local > connector.max_local_hop_count {
-                Some(LOCAL_HOPS)
-            } else if facts.received.saturating_add(hops.earlier) > connector.max_hop_count {
-                Some(MessageLimit::Hops.as_str())
-            } else {
-                None
-            };
-            if let Some(limit) = limit {
-                count_limit(&connector.name, limit);
-                return Err(reply::hop_count_exceeded());
+        let is_cluster_name = |name: &str| self.shared.view().state.is_own_name(name);
+        let taken = intake.take_in(block, is_cluster_name, |header| self.is_foreign_author(session.is_tls(), header));
+        let (RepairedHeader { added, header: block, message_id }, stripped) = taken.map_err(|refusal| {
+            match (refusal, connector) {
+                (HeaderRefusal::Hops, Some(connector)) => count_limit(&connector.name, MessageLimit::Hops.as_str()),
+                (HeaderRefusal::LocalHops, Some(connector)) => count_limit(&connector.name, LOCAL_HOPS),
+                _ => {}
             }
-        }
-        if self.is_foreign_author(session.is_tls(), &block) {
-            return Err(reply::cannot_send_as());
-        }
-        let (block, stripped) = header_firewall::strip(block, self.keeps_routing, ours);
+            refusal.reply()
+        })?;
         for (kind, count) in [("organization", stripped.organization), ("routing", stripped.routing)] {
             if count > 0 {
                 counter!(STRIPPED, "kind" => kind).increment(u64::from(count));
@@ -101,14 +99,6 @@ impl Driver<'_> {
             }
         }
         let Some(message) = &mut self.message else { return Err(reply::insufficient_system_resources()) };
-        let id = message.append.id().to_string();
-        // `concat` allocates once, `format!` up to three times.
-        let generated = [id.as_str(), "@", self.by_fqdn.as_str()].concat();
-        // Some smart hosts compare `From` with the sender in the envelope.
-        let sender = message.envelope.reverse_path.mailbox();
-        let from = sender.map_or_else(|| ["postmaster@", &self.shared.options.fqdn].concat(), Mailbox::text);
-        let defaults = DefaultFields { date: &date, from: &from, message_id: &generated };
-        let RepairedHeader { added, header: block, message_id } = repair(block, &defaults);
         message.message_id = message_id;
         message.subject = facts.subject.clone().unwrap_or_default();
         message.header_sender = author::shown(&block, &message.envelope.reverse_path);
