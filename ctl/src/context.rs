@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use posthouse_runtime::durable_file::{self, Access};
 use posthouse_runtime::text_file;
 use serde::{Deserialize, Serialize};
 
@@ -164,7 +165,8 @@ impl ContextStore {
         let answer = change(&mut contexts)?;
         if contexts != before {
             let text = toml::to_string_pretty(&contexts).map_err(|error| unwritable(&path, &error))?;
-            self.replace(&text).map_err(|error| unwritable(&path, &error))?;
+            durable_file::replace(&self.path(), Access::Owner, text.as_bytes())
+                .map_err(|error| unwritable(&path, &error))?;
         }
         drop(lock);
         Ok(answer)
@@ -176,19 +178,6 @@ impl ContextStore {
             OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(self.dir.join(LOCK_NAME))?;
         lock.lock()?;
         Ok(lock)
-    }
-
-    /// Writes a new file and renames it, so that a reader never sees half of it.
-    fn replace(&self, text: &str) -> io::Result<()> {
-        let fresh = self.dir.join(format!("{FILE_NAME}.new"));
-        match fs::remove_file(&fresh) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&fresh)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&fresh, self.path())
     }
 }
 

@@ -1,5 +1,5 @@
-//! What node and front processes share: task management, time, files that people bring, and TLS to servers that are not
-//! verified. posthousectl reads files with it, too.
+//! What node and front processes share: task management, time, files that people bring, replacing files, and TLS to
+//! servers that are not verified. posthousectl reads and replaces files with it, too.
 #![forbid(unsafe_code)]
 
 pub mod certificate_rule;
@@ -7,6 +7,7 @@ pub mod client_tls;
 pub mod clock;
 pub mod config_file;
 pub mod csv_cell;
+pub mod durable_file;
 pub mod log_output;
 pub mod shutdown;
 pub mod text_file;

@@ -1,12 +1,12 @@
 //! One backup a day into a directory, sealed with the passphrase in a file.
 
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::durable_file::{self, Access};
 use posthouse_runtime::shutdown::run_blocking;
 
 use crate::admin::{Backup, Context};
@@ -50,16 +50,10 @@ async fn back_up(context: &Context, directory: &Path, passphrase_file: &Path) ->
     Ok(path)
 }
 
-/// Writes a backup under a temporary name first, and removes the oldest ones of the cluster.
+/// Writes a backup, and removes the oldest backups of the cluster.
 fn store(directory: &Path, name: &str, cluster: &str, file: &[u8]) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
-    let temporary = directory.join(format!("{name}.new"));
-    let mut options = std::fs::OpenOptions::new();
-    let mut output = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    io::Write::write_all(&mut output, file)?;
-    output.sync_all()?;
-    std::fs::rename(&temporary, directory.join(name))?;
-    std::fs::File::open(directory)?.sync_all()?;
+    durable_file::replace(&directory.join(name), Access::Owner, file)?;
     let mut backups: Vec<PathBuf> = std::fs::read_dir(directory)?
         .filter_map(|entry| Some(entry.ok()?.path()))
         .filter(|path| {

@@ -6,11 +6,11 @@
 //! later.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use posthouse_runtime::durable_file::{self, Access};
 use posthouse_runtime::shutdown::run_blocking;
 
 /// Milliseconds by which a front's clock is ahead of ours, by key.
@@ -113,13 +113,8 @@ impl FrontClocks {
     }
 }
 
-/// Replaces the file atomically: writes another one, syncs and renames it.
 fn store(path: &Path, ahead: &Ahead) -> std::io::Result<()> {
-    let beside = path.with_extension("json.new");
-    let mut file = std::fs::File::create(&beside)?;
-    file.write_all(&serde_json::to_vec(ahead)?)?;
-    file.sync_all()?;
-    std::fs::rename(&beside, path)
+    durable_file::replace(path, Access::Umask, &serde_json::to_vec(ahead)?)
 }
 
 #[cfg(test)]

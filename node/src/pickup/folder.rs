@@ -9,6 +9,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use posthouse_runtime::durable_file::move_file;
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_storage::spool::MessageId;
 use tokio::time::Instant;
@@ -164,17 +165,6 @@ fn make_directory(path: &Path, mode: u32) -> io::Result<()> {
         Err(_) if fs::symlink_metadata(path)?.is_dir() => Ok(()),
         Err(error) => failed(error.kind(), "it is not a directory"),
     }
-}
-
-/// Moves a file, and syncs both directories. The new one first, so that no crash loses the file.
-fn move_file(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-    for path in [to, from] {
-        if let Some(directory) = path.parent() {
-            File::open(directory)?.sync_all()?;
-        }
-    }
-    Ok(())
 }
 
 /// Where the reason for a refusal is.

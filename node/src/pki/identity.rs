@@ -2,10 +2,10 @@
 //! Files have mode 0600 in a directory of mode 0700. `identity.json` is written last, so an interrupted join leaves no
 //! partial identity.
 
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use posthouse_runtime::durable_file::{self, Access};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
@@ -283,19 +283,7 @@ fn read_text(path: &Path) -> Result<String, IdentityError> {
     String::from_utf8(read(path)?).map_err(|_| IdentityError::Damaged { path: path.to_owned() })
 }
 
-/// Replaces a file atomically: temporary file with mode 0600, sync, rename, sync of the directory.
 fn write(path: &Path, bytes: &[u8]) -> Result<(), IdentityError> {
-    let temporary = path.with_extension("new");
-    let result = (|| {
-        let mut file =
-            std::fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, path)?;
-        match path.parent() {
-            Some(dir) => std::fs::File::open(dir)?.sync_all(),
-            None => Ok(()),
-        }
-    })();
-    result.map_err(|source| IdentityError::File { path: path.to_owned(), source })
+    durable_file::replace(path, Access::Owner, bytes)
+        .map_err(|source| IdentityError::File { path: path.to_owned(), source })
 }

@@ -3,7 +3,6 @@
 
 mod certificate;
 mod dane;
-mod files;
 mod report;
 mod requirement;
 mod secure_dns;

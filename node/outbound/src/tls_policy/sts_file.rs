@@ -9,9 +9,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use posthouse_runtime::durable_file::{self, Access};
 use serde::{Deserialize, Serialize};
 
-use super::files::replace;
 use super::sts_policy::StsPolicy;
 
 /// Lines at which the file is written anew, without those that no longer count.
@@ -94,7 +94,7 @@ impl StsFile {
             serde_json::to_writer(&mut text, known)?;
             text.push(b'\n');
         }
-        replace(&self.path, &text)?;
+        durable_file::replace(&self.path, Access::Umask, &text)?;
         self.lines = newest.len();
         Ok(())
     }
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn policies_survive_a_disk_that_takes_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, obstacle) = (dir.path().join("policies.jsonl"), dir.path().join("policies.new"));
+        let (path, obstacle) = (dir.path().join("policies.jsonl"), dir.path().join("policies.jsonl.new"));
         let (mut file, _) = StsFile::open(path.clone(), 0);
         file.add(&known("a.example", "1", 0), 0).unwrap();
         std::fs::create_dir(&obstacle).unwrap();

@@ -6,10 +6,9 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use posthouse_runtime::durable_file::{self, Access};
 use posthouse_runtime::shutdown::run_blocking;
 use serde::{Deserialize, Serialize};
-
-use super::files::replace;
 
 /// The file in the data directory.
 const FILE: &str = "tls-reports.json";
@@ -170,7 +169,7 @@ impl Tally {
             }
             serde_json::to_vec(&counted.days)
         };
-        let written = run_blocking(move || replace(&path, &text?)).await;
+        let written = run_blocking(move || durable_file::replace(&path, Access::Umask, &text?)).await;
         if let Err(error) = written {
             tracing::warn!(%error, "the counts for TLS reports cannot be written");
         }

@@ -14,6 +14,7 @@ use std::sync::{Mutex, PoisonError};
 
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use posthouse_policy::state::{ClusterState, SnapshotError};
+use posthouse_runtime::durable_file;
 
 use crate::raft::codec::{AppliedRecord, CodecError, from_record, to_record};
 use crate::raft::types::{Snapshot, SnapshotMeta};
@@ -325,8 +326,7 @@ impl SnapshotStore {
             std::fs::remove_file(path)?;
             return Ok(());
         }
-        std::fs::rename(path, self.path())?;
-        File::open(&self.dir)?.sync_all()?;
+        durable_file::move_file(path, &self.path())?;
         *current = Some(meta.clone());
         Ok(())
     }

@@ -3,6 +3,8 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use posthouse_runtime::durable_file::{self, Access};
+
 use super::SharedAddresses;
 
 /// Reads the file. Counting begins anew if it is missing or invalid. Blocking.
@@ -21,9 +23,8 @@ pub(super) fn load(path: &Path) -> SharedAddresses {
 /// Replaces the file if the counts have changed. Blocking.
 pub(super) fn save(addresses: &SharedAddresses, path: &Path) {
     let Some(activity) = addresses.take_changed() else { return };
-    let new_path = path.with_extension("new");
     let text = serde_json::to_vec(&activity).map_err(std::io::Error::from);
-    let written = text.and_then(|text| std::fs::write(&new_path, text)).and_then(|()| std::fs::rename(&new_path, path));
+    let written = text.and_then(|text| durable_file::replace(path, Access::Umask, &text));
     if let Err(error) = written {
         tracing::debug!(path = %path.display(), %error, "the file of shared addresses cannot be written yet");
         addresses.mark_changed();

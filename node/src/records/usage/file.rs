@@ -2,12 +2,13 @@
 //! appended, and the file is rewritten when it has grown too long. Invalid lines are skipped.
 
 use std::fs::{File, OpenOptions};
-use std::io::{BufRead, BufReader, BufWriter, Result, Write};
+use std::io::{BufRead, BufReader, Result, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use posthouse_policy::connector::RemoteIpRange;
+use posthouse_runtime::durable_file::{self, Access};
 use posthouse_smtp::smtp::Leniency;
 
 use super::{Usage, UsageKey};
@@ -155,23 +156,22 @@ impl UsageFile {
 
     /// Replaces the file. `chunk` returns the next records after a key, in order.
     pub(super) fn rewrite(&mut self, chunk: impl Fn(Option<&UsageKey>) -> Vec<UsageRecord>) -> Result<()> {
-        let new_path = self.path.with_extension("new");
-        let file = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(&new_path)?;
-        let mut file = BufWriter::new(file);
-        writeln!(file, "{HEADER}{}", self.since_ms)?;
-        let (mut lines, mut after) = (1, None);
-        loop {
-            let next = chunk(after.as_ref());
-            let Some(last) = next.last() else { break };
-            after = Some(last.key.clone());
-            lines += next.len();
-            for record in &next {
-                file.write_all(record.line().as_bytes())?;
+        // Also after an error, the open file may be the replaced file.
+        self.open = None;
+        self.lines = durable_file::replace_with(&self.path, Access::Owner, |file| {
+            writeln!(file, "{HEADER}{}", self.since_ms)?;
+            let (mut lines, mut after) = (1, None);
+            loop {
+                let next = chunk(after.as_ref());
+                let Some(last) = next.last() else { break };
+                after = Some(last.key.clone());
+                lines += next.len();
+                for record in &next {
+                    file.write_all(record.line().as_bytes())?;
+                }
             }
-        }
-        file.into_inner().map_err(std::io::IntoInnerError::into_error)?.sync_all()?;
-        std::fs::rename(&new_path, &self.path)?;
-        (self.open, self.lines) = (None, lines);
+            Ok(lines)
+        })?;
         Ok(())
     }
 

@@ -2,7 +2,6 @@
 //! newest revision wins, whichever node sent it; a node's readiness is taken only from its own stream. The last set is
 //! kept on disk, so that a front starts without the cluster.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,6 +9,7 @@ use std::time::Duration;
 
 use posthouse_proto::v1::front_link_client::FrontLinkClient;
 use posthouse_proto::v1::{FrontReport, FrontView, WatchRequest};
+use posthouse_runtime::durable_file::{self, Access};
 use rand::Rng;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -288,15 +288,8 @@ pub(crate) async fn persist(mut known: watch::Receiver<Arc<KnownSet>>, path: Pat
     }
 }
 
-/// Replaces the file atomically: writes a new one, syncs it and renames it.
 fn store(path: &Path, set: &KnownSet) -> std::io::Result<()> {
-    let beside = path.with_extension("json.new");
-    let mut file = std::fs::File::create(&beside)?;
-    file.write_all(&serde_json::to_vec_pretty(set)?)?;
-    file.sync_all()?;
-    std::fs::rename(&beside, path)?;
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
-    std::fs::File::open(directory)?.sync_all()
+    durable_file::replace(path, Access::Umask, &serde_json::to_vec_pretty(set)?)
 }
 
 #[cfg(test)]
