@@ -1,213 +1,296 @@
-//! Checks which modules may import which. Cargo enforces the rule between crates. Inside each crate, this test reads
-//! the `crate::` paths of every module and compares them with the table.
+//! Checks which modules may import which. Cargo enforces the rule between crates. Inside a crate, these tests read the
+//! paths in every file: they compare the imports with a table, and find circles in `ctl`. Tests may import anything.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use posthouse_tests::repository;
+use regex::Regex;
 
-/// The exact imports of each module. A new import needs an entry here and a reason in the commit. Modules of other
-/// crates may be listed; only those of the module's own crate are compared. Where two crates have a module of the same
-/// name, the entry begins with the crate.
-const IMPORTS: &[(&str, &[&str])] = &[
-    ("mail", &[]),
-    ("backup", &[]),
-    ("disk", &[]),
-    ("config", &[]),
-    ("start_check", &[]),
-    ("health_check", &[]),
-    ("telemetry", &["config"]),
-    ("proxy_protocol", &[]),
-    ("smtp", &["mail"]),
-    ("connector", &["mail"]),
-    ("credential", &["connector", "mail"]),
-    ("state", &["connector", "credential", "health", "mail"]),
-    ("policy/shadow", &["connector", "state"]),
-    ("accept", &[]),
-    ("health", &["accept", "shutdown"]),
-    ("pki", &["state"]),
-    ("tls", &["clock", "credential", "pki", "state"]),
-    ("raft", &["state", "shutdown", "pki", "clock", "disk"]),
-    ("counts", &["connector", "pki", "shutdown", "state", "tls"]),
-    ("spool", &["connector", "mail", "shutdown", "clock", "disk"]),
-    ("queue", &["connector", "mail", "outbound", "spool", "state", "shutdown", "clock"]),
-    ("outbound", &["clock", "connector", "mail", "smtp", "shutdown"]),
-    ("node/shadow", &["clock", "pki", "queue", "raft", "shadow_policy", "shutdown", "spool", "state", "tls"]),
+/// The modules of a crate, each with the modules of that crate that it imports.
+type Layers = &'static [(&'static str, &'static [&'static str])];
+
+/// The exact imports in each crate with several layers. A new import needs an entry here and a reason in the commit.
+/// The front, the runtime and outbound have one layer each.
+const IMPORTS: &[(&str, Layers)] = &[
     (
-        "inbound",
+        "node/src",
         &[
-            "clock",
-            "config",
-            "connector",
-            "counts",
-            "credential",
-            "mail",
-            "pki",
-            "protocol_log",
-            "proxy_protocol",
-            "refusals",
-            "sessions",
-            "shutdown",
-            "smtp",
-            "spool",
-            "state",
-            "telemetry",
-            "tls",
-            "usage",
+            ("accept", &[]),
+            ("config", &[]),
+            ("health_check", &[]),
+            ("pki", &[]),
+            ("queue", &[]),
+            ("records", &[]),
+            ("sink", &[]),
+            ("start_check", &[]),
+            ("health", &["accept"]),
+            ("pickup", &["config"]),
+            ("raft", &["pki"]),
+            ("telemetry", &["config"]),
+            ("tls", &["pki"]),
+            ("counts", &["pki", "tls"]),
+            ("shadow", &["pki", "queue", "raft", "tls"]),
+            ("inbound", &["config", "counts", "pki", "records", "telemetry", "tls"]),
+            (
+                "admin",
+                &["accept", "config", "inbound", "pki", "queue", "raft", "records", "shadow", "telemetry", "tls"],
+            ),
         ],
     ),
-    ("pickup", &["clock", "config", "connector", "mail", "shutdown", "spool", "state"]),
-    ("log_files", &["clock"]),
-    ("protocol_log", &["clock", "log_files", "shutdown"]),
-    ("refusals", &["clock", "log_files", "shutdown"]),
-    ("sessions", &["connector", "smtp"]),
-    ("usage", &["clock", "connector", "shutdown", "smtp"]),
-    ("sink", &["mail", "smtp", "shutdown", "clock"]),
+    ("node/storage/src", &[("disk", &[]), ("spool", &["disk"])]),
     (
-        "admin",
+        "node/policy/src",
         &[
-            "accept",
-            "clock",
-            "config",
-            "connector",
-            "credential",
-            "inbound",
-            "mail",
-            "pki",
-            "protocol_log",
-            "queue",
-            "raft",
-            "refusals",
-            "sessions",
-            "shadow",
-            "shadow_policy",
-            "shutdown",
-            "spool",
-            "state",
-            "telemetry",
-            "tls",
-            "usage",
+            ("backup", &[]),
+            ("connector", &[]),
+            ("health", &[]),
+            ("credential", &["connector"]),
+            ("limits", &["connector"]),
+            ("route", &["connector"]),
+            ("shadow", &["connector", "state"]),
+            ("state", &["connector", "credential", "health", "route"]),
         ],
     ),
+    ("node/smtp/src", &[("mail", &[]), ("proxy_protocol", &[]), ("smtp", &["mail"])]),
 ];
 
-/// Libraries that only one module may use.
-const OWNS: &[(&str, &[&str])] =
-    &[("openraft::", &["raft"]), ("rocksdb::", &["raft", "spool"]), ("hickory_resolver::", &["outbound"])];
+/// Libraries that only one module of `node/src` may use.
+const OWNS: &[(&str, &str)] = &[("openraft::", "raft"), ("rocksdb::", "raft")];
 
-/// Each module of a crate with the text of its files.
-type Modules = BTreeMap<String, Vec<(PathBuf, String)>>;
-
-/// The crates with several layers, and their modules. The front and the runtime have one layer each.
-fn crates() -> [(&'static str, Modules); 3] {
-    [("node", "node/src"), ("policy", "node/policy/src"), ("smtp", "node/smtp/src")]
-        .map(|(name, sources)| (name, modules(&repository().join(sources))))
-}
-
-/// Whether an entry of the table is about this module.
-fn is_about(entry: &str, name: &str, module: &str) -> bool {
-    entry == module || entry.split_once('/') == Some((name, module))
-}
-
-fn files(dir: &Path, found: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            files(&path, found);
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            found.push(path);
-        }
-    }
-}
-
-fn modules(root: &Path) -> Modules {
-    let mut found = Vec::new();
-    files(root, &mut found);
-    let mut modules = Modules::new();
-    for path in found {
-        // Tests may import anything.
-        let stem = path.file_stem().unwrap().to_string_lossy().into_owned();
-        if stem == "tests" || stem.ends_with("_tests") || stem == "fixtures" || stem == "fake" {
-            continue;
-        }
-        let first = path.strip_prefix(root).unwrap().components().next().unwrap();
-        let module = first.as_os_str().to_string_lossy().trim_end_matches(".rs").to_owned();
-        let text = std::fs::read_to_string(&path).unwrap();
-        modules.entry(module).or_default().push((path, text));
-    }
-    modules
-}
-
-/// The modules that a text names as `crate::module` or in a nested `use crate::{a::…, b::…}`.
-fn imports(text: &str) -> BTreeSet<String> {
-    let code: String = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n");
-    let word = regex::Regex::new(r"crate::([a-z_]+)").unwrap();
-    let mut modules: BTreeSet<String> = word.captures_iter(&code).map(|found| found[1].to_owned()).collect();
-    let nested = regex::Regex::new(r"use crate::\{([^;]*)\};").unwrap();
-    let head = regex::Regex::new(r"(?:^|,)\s*([a-z_]+)").unwrap();
-    for group in nested.captures_iter(&code) {
-        modules.extend(head.captures_iter(&group[1]).map(|found| found[1].to_owned()));
-    }
-    modules
-}
-
-/// How one crate differs from the table.
-fn differences((name, modules): &(&str, Modules)) -> Vec<String> {
-    let mut wrong = Vec::new();
-    for (module, sources) in modules {
-        // These modules connect the others.
-        if matches!(module.as_str(), "app" | "main" | "lib") {
-            continue;
-        }
-        let Some((_, listed)) = IMPORTS.iter().find(|(entry, _)| is_about(entry, name, module)) else {
-            wrong.push(format!("module {module} is not in the table"));
-            continue;
-        };
-        let mut unused: BTreeSet<&str> = listed.iter().copied().filter(|name| modules.contains_key(*name)).collect();
-        for (path, text) in sources {
-            for import in imports(text) {
-                unused.remove(import.as_str());
-                if import != *module && modules.contains_key(&import) && !listed.contains(&import.as_str()) {
-                    wrong.push(format!("{}: {module} may not import {import}", path.display()));
-                }
-            }
-        }
-        wrong.extend(unused.iter().map(|name| format!("{module} does not import {name}: remove it from the table")));
-    }
-    wrong
-}
+/// The files that rename. All others replace or move a file with `posthouse_runtime::durable_file`.
+const RENAMES: &[&str] = &[
+    "node/runtime/src/durable_file.rs",
+    // These move whole directories.
+    "node/src/app/leave.rs",
+    "node/src/app/recover.rs",
+    "node/storage/src/disk/wal_backup.rs",
+    "node/storage/src/spool/recovery/repair/swap.rs",
+    // The sink writes a message while it arrives.
+    "node/src/sink/maildir.rs",
+];
 
 #[test]
 fn modules_import_what_the_table_lists() {
-    let crates = crates();
-    let mut wrong: Vec<String> = crates.iter().flat_map(differences).collect();
-    let is_there =
-        |entry: &str| crates.iter().any(|(name, modules)| modules.keys().any(|module| is_about(entry, name, module)));
-    let gone = IMPORTS.iter().filter(|(entry, _)| !is_there(entry));
-    wrong.extend(gone.map(|(entry, _)| format!("there is no module {entry}: remove it from the table")));
+    let mut wrong = Vec::new();
+    for (root, layers) in IMPORTS {
+        let mut found = Graph::new();
+        for (module, imported) in imports(&sources(root)) {
+            // These modules connect the others.
+            let Some(top) = module.first().filter(|top| *top != "app") else { continue };
+            let others = imported.iter().filter_map(|path| path.first()).filter(|other| *other != top);
+            found.entry(vec![top.clone()]).or_default().extend(others.map(|other| vec![other.clone()]));
+        }
+        for (module, listed) in *layers {
+            let listed: BTreeSet<Module> = listed.iter().map(|name| segments(name)).collect();
+            match found.remove(&segments(module)) {
+                None => wrong.push(format!("{root} has no module {module}: remove it from the table")),
+                Some(imported) if imported == listed => {}
+                Some(imported) => wrong.push(format!("{root}: {module} imports {imported:?}, not {listed:?}")),
+            }
+        }
+        wrong.extend(found.keys().map(|module| format!("{root}: {} is not in the table", module.join("::"))));
+    }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
 #[test]
 fn libraries_stay_in_the_module_that_names_them() {
-    let mut wrong = Vec::new();
-    for (module, sources) in crates().into_iter().flat_map(|(_, modules)| modules) {
-        for (path, text) in sources {
-            for (library, owners) in OWNS {
-                let named = text.lines().any(|line| !line.trim_start().starts_with("//") && line.contains(library));
-                if named && !owners.contains(&module.as_str()) {
-                    wrong.push(format!("{}: {library} belongs to {owners:?}", path.display()));
+    for (module, code) in sources("node/src") {
+        for (library, owner) in OWNS {
+            let is_owner = module.first().is_some_and(|top| top == owner);
+            assert!(is_owner || !code.contains(library), "{}: {library} belongs to {owner}", module.join("::"));
+        }
+    }
+}
+
+#[test]
+fn files_are_replaced_in_one_way() {
+    let rename = Regex::new(r"\brename(at\w*)?\(|\.persist\(").unwrap();
+    let files = ["node", "ctl"].into_iter().flat_map(|dir| files(&repository().join(dir)));
+    let found: BTreeSet<PathBuf> = files.filter(|file| rename.is_match(&code(file))).collect();
+    assert_eq!(found, RENAMES.iter().map(|file| repository().join(file)).collect());
+}
+
+#[test]
+fn files_of_ctl_import_in_no_circle() {
+    assert_eq!(circle(&imports(&sources("ctl/src"))), None);
+}
+
+#[test]
+fn folders_of_ctl_import_in_no_circle() {
+    assert_eq!(circle(&between_siblings(&imports(&sources("ctl/src")))), None);
+}
+
+#[test]
+fn circles_are_found_in_any_spelling() {
+    let graph = |files: &[(&str, &str)]| {
+        imports(&files.iter().map(|(module, code)| (segments(module), (*code).to_owned())).collect())
+    };
+    for (back, is_circle) in [
+        ("use super::Flags;", true),
+        ("use crate::{c::{X, Y}, a::{self as group}};", true),
+        ("fn f() { crate::a::run() }", true),
+        ("use crate::c; fn f() { c::d::run() }", true),
+        ("use crate::c; pub(in crate::a) fn f() { c::run() }", false),
+    ] {
+        let files = [("a", "mod b; fn run() { b::f() }"), ("a::b", back), ("c", ""), ("c::d", "use crate::a::X;")];
+        assert_eq!(circle(&graph(&files)).is_some(), is_circle, "{back}");
+    }
+    let crossed =
+        graph(&[("a::x", "use crate::b::y::Y;"), ("a::y", ""), ("b::x", "use crate::a::y::Y;"), ("b::y", "")]);
+    assert_eq!(circle(&crossed), None);
+    assert_eq!(circle(&between_siblings(&crossed)).as_deref(), Some("a -> b -> a"));
+}
+
+/// A path from the root of a crate: `["commands", "queue"]`.
+type Module = Vec<String>;
+/// The modules that each module imports.
+type Graph = BTreeMap<Module, BTreeSet<Module>>;
+
+fn segments(path: &str) -> Module {
+    path.split("::").map(str::to_owned).collect()
+}
+
+/// The Rust files below `dir`, without those of tests.
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        let stem = path.file_stem().unwrap().to_string_lossy();
+        if matches!(&*stem, "tests" | "fixtures" | "fake") || stem.ends_with("_tests") {
+            continue;
+        }
+        if path.is_dir() {
+            found.extend(files(&path));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            found.push(path);
+        }
+    }
+    found
+}
+
+/// The text of a file without lines of comments and without the tests at its end.
+fn code(file: &Path) -> String {
+    let text = std::fs::read_to_string(file).unwrap();
+    let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
+    lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
+}
+
+/// The code of each module of the crate in `root`.
+fn sources(root: &str) -> BTreeMap<Module, String> {
+    let root = repository().join(root);
+    let mut sources = BTreeMap::<Module, String>::new();
+    for file in files(&root) {
+        let path = file.strip_prefix(&root).unwrap().with_extension("");
+        let names = path.iter().map(|name| name.to_string_lossy().into_owned());
+        let module = names.filter(|name| !matches!(name.as_str(), "mod" | "lib" | "main")).collect();
+        sources.entry(module).or_default().push_str(&code(&file));
+    }
+    sources
+}
+
+/// The files that each file names, in a `use` or in a path in its code. Declaring a module is not an import.
+fn imports(sources: &BTreeMap<Module, String>) -> Graph {
+    let pattern = Regex::new(r"pub\(in [^)]*\)|\buse (\w+(?:::[^;]*)?);|(\w+(?:::\w+)+)").unwrap();
+    let mut graph = Graph::new();
+    for (module, code) in sources {
+        let imported = graph.entry(module.clone()).or_default();
+        // What the file has imported so far, by the name that it has there.
+        let mut names = BTreeMap::<String, Module>::new();
+        for found in pattern.captures_iter(code) {
+            for leaf in found.get(1).or_else(|| found.get(2)).map(|tree| leaves(tree.as_str())).unwrap_or_default() {
+                let (path, alias) = leaf.split_once(" as ").map_or((&*leaf, None), |(path, name)| (path, Some(name)));
+                let Some(mut path) = absolute(&segments(path), module, &names, sources) else { continue };
+                if let Some(name) = alias.or_else(|| path.last().map(String::as_str))
+                    && found.get(1).is_some()
+                {
+                    names.insert(name.to_owned(), path.clone());
+                }
+                while !sources.contains_key(&path) && path.pop().is_some() {}
+                if path != *module {
+                    imported.insert(path);
                 }
             }
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    graph
 }
 
-#[test]
-fn nested_imports_are_found() {
-    assert!(imports("use crate::{state::X, raft::{Y, Z}};").contains("raft"));
-    assert!(imports("let x = crate::spool::open();").contains("spool"));
-    assert!(imports("// crate::spool is not imported").is_empty());
+/// The paths in a tree such as `a::{b, c::{d, e}}`.
+fn leaves(tree: &str) -> Vec<String> {
+    let (mut found, mut prefixes, mut path) = (Vec::new(), Vec::new(), String::new());
+    for piece in tree.split_inclusive(['{', '}', ',']) {
+        let name = piece.trim_end_matches(['{', '}', ',']).trim();
+        if piece.ends_with('{') {
+            prefixes.push(path.len());
+            path.push_str(name);
+            continue;
+        }
+        if !name.is_empty() {
+            found.push(format!("{path}{name}"));
+        }
+        if piece.ends_with('}') {
+            path.truncate(prefixes.pop().unwrap_or_default());
+        }
+    }
+    found
+}
+
+/// A `path` in `module` as a path from the root; `None` if it leads out of the crate.
+fn absolute(
+    path: &[String],
+    module: &Module,
+    names: &BTreeMap<String, Module>,
+    sources: &BTreeMap<Module, String>,
+) -> Option<Module> {
+    let child = [module, &path[..1]].concat();
+    let mut found = match path[0].as_str() {
+        "crate" => Vec::new(),
+        "self" => module.clone(),
+        "super" => module.split_last()?.1.to_vec(),
+        _ if sources.contains_key(&child) => child,
+        name => names.get(name)?.clone(),
+    };
+    for name in &path[1..] {
+        match name.as_str() {
+            "self" => {}
+            "super" => drop(found.pop()),
+            _ => found.push(name.clone()),
+        }
+    }
+    Some(found)
+}
+
+/// The imports between the entries of each folder, where a folder stands for all files below it.
+fn between_siblings(graph: &Graph) -> Graph {
+    let mut siblings = Graph::new();
+    for (from, imported) in graph {
+        for to in imported {
+            if let Some(depth) = from.iter().zip(to).position(|(left, right)| left != right) {
+                siblings.entry(from[..=depth].to_vec()).or_default().insert(to[..=depth].to_vec());
+            }
+        }
+    }
+    siblings
+}
+
+/// A circle of imports, as `a -> b -> a`.
+fn circle(graph: &Graph) -> Option<String> {
+    fn visit(graph: &Graph, module: &Module, way: &mut Vec<String>, done: &mut BTreeSet<Module>) -> Option<String> {
+        let name = module.join("::");
+        if let Some(start) = way.iter().position(|earlier| *earlier == name) {
+            return Some(format!("{} -> {name}", way[start..].join(" -> ")));
+        }
+        if !done.insert(module.clone()) {
+            return None;
+        }
+        way.push(name);
+        let found = graph.get(module).into_iter().flatten().find_map(|next| visit(graph, next, way, done));
+        way.pop();
+        found
+    }
+    let mut done = BTreeSet::new();
+    graph.keys().find_map(|module| visit(graph, module, &mut Vec::new(), &mut done))
 }
