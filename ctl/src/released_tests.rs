@@ -22,15 +22,16 @@ fn released_commands_are_accepted() {
     let mut top = cli::command();
     top.build();
     for line in RELEASES.into_iter().flat_map(str::lines) {
-        let words = line.split(' ').take_while(|word| !word.starts_with(['[', '<', '-']));
+        let words = line.split_whitespace().take_while(|word| !word.starts_with(['[', '<', '-']));
         let command = words.fold(&top, |command, word| {
             command.find_subcommand(word).unwrap_or_else(|| panic!("no command {word:?}: {line}"))
         });
-        for flag in line.split(' ').filter_map(|word| word.strip_prefix("--")) {
+        for flag in line.split_whitespace().filter_map(|word| word.strip_prefix("--")) {
             assert!(has_flag(command, flag), "no flag --{flag}: {line}");
         }
         // The values of flags that were required are in brackets too.
-        let arguments = line.split(' ').filter(|&word| word.starts_with(['[', '<']) && word != "[OPTIONS]").count();
+        let arguments =
+            line.split_whitespace().filter(|&word| word.starts_with(['[', '<']) && word != "[OPTIONS]").count();
         let accepted =
             command.get_arguments().filter(|arg| arg.is_positional() || arg.get_action().takes_values()).count();
         assert!(accepted >= arguments, "an argument is missing: {line}");
