@@ -3,16 +3,16 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, ErrorKind};
 use std::net::TcpListener;
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use posthouse_tests::cluster::{PATIENT, Stage};
-use posthouse_tests::{Device, Outcome, Proc, TestCluster, binary, claims, free_port, repository, until};
+use posthouse_tests::{Device, Outcome, Proc, TestCluster, binary, free_port, repository, until};
 use regex::Regex;
-use rustix::process::Signal;
 use serde_json::{Map, Value};
 use tempfile::TempDir;
 
@@ -155,7 +155,7 @@ fn journald_keeps_each_field() {
 /// A cluster that logs to the syslog server of the manual.
 struct Logged {
     cluster: TestCluster,
-    rsyslog: Proc,
+    _rsyslog: Proc,
     written: PathBuf,
     _directory: TempDir,
 }
@@ -177,7 +177,7 @@ impl Logged {
         let stage = Stage { cluster_lines: PATIENT, node_lines: &lines, front_lines: &lines, ..Stage::loopback() };
         let cluster = TestCluster::start_on(&stage);
         cluster.wait_healthy();
-        Self { cluster, rsyslog, written, _directory: directory }
+        Self { cluster, _rsyslog: rsyslog, written, _directory: directory }
     }
 
     fn lines(&self) -> Vec<Line> {
@@ -186,31 +186,36 @@ impl Logged {
     }
 }
 
+/// The test is the syslog daemon. It fills its own socket first, so that not one line of the nodes fits into a buffer.
 #[test]
-fn a_cluster_logs_to_a_server() {
-    let mut logged = Logged::start();
-    claims! {
-        logged;
-        mail_goes_on_while_the_server_hangs,
-        events_look_like_their_examples,
-    }
-}
+fn mail_goes_on_while_the_server_hangs() {
+    const MESSAGES: usize = 10;
+    let directory = TempDir::new().unwrap();
+    let path = directory.path().join("log.sock");
+    let server = UnixDatagram::bind(&path).unwrap();
+    // Each sender also has a limit of its own, so only a new sender shows that the socket is full.
+    let is_taken = || {
+        let sender = UnixDatagram::unbound().unwrap();
+        sender.set_nonblocking(true).unwrap();
+        sender.send_to(b"filler", &path).map_err(|error| assert_eq!(error.kind(), ErrorKind::WouldBlock)).is_ok()
+    };
+    while is_taken() {}
 
-fn mail_goes_on_while_the_server_hangs(logged: &mut Logged) {
-    logged.rsyslog.signal(Signal::STOP);
-    let began = Instant::now();
-    for number in 0..40 {
-        let outcome =
-            Device::new("127.0.31.7", logged.cluster.smtp).send(&format!("hangs-{number}"), "x@partner.example");
+    let cluster = TestCluster::start_with(&format!("[log]\noutput = \"syslog:{}\"\n", path.display()));
+    for number in 0..MESSAGES {
+        let subject = format!("hangs-{number}");
+        let outcome = Device::new("127.0.31.7", cluster.smtp).send(&subject, "x@partner.example");
         assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
+        cluster.message_with(&subject);
     }
-    assert!(began.elapsed() < SOON, "{:?}", began.elapsed());
-    logged.rsyslog.signal(Signal::CONT);
-    until(SOON, "a line for each message", || {
-        let lines = logged.lines();
-        let accepted = lines.iter().filter(|line| line["message"] == "message accepted");
-        (accepted.count() >= 40).then_some(())
-    });
+    assert!(!is_taken(), "the socket has stayed full");
+
+    server.set_read_timeout(Some(SOON)).unwrap();
+    let (mut line, mut accepted) = (vec![0; 1 << 16], 0);
+    while accepted < MESSAGES {
+        let length = server.recv(&mut line).expect("the lines that have waited");
+        accepted += usize::from(String::from_utf8_lossy(&line[..length]).contains("\"message accepted\""));
+    }
 }
 
 /// The example lines of the manual.
@@ -220,7 +225,12 @@ fn examples() -> Vec<Line> {
     lines.map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-fn events_look_like_their_examples(logged: &mut Logged) {
+#[test]
+fn events_look_like_their_examples() {
+    let mut logged = Logged::start();
+    let outcome = Device::new("127.0.31.7", logged.cluster.smtp).send("delivered", "x@partner.example");
+    assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
+    until(SOON, "its delivery", || logged.lines().into_iter().find(|line| line["message"] == "delivery attempt"));
     let cluster = &mut logged.cluster;
     let away = format!("127.0.0.1:{}", free_port());
     cluster.ctl.ok(&["route", "add", "away.example", "--to", &away]);
