@@ -13,6 +13,9 @@ pub(crate) mod import;
 #[cfg(test)]
 mod manual_tests;
 mod mutation;
+#[cfg(test)]
+#[path = "../../tests/src/needs.rs"]
+mod needs;
 mod output;
 mod parse;
 mod parser_error;

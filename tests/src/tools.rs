@@ -6,22 +6,23 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::{binary, repository};
+use crate::repository;
+
+/// The user's directory for caches.
+pub fn cache() -> PathBuf {
+    std::env::var_os("XDG_CACHE_HOME")
+        .map_or_else(|| PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache"), PathBuf::from)
+}
 
 /// Where `tests/run.sh` installs packages from PyPI and npm.
 pub fn tools() -> PathBuf {
-    let cache = std::env::var_os("XDG_CACHE_HOME")
-        .map_or_else(|| PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache"), PathBuf::from);
-    cache.join("posthouse-test-tools")
+    cache().join("posthouse-test-tools")
 }
 
 /// Where `tests/third_party.sh` stores its downloads.
 pub fn third_party(name: &str) -> PathBuf {
-    binary("posthouse").ancestors().nth(2).unwrap().join("third-party").join(name)
+    tools().join("third-party").join(name)
 }
-
-/// The command that installs a missing download. Without it the test fails, because it would check nothing.
-pub const FETCH: &str = "missing; to fetch it: bash tests/third_party.sh TARGET_DIR/third-party";
 
 /// Builds the library that moves clocks, in `dir`. Returns the words before a command that loads it.
 fn moved_clock(dir: &Path) -> Vec<String> {

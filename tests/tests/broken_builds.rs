@@ -522,9 +522,8 @@ impl Break {
         let why = match ended.status.code() {
             // A test that hangs is stopped after some minutes and has detected nothing.
             Some(TESTS_FAILED) if said.contains(" 1 timed out") => "the test hung",
-            // Without root, some tests fail before they begin (`netns::need_root`).
-            Some(TESTS_FAILED) if said.contains("NOT RUN: ") => "the test needs root",
             Some(TESTS_FAILED) => return Ok(()),
+            Some(0) if said.contains("SKIPPED ") => "the test was skipped",
             Some(0) => "the test passed",
             Some(NO_TESTS_RUN) => "no test ran",
             Some(BUILD_FAILED) => "it does not build",
@@ -548,7 +547,15 @@ impl Break {
             }
         }
         let chosen = format!("test(={})", self.test);
-        let run = ["nextest", "run", "--locked", "--config-file", "tests/nextest.toml"];
+        let run = [
+            "nextest",
+            "run",
+            "--locked",
+            "--config-file",
+            "tests/nextest.toml",
+            "--run-ignored=all",
+            "--success-output=final",
+        ];
         cargo(copy, &[&run[..], target, &["-E", chosen.as_str()]].concat())
     }
 }

@@ -361,6 +361,7 @@ mod tests {
 
     #[test]
     fn the_proposed_command_makes_the_right_file() {
+        crate::needs!("openssl");
         let folder = Folder::new();
         let ((first, key), (second, _)) = (certificate("a.example"), certificate("b.example"));
         let pem = folder.file("all.pem", format!("{first}{second}"));

@@ -102,6 +102,7 @@ mod tests {
 
     #[test]
     fn files_of_old_and_new_programs_are_unpacked() {
+        crate::needs!("openssl");
         let made = rcgen::generate_simple_self_signed(["smtp.corp.example".to_owned()]).unwrap();
         let other = rcgen::generate_simple_self_signed(["other.example".to_owned()]).unwrap();
         let (certificate, key) = (made.cert.pem().replace("\r\n", "\n"), made.signing_key.serialize_pem());

@@ -11,6 +11,8 @@ mod fronts;
 mod import;
 mod lists;
 mod messages;
+#[path = "../../../tests/src/needs.rs"]
+mod needs;
 mod nodes;
 mod status;
 mod terminal;

@@ -32,6 +32,7 @@ fn a_certificate_is_imported_from_its_files() {
 
 #[test]
 fn a_pfx_file_has_certificate_and_key() {
+    crate::needs!("openssl");
     let bench = Bench::new();
     bench.writes(&[]);
     bench.fake.says("import_certificate", Ok(written()));

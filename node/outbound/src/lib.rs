@@ -10,6 +10,9 @@ mod forbidden;
 mod https;
 mod learned;
 mod login_advice;
+#[cfg(test)]
+#[path = "../../../tests/src/needs.rs"]
+mod needs;
 mod oauth;
 mod reply_class;
 mod resolve;

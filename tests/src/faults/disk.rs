@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
-use crate::faults::netns::{need_root, run};
+use crate::faults::netns::run;
 
 /// A mounted disk; unmounted on drop.
 pub struct Disk {
@@ -21,7 +21,6 @@ impl Disk {
     /// Creates a disk of `mib` MiB. Drop it after the processes that write to it.
     #[track_caller]
     pub fn new(mib: u32) -> Self {
-        need_root();
         remove_leftovers();
         let prefix = format!("{PREFIX}{}-", std::process::id());
         let disk = Self { dir: tempfile::Builder::new().prefix(&prefix).tempdir().unwrap() };

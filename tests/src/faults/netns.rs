@@ -40,15 +40,6 @@ pub fn inside<T: Send>(netns: Option<&str>, what: impl FnOnce() -> T + Send) -> 
     })
 }
 
-/// Panics with the reason if this process may not create networks.
-#[track_caller]
-pub fn need_root() {
-    assert!(
-        rustix::process::geteuid().is_root(),
-        "NOT RUN: this test makes network namespaces and mounts, and needs root: sudo -E tests/run.sh"
-    );
-}
-
 #[track_caller]
 pub fn run(program: &str, args: &[&str]) -> String {
     let output = Command::new(program).args(args).stdin(Stdio::null()).output();
@@ -73,7 +64,6 @@ impl Lab {
     #[track_caller]
     pub fn new() -> Self {
         static NUMBER: AtomicUsize = AtomicUsize::new(0);
-        need_root();
         remove_leftovers();
         let tag = format!("{PREFIX}{}-{}-", std::process::id(), NUMBER.fetch_add(1, Ordering::Relaxed));
         let mut lab = Self { tag, hosts: Vec::new() };

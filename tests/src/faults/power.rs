@@ -10,7 +10,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use crate::faults::disk::{PREFIX, fail, fill, remove_leftovers, unmount};
-use crate::faults::netns::{need_root, run};
+use crate::faults::netns::run;
 use crate::wait::until;
 
 /// Shuts down the file system at `argv[1]`: 0x8004587D is `EXT4_IOC_SHUTDOWN`, and 2 means without flushing the
@@ -27,7 +27,6 @@ impl PoweredDisk {
     /// Creates a disk of `mib` MiB. Drop it after the processes that write to it.
     #[track_caller]
     pub fn new(mib: u32) -> Self {
-        need_root();
         remove_leftovers();
         let prefix = format!("{PREFIX}{}-", std::process::id());
         let disk = Self { dir: tempfile::Builder::new().prefix(&prefix).tempdir().unwrap() };

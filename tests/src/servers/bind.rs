@@ -7,7 +7,7 @@ use std::process::{Child, Stdio};
 
 use crate::faults::netns::in_namespace;
 use crate::servers::signed_zones::Signed;
-use crate::tools::{FETCH, third_party};
+use crate::tools::third_party;
 
 /// Ends with the test.
 pub struct Bind(Child);
@@ -16,7 +16,6 @@ impl Bind {
     /// Serves the zones that [`crate::servers::signed_zones::sign`] has made in `dir`, on port 53 of an address in a namespace.
     pub fn start(netns: Option<&str>, dir: &Path, address: Ipv4Addr, zones: &[(&str, Signed, &str)]) -> Self {
         let program = third_party("usr/sbin/named");
-        assert!(program.exists(), "BIND is {FETCH}");
         let mut text = format!(
             "options {{ directory \"{}\"; listen-on port 53 {{ {address}; }}; listen-on-v6 {{ none; }}; recursion yes;\n\
              allow-recursion {{ any; }}; dnssec-validation no; pid-file none; session-keyfile none; }};\ncontrols {{ }};\n",

@@ -234,6 +234,7 @@ mod tests {
 
     #[test]
     fn haproxy_accepts_the_file() {
+        crate::needs!("/usr/sbin/haproxy");
         let mut two = node("n1", "127.0.0.1", 1);
         two.services.push(ServiceAddress { port: 25, address: "[::1]:25".to_owned(), implicit_tls: false });
         let nodes = [two, node("n2", "127.0.0.2", 3)];

@@ -350,6 +350,7 @@ mod tests {
     /// In a network of its own, where the interface exists.
     #[test]
     fn keepalived_accepts_the_files_of_one_and_of_two_fronts() {
+        crate::needs!(crate::needs::Ability::Networks, "/usr/sbin/keepalived");
         let fronts = [front("f1", "10.20.0.21"), front("f2", "10.20.0.22")];
         let vips = vec!["10.20.0.25/24".to_owned(), "10.20.0.26/24".to_owned(), "fd00::25/64".to_owned()];
         for (asked, fronts) in [

@@ -62,6 +62,7 @@ fn with_dane(trust_anchor: Option<&Path>) -> TlsPolicies {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dane_decides_by_what_dnssec_proves() {
+    crate::needs!("dnssec-keygen", "dnssec-signzone");
     let (scope, dir) = (Scope::new(), tempfile::tempdir().unwrap());
     let (tls, certificate) = server_tls(&["unknown.example"]);
     let replies = FakeReplies { ehlo: EHLO_TLS, tls: Some(tls), ..FakeReplies::default() };
@@ -145,6 +146,7 @@ async fn dane_decides_by_what_dnssec_proves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn required_tls_needs_proof_and_support() {
+    crate::needs!("dnssec-keygen", "dnssec-signzone");
     let (scope, dir) = (Scope::new(), tempfile::tempdir().unwrap());
     let (tls, certificate) = server_tls(&["mx.signed.example", "mx.plain.example"]);
     let ehlo = "250-sink\r\n250-STARTTLS\r\n250 REQUIRETLS";

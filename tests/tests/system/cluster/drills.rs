@@ -17,7 +17,7 @@ use posthouse_tests::faults::netns::Lab;
 use posthouse_tests::faults::strikes::{in_rotation, node_address};
 use posthouse_tests::ledger::Ledger;
 use posthouse_tests::stalls::{ran_since, undisturbed};
-use posthouse_tests::{Device, Outcome, TestCluster, until};
+use posthouse_tests::{Ability, Device, Outcome, TestCluster, needs, until};
 use rustix::process::Signal;
 
 const FRONT: Ipv4Addr = Ipv4Addr::new(10, 98, 25, 21);
@@ -171,6 +171,7 @@ fn meets_nobody(cluster: &TestCluster, node: usize, what: &str) {
 
 #[test]
 fn the_next_device_is_served_after_every_fault() {
+    needs!(Ability::Networks, Ability::Disks);
     let disks: Vec<Disk> = (0..3).map(|_| Disk::new(512)).collect();
     let mut lab = Lab::new();
     (0..3).for_each(|index| _ = lab.host(&format!("n{}", index + 1), &[node_address(index)]));

@@ -17,7 +17,7 @@ use posthouse_tests::cluster::{PATIENT, START, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::strikes::{Kill, in_rotation};
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Device, Outcome, TestCluster, free_port, until};
+use posthouse_tests::{Device, Outcome, TestCluster, free_port, needs, until};
 use serde_json::Value;
 
 /// Time within which a removed node has learned it.
@@ -25,6 +25,7 @@ const LEARNS_WITHIN: Duration = Duration::from_secs(60);
 
 #[test]
 fn replaced_and_removed_nodes_fail_no_device() {
+    needs!("curl");
     // Retry after a second instead of a minute, to shorten the test.
     let node_lines = "[queue]\nglitch_retry_interval = \"1s\"\n";
     let stage = Stage { cluster_lines: PATIENT, node_lines, ..Stage::loopback() };

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::cluster::NodeAddresses;
-use posthouse_tests::{Device, Outcome, TestCluster, binary, free_port, http_get, try_http_get, until};
+use posthouse_tests::{Ability, Device, Outcome, TestCluster, binary, free_port, http_get, needs, try_http_get, until};
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -43,6 +43,7 @@ fn repaired(node: &NodeAddresses) -> u64 {
 
 #[test]
 fn a_stopped_cluster_starts_as_it_was() {
+    needs!(Ability::Tracing);
     let mut cluster = TestCluster::start_with("[queue]\nglitch_retry_interval = \"1s\"\n");
     // The next hop is down, so that messages wait.
     cluster.sink.kill();

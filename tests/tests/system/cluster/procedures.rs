@@ -13,10 +13,11 @@ use posthouse_tests::cluster::START;
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::strikes::in_rotation;
 use posthouse_tests::tools::days_later;
-use posthouse_tests::{Ctl, Device, Outcome, TestCluster, binary, claims, free_port, until};
+use posthouse_tests::{Ctl, Device, Outcome, TestCluster, binary, claims, free_port, needs, until};
 
 #[test]
 fn procedures_of_the_manual_on_one_cluster() {
+    needs!("openssl");
     let mut cluster = TestCluster::start();
     claims! {
         cluster;

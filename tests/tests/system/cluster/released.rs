@@ -9,12 +9,13 @@ use std::process::Command;
 
 use jiff::Timestamp;
 use posthouse_tests::cluster::{PATIENT, START, is_report, lock_fixed_ports};
-use posthouse_tests::{Ctl, Device, Outcome, Proc, Trust, Wire, binary, repository, until};
+use posthouse_tests::{Ctl, Device, Outcome, Proc, Trust, Wire, binary, needs, repository, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 #[test]
 fn data_of_0_1_0_opens_whole() {
+    needs!("zstd");
     let mut cluster = Released::unpack("0.1.0");
     cluster.start_unchanged();
     cluster.both_passwords_log_in();
@@ -24,6 +25,7 @@ fn data_of_0_1_0_opens_whole() {
 
 #[test]
 fn data_of_0_2_0_opens_whole() {
+    needs!("zstd");
     let mut cluster = Released::unpack("0.2.0");
     cluster.start_unchanged();
     cluster.both_passwords_log_in();
@@ -37,6 +39,7 @@ fn data_of_0_2_0_opens_whole() {
 /// `n2` has 15 of the 16 messages, and `n1` has their copies.
 #[test]
 fn copies_of_0_2_0_are_taken_over() {
+    needs!("zstd");
     let mut cluster = Released::unpack("0.2.0");
     cluster.start(&["n1", "n3"]);
     let _sink = cluster.deliver_queue();

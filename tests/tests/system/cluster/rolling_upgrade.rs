@@ -13,22 +13,23 @@ use posthouse_tests::cluster::{PATIENT, START, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::strikes::in_rotation;
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Device, Outcome, Proc, TestCluster, binary, free_port, until};
+use posthouse_tests::tools::cache;
+use posthouse_tests::{Device, Outcome, Proc, TestCluster, binary, free_port, needs, until};
 use serde_json::json;
 
-/// The directory that `tests/previous_release.sh` prints.
-const PREVIOUS: &str = "POSTHOUSE_PREVIOUS";
 const SOON: Duration = Duration::from_secs(30);
 
 #[test]
 fn upgrade_from_0_1_0_fails_no_device() {
-    let Some(old) = released_program("0.1.0") else { return };
+    let old = released_program("0.1.0");
+    needs!(old);
     upgrade_under_load(&old, 1);
 }
 
 #[test]
 fn upgrade_from_0_2_0_fails_no_device() {
-    let Some(old) = released_program("0.2.0") else { return };
+    let old = released_program("0.2.0");
+    needs!(old);
     let mut cluster = upgrade_under_load(&old, 2);
     // The feature level is the same, so nodes can still go back. A node that runs another version than both others has
     // its copies on that version.
@@ -39,12 +40,9 @@ fn upgrade_from_0_2_0_fails_no_device() {
     copies_are_taken_over(&mut cluster, 2);
 }
 
-fn released_program(version: &str) -> Option<PathBuf> {
-    let Some(previous) = std::env::var_os(PREVIOUS).filter(|directory| !directory.is_empty()) else {
-        println!("NOT RUN: needs the previous releases: {PREVIOUS}=$(tests/previous_release.sh)");
-        return None;
-    };
-    Some(PathBuf::from(previous).join(version).join("posthouse"))
+/// Where `tests/previous_release.sh` puts the program of a release.
+fn released_program(version: &str) -> PathBuf {
+    cache().join("posthouse-previous").join(version).join("posthouse")
 }
 
 /// Starts a cluster with the program `old`, which has the feature level `level`, and returns the upgraded cluster.

@@ -16,7 +16,7 @@ use posthouse_tests::faults::disk::Disk;
 use posthouse_tests::faults::netns::{Lab, run};
 use posthouse_tests::faults::on_disk::on_disk;
 use posthouse_tests::stalls::{ran_since, undisturbed};
-use posthouse_tests::{Device, Outcome, TestCluster, try_http_get, until};
+use posthouse_tests::{Ability, Device, Outcome, TestCluster, needs, try_http_get, until};
 use rustix::process::Signal;
 
 /// Limit for failures that the node reports or that close a connection: pushed within 100 ms, or detected by two
@@ -107,6 +107,7 @@ fn all_in(cluster: &TestCluster) {
 
 #[test]
 fn stopped_nodes_and_bad_disks_leave_rotation() {
+    needs!(Ability::Disks);
     let disk = Disk::new(512);
     let place = on_disk(disk.path());
     let mut cluster = TestCluster::start_on(&Stage { place: &place, ..Stage::loopback() });
@@ -243,6 +244,7 @@ fn a_restored_node_catches_up_before_it_serves() {
 
 #[test]
 fn one_way_network_cuts_are_noticed() {
+    needs!(Ability::Networks);
     let front = Ipv4Addr::new(10, 98, 25, 21);
     let world = Ipv4Addr::new(10, 98, 25, 1);
     let node = |index: u8| Ipv4Addr::new(10, 98, 25, 11 + index);
@@ -404,6 +406,7 @@ fn the_last_node_drains_only_with_force() {
 
 #[test]
 fn the_least_sick_node_serves_if_all_are_sick() {
+    needs!("openssl");
     let cluster = TestCluster::start_on(&Stage::loopback());
     all_in(&cluster);
     // A cluster certificate that expires soon: every node presents it, so all nodes become unhealthy at the same

@@ -12,7 +12,7 @@ use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::cluster::free_port;
 use posthouse_tests::servers::name_server::{self, Fact};
 use posthouse_tests::tools::tools;
-use posthouse_tests::{TestCluster, repository, until};
+use posthouse_tests::{TestCluster, needs, repository, until};
 use serde_json::Value;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -114,6 +114,7 @@ fn add(cluster: &TestCluster, args: &[&str]) -> (String, String) {
 
 #[test]
 fn signatures_verify_after_every_change() {
+    needs!("openssl", tools().join("venv/bin/dkimverify"));
     let dns = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let cluster = TestCluster::start_with(&format!("[dns]\nservers = [\"{dns}\"]\n"));
     let (old, old_addr) = (OldServer::default(), SocketAddr::from(([127, 0, 0, 1], free_port())));

@@ -8,9 +8,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use posthouse_tests::clients::dialog::Dialog;
-use posthouse_tests::faults::netns::{need_root, run};
-use posthouse_tests::tools::{FETCH, third_party, tools};
-use posthouse_tests::{Device, Outcome, TestCluster, cluster::free_port, repository, until};
+use posthouse_tests::faults::netns::run;
+use posthouse_tests::tools::{third_party, tools};
+use posthouse_tests::{Ability, Device, Outcome, TestCluster, cluster::free_port, needs, repository, until};
 use serde_json::Value;
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -107,21 +107,6 @@ impl Hop {
     }
 }
 
-/// Postfix's sink: the downloaded one, or the installed one.
-fn smtp_sink() -> PathBuf {
-    let places = [third_party("usr/sbin/smtp-sink"), PathBuf::from("/usr/sbin/smtp-sink")];
-    places.into_iter().find(|place| place.exists()).unwrap_or_else(|| panic!("Postfix's smtp-sink is {FETCH}"))
-}
-
-/// A Python with aiosmtpd, which Debian's package may install for another Python than the first in `PATH`.
-fn python() -> &'static str {
-    let has = |python: &&str| {
-        Command::new(python).args(["-c", "import aiosmtpd"]).output().is_ok_and(|output| output.status.success())
-    };
-    let found = ["python3", "/usr/bin/python3"].into_iter().find(has);
-    found.expect("aiosmtpd is missing (Debian: python3-aiosmtpd)")
-}
-
 /// The message in `dir` that contains `needle`.
 fn message_in(dir: &Path, needle: &str) -> Option<String> {
     let files = std::fs::read_dir(dir).ok()?;
@@ -180,7 +165,8 @@ fn fail_at_each_step(cluster: &TestCluster, sink: &Path) -> Vec<Failing> {
 
 #[test]
 fn postfix_smtp_sink_takes_messages() {
-    let sink = smtp_sink();
+    needs!(third_party("usr/sbin/smtp-sink"));
+    let sink = third_party("usr/sbin/smtp-sink");
     let cluster = TestCluster::start_with(EVERY_SECOND);
     let dir = |name: &str| cluster.path().join("hops").join(name);
     // Options with which it accepts the message: no ESMTP, EHLO refused, no pipelining, no 8BITMIME, slow.
@@ -232,7 +218,9 @@ fn postfix_smtp_sink_takes_messages() {
 
 #[test]
 fn aiosmtpd_takes_messages_with_tls_and_login() {
-    let python = python();
+    needs!("openssl", "/usr/lib/python3/dist-packages/aiosmtpd", tools().join("scram/scramp"));
+    // Debian's package is for Debian's Python, which need not be the first in `PATH`.
+    let python = "/usr/bin/python3";
     let cluster = TestCluster::start_with(EVERY_SECOND);
     let dir = |name: &str| cluster.path().join("hops").join(name);
     let (cert, key) = (cluster.path().join("hop.crt"), cluster.path().join("hop.key"));
@@ -307,8 +295,7 @@ fn aiosmtpd_takes_messages_with_tls_and_login() {
 
 #[test]
 fn exim_takes_messages_over_tls() {
-    assert!(third_party("exim/exim4").exists(), "Exim is {FETCH}");
-    need_root();
+    needs!(Ability::Root, third_party("exim/exim4"));
     let cluster = TestCluster::start_with(EVERY_SECOND);
     let dir = cluster.path().join("hops/exim");
     let hop = Hop::exim(&dir);

@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use posthouse_tests::cluster::START;
-use posthouse_tests::faults::netns::need_root;
 use posthouse_tests::servers::http_proxy::HttpProxy;
 use posthouse_tests::servers::submission_server::{Manners, SubmissionServer};
 use posthouse_tests::servers::tls_server::TlsServer;
 use posthouse_tests::servers::token_endpoint::{Answers, TokenEndpoint};
-use posthouse_tests::{Device, Outcome, TestCluster, until};
+use posthouse_tests::{Ability, Device, Outcome, TestCluster, needs, until};
 use serde_json::{Value, json};
 
 const SOON: Duration = Duration::from_secs(30);
@@ -97,6 +96,7 @@ fn files_with(dir: &Path, needles: &[&[u8]], found: &mut Vec<PathBuf>) {
 
 #[test]
 fn device_mail_leaves_with_a_token_of_each_node() {
+    needs!("openssl");
     let cloud = Cloud::start();
     // Connections that begin at the same time share one request.
     let ids: Vec<String> = (0..10).map(|index| format!("together-{index}")).collect();
@@ -131,6 +131,7 @@ fn device_mail_leaves_with_a_token_of_each_node() {
 
 #[test]
 fn refusals_of_the_provider_are_explained() {
+    needs!("openssl");
     let cloud = Cloud::start();
     let demand = |parts: &[&str]| {
         let tested = cloud.test();
@@ -209,6 +210,7 @@ fn refusals_of_the_provider_are_explained() {
 
 #[test]
 fn other_secrets_are_used_as_they_are() {
+    needs!("openssl");
     let cloud = Cloud::start();
     let dir = cloud.cluster.path();
     let [certificate, key] =
@@ -249,6 +251,7 @@ fn other_secrets_are_used_as_they_are() {
 
 #[test]
 fn replaced_refresh_tokens_reach_all_nodes() {
+    needs!("openssl");
     let mut cloud = Cloud::start();
     let first = "refresh-first";
     cloud.endpoint.replace_refresh_tokens(first);
@@ -287,7 +290,7 @@ fn replaced_refresh_tokens_reach_all_nodes() {
 
 #[test]
 fn tls_begins_by_port_or_by_setting() {
-    need_root();
+    needs!(Ability::Root, "openssl");
     let cloud = Cloud::start();
     let connected = || cloud.test()["connected"].as_str().unwrap_or_default().contains("with TLS");
     let verdict = || cloud.test()["verdict"].as_str().unwrap_or_default().to_owned();

@@ -8,13 +8,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use posthouse_tests::faults::netns::{need_root, run};
+use posthouse_tests::faults::netns::run;
 use posthouse_tests::servers::mail_server::MailServer;
 use posthouse_tests::servers::name_server::{self, Fact};
 use posthouse_tests::servers::submission_server::{Manners, SubmissionServer};
 use posthouse_tests::servers::tls_server::{TestAuthority, TlsServer};
 use posthouse_tests::servers::token_endpoint::TokenEndpoint;
-use posthouse_tests::{Device, Outcome, TestCluster, free_port, repository, until};
+use posthouse_tests::{Ability, Device, Outcome, TestCluster, free_port, needs, repository, until};
 use serde_json::json;
 
 /// Long enough for a second attempt, which follows after a minute.
@@ -66,7 +66,7 @@ fn add_program(cluster: &TestCluster, dir: &Path) {
 
 #[test]
 fn pages_lead_to_a_delivered_scan() {
-    need_root();
+    needs!(Ability::Root, "openssl");
     let dns = SocketAddr::from(([127, 0, 0, 1], free_port()));
     name_server::start(dns, NAMES);
     let mut cluster = TestCluster::start_with(&format!("[dns]\nservers = [\"{dns}\"]\n"));

@@ -11,7 +11,7 @@ use posthouse_tests::cluster::{PATIENT, Place, Stage, free_port};
 use posthouse_tests::faults::netns::{Lab, run};
 use posthouse_tests::faults::strikes::node_address;
 use posthouse_tests::servers::name_server::{self, Fact};
-use posthouse_tests::{NextHop, TestCluster, until};
+use posthouse_tests::{Ability, NextHop, TestCluster, needs, until};
 use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(30);
@@ -188,6 +188,7 @@ const NAMES: &[(&str, Fact)] = &[
 /// Uses separate machines, because mail servers listen on port 25 and not on loopback. Needs root.
 #[test]
 fn mx_routes_avoid_the_cluster_itself() {
+    needs!(Ability::Networks, "sysctl");
     let mut lab = Lab::new();
     for (index, name) in ["n1", "n2", "n3"].into_iter().enumerate() {
         lab.host(name, &[node_address(index)]);

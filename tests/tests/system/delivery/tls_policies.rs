@@ -16,8 +16,8 @@ use posthouse_tests::servers::bind::Bind;
 use posthouse_tests::servers::mail_server::MailServer;
 use posthouse_tests::servers::signed_zones::{Signed, SignedZones, sign};
 use posthouse_tests::servers::tls_server::{Talk, TestAuthority, TlsServer};
-use posthouse_tests::tools::Clocks;
-use posthouse_tests::{Device, Outcome, TestCluster, until};
+use posthouse_tests::tools::{Clocks, third_party};
+use posthouse_tests::{Ability, Device, Outcome, TestCluster, needs, until};
 use serde_json::Value;
 
 /// Long enough for a second attempt, which follows after a minute.
@@ -25,6 +25,7 @@ const SOON: Duration = Duration::from_secs(150);
 
 #[test]
 fn route_test_says_what_a_domain_demands() {
+    needs!("dnssec-keygen", "dnssec-signzone");
     let dir = tempfile::tempdir().unwrap();
     let wrong = "00".repeat(32);
     // The address is for documentation: nothing is sent there.
@@ -143,6 +144,7 @@ fn report_in(message: &str) -> Value {
 /// Uses separate machines, because mail servers listen on port 25 and not on loopback. Needs root.
 #[test]
 fn mail_leaves_as_domains_demand() {
+    needs!(Ability::Networks, third_party("usr/sbin/named"), "dnssec-keygen", "dnssec-signzone", "openssl");
     let dir = tempfile::tempdir().unwrap();
     let authority = TestAuthority::new(dir.path());
     let server = |name: &str, authority| Some(TlsServer::named(dir.path(), &[&format!("mx.{name}")], authority));

@@ -19,7 +19,7 @@ use posthouse_tests::faults::on_disk::{NODE, OnDisk};
 use posthouse_tests::faults::power::PoweredDisk;
 use posthouse_tests::faults::strace::{Strace, newest_log};
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Book, Load, NextHop, Proc, TestCluster, Wire, free_port, until};
+use posthouse_tests::{Ability, Book, Load, NextHop, Proc, TestCluster, Wire, free_port, needs, until};
 
 /// Time within which a node must report a failed disk.
 const UNREADY_WITHIN: Duration = Duration::from_secs(2);
@@ -420,6 +420,7 @@ fn next_snapshots(dir: &Path, pid: u32) -> Vec<PathBuf> {
 
 #[test]
 fn messages_on_a_failing_disk_get_no_250() {
+    needs!(Ability::Disks, Ability::Tracing, "python3");
     let rounds = if is_full() { 4 } else { 1 };
     let mut scene = Scene::start();
     for nth in 1..=rounds {

@@ -13,7 +13,7 @@ use posthouse_tests::clients::load::least_load;
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::power::eat_my_data;
 use posthouse_tests::faults::strace::Strace;
-use posthouse_tests::{TestCluster, Wire};
+use posthouse_tests::{Ability, TestCluster, Wire, needs};
 
 /// One system call, with its start and end as positions in the trace.
 #[derive(Debug)]
@@ -179,6 +179,7 @@ fn trace(cluster: &TestCluster, messages: usize) -> Shown {
 
 #[test]
 fn no_250_is_sent_before_its_sync() {
+    needs!(Ability::Tracing, "eatmydata");
     let messages = if is_full() { 500 } else { 120 };
     let mut cluster = TestCluster::start();
     let shown = trace(&cluster, messages);

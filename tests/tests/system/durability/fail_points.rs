@@ -12,7 +12,7 @@ use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::dice::{Dice, is_full};
 use posthouse_tests::faults::strace::Strace;
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Book, Load, NextHop, TestCluster, until};
+use posthouse_tests::{Ability, Book, Load, NextHop, TestCluster, needs, until};
 
 const NODE: usize = 2;
 const SOON: Duration = Duration::from_secs(30);
@@ -66,6 +66,7 @@ fn path(data: &Path, at: At) -> PathBuf {
 
 #[test]
 fn a_death_at_any_system_call_loses_nothing() {
+    needs!(Ability::Tracing);
     let rounds = if is_full() { 10 } else { 1 };
     let mut dice = Dice::seeded("FAIL POINTS");
     let mut cluster = TestCluster::start_on(&posthouse_tests::cluster::Stage {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::faults::on_disk::{NODE, OnDisk};
-use posthouse_tests::{Book, Load, TestCluster, until};
+use posthouse_tests::{Ability, Book, Load, TestCluster, needs, until};
 use serde_json::json;
 
 use super::shadow::shadow_of;
@@ -58,6 +58,7 @@ fn until_given_away(cluster: &TestCluster, messages: usize) {
 /// The second copies are not all that another node gets: what only this disk has is read from it, without a restart.
 #[test]
 fn a_failed_disk_gives_away_what_can_be_read() {
+    needs!(Ability::Disks);
     let OnDisk { cluster, hop, disk } = OnDisk::start(512, "");
     hop.greets(false);
     let (target, book) = (cluster.nodes[NODE].smtp, Book::default());
@@ -77,6 +78,7 @@ fn a_failed_disk_gives_away_what_can_be_read() {
 
 #[test]
 fn copies_leave_a_failed_disk() {
+    needs!(Ability::Disks);
     let OnDisk { cluster, hop, disk } = OnDisk::start(512, "");
     hop.greets(false);
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
@@ -96,6 +98,7 @@ fn copies_leave_a_failed_disk() {
 
 #[test]
 fn a_disk_that_fails_under_load_loses_no_message() {
+    needs!(Ability::Disks);
     let OnDisk { cluster, hop, disk } = OnDisk::start(512, "");
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
     (0..3).for_each(|index| until_copied(&cluster, index));
@@ -115,6 +118,7 @@ fn a_disk_that_fails_under_load_loses_no_message() {
 
 #[test]
 fn copies_leave_a_disk_that_fills_under_load() {
+    needs!(Ability::Disks);
     let OnDisk { mut cluster, hop, disk } = OnDisk::start(512, "");
     hop.greets(false);
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
@@ -138,6 +142,7 @@ fn copies_leave_a_disk_that_fills_under_load() {
 /// The failed disk could not record the takeover. After its repair, the node accepts messages before it learns of it.
 #[test]
 fn mail_accepted_after_an_unknown_takeover_is_kept() {
+    needs!(Ability::Disks);
     let OnDisk { mut cluster, hop, disk } = OnDisk::start(512, "");
     hop.greets(false);
     let (target, before, after) = (cluster.nodes[NODE].smtp, Book::default(), Book::default());

@@ -13,7 +13,7 @@ use posthouse_tests::cluster::{PATIENT, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::disk::Disk;
 use posthouse_tests::faults::on_disk::{NODE, on_disk};
-use posthouse_tests::{Book, Load, NextHop, TestCluster, try_http_get, until};
+use posthouse_tests::{Ability, Book, Load, NextHop, TestCluster, needs, try_http_get, until};
 
 const SOON: Duration = Duration::from_secs(60);
 const QUIET: Duration = Duration::from_secs(30);
@@ -99,6 +99,7 @@ fn fill_and_empty(mib: u32, others_mib: u32, bytes: Option<usize>) {
 /// not count it.
 #[test]
 fn disks_fill_and_empty() {
+    needs!(Ability::Disks);
     fill_and_empty(300, 0, None);
     if is_full() {
         fill_and_empty(1_000, 600, None);
@@ -111,6 +112,7 @@ fn disks_fill_and_empty() {
 /// Another program takes the last block while messages wait, and gives the space back later.
 #[test]
 fn a_disk_that_others_fill_completely_recovers() {
+    needs!(Ability::Disks);
     let disk = Disk::new(512);
     let place = on_disk(disk.path());
     let node_lines = "[queue]\nglitch_retry_interval = \"1s\"\n";

@@ -13,7 +13,7 @@ use posthouse_tests::faults::on_disk::{NODE, OnDisk};
 use posthouse_tests::faults::power::{PoweredDisk, eat_my_data};
 use posthouse_tests::faults::strace::newest_log;
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Book, Load, NextHop, TestCluster, try_http_get, until};
+use posthouse_tests::{Ability, Book, Load, NextHop, TestCluster, needs, try_http_get, until};
 
 const DEVICES: u64 = 6;
 /// Time within which a node must be ready after a power cut.
@@ -116,6 +116,7 @@ impl Scene {
 
 #[test]
 fn acknowledged_messages_survive_power_cuts() {
+    needs!(Ability::Disks, "eatmydata");
     let cuts = if is_full() { 50 } else { 5 };
     let mut scene = Scene::start();
     let mut book = Book::default();

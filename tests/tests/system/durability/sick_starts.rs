@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use posthouse_tests::faults::on_disk::{NODE, OnDisk};
-use posthouse_tests::{Book, Load, TestCluster, http_get, try_http_get, until};
+use posthouse_tests::{Ability, Book, Load, TestCluster, http_get, needs, try_http_get, until};
 
 const SOON: Duration = Duration::from_secs(30);
 const QUIET: Duration = Duration::from_secs(20);
@@ -40,6 +40,7 @@ fn until_unready(cluster: &TestCluster, word: &str) {
 
 #[test]
 fn a_node_starts_on_a_full_disk() {
+    needs!(Ability::Disks);
     let OnDisk { mut cluster, hop, disk } = OnDisk::start(512, "");
     // Otherwise another node may deliver the messages in place of this one.
     cluster.make_no_copies();
@@ -77,6 +78,7 @@ fn a_node_starts_on_a_full_disk() {
 
 #[test]
 fn an_unreadable_disk_damages_no_message() {
+    needs!(Ability::Disks, Ability::Tracing);
     let OnDisk { mut cluster, hop, disk } = OnDisk::start(512, "");
     // Otherwise the copies on another node hide a lost or damaged message.
     cluster.make_no_copies();
@@ -120,6 +122,7 @@ fn an_unreadable_disk_damages_no_message() {
 
 #[test]
 fn messages_are_refused_while_inodes_are_short() {
+    needs!(Ability::Disks);
     let OnDisk { cluster, hop, disk } = OnDisk::start(512, "");
     cluster.ctl.ok(&["settings", "set", "back_pressure_inodes=30/40/35/25", "--reason", "test"]);
     let (book, files) = (Book::default(), disk.path().join("files"));

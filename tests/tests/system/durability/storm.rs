@@ -16,7 +16,7 @@ use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::netns::{Lab, inside};
 use posthouse_tests::faults::strikes::{Loss, Striker, in_rotation, node_address};
 use posthouse_tests::stalls::ran_since;
-use posthouse_tests::{Outcome, TestCluster, until};
+use posthouse_tests::{Ability, Outcome, TestCluster, needs, until};
 
 /// Number of parallel devices: enough for somewhat more than the minimum rate.
 const DEVICES: usize = 30;
@@ -147,11 +147,13 @@ fn storm(lasts: Duration) {
 
 #[test]
 fn a_storm_of_faults_fails_no_device() {
+    needs!(Ability::Networks);
     storm(Duration::from_secs(40));
 }
 
 #[test]
 #[ignore = "five minutes; docs/internals/testing.md has the command"]
 fn a_storm_fails_no_device_for_five_minutes() {
+    needs!(Ability::Networks);
     storm(Duration::from_secs(300));
 }

@@ -15,7 +15,7 @@ use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::cluster::{PATIENT, Place, Stage, free_port};
 use posthouse_tests::stalls::{disturbed, ran_since};
-use posthouse_tests::{Device, Outcome, Proc, TestCluster, until};
+use posthouse_tests::{Device, Outcome, Proc, TestCluster, needs, until};
 
 const MESSAGES: u8 = 60;
 const NODES: [&str; 3] = ["n1.posthouse.example", "n2.posthouse.example", "n3.posthouse.example"];
@@ -143,6 +143,7 @@ fn until_used(target: SocketAddr, node: &str) {
 
 #[test]
 fn haproxy_follows_drains_and_deaths() {
+    needs!("/usr/sbin/haproxy");
     let (mut cluster, agent_port) = start();
     let target = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let (submission, submissions) = (free_port(), free_port());
@@ -248,6 +249,7 @@ fn drain_behind_haproxy(cluster: &TestCluster, target: SocketAddr, haproxy: &Pro
 
 #[test]
 fn nginx_works_with_version_1_headers() {
+    needs!("/usr/sbin/nginx", "/usr/lib/nginx/modules/ngx_stream_module.so");
     let (cluster, _) = start();
     let target = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let servers: String = cluster.nodes.iter().map(|node| format!("        server {};\n", node.smtp)).collect();

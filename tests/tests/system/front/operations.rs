@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::cluster::free_port;
+use posthouse_tests::needs::skip;
 use posthouse_tests::stalls::undisturbed;
 use posthouse_tests::{
-    Device, Ledger, Outcome, Proc, TestCluster, Wire, binary, claims, http_get, try_http_get, until,
+    Device, Ledger, Outcome, Proc, TestCluster, Wire, binary, claims, http_get, needs, try_http_get, until,
 };
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -441,6 +442,7 @@ fn a_signing_key_rotates_under_load() {
 
 #[test]
 fn operations_on_one_cluster() {
+    needs!("/usr/sbin/haproxy", "/usr/sbin/keepalived");
     let mut cluster = TestCluster::start();
     claims! {
         cluster;
@@ -481,16 +483,8 @@ fn rendered_configurations_are_valid(cluster: &TestCluster) {
     let check = |program: &str, name: &str, text: &str, args: &[&str]| {
         let path = cluster.path().join(name);
         std::fs::write(&path, text).unwrap();
-        match Command::new(program).args(args).arg(&path).output() {
-            Ok(output) => {
-                let said = [output.stdout, output.stderr].concat();
-                Some((output.status.code(), String::from_utf8_lossy(&said).into_owned()))
-            }
-            Err(error) => {
-                println!("SKIPPED: {program} cannot be run here: {error}");
-                None
-            }
-        }
+        let output = Command::new(program).args(args).arg(&path).output().unwrap();
+        (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
     };
     let text = cluster.ctl.ok(&[
         "front",
@@ -503,22 +497,20 @@ fn rendered_configurations_are_valid(cluster: &TestCluster) {
         "--agent",
         "n2=localhost:7182",
     ]);
-    if let Some((code, said)) = check("haproxy", "haproxy.cfg", &text, &["-c", "-f"]) {
-        assert_eq!(code, Some(0), "{said}");
-    }
+    let (code, said) = check("/usr/sbin/haproxy", "haproxy.cfg", &text, &["-c", "-f"]);
+    assert_eq!(code, Some(0), "{said}");
     // keepalived's exit code is not reliable, so its output is checked. Loopback cannot carry VRRP, so another
     // interface is needed.
     let Some(interface) = std::fs::read_dir("/sys/class/net").unwrap().find_map(|entry| {
         let name = entry.unwrap().file_name().into_string().unwrap();
         (name != "lo").then_some(name)
     }) else {
-        return println!("SKIPPED: no interface but loopback");
+        return skip("keepalived needs an interface besides loopback");
     };
     let vip = ["--front", "front1", "--vip", "10.98.0.25/24", "--interface", &interface];
     let text = cluster.ctl.ok(&[&["front", "render", "keepalived"], &vip[..]].concat());
-    if let Some((_, said)) = check("keepalived", "keepalived.conf", &text, &["-t", "-f"]) {
-        assert_eq!(said.trim(), "", "keepalived has something to say");
-    }
+    let (_, said) = check("/usr/sbin/keepalived", "keepalived.conf", &text, &["-t", "-f"]);
+    assert_eq!(said.trim(), "", "keepalived has something to say");
 }
 
 fn a_new_node_gets_devices_slowly_at_first(cluster: &mut TestCluster) {

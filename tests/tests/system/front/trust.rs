@@ -12,7 +12,7 @@ use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::grpc::{self, OK, PERMISSION_DENIED};
 use posthouse_tests::cluster::{PATIENT, Stage};
 use posthouse_tests::stalls::undisturbed;
-use posthouse_tests::{Device, Outcome, TestCluster, try_http_get, until};
+use posthouse_tests::{Device, Outcome, TestCluster, needs, try_http_get, until};
 
 /// Source address of the front's connections to nodes.
 const FRONT: &str = "127.0.0.2";
@@ -254,6 +254,7 @@ fn a_certificate_opens_what_its_role_needs(cluster: &TestCluster) {
 
 #[test]
 fn one_id_finds_a_session_in_every_log() {
+    needs!("curl");
     let debug = "[log]\nlevel = \"debug\"\n";
     let stage = Stage { cluster_lines: PATIENT, node_lines: debug, front_lines: debug, ..Stage::loopback() };
     let cluster = TestCluster::start_on(&stage);

@@ -14,7 +14,7 @@ use posthouse_tests::cluster::{Place, Stage, front_files};
 use posthouse_tests::faults::netns::{INTERFACE, Lab, in_namespace, inside, run};
 use posthouse_tests::faults::strikes::{Striker, node_address};
 use posthouse_tests::stalls::{between, disturbed, ran_since, undisturbed};
-use posthouse_tests::{Device, Outcome, Proc, TestCluster, binary, try_http_get, until};
+use posthouse_tests::{Ability, Device, Outcome, Proc, TestCluster, binary, needs, try_http_get, until};
 use rustix::process::{Pid, Signal, kill_process};
 
 const VIP: Ipv4Addr = Ipv4Addr::new(10, 98, 25, 25);
@@ -404,6 +404,7 @@ fn banner(source: Ipv4Addr, target: SocketAddr) -> std::io::Result<String> {
 
 #[test]
 fn the_shared_address_moves_after_every_fault() {
+    needs!(Ability::Networks, "curl", "/usr/sbin/keepalived", "sysctl");
     let mut pair = Pair::start();
     let source: IpAddr = DEVICE.into();
     let outcome = pair.cluster.at_devices(|| Device { source, target: pair.target }.send("vip", "x@partner.example"));
@@ -488,6 +489,7 @@ fn systemd(pair: &mut Pair, index: usize, pids: &[Pid]) {
 
 #[test]
 fn only_a_drained_front_gives_its_address_away() {
+    needs!(Ability::Networks, "curl", "/usr/sbin/keepalived", "sysctl");
     let mut pair = Pair::start();
     // An administrator drains the front that holds the address, so the other one has a higher priority.
     let holder = pair.until_holder();
@@ -550,6 +552,7 @@ fn slow_message(target: SocketAddr, has_begun: &mpsc::SyncSender<()>) -> String 
 
 #[test]
 fn draining_a_front_breaks_no_session() {
+    needs!(Ability::Networks, "curl", "/usr/sbin/keepalived", "sysctl");
     let mut pair = Pair::start();
     let (tally, stop, target) = (Tally::default(), AtomicBool::new(false), pair.target);
     let netns = pair.lab.netns("world");
@@ -673,11 +676,13 @@ fn kill_fronts(count: usize, between: Duration) {
 
 #[test]
 fn front_kills_show_only_gaps() {
+    needs!(Ability::Networks, "curl", "/usr/sbin/keepalived", "sysctl");
     kill_fronts(3, Duration::ZERO);
 }
 
 #[test]
 #[ignore = "five minutes; docs/internals/testing.md has the command"]
 fn front_kills_show_only_gaps_for_five_minutes() {
+    needs!(Ability::Networks, "curl", "/usr/sbin/keepalived", "sysctl");
     kill_fronts(15, Duration::from_secs(20));
 }

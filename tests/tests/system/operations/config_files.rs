@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use posthouse_tests::cluster::{Ctl, Proc, START, free_port};
-use posthouse_tests::{binary, http_get, until};
+use posthouse_tests::{binary, http_get, needs, until};
 
 /// A cluster with one node.
 struct Small {
@@ -112,6 +112,7 @@ fn fill(cluster: &Small, root: &Path) {
 
 #[test]
 fn an_export_makes_the_same_configuration_elsewhere() {
+    needs!("openssl");
     let dir = tempfile::Builder::new().prefix("posthouse-test-").tempdir().unwrap();
     let root = dir.path();
     let (old, new) = std::thread::scope(|scope| {

@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use posthouse_tests::cluster::{PATIENT, Stage};
-use posthouse_tests::{Device, Outcome, Proc, TestCluster, binary, free_port, repository, until};
+use posthouse_tests::{Ability, Device, Outcome, Proc, TestCluster, binary, free_port, needs, repository, until};
 use regex::Regex;
 use serde_json::{Map, Value};
 use tempfile::TempDir;
@@ -44,7 +44,6 @@ fn start_node(root: &Path, name: &str, output: &str) -> Proc {
 /// Starts rsyslogd with these settings.
 fn start_rsyslog(root: &Path, settings: &str) -> Proc {
     let program = Path::new("/usr/sbin/rsyslogd");
-    assert!(program.exists(), "rsyslogd is missing: tests/run.sh installs it");
     let (path, pid) = (root.join("rsyslog.conf"), root.join("rsyslog.pid"));
     std::fs::write(&path, settings).unwrap();
     let args = ["-n", "-f", path.to_str().unwrap(), "-i", pid.to_str().unwrap()];
@@ -53,6 +52,7 @@ fn start_rsyslog(root: &Path, settings: &str) -> Proc {
 
 #[test]
 fn syslog_daemons_get_every_line() {
+    needs!("/usr/sbin/rsyslogd");
     let root = TempDir::new().unwrap();
     let (udp, tcp, socket) = (free_port(), free_port(), root.path().join("log.sock"));
     let written = root.path().join("lines");
@@ -98,7 +98,6 @@ impl Journald {
     fn start(root: &Path) -> Self {
         let namespace = format!("posthouse-test-{}", std::process::id());
         let program = Path::new("/lib/systemd/systemd-journald");
-        assert!(program.exists(), "systemd-journald is missing: it is in Debian's package systemd");
         let process = Proc::start("journald", root, program, std::slice::from_ref(&namespace));
         let started = Self { namespace, _process: process };
         until(SOON, "journald has its socket", || started.socket().exists().then_some(()));
@@ -133,6 +132,7 @@ impl Drop for Journald {
 
 #[test]
 fn journald_keeps_each_field() {
+    needs!(Ability::Root, "/lib/systemd/systemd-journald", "journalctl");
     let root = TempDir::new().unwrap();
     let journald = Journald::start(root.path());
     let mut node = start_node(root.path(), "n1", &format!("journald:{}", journald.socket().display()));
@@ -227,6 +227,7 @@ fn examples() -> Vec<Line> {
 
 #[test]
 fn events_look_like_their_examples() {
+    needs!("/usr/sbin/rsyslogd");
     let mut logged = Logged::start();
     let outcome = Device::new("127.0.31.7", logged.cluster.smtp).send("delivered", "x@partner.example");
     assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");

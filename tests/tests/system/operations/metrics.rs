@@ -2,10 +2,11 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::BTreeSet;
+use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use posthouse_tests::{Device, Outcome, TestCluster, Wire, claims, http_get, repository, try_http_get, until};
+use posthouse_tests::{Device, Outcome, TestCluster, Wire, claims, http_get, needs, repository, try_http_get, until};
 
 /// The names of the metric families in a page.
 fn families(text: &str) -> BTreeSet<String> {
@@ -15,6 +16,7 @@ fn families(text: &str) -> BTreeSet<String> {
 
 #[test]
 fn metrics_on_one_cluster() {
+    needs!("promtool");
     let mut cluster = TestCluster::start();
     claims! {
         cluster;
@@ -42,21 +44,17 @@ fn documented_metrics_and_health_pages_exist(cluster: &TestCluster) {
         let (status, text) = http_get(address, "/metrics");
         assert_eq!(status, 200);
         found.extend(families(&text));
-        let promtool = Command::new("promtool")
+        let mut promtool = Command::new("promtool")
             .args(["check", "metrics"])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            .spawn();
-        if let Ok(mut promtool) = promtool {
-            use std::io::Write;
-            promtool.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
-            let output = promtool.wait_with_output().unwrap();
-            let said = [output.stdout, output.stderr].concat();
-            assert!(output.status.success(), "promtool: {}", String::from_utf8_lossy(&said));
-        } else {
-            println!("promtool is not installed: the exposition was not linted");
-        }
+            .spawn()
+            .unwrap();
+        promtool.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
+        let output = promtool.wait_with_output().unwrap();
+        let said = [output.stdout, output.stderr].concat();
+        assert!(output.status.success(), "promtool: {}", String::from_utf8_lossy(&said));
     }
     let undocumented: Vec<_> = found.difference(&documented).collect();
     assert!(undocumented.is_empty(), "not in docs/metrics.md: {undocumented:?}");

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use posthouse_tests::{Device, Outcome, Proc, TestCluster, claims, free_port, repository, until};
+use posthouse_tests::{Device, Outcome, Proc, TestCluster, claims, free_port, needs, repository, until};
 use regex::Regex;
 use serde_json::Value;
 
@@ -29,6 +29,7 @@ fn alert_names() -> BTreeSet<String> {
 
 #[test]
 fn alert_rules_pass_their_tests() {
+    needs!("promtool");
     for args in [
         &["check", "rules", "alerts.yml"][..],
         &["check", "config", "prometheus.yml"],
@@ -142,6 +143,7 @@ struct Watched {
 
 #[test]
 fn monitoring_on_one_cluster() {
+    needs!("/usr/bin/prometheus");
     let cluster = TestCluster::start();
     cluster.wait_healthy();
     let mut watched = Watched { prometheus: Prometheus::start(&cluster), cluster };

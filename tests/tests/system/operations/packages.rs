@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::never_retry::{OnDrop, Tally};
 use posthouse_tests::cluster::PATIENT;
-use posthouse_tests::faults::netns::{INTERFACE, Lab, inside, need_root, run};
+use posthouse_tests::faults::netns::{INTERFACE, Lab, inside, run};
 use posthouse_tests::machine::{DIRECTORY, Machine};
-use posthouse_tests::{Device, Outcome, Proc, binary, repository, until};
+use posthouse_tests::needs::skip;
+use posthouse_tests::{Ability, Device, Outcome, Proc, binary, needs, repository, until};
 use regex::Regex;
 use tempfile::TempDir;
 
@@ -30,10 +31,9 @@ const MAIL_SERVER: &str = "10.20.0.5";
 
 #[test]
 fn the_manual_leads_from_packages_to_a_printer_that_relays() {
-    need_root();
+    needs!(Ability::Networks);
     let Some(directory) = std::env::var_os(DIRECTORY).filter(|directory| !directory.is_empty()) else {
-        println!("NOT RUN: needs a machine to boot: {DIRECTORY}=$(tests/machine.sh)");
-        return;
+        return skip(&format!("needs a machine to boot: {DIRECTORY}=$(tests/machine.sh)"));
     };
     let began = Instant::now();
     let step = |what: &str| println!("{:>5.1} s: {what}", began.elapsed().as_secs_f64());
@@ -398,6 +398,7 @@ impl Site {
 /// In a clone, and in an archive of it. Neither needs Git when the program is built.
 #[test]
 fn the_commit_is_found_in_clones_and_archives() {
+    needs!("git");
     let dir = tempfile::tempdir().unwrap();
     let (clone, archive) = (dir.path().join("clone"), dir.path().join("archive"));
     std::fs::create_dir_all(clone.join("deploy")).unwrap();

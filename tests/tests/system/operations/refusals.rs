@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use posthouse_tests::{TestCluster, Wire, claims, until};
+use posthouse_tests::{TestCluster, Wire, claims, needs, until};
 use serde_json::Value;
 
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -12,6 +12,7 @@ const CLIENTS: usize = 1000;
 
 #[test]
 fn refusals_are_kept() {
+    needs!("fail2ban-regex");
     let mut cluster = TestCluster::start();
     claims! {
         cluster;

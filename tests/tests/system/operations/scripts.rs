@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use posthouse_tests::repository;
+use posthouse_tests::{needs, repository};
 
 #[test]
 fn scripts_are_executable_on_disk() {
@@ -19,6 +19,7 @@ fn scripts_are_executable_on_disk() {
 /// Git ignores the mode on disk where `core.fileMode` is false, as on Windows.
 #[test]
 fn scripts_are_executable_in_git() {
+    needs!("git");
     if !repository().join(".git").exists() {
         println!("NOT RUN: these sources are not a clone");
         return;

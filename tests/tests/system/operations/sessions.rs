@@ -6,7 +6,7 @@ use std::time::Duration;
 use posthouse_tests::cluster::{PATIENT, Stage};
 use posthouse_tests::faults::disk::Disk;
 use posthouse_tests::faults::on_disk::on_disk;
-use posthouse_tests::{TestCluster, Wire, claims, until};
+use posthouse_tests::{Ability, TestCluster, Wire, claims, needs, until};
 use serde_json::Value;
 
 const SOON: Duration = Duration::from_secs(10);
@@ -172,6 +172,7 @@ fn found_id(cluster: &TestCluster, source: &str) -> String {
 
 #[test]
 fn a_killed_session_still_answers_its_message() {
+    needs!(Ability::Disks);
     let disk = Disk::new(512);
     let place = on_disk(disk.path());
     let cluster = TestCluster::start_on(&Stage { place: &place, cluster_lines: PATIENT, ..Stage::loopback() });

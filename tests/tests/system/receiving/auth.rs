@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use posthouse_tests::clients::tls_dialog::{Talk, Waiting};
-use posthouse_tests::{TestCluster, Wire, repository, until};
+use posthouse_tests::{TestCluster, Wire, needs, repository, until};
 use serde_json::json;
 
 const OK: &str = "235 2.7.0 Authentication successful";
@@ -27,6 +27,7 @@ fn secret(cluster: &TestCluster, password: &str) -> String {
 
 #[test]
 fn revoked_passwords_end_open_sessions() {
+    needs!("python3");
     let cluster = TestCluster::start();
     let ctl = &cluster.ctl;
     ctl.ok(&["connector", "set", "submission", "--auth-tarpit-interval", "0s"]);
@@ -131,6 +132,7 @@ fn revoked_passwords_end_open_sessions() {
 
 #[test]
 fn scram_and_client_certificates_work_if_offered() {
+    needs!("openssl", "python3");
     let cluster = TestCluster::start_with("[xclient]\ntrusted = [\"127.0.7.1\"]\n");
     let ctl = &cluster.ctl;
     ctl.ok(&["connector", "set", "submission", "--auth-tarpit-interval", "0s"]);
@@ -281,6 +283,7 @@ fn scram_and_client_certificates_work_if_offered() {
 
 #[test]
 fn every_auth_exchange_gets_its_answer() {
+    needs!("python3");
     let cluster = TestCluster::start();
     cluster.ctl.ok(&["connector", "set", "submission", "--auth-tarpit-interval", "0s", "--max-protocol-errors", "0"]);
     let good = plain(&cluster.user, &cluster.password);

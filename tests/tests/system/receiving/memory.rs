@@ -10,7 +10,7 @@ use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::clients::tls_dialog::Talk;
 use posthouse_tests::cluster::{PATIENT, Proc, START, Stage, binary};
-use posthouse_tests::{TestCluster, until};
+use posthouse_tests::{TestCluster, needs, until};
 
 const MIB: u64 = 1024 * 1024;
 /// The size of one message.
@@ -129,6 +129,7 @@ fn large_messages_do_not_raise_memory() {
 /// Hashing a password needs 19 MiB, so many failed logins must not exhaust a node's memory.
 #[test]
 fn failed_logins_do_not_raise_memory() {
+    needs!("python3");
     let cluster = TestCluster::start();
     let slow = ["--auth-tarpit-interval", "0s", "--max-logon-failures", "0", "--max-protocol-errors", "0"];
     cluster.ctl.ok(&[&["connector", "set", "submission"][..], &slow].concat());

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use posthouse_tests::clients::wire::base64;
-use posthouse_tests::{TestCluster, Trust, Wire, until};
+use posthouse_tests::{TestCluster, Trust, Wire, needs, until};
 
 /// Time limit for a session to reply or end, three times the connector's own timeout.
 const DEADLINE: Duration = Duration::from_secs(9);
@@ -253,6 +253,7 @@ fn closes(wire: &mut Wire, beginnings: &[&str]) -> Result<()> {
 
 #[test]
 fn illegal_command_orders_send_nothing() {
+    needs!("openssl");
     let cluster = TestCluster::start();
     // A short inactivity timeout, because the default of a minute would only make the test slow.
     let connector = "connector create strange --from 127.0.61.0/24 --auth-mechanism tls,basic_auth \

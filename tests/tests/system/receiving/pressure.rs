@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use posthouse_tests::faults::strace::{Strace, newest_log};
-use posthouse_tests::{Device, Ledger, Outcome, TestCluster, http_get, until};
+use posthouse_tests::{Ability, Device, Ledger, Outcome, TestCluster, http_get, needs, until};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -63,6 +63,7 @@ fn back_pressure_drains_then_refuses() {
 
 #[test]
 fn a_slow_disk_refuses_messages() {
+    needs!(Ability::Tracing);
     let cluster = TestCluster::start();
     cluster.wait_healthy();
     cluster.ctl.ok(&["settings", "set", "back_pressure_commit_latency=700/1200/800/600", "--reason", "test"]);

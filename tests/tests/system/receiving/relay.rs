@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
-use posthouse_tests::{TestCluster, repository};
+use posthouse_tests::{TestCluster, needs, repository};
 use serde_json::Value;
 
 struct Client<'a> {
@@ -63,6 +63,7 @@ fn trace(cluster: &TestCluster, id: &str) -> Value {
 
 #[test]
 fn clients_relay_as_permitted() {
+    needs!("python3", "swaks");
     let cluster = TestCluster::start();
     let client = Client { cluster: &cluster };
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use posthouse_tests::clients::tls_dialog::{Talk, Waiting};
 use posthouse_tests::tools::days_later;
-use posthouse_tests::{TestCluster, claims, http_get, until};
+use posthouse_tests::{TestCluster, claims, http_get, needs, until};
 
 /// Creates a self-signed certificate and its key with OpenSSL. Returns the files and the certificate's SHA-256.
 fn certificate(cluster: &TestCluster, file: &str, name: &str, days: u32) -> (String, String, String) {
@@ -34,6 +34,7 @@ fn shown(target: SocketAddr, name: &str) -> String {
 
 #[test]
 fn tls_on_one_cluster() {
+    needs!("openssl", "python3");
     let mut cluster = TestCluster::start_with("[proxy_protocol]\ntrusted = [\"127.0.60.0/24\"]\n");
     claims! {
         cluster;
