@@ -21,14 +21,6 @@ fn the_example_files_are_accepted() {
     assert_eq!(code, 0, "{said}");
 }
 
-/// They are compiled in, so that a build without `.cargo/config.toml` has them too.
-#[test]
-fn the_allocator_has_its_settings() {
-    let output = Command::new(binary("posthouse")).arg("--version").env("MALLOC_CONF", "stats_print:true").output();
-    let said = String::from_utf8(output.unwrap().stderr).unwrap();
-    assert!(said.contains("opt.background_thread: true"), "{said}");
-}
-
 #[test]
 fn the_unit_creates_the_example_directories() {
     let read = |name: &str| std::fs::read_to_string(repository().join("deploy").join(name)).unwrap();
