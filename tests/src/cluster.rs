@@ -1,7 +1,8 @@
 //! Three nodes, a front and a sink, as processes of the binaries under test.
 
-use std::fs::File;
+use std::fs::{File, Permissions};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Mutex, PoisonError};
@@ -47,7 +48,10 @@ fn block_file(base: u16) -> File {
     // Not in TMPDIR: other test runs on this machine may have another one.
     let dir = Path::new("/tmp/posthouse-test-ports");
     std::fs::create_dir_all(dir).unwrap();
-    File::options().create(true).append(true).open(dir.join(base.to_string())).unwrap()
+    // Shared by all users. Only the owner may change the mode, and only the owner of a file may open it for writing.
+    let _ = std::fs::set_permissions(dir, Permissions::from_mode(0o1777));
+    let path = dir.join(base.to_string());
+    File::create_new(&path).or_else(|_| File::open(&path)).unwrap()
 }
 
 /// Waits until no other thread or process uses the fixed ports, and locks them until the file is closed.
