@@ -4,6 +4,9 @@ use std::time::{Duration, Instant};
 
 use crate::stalls::ran_since;
 
+/// Bounds of the pause between two calls of a condition.
+const PAUSE_MIN: Duration = Duration::from_millis(25);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Longer waits are printed, to explain slow tests.
 const REPORTED: Duration = Duration::from_millis(700);
 
@@ -21,11 +24,13 @@ pub(crate) fn report(what: &str, began: Instant) {
 pub fn until<T>(deadline: Duration, what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let began = Instant::now();
     loop {
+        let asked = Instant::now();
         if let Some(value) = condition() {
             report(what, began);
             return value;
         }
         assert!(ran_since(began) < deadline, "{what}: not within {deadline:?}");
-        std::thread::sleep(Duration::from_millis(25));
+        // A condition that starts a program would otherwise keep a processor busy.
+        std::thread::sleep((2 * asked.elapsed()).min(began.elapsed() / 4).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
