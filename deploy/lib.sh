@@ -62,6 +62,10 @@ set_build_environment() {
         export CC="ccache gcc" CXX="ccache g++"
         export CCACHE_DIR="${CCACHE_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/posthouse-ccache}" CCACHE_MAXSIZE=2G
         mkdir -p "$CCACHE_DIR"
+    else
+        # jemalloc asks for debug information by itself. aws-lc measures the processor's jitter for 40 ms in each new
+        # process; without that, its entropy comes from the kernel.
+        export CFLAGS=-g0 AWS_LC_SYS_NO_JITTER_ENTROPY=1
     fi
     rocksdb=$(bash "$(dirname "${BASH_SOURCE[0]}")/rocksdb.sh" "$level") || rocksdb=
     [ -z "$rocksdb" ] || export ROCKSDB_LIB_DIR=$rocksdb ROCKSDB_STATIC=1

@@ -21,15 +21,16 @@ for release in "${releases[@]}"; do
             exit 0
         fi
         echo "building version $version, once for this machine" >&2
-        set_build_environment >&2
+        set_build_environment quick >&2
         mkdir -p "$cache/$commit"
         work=$(mktemp -d "$cache/$commit/XXXXXX")
         git archive "$commit" | tar -x -m -C "$work"
         # In the usual target directory, whose libraries it shares.
         target=${CARGO_TARGET_DIR:-$work/target}
-        (cd "$work" && CARGO_TARGET_DIR=$target cargo build --locked --quiet -p posthouse-node --bin posthouse) >&2
+        (cd "$work" && CARGO_TARGET_DIR=$target cargo build --locked --quiet --profile first-look \
+            --no-default-features -p posthouse-node --bin posthouse) >&2
         # By a rename, so that an interrupted run leaves no partial program.
-        cp "$target/debug/posthouse" "$work/"
+        cp "$target/first-look/posthouse" "$work/"
         mv "$work/posthouse" "$cache/$commit/"
         rm -rf "$work"
     fi

@@ -151,6 +151,7 @@ async fn a_full_waiting_line_says_so_instead_of_growing() {
 /// affects both. The medians are compared, and a noisy round may be repeated. The default is 200 logins of each kind;
 /// POSTHOUSE_LOGINS=1000 is the full test.
 #[tokio::test]
+#[ignore = "extended: measures times, so it runs alone"]
 async fn unknown_users_and_wrong_passwords_take_the_same_time() {
     const TOLERANCE: f64 = 0.05;
     let tries = std::env::var("POSTHOUSE_LOGINS").ok().and_then(|text| text.parse().ok()).unwrap_or(200_usize);

@@ -170,6 +170,7 @@ fn meets_nobody(cluster: &TestCluster, node: usize, what: &str) {
 }
 
 #[test]
+#[ignore = "extended: measures times, so it runs alone"]
 fn the_next_device_is_served_after_every_fault() {
     needs!(Ability::Networks, Ability::Disks);
     let disks: Vec<Disk> = (0..3).map(|_| Disk::new(512)).collect();

@@ -106,6 +106,7 @@ fn nothing_is_lost_by_a_kill_and_a_drain() {
 /// How long devices and administrators wait after a leader fails, with default election timeouts. A node that returns
 /// or resumes must not cause an election.
 #[test]
+#[ignore = "extended: measures times, so it runs alone"]
 fn a_killed_leader_is_replaced_in_half_a_second() {
     const ROUNDS: usize = 5;
     let mut cluster = TestCluster::start_on(&Stage::loopback());

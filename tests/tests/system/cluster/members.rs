@@ -24,6 +24,7 @@ use serde_json::Value;
 const LEARNS_WITHIN: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "extended: a long run under load"]
 fn replaced_and_removed_nodes_fail_no_device() {
     needs!("curl");
     // Retry after a second instead of a minute, to shorten the test.

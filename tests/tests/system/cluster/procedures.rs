@@ -16,6 +16,7 @@ use posthouse_tests::tools::days_later;
 use posthouse_tests::{Ctl, Device, Outcome, TestCluster, binary, claims, free_port, needs, until};
 
 #[test]
+#[ignore = "extended: a long run under load"]
 fn procedures_of_the_manual_on_one_cluster() {
     needs!("openssl");
     let mut cluster = TestCluster::start();

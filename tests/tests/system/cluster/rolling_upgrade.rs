@@ -20,6 +20,7 @@ use serde_json::json;
 const SOON: Duration = Duration::from_secs(30);
 
 #[test]
+#[ignore = "extended: needs an older release"]
 fn upgrade_from_0_1_0_fails_no_device() {
     let old = released_program("0.1.0");
     needs!(old);
@@ -27,6 +28,7 @@ fn upgrade_from_0_1_0_fails_no_device() {
 }
 
 #[test]
+#[ignore = "extended: needs an older release"]
 fn upgrade_from_0_2_0_fails_no_device() {
     let old = released_program("0.2.0");
     needs!(old);

@@ -106,6 +106,7 @@ fn all_in(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "extended: measures times, so it runs alone"]
 fn stopped_nodes_and_bad_disks_leave_rotation() {
     needs!(Ability::Disks);
     let disk = Disk::new(512);
@@ -185,6 +186,7 @@ fn stopped_nodes_and_bad_disks_leave_rotation() {
 /// A node restored from an old copy of its data has outdated state: it must not serve, and above all not lead, before
 /// it has caught up.
 #[test]
+#[ignore = "extended: measures times, so it runs alone"]
 fn a_restored_node_catches_up_before_it_serves() {
     let mut cluster = TestCluster::start();
     all_in(&cluster);
@@ -243,6 +245,7 @@ fn a_restored_node_catches_up_before_it_serves() {
 }
 
 #[test]
+#[ignore = "extended: measures times, so it runs alone"]
 fn one_way_network_cuts_are_noticed() {
     needs!(Ability::Networks);
     let front = Ipv4Addr::new(10, 98, 25, 21);
@@ -358,6 +361,7 @@ fn one_way_network_cuts_are_noticed() {
 }
 
 #[test]
+#[ignore = "extended: measures times, so it runs alone"]
 fn the_last_node_drains_only_with_force() {
     let mut cluster = TestCluster::start_on(&Stage::loopback());
     all_in(&cluster);
@@ -405,6 +409,7 @@ fn the_last_node_drains_only_with_force() {
 }
 
 #[test]
+#[ignore = "extended: measures times, so it runs alone"]
 fn the_least_sick_node_serves_if_all_are_sick() {
     needs!("openssl");
     let cluster = TestCluster::start_on(&Stage::loopback());

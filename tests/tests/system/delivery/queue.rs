@@ -237,6 +237,7 @@ fn a_returning_node_uses_current_routes() {
 }
 
 #[test]
+#[ignore = "extended: a long run under load"]
 fn bulk_changes_work_page_by_page() {
     const MESSAGES: usize = 1100;
     let mut cluster = TestCluster::start_with(HOURLY);

@@ -143,6 +143,7 @@ fn report_in(message: &str) -> Value {
 
 /// Uses separate machines, because mail servers listen on port 25 and not on loopback. Needs root.
 #[test]
+#[ignore = "extended: needs a large server"]
 fn mail_leaves_as_domains_demand() {
     needs!(Ability::Networks, third_party("usr/sbin/named"), "dnssec-keygen", "dnssec-signzone", "openssl");
     let dir = tempfile::tempdir().unwrap();

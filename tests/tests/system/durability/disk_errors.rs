@@ -419,6 +419,7 @@ fn next_snapshots(dir: &Path, pid: u32) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "extended: a long run under load"]
 fn messages_on_a_failing_disk_get_no_250() {
     needs!(Ability::Disks, Ability::Tracing, "python3");
     let rounds = if is_full() { 4 } else { 1 };

@@ -65,6 +65,7 @@ fn path(data: &Path, at: At) -> PathBuf {
 }
 
 #[test]
+#[ignore = "extended: a long run under load"]
 fn a_death_at_any_system_call_loses_nothing() {
     needs!(Ability::Tracing);
     let rounds = if is_full() { 10 } else { 1 };

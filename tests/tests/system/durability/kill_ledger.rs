@@ -179,6 +179,7 @@ impl Killer<'_> {
 }
 
 #[test]
+#[ignore = "extended: a long run under load"]
 fn acknowledged_messages_survive_sigkill() {
     let (kills, messages) = if is_full() { (200, 20_000) } else { (14, 600) };
     let mut cluster = TestCluster::start_on(&Stage {

@@ -115,6 +115,7 @@ impl Scene {
 }
 
 #[test]
+#[ignore = "extended: a long run under load"]
 fn acknowledged_messages_survive_power_cuts() {
     needs!(Ability::Disks, "eatmydata");
     let cuts = if is_full() { 50 } else { 5 };

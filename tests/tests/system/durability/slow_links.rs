@@ -52,6 +52,7 @@ fn move_behind_link(cluster: &mut TestCluster, index: usize) -> SlowLink {
 }
 
 #[test]
+#[ignore = "extended: a long run under load"]
 fn copies_are_made_as_fast_as_the_link_allows() {
     let lines = "[queue]\nglitch_retry_interval = \"1s\"\n";
     let mut cluster = TestCluster::start_on(&Stage { cluster_lines: PATIENT, node_lines: lines, ..Stage::loopback() });

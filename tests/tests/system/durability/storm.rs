@@ -146,6 +146,7 @@ fn storm(lasts: Duration) {
 }
 
 #[test]
+#[ignore = "extended: a long run under load"]
 fn a_storm_of_faults_fails_no_device() {
     needs!(Ability::Networks);
     storm(Duration::from_secs(40));

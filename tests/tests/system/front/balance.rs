@@ -116,6 +116,7 @@ fn held_up<T>(cluster: &TestCluster, what: impl FnOnce() -> T) -> (T, f64) {
 }
 
 #[test]
+#[ignore = "extended: measures times, so it runs alone"]
 fn fronts_follow_weights_and_drains() {
     let cluster = TestCluster::start_on(&Stage { front_lines: AT_ONCE, ..Stage::loopback() });
     cluster.wait_healthy();

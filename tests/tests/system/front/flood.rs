@@ -228,6 +228,7 @@ fn flood(size: Flood) {
 }
 
 #[test]
+#[ignore = "extended: measures times, so it runs alone"]
 fn a_flood_hardly_delays_mail() {
     flood(Flood { idle: 800, idle_tls: 200, slow: 200, churn: 50, lasts: Duration::from_secs(5) });
 }

@@ -403,6 +403,7 @@ fn banner(source: Ipv4Addr, target: SocketAddr) -> std::io::Result<String> {
 }
 
 #[test]
+#[ignore = "extended: measures times, so it runs alone"]
 fn the_shared_address_moves_after_every_fault() {
     needs!(Ability::Networks, "curl", "/usr/sbin/keepalived", "sysctl");
     let mut pair = Pair::start();
@@ -488,6 +489,7 @@ fn systemd(pair: &mut Pair, index: usize, pids: &[Pid]) {
 }
 
 #[test]
+#[ignore = "extended: measures times, so it runs alone"]
 fn only_a_drained_front_gives_its_address_away() {
     needs!(Ability::Networks, "curl", "/usr/sbin/keepalived", "sysctl");
     let mut pair = Pair::start();
@@ -551,6 +553,7 @@ fn slow_message(target: SocketAddr, has_begun: &mpsc::SyncSender<()>) -> String 
 }
 
 #[test]
+#[ignore = "extended: measures times, so it runs alone"]
 fn draining_a_front_breaks_no_session() {
     needs!(Ability::Networks, "curl", "/usr/sbin/keepalived", "sysctl");
     let mut pair = Pair::start();
@@ -675,6 +678,7 @@ fn kill_fronts(count: usize, between: Duration) {
 }
 
 #[test]
+#[ignore = "extended: measures times, so it runs alone"]
 fn front_kills_show_only_gaps() {
     needs!(Ability::Networks, "curl", "/usr/sbin/keepalived", "sysctl");
     kill_fronts(3, Duration::ZERO);

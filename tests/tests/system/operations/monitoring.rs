@@ -142,6 +142,7 @@ struct Watched {
 }
 
 #[test]
+#[ignore = "extended: needs a large server"]
 fn monitoring_on_one_cluster() {
     needs!("/usr/bin/prometheus");
     let cluster = TestCluster::start();

@@ -30,6 +30,7 @@ const PRINTER: &str = "10.20.31.7";
 const MAIL_SERVER: &str = "10.20.0.5";
 
 #[test]
+#[ignore = "extended: boots machines"]
 fn the_manual_leads_from_packages_to_a_printer_that_relays() {
     needs!(Ability::Networks);
     let Some(directory) = std::env::var_os(DIRECTORY).filter(|directory| !directory.is_empty()) else {

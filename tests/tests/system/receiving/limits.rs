@@ -354,6 +354,7 @@ fn one_session_at_a_time_fits_a_limit_of_one(cluster: &TestCluster) {
 /// One octet a second in a command, in mail data, in a chunk and in a TLS handshake. (In a PROXY header:
 /// `proxy_table`.)
 #[test]
+#[ignore = "extended: a long run under load"]
 fn slow_clients_cost_bounded_time_and_memory() {
     const EACH: usize = 40;
     let cluster = TestCluster::start();

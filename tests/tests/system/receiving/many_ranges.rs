@@ -120,6 +120,7 @@ fn many(count: u32) {
 }
 
 #[test]
+#[ignore = "extended: a long run under load"]
 fn fifty_thousand_entries_load_replicate_and_match() {
     many(50_000);
 }

@@ -102,6 +102,7 @@ fn rise_during_message(cluster: &TestCluster, by: By) -> u64 {
 
 /// Not of the node that has the copies: it writes them through its memtables, which have a limit of their own.
 #[test]
+#[ignore = "extended: a long run under load"]
 fn large_messages_do_not_raise_memory() {
     let mut cluster = TestCluster::start_on(&Stage { cluster_lines: PATIENT, ..Stage::loopback() });
     let limit = (2 * MESSAGE).to_string();

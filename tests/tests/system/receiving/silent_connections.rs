@@ -28,6 +28,7 @@ fn beside_silent_connections(target: SocketAddr, ask: impl FnOnce()) {
 }
 
 #[test]
+#[ignore = "extended: measures times, so it runs alone"]
 fn silent_connections_delay_no_other_client() {
     let agent_port = free_port();
     // All agents have the same port, so each node has its own address.

@@ -1,0 +1,38 @@
+#!/usr/bin/env bash
+# Installs the clients, servers and linters that the tests need. What is not a Debian package goes into the directory
+# that is named.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+. deploy/lib.sh
+tools=$1
+
+install_packages bind9-utils curl git swaks msmtp s-nail python3 python3-venv procps openssl python3-aiosmtpd \
+    strace eatmydata iproute2 nftables util-linux e2fsprogs keepalived haproxy nginx libnginx-mod-stream systemd \
+    libnet-ssleay-perl libio-socket-ssl-perl libauthen-sasl-perl fail2ban shellcheck zstd prometheus rsyslog
+tests/third_party.sh "$tools/third-party"
+
+mkdir -p "$tools"
+if ! "$tools/venv/bin/python3" -c 'import aiosmtplib' 2>/dev/null; then
+    echo "installing aiosmtplib"
+    python3 -m venv --clear "$tools/venv"
+    "$tools/venv/bin/python3" -m pip install --quiet 'aiosmtplib>=4,<6'
+fi
+if ! "$tools/venv/bin/python3" -c 'import dkim, nacl' 2>/dev/null; then
+    echo "installing dkimpy"
+    "$tools/venv/bin/python3" -m pip install --quiet 'dkimpy>=1.1,<2' 'pynacl>=1.5,<2'
+fi
+if [ ! -x "$tools/venv/bin/ruff" ]; then
+    echo "installing ruff"
+    "$tools/venv/bin/python3" -m pip install --quiet 'ruff>=0.14,<1'
+fi
+# For Debian's aiosmtpd, which does not know SCRAM: by itself, because that runs on Debian's Python.
+if ! PYTHONPATH="$tools/scram" "$tools/venv/bin/python3" -c 'import scramp' 2>/dev/null; then
+    echo "installing scramp"
+    "$tools/venv/bin/python3" -m pip install --quiet --upgrade --target "$tools/scram" 'scramp>=1.4,<2'
+fi
+command -v npm >/dev/null || install_packages nodejs npm
+if ! NODE_PATH="$tools/node_modules" node -e 'require("nodemailer")' 2>/dev/null; then
+    echo "installing nodemailer"
+    # 7 runs on the Node of every supported Debian and Ubuntu; later ones ask for more.
+    npm install --silent --no-audit --no-fund --prefix "$tools" nodemailer@7
+fi
