@@ -27,10 +27,9 @@ for release in "${releases[@]}"; do
         git archive "$commit" | tar -x -m -C "$work"
         # In the usual target directory, whose libraries it shares.
         target=${CARGO_TARGET_DIR:-$work/target}
-        (cd "$work" && CARGO_TARGET_DIR=$target cargo build --locked --quiet --profile first-look \
-            --no-default-features -p posthouse-node --bin posthouse) >&2
+        (cd "$work" && CARGO_TARGET_DIR=$target cargo build --locked --quiet -p posthouse-node --bin posthouse) >&2
         # By a rename, so that an interrupted run leaves no partial program.
-        cp "$target/first-look/posthouse" "$work/"
+        cp "$target/debug/posthouse" "$work/"
         mv "$work/posthouse" "$cache/$commit/"
         rm -rf "$work"
     fi

@@ -24,8 +24,7 @@ tools=$cache/posthouse-test-tools
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$cache/posthouse-target}"
 
 # Ignored tests that not even --extended runs; docs/internals/testing.md has their commands.
-by_hand=(for_five_minutes of_six_thousand a_million_entries every_mistake_is_noticed shadow::model_tests
-    shadow::simulation_tests)
+by_hand=(for_five_minutes of_six_thousand a_million_entries every_mistake shadow::model_tests shadow::simulation_tests)
 
 prepare() {
     step "tools"
@@ -37,7 +36,7 @@ prepare() {
     set_build_environment quick
 }
 
-# Runs a cargo command on all crates, with clippy as their compiler.
+# Runs a cargo command with clippy as the compiler of our crates.
 with_lints() {
     RUSTC_WORKSPACE_WRAPPER=$tools/clippy.sh "$@"
 }
@@ -101,9 +100,10 @@ extended() {
     # Not of the workspace, and built from its sources: what they need must be there too.
     cargo check --locked --quiet --manifest-path tests/fuzz/Cargo.toml
 
-    # These two steps come before the build, because they leave their programs at the same place.
+    # Before the build, because both leave their programs at the same place.
     step "the README's first command"
     tests/quickstart.sh
+
     step "older releases"
     tests/previous_release.sh >/dev/null
 
