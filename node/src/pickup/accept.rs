@@ -14,7 +14,7 @@ use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::header_intake::HeaderIntake;
 use posthouse_smtp::mail::header_repair::{RepairedHeader, repair_start};
 use posthouse_smtp::mail::rewrite::author_addresses;
-use posthouse_smtp::mail::trace_header::{HeaderEnd, HeaderScan, date_rfc5322};
+use posthouse_smtp::mail::trace_header::{HeaderEnd, HeaderScan, date_rfc5322, note_earlier_hops};
 use posthouse_smtp::mail::{BodyType, Envelope, Mailbox, ReversePath, TlsDemand};
 use posthouse_storage::spool::{Append, CHUNK_BYTES, NewMessage, SpoolError};
 use rustix::fs::OFlags;
@@ -215,8 +215,10 @@ impl Pickup {
         };
         // Only a client that has logged in can be a foreign author.
         let taken = intake.take_in(header, |name| view.state.is_own_name(name), |_| false);
-        let (repaired, _) = taken.map_err(|refusal| Failure::Refused(refusal.reply().to_string()))?;
-        let added = format!("Received: by {by} (pickup folder)\r\n\tid {id}; {date}\r\n{}", repaired.added);
+        let (repaired, stripped) = taken.map_err(|refusal| Failure::Refused(refusal.reply().to_string()))?;
+        let mut received = format!("Received: by {by} (pickup folder)");
+        note_earlier_hops(&mut received, stripped.hops);
+        let added = format!("{received}\r\n\tid {id}; {date}\r\n{}", repaired.added);
         Ok(RepairedHeader { added, ..repaired })
     }
 }

@@ -4,7 +4,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use posthouse_policy::connector::{PermissionGroup, ReceiveConnector, ShadowPolicy};
+use posthouse_policy::connector::{GrantedRight, PermissionGroup, ReceiveConnector, ShadowPolicy};
 use posthouse_policy::state::{ClusterState, Versioned};
 use posthouse_smtp::mail::BodyType;
 use posthouse_storage::spool::{Arrival, TrackingLimits};
@@ -108,6 +108,22 @@ async fn file_becomes_a_message() {
     assert!(text.ends_with(own) && !text.contains("X-Receiver"), "{text}");
     assert_eq!(test.files(""), ["bad", "sending-n1"]);
     assert!(test.files("sending-n1").is_empty());
+    test.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_hops_still_count_towards_a_loop() {
+    let test = TestFolder::with(|connector| {
+        connector.permission_groups.clear();
+        let rights = ["anonymous:submit", "anonymous:accept_any_sender"];
+        connector.rights.extend(rights.map(|right| right.parse::<GrantedRight>().unwrap()));
+    })
+    .await;
+    let hops = "Received: by a.example; date\nReceived: by b.example (3 earlier hops); date\nFrom:";
+    test.drop_file("loop.eml", &MESSAGE.replace("From:", hops));
+    test.pickup.take(&test.folder(), "loop.eml").await.unwrap();
+    let (_, text) = test.text(test.arrivals().await[0].id).await;
+    assert!(text.starts_with("Received: by n1.relay.example (pickup folder) (5 earlier hops)\r\n"), "{text}");
     test.stop().await;
 }
 

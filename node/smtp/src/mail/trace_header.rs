@@ -63,6 +63,13 @@ pub struct ReceivedInfo<'a> {
 /// each other's fields would never be detected.
 pub(super) const EARLIER_HOPS: &str = " earlier hops)";
 
+/// Adds the number of removed hops to a `Received` field of ours, if there are any.
+pub fn note_earlier_hops(field: &mut String, hops: u32) {
+    if hops > 0 {
+        let _ = write!(field, " ({hops}{EARLIER_HOPS}");
+    }
+}
+
 /// Builds the folded field with its CRLF. Unexpected characters become `?`, so that a client's text cannot start a new
 /// line.
 #[must_use]
@@ -85,9 +92,7 @@ pub fn received(info: &ReceivedInfo<'_>) -> String {
     }
     line.push_str("\r\n\tid ");
     push_sanitized(&mut line, info.id, b".-_", "unknown");
-    if info.earlier_hops > 0 {
-        let _ = write!(line, " ({}{EARLIER_HOPS}", info.earlier_hops);
-    }
+    note_earlier_hops(&mut line, info.earlier_hops);
     line.push_str("; ");
     push_sanitized(&mut line, info.date, b" ,:+-", "Thu, 1 Jan 1970 00:00:00 +0000");
     line.push_str("\r\n");
