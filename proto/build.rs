@@ -10,7 +10,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "posthouse/v1/shadow.proto",
     ];
     let descriptors = protox::compile(files, ["."])?;
-    tonic_prost_build::configure()
+    let mut builder = tonic_prost_build::configure();
+    // The tables of settings fill these messages by the names of their fields.
+    for message in ["Connector", "Route", "Credential", "CredentialSecret"] {
+        let path = format!(".posthouse.v1.{message}");
+        builder = builder.type_attribute(path, "#[derive(serde::Deserialize)] #[serde(default)]");
+    }
+    builder
+        .type_attribute(".posthouse.v1.StringList", "#[derive(serde::Deserialize)] #[serde(transparent)]")
         // Read answers are printed as JSON under their proto names; see posthousectl's `-o json`.
         .type_attribute(".", "#[derive(serde::Serialize)]")
         // The content of messages is not copied once more when it is read. It is never printed.

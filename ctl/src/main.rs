@@ -23,6 +23,9 @@ mod range_list;
 #[cfg(test)]
 mod released_tests;
 mod secret_files;
+mod setting_values;
+#[cfg(test)]
+mod settings_tests;
 pub(crate) mod watch;
 
 use std::ffi::OsString;

@@ -156,24 +156,11 @@ fn constants() -> BTreeMap<String, BTreeSet<u64>> {
     values
 }
 
-/// The defaults of a receive connector by option name, from the page that another test compares with the code.
-fn connector_defaults() -> BTreeMap<String, u64> {
-    let page = std::fs::read_to_string(repository().join("docs/exchange-parameters.md")).unwrap();
-    let row = Regex::new(r"(?m)^\| `\w+` \| \w+ \| `(\w+)` \| `(\d+)` \|").unwrap();
-    let defaults = row.captures_iter(&page).map(|found| {
-        let (name, default) = (&found[1], found[2].parse::<u64>().unwrap());
-        let (name, unit) = name.strip_suffix("_secs").map_or((name, 1), |name| (name, 1000));
-        (format!("--{}", name.replace('_', "-")), default * unit)
-    });
-    defaults.collect()
-}
-
 #[test]
 fn limits_are_those_of_the_code() {
-    let (constants, defaults) = (constants(), connector_defaults());
+    let constants = constants();
     let page = std::fs::read_to_string(repository().join("docs/limits.md")).unwrap();
     let constant = Regex::new("`([A-Z]+_[A-Z_0-9]+)`").unwrap();
-    let option = Regex::new("`(--[a-z-]+)`").unwrap();
     let mut compared = 0;
     for row in page.lines().filter(|line| line.starts_with("| ")) {
         let cells: Vec<&str> = row.split('|').collect();
@@ -183,13 +170,6 @@ fn limits_are_those_of_the_code() {
             assert!(!values.is_disjoint(&quantities(default)), "{limit}: {} is {values:?} in the code", &found[1]);
             compared += 1;
         }
-        if set_by.starts_with(" connector") && !constant.is_match(set_by) {
-            for found in option.captures_iter(set_by) {
-                let Some(value) = defaults.get(&found[1]) else { panic!("{limit}: {} has no default", &found[1]) };
-                assert!(quantities(default).contains(value), "{limit}: {} is {value} by default", &found[1]);
-                compared += 1;
-            }
-        }
     }
-    assert!(compared > 40, "only {compared} limits were found on the page");
+    assert!(compared > 30, "only {compared} limits were found on the page");
 }

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use posthouse_policy::credential::Credential as StoredCredential;
 use posthouse_proto::v1::{
     Credential, ListCredentialsReply, ListRequest, NameRequest, PutCredentialReply, PutCredentialRequest, StringList,
     TestCredentialRequest,
@@ -19,8 +20,9 @@ use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Cell, Format, Rows, Tone, due, or_dash, short_time};
-use crate::parse::{self, Expiry};
+use crate::parse;
 use crate::secret_files::password_file::{password_in, password_of_stdin};
+use crate::setting_values::Given;
 
 /// `credential …`.
 #[derive(Debug, Subcommand)]
@@ -78,36 +80,13 @@ pub(crate) struct SecretFlags {
 }
 
 /// Settings of a login.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct CredentialFlags {
-    /// Allowed sender addresses: ADDRESS, @DOMAIN or '*' for any; repeat it for several
-    #[arg(long = "sender", alias = "senders", value_name = "PATTERN", value_delimiter = ',')]
-    senders: Option<Vec<String>>,
+    #[command(flatten)]
+    pub(crate) settings: Given<StoredCredential>,
     /// Allow every sender address in the domain of the user name
     #[arg(long, conflicts_with = "senders")]
-    own_domain: bool,
-    /// Client addresses, ranges or networks that may use it; empty: any
-    #[arg(long, aliases = ["from", "source-range"], value_name = "RANGE", value_delimiter = ',')]
-    source_ranges: Option<Vec<String>>,
-    /// Receive connectors where it works; empty: all
-    #[arg(long = "connector", alias = "connectors", value_name = "NAME", value_delimiter = ',')]
-    connectors: Option<Vec<String>>,
-    /// Client certificate that logs in: sha256:HEX, dns:NAME, email:ADDRESS or 'subject:CN=NAME, O=ORG'; repeat it for
-    /// several; empty: none
-    #[arg(long = "certificate", alias = "certificates", value_name = "PATTERN")]
-    certificates: Option<Vec<String>>,
-    /// End: a time from now such as 90d, a date, or never
-    #[arg(long, value_name = "TIME", value_parser = parse::expiry)]
-    expires: Option<Expiry>,
-    /// What it is for
-    #[arg(long, value_name = "TEXT")]
-    note: Option<String>,
-    /// Who is responsible for it
-    #[arg(long, value_name = "TEXT")]
-    owner: Option<String>,
-    /// Whether it works
-    #[arg(long, value_name = "BOOL", value_parser = parse::boolean)]
-    enabled: Option<bool>,
+    pub(crate) own_domain: bool,
 }
 
 /// Options of `credential create`.
@@ -404,30 +383,12 @@ impl CredentialFlags {
     /// # Errors
     /// When `--own-domain` is given for a user name without a domain.
     pub(crate) fn credential(&self, user: &str) -> Result<Credential, Failure> {
-        let list = |given: &Option<Vec<String>>| given.as_ref().map(|given| StringList { values: parse::words(given) });
-        let senders = if self.own_domain { Some(own_domain(user)?) } else { list(&self.senders) };
-        Ok(Credential {
-            user: user.to_owned(),
-            senders,
-            source_ranges: list(&self.source_ranges),
-            connectors: list(&self.connectors),
-            certificates: self.certificates.as_deref().map(patterns),
-            enabled: self.enabled,
-            note: self.note.clone(),
-            owner: self.owner.clone(),
-            // Empty is never.
-            expires_at: self
-                .expires
-                .map(|expires| expires.at(jiff::Timestamp::now()).map(|at| at.to_string()).unwrap_or_default()),
-            ..Credential::default()
-        })
+        let mut credential = Credential { user: user.to_owned(), ..self.settings.message()? };
+        if self.own_domain {
+            credential.senders = Some(own_domain(user)?);
+        }
+        Ok(credential)
     }
-}
-
-/// The patterns as they are, because a subject has commas. An empty one means none, as in the other lists.
-fn patterns(given: &[String]) -> StringList {
-    let values = given.iter().map(|pattern| pattern.trim()).filter(|pattern| !pattern.is_empty());
-    StringList { values: values.map(str::to_owned).collect() }
 }
 
 fn own_domain(user: &str) -> Result<StringList, Failure> {

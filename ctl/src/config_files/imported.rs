@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
+use posthouse_policy::setting::Record;
 use posthouse_proto::v1::Connector;
-use serde_json::{Map, Value};
 
 use super::{Fields, Id, Kind, Object, Objects, RangeFacts, export, fields, read, write};
 use crate::error::{Exit, Failure, code};
-use crate::output::flattened;
 
 /// Keys with their values, as in a file.
 pub(crate) type Keys = Fields;
@@ -89,15 +88,9 @@ pub(crate) fn connector_keys(name: &str, typed: &Keys) -> Result<(Keys, Vec<(Str
 
 /// Checks what the cluster would check, as far as the connector alone decides it.
 fn check(connector: &Connector) -> Result<(), String> {
-    let Value::Object(object) = flattened(connector) else { return Ok(()) };
-    let given = object.into_iter().filter(|(_, value)| !value.is_null());
-    let spelled = given.map(|(name, value)| {
-        let value = fields::canonical(&name, &value);
-        (name, value)
-    });
-    let object: Map<String, Value> = spelled.collect();
-    let connector: ReceiveConnector = serde_json::from_value(object.into()).map_err(|error| error.to_string())?;
-    connector.check().map_err(|error| error.to_string())
+    let mut stored = ReceiveConnector::new(&connector.name);
+    stored.merge(connector).map_err(|error| error.cause)?;
+    stored.check().map_err(|error| error.to_string())
 }
 
 /// Writes the files and a report into a directory. Files of an earlier import are replaced. Returns their paths.

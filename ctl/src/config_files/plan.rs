@@ -18,6 +18,7 @@ use super::secrets::{self, Missing, Passwords, uses_oauth};
 use super::{Fields, Id, Kind, Object, RangeFacts, called, field, fields};
 use crate::error::{Exit, Failure, code};
 use crate::output::quoted;
+use crate::setting_values::date;
 
 /// Ranges of one change: the history keeps no larger one, so that it could not be rolled back.
 const BATCH: usize = 2_000;
@@ -472,7 +473,7 @@ fn range_differences(found: &Object, wanted: &Object) -> Vec<Difference> {
 
 /// `10.20.31.70 (printer, anna, until 2027-12-31)`.
 fn described(range: &RemoteIpRange, facts: &RangeFacts) -> String {
-    let until = facts.expires.map(|at| format!("until {}", fields::end(at))).unwrap_or_default();
+    let until = facts.expires.map(|at| format!("until {}", date(at))).unwrap_or_default();
     let facts = [facts.note.as_str(), &facts.owner, &facts.ticket, &until];
     let facts: Vec<&str> = facts.into_iter().filter(|fact| !fact.is_empty()).collect();
     if facts.is_empty() { range.to_string() } else { format!("{range} ({})", facts.join(", ")) }

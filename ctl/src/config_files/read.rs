@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use posthouse_policy::connector::{DomainKind, RecipientDomainPattern, RemoteIpRange};
 use posthouse_policy::credential::Credential;
-use posthouse_policy::state::{SETTING_KEYS, SettingKey, Settings};
+use posthouse_policy::setting::Record;
+use posthouse_policy::state::{SettingKey, Settings};
 use posthouse_runtime::text_file;
 use serde_json::Value;
 use toml::Spanned;
@@ -20,9 +21,6 @@ use crate::parse::{self, Expiry};
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Limited because a wrong directory, such as /, has no end.
 const FILES_MAX: usize = 20_000;
-
-/// Options of the commands that make no sense in a file: they are for a time from now, or read standard input.
-const NOT_IN_FILES: [&str; 2] = ["protocol_logging_for", "auth_password_stdin"];
 
 const TABLES: &str = "the tables are settings, domain, certificate, client_ca, connector, route and credential";
 const SETTINGS_LIST: &str = "posthousectl settings list -o wide";
@@ -230,9 +228,6 @@ impl Files {
         let mut object = Object::default();
         let (mut certificate, mut private_key) = (None, None);
         let has_oauth_secret = table.iter().any(|(key, _)| key.get_ref().replace('-', "_") == "oauth_secret_file");
-        let parser = fields::parser(*kind);
-        let known = parser.get_arguments().filter_map(clap::Arg::get_long).map(|long| long.replace('-', "_"));
-        let known: Vec<String> = known.filter(|key| !NOT_IN_FILES.contains(&key.as_str())).collect();
         // Each with its place, for errors.
         let mut typed: Vec<(usize, (String, Value))> = Vec::new();
         for (key, item) in table {
@@ -243,7 +238,7 @@ impl Files {
                 (Kind::Certificate, _) => {
                     return Err(source.unknown(at, &word, ["cert", "key"], "a certificate has cert and key"));
                 }
-                (Kind::Connector, "remote_ip_ranges" | "from") => {
+                (Kind::Connector, "remote_ip_ranges" | "from" | "client_ip") => {
                     if !object.ranges.is_empty() {
                         return Err(source.wrong(at, "from is remote_ip_ranges", "both are there", "delete one"));
                     }
@@ -270,8 +265,8 @@ impl Files {
                     typed.push((at, (word, path.into())));
                 }
                 _ => {
-                    if fields::flag(&parser, &word).is_none() || NOT_IN_FILES.contains(&word.as_str()) {
-                        return Err(source.unknown(at, &word, known.iter().map(String::as_str), &help(*kind)));
+                    if !fields::is_key(*kind, &word) {
+                        return Err(source.unknown(at, &word, fields::keys(*kind), &help(*kind)));
                     }
                     let value = plain(item.get_ref()).ok_or_else(|| {
                         source.wrong(
@@ -406,7 +401,7 @@ fn settings(source: &Source<'_>, table: &Table<'_>) -> Result<Fields, Failure> {
     for (key, item) in table {
         let (at, word) = (key.span().start, key.get_ref().replace('-', "_"));
         let Some(setting) = SettingKey::find(&word) else {
-            return Err(source.unknown(at, &word, SETTING_KEYS.iter().map(|setting| setting.name), SETTINGS_LIST));
+            return Err(source.unknown(at, &word, Settings::settings().map(|setting| setting.name), SETTINGS_LIST));
         };
         let text = plain(item.get_ref()).map(|value| fields::text(&value)).unwrap_or_default();
         let mut parsed = Settings::default();

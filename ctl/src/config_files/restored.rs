@@ -7,7 +7,8 @@ use clap::Args;
 use jiff::Timestamp;
 use posthouse_policy::backup::{BackupContents, BackupHeader, objects};
 use posthouse_policy::credential::Credential;
-use posthouse_policy::state::{AllowlistEntry, ClusterState, ObjectKey, SETTING_KEYS, SettingKey};
+use posthouse_policy::setting::Record;
+use posthouse_policy::state::{AllowlistEntry, ClusterState, ObjectKey, SettingKey, Settings};
 use posthouse_proto::v1::configuration_change::Change;
 use posthouse_proto::v1::{PutConnectorRequest, RestoreObjectRequest, WriteOptions};
 
@@ -189,7 +190,7 @@ fn settings(then: &ClusterState, found: Option<&Object>) -> Vec<Difference> {
         let value = found.and_then(|found| field(&found.fields, key.name)).map(fields::text);
         value.unwrap_or_else(|| key.default_value())
     };
-    let values = SETTING_KEYS.iter().map(|key| Difference::new(key.name, now(key), key.value(&then.settings)));
+    let values = Settings::fields().iter().map(|key| Difference::new(key.name, now(key), key.value(&then.settings)));
     values.filter(|one| one.before != one.after).collect()
 }
 

@@ -3,7 +3,6 @@
 
 use std::path::Path;
 
-use posthouse_policy::route::SendConnector;
 use posthouse_proto::v1::WriteOptions;
 use posthouse_proto::v1::configuration_change::Change;
 
@@ -191,21 +190,6 @@ fn an_export_reads_well() {
 }
 
 #[test]
-fn defaults_are_those_of_a_new_route() {
-    let new = SendConnector::new("");
-    for (key, value) in [
-        ("cost", new.cost.to_string()),
-        ("max_connections", new.max_connections.to_string()),
-        ("max_messages_per_connection", new.max_messages_per_connection.to_string()),
-        ("rate_per_minute", "unlimited".to_owned()),
-        ("tls", new.tls.to_string()),
-        ("enabled", new.enabled.to_string()),
-    ] {
-        assert_eq!(fields::text(&fields::default(Kind::Route, key)), value, "{key}");
-    }
-}
-
-#[test]
 fn shortcuts_mean_the_same_as_on_the_command_line() {
     let short =
         files("[connector.p]\ntemplate = \"anonymous-relay\"\nfrom = \"10.0.0.1, 10.0.0.2\"\nmax-size = \"36MB\"");
@@ -236,6 +220,11 @@ fn errors_name_file_line_and_fix() {
         ("[domain]\n\"corp.example\" = \"mine\"", ["relay.toml:2: the type of corp.example", "authoritative"]),
         ("[connector.a]\ncomment = 3rd floor", ["relay.toml:2: this is not TOML", "in quotes"]),
         ("[connector.a]\nprotocol_logging_for = \"1h\"", ["unknown key protocol_logging_for", ""]),
+        ("[connector.a]\nprotocol_logging_until = 2027-01-01", ["unknown key protocol_logging_until", ""]),
+        ("[connector.a]\nmax_size = 70000\nmax_message_size = 80000", ["max_message_size is given more than once", ""]),
+        ("[connector.a]\ntls = \"off\"\nrequire_tls = true", ["tls cannot be used with require_tls", ""]),
+        ("[credential.\"a@b.example\"]\nown_domain = true\nsender = \"*\"", ["own_domain cannot be used with", ""]),
+        ("[route.a]\ntls = \"always\"", ["relay.toml:2: 'always' is not valid for tls", "required, verified"]),
         ("[certificate.a]\ncert = \"a.pem\"", ["a certificate needs its key", ""]),
         ("[route.a]\noauth_secret_file = \"key.json\"", ["oauth_secret_file needs oauth_client_id", "client_email"]),
     ] {

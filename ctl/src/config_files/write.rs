@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::plan::RANGES;
 use super::{Kind, Object, Objects, RangeFacts, field, fields};
 use crate::output;
+use crate::setting_values::date;
 
 /// The first line of each file that `export` wrote, by which it recognises its own.
 pub(super) const MARK: &str = "# Written by posthousectl export.";
@@ -107,7 +108,7 @@ pub(super) fn table(kind: Kind, name: &str, object: &Object) -> String {
 
 /// `"10.20.31.7"`, or `{ range = "10.20.31.7", note = "printer" }`.
 fn entry(range: &str, facts: &RangeFacts) -> String {
-    let expires = facts.expires.map(fields::end).unwrap_or_default();
+    let expires = facts.expires.map(date).unwrap_or_default();
     let facts = [("note", &facts.note), ("owner", &facts.owner), ("ticket", &facts.ticket), ("expires", &expires)];
     let facts = facts.into_iter().filter(|(_, text)| !text.is_empty());
     let facts: String = facts.map(|(key, text)| format!(", {key} = {}", quoted(text))).collect();

@@ -204,20 +204,7 @@ fn with_schema(schema: &str, value: Value) -> Value {
 /// A proto message as JSON under its proto names, with each `StringList` as the array that it means.
 pub(crate) fn flattened(object: &impl Serialize) -> Value {
     // A generated message has only string keys and finite numbers, so it always serialises.
-    flatten(serde_json::to_value(object).unwrap_or(Value::Null))
-}
-
-fn flatten(value: Value) -> Value {
-    match value {
-        Value::Object(mut object) => {
-            if object.len() == 1 && object.get("values").is_some_and(Value::is_array) {
-                return object.remove("values").unwrap_or(Value::Null);
-            }
-            Value::Object(object.into_iter().map(|(key, value)| (key, flatten(value))).collect())
-        }
-        Value::Array(items) => Value::Array(items.into_iter().map(flatten).collect()),
-        other => other,
-    }
+    serde_json::to_value(object).unwrap_or(Value::Null)
 }
 
 /// A JSON value as a person writes it.

@@ -8,5 +8,6 @@ pub mod credential;
 pub mod health;
 pub mod limits;
 pub mod route;
+pub mod setting;
 pub mod shadow;
 pub mod state;

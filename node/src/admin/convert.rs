@@ -5,9 +5,8 @@ use std::collections::BTreeSet;
 
 use posthouse_policy::connector::{DomainKind, RemoteIpRange, is_our_postmaster};
 use posthouse_policy::credential::{Credential, Verifier};
-use posthouse_policy::state::{
-    AcceptedDomain, AllowlistEntry, RelayGain, SETTING_KEYS, Settings, StateView, Versioned,
-};
+use posthouse_policy::setting::{InvalidValue, Record};
+use posthouse_policy::state::{AcceptedDomain, AllowlistEntry, RelayGain, Settings, StateView, Versioned};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, StringList};
 use posthouse_runtime::clock::rfc3339;
@@ -39,22 +38,11 @@ pub(super) fn strings(values: impl IntoIterator<Item = impl ToString>) -> Option
     Some(StringList { values: values.into_iter().map(|value| value.to_string()).collect() })
 }
 
-pub(super) fn words<T: std::str::FromStr<Err: ToString>>(
-    code: &str,
-    field: &str,
-    list: &StringList,
-) -> Result<Vec<T>, Status> {
-    list.values.iter().map(|word| word.trim().parse().map_err(|error: T::Err| bad(code, field, error))).collect()
+/// Takes the settings that a request has, and keeps the others.
+pub(super) fn merge_settings(code: &str, record: &mut impl Record, from: &impl serde::Serialize) -> Result<(), Status> {
+    let invalid = |InvalidValue { setting, cause }| bad(code, setting.flag.unwrap_or_else(|| setting.key()), cause);
+    record.merge(from).map_err(invalid)
 }
-
-/// Copies the fields that the request has.
-macro_rules! take {
-    ($from:ident, $to:ident: $($field:ident),+ $(,)?) => {
-        $(if let Some(value) = &$from.$field { $to.$field = value.clone(); })+
-    };
-}
-
-pub(super) use take;
 
 /// Reads ranges. Returns a warning for each that had host bits set.
 pub(super) fn ranges(texts: &[String]) -> Result<(Vec<RemoteIpRange>, Vec<String>), Status> {
@@ -137,27 +125,12 @@ const CREDENTIAL: &str = "PH-CRED-003";
 
 /// Applies the fields that the request has. Secrets are set elsewhere.
 pub(super) fn merge_credential(mut credential: Credential, from: &v1::Credential) -> Result<Credential, Status> {
-    take!(from, credential: enabled, note, owner);
-    if let Some(list) = &from.senders {
-        credential.senders = posthouse_policy::connector::SenderRule(words(CREDENTIAL, "sender", list)?);
-    }
-    if let Some(list) = &from.source_ranges {
+    // Ranges have an error code of their own, and may have host bits or be repeated.
+    let mut from = from.clone();
+    if let Some(list) = from.source_ranges.take() {
         credential.source_ranges = ranges(&list.values)?.0;
     }
-    if let Some(list) = &from.connectors {
-        credential.connectors.clone_from(&list.values);
-    }
-    if let Some(list) = &from.certificates {
-        credential.certificates = words(CREDENTIAL, "certificate", list)?;
-    }
-    if let Some(text) = &from.expires_at {
-        credential.expires_at_ms = match text.as_str() {
-            "" => None,
-            text => Some(
-                text.parse::<jiff::Timestamp>().map_err(|error| bad(CREDENTIAL, "expires", error))?.as_millisecond(),
-            ),
-        };
-    }
+    merge_settings(CREDENTIAL, &mut credential, &from)?;
     Ok(credential)
 }
 
@@ -166,20 +139,10 @@ pub(super) fn credential_out(found: &Versioned<std::sync::Arc<Credential>>, now_
     let credential = &found.value;
     v1::Credential {
         user: credential.user.clone(),
-        senders: strings(&credential.senders.0),
-        source_ranges: strings(&credential.source_ranges),
-        connectors: strings(&credential.connectors),
-        enabled: Some(credential.enabled),
-        note: Some(credential.note.clone()),
-        owner: Some(credential.owner.clone()),
-        expires_at: credential.expires_at_ms.map(rfc3339),
         revision: found.revision,
         expired: credential.expires_at_ms.is_some_and(|at| at <= now_ms),
-        certificates: strings(&credential.certificates),
         secrets: credential.live_verifiers(now_ms).map(secret_out).collect(),
-        first_seen: String::new(),
-        last_seen: String::new(),
-        count: 0,
+        ..credential.message()
     }
 }
 
@@ -194,11 +157,11 @@ fn secret_out(verifier: &Verifier) -> v1::CredentialSecret {
 }
 
 pub(super) fn settings_out(settings: &Settings) -> v1::ListSettingsReply {
-    let all = SETTING_KEYS.iter().map(|key| v1::Setting {
+    let all = Settings::fields().iter().map(|key| v1::Setting {
         key: key.name.to_owned(),
         value: key.value(settings),
         default_value: key.default_value(),
-        meaning: key.meaning.to_owned(),
+        meaning: key.help.to_owned(),
     });
     v1::ListSettingsReply { settings: all.collect(), revision: settings.revision }
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use posthouse_policy::connector::ShadowPolicy;
+use posthouse_policy::connector::ReceiveConnector;
+use posthouse_policy::setting::{Kind, Record};
 use posthouse_proto::v1::Connector;
 use serde_json::Value;
 
@@ -12,65 +13,8 @@ use crate::error::{Exit, Failure};
 use crate::output::{self, Format, ago, flattened, is_any, limit, plain, size};
 use crate::parse::grouped;
 
-/// Settings with their defaults as JSON. The others (name, bindings, ranges, state) are always shown.
-pub(crate) const DEFAULTS: [(&str, &str); 48] = [
-    ("comment", r#""""#),
-    ("fqdn", r#""""#),
-    ("default_domain", r#""""#),
-    ("auth_mechanism", r#"["tls"]"#),
-    ("permission_groups", "[]"),
-    ("rights", "[]"),
-    ("require_tls", "false"),
-    ("tls_certificate_name", r#""""#),
-    ("max_logon_failures", "3"),
-    ("auth_tarpit_interval_ms", "5000"),
-    ("max_message_size", "37748736"),
-    ("max_header_size", "262144"),
-    ("max_recipients_per_message", "200"),
-    ("max_hop_count", "60"),
-    ("max_local_hop_count", "8"),
-    ("max_inbound_connection", "5000"),
-    ("max_inbound_connection_per_source", "20"),
-    ("max_inbound_connection_percentage_per_source", "100"),
-    ("message_rate_limit", "0"),
-    ("message_rate_source", r#""ip_address""#),
-    ("tarpit_interval_ms", "5000"),
-    ("connection_timeout_secs", "600"),
-    ("connection_inactivity_timeout_secs", "300"),
-    ("max_protocol_errors", "5"),
-    ("protocol_logging_level", r#""none""#),
-    ("protocol_logging_until", r#""""#),
-    ("banner", r#""""#),
-    ("size_enabled", r#""enabled""#),
-    ("pipelining_enabled", "true"),
-    ("chunking_enabled", "true"),
-    ("eight_bit_mime_enabled", "true"),
-    ("binary_mime_enabled", "false"),
-    ("delivery_status_notification_enabled", "true"),
-    ("enhanced_status_codes_enabled", "true"),
-    ("smtp_utf8_enabled", "true"),
-    ("limits_enabled", "true"),
-    ("bare_linefeed_rejection_enabled", "true"),
-    ("require_ehlo_domain", "false"),
-    ("reject_reserved_top_level_recipient_domains", "false"),
-    ("reject_reserved_second_level_recipient_domains", "false"),
-    ("reject_single_label_recipient_domains", "false"),
-    ("strict_syntax", "false"),
-    ("leniencies", "[]"),
-    ("allowed_recipient_domains", "[]"),
-    ("denied_recipient_domains", "[]"),
-    ("rewrite_sender", r#""""#),
-    ("archive_to", r#""""#),
-    ("shadow", SHADOW_DEFAULT),
-];
-
-/// As JSON.
-const SHADOW_DEFAULT: &str = match ShadowPolicy::DEFAULT {
-    ShadowPolicy::Prefer => r#""prefer""#,
-    ShadowPolicy::Require => r#""require""#,
-    ShadowPolicy::Off => r#""off""#,
-};
-
+/// Settings that the first lines always have.
+const IN_SUMMARY: [&str; 2] = ["enabled", "bindings"];
 /// Ranges that are shown; `allowlist list` has all of them.
 const RANGES_SHOWN: usize = 8;
 
@@ -152,12 +96,10 @@ fn ranges(connector: &Connector) -> String {
 fn settings(connector: &Connector, is_all: bool) -> Vec<(String, String)> {
     let value = flattened(connector);
     let mut settings = Vec::new();
-    for (name, default) in DEFAULTS {
-        let Some(value) = value.get(name).filter(|value| !value.is_null()) else { continue };
-        let json = value.to_string();
-        if is_all || json != default {
-            let flag = name.trim_end_matches("_ms").trim_end_matches("_secs").replace('_', "-");
-            settings.push((flag, in_words(name, value)));
+    for setting in ReceiveConnector::settings().filter(|setting| !IN_SUMMARY.contains(&setting.name)) {
+        let Some(value) = value.get(setting.name).filter(|value| !value.is_null()) else { continue };
+        if is_all || !setting.is_default(value) {
+            settings.push((setting.long_flag(), in_words(setting.kind, value)));
         }
     }
     if is_all {
@@ -167,14 +109,14 @@ fn settings(connector: &Connector, is_all: bool) -> Vec<(String, String)> {
     settings
 }
 
-fn in_words(name: &str, value: &Value) -> String {
+fn in_words(kind: Kind, value: &Value) -> String {
     let time = |time: Duration| humantime::format_duration(time).to_string();
     match value.as_u64() {
-        Some(bytes) if name.ends_with("_size") => size(bytes),
-        Some(secs) if name.ends_with("_secs") => time(Duration::from_secs(secs)),
-        Some(millis) if name.ends_with("_ms") => time(Duration::from_millis(millis)),
-        Some(0) if name.starts_with("max_inbound") || name == "max_protocol_errors" => limit(0),
-        Some(messages) if name == "message_rate_limit" => rate_words(messages),
+        Some(bytes) if kind == Kind::Size => size(bytes),
+        Some(secs) if kind == Kind::Seconds => time(Duration::from_secs(secs)),
+        Some(millis) if kind == Kind::Milliseconds => time(Duration::from_millis(millis)),
+        Some(0) if kind == Kind::Limit => limit(0),
+        Some(messages) if kind == Kind::Rate => rate_words(messages),
         Some(number) => grouped(number),
         None => plain(value),
     }
@@ -242,25 +184,5 @@ mod tests {
         }
         assert!(!changed.contains_key("max-header-size"), "{changed:?}");
         assert_eq!(names(true)["max-header-size"], "256 KB");
-    }
-
-    /// A test of the node compares docs/exchange-parameters.md with its code.
-    #[test]
-    fn the_defaults_are_those_of_the_documentation() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/exchange-parameters.md");
-        let page = std::fs::read_to_string(path).unwrap();
-        let mut documented = BTreeMap::new();
-        for row in page.lines().filter(|line| line.starts_with("| `")) {
-            let cells: Vec<&str> = row.split('|').map(|cell| cell.trim().trim_matches('`')).collect();
-            let (name, default) = if cells[2] == "same" || cells[2] == "departed" { (3, 4) } else { (1, 2) };
-            documented.insert(cells[name], cells[default].replace("null", r#""""#));
-        }
-        for (name, default) in DEFAULTS {
-            let stored = if name == "protocol_logging_until" { "protocol_logging_until_ms" } else { name };
-            assert_eq!(documented.remove(stored).as_deref(), Some(default), "{name}");
-        }
-        let shown_always = ["name", "bindings", "remote_ip_ranges", "enabled"];
-        documented.retain(|name, _| !shown_always.contains(name) && name.starts_with(|c: char| c.is_lowercase()));
-        assert!(documented.is_empty(), "{documented:?}");
     }
 }

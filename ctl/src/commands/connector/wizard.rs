@@ -58,7 +58,7 @@ impl<R: BufRead, W: Write> Wizard<R, W> {
             flags.extend(["--from".to_owned(), ranges.join(",")]);
             settings.remote_ip_ranges = Some(ranges);
         }
-        if settings.bindings.is_none() {
+        if !settings.settings.has("bindings") {
             let usual = if matches!(settings.template, Some(Template::Authenticated)) { "587" } else { "25" };
             let ports = self.ask("Port", Some(usual), |answer| {
                 let found = parse::words(&[answer.to_owned()]);
@@ -66,16 +66,16 @@ impl<R: BufRead, W: Write> Wizard<R, W> {
                 Ok(found)
             })?;
             flags.extend(["--bind".to_owned(), ports.join(",")]);
-            settings.bindings = Some(ports);
+            settings.settings.add("bindings", &ports.join(","))?;
         }
-        if settings.max_message_size.is_none() {
+        if !settings.settings.has("max_message_size") {
             let chosen = self.ask("Largest message, such as 50MB", Some(DEFAULT), |answer| match answer {
                 DEFAULT => Ok(None),
-                _ => parse::size(answer).map(|size| Some((answer.to_owned(), size))),
+                _ => parse::size(answer).map(|_| Some(answer.to_owned())),
             })?;
-            if let Some((text, size)) = chosen {
+            if let Some(text) = chosen {
+                settings.settings.add("max_message_size", &text)?;
                 flags.extend(["--max-size".to_owned(), text]);
-                settings.max_message_size = Some(size);
             }
         }
         Ok(flags)

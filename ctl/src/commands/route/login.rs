@@ -6,43 +6,24 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use posthouse_policy::route::OAUTH_SECRET_BYTES_MAX;
-use posthouse_proto::v1::Route;
+use posthouse_policy::setting::Group;
 use posthouse_runtime::text_file::{self, Foreign};
 
 use crate::error::Failure;
-use crate::parse::{self, Expiry};
 use crate::secret_files::password_file;
 
-/// How to log in.
+/// Where the secret of the login is.
 #[derive(Debug, Args)]
 pub(crate) struct LoginFlags {
-    /// Log in to the smart hosts as this user, who must be allowed to send non-delivery reports; empty: no login
-    #[arg(long, value_name = "USER")]
-    auth_user: Option<String>,
     /// Read the password of --auth-user from the first line of a file
-    #[arg(long, value_name = "FILE", conflicts_with = "auth_password_stdin")]
+    #[arg(help_heading = Group::Security.title(), long, value_name = "FILE", conflicts_with = "auth_password_stdin")]
     auth_password_file: Option<PathBuf>,
     /// Read the password of --auth-user from the first line of standard input
-    #[arg(long)]
+    #[arg(help_heading = Group::Security.title(), long)]
     auth_password_stdin: bool,
     /// Log in with OAuth2. The file has the client secret, a certificate with its key (PEM), or a key of Google (JSON)
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["auth_password_file", "auth_password_stdin"])]
+    #[arg(help_heading = Group::Security.title(), long, value_name = "FILE", conflicts_with_all = ["auth_password_file", "auth_password_stdin"])]
     oauth_secret_file: Option<PathBuf>,
-    /// Date on which the OAuth2 secret expires, for a warning 30 days before; empty: unknown
-    #[arg(long, value_name = "DATE", value_parser = secret_end)]
-    oauth_secret_expires: Option<String>,
-    /// ID of the application; Google's key names it
-    #[arg(long, value_name = "ID")]
-    oauth_client_id: Option<String>,
-    /// Token endpoint of the provider
-    #[arg(long, value_name = "URL")]
-    oauth_token_url: Option<String>,
-    /// Scope of the access token
-    #[arg(long, value_name = "SCOPE")]
-    oauth_scope: Option<String>,
-    /// HTTP proxy to the token endpoint; empty: none
-    #[arg(long, value_name = "HOST:PORT")]
-    oauth_proxy: Option<String>,
 }
 
 /// The secrets that the flags name, at most one of them.
@@ -83,16 +64,6 @@ impl LoginFlags {
         };
         Ok(Secrets { password, oauth })
     }
-
-    /// Sets the fields that the flags name.
-    pub(super) fn fill(self, route: &mut Route) {
-        route.auth_user = self.auth_user;
-        route.oauth_client_id = self.oauth_client_id;
-        route.oauth_token_url = self.oauth_token_url;
-        route.oauth_scope = self.oauth_scope;
-        route.oauth_proxy = self.oauth_proxy;
-        route.oauth_secret_expires_at = self.oauth_secret_expires;
-    }
 }
 
 /// The secret of an application, which may have several lines.
@@ -106,16 +77,4 @@ pub(crate) fn oauth_secret_in(path: &Path) -> io::Result<String> {
 
 fn unreadable(what: &str, error: &io::Error) -> Failure {
     Failure::usage(what, error.to_string(), "use a file that you may read")
-}
-
-/// A date as the cluster reads it.
-fn secret_end(text: &str) -> Result<String, String> {
-    if text.trim().is_empty() {
-        return Ok(String::new());
-    }
-    match parse::expiry(text)? {
-        Expiry::At(at) => Ok(at.to_string()),
-        Expiry::Never => Ok(String::new()),
-        Expiry::After(_) => Err("write a date, such as 2028-12-31".to_owned()),
-    }
 }

@@ -5,11 +5,12 @@ pub(crate) mod lookup;
 mod preset;
 mod refused;
 
-use std::path::PathBuf;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
+use posthouse_policy::route::SendConnector;
+use posthouse_policy::setting::Group;
 use posthouse_proto::v1::{
     ListRoutesReply, NameRequest, PutRouteRequest, Route, StringList, TestRouteReply, TestRouteRequest,
 };
@@ -21,8 +22,8 @@ use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Cell, Rows, Tone, or_dash};
-use crate::parse;
 use crate::secret_files::pem_file;
+use crate::setting_values::Given;
 use login::{LoginFlags, Secrets};
 use lookup::{ROUTE, named, names, routes};
 use preset::PresetFlags;
@@ -54,123 +55,18 @@ pub(crate) enum RouteCommand {
     Forget(ForgetArgs),
 }
 
-/// TLS to the next hop.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum RouteTls {
-    /// never
-    Off,
-    /// if the next hop offers it
-    Opportunistic,
-    /// always, with any certificate
-    Required,
-    /// always, with a valid certificate for the next hop's name
-    Verified,
-}
-
-impl RouteTls {
-    fn word(self) -> String {
-        match self {
-            Self::Off => "off",
-            Self::Opportunistic => "opportunistic",
-            Self::Required => "required",
-            Self::Verified => "verified",
-        }
-        .to_owned()
-    }
-}
-
 /// Settings of a route beside its address spaces and next hops.
 #[derive(Debug, Args)]
-pub(crate) struct RouteFlags {
-    /// TLS to the next hop; if it fails, messages stay queued
-    #[arg(long, value_enum)]
-    tls: Option<RouteTls>,
-    /// Whether TLS begins before the greeting: yes or no; empty: only on ports 465 and 2465
-    #[arg(long, value_name = "BOOL", value_parser = on_connect)]
-    tls_on_connect: Option<String>,
+struct RouteFlags {
+    #[command(flatten)]
+    settings: Given<SendConnector>,
     #[command(flatten)]
     login: LoginFlags,
-    /// Only for messages of these senders: ADDRESS, @DOMAIN or '*'; empty: any
-    #[arg(long, alias = "from", value_name = "PATTERN", value_delimiter = ',')]
-    senders: Option<Vec<String>>,
-    /// Only for messages of these receive connectors; empty: any
-    #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    connectors: Option<Vec<String>>,
-    /// Cost; of the routes for an address space, one with --senders or --connectors comes first, then the cheapest
-    #[arg(long, value_name = "N")]
-    cost: Option<u32>,
-    /// With --tls verified: another name that the certificate may have; empty: none
-    #[arg(long, value_name = "NAME", value_delimiter = ',')]
-    tls_names: Option<Vec<String>>,
     /// With --tls verified: PEM file with the trusted CAs; empty: those of the machine
+    #[arg(help_heading = Group::Security.title(), long, value_name = "FILE")]
     // clap's own parser of paths refuses an empty one.
-    #[arg(long, value_name = "FILE", value_parser = OsStringValueParser::new().map(PathBuf::from))]
+    #[arg(value_parser = OsStringValueParser::new().map(PathBuf::from))]
     tls_ca_file: Option<PathBuf>,
-    /// Client certificate, by name or `<I>issuer<S>subject`; empty: none
-    #[arg(long, alias = "cert", value_name = "NAME")]
-    tls_certificate_name: Option<String>,
-    /// Messages per minute to one destination and per node, or unlimited
-    #[arg(long, visible_alias = "rate", value_name = "N", value_parser = parse::limit)]
-    rate_per_minute: Option<u32>,
-    /// Open connections to one destination, per node
-    #[arg(long, value_name = "N")]
-    max_connections: Option<u32>,
-    /// Messages per connection
-    #[arg(long, value_name = "N")]
-    max_messages_per_connection: Option<u32>,
-    /// Messages per minute to one destination from all nodes together, or unlimited
-    #[arg(long, value_name = "N", value_parser = parse::limit)]
-    rate_per_minute_total: Option<u32>,
-    /// Messages per hour to one destination from all nodes together, or unlimited
-    #[arg(long, value_name = "N", value_parser = parse::limit)]
-    rate_per_hour_total: Option<u32>,
-    /// Open connections to one destination from all nodes together, or unlimited
-    #[arg(long, value_name = "N", value_parser = parse::limit)]
-    max_connections_total: Option<u32>,
-    /// Recipients per message, or unlimited; the others follow in another copy
-    #[arg(long, value_name = "N", value_parser = parse::limit)]
-    max_recipients_per_message: Option<u32>,
-    /// Connect from this address; at most one IPv4 and one IPv6; empty: the machine decides. A single one restricts the
-    /// route to its family
-    #[arg(long, alias = "source-address", value_name = "IP", value_delimiter = ',')]
-    source_addresses: Option<Vec<String>>,
-    /// Name in EHLO; empty: the node's name
-    #[arg(long, value_name = "NAME")]
-    fqdn: Option<String>,
-    /// Send as this address, for providers that compare From with the login; names and replies are kept; empty: no
-    /// change
-    #[arg(long, value_name = "ADDRESS")]
-    rewrite_from: Option<String>,
-    /// With --mx, whether the certificates that a domain names by DANE are checked: yes or no; empty: the setting dane
-    #[arg(long, value_name = "BOOL", value_parser = on_connect)]
-    dane: Option<String>,
-    /// Mailbox that gets a copy of every message that is accepted for the route; empty: none
-    #[arg(long, value_name = "ADDRESS")]
-    archive_to: Option<String>,
-    /// Interval of the first 4 retries; 0 uses the node file, as in the next options
-    #[arg(long, value_name = "TIME", value_parser = parse::duration)]
-    glitch_retry_interval: Option<Duration>,
-    /// Interval of the next 6 retries
-    #[arg(long, value_name = "TIME", value_parser = parse::duration)]
-    transient_failure_retry_interval: Option<Duration>,
-    /// Interval of all later retries
-    #[arg(long, value_name = "TIME", value_parser = parse::duration)]
-    message_retry_interval: Option<Duration>,
-    /// Interval of all later retries if no next hop can be reached
-    #[arg(long, value_name = "TIME", value_parser = parse::duration)]
-    outbound_connection_failure_retry_interval: Option<Duration>,
-    /// Time until an undelivered message is returned
-    #[arg(long, alias = "expire", value_name = "TIME", value_parser = parse::duration)]
-    message_expiration_timeout: Option<Duration>,
-    /// Time until the sender is notified that a message is delayed
-    #[arg(long, value_name = "TIME", value_parser = parse::duration)]
-    delay_notification_timeout: Option<Duration>,
-    /// Comment
-    #[arg(long, value_name = "TEXT")]
-    comment: Option<String>,
-    /// Whether the route is used
-    #[arg(long, value_name = "BOOL", value_parser = parse::boolean)]
-    enabled: Option<bool>,
 }
 
 /// Options of `route add`.
@@ -284,7 +180,7 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
                 address_spaces: Some(StringList { values: args.patterns }),
                 smart_hosts: Some(StringList { values: args.to }),
                 mx: Some(args.mx),
-                ..from_flags(args.flags)?
+                ..from_flags(&args.flags)?
             };
             args.provider.complete(&mut route, &secrets)?;
             put(console, &mut client, route, secrets, true, &args.write).await
@@ -298,7 +194,7 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
                 address_spaces: args.address_spaces.map(|values| StringList { values }),
                 mx: smart_hosts.is_some().then_some(args.mx),
                 smart_hosts: smart_hosts.map(|values| StringList { values }),
-                ..from_flags(args.flags)?
+                ..from_flags(&args.flags)?
             };
             args.provider.replace(&mut route, &secrets)?;
             put(console, &mut client, route, secrets, false, &args.write).await
@@ -311,62 +207,17 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
 }
 
 /// The settings that the flags name.
-///
-/// # Errors
-/// When the file with the CAs cannot be used.
-pub(crate) fn from_flags(flags: RouteFlags) -> Result<Route, Failure> {
-    // An empty value clears the list.
-    let list = |values: Option<Vec<String>>| {
-        values.map(|values| StringList { values: values.into_iter().filter(|value| !value.is_empty()).collect() })
-    };
-    let secs = |time: Option<Duration>| time.map(|time| time.as_secs());
-    let tls_ca = match &flags.tls_ca_file {
-        None => None,
-        Some(path) if path.as_os_str().is_empty() => Some(String::new()),
-        Some(path) => Some(pem_file::certificates(path)?),
-    };
-    let mut route = Route {
-        tls: flags.tls.map(RouteTls::word),
-        tls_on_connect: flags.tls_on_connect,
-        tls_names: list(flags.tls_names),
-        tls_ca,
-        tls_certificate_name: flags.tls_certificate_name,
-        senders: list(flags.senders),
-        connectors: list(flags.connectors),
-        cost: flags.cost,
-        max_connections: flags.max_connections,
-        max_messages_per_connection: flags.max_messages_per_connection,
-        rate_per_minute: flags.rate_per_minute,
-        rate_per_minute_total: flags.rate_per_minute_total,
-        rate_per_hour_total: flags.rate_per_hour_total,
-        max_connections_total: flags.max_connections_total,
-        max_recipients_per_message: flags.max_recipients_per_message,
-        source_addresses: list(flags.source_addresses),
-        glitch_retry_interval_secs: secs(flags.glitch_retry_interval),
-        transient_failure_retry_interval_secs: secs(flags.transient_failure_retry_interval),
-        message_retry_interval_secs: secs(flags.message_retry_interval),
-        outbound_connection_failure_retry_interval_secs: secs(flags.outbound_connection_failure_retry_interval),
-        message_expiration_timeout_secs: secs(flags.message_expiration_timeout),
-        delay_notification_timeout_secs: secs(flags.delay_notification_timeout),
-        fqdn: flags.fqdn,
-        rewrite_from: flags.rewrite_from,
-        dane: flags.dane,
-        archive_to: flags.archive_to,
-        comment: flags.comment,
-        enabled: flags.enabled,
-        ..Route::default()
-    };
-    flags.login.fill(&mut route);
-    Ok(route)
+fn from_flags(flags: &RouteFlags) -> Result<Route, Failure> {
+    let tls_ca = flags.tls_ca_file.as_deref().map(authorities_in).transpose()?;
+    Ok(Route { tls_ca, ..flags.settings.message()? })
 }
 
-/// `yes` or `no`; empty for the port's default.
-fn on_connect(text: &str) -> Result<String, String> {
-    if text.trim().is_empty() {
-        return Ok(String::new());
-    }
-    let on_connect = parse::boolean(text).map_err(|_| "write yes or no".to_owned())?;
-    Ok(if on_connect { "yes" } else { "no" }.to_owned())
+/// The CAs in a PEM file; none if the path is empty.
+///
+/// # Errors
+/// When the file cannot be used.
+pub(crate) fn authorities_in(path: &Path) -> Result<String, Failure> {
+    if path.as_os_str().is_empty() { Ok(String::new()) } else { pem_file::certificates(path) }
 }
 
 async fn test(console: &Console, client: &mut Client, args: TestArgs) -> Result<Exit, Failure> {

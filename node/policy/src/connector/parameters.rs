@@ -1,199 +1,171 @@
-//! The parameters of a receive connector, one row each: meaning, name, type, default and, for numbers, the range. The
-//! table declares the stored record and checks the ranges; the admin API reads and writes every row with
-//! [`connector_parameters!`](crate::connector_parameters). A new parameter is a row here, a field of `Connector` in
-//! `admin.proto`, a flag of `posthousectl connector set`, a line in `docs/exchange-parameters.md`, and the code that
-//! uses it.
-//!
-//! Names and defaults are Exchange's, except where a constant says why not.
+//! The table of the settings of a receive connector. Names and defaults are Exchange's, except where a comment says why
+//! not.
 
 use std::collections::BTreeSet;
 
 use posthouse_smtp::mail::ReversePath;
-use serde::{Deserialize, Serialize};
 
 use super::binding::Binding;
-use super::receive_check::ConnectorError;
+use super::ranges::range::RemoteIpRange;
 use super::recipient_domain::RecipientDomainPattern;
 use super::rights::{AuthMechanism, GrantedRight, PermissionGroup};
+use super::sender::SenderPattern;
 use super::switches::{Leniency, MessageRateSource, ProtocolLoggingLevel, ShadowPolicy, SizeMode};
+use crate::setting::Group::{Addresses, General, Limits, Protocol, Security};
+use crate::setting::Kind::{
+    Address, Bindings, Date, Limit, List, Milliseconds, Number, Rate, Seconds, Size, Switch, Text, Word,
+};
+use crate::setting::{Reach, parsed, row, settings, time_text};
 
 const MIB: u64 = 1024 * 1024;
 const DAY_SECS: u64 = 24 * 60 * 60;
 const TEN_MINUTES_MS: u64 = 10 * 60 * 1000;
 /// Exchange's largest number for a limit.
 const NUMBER_MAX: u64 = 2_147_483_647;
+/// Recipient domains in one list: each recipient is compared with all of them.
+const RECIPIENT_DOMAINS_MAX: u64 = 1000;
 
-/// Added to range errors where 0 means unlimited.
-const UNLIMITED: &str = " (0: unlimited)";
-
-/// Exchange's 36 MB, about 25 MB of attachments after base64.
-const MAX_MESSAGE_SIZE_DEFAULT: u64 = 36 * MIB;
-/// Exchange servers have 60; its documentation says 30 in places. RFC 5321 §6.3 recommends 100.
-const MAX_HOP_COUNT_DEFAULT: u32 = 60;
-/// Exchange's documented value. Its set-up writes 5, which a message from an application may reach inside the site.
-const MAX_LOCAL_HOP_COUNT_DEFAULT: u32 = 8;
-/// Exchange has 2 % of one server's free sessions, which stops a busy application behind a front.
-const MAX_INBOUND_CONNECTION_PERCENTAGE_PER_SOURCE_DEFAULT: u32 = 100;
-
-/// Builds the record, its defaults, the range checks and the list of names from the rows. `$d` is a dollar sign, which
-/// the inner macro needs.
-macro_rules! parameters {
-    ($d:tt $(
-        $(#[$attribute:meta])*
-        $(@$apart:ident)? $name:ident: $type:ty = $default:expr $(, from $min:literal to $max:expr, $note:expr)?;
-    )+) => {
-        /// A receive connector without its remote IP ranges, which are allowlist entries.
-        ///
-        /// Members compare digests of the serialised state: the order of fields is part of the format.
-        #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-        #[serde(default)]
-        pub struct ReceiveConnector {
-            /// Unique, 1 to 64 printable characters.
-            pub name: String,
-            $($(#[$attribute])* pub $name: $type,)+
-        }
-
-        impl ReceiveConnector {
-            /// Makes a connector with Exchange's defaults for usage `Custom`: TLS is offered and no permission group is
-            /// set, so no client may submit yet.
-            #[must_use]
-            pub fn new(name: impl Into<String>) -> Self {
-                Self { name: name.into(), $($name: $default,)+ }
-            }
-
-            /// Checks each number against its range.
-            pub(super) fn check_ranges(&self) -> Result<(), ConnectorError> {
-                $($(in_range(stringify!($name), u64::from(self.$name), $min, $max, $note)?;)?)+
-                Ok(())
-            }
-        }
-
-        /// Calls a macro with the names of all parameters of a receive connector but `name`, which never changes. The
-        /// word `stored` follows the name of one that the API has under other names.
-        #[macro_export]
-        macro_rules! connector_parameters {
-            ($d callback:ident!($d($d before:tt)*)) => { $d callback!($d($d before)* $($name $($apart)?),+) };
-        }
-    };
-}
-
-parameters! { $
-    /// Text for administrators.
-    comment: String = String::new();
-    /// Whether it accepts connections.
-    enabled: bool = true;
-    /// Addresses and ports that it is responsible for.
-    bindings: Vec<Binding> = Binding::everywhere(25);
-    /// TLS and login mechanisms that it offers.
-    auth_mechanism: BTreeSet<AuthMechanism> = [AuthMechanism::Tls].into();
-    /// Named sets of rights.
-    permission_groups: BTreeSet<PermissionGroup> = BTreeSet::new();
-    /// Single rights in addition to the groups.
-    rights: BTreeSet<GrantedRight> = BTreeSet::new();
-    /// Whether `MAIL` requires TLS.
-    require_tls: bool = false;
-    /// A certificate, by name or as `<I>issuer<S>subject`; `None`: the one that matches the host name.
-    tls_certificate_name: Option<String> = None;
-    /// The greeting, beginning with `220 `; `None`: the default one.
-    banner: Option<String> = None;
-    /// The name in the greeting, in replies and in `Received:`; `None`: the node's own.
-    fqdn: Option<String> = None;
-    /// Bytes of a message.
-    max_message_size: u64 = MAX_MESSAGE_SIZE_DEFAULT, from 65_536 to NUMBER_MAX, "";
-    /// Bytes of a message's header. Exchange allows 2 GB; the header is held in memory here.
-    max_header_size: u64 = 256 * 1024, from 4096 to 4 * MIB, "";
-    /// Recipients of one message; further ones are refused with `452`. RFC 5321 §4.5.3.1.8 requires at least 100.
-    max_recipients_per_message: u32 = 200, from 1 to 512_000, "";
-    /// `Received:` fields of a message; more are a mail loop.
-    max_hop_count: u32 = MAX_HOP_COUNT_DEFAULT, from 1 to 500, "";
-    /// `Received:` fields that this cluster wrote; 0: not checked.
-    max_local_hop_count: u32 = MAX_LOCAL_HOP_COUNT_DEFAULT, from 0 to 50, " (0: not looked at)";
-    /// Errors before the session is closed; 0: unlimited.
-    max_protocol_errors: u32 = 5, from 0 to NUMBER_MAX, UNLIMITED;
-    /// Failed logins before the session is closed; 0: unlimited.
-    max_logon_failures: u32 = 3, from 0 to 10, " (0: never disconnect)";
-    /// Open sessions in the whole cluster; 0: unlimited.
-    max_inbound_connection: u32 = 5000, from 0 to NUMBER_MAX, UNLIMITED;
-    /// Open sessions of one address in the whole cluster; 0: unlimited.
-    max_inbound_connection_per_source: u32 = 20, from 0 to 10_000, UNLIMITED;
-    /// Open sessions of one address, as a percentage of the connector's free sessions; 100: no such limit.
-    max_inbound_connection_percentage_per_source: u32 =
-        MAX_INBOUND_CONNECTION_PERCENTAGE_PER_SOURCE_DEFAULT, from 1 to 100, "";
-    /// Messages per minute from one source in the whole cluster; 0: unlimited.
-    message_rate_limit: u32 = 0, from 0 to NUMBER_MAX, UNLIMITED;
-    /// What `message_rate_limit` counts by.
-    message_rate_source: MessageRateSource = MessageRateSource::IpAddress;
-    /// Longest session, in seconds. A session ends between transactions, never inside one.
-    connection_timeout_secs: u64 = 600, from 1 to DAY_SECS, " seconds";
-    /// Longest idle time of a session, in seconds. RFC 5321 §4.5.3.2.7 requires 5 minutes.
-    connection_inactivity_timeout_secs: u64 = 300, from 1 to DAY_SECS, " seconds";
-    /// Delay of replies to anonymous clients that cause errors, in milliseconds; 0: none.
-    tarpit_interval_ms: u64 = 5000, from 0 to TEN_MINUTES_MS, " milliseconds (0: none)";
-    /// Delay of the reply to a failed login, in milliseconds; 0: none.
-    auth_tarpit_interval_ms: u64 = 5000, from 0 to TEN_MINUTES_MS, " milliseconds (0: none)";
-    /// `SIZE` in `EHLO`.
-    size_enabled: SizeMode = SizeMode::Enabled;
-    /// `PIPELINING` in `EHLO`.
-    pipelining_enabled: bool = true;
-    /// `8BITMIME` in `EHLO`.
-    eight_bit_mime_enabled: bool = true;
-    /// `ENHANCEDSTATUSCODES` in `EHLO`.
-    enhanced_status_codes_enabled: bool = true;
-    /// `CHUNKING` in `EHLO`.
-    chunking_enabled: bool = true;
-    /// `BINARYMIME` in `EHLO`; off, unlike in Exchange, because few next hops accept such messages.
-    binary_mime_enabled: bool = false;
-    /// `DSN` in `EHLO`.
-    delivery_status_notification_enabled: bool = true;
-    /// `SMTPUTF8` in `EHLO`.
-    smtp_utf8_enabled: bool = true;
-    /// `LIMITS` in `EHLO` (RFC 9422).
-    limits_enabled: bool = true;
-    /// Refuses messages with a bare CR or LF; on, unlike in Exchange. See [`ReceiveConnector::repairs_line_endings`].
-    bare_linefeed_rejection_enabled: bool = true;
-    /// Refuses harmless errors of form that devices make, except those in `leniencies`.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    strict_syntax: bool = false;
-    /// Protocol errors that are accepted: line ends everywhere, the others where `strict_syntax` is on.
-    leniencies: BTreeSet<Leniency> = BTreeSet::new();
-    /// Recipient domains that messages may go to, for every client; empty: all.
-    allowed_recipient_domains: BTreeSet<RecipientDomainPattern> = BTreeSet::new();
-    /// Recipient domains that messages may not go to, for every client. Overrides `allowed_recipient_domains`.
-    denied_recipient_domains: BTreeSet<RecipientDomainPattern> = BTreeSet::new();
-    /// The accepted domain of a recipient `postmaster` without a domain; `None`: the cluster's setting `postmaster`.
-    default_domain: Option<String> = None;
-    /// Replaces the envelope sender of every message but reports; `None`: the client's. See
-    /// [`ReceiveConnector::sender`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rewrite_sender: Option<ReversePath> = None;
-    /// Gets a copy of every message; `None`: no copy. See [`ReceiveConnector::add_archive`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    archive_to: Option<ReversePath> = None;
-    /// Whether a second node stores each message before the `250`.
-    #[serde(skip_serializing_if = "ShadowPolicy::is_default")]
-    shadow: ShadowPolicy = ShadowPolicy::DEFAULT;
-    /// What the protocol log keeps of its sessions.
-    protocol_logging_level: ProtocolLoggingLevel = ProtocolLoggingLevel::None;
-    /// Until when everything is logged whatever the level, in Unix milliseconds.
-    @stored protocol_logging_until_ms: Option<i64> = None;
-    /// Refuses recipients in `.test`, `.example`, `.invalid` and `.localhost` with `501 5.1.4`.
-    reject_reserved_top_level_recipient_domains: bool = false;
-    /// Refuses recipients in `example.com`, `example.net` and `example.org` with `501 5.1.5`.
-    reject_reserved_second_level_recipient_domains: bool = false;
-    /// Refuses recipients in a domain of one label with `501 5.1.6`.
-    reject_single_label_recipient_domains: bool = false;
-    /// Refuses `EHLO` without a domain.
-    require_ehlo_domain: bool = false;
-}
-
-impl Default for ReceiveConnector {
-    fn default() -> Self {
-        Self::new("")
+settings! {
+    /// A receive connector without its remote IP ranges, which are allowlist entries.
+    pub struct ReceiveConnector {
+        /// Unique, 1 to 64 printable characters.
+        name: String = String::new();
+        /// Comment
+        comment: String = String::new() => row(3, Text, General).bounds(0, 1024);
+        /// Whether the connector accepts connections
+        enabled: bool = true => row(1, Switch, General);
+        /// Port, or ADDRESS:PORT for one address
+        bindings: Vec<Binding> = Binding::everywhere(25) => row(2, Bindings, General).bounds(1, 64).short_name("bind");
+        /// TLS and login mechanisms that are offered
+        auth_mechanism: BTreeSet<AuthMechanism> = [AuthMechanism::Tls].into() => row(6, List, Security);
+        /// Named sets of rights
+        permission_groups: BTreeSet<PermissionGroup> = BTreeSet::new() => row(7, List, Security);
+        /// Single rights in addition, such as anonymous:accept_any_recipient
+        rights: BTreeSet<GrantedRight> = BTreeSet::new() => row(8, List, Security).value_name("WHO:RIGHT");
+        /// Refuse messages without TLS
+        require_tls: bool = false => row(9, Switch, Security);
+        /// Certificate, by name or `<I>issuer<S>subject`; empty: the one that matches the host name
+        tls_certificate_name: Option<String> = None => row(10, Text, Security).value_name("NAME").short_name("cert");
+        /// Greeting, starting with 220; empty: the default one
+        banner: Option<String> = None => row(29, Text, Protocol);
+        /// Host name in the greeting and in replies; empty: the node's own
+        fqdn: Option<String> = None => row(4, Text, Protocol).value_name("NAME");
+        // 36 MB are about 25 MB of attachments after base64.
+        /// Largest message, such as 50MB
+        max_message_size: u64 = 36 * MIB => row(13, Size, General).bounds(65_536, NUMBER_MAX).short_name("max-size");
+        // Exchange allows 2 GB; here the header is held in memory.
+        /// Size of a message's header
+        max_header_size: u64 = 256 * 1024 => row(14, Size, Limits).bounds(4096, 4 * MIB);
+        // RFC 5321 §4.5.3.1.8 requires at least 100.
+        /// Recipients of one message
+        max_recipients_per_message: u32 = 200 => row(15, Number, Limits).bounds(1, 512_000);
+        // Exchange servers have 60; its documentation says 30 in places. RFC 5321 §6.3 recommends 100.
+        /// Received fields that a message may have; more are a mail loop
+        max_hop_count: u32 = 60 => row(16, Number, Limits).bounds(1, 500);
+        // Exchange's documented value. Its set-up writes 5, which an application's message may reach inside the site.
+        /// Received fields of this cluster that a message may have; 0: any number
+        max_local_hop_count: u32 = 8 => row(17, Number, Limits).bounds(0, 50);
+        /// Errors before the session is closed, or unlimited
+        max_protocol_errors: u32 = 5 => row(26, Limit, Limits).bounds(0, NUMBER_MAX);
+        /// Failed logins before the session is closed; 0: never
+        max_logon_failures: u32 = 3 => row(11, Number, Security).bounds(0, 10);
+        /// Open sessions in the whole cluster, or unlimited
+        max_inbound_connection: u32 = 5000 => row(18, Limit, Limits).bounds(0, NUMBER_MAX);
+        /// Open sessions of one address in the whole cluster, or unlimited
+        max_inbound_connection_per_source: u32 = 20
+            => row(19, Limit, Limits).bounds(0, 10_000).short_name("max-conn-per-source");
+        // Exchange has 2 % of one server's free sessions, which stops a busy application behind a front.
+        /// Share of the free sessions that one address may open
+        max_inbound_connection_percentage_per_source: u32 = 100
+            => row(20, Number, Limits).bounds(1, 100).value_name("PERCENT");
+        /// Messages per minute from one source in the whole cluster, or unlimited
+        message_rate_limit: u32 = 0 => row(21, Rate, General).bounds(0, NUMBER_MAX).short_name("rate");
+        /// What the rate limit counts by
+        message_rate_source: MessageRateSource = MessageRateSource::IpAddress => row(22, Word, Limits);
+        /// Longest session; it ends between messages
+        connection_timeout_secs: u64 = 600 => row(24, Seconds, Limits).bounds(1, DAY_SECS);
+        // RFC 5321 §4.5.3.2.7 requires 5 minutes.
+        /// Longest idle time
+        connection_inactivity_timeout_secs: u64 = 300 => row(25, Seconds, Limits).bounds(1, DAY_SECS);
+        /// Delay of replies to anonymous clients that cause errors
+        tarpit_interval_ms: u64 = 5000 => row(23, Milliseconds, Limits).bounds(0, TEN_MINUTES_MS);
+        /// Delay of the reply to a failed login
+        auth_tarpit_interval_ms: u64 = 5000 => row(12, Milliseconds, Security).bounds(0, TEN_MINUTES_MS);
+        /// SIZE in EHLO
+        size_enabled: SizeMode = SizeMode::Enabled => row(30, Word, Protocol);
+        /// PIPELINING in EHLO
+        pipelining_enabled: bool = true => row(31, Switch, Protocol);
+        /// 8BITMIME in EHLO
+        eight_bit_mime_enabled: bool = true => row(33, Switch, Protocol);
+        /// ENHANCEDSTATUSCODES in EHLO
+        enhanced_status_codes_enabled: bool = true => row(36, Switch, Protocol);
+        /// CHUNKING in EHLO
+        chunking_enabled: bool = true => row(32, Switch, Protocol);
+        // Off, unlike in Exchange, because few next hops accept such messages.
+        /// BINARYMIME in EHLO
+        binary_mime_enabled: bool = false => row(34, Switch, Protocol);
+        /// DSN in EHLO
+        delivery_status_notification_enabled: bool = true => row(35, Switch, Protocol);
+        /// SMTPUTF8 in EHLO
+        smtp_utf8_enabled: bool = true => row(37, Switch, Protocol);
+        /// LIMITS in EHLO
+        limits_enabled: bool = true => row(38, Switch, Protocol);
+        // On, unlike in Exchange, because bare line feeds can smuggle messages.
+        /// Refuse messages with a bare CR or LF instead of repairing them
+        bare_linefeed_rejection_enabled: bool = true => row(39, Switch, Protocol);
+        /// Refuse harmless errors of form, except those in --leniencies
+        strict_syntax: bool = false => row(44, Switch, Protocol).level(2);
+        /// Errors of old devices to accept
+        leniencies: BTreeSet<Leniency> = BTreeSet::new() => row(45, List, Protocol);
+        /// Recipient domains that messages may go to; empty: all
+        allowed_recipient_domains: BTreeSet<RecipientDomainPattern> = BTreeSet::new()
+            => row(46, List, Addresses).bounds(0, RECIPIENT_DOMAINS_MAX).value_name("DOMAIN");
+        /// Recipient domains that messages may not go to, even if they are allowed
+        denied_recipient_domains: BTreeSet<RecipientDomainPattern> = BTreeSet::new()
+            => row(47, List, Addresses).bounds(0, RECIPIENT_DOMAINS_MAX).value_name("DOMAIN");
+        /// Domain of a recipient postmaster without a domain
+        default_domain: Option<String> = None => row(5, Text, Addresses).value_name("DOMAIN");
+        /// Envelope sender of all messages, to which non-delivery reports go; empty: the client's. For smart hosts that
+        /// compare it with From, use route set --rewrite-from
+        rewrite_sender: Option<ReversePath> = None, sparse => row(48, Address, Addresses);
+        /// Mailbox that gets a copy of every message; empty: none
+        archive_to: Option<ReversePath> = None => row(49, Address, Addresses).level(2);
+        /// Store each message on a second node before the 250
+        shadow: ShadowPolicy = ShadowPolicy::DEFAULT => row(50, Word, General).level(2);
+        /// What is logged of sessions
+        protocol_logging_level: ProtocolLoggingLevel = ProtocolLoggingLevel::None
+            => row(27, Word, Protocol).short_name("log");
+        /// Until when everything is logged whatever the level, in Unix milliseconds.
+        protocol_logging_until_ms: Option<i64> = None;
+        /// Refuse recipients in .test, .example, .invalid and .localhost
+        reject_reserved_top_level_recipient_domains: bool = false => row(41, Switch, Addresses);
+        /// Refuse recipients in example.com, example.net and example.org
+        reject_reserved_second_level_recipient_domains: bool = false => row(42, Switch, Addresses);
+        /// Refuse recipients in domains without a dot
+        reject_single_label_recipient_domains: bool = false => row(43, Switch, Addresses);
+        /// Refuse EHLO without a domain
+        require_ehlo_domain: bool = false => row(40, Switch, Protocol);
+    }
+    views {
+        /// Until when sessions are logged verbosely; --protocol-logging-for sets it
+        protocol_logging_until: |connector| connector.protocol_logging_until_ms.map(time_text)
+            => row(28, Date, Protocol).reach(Reach::Shown);
     }
 }
 
-/// Numbers are reported by the name of their flag, without the unit.
-fn in_range(name: &'static str, value: u64, min: u64, max: u64, note: &'static str) -> Result<(), ConnectorError> {
-    let field = name.strip_suffix("_secs").or_else(|| name.strip_suffix("_ms")).unwrap_or(name);
-    if (min..=max).contains(&value) { Ok(()) } else { Err(ConnectorError::OutOfRange { field, value, min, max, note }) }
+impl ReceiveConnector {
+    /// Makes a connector with Exchange's defaults for usage `Custom`: TLS is offered and no permission group is set, so
+    /// no client may submit yet.
+    #[must_use]
+    pub fn new(name: impl Into<String>) -> Self {
+        Self { name: name.into(), ..Self::default() }
+    }
+}
+
+parsed!(Binding, GrantedRight, RecipientDomainPattern, SenderPattern);
+
+impl crate::setting::Word for RemoteIpRange {
+    fn from_word(text: &str) -> Result<Self, String> {
+        text.parse().map_err(|error| format!("\"{text}\" is not a range: {error}"))
+    }
 }

@@ -8,12 +8,8 @@ use super::binding::Binding;
 use super::names::{NAME_CHARS_MAX, is_certificate_name, is_host_name, is_object_name};
 use super::parameters::ReceiveConnector;
 use super::rights::{AuthMechanism, PermissionGroup};
+use crate::setting::{OutOfBounds, Record};
 
-/// The most bindings of one connector.
-const BINDINGS_MAX: usize = 64;
-const COMMENT_CHARS_MAX: usize = 1024;
-/// Recipient domains in one list: all of them are looked at with each recipient.
-const RECIPIENT_DOMAINS_MAX: usize = 1000;
 /// RFC 5321 §4.5.3.1.5: 512 octets with the CRLF.
 const BANNER_OCTETS_MAX: usize = 510;
 
@@ -23,11 +19,11 @@ pub enum ConnectorError {
     /// Empty, too long, or with unprintable characters.
     #[error("name must have 1 to {NAME_CHARS_MAX} printable characters and no space at either end")]
     Name,
-    /// Too long, or with control characters.
-    #[error("comment must have at most {COMMENT_CHARS_MAX} characters and no control characters")]
+    /// With control characters.
+    #[error("comment must have no control characters")]
     Comment,
-    /// No binding, or too many.
-    #[error("bindings must name 1 to {BINDINGS_MAX} of the form 0.0.0.0:25 or [::]:25")]
+    /// No binding.
+    #[error("bindings must name at least one of the form 0.0.0.0:25 or [::]:25")]
     Bindings,
     /// The same binding twice.
     #[error("bindings names {0} twice")]
@@ -56,14 +52,6 @@ pub enum ConnectorError {
     /// RFC 6531 §3.1: `SMTPUTF8` requires `8BITMIME`.
     #[error("smtp_utf8_enabled needs eight_bit_mime_enabled")]
     SmtpUtf8NeedsEightBitMime,
-    /// Too many recipient domains.
-    #[error("{field} must have at most {RECIPIENT_DOMAINS_MAX} domains, not {found}")]
-    RecipientDomains {
-        /// The parameter.
-        field: &'static str,
-        /// How many there are.
-        found: usize,
-    },
     /// Not a valid domain.
     #[error("default_domain must be a domain name of at most 255 octets")]
     DefaultDomain,
@@ -82,20 +70,8 @@ pub enum ConnectorError {
     /// An empty or overlong certificate name.
     #[error("tls_certificate_name must have 1 to 1024 characters and no control characters")]
     TlsCertificateName,
-    /// A number out of range.
-    #[error("{field} must be from {min} to {max}, not {value}{note}")]
-    OutOfRange {
-        /// The parameter.
-        field: &'static str,
-        /// The value given.
-        value: u64,
-        /// Smallest value.
-        min: u64,
-        /// Largest value.
-        max: u64,
-        /// What 0 means, if allowed.
-        note: &'static str,
-    },
+    #[error(transparent)]
+    OutOfBounds(#[from] OutOfBounds),
     /// The inactivity timeout is not shorter than the connection timeout.
     #[error("connection_inactivity_timeout ({inactivity} s) must be shorter than connection_timeout ({total} s)")]
     InactivityNotShorter {
@@ -113,19 +89,18 @@ impl ReceiveConnector {
     /// The first rule that is broken.
     pub fn check(&self) -> Result<(), ConnectorError> {
         check_name(&self.name)?;
-        if self.comment.chars().count() > COMMENT_CHARS_MAX || self.comment.chars().any(char::is_control) {
+        if self.comment.chars().any(char::is_control) {
             return Err(ConnectorError::Comment);
         }
         self.check_bindings()?;
         self.check_mechanisms()?;
         self.check_texts()?;
         self.check_keywords()?;
-        self.check_recipient_domains()?;
         self.check_limits()
     }
 
     fn check_bindings(&self) -> Result<(), ConnectorError> {
-        if self.bindings.is_empty() || self.bindings.len() > BINDINGS_MAX {
+        if self.bindings.is_empty() {
             return Err(ConnectorError::Bindings);
         }
         let mut seen = BTreeSet::new();
@@ -167,6 +142,9 @@ impl ReceiveConnector {
         {
             return Err(ConnectorError::Fqdn);
         }
+        if self.default_domain.as_ref().is_some_and(|domain| !is_host_name(domain)) {
+            return Err(ConnectorError::DefaultDomain);
+        }
         if let Some(name) = &self.tls_certificate_name
             && !is_certificate_name(name)
         {
@@ -196,22 +174,8 @@ impl ReceiveConnector {
         Ok(())
     }
 
-    fn check_recipient_domains(&self) -> Result<(), ConnectorError> {
-        let lists = [
-            ("allowed_recipient_domains", self.allowed_recipient_domains.len()),
-            ("denied_recipient_domains", self.denied_recipient_domains.len()),
-        ];
-        if let Some((field, found)) = lists.into_iter().find(|(_, found)| *found > RECIPIENT_DOMAINS_MAX) {
-            return Err(ConnectorError::RecipientDomains { field, found });
-        }
-        if self.default_domain.as_ref().is_some_and(|domain| !is_host_name(domain)) {
-            return Err(ConnectorError::DefaultDomain);
-        }
-        Ok(())
-    }
-
     fn check_limits(&self) -> Result<(), ConnectorError> {
-        self.check_ranges()?;
+        self.check_bounds()?;
         let (inactivity, total) = (self.connection_inactivity_timeout_secs, self.connection_timeout_secs);
         if inactivity >= total {
             return Err(ConnectorError::InactivityNotShorter { inactivity, total });
@@ -291,7 +255,7 @@ mod tests {
     #[test]
     fn recipient_domain_settings_are_checked() {
         let many = |n: usize| (0..n).map(|i| format!("d{i}.example").parse().unwrap()).collect();
-        let error = refused(|c| c.denied_recipient_domains = many(RECIPIENT_DOMAINS_MAX + 1));
+        let error = refused(|c| c.denied_recipient_domains = many(1001));
         assert!(error.to_string().starts_with("denied_recipient_domains must have at most 1000"), "{error}");
         for domain in ["", "a b", "@corp.example", "-x.example"] {
             assert_eq!(refused(|c| c.default_domain = Some(domain.to_owned())), ConnectorError::DefaultDomain);
@@ -330,7 +294,7 @@ mod tests {
         ];
         for (change, name) in cases {
             let error = refused(change);
-            assert!(matches!(error, ConnectorError::OutOfRange { field, .. } if field == name), "{error}");
+            assert!(matches!(&error, ConnectorError::OutOfBounds(found) if found.setting.key() == name), "{error}");
         }
         assert!(matches!(
             refused(|c| c.connection_inactivity_timeout_secs = c.connection_timeout_secs),

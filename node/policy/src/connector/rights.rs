@@ -227,6 +227,14 @@ macro_rules! words {
             }
         }
 
+        impl $crate::setting::Word for $type {
+            const CHOICES: &'static [&'static str] = &[$($word),+];
+
+            fn from_word(text: &str) -> Result<Self, String> {
+                text.parse::<Self>().map_err(|error| error.to_string())
+            }
+        }
+
         /// Accepts Exchange's spelling, snake case and kebab case; ignores case.
         impl std::str::FromStr for $type {
             type Err = $crate::connector::UnknownWord;

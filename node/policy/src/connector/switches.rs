@@ -109,10 +109,6 @@ words!(ShadowPolicy, "a policy for copies", "", {
 impl ShadowPolicy {
     /// Of new connectors, and of those that do not say. It is never stored.
     pub const DEFAULT: Self = Self::Prefer;
-
-    pub(super) fn is_default(&self) -> bool {
-        *self == Self::DEFAULT
-    }
 }
 
 #[cfg(test)]

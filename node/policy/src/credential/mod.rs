@@ -12,7 +12,7 @@ mod x500;
 use std::net::IpAddr;
 
 use posthouse_smtp::mail::ReversePath;
-use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 pub use cache::{CacheKey, Cached, VERIFY_CACHE_ENTRIES, VerifyCache};
 pub use certificate::{CertificatePattern, ClientCertificate, PatternError};
@@ -23,39 +23,62 @@ pub use verifier::{HashError, hash, verify, verify_any, verify_dummy};
 pub use x500::X500Name;
 
 use crate::connector::{CredentialFacts, RemoteIpRange, SenderRule};
+use crate::setting::Group::General;
+use crate::setting::Kind::{Expiry, List, Patterns, Switch, Text};
+use crate::setting::{OutOfBounds, Record, SettingValue, parsed, row, settings};
 
 /// Most valid passwords of a credential: the old and the new one during a rotation.
 pub const VERIFIERS_MAX: usize = 2;
 /// RFC 5321 §4.5.3.1.3: a path has at most 256 octets with its brackets.
 const USER_CHARS_MAX: usize = 254;
-const TEXT_CHARS_MAX: usize = 1024;
-const LIST_MAX: usize = 1000;
+const TEXT_CHARS_MAX: u64 = 1024;
+const LIST_MAX: u64 = 1000;
 
-/// A user name with its passwords, certificates and restrictions.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Credential {
-    /// In lower case, 1 to 254 characters.
-    pub user: String,
-    /// At most [`VERIFIERS_MAX`]; may be empty if there are certificates.
-    pub verifiers: Vec<Verifier>,
-    /// Client certificates that log in as this user.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub certificates: Vec<CertificatePattern>,
-    /// The senders it may use.
-    pub senders: SenderRule,
-    /// Addresses from which it may log in; empty: all.
-    pub source_ranges: Vec<RemoteIpRange>,
-    /// Connectors on which it may log in; empty: all.
-    pub connectors: Vec<String>,
-    /// Whether it may be used.
-    pub enabled: bool,
-    /// A note for administrators.
-    pub note: String,
-    /// The person or team responsible.
-    pub owner: String,
-    /// When it expires, in unix milliseconds.
-    pub expires_at_ms: Option<i64>,
+settings! {
+    /// A user name with its passwords, certificates and restrictions.
+    pub struct Credential {
+        /// In lower case, 1 to 254 characters.
+        user: String = String::new();
+        /// At most [`VERIFIERS_MAX`]; may be empty if there are certificates.
+        verifiers: Vec<Verifier> = Vec::new();
+        /// Client certificate that logs in: sha256:HEX, dns:NAME, email:ADDRESS or 'subject:CN=NAME, O=ORG'; repeat it
+        /// for several; empty: none
+        certificates: Vec<CertificatePattern> = Vec::new(), sparse
+            => row(7, Patterns, General).bounds(0, LIST_MAX).flag("certificate");
+        /// Allowed sender addresses: ADDRESS, @DOMAIN or '*' for any; repeat it for several
+        senders: SenderRule = SenderRule::default()
+            => row(4, List, General).bounds(0, LIST_MAX).value_name("PATTERN").flag("sender");
+        /// Client addresses, ranges or networks that may use the login; empty: any
+        source_ranges: Vec<RemoteIpRange> = Vec::new()
+            => row(5, List, General).bounds(0, LIST_MAX).value_name("RANGE").aliases(&["from", "source-range"]);
+        /// Receive connectors where the login works; empty: all
+        connectors: Vec<String> = Vec::new()
+            => row(6, List, General).bounds(0, LIST_MAX).value_name("NAME").flag("connector");
+        /// Whether the login works
+        enabled: bool = true => row(1, Switch, General);
+        /// What the login is for
+        note: String = String::new() => row(2, Text, General).bounds(0, TEXT_CHARS_MAX);
+        /// Who is responsible for the login
+        owner: String = String::new() => row(3, Text, General).bounds(0, TEXT_CHARS_MAX);
+        /// When it expires, in unix milliseconds.
+        expires_at_ms: Option<i64> = None;
+    }
+    parts {
+        /// End: a time from now such as 90d, a date, or never
+        expires_at: expires_at_ms => row(8, Expiry, General);
+    }
+}
+
+parsed!(CertificatePattern);
+
+impl SettingValue for SenderRule {
+    fn to_value(&self) -> Value {
+        self.0.to_value()
+    }
+
+    fn from_value(value: &Value) -> Result<Self, String> {
+        Vec::from_value(value).map(Self)
+    }
 }
 
 /// Why a credential is invalid.
@@ -73,9 +96,8 @@ pub enum CredentialError {
     /// Invalid SCRAM keys.
     #[error("its SCRAM-SHA-256 keys are not valid")]
     Scram,
-    /// A list or text beyond its limit.
-    #[error("{0} is too long")]
-    TooLong(&'static str),
+    #[error(transparent)]
+    OutOfBounds(#[from] OutOfBounds),
     /// A text with control characters.
     #[error("{0} has control characters")]
     Control(&'static str),
@@ -114,28 +136,11 @@ pub enum Proof<'a> {
     Assumed,
 }
 
-impl Default for Credential {
-    fn default() -> Self {
-        Self::new("")
-    }
-}
-
 impl Credential {
     /// A credential without password and senders. The user name is converted to lower case.
     #[must_use]
     pub fn new(user: impl AsRef<str>) -> Self {
-        Self {
-            user: Self::canonical_user(user.as_ref()),
-            verifiers: Vec::new(),
-            certificates: Vec::new(),
-            senders: SenderRule::default(),
-            source_ranges: Vec::new(),
-            connectors: Vec::new(),
-            enabled: true,
-            note: String::new(),
-            owner: String::new(),
-            expires_at_ms: None,
-        }
+        Self { user: Self::canonical_user(user.as_ref()), ..Self::default() }
     }
 
     /// The form in which user names are stored and looked up.
@@ -170,20 +175,8 @@ impl Credential {
         if !self.verifiers.iter().filter_map(|verifier| verifier.scram.as_ref()).all(ScramKeys::is_acceptable) {
             return Err(CredentialError::Scram);
         }
-        for (name, length) in [
-            ("senders", self.senders.0.len()),
-            ("source_ranges", self.source_ranges.len()),
-            ("connectors", self.connectors.len()),
-            ("certificates", self.certificates.len()),
-        ] {
-            if length > LIST_MAX {
-                return Err(CredentialError::TooLong(name));
-            }
-        }
+        self.check_bounds()?;
         for (name, text) in [("note", &self.note), ("owner", &self.owner)] {
-            if text.chars().count() > TEXT_CHARS_MAX {
-                return Err(CredentialError::TooLong(name));
-            }
             if text.chars().any(char::is_control) {
                 return Err(CredentialError::Control(name));
             }
@@ -300,7 +293,10 @@ mod tests {
         };
         assert_eq!(refused(costly), CredentialError::Scram);
         assert_eq!(refused(|c| c.note = "a\r\nb".into()), CredentialError::Control("note"));
-        assert_eq!(refused(|c| c.owner = "x".repeat(1025)), CredentialError::TooLong("owner"));
+        assert_eq!(
+            refused(|c| c.owner = "x".repeat(1025)).to_string(),
+            "owner must have at most 1024 characters, not 1025"
+        );
     }
 
     #[test]

@@ -6,11 +6,13 @@ mod oauth_secret;
 mod preset;
 mod queue_rule;
 mod send;
+mod settings;
 mod table;
 
 pub use oauth::{HttpsUrl, OAuthClient, OAuthError, OAuthGrant};
 pub use oauth_secret::{OAUTH_SECRET_BYTES_MAX, OAuthSecret, OAuthSecretError};
 pub use preset::{PRESETS, Preset, PresetError, PresetLogin, PresetOAuth};
 pub use queue_rule::{QueueAction, QueueRule, RuleFilter, RuleSender, RuledMessage};
-pub use send::{AddressSpace, RetryOverride, RouteAuth, SendConnector, SendError, SendTls, SmartHost};
+pub use send::{AddressSpace, RetryOverride, RouteAuth, SendError, SendTls, SmartHost};
+pub use settings::SendConnector;
 pub use table::{MessageFacts, RouteTable};

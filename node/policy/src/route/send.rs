@@ -1,29 +1,22 @@
 //! `SendConnector`, called route on the command line: which messages it sends, and how: to smart hosts or by MX, with
-//! its TLS, credential, source address, limits and retry schedule. `route_table` selects the route of a message.
+//! its TLS, credential, source address, limits and retry schedule. Its parts and its rules; `settings` has its table,
+//! and `table` selects the route of a message.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
-use posthouse_smtp::mail::{Domain, Mailbox};
+use posthouse_smtp::mail::Domain;
 use serde::{Deserialize, Serialize};
 
-use super::{OAuthClient, OAuthError};
-use crate::connector::{SenderPattern, is_certificate_name, is_host_name, is_object_name};
+use super::{OAuthClient, OAuthError, SendConnector};
+use crate::connector::{is_certificate_name, is_host_name, is_object_name};
+use crate::setting::{OutOfBounds, Record};
 
-/// Exchange's cost of an address space.
-const COST_DEFAULT: u32 = 1;
-/// Exchange's MaxPerDomainOutboundConnections: 20 connections to one next hop.
-const MAX_CONNECTIONS_DEFAULT: u32 = 20;
 /// The port of mail between servers (RFC 5321 §2.3.4).
 const PORT_DEFAULT: u16 = 25;
-const LIST_MAX: usize = 1000;
-/// Exchange's SmtpMaxMessagesPerConnection.
-const MAX_MESSAGES_PER_CONNECTION_DEFAULT: u32 = 20;
 /// Enough for about a hundred certificate authorities. A whole browser list belongs in the machine's trust store.
 const TLS_CA_BYTES_MAX: usize = 256 * 1024;
-/// One year, the longest useful interval.
-const RETRY_SECS_MAX: u64 = 366 * 24 * 3600;
 /// TLS begins with the connection on these ports: 465 (RFC 8314 §7.3), and 2465 at Amazon SES.
 const TLS_ON_CONNECT_PORTS: [u16; 2] = [465, 2465];
 /// Longer than any user name in use.
@@ -119,122 +112,32 @@ pub struct RetryOverride {
     pub delay_notification_timeout_secs: Option<u64>,
 }
 
-impl RetryOverride {
-    /// All values with the names of their settings.
-    fn values(&self) -> [(&'static str, Option<u64>); 6] {
-        [
-            ("glitch_retry_interval", self.glitch_retry_interval_secs),
-            ("transient_failure_retry_interval", self.transient_failure_retry_interval_secs),
-            ("message_retry_interval", self.message_retry_interval_secs),
-            ("outbound_connection_failure_retry_interval", self.outbound_connection_failure_retry_interval_secs),
-            ("message_expiration_timeout", self.message_expiration_timeout_secs),
-            ("delay_notification_timeout", self.delay_notification_timeout_secs),
-        ]
-    }
-}
-
-/// A send connector (route).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct SendConnector {
-    /// Unique, 1 to 64 printable characters.
-    pub name: String,
-    /// Text for administrators.
-    pub comment: String,
-    /// Whether it is used.
-    pub enabled: bool,
-    /// The recipient domains it is used for.
-    pub address_spaces: Vec<AddressSpace>,
-    /// Among equally specific address spaces the lowest cost wins.
-    pub cost: u32,
-    /// Only for messages of these senders; empty: all.
-    pub senders: Vec<SenderPattern>,
-    /// Only for messages from these receive connectors; empty: all.
-    pub connectors: Vec<String>,
-    /// Delivers to the recipient domain's MX hosts instead of smart hosts.
-    pub mx: bool,
-    /// The next hops: weighted ones at random by their share, then the others in this order.
-    pub smart_hosts: Vec<SmartHost>,
-    pub tls: SendTls,
-    /// Whether TLS begins with the connection instead of by `STARTTLS`; `None`: depends on the port.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub tls_on_connect: Option<bool>,
-    /// With `verified`: names accepted in the certificate; empty: the next hop's own name.
-    pub tls_names: Vec<String>,
-    /// With `verified`: PEM of the authorities to trust; empty: the machine's trust store and the cluster's authority.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub tls_ca_pem: String,
-    /// The certificate for next hops that request one: a name, or Exchange's `<I>issuer<S>subject`; `None`: none.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub tls_certificate_name: Option<String>,
-    /// The login at the smart hosts.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub auth: Option<RouteAuth>,
-    /// Concurrent connections per node and destination, which is the route's smart hosts or a recipient domain.
-    pub max_connections: u32,
-    /// Messages per connection, after which it is closed.
-    pub max_messages_per_connection: u32,
-    /// Messages per minute, per node and destination; 0: unlimited.
-    pub rate_per_minute: u32,
-    /// Concurrent connections of all nodes to a destination; `None`: unlimited.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_connections_total: Option<u32>,
-    /// Messages per minute of all nodes to a destination; `None`: unlimited.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub rate_per_minute_total: Option<u32>,
-    /// Messages per hour of all nodes to a destination; `None`: unlimited.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub rate_per_hour_total: Option<u32>,
-    /// Recipients of one transaction; the others follow in the next one. `None`: 1000.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_recipients_per_message: Option<u32>,
-    /// Local addresses to connect from, at most one per address family; empty: chosen by the system. Next hops are
-    /// called only by families with an address here.
-    pub source_addresses: Vec<IpAddr>,
-    /// The name in `EHLO`; `None`: the node's own.
-    pub fqdn: Option<String>,
-    /// Overrides of the node's retry schedule.
-    pub retry: RetryOverride,
-    /// The author and sender that the next hop gets instead of a message's own; `None`: unchanged.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub rewrite_from: Option<Mailbox>,
-    /// On routes by MX: whether certificates are checked by DANE; `None`: as the cluster's setting says.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub dane: Option<bool>,
-    /// Gets a copy of every message that is accepted for this route; `None`: no copy.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub archive_to: Option<Mailbox>,
-}
-
 /// Why a send connector is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
     /// Empty, too long, or with characters that do not print.
     #[error("name must have 1 to 64 printable characters and no space at either end")]
     Name,
-    /// Too long, or with control characters.
-    #[error("comment must have at most 1024 characters and no control characters")]
+    /// With control characters.
+    #[error("comment must have no control characters")]
     Comment,
-    /// No address space, or too many.
-    #[error("address_spaces must name 1 to {LIST_MAX}, such as *, corp.example or *.corp.example")]
+    #[error(transparent)]
+    OutOfBounds(#[from] OutOfBounds),
+    /// No address space.
+    #[error("address_spaces must name at least one, such as *, corp.example or *.corp.example")]
     AddressSpaces,
     /// A text that is not an address space.
     #[error("{0:?} is not an address space such as *, corp.example or *.corp.example")]
     AddressSpaceSyntax(String),
-    /// No smart host, or too many.
-    #[error(
-        "smart_hosts must name 1 to {LIST_MAX}, such as smarthost.corp.example:25, unless the route delivers by MX"
-    )]
+    /// No smart host.
+    #[error("smart_hosts must name at least one, such as smarthost.corp.example:25, unless the route delivers by MX")]
     SmartHosts,
     /// Both MX and smart hosts.
     #[error("a route delivers by MX or to smart_hosts, not both")]
     MxAndSmartHosts,
-    /// Too many, or not a valid connector name.
-    #[error("connectors must name at most {LIST_MAX} receive connectors")]
+    /// Not a valid connector name.
+    #[error("connectors must be names of receive connectors")]
     Connectors,
-    /// Too many.
-    #[error("senders must name at most {LIST_MAX}, such as scan@corp.example or @corp.example")]
-    Senders,
     /// Not a host name.
     #[error("tls_names must be host names such as mx.partner.example, not {0:?}")]
     TlsNames(String),
@@ -271,41 +174,14 @@ pub enum SendError {
     /// A login requires smart hosts.
     #[error("auth belongs to smart_hosts, not to a route that delivers by MX")]
     AuthWithMx,
-    /// Messages per connection out of range.
-    #[error("max_messages_per_connection must be from 1 to 10000, not {0}")]
-    MaxMessagesPerConnection(u32),
-    /// Rate out of range.
-    #[error("rate_per_minute must be at most 1000000 (0: unlimited), not {0}")]
-    Rate(u32),
-    /// Connections of the whole cluster out of range.
-    #[error("max_connections_total must be from 1 to 1000, or unlimited, not {0}")]
-    MaxConnectionsTotal(u32),
-    /// Rate of the whole cluster out of range.
-    #[error("rate_per_minute_total must be from 1 to 1000000, or unlimited, not {0}")]
-    RateTotal(u32),
-    /// The same.
-    #[error("rate_per_hour_total must be from 1 to 1000000, or unlimited, not {0}")]
-    HourTotal(u32),
-    /// Recipients out of range.
-    #[error("max_recipients_per_message must be from 1 to 1000, or unlimited, not {0}")]
-    MaxRecipients(u32),
     /// Not usable as local addresses.
     #[error("source_addresses must be at most one IPv4 and one IPv6 address of this machine")]
     SourceAddresses,
-    /// An interval out of range.
-    #[error("{0} must be from 1 second to 366 days")]
-    Retry(&'static str),
     /// A text that is not a smart host.
     #[error(
         "{0:?} is not a smart host such as smarthost.corp.example:25, 10.1.2.3:25 or [2001:db8::1]:25, with =WEIGHT behind it for a share"
     )]
     SmartHostSyntax(String),
-    /// Cost out of range.
-    #[error("cost must be from 1 to 100, not {0}")]
-    Cost(u32),
-    /// Connections out of range.
-    #[error("max_connections must be from 1 to 1000, not {0}")]
-    MaxConnections(u32),
     /// Next hops without SMTPUTF8 would refuse every message.
     #[error("rewrite_from must be an address without 8-bit characters")]
     RewriteFrom,
@@ -317,46 +193,11 @@ pub enum SendError {
     Fqdn,
 }
 
-impl Default for SendConnector {
-    fn default() -> Self {
-        Self::new("")
-    }
-}
-
 impl SendConnector {
     /// A send connector without address space or smart host.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
-        Self {
-            name: name.into(),
-            comment: String::new(),
-            enabled: true,
-            address_spaces: Vec::new(),
-            cost: COST_DEFAULT,
-            senders: Vec::new(),
-            connectors: Vec::new(),
-            mx: false,
-            smart_hosts: Vec::new(),
-            tls: SendTls::default(),
-            tls_on_connect: None,
-            tls_names: Vec::new(),
-            tls_ca_pem: String::new(),
-            tls_certificate_name: None,
-            auth: None,
-            max_connections: MAX_CONNECTIONS_DEFAULT,
-            max_messages_per_connection: MAX_MESSAGES_PER_CONNECTION_DEFAULT,
-            rate_per_minute: 0,
-            max_connections_total: None,
-            rate_per_minute_total: None,
-            rate_per_hour_total: None,
-            max_recipients_per_message: None,
-            source_addresses: Vec::new(),
-            fqdn: None,
-            retry: RetryOverride::default(),
-            rewrite_from: None,
-            dane: None,
-            archive_to: None,
-        }
+        Self { name: name.into(), ..Self::default() }
     }
 
     /// The route for messages that an administrator redirects to `host`: like `base`, but without the credential and
@@ -387,49 +228,17 @@ impl SendConnector {
         if !is_object_name(&self.name) {
             return Err(SendError::Name);
         }
-        if self.comment.chars().count() > 1024 || self.comment.chars().any(char::is_control) {
+        if self.comment.chars().any(char::is_control) {
             return Err(SendError::Comment);
         }
-        if self.address_spaces.is_empty() || self.address_spaces.len() > LIST_MAX {
+        if self.address_spaces.is_empty() {
             return Err(SendError::AddressSpaces);
         }
         self.check_next_hops()?;
         self.check_tls_and_auth()?;
-        if !(1..=100).contains(&self.cost) {
-            return Err(SendError::Cost(self.cost));
-        }
-        if !(1..=1000).contains(&self.max_connections) {
-            return Err(SendError::MaxConnections(self.max_connections));
-        }
-        if !(1..=10_000).contains(&self.max_messages_per_connection) {
-            return Err(SendError::MaxMessagesPerConnection(self.max_messages_per_connection));
-        }
-        if self.rate_per_minute > 1_000_000 {
-            return Err(SendError::Rate(self.rate_per_minute));
-        }
-        let outside = |limit: Option<u32>, max: u32| limit.filter(|limit| !(1..=max).contains(limit));
-        if let Some(limit) = outside(self.max_connections_total, 1000) {
-            return Err(SendError::MaxConnectionsTotal(limit));
-        }
-        if let Some(limit) = outside(self.rate_per_minute_total, 1_000_000) {
-            return Err(SendError::RateTotal(limit));
-        }
-        if let Some(limit) = outside(self.rate_per_hour_total, 1_000_000) {
-            return Err(SendError::HourTotal(limit));
-        }
-        if let Some(limit) = outside(self.max_recipients_per_message, 1000) {
-            return Err(SendError::MaxRecipients(limit));
-        }
-        if self.senders.len() > LIST_MAX {
-            return Err(SendError::Senders);
-        }
-        if self.connectors.len() > LIST_MAX || !self.connectors.iter().all(|name| is_object_name(name)) {
+        self.check_bounds()?;
+        if !self.connectors.iter().all(|name| is_object_name(name)) {
             return Err(SendError::Connectors);
-        }
-        for (setting, secs) in self.retry.values() {
-            if secs.is_some_and(|secs| !(1..=RETRY_SECS_MAX).contains(&secs)) {
-                return Err(SendError::Retry(setting));
-            }
         }
         if self.rewrite_from.as_ref().is_some_and(|address| !address.is_ascii()) {
             return Err(SendError::RewriteFrom);
@@ -445,7 +254,7 @@ impl SendConnector {
 
     fn check_next_hops(&self) -> Result<(), SendError> {
         match (self.mx, self.smart_hosts.len()) {
-            (true, 0) | (false, 1..=LIST_MAX) => {}
+            (true, 0) | (false, 1..) => {}
             (true, _) => return Err(SendError::MxAndSmartHosts),
             (false, _) => return Err(SendError::SmartHosts),
         }
@@ -468,7 +277,6 @@ impl SendConnector {
         }
         if self.tls_ca_pem.len() > TLS_CA_BYTES_MAX
             || !(self.tls_ca_pem.is_empty() || self.tls_ca_pem.contains("-----BEGIN CERTIFICATE-----"))
-            || self.tls_names.len() > LIST_MAX
         {
             return Err(SendError::TlsCa);
         }
@@ -514,20 +322,6 @@ impl SendConnector {
     pub fn is_tls_on_connect(&self, port: u16) -> bool {
         let by_port = !self.mx && self.tls != SendTls::Off && TLS_ON_CONNECT_PORTS.contains(&port);
         self.tls_on_connect.unwrap_or(by_port)
-    }
-
-    /// Whether it has settings that nodes of feature level 1 would ignore.
-    #[must_use]
-    pub fn has_new_settings(&self) -> bool {
-        self.tls_on_connect.is_some()
-            || self.auth.as_ref().is_some_and(|auth| auth.oauth.is_some())
-            || self.rewrite_from.is_some()
-            || self.dane.is_some()
-            || self.archive_to.is_some()
-            || self.max_connections_total.is_some()
-            || self.rate_per_minute_total.is_some()
-            || self.rate_per_hour_total.is_some()
-            || self.max_recipients_per_message.is_some()
     }
 
     /// The local address for connections to `ip`.
@@ -712,18 +506,33 @@ mod tests {
         assert_eq!(bad.check(), Err(SendError::AddressSpaces));
         bad.address_spaces = vec![AddressSpace::All];
         assert_eq!(bad.check(), Err(SendError::SmartHosts));
-        bad.smart_hosts = vec!["hub.corp.example".parse().unwrap()];
-        bad.cost = 0;
-        assert_eq!(bad.check(), Err(SendError::Cost(0)));
-        bad.cost = 1;
-        bad.max_connections = 0;
-        assert_eq!(bad.check(), Err(SendError::MaxConnections(0)));
+    }
+
+    #[test]
+    fn numbers_keep_to_their_bounds() {
+        type Change = fn(&mut SendConnector);
+        let cases: [(Change, &str); 7] = [
+            (|route| route.cost = 0, "cost must be from 1 to 100, not 0"),
+            (|route| route.max_connections = 0, "max_connections must be from 1 to 1000, not 0"),
+            (|route| route.max_messages_per_connection = 0, "max_messages_per_connection must be from 1 to 10000"),
+            (|route| route.rate_per_minute = 1_000_001, "rate_per_minute must be from 0 to 1000000, not 1000001 (0: "),
+            (|route| route.max_connections_total = Some(1001), "max_connections_total must be from 1 to 1000"),
+            (|route| route.retry.glitch_retry_interval_secs = Some(0), "glitch_retry_interval must be from 1 to"),
+            (|route| route.retry.message_expiration_timeout_secs = Some(367 * 86_400), "message_expiration_timeout"),
+        ];
+        for (change, expected) in cases {
+            let mut route =
+                SendConnector { address_spaces: vec![AddressSpace::All], mx: true, ..SendConnector::new("x") };
+            change(&mut route);
+            let error = route.check().unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{error}");
+        }
     }
 
     #[test]
     fn contradictory_settings_are_refused() {
         type Change = fn(&mut SendConnector);
-        let cases: [(Change, SendError); 19] = [
+        let cases: [(Change, SendError); 15] = [
             (|route| route.dane = Some(true), SendError::DaneWithoutMx),
             (|route| route.mx = true, SendError::MxAndSmartHosts),
             (|route| route.tls_names = vec!["mx.example".into()], SendError::TlsNotVerified),
@@ -756,19 +565,12 @@ mod tests {
                 |route| (route.mx, route.smart_hosts, route.tls_on_connect) = (true, vec![], Some(true)),
                 SendError::TlsOnConnectWithMx,
             ),
-            (|route| route.max_messages_per_connection = 0, SendError::MaxMessagesPerConnection(0)),
-            (|route| route.rate_per_minute = 1_000_001, SendError::Rate(1_000_001)),
             (|route| route.source_addresses = vec!["0.0.0.0".parse().unwrap()], SendError::SourceAddresses),
             (
                 |route| route.source_addresses = ["192.0.2.1", "192.0.2.2"].map(|ip| ip.parse().unwrap()).to_vec(),
                 SendError::SourceAddresses,
             ),
             (|route| route.connectors = vec![String::new()], SendError::Connectors),
-            (|route| route.retry.glitch_retry_interval_secs = Some(0), SendError::Retry("glitch_retry_interval")),
-            (
-                |route| route.retry.message_expiration_timeout_secs = Some(RETRY_SECS_MAX + 1),
-                SendError::Retry("message_expiration_timeout"),
-            ),
         ];
         for (change, expected) in cases {
             let mut route = SendConnector::new("x");
@@ -820,11 +622,11 @@ mod tests {
         let mut route = SendConnector::new("x");
         let by_port = |route: &SendConnector| [465, 2465, 587, 25].map(|port| route.is_tls_on_connect(port));
         assert_eq!(by_port(&route), [true, true, false, false]);
-        assert!(!route.has_new_settings());
+        assert_eq!(route.level(), 1);
         for on_connect in [true, false] {
             route.tls_on_connect = Some(on_connect);
             assert_eq!(by_port(&route), [on_connect; 4]);
-            assert!(route.has_new_settings());
+            assert_eq!(route.level(), 2);
         }
         (route.tls_on_connect, route.tls) = (None, SendTls::Off);
         assert_eq!(by_port(&route), [false; 4], "such a route of an older version works as before");

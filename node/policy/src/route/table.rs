@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use posthouse_smtp::mail::{Domain, Envelope, ForwardPath, ReversePath};
 
-use super::send::{AddressSpace, SendConnector};
+use super::{AddressSpace, SendConnector};
 use crate::connector::{SenderRule, add_copy};
 
 /// The facts of a message that select its route.

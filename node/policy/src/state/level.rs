@@ -6,7 +6,7 @@
 
 use super::settings::SettingKey;
 use super::{Change, ClusterState};
-use crate::connector::ShadowPolicy;
+use crate::setting::Record;
 
 /// The newest level that this version supports.
 pub const LEVEL: u32 = 2;
@@ -48,7 +48,7 @@ impl ClusterState {
 
 impl Change {
     /// The lowest level of a cluster that can apply this change. There is no default, so that a new change cannot be
-    /// forgotten. A new field of an older change counts as soon as it is set.
+    /// forgotten. A new field of an older change counts as soon as it is set; a setting has its level in its row.
     #[must_use]
     pub fn level(&self) -> u32 {
         match self {
@@ -60,7 +60,6 @@ impl Change {
             | Self::PutDomain { .. }
             | Self::DeleteDomain { .. }
             | Self::DeleteRoute { .. }
-            | Self::PutCredential { .. }
             | Self::DeleteCredential { .. }
             | Self::PutCertificate { .. }
             | Self::DeleteCertificate { .. }
@@ -81,17 +80,12 @@ impl Change {
             // Proposed when all members support the level, but not yet in the state.
             | Self::RaiseLevel { .. } => FIRST,
             Self::SetSettings { values } => {
-                if values.iter().any(|(name, _)| SettingKey::is_new(name)) { 2 } else { FIRST }
+                let keys = values.iter().filter_map(|(name, _)| SettingKey::find(name));
+                keys.map(|key| key.level).max().unwrap_or(FIRST)
             }
-            Self::PutRoute { route, .. } => {
-                if route.has_new_settings() { 2 } else { FIRST }
-            }
-            Self::PutConnector { connector, .. } => {
-                let is_new = connector.strict_syntax
-                    || connector.archive_to.is_some()
-                    || connector.shadow != ShadowPolicy::DEFAULT;
-                if is_new { 2 } else { FIRST }
-            }
+            Self::PutRoute { route, .. } => route.level(),
+            Self::PutConnector { connector, .. } => connector.level(),
+            Self::PutCredential { credential, .. } => credential.level(),
             Self::AddMember { replaces, public_key, .. } => {
                 if replaces.is_none() && public_key.is_empty() { FIRST } else { 2 }
             }
@@ -122,8 +116,10 @@ mod tests {
 
     use super::super::tests::{init, run};
     use super::*;
+    use crate::connector::ReceiveConnector;
+    use crate::credential::Credential;
     use crate::route::SendConnector;
-    use crate::state::{ClusterFacts, CommandDecodeError, ObjectKey, Outcome, SnapshotError};
+    use crate::state::{ClusterFacts, CommandDecodeError, ObjectKey, Outcome, Settings, SnapshotError};
 
     fn at_level(level: u32) -> ClusterState {
         let mut state = ClusterState::default();
@@ -170,6 +166,17 @@ mod tests {
         assert!(at_level(1).supports(&Change::RaiseLevel { level: 2, administrators: vec![] }));
         let set = |name: &str| Change::SetSettings { values: vec![(name.to_owned(), None)] };
         assert!(at_level(1).supports(&set("postmaster")) && !at_level(1).supports(&set("dane")));
+    }
+
+    /// Nodes of a released version would ignore a new setting that claimed their level.
+    #[test]
+    fn released_levels_get_no_new_settings() {
+        let connectors_and_routes = ReceiveConnector::settings().chain(SendConnector::settings());
+        let all = connectors_and_routes.chain(Credential::settings()).chain(Settings::settings());
+        let levels: Vec<u32> = all.map(|setting| setting.level).collect();
+        let count = |level| levels.iter().filter(|found| **found == level).count();
+        assert_eq!([count(1), count(2)], [93, 20], "give a new setting a level that no release has");
+        assert!(levels.iter().all(|level| *level <= LEVEL), "raise LEVEL and add a line to FEATURES");
     }
 
     #[test]

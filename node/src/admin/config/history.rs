@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use posthouse_policy::state::{ClusterState, ObjectKey, SETTING_KEYS, Settings, StateView, object_named};
+use posthouse_policy::setting::Record;
+use posthouse_policy::state::{ClusterState, ObjectKey, Settings, StateView, object_named};
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::rfc3339;
@@ -145,7 +146,7 @@ fn fields(key: &ObjectKey, json: Option<String>) -> BTreeMap<String, Value> {
 
 /// The settings as administrators type them, and those without a key.
 fn setting_fields(settings: &Settings) -> BTreeMap<String, Value> {
-    let keys = SETTING_KEYS.iter().map(|key| (key.name.to_owned(), Value::String(key.value(settings))));
+    let keys = Settings::fields().iter().map(|key| (key.name.to_owned(), Value::String(key.value(settings))));
     let authorities = ("client_ca_pem".to_owned(), Value::String(settings.client_ca_pem.clone()));
     keys.chain([authorities]).collect()
 }
@@ -243,7 +244,7 @@ mod tests {
         let text = |settings: &Settings| Some(serde_json::to_string(settings).unwrap());
         let mut settings = Settings { client_ca_pem: "pem".to_owned(), ..Settings::default() };
         for (key, value) in [("postmaster", "admin@corp.example"), ("back_pressure_memory", "4/6/5/3")] {
-            SETTING_KEYS.iter().find(|one| one.name == key).unwrap().set(&mut settings, value).unwrap();
+            Settings::fields().iter().find(|one| one.name == key).unwrap().set(&mut settings, value).unwrap();
         }
         // Older versions stored fewer fields.
         let before = Some(r#"{"relay_addresses_max":4096}"#.to_owned());

@@ -2,7 +2,8 @@
 //! sealed with a key that the cluster keeps, so they come back too.
 
 use posthouse_policy::connector::ReceiveConnector;
-use posthouse_policy::state::{Change, ClusterState, ObjectKey, SETTING_KEYS};
+use posthouse_policy::setting::Record;
+use posthouse_policy::state::{Change, ClusterState, ObjectKey, Settings};
 use posthouse_proto::v1;
 use tonic::Status;
 
@@ -50,7 +51,8 @@ pub(in crate::admin) async fn restore(
     } else if let Some(found) = then.certificates.values().next() {
         Change::PutCertificate { certificate: (*found.value).clone() }
     } else if matches!(ObjectKey::from_bytes(&key), Ok(ObjectKey::Settings)) {
-        let values = SETTING_KEYS.iter().map(|key| (key.name, key.value(&then.settings), key.value(&now.settings)));
+        let values =
+            Settings::fields().iter().map(|key| (key.name, key.value(&then.settings), key.value(&now.settings)));
         let changed = values.filter(|(_, then, now)| then != now);
         Change::SetSettings { values: changed.map(|(key, then, _)| (key.to_owned(), Some(then))).collect() }
     } else {

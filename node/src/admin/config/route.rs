@@ -1,16 +1,15 @@
 //! Routes (send connectors) in the Admin API: create, change, and test where a message would go without sending it.
 
-use std::net::IpAddr;
-
-use posthouse_policy::route::{AddressSpace, MessageFacts, SendConnector, SendTls, SmartHost};
+use posthouse_policy::route::{MessageFacts, SendConnector, SendTls, SmartHost};
+use posthouse_policy::setting::Record;
 use posthouse_policy::state::{Change, Versioned};
 use posthouse_proto::v1;
 use posthouse_smtp::mail::{Mailbox, ReversePath};
 use tonic::Status;
 
-use super::route_login::{Secrets, login, login_out};
+use super::route_login::{Secrets, login};
 use crate::admin::context::Context;
-use crate::admin::convert::{bad, strings, take, words};
+use crate::admin::convert::{bad, merge_settings};
 use crate::admin::problem::reject;
 use crate::admin::write::{Actor, merged_write};
 
@@ -50,97 +49,14 @@ fn merge(
     from: &v1::Route,
     secrets: Secrets<'_>,
 ) -> Result<SendConnector, Status> {
-    take!(from, route: cost, max_connections, enabled, comment, mx, max_messages_per_connection, rate_per_minute);
-    let limit = |known: &mut Option<u32>, wanted: Option<u32>| {
-        if let Some(limit) = wanted {
-            *known = (limit > 0).then_some(limit);
-        }
-    };
-    limit(&mut route.max_connections_total, from.max_connections_total);
-    limit(&mut route.rate_per_minute_total, from.rate_per_minute_total);
-    limit(&mut route.rate_per_hour_total, from.rate_per_hour_total);
-    limit(&mut route.max_recipients_per_message, from.max_recipients_per_message);
-    if let Some(list) = &from.address_spaces {
-        route.address_spaces = words::<AddressSpace>(ROUTE, "address_spaces", list)?;
-    }
-    if let Some(list) = &from.smart_hosts {
-        route.smart_hosts = words::<SmartHost>(ROUTE, "smart_hosts", list)?;
-    }
-    if let Some(list) = &from.senders {
-        route.senders = words(ROUTE, "senders", list)?;
-    }
-    if let Some(list) = &from.connectors {
-        route.connectors = list.values.clone();
-    }
-    if let Some(list) = &from.source_addresses {
-        let addresses: Vec<IpAddr> = words(ROUTE, "source_addresses", list)?;
-        route.source_addresses = addresses.into_iter().map(|ip| ip.to_canonical()).collect();
-    }
-    if let Some(tls) = &from.tls {
-        route.tls = tls.parse().map_err(|error| bad(ROUTE, "tls", error))?;
-    }
-    if let Some(text) = &from.tls_on_connect {
-        route.tls_on_connect = on_connect(text)?;
-    }
+    merge_settings(ROUTE, &mut route, from)?;
     check_transport(&route, from)?;
-    if let Some(list) = &from.tls_names {
-        route.tls_names = list.values.iter().map(|name| name.trim().to_ascii_lowercase()).collect();
+    route.tls_names.iter_mut().for_each(|name| name.make_ascii_lowercase());
+    if let Some(pem) = from.tls_ca.as_ref().filter(|pem| !pem.is_empty()) {
+        super::tls::check_authorities(pem).map_err(|error| bad(ROUTE, "tls_ca_file", error))?;
     }
-    if let Some(pem) = &from.tls_ca {
-        let check = if pem.is_empty() { Ok(()) } else { super::tls::check_authorities(pem) };
-        check.map_err(|error| bad(ROUTE, "tls_ca_file", error))?;
-        route.tls_ca_pem.clone_from(pem);
-    }
-    if let Some(name) = &from.tls_certificate_name {
-        route.tls_certificate_name = (!name.is_empty()).then(|| name.clone());
-    }
-    let mailbox = |field: &str, address: &str| {
-        let parsed = (!address.trim().is_empty()).then(|| address.trim().parse::<Mailbox>()).transpose();
-        parsed.map_err(|error| bad(ROUTE, field, error))
-    };
-    if let Some(address) = &from.rewrite_from {
-        route.rewrite_from = mailbox("rewrite_from", address)?;
-    }
-    if let Some(address) = &from.archive_to {
-        route.archive_to = mailbox("archive_to", address)?;
-    }
-    if let Some(text) = &from.dane {
-        route.dane = match text.as_str() {
-            "" => None,
-            "yes" => Some(true),
-            "no" => Some(false),
-            _ => return Err(bad(ROUTE, "dane", "it is yes or no; empty: as the setting dane")),
-        };
-    }
-    if let Some(fqdn) = &from.fqdn {
-        route.fqdn = (!fqdn.is_empty()).then(|| fqdn.clone());
-    }
-    let interval = |known: &mut Option<u64>, wanted: Option<u64>| {
-        if let Some(secs) = wanted {
-            *known = (secs > 0).then_some(secs);
-        }
-    };
-    interval(&mut route.retry.glitch_retry_interval_secs, from.glitch_retry_interval_secs);
-    interval(&mut route.retry.transient_failure_retry_interval_secs, from.transient_failure_retry_interval_secs);
-    interval(&mut route.retry.message_retry_interval_secs, from.message_retry_interval_secs);
-    interval(
-        &mut route.retry.outbound_connection_failure_retry_interval_secs,
-        from.outbound_connection_failure_retry_interval_secs,
-    );
-    interval(&mut route.retry.message_expiration_timeout_secs, from.message_expiration_timeout_secs);
-    interval(&mut route.retry.delay_notification_timeout_secs, from.delay_notification_timeout_secs);
     route.auth = login(context, &route, from, secrets)?;
     Ok(route)
-}
-
-/// `yes`, `no`, or empty for the port's default.
-fn on_connect(text: &str) -> Result<Option<bool>, Status> {
-    match text {
-        "" => Ok(None),
-        "yes" => Ok(Some(true)),
-        "no" => Ok(Some(false)),
-        _ => Err(bad(ROUTE, "tls_on_connect", "it is yes or no; empty: depends on the port")),
-    }
 }
 
 /// Refuses a change after which no message could leave.
@@ -191,47 +107,8 @@ fn warnings(route: &SendConnector, level: u32) -> Vec<String> {
 /// A route without its password.
 pub(in crate::admin) fn route_out(found: &Versioned<std::sync::Arc<SendConnector>>) -> v1::Route {
     let route = &found.value;
-    let mut out = v1::Route {
-        name: route.name.clone(),
-        address_spaces: strings(&route.address_spaces),
-        cost: Some(route.cost),
-        smart_hosts: strings(&route.smart_hosts),
-        tls: Some(route.tls.to_string()),
-        max_connections: Some(route.max_connections),
-        enabled: Some(route.enabled),
-        comment: Some(route.comment.clone()),
-        fqdn: Some(route.fqdn.clone().unwrap_or_default()),
-        revision: found.revision,
-        senders: strings(&route.senders),
-        connectors: strings(&route.connectors),
-        mx: Some(route.mx),
-        tls_names: strings(&route.tls_names),
-        tls_ca: Some(route.tls_ca_pem.clone()),
-        tls_certificate_name: Some(route.tls_certificate_name.clone().unwrap_or_default()),
-        tls_on_connect: Some(match route.tls_on_connect {
-            None => String::new(),
-            Some(on_connect) => if on_connect { "yes" } else { "no" }.to_owned(),
-        }),
-        max_messages_per_connection: Some(route.max_messages_per_connection),
-        rate_per_minute: Some(route.rate_per_minute),
-        max_connections_total: Some(route.max_connections_total.unwrap_or_default()),
-        rate_per_minute_total: Some(route.rate_per_minute_total.unwrap_or_default()),
-        rate_per_hour_total: Some(route.rate_per_hour_total.unwrap_or_default()),
-        max_recipients_per_message: Some(route.max_recipients_per_message.unwrap_or_default()),
-        source_addresses: strings(&route.source_addresses),
-        glitch_retry_interval_secs: route.retry.glitch_retry_interval_secs,
-        transient_failure_retry_interval_secs: route.retry.transient_failure_retry_interval_secs,
-        message_retry_interval_secs: route.retry.message_retry_interval_secs,
-        message_expiration_timeout_secs: route.retry.message_expiration_timeout_secs,
-        delay_notification_timeout_secs: route.retry.delay_notification_timeout_secs,
-        outbound_connection_failure_retry_interval_secs: route.retry.outbound_connection_failure_retry_interval_secs,
-        rewrite_from: Some(route.rewrite_from.as_ref().map(ToString::to_string).unwrap_or_default()),
-        dane: Some(route.dane.map_or("", |dane| if dane { "yes" } else { "no" }).to_owned()),
-        archive_to: Some(route.archive_to.as_ref().map(ToString::to_string).unwrap_or_default()),
-        ..v1::Route::default()
-    };
-    login_out(route, &mut out);
-    out
+    let oauth_grant = route.oauth().map(|client| client.grant.to_string()).unwrap_or_default();
+    v1::Route { name: route.name.clone(), revision: found.revision, oauth_grant, ..route.message() }
 }
 
 /// Describes the next hops of a route.

@@ -125,17 +125,3 @@ fn client(
         secret_expires_at_ms,
     })
 }
-
-/// The fields of a login without its secrets.
-pub(super) fn login_out(route: &SendConnector, out: &mut v1::Route) {
-    let client = route.auth.as_ref().and_then(|auth| auth.oauth.as_ref());
-    let text = |of: fn(&OAuthClient) -> String| Some(client.map(of).unwrap_or_default());
-    out.auth_user = Some(route.auth.as_ref().map(|auth| auth.user.clone()).unwrap_or_default());
-    out.oauth_client_id = text(|client| client.client_id.clone());
-    out.oauth_token_url = text(|client| client.token_url.to_string());
-    out.oauth_scope = text(|client| client.scope.clone());
-    out.oauth_proxy = text(|client| client.proxy.as_ref().map(ToString::to_string).unwrap_or_default());
-    out.oauth_secret_expires_at =
-        text(|client| client.secret_expires_at_ms.map(posthouse_runtime::clock::rfc3339).unwrap_or_default());
-    out.oauth_grant = client.map(|client| client.grant.to_string()).unwrap_or_default();
-}

@@ -24,30 +24,6 @@ fn values(list: &Option<StringList>) -> Vec<&str> {
     list.as_ref().unwrap().values.iter().map(String::as_str).collect()
 }
 
-/// docs/exchange-parameters.md has every parameter. A test of the policy crate compares it with the stored fields.
-#[test]
-fn every_parameter_has_a_flag_of_its_name() {
-    use clap::CommandFactory;
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/exchange-parameters.md")).unwrap();
-    let (exchange, own) = page.split_once("## What Exchange does not have").unwrap();
-    let cell = |row: &str, index: usize| row.split('|').nth(index).unwrap().trim().trim_matches('`').to_owned();
-    let rows = |page: &str, index| -> Vec<String> {
-        page.lines().filter(|line| line.starts_with("| `")).map(|row| cell(row, index)).collect()
-    };
-    let stored = rows(exchange, 3).into_iter().chain(rows(own, 1)).filter(|name| !name.is_empty());
-    // The name is an argument, and the end of verbose logging is typed as a duration.
-    let stored = stored.filter(|name| !["name", "protocol_logging_until_ms"].contains(&name.as_str()));
-    let command = Line::command();
-    let mut found = 0;
-    for name in stored {
-        let flag = name.trim_end_matches("_secs").trim_end_matches("_ms").replace('_', "-");
-        let has = command.get_arguments().any(|argument| argument.get_long() == Some(flag.as_str()));
-        assert!(has, "{name} cannot be set with --{flag}");
-        found += 1;
-    }
-    assert!(found > 40, "only {found} parameters were found");
-}
-
 #[test]
 fn relay_external_is_a_group_and_a_right() {
     let connector = create("--relay external --from 10.0.0.1,10.0.0.2 --from 10.0.1.0/24 --bind 25");
@@ -273,6 +249,6 @@ fn exchange_limits_may_be_unlimited() {
 
 #[test]
 fn a_bad_binding_is_a_usage_error() {
-    let failure = flags("--bind smtp").connector("x", None).unwrap_err();
-    assert_eq!(failure.exit_code(), 2);
+    let error = Line::try_parse_from(["x", "--bind", "smtp"]).unwrap_err();
+    assert_eq!(error.kind(), clap::error::ErrorKind::ValueValidation);
 }

@@ -1,0 +1,214 @@
+//! The settings of connectors, routes and credentials as people write them. Their tables give the flags, and a flag and
+//! a key in a file call the same parser, that of the row's kind.
+
+use std::marker::PhantomData;
+
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use jiff::Timestamp;
+use posthouse_policy::setting::{Group, Kind, Reach, Record, Setting};
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use crate::error::Failure;
+use crate::parse::{self, Expiry};
+
+/// The settings of an `R` that flags or keys name, in the form of the admin API.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Given<R> {
+    values: Map<String, Value>,
+    record: PhantomData<R>,
+}
+
+impl<R: Record> Given<R> {
+    /// Whether the setting with this name in the API was given.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.values.contains_key(name)
+    }
+
+    /// Reads one value of a key. A list may get several.
+    ///
+    /// # Errors
+    /// When there is no such key, the value is not valid, or the setting already has its one value.
+    pub(crate) fn add(&mut self, key: &str, text: &str) -> Result<(), Failure> {
+        let Some(setting) = R::settings().find(|setting| is_key(setting, key)) else {
+            return Err(Failure::usage(format!("unknown key {key}"), "no setting has that name", ""));
+        };
+        if self.has(setting.name) && !is_list(setting) {
+            return Err(Failure::usage(format!("{} is given more than once", setting.key()), "", "delete one value"));
+        }
+        self.put(setting, read(setting, text).map_err(|cause| invalid(key, text, cause))?);
+        Ok(())
+    }
+
+    fn put(&mut self, setting: &Setting, value: Value) {
+        let mut value = match (self.values.remove(setting.name), value) {
+            (Some(Value::Array(earlier)), Value::Array(more)) => [earlier, more].concat().into(),
+            (_, value) => value,
+        };
+        if let (Kind::Bindings, Value::Array(bindings)) = (setting.kind, &mut value) {
+            bindings.dedup();
+        }
+        self.values.insert(setting.name.to_owned(), value);
+    }
+
+    /// The message of the admin API that has only these settings.
+    ///
+    /// # Errors
+    /// When a number is too large for its field.
+    pub(crate) fn message<M: DeserializeOwned>(&self) -> Result<M, Failure> {
+        serde_json::from_value(self.values.clone().into())
+            .map_err(|error| Failure::usage("a value is not valid", error.to_string(), "correct the value"))
+    }
+}
+
+impl<R: Record> Args for Given<R> {
+    fn augment_args(command: Command) -> Command {
+        let mut settings: Vec<&Setting> = flags::<R>().collect();
+        settings.sort_by_key(|setting| setting.group);
+        command.args(settings.into_iter().map(flag))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl<R: Record> FromArgMatches for Given<R> {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let mut given = Self::default();
+        given.update_from_arg_matches(matches).map(|()| given)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        for setting in flags::<R>() {
+            for value in matches.get_many::<Value>(setting.name).into_iter().flatten() {
+                self.put(setting, value.clone());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn flags<R: Record>() -> impl Iterator<Item = &'static Setting> {
+    R::settings().filter(|setting| setting.reach == Reach::Everywhere)
+}
+
+fn flag(setting: &'static Setting) -> Arg {
+    let key = setting.flag.map(|_| setting.key().replace('_', "-"));
+    let arg = Arg::new(setting.name)
+        .long(setting.long_flag())
+        .visible_aliases(setting.short_name)
+        .aliases(key)
+        .aliases(setting.aliases)
+        .value_name(value_name(setting))
+        .help_heading((setting.group != Group::General).then(|| setting.group.title()))
+        .action(if is_list(setting) { ArgAction::Append } else { ArgAction::Set });
+    if let Kind::Choice(meanings) = setting.kind {
+        let values =
+            setting.choices.iter().zip(meanings).map(|(word, meaning)| PossibleValue::new(*word).help(*meaning));
+        let parser = PossibleValuesParser::new(values).try_map(move |word| read(setting, &word));
+        return arg.help(setting.help).value_parser(parser);
+    }
+    let help = match setting.choices {
+        [] => setting.help.to_owned(),
+        choices => format!("{}: {}", setting.help, choices.join(", ")),
+    };
+    arg.help(help).value_parser(move |text: &str| read(setting, text))
+}
+
+/// What help pages call the value.
+pub(crate) fn value_name(setting: &Setting) -> &'static str {
+    setting.value_name.unwrap_or(match setting.kind {
+        Kind::Switch | Kind::OptionalSwitch => "BOOL",
+        Kind::Number | Kind::Limit | Kind::Rate => "N",
+        Kind::Size => "SIZE",
+        Kind::Seconds | Kind::Milliseconds | Kind::Expiry => "TIME",
+        Kind::Date => "DATE",
+        Kind::Text => "TEXT",
+        Kind::Address => "ADDRESS",
+        Kind::Pem => "PEM",
+        Kind::Word | Kind::Choice(_) | Kind::List => "WORD",
+        Kind::Patterns => "PATTERN",
+        Kind::Bindings => "BINDING",
+    })
+}
+
+fn is_list(setting: &Setting) -> bool {
+    matches!(setting.kind, Kind::List | Kind::Patterns | Kind::Bindings)
+}
+
+/// Whether a file may call a setting so: by its key, or by any name of its flag.
+pub(crate) fn is_key(setting: &Setting, key: &str) -> bool {
+    let others = setting.flag.iter().chain(&setting.short_name).chain(setting.aliases).copied();
+    let key = key.replace('-', "_");
+    setting.reach != Reach::Shown && others.chain([setting.key()]).any(|name| name.replace('-', "_") == key)
+}
+
+/// The error of a key whose value cannot be read.
+pub(crate) fn invalid(key: &str, text: &str, cause: String) -> Failure {
+    Failure::usage(format!("'{text}' is not valid for {key}"), cause, "correct the value")
+}
+
+/// Reads a value as people write it. Bounds, addresses and words are checked by the cluster.
+fn read(setting: &Setting, text: &str) -> Result<Value, String> {
+    let is_empty = text.trim().is_empty();
+    let entries = || parse::words(&[text.to_owned()]);
+    Ok(match setting.kind {
+        Kind::Switch => parse::boolean(text)?.into(),
+        Kind::OptionalSwitch | Kind::Date if is_empty => "".into(),
+        Kind::OptionalSwitch => if parse::boolean(text).map_err(|_| "write yes or no")? { "yes" } else { "no" }.into(),
+        Kind::Number if !matches!(setting.bounds, Some((0, _))) => {
+            text.parse::<u32>().map_err(|_| "write a whole number")?.into()
+        }
+        Kind::Number | Kind::Limit => parse::limit(text)?.into(),
+        Kind::Rate => parse::rate(text)?.into(),
+        Kind::Size => parse::size(text)?.into(),
+        Kind::Seconds => parse::duration(text)?.as_secs().into(),
+        Kind::Milliseconds => u64::try_from(parse::duration(text)?.as_millis()).unwrap_or(u64::MAX).into(),
+        Kind::Expiry | Kind::Date => match parse::expiry(text)? {
+            Expiry::After(_) if setting.kind == Kind::Date => return Err("write a date, such as 2028-12-31".to_owned()),
+            // Empty is never.
+            expiry => expiry.at(Timestamp::now()).map(|at| at.to_string()).unwrap_or_default().into(),
+        },
+        Kind::Choice(_) if !setting.choices.contains(&text) => {
+            return Err(format!("possible values: {}", setting.choices.join(", ")));
+        }
+        Kind::Text | Kind::Address | Kind::Choice(_) | Kind::Pem => text.into(),
+        Kind::Word => text.trim().to_ascii_lowercase().replace('-', "_").into(),
+        Kind::List => entries().into(),
+        Kind::Patterns => Some(text.trim()).into_iter().filter(|_| !is_empty).collect(),
+        Kind::Bindings => {
+            entries().iter().map(|entry| parse::binding(entry)).collect::<Result<Vec<_>, _>>()?.concat().into()
+        }
+    })
+}
+
+/// A value of the admin API as a file has it: sizes, times and limits as people write them, exactly.
+pub(crate) fn written(setting: &Setting, value: &Value) -> Value {
+    const SIZES: [(u64, &str); 3] = [(1 << 30, "GB"), (1 << 20, "MB"), (1 << 10, "KB")];
+    const TIMES: [(u64, &str); 5] = [(86_400_000, "d"), (3_600_000, "h"), (60_000, "m"), (1000, "s"), (1, "ms")];
+    let with_unit = |number: u64, units: &[(u64, &str)]| {
+        let unit = units.iter().find(|(size, _)| number > 0 && number.is_multiple_of(*size));
+        unit.map(|(size, unit)| format!("{}{unit}", number / size))
+    };
+    let (number, text) = (value.as_u64().unwrap_or_default(), value.as_str().unwrap_or_default());
+    let words = match setting.kind {
+        Kind::Size => with_unit(number, &SIZES),
+        Kind::Seconds | Kind::Milliseconds if number == 0 => Some("0s".to_owned()),
+        Kind::Seconds => with_unit(number.saturating_mul(1000), &TIMES),
+        Kind::Milliseconds => with_unit(number, &TIMES),
+        Kind::Limit | Kind::Rate if number == 0 => Some("unlimited".to_owned()),
+        Kind::Expiry if text.is_empty() => Some("never".to_owned()),
+        Kind::Expiry | Kind::Date => text.parse().ok().map(date),
+        Kind::Pem => Some(text.trim().to_owned()),
+        _ => None,
+    };
+    words.map_or_else(|| value.clone(), Value::from)
+}
+
+/// A time; a date if it is at midnight in UTC.
+pub(crate) fn date(at: Timestamp) -> String {
+    let text = at.to_string();
+    text.strip_suffix("T00:00:00Z").map_or_else(|| text.clone(), str::to_owned)
+}
