@@ -16,8 +16,8 @@ fn a_change_says_its_revision_and_waits_for_every_node() {
     assert_eq!(ran.err, "warning  host bits\n");
     let request = &bench.fake.asked("put_connector")[0];
     assert_eq!(request["create"], json!(true));
-    assert_eq!(request["connector"]["rights"]["values"], json!(["anonymous:accept_any_recipient"]));
-    assert_eq!(request["connector"]["bindings"]["values"], json!(["0.0.0.0:25", "[::]:25"]));
+    assert_eq!(request["connector"]["rights"], json!(["anonymous:accept_any_recipient"]));
+    assert_eq!(request["connector"]["bindings"], json!(["0.0.0.0:25", "[::]:25"]));
     assert_eq!(request["options"]["reason"], json!("because"));
     let waited = &bench.fake.asked("await_revision")[0];
     assert_eq!((&waited["revision"], &waited["timeout_ms"]), (&json!(41), &json!(30_000)));
@@ -109,7 +109,7 @@ fn both_spellings_of_a_verb_ask_the_same() {
     assert_eq!(bench.fake.asked("put_domain")[2]["options"]["accept_risk"], json!(true));
     bench.run("route add * --to 127.0.0.1:2526 --to [::1]:25").exits(0);
     let route = &bench.fake.asked("put_route")[0]["route"];
-    assert_eq!((&route["name"], &route["address_spaces"]["values"]), (&json!("default"), &json!(["*"])));
-    assert_eq!(route["smart_hosts"]["values"], json!(["127.0.0.1:2526", "[::1]:25"]));
+    assert_eq!((&route["name"], &route["address_spaces"]), (&json!("default"), &json!(["*"])));
+    assert_eq!(route["smart_hosts"], json!(["127.0.0.1:2526", "[::1]:25"]));
     assert_eq!(bench.run("domain list -o json").exits(0).json()["domains"], json!([]));
 }

@@ -52,9 +52,9 @@ fn the_wizard_asks_for_what_is_missing_and_shows_the_command() {
     let asked = bench.fake.asked("put_connector");
     assert_eq!(asked.iter().map(|one| &one["options"]["dry_run"]).collect::<Vec<_>>(), [&json!(true), &json!(false)]);
     let made = &asked[1]["connector"];
-    assert_eq!(made["remote_ip_ranges"]["values"], json!(["10.20.31.0/26"]));
+    assert_eq!(made["remote_ip_ranges"], json!(["10.20.31.0/26"]));
     assert_eq!(made["max_message_size"], json!(50 << 20));
-    assert_eq!(made["rights"]["values"], json!(["anonymous:accept_any_recipient"]));
+    assert_eq!(made["rights"], json!(["anonymous:accept_any_recipient"]));
     assert!(bench.run("connector create scanners --wizard").exits(6).err.contains("exists"), "asked for nothing");
     // "no" and the end of the input both decline.
     bench.run_with(line, "1\n10.20.31.0/26\n\nno\n").exits(2);
@@ -70,7 +70,7 @@ fn a_shortcut_on_an_existing_connector_holds_for_the_revision_that_was_read() {
     bench.run("connector set scanners --relay external").exits(0);
     let request = &bench.fake.asked("put_connector")[0];
     assert_eq!(request["options"]["if_revision"], json!(9));
-    assert_eq!(request["connector"]["permission_groups"]["values"], json!(["anonymous_users"]));
+    assert_eq!(request["connector"]["permission_groups"], json!(["anonymous_users"]));
     assert_eq!(request["connector"]["remote_ip_ranges"], Value::Null);
 }
 

@@ -19,7 +19,7 @@ fn a_credential_needs_allowed_senders() {
     let value = bench.run("credential create s@corp.example --own-domain --generate -o json").exits(0).json();
     assert_eq!((&value["password"], &value["revision"]), (&json!("Xy7"), &json!(41)));
     let request = &bench.fake.asked("put_credential")[0];
-    assert_eq!(request["credential"]["senders"]["values"], json!(["@corp.example"]));
+    assert_eq!(request["credential"]["senders"], json!(["@corp.example"]));
     assert_eq!((&request["generate"], &request["password"]), (&json!(true), &Value::Null));
 }
 
@@ -70,7 +70,7 @@ fn the_last_certificate_of_a_credential_can_be_removed() {
     bench.run("credential set dev1 --certificate subject:CN=dev1,O=Corp --certificate dns:dev1.example").exits(0);
     bench.run("credential create dev2 --sender * --certificate=").exits(2);
     let asked = bench.fake.asked("put_credential");
-    let certificates: Vec<&Value> = asked.iter().map(|one| &one["credential"]["certificates"]["values"]).collect();
+    let certificates: Vec<&Value> = asked.iter().map(|one| &one["credential"]["certificates"]).collect();
     assert_eq!(certificates, [&json!([]), &json!(["subject:CN=dev1,O=Corp", "dns:dev1.example"])]);
 }
 
