@@ -160,7 +160,6 @@ impl Released {
     fn both_passwords_log_in(&self) {
         let trust = Trust::of(&self.dir.path().join("ca.pem"));
         for password in ["Kept.Password.1", "Kept.Password.2"] {
-            // If the certificate has expired, the cluster renews it first.
             let mut wire = until(START, "TLS begins", || {
                 let mut wire = Wire::greeted("127.0.0.1", SUBMISSION).ok()?;
                 wire.expect_to("EHLO app.example", "250").ok()?;
