@@ -274,7 +274,7 @@ impl Node {
                 self.readiness.subscribe(),
                 scope.clone(),
             )));
-        let (renewed, server) = watch::channel(tls::member_server_config(&identity)?);
+        let (renewed, server) = watch::channel(tls::member_server_config(identity)?);
         scope.spawn_until_ended(renew_node(Arc::clone(context), identity.clone(), renewed, dir.clone()));
         let (cluster_id, identities) = (identity.cluster_id.clone(), Arc::clone(&context.identities));
         serve_tls(rpc, server, cluster_id, identities, router, self.has_many_clients(), scope);
