@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use posthouse_tests::needs::skip;
 use posthouse_tests::{needs, repository};
 
 #[test]
@@ -21,7 +22,7 @@ fn scripts_are_executable_on_disk() {
 fn scripts_are_executable_in_git() {
     needs!("git");
     if !repository().join(".git").exists() {
-        println!("NOT RUN: these sources are not a clone");
+        skip("these sources are not a clone");
         return;
     }
     let output = Command::new("git").args(["ls-files", "--stage", "-z"]).current_dir(repository()).output().unwrap();
