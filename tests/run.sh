@@ -46,15 +46,15 @@ build() {
     with_lints cargo build --locked --workspace --all-targets --profile first-look --keep-going
 }
 
-# Runs the tests that these arguments of libtest select.
+# run_tests THREADS [ARGUMENTS]: runs the tests that these arguments of libtest select, so many at a time.
 run_tests() {
+    local threads=$1
+    shift
     step "tests"
     # tests/src/needs.rs lists skipped tests here, and fails a test whose program is missing.
     POSTHOUSE_GATE=$(mktemp)
     export POSTHOUSE_GATE
     trap 'sort "$POSTHOUSE_GATE"; rm -f "$POSTHOUSE_GATE"' EXIT
-    # Most tests wait more than they compute: three of them keep two processors busy.
-    local threads=$((($(nproc) * 3 + 1) / 2))
     if cargo nextest --version >/dev/null 2>&1; then
         with_lints cargo nextest run --locked --workspace --cargo-profile first-look --no-fail-fast \
             --config-file tests/nextest.toml --test-threads "$threads" -- "$@"
@@ -72,7 +72,8 @@ quick() {
     shellcheck --external-sources --severity=warning .ci/run deploy/*.sh tests/*.sh tests/clients/*.sh
     "$tools/venv/bin/ruff" check --quiet tests
     build
-    run_tests
+    # These tests wait half of their time.
+    run_tests $(($(nproc) * 2))
 }
 
 check_licences() {
@@ -84,25 +85,13 @@ check_licences() {
     fi
     # It reads the licences of every platform's crates, of which building needed only ours.
     cargo fetch --locked --quiet
-    cargo deny --offline --locked check bans licenses sources
+    cargo deny --offline --locked check --hide-inclusion-graph bans licenses sources
 }
 
 extended() {
     [ "$(id -u)" = 0 ] || { echo 'error  the extended tests need root: sudo -E env "PATH=$PATH" tests/run.sh --extended' >&2; exit 2; }
     prepare
     install_packages debhelper lintian mmdebstrap podman rpm runc systemd-container
-
-    step "licences, sources, bans"
-    check_licences
-
-    step "documentation and fuzz targets"
-    RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet --profile first-look
-    # Not of the workspace, and built from its sources: what they need must be there too.
-    cargo check --locked --quiet --manifest-path tests/fuzz/Cargo.toml
-
-    # Before the build, because both leave their programs at the same place.
-    step "the README's first command"
-    tests/quickstart.sh
 
     step "older releases"
     tests/previous_release.sh >/dev/null
@@ -114,7 +103,18 @@ extended() {
     build
     local name skipped=()
     for name in "${by_hand[@]}"; do skipped+=(--skip "$name"); done
-    run_tests --ignored "${skipped[@]}"
+    run_tests $((($(nproc) * 3 + 1) / 2)) --ignored "${skipped[@]}"
+
+    step "licences, sources, bans"
+    check_licences
+
+    step "documentation and fuzz targets"
+    RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet --profile first-look
+    # Not of the workspace, and built from its sources: what they need must be there too.
+    cargo check --locked --quiet --manifest-path tests/fuzz/Cargo.toml
+
+    step "the README's first command"
+    tests/quickstart.sh
 }
 
 case "$*" in

@@ -139,6 +139,7 @@ async fn serve(stream: TcpStream, ledger: &Mutex<Ledger>, mut random: StdRng) ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extended: a long run under load"]
 async fn nothing_is_lost_by_an_unreliable_next_hop() {
     let messages: usize = std::env::var("POSTHOUSE_TEST_MESSAGES").map_or(10_000, |text| text.parse().unwrap());
     let dir = tempfile::tempdir().unwrap();

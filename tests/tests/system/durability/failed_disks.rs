@@ -97,6 +97,7 @@ fn copies_leave_a_failed_disk() {
 }
 
 #[test]
+#[ignore = "extended: a long run under load"]
 fn a_disk_that_fails_under_load_loses_no_message() {
     needs!(Ability::Disks);
     let OnDisk { cluster, hop, disk } = OnDisk::start(512, "");
@@ -117,6 +118,7 @@ fn a_disk_that_fails_under_load_loses_no_message() {
 }
 
 #[test]
+#[ignore = "extended: a long run under load"]
 fn copies_leave_a_disk_that_fills_under_load() {
     needs!(Ability::Disks);
     let OnDisk { mut cluster, hop, disk } = OnDisk::start(512, "");

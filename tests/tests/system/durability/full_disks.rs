@@ -98,6 +98,7 @@ fn fill_and_empty(mib: u32, others_mib: u32, bytes: Option<usize>) {
 /// The second value is what other programs take. With much of it, the share at which the node leaves the rotation must
 /// not count it.
 #[test]
+#[ignore = "extended: a long run under load"]
 fn disks_fill_and_empty() {
     needs!(Ability::Disks);
     fill_and_empty(300, 0, None);
@@ -111,6 +112,7 @@ fn disks_fill_and_empty() {
 
 /// Another program takes the last block while messages wait, and gives the space back later.
 #[test]
+#[ignore = "extended: a long run under load"]
 fn a_disk_that_others_fill_completely_recovers() {
     needs!(Ability::Disks);
     let disk = Disk::new(512);

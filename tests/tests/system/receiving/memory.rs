@@ -129,6 +129,7 @@ fn large_messages_do_not_raise_memory() {
 
 /// Hashing a password needs 19 MiB, so many failed logins must not exhaust a node's memory.
 #[test]
+#[ignore = "extended: a long run under load"]
 fn failed_logins_do_not_raise_memory() {
     needs!("python3");
     let cluster = TestCluster::start();
