@@ -47,11 +47,12 @@ jobs:
             ${{ runner.os }}-
 
       - name: Format, lints and tests
+        if: env.EXTENDED != 'true'
         run: tests/run.sh
 
-      - name: Extended tests
+      - name: Both sizes as root
         if: env.EXTENDED == 'true'
         run: |
           # The cache is saved without root.
           trap 'sudo chown -R "$USER" ~/.cache ~/.cargo' EXIT
-          sudo -E env "PATH=$PATH" "HOME=$HOME" tests/run.sh --extended
+          sudo -E env "PATH=$PATH" "HOME=$HOME" .ci/run
