@@ -58,7 +58,8 @@ Every setting of receive connectors, routes, logins and the cluster. Fixed limit
 The name of a setting is its key in [configuration files](config-files.md). For connectors, routes and logins it is also
 the flag, with `-` for `_`: `max_message_size` is `--max-message-size`. A default of `-` is empty, and an empty value
 clears a text or a list. A setting with a level can be changed once the cluster has that
-[feature level](upgrading.md).
+[feature level](upgrading.md). If the meaning of a setting ends with a flag, the command has that flag instead; its
+`--help` has the form. Values that may contain commas, such as `--certificate`, need the flag once for each value.
 
 | Value | Examples |
 |---|---|
