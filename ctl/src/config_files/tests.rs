@@ -201,6 +201,15 @@ fn shortcuts_mean_the_same_as_on_the_command_line() {
 }
 
 #[test]
+fn each_name_of_the_ranges_sets_them() {
+    for key in ["remote_ip_ranges", "from", "client_ip"] {
+        let read = files(&format!("[connector.p]\n{key} = \"10.0.0.0/24\""));
+        let ranges = read.objects[&(Kind::Connector, "p".to_owned())].ranges.keys();
+        assert_eq!(ranges.map(ToString::to_string).collect::<Vec<_>>(), ["10.0.0.0/24"], "{key}");
+    }
+}
+
+#[test]
 fn errors_name_file_line_and_fix() {
     for (text, words) in [
         ("[connector.a]\n\nmax_mesage_size = 1", ["relay.toml:3: unknown key max_mesage_size", "max_message_size"]),
