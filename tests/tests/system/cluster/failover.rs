@@ -136,10 +136,11 @@ fn a_killed_leader_is_replaced_in_half_a_second() {
     // A pause of the whole machine may cause another election, so this is repeated after one.
     undisturbed(|| {
         let leader = cluster.leader();
-        let before = term(cluster.nodes[leader].http);
         let stopped = cluster.procs[(leader + 1) % 3].as_ref().unwrap();
         stopped.signal(Signal::STOP);
         std::thread::sleep(Duration::from_secs(6));
+        // Only now: meanwhile the other follower calls an election if a heartbeat is a tenth of a second late.
+        let before = term(cluster.nodes[leader].http);
         stopped.signal(Signal::CONT);
         std::thread::sleep(Duration::from_secs(1));
         cluster.wait_healthy();
