@@ -86,7 +86,7 @@ impl Watermark {
         Self::open_files(dir, None, found)
     }
 
-    /// Like [`Watermark::open`], with a second file outside the database's directory. An older copy of the whole
+    /// Opens the watermark, with a second file outside the database's directory. An older copy of the whole
     /// directory agrees with the watermark in it, but not with that file.
     ///
     /// # Errors
