@@ -314,7 +314,9 @@ fn is_volatile(place: &str, field: &str) -> bool {
         "allowlist" | "connector" | "credential" => &["count", "first_seen", "hits", "last_seen", "usage"],
         "front" => &["report", "reported_at"],
         "message" => &["events", "status"],
-        "node" => &["applied", "digest", "lag", "level", "role", "version"],
+        // Nodes that start one after another have no contact with their shadow at first.
+        "node" if field.contains("copies") || field == "shadow" => return true,
+        "node" => &["applied", "digest", "lag", "level", "ready", "reason", "role", "sessions", "version"],
         "queue" => &["attempts", "by_state", "last_error", "next_attempt_at", "oldest_age_secs", "state"],
         "settings" => &["meaning"],
         // The cluster renews its own certificate.
