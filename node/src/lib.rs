@@ -1,6 +1,9 @@
 //! The modules of the program `posthouse`. ARCHITECTURE.md has their jobs and rules.
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "simulation")]
+extern crate posthouse_simulated_database as rocksdb;
+
 pub mod accept;
 pub mod admin;
 pub mod app;

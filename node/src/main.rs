@@ -1,6 +1,9 @@
 //! `posthouse`: node, front and sink. Flags, configuration, run, wait for a signal, drain, exit code.
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "simulation")]
+compile_error!("the feature `simulation` is for tests/simulation only: this program would store nothing");
+
 mod health_check;
 #[cfg(test)]
 mod manual_tests;

@@ -1,17 +1,20 @@
 //! Wall-clock time and uptime. The only module that reads the wall clock; pure code gets time as an argument.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+#[cfg(feature = "simulation")]
+pub use posthouse_simulated_machine::{now_ms, uptime_ms};
 
 /// Unix milliseconds.
+#[cfg(not(feature = "simulation"))]
 #[must_use]
 pub fn now_ms() -> i64 {
     #[expect(clippy::disallowed_methods, reason = "the one place that reads wall time")]
-    let now = SystemTime::now();
-    now.duration_since(UNIX_EPOCH).ok().and_then(|since| i64::try_from(since.as_millis()).ok()).unwrap_or(0)
+    let now = std::time::SystemTime::now();
+    now.duration_since(std::time::UNIX_EPOCH).ok().and_then(|since| i64::try_from(since.as_millis()).ok()).unwrap_or(0)
 }
 
 /// Milliseconds since the machine started, including sleep (clock_gettime(2): `CLOCK_BOOTTIME`). Measures elapsed time
 /// across restarts of the process.
+#[cfg(not(feature = "simulation"))]
 #[must_use]
 pub fn uptime_ms() -> u64 {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);

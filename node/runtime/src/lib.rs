@@ -10,4 +10,5 @@ pub mod csv_cell;
 pub mod durable_file;
 pub mod log_output;
 pub mod shutdown;
+pub mod system;
 pub mod text_file;

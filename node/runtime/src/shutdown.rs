@@ -5,6 +5,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
+#[cfg(feature = "simulation")]
+pub use posthouse_simulated_machine::thread::run_blocking;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -97,6 +99,7 @@ fn boxed(task: impl Future<Output = ()> + Send + 'static) -> Pin<Box<dyn Future<
 ///
 /// # Panics
 /// When the work panics: the panic is passed on.
+#[cfg(not(feature = "simulation"))]
 pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
         Ok(value) => value,

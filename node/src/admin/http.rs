@@ -13,7 +13,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metrics_exporter_prometheus::PrometheusHandle;
 use posthouse_runtime::shutdown::Scope;
-use tokio::net::TcpListener;
+use posthouse_runtime::system::TcpListener;
 
 use crate::accept::{ConnectionLimit, HasManyClients};
 use crate::telemetry::{READY, render_metrics};

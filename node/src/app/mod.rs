@@ -4,7 +4,9 @@ mod backup;
 mod bootstrap;
 mod certificates;
 mod delivery;
+#[cfg(not(feature = "simulation"))]
 mod front;
+#[cfg_attr(feature = "simulation", expect(dead_code, reason = "it has no fronts"))]
 mod identity_renewal;
 mod leave;
 mod node;
@@ -16,6 +18,7 @@ mod repair;
 
 use std::path::PathBuf;
 
+#[cfg(not(feature = "simulation"))]
 pub use front::run_front;
 pub use node::run_node;
 use posthouse_runtime::config_file::port_advice;

@@ -175,7 +175,7 @@ impl Readings {
 
     /// Blocking. The space counts as no larger than `size_max` bytes.
     fn read(&self, dir: &Path, needs: SpaceNeeds, size_max: u64) {
-        if let Ok(disk) = rustix::fs::statvfs(dir) {
+        if let Ok(disk) = posthouse_runtime::system::statvfs(dir) {
             let free = disk.f_bavail.saturating_mul(disk.f_frsize);
             *self.disk.lock().unwrap_or_else(PoisonError::into_inner) = DiskReading { free, needs, size_max };
             let used = disk.f_files.saturating_sub(disk.f_ffree);

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_runtime::shutdown::Scope;
+use posthouse_runtime::system::TcpListener;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpListener;
 
 use crate::accept::{ConnectionLimit, HasManyClients};
 

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use posthouse_runtime::shutdown::{Scope, run_blocking};
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use posthouse_runtime::system::{fallocate, statvfs};
+use rustix::fs::FallocateFlags;
 
 /// File name in the data directory.
 const FILE: &str = "ballast";

@@ -102,7 +102,7 @@ impl State {
 
 /// Runs one check. Returns the problem, and whether it is a full disk.
 fn look(dir: &Path, limits: DiskLimits, was_full: bool) -> (Option<String>, bool) {
-    let found = match rustix::fs::statvfs(dir) {
+    let found = match posthouse_runtime::system::statvfs(dir) {
         Ok(found) => found,
         Err(error) => return (Some(format!("cannot be asked: {error}")), false),
     };

@@ -8,11 +8,11 @@ use std::time::Duration;
 use metrics::counter;
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::{now_ms, uptime_ms};
+use posthouse_runtime::system::TcpStream;
 use posthouse_smtp::proxy_protocol::{
     Command, HEADER_BYTES_MAX, Header, Parsed, Replay, SignatureError, VerifiedFront, Version, parse, verify,
 };
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::front_keys::is_front_address;

@@ -28,11 +28,10 @@ use posthouse_policy::route::SendConnector;
 use posthouse_policy::state::{StateAge, StateView};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::Scope;
+use posthouse_runtime::system::TcpListener;
 use posthouse_smtp::mail::{Mailbox, Reply};
 use posthouse_smtp::proxy_protocol::ReplayWindow;
 use posthouse_storage::spool::Spool;
-use socket2::{Domain, Protocol, Socket, Type};
-use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 
 pub(crate) use front_keys::is_front_address;
@@ -54,8 +53,6 @@ use front_keys::FrontKeys;
 use header::ProxyHeaderPolicy;
 use metrics_names::Counters;
 
-/// Connections that the kernel queues before they are accepted.
-const BACKLOG: i32 = 1024;
 /// Concurrent sessions of one node, at some tens of kilobytes each. It exceeds the sum of the limits of a fresh
 /// cluster's three connectors, so that a flood on one connector does not block the others.
 const SESSIONS_MAX: usize = 16_384;
@@ -255,7 +252,17 @@ impl Inbound {
     }
 }
 
+#[cfg(feature = "simulation")]
 fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
+    TcpListener::bind_now(address)
+}
+
+#[cfg(not(feature = "simulation"))]
+fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
+    use socket2::{Domain, Protocol, Socket, Type};
+    /// Connections that the kernel queues before they are accepted.
+    const BACKLOG: i32 = 1024;
+
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     // A restarted node can bind its port while old connections are in TIME_WAIT.
     socket.set_reuse_address(true)?;

@@ -1,18 +1,11 @@
 //! A stream whose first bytes were read already, together with the PROXY header.
 
-use std::io::{self, Read as _};
-use std::net::Shutdown;
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use rustix::net::{SendFlags, send};
+use posthouse_runtime::system::TcpStream;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::net::TcpStream;
-
-/// Bytes of one read that discards input at the end of a connection...
-const UNHEARD_BYTES: usize = 1024;
-/// ...and how many such reads are made before the connection is reset.
-const UNHEARD_READS: u32 = 64;
 
 /// Returns `rest` first, then reads the stream.
 pub(super) struct Prefixed<S> {
@@ -28,8 +21,24 @@ impl<S> Prefixed<S> {
 }
 
 impl Prefixed<TcpStream> {
-    /// Sends `last` and closes the connection, with one packet if the socket buffer has room.
+    /// Sends `last` and closes the connection.
+    #[cfg(feature = "simulation")]
     pub(super) async fn end(mut self, last: &[u8]) -> io::Result<()> {
+        self.stream.write_all(last).await
+    }
+
+    /// Sends `last` and closes the connection, with one packet if the socket buffer has room.
+    #[cfg(not(feature = "simulation"))]
+    pub(super) async fn end(mut self, last: &[u8]) -> io::Result<()> {
+        use std::io::Read as _;
+        use std::net::Shutdown;
+
+        use rustix::net::{SendFlags, send};
+        /// Bytes of one read that discards input at the end of a connection...
+        const UNHEARD_BYTES: usize = 1024;
+        /// ...and how many such reads are made before the connection is reset.
+        const UNHEARD_READS: u32 = 64;
+
         // MORE holds the data back until the shutdown below. An error is reported again by `write_all`.
         let flags = SendFlags::MORE | SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
         let sent = if last.is_empty() { 0 } else { send(&self.stream, last, flags).unwrap_or(0) };

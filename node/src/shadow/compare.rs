@@ -9,6 +9,7 @@ use std::time::Duration;
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_client::ShadowClient;
 use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::system::small_in_simulation;
 use posthouse_storage::spool::{CopyEntry, CopyLink, FinishedMessage, MessageFate, MessageId, SpoolError};
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -17,7 +18,7 @@ use super::sender::Target;
 use super::{Complete, Shared, wire};
 
 /// Messages compared at a time.
-const PAGE_ENTRIES: usize = 10_000;
+const PAGE_ENTRIES: usize = small_in_simulation(10_000, 7);
 /// Messages sent at a time. New messages go between them.
 const SENT_AT_ONCE: usize = 200;
 /// Pause between two pages: new messages come first.

@@ -9,6 +9,7 @@ use posthouse_policy::shadow::keeps_copies;
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_server::{Shadow, ShadowServer};
+use posthouse_runtime::system::small_in_simulation;
 use posthouse_storage::spool::{CopyOwner, FrameStream, MessageId, SpoolError};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -27,7 +28,7 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Frames that are being stored at a time. One write may store all of them.
 const FRAMES_AT_ONCE: usize = 16;
 /// Copies listed on a page.
-const PAGE_ENTRIES: usize = 10_000;
+const PAGE_ENTRIES: usize = small_in_simulation(10_000, 8);
 /// Parts of messages that are read ahead of a slow receiver.
 const PARTS_AHEAD: usize = 8;
 

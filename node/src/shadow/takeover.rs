@@ -12,6 +12,7 @@ use posthouse_policy::state::{Change, ClusterState};
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_client::ShadowClient;
 use posthouse_runtime::clock::uptime_ms;
+use posthouse_runtime::system::small_in_simulation;
 use posthouse_storage::spool::{CopyEntry, CopyOwner, MessageFate, MessageId, SpoolError};
 use tokio::time::Instant;
 use tonic::transport::Channel;
@@ -27,7 +28,7 @@ pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the next part of a message.
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
 /// Messages fetched with one call.
-pub(super) const FETCHED_AT_ONCE: usize = 500;
+pub(super) const FETCHED_AT_ONCE: usize = small_in_simulation(500, 3);
 /// Pause before a node is asked again that had no answer: as long as that took, within these limits. A silent node holds
 /// up the others, and one that starts is ready soon.
 const HOLDER_PAUSE_MIN_MS: u64 = 500;

@@ -20,11 +20,11 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use posthouse_runtime::certificate_rule::{CertificateRule, ServerChain, client_config};
+use posthouse_runtime::system::TcpStream;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 

@@ -2,5 +2,8 @@
 //! disk.
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "simulation")]
+extern crate posthouse_simulated_database as rocksdb;
+
 pub mod disk;
 pub mod spool;

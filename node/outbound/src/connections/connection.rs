@@ -8,10 +8,10 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
+use posthouse_runtime::system::TcpStream;
 use posthouse_smtp::mail::{EnhancedCode, Reply, TlsDemand};
 use posthouse_smtp::smtp::client::{Action, Client, Extensions, Outcome, Phase, Transaction};
 use tokio::io::{AsyncRead as _, AsyncReadExt, AsyncWrite as _, AsyncWriteExt, ReadBuf};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep, sleep_until, timeout, timeout_at};
 
 use super::counts::ConnectionTicket;

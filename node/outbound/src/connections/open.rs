@@ -6,12 +6,12 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use posthouse_runtime::shutdown::run_blocking;
+use posthouse_runtime::system::TcpStream;
 use posthouse_smtp::mail::{EnhancedCode, Reply, ReplyCode};
 use posthouse_smtp::smtp::client::{Client, ClientConfig as SmtpConfig, ClientLogin, OUTCOME_BYTES_MAX, TlsUse};
 use rustix::io::Errno;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, InvalidMessage};
-use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
@@ -171,8 +171,17 @@ async fn connect(addr: SocketAddr, source: Option<IpAddr>, deadlines: &Deadlines
     }
 }
 
+/// A simulated machine has one address.
+#[cfg(feature = "simulation")]
+async fn dial(addr: SocketAddr, _: Option<IpAddr>) -> io::Result<TcpStream> {
+    TcpStream::connect(addr).await
+}
+
 /// Connects from `source`, if the route has a source address.
+#[cfg(not(feature = "simulation"))]
 async fn dial(addr: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
+    use tokio::net::TcpSocket;
+
     let Some(source) = source else { return TcpStream::connect(addr).await };
     let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     socket.bind(SocketAddr::new(source, 0)).map_err(|error| {

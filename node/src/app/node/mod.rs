@@ -14,7 +14,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, admin_server::AdminServer, local_server::LocalServer};
 use posthouse_runtime::shutdown::{Scope, run_blocking};
-use tokio::net::TcpListener;
+use posthouse_runtime::system::TcpListener;
 use tokio::sync::watch;
 use tonic::Status;
 use tonic::transport::Server;

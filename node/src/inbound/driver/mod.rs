@@ -20,13 +20,13 @@ use posthouse_policy::connector::ShadowPolicy;
 use posthouse_policy::credential::{Binding, Proof, SecretId};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::Scope;
+use posthouse_runtime::system::TcpStream;
 use posthouse_smtp::mail::{Envelope, ReversePath, reply};
 use posthouse_smtp::smtp::Mechanism;
 use posthouse_smtp::smtp::session::{Action, OUTPUT_MAX, Probe, Session, SessionConfig, TlsMode, Verdict};
 use posthouse_storage::spool::Append;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use super::Shared;

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use metrics::counter;
 use posthouse_policy::credential::Binding;
+use posthouse_runtime::system::TcpStream;
 use posthouse_smtp::smtp::Mechanism;
 use posthouse_smtp::smtp::session::{Session, SessionConfig, SessionState};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 

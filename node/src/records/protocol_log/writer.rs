@@ -25,7 +25,7 @@ struct Writer {
 pub(super) fn run(settings: ProtocolLogSettings, records: &Receiver<Record>, has_ended: impl Fn() -> bool) {
     let mut writer = Writer::new(settings);
     loop {
-        match records.recv_timeout(FLUSH_INTERVAL) {
+        match posthouse_runtime::system::recv_timeout(records, FLUSH_INTERVAL) {
             Ok(record) => writer.take(&record),
             Err(RecvTimeoutError::Timeout) => {
                 writer.flush();

@@ -170,7 +170,7 @@ impl Refusals {
 fn write(mut files: LogFiles, records: &Receiver<Refusal>, has_ended: impl Fn() -> bool) {
     let mut is_failing = false;
     loop {
-        match records.recv_timeout(WRITER_INTERVAL) {
+        match posthouse_runtime::system::recv_timeout(records, WRITER_INTERVAL) {
             Ok(refusal) => {
                 let (mut stored, mut count) = (Ok(()), 0);
                 for refusal in std::iter::once(refusal).chain(records.try_iter().take(WAITING_MAX)) {

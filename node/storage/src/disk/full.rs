@@ -27,7 +27,7 @@ impl FullDisk {
     /// Pauses before the next attempt to write. `free` returns the free bytes. Returns false if RocksDB has had space
     /// for so long that only a restart helps. Blocking.
     pub fn pause(&mut self, free: impl Fn() -> u64) -> bool {
-        std::thread::sleep(PAUSE);
+        posthouse_runtime::system::thread::sleep(PAUSE);
         self.may_continue(free(), Instant::now())
     }
 

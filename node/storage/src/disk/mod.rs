@@ -10,6 +10,7 @@ use std::io;
 use std::path::Path;
 
 pub use full::FullDisk;
+use posthouse_runtime::system::statvfs;
 
 /// Below this much free space, files are not preallocated. RocksDB reserves 64 MiB for each log, which would leave
 /// nothing for other files.
@@ -28,7 +29,7 @@ pub fn is_low_on_space(dir: &Path) -> bool {
 /// The free bytes available to this process, none if no file can be created. If the disk does not report them, space
 /// counts as unlimited.
 pub fn free_bytes(dir: &Path) -> u64 {
-    rustix::fs::statvfs(dir).map_or(u64::MAX, |disk| {
+    statvfs(dir).map_or(u64::MAX, |disk| {
         // File systems without fixed inodes report 0 of 0.
         let has_inodes = disk.f_files == 0 || disk.f_favail > 0;
         if has_inodes { disk.f_bavail.saturating_mul(disk.f_frsize) } else { 0 }
@@ -47,5 +48,5 @@ pub fn set_owner(path: &Path, uid: u32, gid: u32) -> io::Result<()> {
 
 /// The size of the disk in bytes.
 pub(crate) fn size_bytes(dir: &Path) -> u64 {
-    rustix::fs::statvfs(dir).map_or(u64::MAX, |disk| disk.f_blocks.saturating_mul(disk.f_frsize))
+    statvfs(dir).map_or(u64::MAX, |disk| disk.f_blocks.saturating_mul(disk.f_frsize))
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use posthouse_runtime::shutdown::run_blocking;
+use posthouse_runtime::system::small_in_simulation;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -19,7 +20,7 @@ use crate::spool::write::change::Change;
 use crate::spool::{CopyMark, MessageId, MessageRecord, Spool, SpoolError};
 
 /// Records read at once to find messages or copies.
-const PAGE_ENTRIES: usize = 1_000;
+const PAGE_ENTRIES: usize = small_in_simulation(1_000, 5);
 /// Copies that are deleted at once.
 const DISCARDED_AT_ONCE: usize = 500;
 

@@ -6,6 +6,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use posthouse_runtime::shutdown::run_blocking;
+use posthouse_runtime::system::small_in_simulation;
 use rocksdb::WriteBatch;
 
 use super::store::Store;
@@ -13,8 +14,8 @@ use crate::disk;
 
 /// Delay after a start, when other writes are more urgent.
 const DELAY: Duration = Duration::from_secs(60);
-/// The log in use, and the next one.
-const LOGS_FILLED: usize = 2;
+/// The log in use, and the next one. A simulated database has no files.
+const LOGS_FILLED: usize = small_in_simulation(2, 0);
 /// Size of one write. The sync of a message may have to write it too.
 const PADDING_BYTES: usize = 256 * 1024;
 /// Pause between two writes: at most 25 MB/s.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use posthouse_policy::connector::ShadowPolicy;
 use posthouse_runtime::shutdown::run_blocking;
+use posthouse_runtime::system::small_in_simulation;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -21,7 +22,7 @@ use crate::spool::state::SpoolState;
 use crate::spool::{MessageId, MessageRecord, NewMessage, SpoolError};
 
 /// Size of a chunk, and the most content that a session keeps in memory.
-pub const CHUNK_BYTES: usize = 256 * 1024;
+pub const CHUNK_BYTES: usize = small_in_simulation(256 * 1024, 1024);
 
 /// A message that is arriving. Dropping it without [`Append::commit`] removes it.
 pub struct Append {

@@ -12,10 +12,10 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram};
+use posthouse_runtime::system::thread::{self, JoinHandle, Thread};
 use rocksdb::WriteBatch;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -74,7 +74,7 @@ impl Committer {
         let open_messages = Arc::new(OpenMessages::default());
         let guard = ExitGuard { deliveries: Arc::clone(&deliveries), store: Arc::clone(&store) };
         let counted = Arc::clone(&open_messages);
-        let thread = std::thread::Builder::new().name("spool-commit".to_owned()).spawn(move || {
+        let thread = thread::Builder::new().name("spool-commit".to_owned()).spawn(move || {
             raise_priority();
             let group_commit = GroupCommit::new(counted);
             match CommitLoop::new(&store, &state, &ids, receiver, &guard.deliveries, watermark, group_commit) {
@@ -216,7 +216,7 @@ impl<'a> CommitLoop<'a> {
             watermark,
             group_commit,
             metrics: CommitMetrics::new(),
-            waker: Waker::from(Arc::new(Unpark(std::thread::current()))),
+            waker: Waker::from(Arc::new(Unpark(thread::current()))),
             overlay: RecordOverlay::default(),
             last_step: 0,
             unsynced_since: None,
@@ -242,32 +242,32 @@ impl<'a> CommitLoop<'a> {
     /// Waits for a change, or until deliveries have to be written or synced. `None` after the last change.
     fn next_change(&mut self) -> Option<Change> {
         let change = if self.is_busy {
-            self.receive_until(Instant::now() + (WRITE_DELAY_MAX - GROUP_WAIT_MAX))
+            self.receive_until(Some(Instant::now() + (WRITE_DELAY_MAX - GROUP_WAIT_MAX)))
         } else {
             let has_deliveries = {
                 let mut queue = self.deliveries.lock();
                 queue.needs_wake = queue.waiting.is_empty();
                 !queue.needs_wake
             };
-            match self.unsynced_since {
-                _ if has_deliveries => Some(Change::Wake),
-                Some(since) => self.receive_until(since + SYNC_DELAY_MAX),
-                None => self.changes.blocking_next(),
+            match has_deliveries {
+                true => Some(Change::Wake),
+                false => self.receive_until(self.unsynced_since.map(|since| since + SYNC_DELAY_MAX)),
             }
         };
         // The channel is closed, but deliveries may still be queued.
         change.or_else(|| (!self.deliveries.is_empty()).then_some(Change::Wake))
     }
 
-    /// [`mpsc::Receiver::blocking_recv`] with a deadline, at which it returns [`Change::Wake`].
-    fn receive_until(&mut self, deadline: Instant) -> Option<Change> {
+    /// [`mpsc::Receiver::blocking_recv`], which returns [`Change::Wake`] at the deadline.
+    fn receive_until(&mut self, deadline: Option<Instant>) -> Option<Change> {
         loop {
             if let Poll::Ready(change) = self.changes.poll_next(&mut Context::from_waker(&self.waker)) {
                 return change;
             }
-            match deadline.saturating_duration_since(Instant::now()) {
-                Duration::ZERO => return Some(Change::Wake),
-                left => std::thread::park_timeout(left),
+            match deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())) {
+                Some(Duration::ZERO) => return Some(Change::Wake),
+                Some(left) => thread::park_timeout(left),
+                None => thread::park(),
             }
         }
     }
@@ -526,7 +526,10 @@ impl Wake for Unpark {
 /// thread, so it should not wait a scheduler tick behind them after each sync. On Linux the priority applies to the
 /// calling thread only (getpriority(2), notes).
 fn raise_priority() {
-    if let Ok(nice) = rustix::process::getpriority_process(None) {
+    // All simulated threads are one real thread.
+    if !cfg!(feature = "simulation")
+        && let Ok(nice) = rustix::process::getpriority_process(None)
+    {
         // Without the permission commits are only slower on a busy processor.
         let _ = rustix::process::setpriority_process(None, (nice - NICE_DECREASE).max(-20));
     }

@@ -5,9 +5,9 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::thread::Thread;
 use std::time::Duration;
 
+use posthouse_runtime::system::thread::{self, Thread};
 use tokio::time::Instant;
 
 use super::committer::CHANNEL_CHANGES_MAX;
@@ -64,7 +64,7 @@ pub(in crate::spool) struct GroupCommit {
 impl GroupCommit {
     /// Call it on the committer's thread.
     pub(in crate::spool) fn new(open: Arc<OpenMessages>) -> Self {
-        open.committer.get_or_init(std::thread::current);
+        open.committer.get_or_init(thread::current);
         Self { open, fewest: 0, since: Instant::now(), slow: 0 }
     }
 
@@ -91,7 +91,7 @@ impl GroupCommit {
                 }
                 return;
             }
-            std::thread::park_timeout(left);
+            thread::park_timeout(left);
         }
     }
 
@@ -168,7 +168,7 @@ mod tests {
         coming.truncate(1);
         assert_eq!(begun.awaited.load(Ordering::Relaxed), 0);
         let began = Instant::now();
-        std::thread::park_timeout(Duration::from_secs(60));
+        thread::park_timeout(Duration::from_secs(60));
         assert!(began.elapsed() < Duration::from_secs(30), "it was not woken");
     }
 }

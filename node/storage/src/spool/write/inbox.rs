@@ -21,11 +21,6 @@ impl Inbox {
         Self { changes, postponed: VecDeque::new() }
     }
 
-    /// Waits for the next change. `None` after the last one. Blocking.
-    pub(super) fn blocking_next(&mut self) -> Option<Change> {
-        self.postponed.pop_front().or_else(|| self.changes.blocking_recv())
-    }
-
     pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Change>> {
         match self.postponed.pop_front() {
             Some(change) => Poll::Ready(Some(change)),
@@ -77,6 +72,6 @@ mod tests {
         assert!(deletion.try_recv().is_err(), "its caller still waits");
         assert!(matches!(inbox.try_next(), Some(Change::Delete { .. })));
         drop(sender);
-        assert!(!inbox.refuse_messages() && inbox.blocking_next().is_none());
+        assert!(!inbox.refuse_messages() && inbox.try_next().is_none());
     }
 }

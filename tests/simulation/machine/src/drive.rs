@@ -1,0 +1,67 @@
+//! The drive of a machine: its free space, and the faults that the databases on it meet. Small files are real and get
+//! no faults.
+
+use std::fs::File;
+use std::path::Path;
+
+use rustix::fs::{FallocateFlags, StatVfs};
+use rustix::io::Errno;
+
+use crate::Machine;
+
+const SIZE_BYTES: u64 = 100 << 30;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Drive {
+    /// `None`: half of the drive. With zero, writes fail.
+    pub free_bytes: Option<u64>,
+    pub spool: Health,
+    pub raft: Health,
+    /// Each sync takes up to so much longer.
+    pub slow_ms: u64,
+}
+
+/// How the drive treats one database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Health {
+    #[default]
+    Well,
+    /// Writes fail, reads go on.
+    ReadOnly,
+    /// Every call fails.
+    Dead,
+    SyncsHang,
+    /// Every call hangs.
+    Hangs,
+}
+
+impl Health {
+    #[must_use]
+    pub fn fails_writes(self) -> bool {
+        matches!(self, Self::ReadOnly | Self::Dead)
+    }
+}
+
+/// statvfs(3).
+///
+/// # Errors
+/// When the drive has failed under the spool. So the node's own probe notices it, which writes a small file.
+pub fn statvfs(path: &Path) -> rustix::io::Result<StatVfs> {
+    let drive = Machine::running().state().drive;
+    if drive.spool.fails_writes() {
+        return Err(Errno::IO);
+    }
+    let mut found = rustix::fs::statvfs(path)?;
+    let free_bytes = drive.free_bytes.unwrap_or(SIZE_BYTES / 2);
+    (found.f_frsize, found.f_blocks, found.f_bfree, found.f_bavail) = (1, SIZE_BYTES, free_bytes, free_bytes);
+    (found.f_files, found.f_ffree, found.f_favail) = (0, 0, 0);
+    Ok(found)
+}
+
+/// fallocate(2), without taking the host's space.
+///
+/// # Errors
+/// When the file cannot be extended.
+pub fn fallocate(file: &File, _: FallocateFlags, offset: u64, bytes: u64) -> rustix::io::Result<()> {
+    rustix::fs::ftruncate(file, offset + bytes)
+}

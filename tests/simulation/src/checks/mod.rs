@@ -1,0 +1,212 @@
+//! What the run knows about each message, and the checks of `docs/internals/simulation.md` that follow each event.
+
+pub(crate) mod orders;
+pub(crate) mod places;
+pub(crate) mod repeats;
+pub(crate) mod rights;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use posthouse_proto::v1;
+use posthouse_simulated_machine::true_ms;
+
+use self::orders::Ordered;
+use self::places::Record;
+use self::repeats::Delivery;
+use crate::faults::Aim;
+use crate::host;
+use crate::journal::{self, fail};
+use crate::outside::{Connector, OUTSIDE, devices, next_hop, number_in};
+
+thread_local! {
+    static MESSAGES: RefCell<Vec<Message>> = const { RefCell::new(Vec::new()) };
+    /// The message of the transaction on each connection to the next hop.
+    static SENDING: RefCell<BTreeMap<SocketAddr, Option<usize>>> = const { RefCell::new(BTreeMap::new()) };
+    /// Whether an administrator has changed connectors, so that a port says nothing about copies.
+    static MAY_DIFFER: Cell<bool> = const { Cell::new(false) };
+}
+
+/// A message that a device has begun to send.
+#[derive(Clone)]
+pub(crate) struct Message {
+    pub(crate) number: usize,
+    connector: Connector,
+    lines: usize,
+    pub(crate) acknowledged_ms: Option<u64>,
+    recipients: Vec<Recipient>,
+    /// Its own id and the ids of its reports.
+    ids: BTreeSet<String>,
+    /// What each machine has of it and of its reports, by machine and id.
+    pub(crate) records: BTreeMap<(usize, u64), Record>,
+    /// The machines that ever had a place.
+    ever: BTreeSet<usize>,
+    /// Whether it was accepted with `prefer` or `require`.
+    pub(crate) wants_copy: bool,
+    /// When a fault last took a place.
+    struck_ms: Option<u64>,
+    /// When each machine last made it its own.
+    owned_since_ms: BTreeMap<usize, u64>,
+    /// The latest of those times among the machines that have written its end of mail data, and that machine.
+    latest_sender: Option<(u64, usize)>,
+    order: Option<Ordered>,
+}
+
+#[derive(Clone)]
+struct Recipient {
+    address: String,
+    deliveries: Vec<Delivery>,
+    is_reported: bool,
+}
+
+/// What the next hop has received.
+#[derive(Default)]
+pub(crate) struct Arrival {
+    pub(crate) host: usize,
+    pub(crate) port: u16,
+    pub(crate) sender: String,
+    pub(crate) recipients: Vec<String>,
+    pub(crate) content: String,
+    /// Whether the next hop replies at once.
+    pub(crate) is_answered: bool,
+}
+
+impl Message {
+    /// The recipients that the cluster still owes the message or a report.
+    pub(crate) fn owed(&self) -> Vec<&str> {
+        let is_promised = self.acknowledged_ms.is_some() && !self.order.is_some_and(Ordered::deletes);
+        let open = self.recipients.iter().filter(|one| is_promised && one.deliveries.is_empty() && !one.is_reported);
+        open.map(|one| one.address.as_str()).collect()
+    }
+
+    /// The machines with a place for a recipient that is owed.
+    pub(crate) fn holders(&self) -> BTreeSet<usize> {
+        let owed = self.owed();
+        let places = self.records.iter().filter(|(_, record)| owed.iter().any(|one| record.is_place_for(one)));
+        places.map(|((host, _), _)| *host).collect()
+    }
+}
+
+/// Reads or changes a message. The work must not fail the run, which reads the message.
+fn with_message<T>(number: usize, work: impl FnOnce(&mut Message) -> T) -> T {
+    MESSAGES.with_borrow_mut(|messages| work(&mut messages[number]))
+}
+
+pub(crate) fn messages() -> Vec<Message> {
+    MESSAGES.with_borrow(Clone::clone)
+}
+
+/// What the lines of a message's story contain.
+pub(crate) fn names_of(number: usize) -> Vec<String> {
+    with_message(number, |message| [format!("<{number}@sim>")].into_iter().chain(message.ids.clone()).collect())
+}
+
+pub(crate) fn connectors_may_differ() {
+    MAY_DIFFER.set(true);
+}
+
+pub(crate) fn may_differ() -> bool {
+    MAY_DIFFER.get()
+}
+
+pub(crate) fn new_message(connector: Connector, lines: usize) -> usize {
+    MESSAGES.with_borrow_mut(|messages| {
+        messages.push(Message {
+            number: messages.len(),
+            connector,
+            lines,
+            acknowledged_ms: None,
+            recipients: Vec::new(),
+            ids: BTreeSet::new(),
+            records: BTreeMap::new(),
+            ever: BTreeSet::new(),
+            wants_copy: false,
+            struck_ms: None,
+            owned_since_ms: BTreeMap::new(),
+            latest_sender: None,
+            order: None,
+        });
+        messages.len() - 1
+    })
+}
+
+pub(crate) fn add_recipient(number: usize, address: String) {
+    let recipient = Recipient { address, deliveries: Vec::new(), is_reported: false };
+    with_message(number, |message| message.recipients.push(recipient));
+}
+
+/// Sees each write to a socket.
+pub(crate) fn on_sent(from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
+    journal::trace("sends", &[from.port().to_be_bytes(), to.port().to_be_bytes()].concat());
+    let Some(host) = host::number_of(from.ip()).filter(|_| to.ip() == OUTSIDE) else { return };
+    let text = String::from_utf8_lossy(bytes);
+    if Connector::ALL.iter().any(|connector| connector.port() == from.port()) {
+        text.strip_prefix("250 2.6.0 ").and_then(number_in).inspect(|number| on_acknowledged(*number, host));
+    } else if [next_hop::PORT, next_hop::OTHER_PORT].contains(&to.port()) {
+        for line in text.split("\r\n") {
+            if line.starts_with("MAIL FROM:") {
+                SENDING.with_borrow_mut(|sending| sending.insert(from, number_in(line)));
+            } else if line == "."
+                && let Some(number) = SENDING.with_borrow_mut(|sending| sending.remove(&from)).flatten()
+            {
+                Aim::EndOfMailData.happens_on(host);
+                repeats::on_end_of_mail_data(number, host);
+            }
+        }
+    }
+}
+
+/// The check *synced*.
+fn on_acknowledged(number: usize, host: usize) {
+    journal::count("messages acknowledged", 1);
+    journal::note_message(number, &format!("is acknowledged by {}", host::name(host)));
+    let (connector, places) = with_message(number, |message| {
+        message.acknowledged_ms = Some(true_ms());
+        (message.connector, message.ever.len())
+    });
+    if places < 1 + usize::from(connector == Connector::Require && !MAY_DIFFER.get()) {
+        fail("synced", Some(number), &format!("was acknowledged under {connector:?} with {places} places"));
+    }
+}
+
+/// The recipients that a non-delivery report names.
+fn failed_in(report: &str) -> Vec<String> {
+    let blocks = report.split("Final-Recipient: rfc822;").skip(1).filter(|block| block.contains("Action: failed"));
+    blocks.filter_map(|block| block.lines().next()).map(|address| address.trim().to_owned()).collect()
+}
+
+pub(crate) fn on_arrival(arrival: &Arrival) {
+    let (from, is_report) = (host::name(arrival.host), arrival.sender.is_empty());
+    let address = if is_report { &arrival.recipients[0] } else { &arrival.sender };
+    let Some(number) = number_in(&format!("<{address}>")) else { return };
+    if is_report {
+        let failed = failed_in(&arrival.content);
+        journal::count("reports delivered", 1);
+        journal::note_message(number, &format!("is reported by {from} as failed for {failed:?}"));
+        return with_message(number, |message| {
+            message.recipients.iter_mut().for_each(|one| one.is_reported |= failed.contains(&one.address));
+        });
+    }
+    journal::note_message(number, &format!("arrives from {from} for {:?}", arrival.recipients));
+    let (lines, accepted) = with_message(number, |message| {
+        (message.lines, message.recipients.iter().map(|one| one.address.clone()).collect::<Vec<_>>())
+    });
+    let is_whole = arrival.content.starts_with("Received:")
+        && arrival.content.ends_with(&format!("\r\n\r\n{}", devices::body(number, lines)));
+    if !is_whole || arrival.recipients.iter().any(|one| !accepted.contains(one)) {
+        fail("progress", Some(number), "arrives with other content or recipients than were accepted");
+    }
+    orders::on_arrival(number, arrival.port);
+    arrival.recipients.iter().for_each(|recipient| repeats::on_delivery(number, recipient, arrival));
+}
+
+/// A part of the check *truth*: the same log gives the same state.
+pub(crate) fn on_status(status: &v1::ClusterStatusReply) {
+    let answering = || status.members.iter().filter(|member| member.reachable && !member.digest.is_empty());
+    let differs =
+        |one: &&v1::Member| answering().any(|other| other.applied == one.applied && other.digest != one.digest);
+    if let Some(member) = answering().find(differs).filter(|_| !repeats::was_turned_back_since(0)) {
+        fail("truth", None, &format!("{} has another state than a member with the same revision", member.name));
+    }
+}

@@ -1,0 +1,197 @@
+//! Faults of processes, disks, links, clocks and next hops.
+
+use std::path::PathBuf;
+
+use posthouse_simulated_database::stored::Damage;
+use posthouse_simulated_machine::drive::{Drive, Health};
+use posthouse_simulated_machine::net;
+
+use super::{FOR_GOOD, Kind, Strike};
+use crate::checks::places::{self, Part};
+use crate::host::Host;
+use crate::outside::next_hop::{self, Mood};
+use crate::world::sleep;
+
+const DAY_MS: i64 = 86_400_000;
+
+/// Returns false if the fault is of another sort.
+pub(super) async fn strike(strike: &mut Strike) -> bool {
+    let Strike { world, host, kind, .. } = *strike;
+    let other = &world.hosts[(host.number + 1 + strike.random.below(world.plan.nodes.max(2) - 1)) % world.plan.nodes];
+    match kind {
+        Kind::Crash => strike.while_down(Host::crash).await,
+        Kind::PowerCut => strike.while_down(|host| host.cut_power(false)).await,
+        Kind::IgnoredSyncs => strike.while_down(|host| host.cut_power(true)).await,
+        Kind::Destroy => strike.while_down(|host| host.replace("", None)).await,
+        Kind::NewSpool => strike.while_down(|host| host.replace("spool", None)).await,
+        Kind::Repair => strike.while_down(Host::repair_spool).await,
+        Kind::Stop => {
+            host.stop().await;
+            strike.while_down(|_| ()).await;
+        }
+        Kind::PowerCutOfAll => {
+            world.nodes().iter().for_each(|host| host.cut_power(false));
+            sleep(500).await;
+            start(host);
+            sleep(strike.lasts_ms).await;
+            world.nodes().iter().for_each(start);
+        }
+        Kind::Pause | Kind::Suspend => {
+            host.pause();
+            sleep(strike.lasts_ms).await;
+            host.resume(kind == Kind::Suspend);
+        }
+        Kind::DiskFails => strike.with_health(Health::ReadOnly).await,
+        Kind::DiskDies => strike.with_health(Health::Dead).await,
+        Kind::DiskHangs => {
+            let health = strike.random.pick(&[Health::SyncsHang, Health::Hangs]);
+            strike.with_health(health).await;
+        }
+        Kind::DiskIsFull => strike.with_drive(|drive, is_on| drive.free_bytes = is_on.then_some(0)).await,
+        // More than the node needs for its own messages, and too little for copies.
+        Kind::DiskIsLow => strike.with_drive(|drive, is_on| drive.free_bytes = is_on.then_some(700 << 20)).await,
+        Kind::DiskIsSlow => {
+            let slow_ms = strike.random.pick(&[30, 300, 2_000]);
+            strike.with_drive(|drive, is_on| drive.slow_ms = u64::from(is_on) * slow_ms).await;
+        }
+        Kind::MessageRots => strike.rot(Part::Message, &[Damage::Corrupt, Damage::Changed]),
+        Kind::BadSector => strike.rot(Part::Message, &[Damage::BadSector, Damage::BadSector, Damage::FailsOnce]),
+        Kind::CopyRots => strike.rot(Part::Copy, &[Damage::Corrupt, Damage::Changed, Damage::BadSector]),
+        Kind::RecordRots => strike.rot(Part::Record, &[Damage::Corrupt, Damage::FailsOnce]),
+        Kind::OldSpool => strike.turn_back("spool").await,
+        Kind::OldDirectory => strike.turn_back("").await,
+        Kind::Clone => strike.clone_machine().await,
+        Kind::Cut => {
+            let is_both_ways = strike.random.one_in(2);
+            strike.with_links(&[other], is_both_ways, |link, is_on| link.is_cut = is_on).await;
+        }
+        Kind::Isolate => {
+            let others: Vec<&Host> = world.hosts.iter().collect();
+            strike.with_links(&others, true, |link, is_on| link.is_cut = is_on).await;
+        }
+        Kind::SlowLink => {
+            let delay_ms = strike.random.pick(&[20, 200, 900]);
+            strike.with_links(&[other], true, |link, is_on| link.delay_ms = u64::from(is_on) * delay_ms).await;
+        }
+        Kind::Reset => net::reset(host.machine.ip()),
+        Kind::ClockJumps => {
+            let by_ms = strike.random.pick(&[5_000, -5_000, 90_000, -7_200_000, 6 * DAY_MS, -2 * DAY_MS]);
+            host.machine.state().wall_clock_ahead_ms += by_ms;
+            sleep(strike.lasts_ms).await;
+            host.machine.state().wall_clock_ahead_ms -= by_ms;
+        }
+        Kind::ClockDrifts => {
+            host.machine.state().drift = strike.random.pick(&[-100, 100]);
+            sleep(strike.lasts_ms).await;
+            host.machine.state().drift = 0;
+        }
+        Kind::HopDefers => strike.with_mood(Mood::Defers).await,
+        Kind::HopIsSilent => strike.with_mood(Mood::IsSilent).await,
+        Kind::HopIsGone => strike.with_mood(Mood::IsGone).await,
+        _ => return false,
+    }
+    true
+}
+
+fn start(host: &Host) {
+    if !host.is_given_up.get() {
+        host.start();
+    }
+}
+
+impl Strike {
+    /// Waits until the fault ends. Returns false if the machine keeps it.
+    async fn passes(&self) -> bool {
+        match self.lasts_ms {
+            FOR_GOOD => self.host.is_given_up.set(true),
+            lasts_ms => sleep(lasts_ms).await,
+        }
+        !self.host.is_given_up.get()
+    }
+
+    async fn while_down(&self, end: impl FnOnce(&Host)) {
+        end(self.host);
+        if self.passes().await {
+            self.host.start();
+        }
+    }
+
+    async fn with_drive(&self, change: impl Fn(&mut Drive, bool)) {
+        change(&mut self.host.machine.state().drive, true);
+        if self.lasts_ms != FOR_GOOD {
+            sleep(self.lasts_ms).await;
+            change(&mut self.host.machine.state().drive, false);
+        }
+    }
+
+    /// The spool gets the fault, or the Raft store, or both. A disk that failed is mended with a restart.
+    async fn with_health(&mut self, health: Health) {
+        let [spool, raft] = self.random.pick(&[[health, Health::Well], [health, Health::Well], [health, health]]);
+        let (spool, raft) =
+            if self.lasts_ms != FOR_GOOD && self.random.one_in(8) { (raft, spool) } else { (spool, raft) };
+        let set = |spool, raft| {
+            let drive = &mut self.host.machine.state().drive;
+            (drive.spool, drive.raft) = (spool, raft);
+        };
+        set(spool, raft);
+        if self.passes().await {
+            set(Health::Well, Health::Well);
+            if health.fails_writes() {
+                self.host.crash();
+                self.host.start();
+            }
+        }
+    }
+
+    fn rot(&mut self, part: Part, damages: &[Damage]) {
+        let damage = self.random.pick(damages);
+        places::damage(self.host, part, damage, &mut self.random);
+    }
+
+    /// Puts a copy back that was made when the fault began.
+    async fn turn_back(&mut self, part: &str) {
+        let copy = PathBuf::from(format!("copy-{}", self.random.number()));
+        self.host.copy(part, &copy);
+        if self.passes().await {
+            self.host.replace(part, Some(&copy));
+            self.host.start();
+        }
+    }
+
+    /// A copy of the machine runs beside it under another address, and is then deleted.
+    async fn clone_machine(&mut self) {
+        let spare = &self.world.hosts[self.world.plan.nodes];
+        if spare.dir().exists() {
+            return;
+        }
+        let copy = PathBuf::from(format!("copy-{}", self.random.number()));
+        self.host.copy("", &copy);
+        spare.replace("", Some(&copy));
+        spare.start();
+        sleep(self.lasts_ms).await;
+        spare.replace("", None);
+    }
+
+    async fn with_links(&self, others: &[&Host], is_both_ways: bool, change: impl Fn(&mut net::Link, bool)) {
+        let set = |is_on| {
+            let own = self.host.machine.ip();
+            // The links of a machine that is cut off for good stay so.
+            for other in others.iter().filter(|other| is_on || !other.is_given_up.get()) {
+                net::change_link(own, other.machine.ip(), |link| change(link, is_on));
+                if is_both_ways {
+                    net::change_link(other.machine.ip(), own, |link| change(link, is_on));
+                }
+            }
+        };
+        set(true);
+        if self.passes().await {
+            set(false);
+        }
+    }
+
+    async fn with_mood(&self, mood: Mood) {
+        next_hop::set_mood(mood);
+        sleep(self.lasts_ms).await;
+        next_hop::set_mood(Mood::Works);
+    }
+}

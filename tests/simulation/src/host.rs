@@ -1,0 +1,196 @@
+//! A machine with a node: its data directory, and the ways in which its process starts and ends.
+
+use std::cell::{Cell, RefCell};
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use metrics_exporter_prometheus::PrometheusBuilder;
+use posthouse_node::app::{self, AppError};
+use posthouse_node::config::NodeConfig;
+use posthouse_runtime::shutdown::Scope;
+use posthouse_simulated_database::stored;
+use posthouse_simulated_machine::{Machine, Process, lock};
+use tokio::sync::oneshot;
+
+use crate::checks::places;
+use crate::journal;
+use crate::outside::Connector;
+use crate::plan::Plan;
+use crate::world::until;
+
+pub(crate) fn name(number: usize) -> String {
+    format!("n{}", number + 1)
+}
+
+pub(crate) fn number_of(ip: IpAddr) -> Option<usize> {
+    match ip {
+        IpAddr::V4(ip) if ip.octets()[2] == 0 => usize::from(ip.octets()[3]).checked_sub(1),
+        _ => None,
+    }
+}
+
+pub(crate) struct Host {
+    pub(crate) number: usize,
+    pub(crate) name: String,
+    pub(crate) machine: Machine,
+    pub(crate) config: NodeConfig,
+    running: RefCell<Option<Running>>,
+    /// Why the last process ended by itself.
+    pub(crate) error: RefCell<Option<String>>,
+    /// It has a fault that does not end.
+    pub(crate) is_given_up: Cell<bool>,
+}
+
+struct Running {
+    process: Process,
+    scope: Scope,
+    ended: oneshot::Receiver<Result<(), AppError>>,
+    is_paused: bool,
+}
+
+impl Host {
+    pub(crate) fn new(number: usize, plan: &Plan) -> Self {
+        let (name, ip) = (name(number), Ipv4Addr::new(10, 0, 0, u8::try_from(number + 1).expect("there are few")));
+        let Plan { heartbeat_ms, retry_secs, snapshot_count, .. } = plan;
+        let (election_min_ms, election_max_ms) = (heartbeat_ms * 3, heartbeat_ms * 5);
+        let mut text = format!(
+            "[node]\nname = '{name}'\nfqdn = '{name}.relay.example'\ndata_dir = '{name}'\nsocket = '{name}.socket'\n\
+             http = '{ip}:9100'\ndrain_timeout = '5s'\n\
+             [cluster]\nlisten = '{ip}:7100'\nheartbeat = '{heartbeat_ms}ms'\nsnapshot_count = {snapshot_count}\n\
+             election_timeout_min = '{election_min_ms}ms'\nelection_timeout_max = '{election_max_ms}ms'\n\
+             [dns]\nservers = ['10.0.9.53']\n[queue]\n"
+        );
+        for kind in ["glitch", "transient_failure", "message", "outbound_connection_failure"] {
+            text += &format!("{kind}_retry_interval = '{retry_secs}s'\n");
+        }
+        for connector in Connector::ALL {
+            text += &format!("[[smtp]]\nlisten = '{ip}:{}'\n", connector.port());
+        }
+        let file = PathBuf::from(format!("{name}.toml"));
+        fs::write(&file, text).expect("the run has a directory");
+        let config = NodeConfig::load(&file).expect("the file is valid");
+        let (running, error, is_given_up) = Default::default();
+        Self { number, name, machine: Machine::new(ip.into()), config, running, error, is_given_up }
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.config.node.data_dir
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.running.borrow().is_some()
+    }
+
+    pub(crate) fn start(&self) {
+        if self.is_running() {
+            return;
+        }
+        journal::note(format!("{} starts", self.name));
+        let (process, scope, (done, ended)) = (Process::start(&self.machine), Scope::new(), oneshot::channel());
+        let metrics = process.enter(|| PrometheusBuilder::new().build_recorder().handle());
+        let node = app::run_node(self.config.clone(), metrics, scope.clone());
+        process.spawn(async move { drop(done.send(node.await)) });
+        self.error.take();
+        self.running.replace(Some(Running { process, scope, ended, is_paused: false }));
+    }
+
+    pub(crate) fn run(&self) {
+        let ended = self.running.borrow_mut().as_mut().filter(|running| !running.is_paused).and_then(|running| {
+            running.process.run();
+            running.ended.try_recv().ok()
+        });
+        if let Some(ended) = ended {
+            journal::note(format!("{} has ended: {ended:?}", self.name));
+            self.error.replace(ended.err().map(|error| error.to_string()));
+            self.crash();
+        }
+    }
+
+    pub(crate) fn crash(&self) {
+        if let Some(running) = self.running.take() {
+            running.process.kill(false);
+        }
+    }
+
+    /// Sends the signal to stop, and kills the process if it does not, as systemd does.
+    pub(crate) async fn stop(&self) {
+        let process = self.machine.process();
+        self.running.borrow().iter().for_each(|running| running.scope.end());
+        if !until(40_000, || self.machine.process() != process || !self.is_running()).await {
+            self.crash();
+        }
+    }
+
+    pub(crate) fn cut_power(&self, spool_ignores_syncs: bool) {
+        if let Some(running) = self.running.take() {
+            running.process.kill(true);
+        }
+        for (part, ignores_syncs) in [("spool", spool_ignores_syncs), ("raft/db", false)] {
+            stored::find(&self.dir().join(part)).inspect(|db| lock(db).cut_power(ignores_syncs));
+        }
+        if spool_ignores_syncs {
+            // It is as old as the log.
+            let _ = fs::remove_file(self.dir().join("spool/CONFIRMED"));
+        }
+        places::after_fault(self);
+    }
+
+    pub(crate) fn pause(&self) {
+        self.running.borrow_mut().iter_mut().for_each(|running| running.is_paused = true);
+    }
+
+    /// Ends a pause of the process, or a sleep of the machine.
+    pub(crate) fn resume(&self, has_slept: bool) {
+        for running in self.running.borrow_mut().iter_mut().filter(|running| running.is_paused) {
+            running.is_paused = false;
+            if has_slept { running.process.wake_up() } else { running.process.resume() }
+        }
+    }
+
+    /// Runs a command of `posthouse` that needs the node stopped.
+    pub(crate) fn offline(&self, what: &str, command: impl FnOnce(&NodeConfig) -> Result<String, AppError>) -> String {
+        self.crash();
+        let process = Process::start(&self.machine);
+        let printed = process.enter(|| command(&self.config)).unwrap_or_else(|error| error.to_string());
+        process.kill(false);
+        journal::note(format!("{}: posthouse {what}: {}", self.name, printed.lines().next().unwrap_or_default()));
+        places::after_fault(self);
+        printed
+    }
+
+    pub(crate) fn repair_spool(&self) {
+        self.offline("repair-spool", |config| app::repair_spool(&config.node.data_dir));
+    }
+
+    /// Deletes a part of the data directory, or all of it, and puts `copy` in its place.
+    pub(crate) fn replace(&self, part: &str, copy: Option<&Path>) {
+        self.crash();
+        let path = self.dir().join(part);
+        let _ = fs::remove_dir_all(&path);
+        if let Some(copy) = copy {
+            let _ = fs::rename(copy, path.components().as_path());
+        }
+        places::after_fault(self);
+    }
+
+    /// Copies a part of the data directory as it is at this moment.
+    pub(crate) fn copy(&self, part: &str, to: &Path) {
+        // There is nothing to copy on a machine without a disk.
+        let _ = copy_directory(&self.dir().join(part), to);
+    }
+}
+
+fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
+    let mut entries = fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()?;
+    entries.sort_by_key(fs::DirEntry::file_name);
+    fs::create_dir_all(to)?;
+    for entry in entries.iter().filter(|entry| entry.file_name() != "ballast") {
+        let target = to.join(entry.file_name());
+        match entry.file_type()?.is_dir() {
+            true => copy_directory(&entry.path(), &target)?,
+            false => drop(fs::copy(entry.path(), target)?),
+        }
+    }
+    stored::detach(to)
+}

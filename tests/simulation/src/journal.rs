@@ -1,0 +1,129 @@
+//! What happens in a run: the logs of the nodes, the faults, counts, and the digest that shows whether a seed repeats.
+
+use std::cell::RefCell;
+use std::fmt::{Debug, Write as _};
+
+use posthouse_simulated_machine::{Machine, true_ms};
+use tracing::field::Field;
+use tracing::{Event, Level, Metadata, Subscriber, span};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::run::Summary;
+use crate::{checks, host};
+
+thread_local! {
+    static JOURNAL: RefCell<Journal> = RefCell::default();
+}
+
+#[derive(Default)]
+struct Journal {
+    verbose: u8,
+    /// With whether the line belongs to the story of every message.
+    lines: Vec<(bool, String)>,
+    summary: Summary,
+}
+
+pub(crate) fn start(verbose: u8) {
+    JOURNAL.with_borrow_mut(|journal| journal.verbose = verbose);
+    tracing::subscriber::set_global_default(Logs).expect("it is the first");
+    std::panic::set_hook(Box::new(|panic| finish(Some(format!("truth: {panic}").replace('\n', " ")))));
+}
+
+fn add(is_general: bool, text: &str) {
+    let line = format!("{:>4}.{:03} {text}", true_ms() / 1000, true_ms() % 1000);
+    JOURNAL.with_borrow_mut(|journal| match journal.verbose {
+        0 => journal.lines.push((is_general, line)),
+        _ => println!("{line}"),
+    });
+}
+
+/// Notes a fault, or an act of the administrator.
+pub(crate) fn note(text: impl AsRef<str>) {
+    add(true, text.as_ref());
+}
+
+/// Notes what happens to a message.
+pub(crate) fn note_message(number: usize, text: &str) {
+    add(false, &format!("<{number}@sim> {text}"));
+}
+
+pub(crate) fn count(name: impl Into<String>, more: u64) {
+    JOURNAL.with_borrow_mut(|journal| *journal.summary.counts.entry(name.into()).or_default() += more);
+}
+
+/// Adds a write to the digest.
+pub(crate) fn trace(kind: &str, what: &[u8]) {
+    let ip = Machine::running().ip();
+    JOURNAL.with_borrow_mut(|Journal { verbose, summary, .. }| {
+        let place = host::number_of(ip).map_or(0, |number| number as u64 + 1);
+        summary.digest = xxh3_64_with_seed(what, summary.digest ^ true_ms() << 8 ^ place);
+        if *verbose > 1 {
+            println!("{:>8} {ip} {kind} {what:02x?}", true_ms());
+        }
+    });
+}
+
+/// Ends the run with the story of a message on all disks.
+pub(crate) fn fail(check: &str, message: Option<usize>, what: &str) -> ! {
+    let names = message.map(checks::names_of).unwrap_or_default();
+    JOURNAL.with_borrow(|journal| {
+        let is_told = |(is_general, line): &&(bool, String)| *is_general || names.iter().any(|one| line.contains(one));
+        journal.lines.iter().filter(is_told).for_each(|(_, line)| println!("{line}"));
+    });
+    let about = names.first().map(|name| format!("{name} ")).unwrap_or_default();
+    println!("{:>4}.{:03} FAILED {check}: {about}{what}", true_ms() / 1000, true_ms() % 1000);
+    finish(Some(format!("{check}: {about}{what}")))
+}
+
+pub(crate) fn finish(failure: Option<String>) -> ! {
+    let taken =
+        JOURNAL.with(|journal| journal.try_borrow_mut().map(|mut journal| std::mem::take(&mut journal.summary)));
+    let mut summary = Summary { failure, ..taken.unwrap_or_default() };
+    summary.counts.insert("simulated seconds".to_owned(), true_ms() / 1000);
+    println!("{}", serde_json::to_string(&summary).unwrap_or_default());
+    // Without the destructors of thread-local values, which hold tasks of all machines.
+    let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
+    std::process::abort()
+}
+
+/// Receives the log lines of all nodes.
+struct Logs;
+
+impl Subscriber for Logs {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        metadata.is_event() && *metadata.level() <= Level::INFO && metadata.target().starts_with("posthouse")
+    }
+
+    fn max_level_hint(&self) -> Option<tracing::level_filters::LevelFilter> {
+        Some(Level::INFO.into())
+    }
+
+    fn event(&self, event: &Event<'_>) {
+        let (mut message, mut fields) = (String::new(), String::new());
+        event.record(&mut |field: &Field, value: &dyn Debug| {
+            let _ = match field.name() {
+                "message" => write!(message, "{value:?}"),
+                name => write!(fields, " {name}={value:?}"),
+            };
+        });
+        let (target, level) = (event.metadata().target(), *event.metadata().level());
+        let is_about_copies = target.contains("::shadow") || target.contains("::spool");
+        let name = host::number_of(Machine::running().ip()).map(host::name).unwrap_or_default();
+        add(is_about_copies && !fields.contains("message.id"), &format!("{name} {level} {message}{fields}"));
+        if is_about_copies {
+            count(format!("log: {message}"), 1);
+        }
+    }
+
+    fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
+        span::Id::from_u64(1)
+    }
+
+    fn record(&self, _: &span::Id, _: &span::Record<'_>) {}
+
+    fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
+
+    fn enter(&self, _: &span::Id) {}
+
+    fn exit(&self, _: &span::Id) {}
+}

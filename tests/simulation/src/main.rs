@@ -1,0 +1,56 @@
+//! Runs real members on simulated disks, links and clocks, and checks the promises of `docs/durability.md`.
+//! `docs/internals/simulation.md` explains it; `run.sh` builds and starts it.
+#![forbid(unsafe_code)]
+
+mod calm;
+mod checks;
+mod faults;
+mod host;
+mod journal;
+mod outside;
+mod plan;
+mod run;
+mod seeds;
+mod world;
+
+use std::process::ExitCode;
+
+use clap::Parser;
+
+/// Set in the process of one seed. `determinism.c` reads it.
+const SEED_VARIABLE: &str = "POSTHOUSE_SIMULATION_SEED";
+
+/// Simulates clusters of Posthouse under faults. The same seed gives the same run.
+#[derive(Clone, Parser)]
+#[command(name = "tests/simulation/run.sh")]
+struct Arguments {
+    /// The first seed
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
+    /// How many seeds to run
+    #[arg(long, default_value_t = 1)]
+    count: u64,
+    /// Begin no seed after so many minutes
+    #[arg(long)]
+    minutes: Option<u64>,
+    /// Seeds at a time [default: the number of processors]
+    #[arg(long)]
+    jobs: Option<usize>,
+    /// Go on after a failure, and report each in one line
+    #[arg(long)]
+    keep_going: bool,
+    /// Leave out these faults of the seed's plan, by their numbers
+    #[arg(long, value_delimiter = ',', value_name = "NUMBERS")]
+    without: Vec<usize>,
+    /// Print the faults and the logs of all nodes; twice: also each write to a disk or socket
+    #[arg(long, short, action = clap::ArgAction::Count)]
+    verbose: u8,
+}
+
+fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    match std::env::var_os(SEED_VARIABLE) {
+        Some(_) => run::one_seed(&arguments),
+        None => seeds::run(&arguments),
+    }
+}

@@ -1,0 +1,121 @@
+//! The next hop of all mail. The domain of a recipient decides what it replies.
+
+use std::cell::Cell;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use posthouse_runtime::shutdown::Scope;
+use posthouse_simulated_machine::net::{TcpListener, TcpStream};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+use super::OUTSIDE;
+use crate::checks::{self, Arrival};
+use crate::host;
+
+pub(crate) const PORT: u16 = 2525;
+/// Where an administrator redirects messages.
+pub(crate) const OTHER_PORT: u16 = 2526;
+
+pub(crate) const NOW: &str = "now.example";
+/// Deferred until the end of the calm, so that messages wait.
+pub(crate) const LATER: &str = "later.example";
+pub(crate) const NEVER: &str = "never.example";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mood {
+    Works,
+    Defers,
+    /// It takes messages, and replies when its mood has changed.
+    IsSilent,
+    /// It takes messages, and closes the connection without a reply.
+    IsGone,
+}
+
+thread_local! {
+    static MOOD: Cell<Mood> = const { Cell::new(Mood::Works) };
+    static IS_LATER: Cell<bool> = const { Cell::new(false) };
+}
+
+pub(crate) fn set_mood(mood: Mood) {
+    MOOD.set(mood);
+}
+
+pub(crate) fn take_everything() {
+    IS_LATER.set(true);
+}
+
+pub(crate) fn takes(address: &str) -> bool {
+    IS_LATER.get() || !address.ends_with(LATER)
+}
+
+pub(crate) async fn serve() {
+    let accept = async |port| {
+        let (listener, sessions) =
+            (TcpListener::bind_now(SocketAddr::new(OUTSIDE, port)).expect("it is free"), Scope::new());
+        while let Ok((stream, peer)) = listener.accept().await {
+            sessions.spawn(async move { drop(session(stream, peer, port).await) });
+        }
+    };
+    tokio::join!(accept(PORT), accept(OTHER_PORT));
+}
+
+async fn session(stream: TcpStream, peer: SocketAddr, port: u16) -> io::Result<()> {
+    let mut stream = BufReader::new(stream);
+    let mut arrival = Arrival { host: host::number_of(peer.ip()).unwrap_or(0), port, ..Arrival::default() };
+    let mut reply = "220 hop.example";
+    loop {
+        stream.write_all(format!("{reply}\r\n").as_bytes()).await?;
+        let line = read_line(&mut stream).await?;
+        let address = line.split(['<', '>']).nth(1).unwrap_or_default().to_owned();
+        reply = match line.get(..4).unwrap_or_default() {
+            "EHLO" => "250-hop.example\r\n250-PIPELINING\r\n250 8BITMIME",
+            "MAIL" => {
+                (arrival.sender, arrival.recipients) = (address, Vec::new());
+                "250 2.1.0 OK"
+            }
+            "RCPT" if MOOD.get() == Mood::Defers || !takes(&address) => "450 4.2.1 The mailbox is busy",
+            "RCPT" if address.ends_with(NEVER) => "550 5.1.1 No such user",
+            "RCPT" => {
+                arrival.recipients.push(address);
+                "250 2.1.5 OK"
+            }
+            "DATA" if arrival.recipients.is_empty() => "554 5.5.1 No valid recipients",
+            "DATA" => {
+                stream.write_all(b"354 Go on\r\n").await?;
+                take_message(&mut stream, &mut arrival).await?;
+                "250 2.0.0 Queued"
+            }
+            "QUIT" => return stream.write_all(b"221 2.0.0 Bye\r\n").await,
+            _ => "250 2.0.0 OK",
+        };
+    }
+}
+
+async fn take_message(stream: &mut BufReader<TcpStream>, arrival: &mut Arrival) -> io::Result<()> {
+    arrival.content.clear();
+    loop {
+        match read_line(stream).await? {
+            end if end == ".\r\n" => break,
+            line => arrival.content += &line,
+        }
+    }
+    arrival.is_answered = !matches!(MOOD.get(), Mood::IsSilent | Mood::IsGone);
+    checks::on_arrival(arrival);
+    if MOOD.get() == Mood::IsGone {
+        return Err(io::ErrorKind::ConnectionAborted.into());
+    }
+    while MOOD.get() == Mood::IsSilent {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
+}
+
+async fn read_line(stream: &mut BufReader<TcpStream>) -> io::Result<String> {
+    let mut line = Vec::new();
+    stream.read_until(b'\n', &mut line).await?;
+    match line.last() {
+        Some(b'\n') => Ok(String::from_utf8_lossy(&line).into_owned()),
+        _ => Err(io::ErrorKind::UnexpectedEof.into()),
+    }
+}
