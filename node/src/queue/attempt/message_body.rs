@@ -22,6 +22,8 @@ pub(in crate::queue) struct MessageBody {
     pub(in crate::queue) header: HeaderChange,
     /// Asked before the end of mail data.
     pub(in crate::queue) final_step: Option<FinalStep>,
+    /// The end of mail data was withheld, because this node had no delivery lease.
+    pub(super) was_fenced: bool,
 }
 
 /// A new header, and fields to be put before it.
@@ -59,7 +61,15 @@ impl HeaderChange {
 impl MessageBody {
     pub(in crate::queue) fn new(reader: BodyReader) -> Self {
         let header = HeaderChange::default();
-        Self { reader, read: VecDeque::new(), error: None, downgrade: None, header, final_step: None }
+        Self {
+            reader,
+            read: VecDeque::new(),
+            error: None,
+            downgrade: None,
+            header,
+            final_step: None,
+            was_fenced: false,
+        }
     }
 
     /// Whether any bytes were read. The reader cannot start again after that.
@@ -97,6 +107,7 @@ impl BodySource for MessageBody {
         let piece = match piece {
             // The end of mail data follows. Another node may have begun to deliver the message.
             Ok(None) if self.final_step.as_mut().is_some_and(|step| !step.begin()) => {
+                self.was_fenced = true;
                 return Err("no quorum has confirmed that this node still delivers its messages".to_owned());
             }
             Ok(piece) => piece.map(|piece| self.header.replace(piece)),

@@ -152,6 +152,10 @@ async fn attempt(
             }
         }
     }
+    if body.was_fenced {
+        // Neither the message nor the next hop is at fault, so this counts as no attempt.
+        return retry_at(shared, job, now_ms().saturating_add(LEASE_RETRY_MS));
+    }
     if job.route.is_some() {
         shared.times.record_attempt(&result, began.elapsed());
     }
