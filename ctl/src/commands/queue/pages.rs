@@ -63,7 +63,7 @@ pub(super) async fn shape(
     let (mut sum, mut progress) = (QueueShapeReply::default(), Progress::new());
     let mut rows: BTreeMap<String, QueueShapeRow> = BTreeMap::new();
     loop {
-        let request = QueueShapeRequest { filter: Some(filter.clone()), by: by.to_owned() };
+        let request = QueueShapeRequest { filter: Some(filter.clone()), by: by.to_owned(), counts_once: false };
         let reply = client.read(async |mut admin| admin.queue_shape(request.clone()).await).await?;
         sum.letters += reply.letters;
         add_names(&mut sum.arriving, reply.arriving);

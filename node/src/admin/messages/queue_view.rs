@@ -30,11 +30,12 @@ pub(in crate::admin) async fn shape(
             "choose domain, connector, sender, node or error",
         )
     })?;
+    let by = if by == ShapeBy::Domain && request.counts_once { ShapeBy::AllDomains } else { by };
     if !wanted.node.is_empty() {
         unknown_node(context, &wanted.node)?;
     }
     let inner = v1::QueueRequest { this_node_only: true, ..wanted.clone() };
-    let asked = v1::QueueShapeRequest { filter: Some(inner), by: request.by };
+    let asked = v1::QueueShapeRequest { filter: Some(inner), ..request };
     // A page keeps every row: a small one here may be the largest over all pages.
     let rows_max = if wanted.in_pages { usize::MAX } else { SHAPE_ROWS_MAX };
     let arriving = context.shadows.arriving();

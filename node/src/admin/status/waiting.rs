@@ -28,7 +28,7 @@ pub(in crate::admin) async fn warnings(context: &Arc<Context>) -> Vec<String> {
             in_pages: true,
             ..Default::default()
         };
-        shape(context, v1::QueueShapeRequest { filter: Some(filter), by: "domain".to_owned() })
+        shape(context, v1::QueueShapeRequest { filter: Some(filter), by: "domain".to_owned(), counts_once: true })
     };
     match tokio::time::timeout(TIMEOUT, try_join(waiting("retry"), waiting("ready"))).await {
         Ok(Ok((mut retry, ready))) => {

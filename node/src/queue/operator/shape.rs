@@ -14,12 +14,16 @@ use crate::queue::{QueueError, QueueFilter};
 pub const SHAPE_MINUTES: [i64; 6] = [5, 10, 20, 40, 80, 160];
 /// Rows in one node's answer at most.
 pub const SHAPE_ROWS_MAX: usize = 1000;
+/// Domains in a key of [`ShapeBy::AllDomains`] at most.
+const KEY_DOMAINS_MAX: usize = 8;
 
 /// What messages are grouped by.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ShapeBy {
     #[default]
     Domain,
+    /// The domains of a message together, separated by commas, so that it counts once.
+    AllDomains,
     Connector,
     Sender,
     Node,
@@ -78,6 +82,10 @@ impl QueueHandle {
                 messages += 1;
                 let keys: Vec<String> = match by {
                     ShapeBy::Domain => message.domains.iter().map(ToString::to_string).collect(),
+                    ShapeBy::AllDomains => {
+                        let domains = message.domains.iter().take(KEY_DOMAINS_MAX).map(|domain| domain.as_str());
+                        vec![domains.collect::<Vec<_>>().join(",")]
+                    }
                     ShapeBy::Node => vec![self.node_name().to_owned()],
                     ShapeBy::Connector => {
                         index.origin(message.id).map(|(_, name)| name.to_owned()).into_iter().collect()
