@@ -4,10 +4,10 @@ use clap::Args;
 use posthouse_proto::v1::{CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member, Takeover};
 
 use super::front;
-use super::shared::local;
+use super::shared::{local, risks};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
-use crate::output::{Cell, Format, Out, Page, Rows, Tone, due, or_dash};
+use crate::output::{self, Cell, Format, Out, Page, Rows, Tone, due, or_dash};
 use crate::parse::grouped;
 use crate::watch::WatchFlags;
 
@@ -16,12 +16,17 @@ use crate::watch::WatchFlags;
 #[command(before_help = "Examples:
   posthousectl status
   posthousectl status -w
+  posthousectl status --strict   # for monitoring
   sudo posthousectl --socket /run/posthouse/node.sock status -o json")]
 #[command(
     after_help = "Exits 1 when the cluster is not healthy: it has no leader, or a node does not answer, is not ready, or is a \
-                  voter that does not vote. A drained node may be not ready, unless no other node is."
+                  voter that does not vote. A drained node may be not ready, unless no other node is. \
+                  The first line also says if mail is refused, waits or is at risk; only --strict exits with 1 for that."
 )]
 pub(crate) struct StatusArgs {
+    /// Also exit with 1 if mail is refused, waits, or lacks its copies
+    #[arg(long)]
+    strict: bool,
     #[command(flatten)]
     watch: WatchFlags,
 }
@@ -49,7 +54,12 @@ pub(crate) async fn run(args: StatusArgs, console: &Console) -> Result<Exit, Fai
         .run(console.out.format, async |format| {
             let reply = client.cluster_status().await?;
             print(Out { format, headers }, &reply)?;
-            Ok(if reply.healthy { Exit::Done } else { Exit::No })
+            if args.strict && !reply.has_checked_mail {
+                let name = &reply.answered_by;
+                output::note(&format!("{name} is too old to report mail risks; ask an upgraded node: --node NAME"));
+            }
+            let is_mail_safe = reply.has_checked_mail && reply.mail_risks.is_empty();
+            Ok(if reply.healthy && (is_mail_safe || !args.strict) { Exit::Done } else { Exit::No })
         })
         .await
 }
@@ -80,10 +90,16 @@ fn print(out: Out, reply: &ClusterStatusReply) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `mail-prod  healthy  leader n2  3/3 nodes vote  tolerates 1 more node failure`.
+/// `mail-prod  healthy  leader n2  3/3 nodes vote  tolerates 1 more node failure`, and the mail risks.
 pub(super) fn headline(page: &mut Page, reply: &ClusterStatusReply) {
     page.push(&format!("{}  ", reply.cluster));
+    let mail = risks::headline(&reply.mail_risks);
+    if !mail.is_empty() {
+        page.paint(Tone::Bad, &mail);
+        page.push("  ");
+    }
     match reply.healthy {
+        true if !mail.is_empty() => page.push("nodes healthy"),
         true => page.paint(Tone::Good, "healthy"),
         false => page.paint(Tone::Bad, "NOT HEALTHY"),
     }
@@ -95,6 +111,7 @@ pub(super) fn headline(page: &mut Page, reply: &ClusterStatusReply) {
         more => format!("{more} more node failures"),
     };
     page.line(&format!("  {leader}  {alive}/{} nodes vote  tolerates {tolerates}", reply.voters));
+    risks::add(page, &reply.mail_risks);
 }
 
 /// The cluster's warnings, and why nodes and fronts are not ready.
@@ -102,7 +119,7 @@ pub(super) fn warnings(page: &mut Page, reply: &ClusterStatusReply) {
     let nodes = reply.members.iter().filter(|member| member.reachable && !member.ready && !member.reason.is_empty());
     let mut all: Vec<String> = nodes.map(not_ready).collect();
     all.extend(reply.fronts.iter().filter_map(front::trouble));
-    all.extend(reply.warnings.iter().cloned());
+    all.extend(reply.warnings.iter().filter(|warning| !risks::is_repeated(warning, &reply.mail_risks)).cloned());
     if !all.is_empty() {
         page.line("");
     }

@@ -48,6 +48,16 @@ fn messages_that_were_set_aside_are_shown_and_leave_the_cluster_healthy() {
 }
 
 #[test]
+fn strict_does_not_pass_a_node_that_checks_no_mail() {
+    let bench = Bench::new();
+    bench.fake.says("cluster_status", Ok(cluster(true, "h:1")));
+    bench.run("status").exits(0);
+    assert!(bench.run("status --strict").exits(1).err.contains("too old"));
+    bench.fake.says("cluster_status", Ok(ClusterStatusReply { has_checked_mail: true, ..cluster(true, "h:1") }));
+    bench.run("status --strict").exits(0);
+}
+
+#[test]
 fn a_machine_of_no_cluster_says_what_to_do_first() {
     let bench = Bench::new();
     let local = LocalStatusReply {

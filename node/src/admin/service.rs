@@ -57,10 +57,7 @@ impl Admin for AdminService {
         request: Request<v1::ClusterStatusRequest>,
     ) -> Result<Response<v1::ClusterStatusReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        let (mut reply, waiting) =
-            tokio::join!(super::cluster::status(&context), super::status::waiting::warnings(&context));
-        reply.warnings.extend(waiting);
-        Ok(Response::new(reply))
+        Ok(Response::new(super::cluster::status_with_risks(&context).await))
     }
 
     async fn create_join_token(

@@ -65,6 +65,8 @@ pub struct LocalFacts {
     pub seen_addresses: Vec<posthouse_proto::v1::SeenAddress>,
     /// Second copies of its messages, and its copies of others'.
     pub copies: posthouse_proto::v1::CopyStatus,
+    /// What keeps it from accepting mail.
+    pub mail: posthouse_proto::v1::MailFacts,
 }
 
 pub type LocalFactsFn = Arc<dyn Fn() -> LocalFacts + Send + Sync>;
@@ -500,6 +502,7 @@ impl RaftHandle {
             address: self.inner.peers.own_address().to_owned(),
             leader_address: leader_address.unwrap_or_default(),
             copies: Some(facts.copies),
+            mail: Some(facts.mail),
             clock_ms: posthouse_runtime::clock::now_ms(),
         }
     }

@@ -19,6 +19,7 @@ use serde_json::json;
 use super::shared::messages::{messages, note_arriving, reads_first, recipients, sender, short_error};
 use super::shared::nodes::{complete, complete_change, of_which_node};
 use super::shared::paging::{self, Progress};
+use super::shared::risks;
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
@@ -241,7 +242,7 @@ async fn list(args: ListArgs, console: &Console) -> Result<Exit, Failure> {
         reply.messages.push(message);
     }
     (reply.matched, reply.more) = queued.count(&mut client).await?;
-    (reply.unreachable, reply.arriving) = (queued.unreachable, queued.arriving);
+    (reply.unreachable, reply.arriving, reply.mail_risks) = (queued.unreachable, queued.arriving, queued.mail_risks);
     console.out.list("queue-list", &reply, "messages", "id", || {
         let mut rows = Rows::new(&[
             "ID",
@@ -261,6 +262,9 @@ async fn list(args: ListArgs, console: &Console) -> Result<Exit, Failure> {
         rows
     })?;
     note_others(&reply, console.out.format);
+    if !console.out.format.is_json() {
+        risks::note(&reply.mail_risks);
+    }
     note_arriving(&reply.arriving);
     complete(&reply.unreachable, &reads_first("its messages are not listed"))
 }
@@ -283,6 +287,7 @@ fn note_others(reply: &QueueListReply, format: Format) {
 fn row(message: &QueuedMessage) -> [Cell; 12] {
     let next = match message.state.as_str() {
         "held" => Cell::toned(Tone::Warning, "held"),
+        _ if message.awaits_quorum => Cell::toned(Tone::Warning, "quorum"),
         "active" => "sending".into(),
         "ready" => "now".into(),
         _ => due(&message.next_attempt_at).into(),
@@ -356,6 +361,8 @@ async fn change_to(args: ChangeArgs, to: String, console: &Console, verb: Verb) 
         };
         sum.changed += reply.changed;
         sum.left += reply.left;
+        sum.awaiting_quorum += reply.awaiting_quorum;
+        risks::merge(&mut sum.mail_risks, reply.mail_risks);
         sum.ids.extend(reply.ids);
         paging::add_names(&mut sum.arriving, reply.arriving);
         sum.unreachable.extend(reply.unreachable);
@@ -403,7 +410,8 @@ async fn ask(client: &mut Client, request: &QueueRequest, verb: Verb) -> Result<
 }
 
 fn print_change(console: &Console, verb: Verb, reply: &QueueChangeReply) -> Result<(), Failure> {
-    let QueueChangeReply { changed, ids, unreachable, dry_run, left, arriving, .. } = reply;
+    let QueueChangeReply { changed, ids, unreachable, dry_run, left, arriving, awaiting_quorum, mail_risks, .. } =
+        reply;
     let (schema, done) = match verb {
         Verb::Retry => ("queue-retry", "tried again now"),
         Verb::Delete => ("queue-delete", "deleted"),
@@ -418,11 +426,18 @@ fn print_change(console: &Console, verb: Verb, reply: &QueueChangeReply) -> Resu
         if verb == Verb::Bounce {
             object["left"] = (*left).into();
         }
+        if verb == Verb::Retry {
+            (object["awaiting_quorum"], object["mail_risks"]) = (json!(awaiting_quorum), json!(mail_risks));
+        }
         console.out.json(schema, &object)?;
-    } else if *dry_run {
-        output::text(&format!("{} would be {done}; nothing was changed\n", messages(*changed)))?;
     } else {
-        output::text(&format!("{} {done}\n", messages(*changed)))?;
+        let (would, unchanged) = if *dry_run { ("would be ", "; nothing was changed") } else { ("", "") };
+        let whole = changed.saturating_sub(*awaiting_quorum);
+        output::text(&format!("{} {would}{done}{unchanged}\n", messages(whole)))?;
+        if *awaiting_quorum > 0 {
+            output::text(&format!("{} {would}tried when the quorum is back\n", messages(*awaiting_quorum)))?;
+        }
+        risks::note(mail_risks);
     }
     if *left > 0 && !console.out.format.is_json() {
         let why = "without a sender left alone; to return them, add --sender '<>'";

@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use posthouse_proto::v1::{
-    QueueRequest, QueueShapeReply, QueueShapeRequest, QueueShapeRow, QueueSummaryReply, QueuedMessage,
+    MailRisk, QueueRequest, QueueShapeReply, QueueShapeRequest, QueueShapeRow, QueueSummaryReply, QueuedMessage,
 };
 
 use crate::client::Client;
 use crate::commands::shared::paging::{Progress, ROWS_MAX, add_names};
+use crate::commands::shared::risks;
 use crate::error::Failure;
 use crate::parse::grouped;
 
@@ -117,6 +118,8 @@ pub(in crate::commands) struct Messages {
     pub(in crate::commands) unreachable: Vec<String>,
     /// Nodes whose messages another one takes over, and may not have yet.
     pub(in crate::commands) arriving: Vec<String>,
+    /// Of nodes whose messages wait for the quorum.
+    pub(super) mail_risks: Vec<MailRisk>,
 }
 
 impl Messages {
@@ -133,6 +136,7 @@ impl Messages {
             progress: Progress::new(),
             unreachable: Vec::new(),
             arriving: Vec::new(),
+            mail_risks: Vec::new(),
         }
     }
 
@@ -162,6 +166,7 @@ impl Messages {
         self.more.extend(reply.more);
         self.unreachable.extend(reply.unreachable);
         add_names(&mut self.arriving, reply.arriving);
+        risks::merge(&mut self.mail_risks, reply.mail_risks);
         for message in reply.messages {
             self.read.entry(message.node.clone()).or_default().push_back(message);
         }

@@ -6,4 +6,5 @@ pub(crate) mod nodes;
 pub(crate) mod noun;
 pub(crate) mod paging;
 pub(crate) mod ranges;
+pub(crate) mod risks;
 pub(super) mod usage;

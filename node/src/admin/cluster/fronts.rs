@@ -121,11 +121,10 @@ pub(in crate::admin) fn virtual_addresses(view: &StateView, fronts: &[v1::Front]
     found.collect()
 }
 
-/// Warns of virtual addresses that no machine holds, or several.
+/// Warns of virtual addresses that several machines hold. One that no machine holds is a mail risk.
 pub(super) fn address_warnings(addresses: &[v1::VirtualAddress]) -> Vec<String> {
     let warning = |found: &v1::VirtualAddress| match found.fronts.as_slice() {
-        [] => Some(format!("no front has {}, so devices cannot connect to it; check keepalived", found.address)),
-        [_] => None,
+        [] | [_] => None,
         several => Some(format!("{} have {} at once: do they hear each other?", several.join(" and "), found.address)),
     };
     addresses.iter().filter_map(warning).collect()

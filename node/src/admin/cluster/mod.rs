@@ -12,9 +12,10 @@ pub(super) mod members;
 pub(super) mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use posthouse_policy::state::{Change, JoinRole, JoinToken, Member, MemberRole, MemberState, OnQuorumLoss};
+use posthouse_policy::state::{Change, JoinRole, JoinToken, Member, MemberRole, MemberState, StateView};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, peer_client::PeerClient};
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -22,7 +23,7 @@ use tonic::{Request, Status};
 
 use super::context::Context;
 use super::problem::{internal, reject};
-use super::status::{copies, expiry};
+use super::status::{copies, expiry, risks, waiting};
 use super::write::{Actor, write};
 use crate::pki::{JoinTokenText, sha256_hex};
 use crate::records::usage::is_shared;
@@ -105,9 +106,23 @@ fn shared_warnings(shared: &[v1::SharedAddress]) -> Vec<String> {
     warnings
 }
 
-/// Collects the status of the cluster and of every member.
+/// Collects the status of the cluster and of every member, without mail risks.
 pub(super) async fn status(context: &Context) -> v1::ClusterStatusReply {
-    let (view, raft) = (context.view(), context.raft.status());
+    survey(context, &context.view()).await.0
+}
+
+/// Collects the status, and looks at the queues for mail risks.
+pub(super) async fn status_with_risks(context: &Arc<Context>) -> v1::ClusterStatusReply {
+    let view = context.view();
+    let ((mut status, answers), waiting) = tokio::join!(survey(context, &view), waiting::count(context));
+    risks::add(&view.state, &answers, waiting.risks, &mut status);
+    status.warnings.extend(waiting.warnings);
+    status
+}
+
+/// The status, and the answers of the members that it is made of.
+async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply, Vec<Option<v1::MemberStatusReply>>) {
+    let raft = context.raft.status();
     let members: Vec<Member> = view.state.members.values().map(|found| found.value.clone()).collect();
     let answers = member_statuses(context, &members).await;
     // Lag is measured against the leader's own log.
@@ -129,12 +144,6 @@ pub(super) async fn status(context: &Context) -> v1::ClusterStatusReply {
         let answered = answer.clone().unwrap_or_default();
         if answer.is_none() {
             warnings.push(format!("{} does not answer at {}", member.name, member.rpc_address));
-        }
-        if answered.quarantined > 0 {
-            warnings.push(format!(
-                "{} has set messages aside for a person to decide about: {}   posthousectl queue quarantine list",
-                member.name, answered.quarantined
-            ));
         }
         if member.role == MemberRole::Voter && !voter {
             warnings.push(format!("{} does not vote yet: it copies the configuration", member.name));
@@ -181,7 +190,7 @@ pub(super) async fn status(context: &Context) -> v1::ClusterStatusReply {
     let backed_up_ms = answers.iter().flatten().map(|answer| answer.backup_at_ms).max().unwrap_or_default();
     let created_at_ms = view.state.facts.as_ref().map_or(0, |facts| facts.created_at_ms);
     warnings.extend(backup::warning(created_at_ms, backed_up_ms, now_ms()));
-    let endings = expiry::endings(&view, &context.identities);
+    let endings = expiry::endings(view, &context.identities);
     warnings.extend(expiry::warnings(&endings, now_ms()));
     warnings.extend(view.state.missing_certificates());
     warnings.extend(view.state.unencrypted_logins());
@@ -189,22 +198,12 @@ pub(super) async fn status(context: &Context) -> v1::ClusterStatusReply {
     warnings.extend(view.state.postmaster_warning());
     warnings.extend(shared_warnings(&merged(&answers)));
     warnings.extend(view.state.own_addresses_that_relay(now_ms()));
-    let fronts = fronts::list(&view, &context.fronts);
-    let virtual_addresses = fronts::virtual_addresses(&view, &fronts);
+    let fronts = fronts::list(view, &context.fronts);
+    let virtual_addresses = fronts::virtual_addresses(view, &fronts);
     warnings.extend(fronts::address_warnings(&virtual_addresses));
     let voters = raft.voters.len();
     let quorum = voters / 2 + 1;
     let alive = out.iter().filter(|member| member.voter && member.reachable).count();
-    if alive < quorum {
-        let mail = match view.state.settings.on_quorum_loss {
-            OnQuorumLoss::Relay => "mail goes on",
-            OnQuorumLoss::AuthenticatedOnly => "mail is accepted only after a login (on_quorum_loss)",
-            OnQuorumLoss::Refuse => "mail is refused (on_quorum_loss)",
-        };
-        warnings.push(format!("no quorum: {alive} of {voters} voters answer, {quorum} are needed; {mail}"));
-    }
-    warnings.extend(copies::warnings(&view.state, &out, voters, alive >= quorum));
-    warnings.extend(copies::unclaimed(&out, &answers));
     let is_served = out.iter().any(|member| member.reachable && member.ready);
     if !is_served {
         warnings.push("no node is ready for new connections".to_owned());
@@ -217,7 +216,7 @@ pub(super) async fn status(context: &Context) -> v1::ClusterStatusReply {
     };
     let healthy = leader.is_some() && is_served && !digests_differ && members.iter().zip(&out).all(is_well);
     let facts = view.state.facts.as_deref();
-    v1::ClusterStatusReply {
+    let status = v1::ClusterStatusReply {
         cluster: facts.map(|facts| facts.name.clone()).unwrap_or_default(),
         cluster_id: facts.map(|facts| facts.id.clone()).unwrap_or_default(),
         leader,
@@ -236,7 +235,10 @@ pub(super) async fn status(context: &Context) -> v1::ClusterStatusReply {
         level: view.state.level(),
         ca_pem: facts.map(|facts| facts.ca_pem.clone()).unwrap_or_default(),
         certificates: expiry::expiries_out(&endings),
-    }
+        mail_risks: Vec::new(),
+        has_checked_mail: false,
+    };
+    (status, answers)
 }
 
 /// Creates a join token and the command that uses it.

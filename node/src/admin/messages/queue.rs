@@ -21,8 +21,11 @@ use tonic::{Request, Response, Status};
 use crate::admin::context::Context;
 use crate::admin::peers::{ask_some, includes_us, unknown_node};
 use crate::admin::problem::{internal, problem, reject, status};
+use crate::admin::status::quorum;
 use crate::admin::write::Actor;
-use crate::queue::{MessageState, QueueError, QueueFilter, QueueHandle, QueueList, QueueSpan, QueuedMessage};
+use crate::queue::{
+    AWAITS_QUORUM, MessageState, QueueError, QueueFilter, QueueHandle, QueueList, QueueSpan, QueuedMessage,
+};
 
 /// Rows returned by default.
 const LIMIT_DEFAULT: usize = 100;
@@ -287,10 +290,12 @@ pub(in crate::admin) async fn list(
         reply.arriving = arriving;
         reply.more.extend(more(context, &filter, next));
         reply.matched = found.matched;
+        reply.mail_risks.extend(quorum::own_risk(context));
         reply.messages = found.messages.into_iter().map(message_out).collect();
     }
     for other in came {
         reply.matched += other.matched;
+        reply.mail_risks.extend(other.mail_risks);
         reply.messages.extend(other.messages);
         reply.arriving.extend(other.arriving);
         reply.unreachable.extend(other.unreachable);
@@ -328,6 +333,7 @@ pub(super) fn message_out(message: QueuedMessage) -> v1::QueuedMessage {
         received_at: rfc3339(message.received_at_ms),
         next_attempt_at: rfc3339(message.next_attempt_at_ms),
         attempts: message.attempts,
+        awaits_quorum: message.last_error == AWAITS_QUORUM,
         last_error: message.last_error,
         message_id: message.message_id,
     }
@@ -437,6 +443,10 @@ async fn change_here(
     }
     reply.more.extend(more(context, &order.filter, next));
     reply.changed = changed.len() as u64;
+    if order.verb == Verb::Retry {
+        reply.awaiting_quorum = changed.iter().filter(|id| context.queue.awaits_lease(**id)).count() as u64;
+        reply.mail_risks.extend(quorum::own_risk(context));
+    }
     reply.ids = changed.iter().map(ToString::to_string).collect();
     reply.arriving = arriving;
     Ok(())
@@ -467,6 +477,8 @@ async fn change_elsewhere(
     for other in came {
         reply.changed += other.changed;
         reply.left += other.left;
+        reply.awaiting_quorum += other.awaiting_quorum;
+        reply.mail_risks.extend(other.mail_risks);
         reply.arriving.extend(other.arriving);
         reply.ids.extend(other.ids);
         reply.more.extend(other.more);

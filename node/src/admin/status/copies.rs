@@ -12,6 +12,7 @@ use posthouse_storage::spool::{MessageId, SpoolError};
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::risks::{self, MailRisk, RiskKind, START_NODE, Survey, wait};
 use crate::admin::cluster::member_statuses;
 use crate::admin::context::Context;
 use crate::admin::problem::reject;
@@ -21,8 +22,10 @@ use crate::shadow::{SINGLE_MESSAGES, ShadowStatus};
 /// Label of a node that moves its queue while it is drained. As a part of the state it survives restarts.
 const MOVE_QUEUE: &str = "move-queue";
 const INTERVAL: Duration = Duration::from_millis(500);
-/// One copy for a shorter time, as when the other node restarts, needs no warning.
-const SINGLE_SECS_MAX: u64 = 60;
+/// One copy for a shorter time, as when the other node restarts, is not reported.
+const SINGLE_SECS_MAX: u64 = 10;
+/// The same while the node has no messages.
+const EMPTY_SECS_MAX: u64 = 60;
 /// Up to this number messages with one copy are counted. Beyond it the whole queue counts.
 const COUNTED_MAX: usize = 20_000;
 const PAGE_ENTRIES: usize = 1_000;
@@ -54,6 +57,7 @@ pub async fn watch_copies(context: Arc<Context>, report: CopyReport) {
         let is_voter = raft.voters.contains(&context.node_id);
         let has_quorum = has_delivery_lease(context.raft.state_age().confirmed_ago, is_voter, raft.voters.len());
         let cause = single_cause(&view.state, context.shadows.status(), has_quorum);
+        latest.awaiting_quorum = if has_quorum { 0 } else { context.queue.count_awaiting_lease() };
         since = cause.map(|_| since.unwrap_or_else(Instant::now));
         latest.single_secs = since.map_or(0, |since| since.elapsed().as_secs());
         cause.unwrap_or_default().clone_into(&mut latest.cause);
@@ -174,62 +178,102 @@ pub(in crate::admin) fn takeovers(state: &ClusterState, members: &[v1::Member]) 
     out.collect()
 }
 
-/// Warns of messages that have had one copy for a minute, and of those that wait for a node that does not answer.
-pub(in crate::admin) fn warnings(
-    state: &ClusterState,
-    members: &[v1::Member],
-    voters: usize,
-    has_quorum: bool,
-) -> Vec<String> {
-    let is_silent = |id: u64| members.iter().any(|member| member.id == id && !member.reachable);
-    let count = |messages: u64| if messages == 1 { "1 message".to_owned() } else { format!("{messages} messages") };
-    let mut warnings = Vec::new();
-    for member in members {
-        let (name, shadow) = (&member.name, &member.shadow);
-        if !member.single_copies_cause.is_empty() && member.single_copies_secs >= SINGLE_SECS_MAX {
-            let what = match member.single_copies {
-                0 => format!("{name} accepts messages with one copy"),
-                some => format!("{} of {name} may have one copy", count(some)),
-            };
-            let why = match member.single_copies_cause.as_str() {
-                "no_quorum" => "without a quorum no other node gets the second one".to_owned(),
-                "no_node" => "no other node can store the second one".to_owned(),
-                "no_room" => format!("{shadow} has no room for the second one"),
-                "catching_up" => format!("{shadow} is still getting the second ones"),
-                _ => format!("{shadow} does not answer"),
-            };
-            warnings.push(format!("{what}: {why}"));
-        }
-        if member.waiting_copies > 0 {
-            let why = match (voters, has_quorum) {
-                (..3, _) => "other nodes take over messages only if there are three voters",
-                (_, false) => "without a quorum no other node can take them over",
-                (_, true) => "another node takes them over soon",
-            };
-            warnings.push(format!("{} wait for {name}: {why}", count(member.waiting_copies)));
-        }
-        let holders: Vec<u64> = state.shadow_assignment(member.id).into_iter().flat_map(|one| one.holders()).collect();
-        if !member.reachable && !holders.is_empty() && holders.iter().all(|id| is_silent(*id)) {
-            let names: Vec<String> = holders.into_iter().map(|id| name_of(state, id)).collect();
-            let names = names.join(" or ");
-            warnings
-                .push(format!("messages that {name} accepted wait until it or {names} is started, which has copies"));
-        }
+pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
+    let mut risks = refusing_connectors(survey);
+    for member in &survey.status.members {
+        risks.extend(one_copy(member));
+        risks.extend(waiting_for(member, survey));
     }
-    warnings
+    risks.extend(survey.answered().filter_map(|(member, answer)| unclaimed(&member.name, answer.copies.as_ref()?)));
+    risks
 }
 
-/// Warns of messages that no queue has. `answers` are in the order of `members`.
-pub(in crate::admin) fn unclaimed(members: &[v1::Member], answers: &[Option<v1::MemberStatusReply>]) -> Vec<String> {
-    let counts = answers.iter().map(|answer| answer.as_ref().and_then(|answer| answer.copies.as_ref()));
-    let warning = |(member, copies): (&v1::Member, Option<&v1::CopyStatus>)| {
-        let (name, messages) = (&member.name, copies.filter(|copies| copies.unclaimed > 0)?.unclaimed);
-        Some(format!(
-            "messages on {name} wait until all members have told whether they took them over: {messages}; remove nodes \
-             that are gone for good"
-        ))
+/// Why no other node has all messages of this one, and the command that helps with its condition.
+fn single_words(member: &v1::Member) -> (String, String, String) {
+    let (shadow, anywhere) = (&member.shadow, String::new());
+    let (why, condition, command) = match member.single_copies_cause.as_str() {
+        "no_quorum" => {
+            ("without a quorum no other node gets the second copy".to_owned(), anywhere, "posthousectl cluster status")
+        }
+        "no_node" => ("no other node can store the second copy".to_owned(), anywhere, "posthousectl node list"),
+        "no_room" => (format!("{shadow} has no room for the second copy"), format!("make room on {shadow}"), "df -h"),
+        "catching_up" => (format!("{shadow} is still getting the second copies"), anywhere, "posthousectl status -w"),
+        _ => (format!("{shadow} does not answer"), format!("on {shadow}"), START_NODE),
     };
-    members.iter().zip(counts).filter_map(warning).collect()
+    (why, condition, command.to_owned())
+}
+
+fn one_copy(member: &v1::Member) -> Option<MailRisk> {
+    let name = &member.name;
+    let (summary, secs_max) = match member.single_copies {
+        0 => (format!("{name} accepts messages with one copy"), EMPTY_SECS_MAX),
+        some => (format!("{} of {name} may have one copy", risks::count(some)), SINGLE_SECS_MAX),
+    };
+    if member.single_copies_cause.is_empty() || member.single_copies_secs < secs_max {
+        return None;
+    }
+    let (why, condition, command) = single_words(member);
+    let risk = MailRisk::new(RiskKind::OneCopy, summary, why).on_node(name).messages(member.single_copies);
+    Some(risk.remedy(condition, command))
+}
+
+/// Connectors with `--shadow require`, while no other node stores copies.
+fn refusing_connectors(survey: &Survey<'_>) -> Vec<MailRisk> {
+    let members = &survey.status.members;
+    let has_no_shadow = |member: &&v1::Member| {
+        let is_lasting = member.single_copies_secs >= SINGLE_SECS_MAX || !survey.has_quorum();
+        member.state == "active" && is_lasting && !["", "catching_up"].contains(&member.single_copies_cause.as_str())
+    };
+    let refusing: Vec<&v1::Member> = members.iter().filter(has_no_shadow).collect();
+    let (place, why) = match refusing.first() {
+        _ if members.len() == 1 => (String::new(), "the cluster has no second node".to_owned()),
+        Some(first) => {
+            let names: Vec<&str> = refusing.iter().map(|member| member.name.as_str()).collect();
+            (format!(" on {}", names.join(" and ")), single_words(first).0)
+        }
+        None => return Vec::new(),
+    };
+    let risk = |name: &str| {
+        let summary = format!("connector \"{name}\" refuses every message{place} with 451 4.4.0");
+        MailRisk::new(RiskKind::CopyRequired, summary, format!("it requires two copies, and {why}"))
+            .remedy("to accept messages with one copy", format!("posthousectl connector set {name} --shadow prefer"))
+    };
+    survey.state.connectors_requiring_copies().map(risk).collect()
+}
+
+/// Messages of a member that does not answer, which no other node has taken over.
+fn waiting_for(member: &v1::Member, survey: &Survey<'_>) -> Option<MailRisk> {
+    let (name, messages, state) = (&member.name, member.waiting_copies, survey.state);
+    let is_silent = |id: &u64| survey.status.members.iter().any(|member| member.id == *id && !member.reachable);
+    let holders: Vec<u64> = state.shadow_assignment(member.id).into_iter().flat_map(|one| one.holders()).collect();
+    let (summary, why) = if messages > 0 {
+        let why = match (survey.status.voters, survey.has_quorum()) {
+            (..3, _) => "other nodes take over messages only if there are three voters",
+            (_, false) => "without a quorum no other node can take them over",
+            (_, true) => "another node takes them over soon",
+        };
+        (format!("{} {} for {name}", risks::count(messages), wait(messages)), why.to_owned())
+    } else if !member.reachable && !holders.is_empty() && holders.iter().all(is_silent) {
+        let names: Vec<String> = holders.into_iter().map(|id| name_of(state, id)).collect();
+        let why = format!("their copies are on {}, which does not answer either", names.join(" or "));
+        (format!("any messages that {name} has wait for it"), why)
+    } else {
+        return None;
+    };
+    let risk = MailRisk::new(RiskKind::WaitsForNode, summary, why).on_node(name).messages(messages);
+    Some(risk.remedy(format!("on {name}"), START_NODE))
+}
+
+/// Messages that no queue has.
+fn unclaimed(name: &str, copies: &v1::CopyStatus) -> Option<MailRisk> {
+    (copies.unclaimed > 0).then(|| {
+        let summary = format!("messages on {name} wait until all members have told whether they took them over");
+        MailRisk::new(RiskKind::WaitsForMembers, summary, format!("no queue has {}", risks::count(copies.unclaimed)))
+            .on_node(name)
+            .messages(copies.unclaimed)
+            .remedy("on the nodes that are down", START_NODE)
+            .remedy("for a node that is gone for good", "posthousectl node remove NAME --force")
+    })
 }
 
 /// Refuses to move the queue of a node if no other one can take it.
@@ -291,26 +335,28 @@ mod tests {
             single_copies_secs,
             ..v1::Member::default()
         };
-        let warned = |member| warnings(&ClusterState::default(), &[member], 3, true);
-        assert!(warned(member(7, "no_answer", 59)).is_empty());
-        assert!(warned(member(0, "", 0)).is_empty());
-        assert_eq!(warned(member(7, "no_answer", 60)), ["7 messages of n1 may have one copy: n2 does not answer"]);
-        let busy = "1 message of n1 may have one copy: n2 is still getting the second ones";
-        assert_eq!(warned(member(1, "catching_up", 61)), [busy]);
-        let empty = "n1 accepts messages with one copy: without a quorum no other node gets the second one";
-        assert_eq!(warned(member(0, "no_quorum", 600)), [empty]);
+        let warned = |member| one_copy(&member).map(|risk| risk.warning()).unwrap_or_default();
+        for quiet in [member(7, "no_answer", 9), member(0, "no_answer", 59), member(0, "", 0)] {
+            assert_eq!(warned(quiet), "");
+        }
+        let silent = format!("7 messages of n1 may have one copy: n2 does not answer   on n2: {START_NODE}");
+        assert_eq!(warned(member(7, "no_answer", 10)), silent);
+        assert!(warned(member(1, "catching_up", 61)).starts_with("1 message of n1 may have one copy: n2 is still"));
+        assert!(warned(member(0, "no_quorum", 600)).starts_with("n1 accepts messages with one copy: without a quorum"));
     }
 
     #[test]
     fn messages_that_wait_for_a_node_are_named_with_the_reason() {
         let lost = v1::Member { name: "n2".to_owned(), waiting_copies: 5, ..v1::Member::default() };
-        let warned = |voters, has_quorum| {
-            let warnings = warnings(&ClusterState::default(), std::slice::from_ref(&lost), voters, has_quorum);
-            warnings.concat()
+        let warned = |voters, answering| {
+            let members = vec![v1::Member { voter: true, reachable: true, ..v1::Member::default() }; answering];
+            let status = v1::ClusterStatusReply { voters, quorum: 2, members, ..Default::default() };
+            let survey = Survey { state: &ClusterState::default(), status: &status, answers: &[] };
+            waiting_for(&lost, &survey).map(|risk| risk.warning()).unwrap_or_default()
         };
-        assert!(warned(3, true).ends_with("5 messages wait for n2: another node takes them over soon"));
-        assert!(warned(3, false).contains("without a quorum"));
-        assert!(warned(2, false).contains("only if there are three voters"));
+        assert!(warned(3, 2).starts_with("5 messages wait for n2: another node takes them over soon"));
+        assert!(warned(3, 1).contains("without a quorum"));
+        assert!(warned(2, 1).contains("only if there are three voters"));
     }
 
     #[test]

@@ -1,8 +1,11 @@
-//! The warnings of `posthousectl status`, and the metrics about the same facts.
+//! The mail risks and warnings of `posthousectl status`, and the metrics about the same facts.
 
 pub(super) mod address_names;
 pub(super) mod clocks;
 pub(super) mod copies;
 pub(super) mod divergence;
 pub(super) mod expiry;
+mod machines;
+pub(super) mod quorum;
+pub(super) mod risks;
 pub(super) mod waiting;

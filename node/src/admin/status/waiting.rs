@@ -1,14 +1,18 @@
-//! The warnings of `status` about messages that wait for a next hop, with the reason in a few words.
+//! Messages that wait for a next hop, with the reason in a few words. A smart host that takes none, or a missing route,
+//! is a mail risk. Some domain's MX is down on most days, so that is only a warning.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join;
+use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 
+use super::risks::{MailRisk, RiskKind};
 use crate::admin::context::Context;
 use crate::admin::messages::queue_view::shape;
+use crate::queue::AWAITS_QUORUM;
 
 /// Age from which a message that waits is reported. Most delays end sooner.
 const REPORTED_AFTER_SECS: u64 = 60;
@@ -19,8 +23,15 @@ const WARNINGS_MAX: usize = 3;
 /// Characters of a reason.
 const REASON_CHARS_MAX: usize = 100;
 
+/// What `status` reports about messages that wait.
+#[derive(Debug, Default)]
+pub(in crate::admin) struct Waiting {
+    pub(in crate::admin) risks: Vec<MailRisk>,
+    pub(in crate::admin) warnings: Vec<String>,
+}
+
 /// Counts the messages of all nodes that wait longer than they should.
-pub(in crate::admin) async fn warnings(context: &Arc<Context>) -> Vec<String> {
+pub(in crate::admin) async fn count(context: &Arc<Context>) -> Waiting {
     let waiting = |state: &str| {
         let filter = v1::QueueRequest {
             state: state.to_owned(),
@@ -34,38 +45,48 @@ pub(in crate::admin) async fn warnings(context: &Arc<Context>) -> Vec<String> {
         Ok(Ok((mut retry, ready))) => {
             // Ready messages without a reason only wait for their turn.
             retry.rows.extend(ready.rows.into_iter().filter(|row| !row.last_error.is_empty()));
-            describe(&retry.rows, !(retry.more.is_empty() && ready.more.is_empty()))
+            let (view, is_part) = (context.view(), !(retry.more.is_empty() && ready.more.is_empty()));
+            describe(&retry.rows, is_part, |next_hop| is_smart_host(&view.state, next_hop))
         }
         // The queue is still loading, or the nodes that do not answer have a warning of their own.
-        Ok(Err(_)) | Err(_) => Vec::new(),
+        Ok(Err(_)) | Err(_) => Waiting::default(),
     }
 }
 
+fn is_smart_host(state: &ClusterState, next_hop: &str) -> bool {
+    let mut hosts = state.routes.values().flat_map(|found| &found.value.smart_hosts);
+    hosts.any(|host| host.host.eq_ignore_ascii_case(next_hop) || host.address().eq_ignore_ascii_case(next_hop))
+}
+
 /// `is_part`: there are more messages than were counted.
-fn describe(rows: &[v1::QueueShapeRow], is_part: bool) -> Vec<String> {
-    let mut waiting = BTreeMap::<(String, String), u64>::new();
-    for row in rows {
+fn describe(rows: &[v1::QueueShapeRow], is_part: bool, is_smart_host: impl Fn(&str) -> bool) -> Waiting {
+    let mut waiting = BTreeMap::<(&str, String), u64>::new();
+    // Those that wait for the quorum are a risk of their own.
+    for row in rows.iter().filter(|row| row.last_error != AWAITS_QUORUM) {
         let (next_hop, reason) = in_a_few_words(&row.last_error);
-        let next_hop = next_hop.unwrap_or(&row.key).to_owned();
-        *waiting.entry((next_hop, reason)).or_default() += row.total;
+        *waiting.entry((next_hop.unwrap_or(&row.key), reason)).or_default() += row.total;
     }
+    let is_risk = |next_hop: &str, reason: &str| is_smart_host(next_hop) || reason.starts_with("no route for domain");
     let mut waiting: Vec<_> = waiting.into_iter().collect();
-    waiting.sort_by_key(|(_, messages)| std::cmp::Reverse(*messages));
+    waiting.sort_by_key(|((next_hop, reason), messages)| std::cmp::Reverse((is_risk(next_hop, reason), *messages)));
     let number = |messages: u64| match (messages, is_part) {
         (1, false) => "1 message waits".to_owned(),
         (_, false) => format!("{messages} messages wait"),
         (_, true) => format!("more than {messages} messages wait"),
     };
-    let words = |((next_hop, reason), messages): &((String, String), u64)| {
-        let reason = if reason.is_empty() { "its last attempt gave no reason" } else { reason };
-        format!("{} for {next_hop}: {reason}   posthousectl queue shape", number(*messages))
-    };
-    let mut warnings: Vec<String> = waiting.iter().take(WARNINGS_MAX).map(words).collect();
+    let mut found = Waiting::default();
+    for ((next_hop, reason), messages) in waiting.iter().take(WARNINGS_MAX) {
+        let summary = format!("{} for {next_hop}", number(*messages));
+        let cause = if reason.is_empty() { "its last attempt gave no reason" } else { reason };
+        let risk = MailRisk::new(RiskKind::WaitsForNextHop, summary, cause).messages(*messages);
+        let risk = risk.remedy("", "posthousectl queue shape");
+        if is_risk(next_hop, reason) { found.risks.push(risk) } else { found.warnings.push(risk.warning()) }
+    }
     if let Some(others) = waiting.get(WARNINGS_MAX..).filter(|others| !others.is_empty()) {
         let messages = others.iter().map(|(_, messages)| messages).sum();
-        warnings.push(format!("{} for other next hops   posthousectl queue shape", number(messages)));
+        found.warnings.push(format!("{} for other next hops   posthousectl queue shape", number(messages)));
     }
-    warnings
+    found
 }
 
 /// The next hop, if the error names one, and the reason without codes: `no next hop of route hub took the message:
@@ -129,13 +150,16 @@ mod tests {
         };
         let hub = "hub.example: connection refused";
         let rows = [row("a.example", 40, hub), row("b.example", 2, hub), row("c.example", 1, "451 4.7.1 Greylisted")];
-        let expected = [
-            "42 messages wait for hub.example: connection refused   posthousectl queue shape",
-            "1 message waits for c.example: Greylisted   posthousectl queue shape",
-        ];
-        assert_eq!(describe(&rows, false), expected);
+        let found = describe(&rows, false, |next_hop| next_hop == "hub.example");
+        let risks: Vec<String> = found.risks.iter().map(MailRisk::warning).collect();
+        assert_eq!(risks, ["42 messages wait for hub.example: connection refused   posthousectl queue shape"]);
+        assert_eq!(found.warnings, ["1 message waits for c.example: Greylisted   posthousectl queue shape"]);
         let many: Vec<_> = (0..9).map(|number| row(&format!("{number}.example"), 2, "")).collect();
-        assert_eq!(describe(&many, false)[3], "12 messages wait for other next hops   posthousectl queue shape");
-        assert_eq!(describe(&[], false), Vec::<String>::new());
+        let others = "12 messages wait for other next hops   posthousectl queue shape";
+        assert_eq!(describe(&many, false, |_| false).warnings[3], others);
+        let unrouted = describe(&[row("a.example", 1, "451 4.4.4 no route for domain a.example")], false, |_| false);
+        assert_eq!((unrouted.risks.len(), unrouted.warnings.len()), (1, 0));
+        let fenced = describe(&[row("a.example", 1, AWAITS_QUORUM)], false, |_| true);
+        assert!(fenced.risks.is_empty() && fenced.warnings.is_empty(), "the next hop is not the cause");
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use posthouse_proto::v1::{SeenAddress, SharedAddress};
+use posthouse_proto::v1::{MailFacts, SeenAddress, SharedAddress};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use tokio::sync::watch;
@@ -24,11 +24,17 @@ pub(super) struct FactSources {
     pub(super) last_backup: LastBackup,
     pub(super) copies: CopyReport,
     readiness: watch::Receiver<PushedReadiness>,
+    mail: watch::Receiver<MailFacts>,
     dialer: Dialer,
 }
 
 impl FactSources {
-    pub(super) async fn load(data_dir: &Path, readiness: watch::Receiver<PushedReadiness>, dialer: Dialer) -> Self {
+    pub(super) async fn load(
+        data_dir: &Path,
+        readiness: watch::Receiver<PushedReadiness>,
+        mail: watch::Receiver<MailFacts>,
+        dialer: Dialer,
+    ) -> Self {
         let backup_file = data_dir.join("last-backup");
         Self {
             sessions: Arc::default(),
@@ -37,6 +43,7 @@ impl FactSources {
             last_backup: run_blocking(move || LastBackup::load(backup_file)).await,
             copies: CopyReport::default(),
             readiness,
+            mail,
             dialer,
         }
     }
@@ -62,6 +69,7 @@ impl FactSources {
             shared_addresses: self.usages.get().map(shared_addresses).unwrap_or_default(),
             seen_addresses: self.usages.get().map(seen_addresses).unwrap_or_default(),
             copies: self.copies.latest(),
+            mail: self.mail.borrow().clone(),
         }
     }
 }

@@ -80,7 +80,8 @@ impl Node {
         let data_key = run_blocking(move || Identity::load_data_key(&key_dir)).await?;
         let dialer = Dialer::new(&identity)?;
         let (rpc, sockets) = self.bind_ports().await?;
-        let facts = Arc::new(FactSources::load(&dir, self.readiness.subscribe(), dialer.clone()).await);
+        let (readiness, mail) = (self.readiness.subscribe(), self.mail_facts.subscribe());
+        let facts = Arc::new(FactSources::load(&dir, readiness, mail, dialer.clone()).await);
         let starting = Starting { identity, dir, data_key, dialer, facts, scope: Scope::new() };
 
         let storage = self.start_storage(&starting, first).await?;

@@ -44,6 +44,8 @@ pub(super) struct Node {
     readiness: watch::Sender<PushedReadiness>,
     /// Whether the SMTP sockets accept connections and messages, and why not.
     admission: watch::Sender<Admission>,
+    /// What keeps this node from accepting mail, for `posthousectl status`.
+    mail_facts: watch::Sender<v1::MailFacts>,
     disk: DiskProbe,
     pressure: PressureWatch,
     publishing: Mutex<()>,
@@ -127,6 +129,7 @@ async fn run_once(config: NodeConfig, metrics: PrometheusHandle, scope: Scope) -
             ..Default::default()
         }),
         admission: watch::Sender::new(Admission { refusing: Some("starting".to_owned()), ..Admission::default() }),
+        mail_facts: watch::Sender::new(v1::MailFacts::default()),
         disk: DiskProbe::start(data_dir, disk_limits, &edges),
         pressure: PressureWatch::default(),
         publishing: Mutex::new(()),

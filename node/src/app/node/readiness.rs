@@ -6,6 +6,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use posthouse_policy::state::{MemberState, OnQuorumLoss, Settings, StateAge};
+use posthouse_proto::v1::MailFacts;
 use posthouse_runtime::clock::now_ms;
 use tokio::time::Instant;
 
@@ -61,6 +62,7 @@ impl Node {
         // published below.
         let (refusing, draining_only) = (readiness.refuses(), readiness.draining_only());
         let admission = Admission { refusing, draining_only, shortage: self.pressure.shortage(Instant::now()) };
+        self.mail_facts.send_replace(self.collect_mail_facts(&admission));
         self.admission.send_if_modified(|before| {
             let differs = *before != admission;
             *before = admission;
@@ -82,6 +84,15 @@ impl Node {
         });
         self.pressure.published(readiness.is_well("pressure"), Instant::now());
         readiness
+    }
+
+    fn collect_mail_facts(&self, admission: &Admission) -> MailFacts {
+        let failing = self.slot.get().and_then(|context| context.spool.failing());
+        let disk_fault = failing.or_else(|| self.disk.trouble().filter(|_| !self.disk.can_write()));
+        MailFacts {
+            refuses_mail: admission.refusing.is_some() || admission.shortage.is_some() || disk_fault.is_some(),
+            disk_fault: disk_fault.unwrap_or_default(),
+        }
     }
 
     /// Publishes the result of each check as a metric.

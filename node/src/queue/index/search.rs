@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use posthouse_smtp::mail::{AddressFilter, BARE_POSTMASTER, Domain, ReversePath};
-use posthouse_storage::spool::MessageId;
+use posthouse_storage::spool::{CopyMark, MessageId};
 
 use super::QueueIndex;
 use super::entry::IndexEntry;
-use crate::queue::QueueFilter;
 use crate::queue::operator::search::FoundMessage;
+use crate::queue::{MessageState, QueueFilter};
 
 impl QueueIndex {
     /// The messages after `after` that match `filter` as far as the index can tell, oldest first. Stops after
@@ -78,6 +78,16 @@ impl QueueIndex {
         }
         let due_ms = entry.parts.iter().map(|part| part.due_ms).min().unwrap_or(0);
         Some(FoundMessage { id, size: entry.size, state, due_ms, domains, record: None })
+    }
+
+    /// Whether another node may have a copy of a message that is not held.
+    pub(in crate::queue) fn copy_mark(&self, id: MessageId) -> Option<CopyMark> {
+        self.messages.get(&id).filter(|entry| entry.state() != MessageState::Held).map(|entry| entry.copy)
+    }
+
+    /// As [`Self::copy_mark`], for all messages.
+    pub(in crate::queue) fn copy_marks(&self) -> impl Iterator<Item = CopyMark> {
+        self.messages.values().filter(|entry| entry.state() != MessageState::Held).map(|entry| entry.copy)
     }
 
     /// The sender and the receive connector of a message.

@@ -179,7 +179,7 @@ impl QueueHandle {
             received_at_ms: record.received_at_ms,
             next_attempt_at_ms: found.due_ms.max(record.received_at_ms),
             attempts: pending.iter().map(|recipient| recipient.attempts).max().unwrap_or(0),
-            last_error: self.index().obstacle(record.id, now_ms()).unwrap_or_else(|| last_error(record)),
+            last_error: self.obstacle(record.id).unwrap_or_else(|| last_error(record)),
             message_id: record.message_id.clone(),
         }
     }

@@ -1,5 +1,6 @@
 //! What administrators ask of the queue: searches, views and changes.
 
+pub(super) mod awaiting_lease;
 mod changes;
 pub(super) mod filter;
 mod learned_refusals;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use posthouse_runtime::clock::now_ms;
 use posthouse_storage::spool::MessageId;
 
+use super::awaiting_lease::AWAITS_QUORUM;
 use super::listing::last_error;
 use super::search::{PAGE_MESSAGES_MAX, QueueSpan, Search};
 use crate::queue::handle::QueueHandle;
@@ -92,7 +93,11 @@ impl QueueHandle {
                     }
                     ShapeBy::Sender => index.origin(message.id).map(|(from, _)| from.to_string()).into_iter().collect(),
                     ShapeBy::Error => {
-                        let error = |record| index.obstacle(message.id, now).unwrap_or_else(|| last_error(record));
+                        let lacks_lease = |copy| !(self.shared().deps.has_lease)(copy);
+                        let error = |record| match index.copy_mark(message.id).is_some_and(lacks_lease) {
+                            true => AWAITS_QUORUM.to_owned(),
+                            false => index.obstacle(message.id, now).unwrap_or_else(|| last_error(record)),
+                        };
                         message.record.as_deref().into_iter().map(error).collect()
                     }
                 };
@@ -114,7 +119,7 @@ impl QueueHandle {
             let records = self.spool().records(some.iter().map(|(_, id)| *id).collect()).await?;
             for (row, id) in some {
                 let record = records.iter().find(|record| record.id == *id);
-                let obstacle = self.index().obstacle(*id, now_ms());
+                let obstacle = self.obstacle(*id);
                 row.last_error = obstacle.or_else(|| record.map(last_error)).unwrap_or_default();
             }
         }

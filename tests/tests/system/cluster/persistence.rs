@@ -211,6 +211,7 @@ fn damaged_messages_go_to_quarantine() {
         is_counted.then_some(status)
     });
     assert!(status["warnings"].to_string().contains("posthousectl queue quarantine list"), "{status}");
+    assert!(status["mail_risks"].as_array().unwrap().iter().any(|risk| risk["kind"] == "quarantined"), "{status}");
     until(SOON, "only the other one waits", || {
         (cluster.ctl.json(&["queue", "summary"])["messages"] == 1).then_some(())
     });

@@ -1,5 +1,6 @@
 //! What a change or a configuration allows that its author may not intend.
 
+mod copies;
 pub mod lint;
 pub(super) mod logins;
 pub(super) mod relay_gains;

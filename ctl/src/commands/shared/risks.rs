@@ -1,0 +1,55 @@
+//! Prints mail risks: what stops mail or endangers it, why, and the commands that help.
+
+use posthouse_proto::v1::{MailRisk, Remedy};
+
+use crate::output::{self, Page, Tone};
+
+/// `MAIL IS REFUSED, MAIL WAITS`; empty without risks, which come sorted by their effect.
+pub(crate) fn headline(risks: &[MailRisk]) -> String {
+    let words = |risk: &MailRisk| match risk.effect.as_str() {
+        "refused" => "MAIL IS REFUSED",
+        "waits" => "MAIL WAITS",
+        _ => "MAIL IS AT RISK",
+    };
+    let mut effects: Vec<&str> = risks.iter().map(words).collect();
+    effects.dedup();
+    effects.join(", ")
+}
+
+/// Adds each risk with its commands. A command that ends several risks is printed once.
+pub(crate) fn add(page: &mut Page, risks: &[MailRisk]) {
+    let mut printed: Vec<&Remedy> = Vec::new();
+    for risk in risks {
+        page.paint(Tone::Bad, "!");
+        page.line(&format!(" {}: {}", risk.summary, risk.cause));
+        for remedy in &risk.remedies {
+            if !printed.contains(&remedy) {
+                page.line(&line(remedy));
+                printed.push(remedy);
+            }
+        }
+    }
+}
+
+/// Prints risks to standard error, after the answer of another command than `status`.
+pub(crate) fn note(risks: &[MailRisk]) {
+    for risk in risks {
+        output::note(&format!("! {}: {}", risk.summary, risk.cause));
+        risk.remedies.iter().for_each(|remedy| output::note(&line(remedy)));
+    }
+}
+
+/// Adds the risks of another page of an answer.
+pub(crate) fn merge(known: &mut Vec<MailRisk>, more: Vec<MailRisk>) {
+    known.retain(|old| !more.iter().any(|new| (&new.kind, &new.node) == (&old.kind, &old.node)));
+    known.extend(more);
+}
+
+/// Whether a warning repeats one of the risks, as it does for older clients.
+pub(crate) fn is_repeated(warning: &str, risks: &[MailRisk]) -> bool {
+    risks.iter().any(|risk| warning.strip_prefix(&risk.summary).is_some_and(|rest| rest.starts_with(':')))
+}
+
+fn line(Remedy { condition, command }: &Remedy) -> String {
+    if condition.is_empty() { format!("    {command}") } else { format!("    {condition}: {command}") }
+}

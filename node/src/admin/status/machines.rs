@@ -1,0 +1,64 @@
+//! Mail risks of single machines: disks, messages in quarantine, and nodes or fronts that take no clients.
+
+use posthouse_proto::v1;
+
+use super::risks::{MailRisk, RiskKind, Survey, count};
+
+pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
+    let mut risks: Vec<MailRisk> = no_node(survey).into_iter().collect();
+    risks.extend(survey.status.virtual_addresses.iter().filter(|held| held.fronts.is_empty()).map(no_front));
+    for (member, answer) in survey.answered() {
+        risks.extend(disk(&member.name, answer));
+        risks.extend(quarantined(member));
+    }
+    risks
+}
+
+/// A node that is only not ready still accepts mail if no other one is better.
+fn no_node(survey: &Survey<'_>) -> Option<MailRisk> {
+    let refuses = |answer: &v1::MemberStatusReply| answer.mail.as_ref().map_or(!answer.ready, |mail| mail.refuses_mail);
+    if !survey.answered().all(|(_, answer)| refuses(answer)) {
+        return None;
+    }
+    let reasons: Vec<String> =
+        survey.status.members.iter().map(|one| format!("{}: {}", one.name, one.reason)).collect();
+    let risk = MailRisk::new(RiskKind::NoNode, "no node accepts mail", reasons.join("; "));
+    Some(match survey.answered().find(|(member, _)| member.state == "draining") {
+        Some((drained, _)) => risk.remedy("", format!("posthousectl node resume {}", drained.name)),
+        None => risk.remedy("", "posthousectl log tail --level warn"),
+    })
+}
+
+fn no_front(held: &v1::VirtualAddress) -> MailRisk {
+    MailRisk::new(RiskKind::NoFront, format!("no front has {}", held.address), "devices cannot connect to it")
+        .remedy("on the fronts", "systemctl status keepalived")
+}
+
+fn disk(name: &str, answer: &v1::MemberStatusReply) -> Option<MailRisk> {
+    // Older versions only have it as the reason why they are not ready.
+    let fault = answer
+        .mail
+        .as_ref()
+        .map_or_else(|| answer.reason.strip_prefix("spool: "), |mail| Some(mail.disk_fault.as_str()));
+    let fault = fault.filter(|fault| !fault.is_empty())?;
+    let risk = MailRisk::new(RiskKind::Disk, format!("the disk of {name} hangs or has failed"), fault)
+        .on_node(name)
+        .messages(answer.queued)
+        .remedy(format!("when the disk works again, on {name}"), "sudo systemctl restart posthouse-node")
+        .remedy(
+            "if it is lost, stop the node and run on a new machine",
+            format!("sudo posthousectl node add --token TOKEN --replaces {name}"),
+        );
+    Some(risk)
+}
+
+fn quarantined(member: &v1::Member) -> Option<MailRisk> {
+    let v1::Member { name, quarantined, .. } = member;
+    (*quarantined > 0).then(|| {
+        let summary = format!("{name} has {} in quarantine", count(*quarantined));
+        MailRisk::new(RiskKind::Quarantined, summary, "they are not delivered until an administrator releases them")
+            .on_node(name)
+            .messages(*quarantined)
+            .remedy("", "posthousectl queue quarantine list")
+    })
+}
