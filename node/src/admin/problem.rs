@@ -89,7 +89,7 @@ pub(super) fn not_committed(error: &ProposeError) -> Status {
         ProposeError::NoLeader => reject(
             code::NO_LEADER,
             "the change was not made, because the cluster has no leader",
-            "this node cannot reach a majority of the voters; messages are still accepted and delivered",
+            "this node cannot reach a majority of the voters; new messages are still accepted and delivered",
         ),
         ProposeError::Timeout => reject(
             "PH-RAFT-002",

@@ -78,6 +78,16 @@ pub(in crate::admin) async fn remove(
     }
     match answer {
         _ if force => {}
+        // The removal is a change, and needs a quorum of the voters so far.
+        None if member.role == MemberRole::Voter && others.answering.len() <= others.voters.div_ceil(2) => {
+            return Err(status(problem(
+                Exit::No,
+                "PH-NODE-016",
+                format!("{node} does not answer, and without it there is no quorum that could remove it"),
+                format!("{} of {} voters answer", others.answering.len(), others.voters + 1),
+                "start it; if it is lost for good, stop a survivor and run there: sudo posthouse recover",
+            )));
+        }
         None => {
             return Err(reject(
                 "PH-NODE-016",
