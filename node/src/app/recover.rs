@@ -80,18 +80,57 @@ fn recovered(config: &NodeConfig, alone: Option<&str>) -> Result<String, AppErro
         state.members.values().filter(|found| found.value.id != own.id).map(|found| found.value.name.clone()).collect();
     let position = last.after_rebuild();
     let member = Member { role: MemberRole::Voter, state: MemberState::Active, rpc_address: config.advertise(), ..own };
+    let copies = copies_of_others(&state, &identity);
     let what = format!("recovered the cluster with {name} as its only node");
     let rebuilt = state.rebuilt_with(member, record(position, what));
     replace_raft(dir, identity.node_id, &rebuilt, position)?;
     Ok(format!(
         "{name} is now a cluster of one, with the configuration up to entry {} of term {}\n\
+         {copies}{}\
          Next   sudo systemctl start posthouse-node\n\
          Then join new machines, or {} as soon as they run again: posthousectl cluster join-token create prints the\n\
          command. Their queues are kept.\n",
         last.index,
         last.term,
+        refusing_connectors(&rebuilt),
         if lost.is_empty() { "the others".to_owned() } else { lost.join(" and ") },
     ))
+}
+
+/// A line for each other member: whether this machine has the copies of its messages.
+fn copies_of_others(state: &ClusterState, identity: &Identity) -> String {
+    let own = &identity.name;
+    let line = |member: &Member| {
+        let name = &member.name;
+        let holders: Vec<u64> = state.shadow_assignment(member.id).into_iter().flat_map(|one| one.holders()).collect();
+        let others = holders.iter().filter(|id| **id != identity.node_id).filter_map(|id| state.members.get(id));
+        let disks: Vec<&str> =
+            std::iter::once(name).chain(others.map(|found| &found.value.name)).map(String::as_str).collect();
+        let disks = disks.join(" or ");
+        let how_many = match holders.contains(&identity.node_id) {
+            true if holders.len() == 1 => {
+                return format!("  {own} has the copies of the messages of {name}, except of those with one copy\n");
+            }
+            true => "some of the copies",
+            false => "no copies",
+        };
+        format!(
+            "! {own} has {how_many} of the messages of {name}: those that waited may be lost, unless the disk of {disks} \
+             can be read\n"
+        )
+    };
+    state.members.values().map(|found| &found.value).filter(|member| member.id != identity.node_id).map(line).collect()
+}
+
+/// Warns of connectors that accept nothing in a cluster of one.
+fn refusing_connectors(state: &ClusterState) -> String {
+    let lines = |name: &str| {
+        format!(
+            "! connector \"{name}\" refuses every message until a second node joins; to accept messages with one copy, after \
+             the start:\n    sudo posthousectl connector set {name} --shadow prefer\n"
+        )
+    };
+    state.connectors_requiring_copies().map(lines).collect()
 }
 
 fn record(position: LogPosition, what: String) -> AuditRecord {
@@ -113,6 +152,7 @@ fn survey(identity: &Identity, state: &ClusterState, last: LogPosition) -> Strin
         let own = if member.name == *name { "   this machine" } else { "" };
         let _ = writeln!(text, "  {} at {}{own}", member.name, member.rpc_address);
     }
+    text.push_str(&copies_of_others(state, identity));
     for line in [
         "Only if more than half of the nodes are lost for good: run this on each survivor, and continue on the one with",
         "the highest term and, if that is equal, the highest entry:",
@@ -213,12 +253,13 @@ pub fn restore(config: &NodeConfig, backup: &Path, passphrase: &str) -> Result<S
     replace_raft(dir, identity.node_id, &rebuilt, position)?;
     identity.save(dir)?;
     give_back(dir)?;
-    Ok(restored(&identity, &header))
+    Ok(restored(&identity, &header, &rebuilt))
 }
 
-fn restored(identity: &Identity, header: &BackupHeader) -> String {
+fn restored(identity: &Identity, header: &BackupHeader, state: &ClusterState) -> String {
     format!(
         "{} is now the only node of cluster \"{}\", with the configuration of {} (revision {})\n\
+         {}\
          Next   sudo systemctl start posthouse-node\n\
          Contexts of administrators work again with: posthousectl --endpoint {} …\n\
          Join more machines with: posthousectl cluster join-token create. Fronts look for the nodes where they were: if\n\
@@ -227,6 +268,7 @@ fn restored(identity: &Identity, header: &BackupHeader) -> String {
         header.cluster,
         header.created_at,
         header.revision,
+        refusing_connectors(state),
         identity.endpoints.first().map_or("HOST:PORT", String::as_str),
     )
 }
