@@ -62,7 +62,21 @@ fn give_back(dir: &Path) -> Result<(), AppError> {
     Ok(())
 }
 
+/// Refuses while the node runs. One without a member has no store open, so no lock would show it, and it would not
+/// notice what is written here.
+fn must_be_stopped(config: &NodeConfig) -> Result<(), AppError> {
+    let socket = config.socket();
+    if std::os::unix::net::UnixStream::connect(&socket).is_err() {
+        return Ok(());
+    }
+    Err(refused(format!(
+        "the node is running: it answers on {}. Nothing was changed; stop it first: sudo systemctl stop posthouse-node",
+        socket.display()
+    )))
+}
+
 fn recovered(config: &NodeConfig, alone: Option<&str>) -> Result<String, AppError> {
+    must_be_stopped(config)?;
     let dir = &config.node.data_dir;
     let identity = Identity::load(dir)?.ok_or_else(|| refused("this machine belongs to no cluster"))?;
     finish_interrupted(dir)?;
@@ -197,13 +211,14 @@ fn finish_interrupted(dir: &Path) -> Result<(), AppError> {
 /// Starts a new cluster from a backup, with this machine as its first node. Returns the text for the administrator.
 ///
 /// # Errors
-/// When the machine belongs to a cluster, or the backup cannot be opened.
+/// When the machine belongs to a cluster, its node is running, or the backup cannot be opened.
 pub fn restore(config: &NodeConfig, backup: &Path, passphrase: &str) -> Result<String, AppError> {
     let dir = &config.node.data_dir;
     super::node::make_data_dir(dir)?;
     if Identity::load(dir)?.is_some() {
         return Err(refused("this machine belongs to a cluster already; to leave it: sudo posthousectl node leave"));
     }
+    must_be_stopped(config)?;
     let file = std::fs::read(backup).map_err(unreadable(backup))?;
     let (header, contents) = open(passphrase, &file).map_err(|error| refused(error.to_string()))?;
     let data_key = DataKey::from_bytes(&contents.data_key).map_err(|error| refused(error.to_string()))?;

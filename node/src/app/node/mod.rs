@@ -317,13 +317,13 @@ impl Lifecycle for Node {
 
     async fn init(&self, request: v1::InitClusterRequest) -> Result<v1::InitClusterReply, Status> {
         let _one_at_a_time = self.lifecycle.lock().await;
-        self.must_be_new()?;
+        self.must_be_new().await?;
         bootstrap::init(self, request).await
     }
 
     async fn join(&self, request: v1::JoinClusterRequest) -> Result<v1::JoinClusterReply, Status> {
         let _one_at_a_time = self.lifecycle.lock().await;
-        self.must_be_new()?;
+        self.must_be_new().await?;
         bootstrap::join_node(self, request).await
     }
 
@@ -382,10 +382,10 @@ impl Lifecycle for Node {
 }
 
 impl Node {
-    fn must_be_new(&self) -> Result<(), Status> {
+    async fn must_be_new(&self) -> Result<(), Status> {
         let running = self.running.get().map(|running| &running.cluster);
         let Some(cluster) = running.or_else(|| self.refused.get().map(|refused| &refused.identity.cluster)) else {
-            return Ok(());
+            return self.must_have_no_identity().await;
         };
         Err(failure(
             Exit::Conflict,
@@ -394,6 +394,23 @@ impl Node {
             "a node belongs to one cluster",
             "to administer it: sudo posthousectl user add NAME --role admin. To join again or to join another one, first: sudo \
              posthousectl node leave. The queue is kept",
+        ))
+    }
+
+    /// Refuses if the disk has a member that does not run: creating or joining a cluster would delete its data.
+    async fn must_have_no_identity(&self) -> Result<(), Status> {
+        let dir = self.config.node.data_dir.clone();
+        let found = match run_blocking(move || Identity::load(&dir)).await {
+            Ok(None) => return Ok(()),
+            Ok(Some(identity)) => format!("it has node \"{}\" of cluster \"{}\"", identity.name, identity.cluster),
+            Err(error) => error.to_string(),
+        };
+        Err(failure(
+            Exit::Conflict,
+            "PH-NODE-007",
+            "the data directory belongs to a cluster already",
+            format!("{found}; the node is still starting, or the files came after its start"),
+            "sudo systemctl restart posthouse-node",
         ))
     }
 }

@@ -9,6 +9,7 @@ mod import;
 mod log_session;
 mod log_tail;
 mod logs;
+mod mail_risks;
 mod metrics;
 mod monitoring;
 mod packages;
