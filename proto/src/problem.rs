@@ -826,6 +826,13 @@ pub const ALL: &[ProblemCode] = &[
         "Start or resume another node first: posthousectl status.",
     ),
     row(
+        "PH-NODE-021",
+        Exit::No,
+        "The node does not answer, so it cannot become a voter.",
+        "Each voter raises the number of nodes that a quorum needs, also while it is down.",
+        "Start the node first: posthousectl status.",
+    ),
+    row(
         "PH-QUEUE-001",
         Exit::Invalid,
         "No filter was given.",

@@ -189,6 +189,11 @@ pub(in crate::admin) async fn set(
             )));
         }
     }
+    let is_promoted = role == Some(MemberRole::Voter) && member.role == MemberRole::Learner;
+    if is_promoted && member_status(context, &member).await.is_none() {
+        let cause = format!("it does not answer at {}, and as a voter it could cost the quorum", member.rpc_address);
+        return Err(reject("PH-NODE-021", format!("{node} cannot become a voter now"), cause));
+    }
     let labels = labels.into_iter().map(|one| (one.key, one.value)).collect();
     write(context, actor, options, Change::SetMember { name: node, role, labels }, vec![]).await
 }

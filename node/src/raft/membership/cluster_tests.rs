@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use posthouse_policy::state::{AuditRecord, Change, Command, Outcome};
+use posthouse_policy::state::{AuditRecord, Change, Command, MemberRole, Outcome};
 
 use crate::raft::cluster_tests::{
     applied, assert_equal_digests, dirs, first, join, leader_position, restart, three, wait_for_revision,
@@ -61,6 +61,23 @@ fn a_dead_member_is_replaced_in_one_change() {
     let last = applied(&nodes[2], put_domain("after.example")).revision;
     wait_for_revision(&nodes, last);
     assert_equal_digests(&nodes);
+}
+
+#[test]
+fn a_dead_learner_gets_no_vote() {
+    let dirs = dirs();
+    let n1 = first(dirs[0].path(), LogLimits::default());
+    let n2 = join(&n1, "n2", dirs[1].path(), LogLimits::default());
+    let set_role = |role| command(Change::SetMember { name: "n2".to_owned(), role: Some(role), labels: Vec::new() });
+    let last = applied(&n1, set_role(MemberRole::Learner)).revision;
+    wait_for_revision(std::slice::from_ref(&n2), last);
+    wait_until("n2 is a learner", || n1.handle.status().learners == [2]);
+    n2.kill();
+    std::thread::sleep(super::CONTACT_MAX + super::INTERVAL);
+    applied(&n1, set_role(MemberRole::Voter));
+    std::thread::sleep(super::INTERVAL * 3);
+    assert_eq!(n1.handle.status().voters, [1]);
+    applied(&n1, put_domain("after.example"));
 }
 
 #[test]

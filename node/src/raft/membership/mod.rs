@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use openraft::{ChangeMembers, RaftMetrics, ServerState};
 use posthouse_policy::state::{ClusterState, MemberRole};
+use posthouse_runtime::clock::uptime_ms;
 use tokio::time::Instant;
 
 use super::handle::RaftHandle;
@@ -27,6 +28,8 @@ const CHANGE_DEADLINE: Duration = Duration::from_secs(5);
 const SWAP_PATIENCE: Duration = Duration::from_secs(60);
 /// A learner this close to the end of the log counts as caught up. Under steady writes it would never reach the end.
 const CAUGHT_UP_ENTRIES: u64 = 16;
+/// A learner that has not answered for this long, or for an election timeout if that is longer, is not promoted.
+const CONTACT_MAX: Duration = Duration::from_secs(1);
 
 /// One change of the group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,7 +147,11 @@ impl RaftHandle {
         if view.revision < applied.index {
             return Next::Nothing;
         }
-        next_step(&view.state, metrics.membership_config.membership(), |id| entries_behind(&metrics, id), waited)
+        // openraft keeps the last index of a member that is down.
+        let (answered_ms, contact_max) = (self.answered_ms(), CONTACT_MAX.max(self.silence()));
+        let is_recent = |at_ms: &u64| Duration::from_millis(uptime_ms().saturating_sub(*at_ms)) <= contact_max;
+        let behind = |id| entries_behind(&metrics, id).filter(|_| answered_ms.get(&id).is_some_and(is_recent));
+        next_step(&view.state, metrics.membership_config.membership(), behind, waited)
     }
 
     async fn take_step(&self, step: Step) -> Result<(), String> {
