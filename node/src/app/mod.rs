@@ -67,6 +67,12 @@ pub enum AppError {
     /// The spool cannot be opened.
     #[error(transparent)]
     Spool(#[from] posthouse_storage::spool::SpoolError),
+    /// Another process runs as this node.
+    #[error("another machine runs as this node at {address}")]
+    Cloned {
+        /// Its cluster address.
+        address: String,
+    },
     /// The first log entry was not committed.
     #[error("cluster init: {0}")]
     Init(String),

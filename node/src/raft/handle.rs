@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::apply_lag::{ApplyLag, ApplyProgress};
 use super::membership::election_gate::ElectionGate;
 use super::network::client::{Dial, Peers};
+use super::network::clones::Clones;
 use super::network::search;
 use super::pending_proposals::PendingProposals;
 use super::storage::log_store::{LogStore, repair_gap};
@@ -224,6 +225,8 @@ pub(crate) struct Inner {
     pub(crate) data_key: DataKeyFn,
     /// Allows one incoming snapshot at a time.
     pub(crate) incoming: Semaphore,
+    /// Other processes with this member's id.
+    pub(super) clones: Clones,
     /// Proposals made through this member.
     pub(super) pending: PendingProposals,
     view: watch::Receiver<Arc<StateView>>,
@@ -310,6 +313,7 @@ impl RaftHandle {
         let raft =
             Raft::new(options.node_id, config, peers.clone(), log, machine).await.map_err(|error| stopped(&error))?;
         let scope = scope.child();
+        let recorded = view.borrow().state.members.get(&options.node_id).map(|found| found.value.rpc_address.clone());
         let handle = Self {
             inner: Arc::new(Inner {
                 raft,
@@ -320,6 +324,7 @@ impl RaftHandle {
                 local_facts: options.local_facts,
                 data_key: options.data_key,
                 incoming: Semaphore::new(1),
+                clones: Clones::new(&options.address, recorded),
                 pending,
                 view,
                 last_leader_contact: Mutex::new(None),
@@ -336,12 +341,13 @@ impl RaftHandle {
         scope.spawn_until_ended(metrics::report(handle.clone()));
         scope.spawn_until_ended(metrics::track_quorum_answers(handle.clone()));
         scope.spawn_until_ended(membership::reconcile(handle.clone()));
-        scope.spawn_until_ended(search::run(handle.clone()));
         Ok(handle)
     }
 
-    /// Lets this member call elections if it finds no leader. Call it once other members can reach this one.
+    /// Lets this member look for a leader, and call elections if it finds none. Call it once other members can reach
+    /// this one.
     pub(super) fn enable_elections(&self) {
+        self.inner.scope.spawn_until_ended(search::run(self.clone()));
         let (handle, (interval, timeout)) = (self.clone(), self.inner.timing);
         *self.inner.lag.lock().unwrap_or_else(PoisonError::into_inner) = ApplyLag::new(Instant::now(), timeout);
         self.inner.scope.spawn_until_ended(async move {
@@ -503,6 +509,9 @@ impl RaftHandle {
             leader_address: leader_address.unwrap_or_default(),
             copies: Some(facts.copies),
             mail: Some(facts.mail),
+            process: Some(self.inner.clones.own.clone()),
+            caller_address: String::new(),
+            clone: self.inner.clones.seen(),
             clock_ms: posthouse_runtime::clock::now_ms(),
         }
     }

@@ -5,7 +5,7 @@
 pub struct Facts {
     /// The node belongs to a cluster and its state has been read.
     pub is_member: bool,
-    /// Why this machine runs no member although it is one: its Raft data are lost.
+    /// Why this machine runs no member although it is one: its Raft data are lost, or it is a clone.
     pub refused: Option<String>,
     /// The cluster has removed this node.
     pub removed: bool,
@@ -131,7 +131,7 @@ pub fn assess(facts: &Facts) -> Readiness {
     use Weight::{Refuses, Shown, Unready};
     let found = |name, trouble: &Option<String>, weight| Check { name, trouble: trouble.clone(), weight };
     let membership = match (&facts.refused, facts.removed, facts.is_member) {
-        (Some(reason), ..) => Some(format!("this member has lost its votes and must join again: {reason}")),
+        (Some(reason), ..) => Some(reason.clone()),
         (None, true, _) => Some("the cluster has removed this node".to_owned()),
         (None, false, false) => Some("this node belongs to no cluster yet".to_owned()),
         (None, false, true) => None,

@@ -1,4 +1,4 @@
-//! Mail risks of single machines: disks, messages in quarantine, and nodes or fronts that take no clients.
+//! Mail risks of single machines: disks, clones, messages in quarantine, and nodes or fronts that take no clients.
 
 use posthouse_proto::v1;
 
@@ -9,6 +9,7 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
     risks.extend(survey.status.virtual_addresses.iter().filter(|held| held.fronts.is_empty()).map(no_front));
     for (member, answer) in survey.answered() {
         risks.extend(disk(&member.name, answer));
+        risks.extend(cloned(&member.name, answer));
         risks.extend(quarantined(member));
     }
     risks
@@ -50,6 +51,16 @@ fn disk(name: &str, answer: &v1::MemberStatusReply) -> Option<MailRisk> {
             format!("sudo posthousectl node add --token TOKEN --replaces {name}"),
         );
     Some(risk)
+}
+
+fn cloned(name: &str, answer: &v1::MemberStatusReply) -> Option<MailRisk> {
+    let v1::MemberStatusReply { address, clone, .. } = answer;
+    (!clone.is_empty()).then(|| {
+        let cause = format!("{address} serves, and {clone} refuses mail and keeps its messages");
+        MailRisk::new(RiskKind::Cloned, format!("two machines run as {name}"), cause)
+            .on_node(name)
+            .remedy("on the one that refuses", "sudo systemctl disable --now posthouse-node")
+    })
 }
 
 fn quarantined(member: &v1::Member) -> Option<MailRisk> {

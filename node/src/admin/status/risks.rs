@@ -32,6 +32,7 @@ pub(in crate::admin) enum RiskKind {
     NoQuorum,
     OneCopy,
     Disk,
+    Cloned,
 }
 
 impl RiskKind {
@@ -50,6 +51,7 @@ impl RiskKind {
             Self::NoQuorum => ("no_quorum", Effect::AtRisk),
             Self::OneCopy => ("one_copy", Effect::AtRisk),
             Self::Disk => ("disk", Effect::AtRisk),
+            Self::Cloned => ("clone", Effect::AtRisk),
         }
     }
 }

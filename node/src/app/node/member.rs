@@ -28,7 +28,7 @@ use crate::inbound::{Inbound, InboundOptions, Sockets};
 use crate::pickup::PickupOptions;
 use crate::pki::{DataKey, Identity};
 use crate::queue::{NodeFacts, QueueDeps, QueueHandle, QueueManager, QueueSettings};
-use crate::raft::{LogLimits, RaftHandle, RaftOptions};
+use crate::raft::{CloneProbe, LogLimits, RaftHandle, RaftOptions};
 use crate::records::protocol_log::{self, ProtocolLog};
 use crate::records::refusals::Refusals;
 use crate::records::sessions::Sessions;
@@ -79,6 +79,11 @@ impl Node {
         let key_dir = dir.clone();
         let data_key = run_blocking(move || Identity::load_data_key(&key_dir)).await?;
         let dialer = Dialer::new(&identity)?;
+        // A cloned machine may still advertise the original's address. Once the port is bound, a call to it would hang.
+        let probe = CloneProbe { dialer: &dialer, node_id: identity.node_id, node_name: &identity.name };
+        if first.is_none() && probe.runs_at(&self.config.advertise()).await {
+            return Err(AppError::Cloned { address: self.config.advertise() });
+        }
         let (rpc, sockets) = self.bind_ports().await?;
         let (readiness, mail) = (self.readiness.subscribe(), self.mail_facts.subscribe());
         let facts = Arc::new(FactSources::load(&dir, readiness, mail, dialer.clone()).await);
@@ -145,6 +150,11 @@ impl Node {
             let view = views.borrow();
             view.state.member_named(name).is_none_or(|member| member.has_key(key))
         });
+        if let Some(address) = raft.find_running_clone().await {
+            raft.shutdown().await;
+            scope.end();
+            return Err(AppError::Cloned { address });
+        }
         if let Some(command) = first {
             raft.bootstrap(&identity.name, &advertise).await?;
             bootstrap::first_command(&raft, command).await.map_err(AppError::Init)?;

@@ -1,6 +1,7 @@
 //! Runs a node: starts the services of its configuration file, makes it a member on request, and drains it on a signal.
 
 mod announce;
+mod clone;
 mod local_facts;
 mod member;
 mod readiness;
@@ -52,7 +53,7 @@ pub(super) struct Node {
     /// Allows one init or join at a time.
     pub(super) lifecycle: tokio::sync::Mutex<()>,
     running: OnceLock<Running>,
-    /// Why this machine is a member and runs none: its Raft data are lost.
+    /// Why this machine is a member and runs none: its Raft data are lost, or it is a clone.
     refused: OnceLock<Refused>,
     /// Set by [`Lifecycle::drain_here`].
     is_drained_here: AtomicBool,
@@ -65,7 +66,10 @@ pub(super) struct Node {
 /// A member that must not run.
 struct Refused {
     identity: Identity,
+    /// The word in the local status.
+    state: &'static str,
     reason: String,
+    next_step: String,
 }
 
 /// Why a node has ended.
@@ -74,6 +78,8 @@ enum Ended {
     Stopped,
     /// The machine has left its cluster and starts again as one without.
     Left,
+    /// Another process runs as this node at that address. This one starts again without a member.
+    Outranked(String),
 }
 
 /// Parts that only a member has.
@@ -89,16 +95,28 @@ struct Running {
 /// When it cannot start.
 pub async fn run_node(config: NodeConfig, metrics: PrometheusHandle, scope: Scope) -> Result<(), AppError> {
     make_data_dir(&config.node.data_dir)?;
-    while let Ended::Left = run_once(config.clone(), metrics.clone(), scope.child()).await? {
-        let dir = config.node.data_dir.clone();
-        let aside = run_blocking(move || leave::set_aside(&dir));
-        let aside = aside.await.map_err(|source| AppError::DataDir { path: config.node.data_dir.clone(), source })?;
-        tracing::info!(directory = %aside.display(), "this machine has left its cluster; its queue is kept");
+    let mut original = None;
+    loop {
+        match run_once(config.clone(), metrics.clone(), original.take(), scope.child()).await? {
+            Ended::Stopped => return Ok(()),
+            Ended::Outranked(address) => original = Some(address),
+            Ended::Left => {
+                let dir = config.node.data_dir.clone();
+                let aside = run_blocking(move || leave::set_aside(&dir)).await;
+                let aside = aside.map_err(|source| AppError::DataDir { path: config.node.data_dir.clone(), source })?;
+                tracing::info!(directory = %aside.display(), "this machine has left its cluster; its queue is kept");
+            }
+        }
     }
-    Ok(())
 }
 
-async fn run_once(config: NodeConfig, metrics: PrometheusHandle, scope: Scope) -> Result<Ended, AppError> {
+/// `original` is the address of a process to which this one has given way.
+async fn run_once(
+    config: NodeConfig,
+    metrics: PrometheusHandle,
+    original: Option<String>,
+    scope: Scope,
+) -> Result<Ended, AppError> {
     Ballast::start(&config.node.data_dir, &scope).await;
     let bind = |what, address: String| move |source| AppError::Bind { what, address, source };
     let http_address = config.node.http.to_string();
@@ -154,7 +172,10 @@ async fn run_once(config: NodeConfig, metrics: PrometheusHandle, scope: Scope) -
 
     let dir = node.config.node.data_dir.clone();
     match run_blocking(move || Identity::load(&dir)).await? {
-        Some(identity) => node.start_or_refuse(identity).await?,
+        Some(identity) => match original {
+            Some(address) => node.stand_aside(identity, address)?,
+            None => node.start_or_refuse(identity).await?,
+        },
         None => tracing::warn!(
             node = %node.config.node.name,
             first_node = "posthousectl cluster init",
@@ -163,13 +184,21 @@ async fn run_once(config: NodeConfig, metrics: PrometheusHandle, scope: Scope) -
             "this node belongs to no cluster yet"
         ),
     }
-    scope.ended().await;
+    let outranked_by = tokio::select! {
+        biased;
+        () = scope.ended() => None,
+        address = node.until_outranked() => Some(address),
+    };
+    scope.end();
     node.drain(drain_timeout).await;
     edges.end();
     edges.join(CLOSE_TIMEOUT).await;
     let _ = std::fs::remove_file(socket);
     if node.is_leaving.load(Ordering::Relaxed) {
         return Ok(Ended::Left);
+    }
+    if let Some(address) = outranked_by {
+        return Ok(Ended::Outranked(address));
     }
     tracing::info!("stopped");
     Ok(Ended::Stopped)
@@ -241,8 +270,8 @@ impl Node {
 }
 
 impl Node {
-    /// Starts the member. If its Raft data are lost, the process stays up without one, so that an administrator is told
-    /// and can let it join again.
+    /// Starts the member. If its Raft data are lost or it is a clone, the process stays up without one, so that an
+    /// administrator is told and can let it join again.
     async fn start_or_refuse(&self, identity: Identity) -> Result<(), AppError> {
         let name = &self.config.node.name;
         if identity.name != *name {
@@ -261,10 +290,13 @@ impl Node {
                     run = join_again(&identity.name),
                     "this member has lost its votes and must join again; its queue is kept"
                 );
-                self.facts.lock().unwrap_or_else(PoisonError::into_inner).refused = Some(reason.clone());
-                let _ = self.refused.set(Refused { identity, reason });
+                self.facts.lock().unwrap_or_else(PoisonError::into_inner).refused =
+                    Some(format!("this member has lost its votes and must join again: {reason}"));
+                let next_step = join_again(&identity.name);
+                let _ = self.refused.set(Refused { identity, state: "refused", reason, next_step });
                 Ok(())
             }
+            Err(AppError::Cloned { address }) => self.stand_aside(identity, address),
             started => started,
         }
     }
@@ -292,7 +324,7 @@ impl Lifecycle for Node {
                 "the cluster has removed this node; it accepts and delivers nothing, and keeps its queue",
             ),
             (Some(_), _) => ("member", "posthousectl cluster status".to_owned(), ""),
-            (None, Some(refused)) => ("refused", join_again(&name), refused.reason.as_str()),
+            (None, Some(refused)) => (refused.state, refused.next_step.clone(), refused.reason.as_str()),
             (None, None) => (
                 "uninitialised",
                 "first node: posthousectl cluster init; any other: posthousectl node add --token TOKEN (a token comes from \

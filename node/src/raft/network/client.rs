@@ -74,6 +74,10 @@ impl Peers {
         }
     }
 
+    pub(super) fn dialer(&self) -> &dyn Dial {
+        &*self.dialer
+    }
+
     pub(in crate::raft) fn own_address(&self) -> &str {
         &self.address
     }
@@ -129,7 +133,7 @@ impl Peers {
         mut client: PeerClient<Channel>,
         timeout: Duration,
     ) -> Result<pb::MemberStatusReply, Status> {
-        let request = pb::MemberStatusRequest { from: self.node_id, address: self.address.to_string() };
+        let request = pb::MemberStatusRequest { from: self.node_id, address: self.address.to_string(), process: None };
         with_deadline(timeout, client.member_status(with_timeout(request, timeout))).await
     }
 

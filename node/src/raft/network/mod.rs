@@ -1,6 +1,7 @@
 //! The `Peer` service between members, from both sides, and the addresses at which members were last reached.
 
 pub(super) mod client;
+pub(super) mod clones;
 mod contacts;
 pub(super) mod search;
 pub(super) mod service;

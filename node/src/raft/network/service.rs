@@ -263,10 +263,16 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::MemberStatusRequest>,
     ) -> Result<Response<pb::MemberStatusReply>, Status> {
-        let &pb::MemberStatusRequest { from, ref address } = request.get_ref();
-        self.admit_member(&request, Some(from))?;
+        let &pb::MemberStatusRequest { from, ref address, ref process } = request.get_ref();
+        let inner = &self.handle.inner;
+        let name = self.admit_member(&request, Some(from))?;
+        if let Some(process) = process.as_ref().filter(|_| from == inner.node_id && name == inner.node_name) {
+            let peer = request.extensions().get::<PeerInfo>();
+            inner.clones.note_call(process, peer.map_or("", |peer| peer.from.as_str()));
+        }
+        let caller_address = self.handle.node(from).map(|node| inner.peers.address(from, &node)).unwrap_or_default();
         self.handle.note_address(from, address);
-        Ok(Response::new(self.handle.member_status()))
+        Ok(Response::new(pb::MemberStatusReply { caller_address, ..self.handle.member_status() }))
     }
 
     async fn await_published(

@@ -1,5 +1,6 @@
 //! Members that fail, move, are replaced and are upgraded.
 
+mod clones;
 mod drills;
 mod failover;
 mod lost_raft_data;
