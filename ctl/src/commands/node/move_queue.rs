@@ -21,12 +21,19 @@ struct Left {
     sessions: u64,
     /// Another node may still read messages from it.
     is_read: bool,
+    /// Another node has not moved its copies away yet.
+    has_copies: bool,
 }
 
 impl Left {
     fn of(member: &Member, status: &ClusterStatusReply) -> Self {
         let is_read = status.takeovers.iter().any(|takeover| takeover.holders.contains(&member.name));
-        Self { queued: member.queued, sessions: member.sessions, is_read }
+        Self {
+            queued: member.queued,
+            sessions: member.sessions,
+            is_read,
+            has_copies: !member.copies_to_move.is_empty(),
+        }
     }
 
     /// `n2: 12 messages queued, 1 session open`.
@@ -39,6 +46,7 @@ impl Left {
         let mut parts: Vec<String> = Vec::new();
         parts.extend(some(self.queued, "message").map(|messages| format!("{messages} queued")));
         parts.extend(some(self.sessions, "session").map(|sessions| format!("{sessions} open")));
+        parts.extend(self.has_copies.then(|| "its copies of other nodes' messages are moving".to_owned()));
         if parts.is_empty() {
             parts.push("another node is taking over the last messages".to_owned());
         }
@@ -104,7 +112,7 @@ mod tests {
 
     #[test]
     fn progress_names_what_is_left() {
-        let words = |queued, sessions, is_read| Left { queued, sessions, is_read }.words("n2");
+        let words = |queued, sessions, is_read| Left { queued, sessions, is_read, has_copies: false }.words("n2");
         assert_eq!(words(1200, 1, true), "n2: 1,200 messages queued, 1 session open");
         assert_eq!(words(1, 0, false), "n2: 1 message queued");
         assert_eq!(words(0, 0, true), "n2: another node is taking over the last messages");

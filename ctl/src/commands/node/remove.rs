@@ -1,4 +1,4 @@
-//! `node remove`: drains a node, waits until its queue is empty, and removes it.
+//! `node remove`: drains a node, waits until its queue is empty and its copies have moved, and removes it.
 
 use std::time::Duration;
 
@@ -60,19 +60,23 @@ pub(in crate::commands) async fn run(args: RemoveArgs, console: &Console) -> Res
     }
 }
 
-/// Waits until the node has neither messages nor sessions, as long as their number falls.
+/// Waits until the node has no messages, sessions or copies that are moving, as long as their number falls.
 async fn until_empty(client: &mut Client, name: &str, patience: Duration) -> Result<(), Failure> {
     let mut fewest = u64::MAX;
     let mut progress = Instant::now();
     loop {
         let member = NODE.find(nodes(client).await?.nodes, name, |member| &member.name)?;
-        let left = member.sessions + member.queued + member.quarantined;
+        let left = member.sessions + member.queued + member.quarantined + member.copies_to_move.len() as u64;
         if left == 0 && member.reachable {
             return Ok(());
         }
         if left < fewest {
+            let copies = match member.copies_to_move.as_slice() {
+                [] => String::new(),
+                names => format!(", the copies of {} are moving", names.join(" and ")),
+            };
             output::note(&format!(
-                "{name}: {} messages queued, {} quarantined, {} sessions open",
+                "{name}: {} messages queued, {} quarantined, {} sessions open{copies}",
                 grouped(member.queued),
                 grouped(member.quarantined),
                 grouped(member.sessions)
@@ -83,7 +87,7 @@ async fn until_empty(client: &mut Client, name: &str, patience: Duration) -> Res
             return Err(Failure::new(
                 Exit::TimedOut,
                 code::NO_ANSWER,
-                format!("{name} still has messages or sessions, and stays a drained member"),
+                format!("{name} still has messages, sessions or copies, and stays a drained member"),
                 format!("their number has not fallen for {}", humantime::format_duration(patience)),
                 format!(
                     "repeat the command with --move-queue: another node takes its messages; to see them: posthousectl queue \

@@ -97,9 +97,11 @@ pub fn primary_change(state: &ClusterState, facts: &PrimaryFacts<'_>) -> Option<
     }
     if let Some(shadow) = shadow.filter(|_| !is_shadow_gone && !facts.shadow_refuses) {
         // Nodes may have joined, moved to another site or returned since it was chosen.
-        let may_move = facts.is_complete && !has_former && is_active(shadow);
+        let may_move = facts.is_complete && !has_former;
         let best = choose_shadow(state, primary, facts.is_usable).filter(|best| may_move && *best != shadow)?;
-        return (facts.may_replace)(best).then(|| set_shadow(Some(best)));
+        // A drained node is about to be stopped or removed, so its copies move at once.
+        let is_due = if is_active(shadow) { (facts.may_replace)(best) } else { is_active(best) };
+        return is_due.then(|| set_shadow(Some(best)));
     }
     let next = choose_shadow(state, primary, &|id| Some(id) != shadow && (facts.is_usable)(id))?;
     Some(set_shadow(Some(next)))
@@ -159,7 +161,9 @@ mod tests {
             assert_eq!(proposed(&state, &facts), expected);
         }
         drain(&mut state, 2, MemberState::Draining);
-        assert_eq!(proposed(&state, &well()), "nothing", "a draining shadow is kept");
+        assert_eq!(proposed(&state, &PrimaryFacts { may_replace: &|_| false, ..well() }), "shadow 3");
+        let alone = PrimaryFacts { is_usable: &|id| id == 2, ..well() };
+        assert_eq!(proposed(&state, &alone), "nothing", "a draining shadow is better than none");
         policy(&mut state, ShadowPolicy::Off);
         assert_eq!(proposed(&state, &well()), "no shadow");
         assignment(&mut state, 1, None, &[], vec![]);

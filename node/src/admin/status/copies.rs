@@ -141,7 +141,10 @@ pub(in crate::admin) fn describe(
     members: &mut [v1::Member],
     answers: &[Option<v1::MemberStatusReply>],
 ) {
-    for (member, answer) in members.iter_mut().zip(answers) {
+    let moving: Vec<Vec<String>> =
+        members.iter().map(|holder| copies_to_move(state, holder, members, answers)).collect();
+    for ((member, answer), moving) in members.iter_mut().zip(answers).zip(moving) {
+        member.copies_to_move = moving;
         let shadow = state.shadow_assignment(member.id).and_then(|assignment| assignment.shadow);
         member.shadow = shadow.map(|id| name_of(state, id)).unwrap_or_default();
         member.moves_queue = state.members.get(&member.id).is_some_and(|found| moves_queue(&found.value));
@@ -160,6 +163,23 @@ pub(in crate::admin) fn describe(
             member.waiting_copies = own.map(|kept| kept.messages).max().unwrap_or(0);
         }
     }
+}
+
+/// The members that have copies on a drained `holder`, and can move them to another node.
+fn copies_to_move(
+    state: &ClusterState,
+    holder: &v1::Member,
+    members: &[v1::Member],
+    answers: &[Option<v1::MemberStatusReply>],
+) -> Vec<String> {
+    let moves = |(primary, answer): &(&v1::Member, &Option<v1::MemberStatusReply>)| {
+        // Older versions keep a drained shadow, and report no facts about mail.
+        let is_able = answer.as_ref().and_then(|one| one.mail.as_ref()).is_some_and(|mail| mail.disk_fault.is_empty());
+        let is_held = state.shadow_assignment(primary.id).is_some_and(|one| one.holders().any(|id| id == holder.id));
+        let can_take = |other: &v1::Member| other.id != primary.id && other.state == "active" && other.ready;
+        holder.state == "draining" && is_able && is_held && members.iter().any(can_take)
+    };
+    members.iter().zip(answers).filter(moves).map(|(primary, _)| primary.name.clone()).collect()
 }
 
 /// The takeovers that are not finished.

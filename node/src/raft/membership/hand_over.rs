@@ -1,7 +1,7 @@
-//! Lets another member lead before this leader stops, so that changes do not wait for an election timeout. openraft 0.9
-//! cannot transfer the leadership, so the leader asks its successor to call an election. Members that have just heard
-//! from a leader vote for no other one, but the leader itself does. Its vote and the successor's are a quorum of three.
-//! With more voters, the leader first falls silent.
+//! Lets another member lead before this leader stops or loses its vote, so that changes do not wait for an election
+//! timeout. openraft 0.9 cannot transfer the leadership, so the leader asks its successor to call an election. Members
+//! that have just heard from a leader vote for no other one, but the leader itself does. Its vote and the successor's
+//! are a quorum of three. With more voters, the leader first falls silent.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -28,6 +28,20 @@ impl RaftHandle {
     /// or none knows this call. This member must stop afterwards, because it accepts no changes as a leader any more.
     pub(in crate::raft) async fn hand_over(&self) -> Option<u64> {
         self.inner.is_stopping.store(true, Ordering::Relaxed);
+        self.pass_lead().await
+    }
+
+    /// As [`Self::hand_over`], for a member that goes on. If no other one takes the lead, this one keeps it.
+    pub(super) async fn step_down(&self) -> Option<u64> {
+        let successor = self.pass_lead().await;
+        if !self.inner.is_stopping.load(Ordering::Relaxed) {
+            self.inner.handed_over_in.store(0, Ordering::Relaxed);
+            self.inner.raft.runtime_config().heartbeat(!self.is_removed());
+        }
+        successor
+    }
+
+    async fn pass_lead(&self) -> Option<u64> {
         if self.successors().is_empty() {
             return None;
         }

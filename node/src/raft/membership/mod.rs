@@ -120,6 +120,10 @@ fn next_step(state: &ClusterState, group: &Membership, behind: impl Fn(u64) -> O
 }
 
 impl Step {
+    fn takes_vote_of(&self, id: u64) -> bool {
+        matches!(self, Self::Demote(out) | Self::RemoveVoter(out) | Self::Swap { out, .. } if *out == id)
+    }
+
     fn swap(voters: &BTreeSet<u64>, out: u64, into: u64) -> Self {
         let voters = voters.iter().copied().filter(|id| *id != out).chain([into]).collect();
         Self::Swap { out, into, voters }
@@ -213,6 +217,10 @@ pub(crate) async fn reconcile(handle: RaftHandle) {
                 continue;
             }
         };
+        // The next leader takes the step. After a failure this one is not silent a second time.
+        if step.takes_vote_of(handle.node_id()) && last_failed.is_none() && handle.step_down().await.is_some() {
+            continue;
+        }
         match handle.take_step(step.clone()).await {
             Ok(()) => {
                 tracing::info!(%step, "raft membership changed");
