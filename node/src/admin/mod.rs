@@ -23,6 +23,7 @@ use posthouse_proto::problem::Exit;
 pub use cluster::backup::{Backup, LastBackup};
 pub use cluster::front_link::{FrontLinkService, PushedReadiness, ReadinessWatch};
 pub use cluster::fronts::FrontReports;
+pub use cluster::handed_over::note_handed_over;
 pub use cluster::join::JoinService;
 pub use cluster::local::{Lifecycle, LocalService};
 pub use context::{Context, ContextSlot};

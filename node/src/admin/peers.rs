@@ -19,6 +19,8 @@ use super::problem::{not_found, said};
 
 /// Time limit for another node's answer.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for a question about the queue of a node that has handed it over.
+const EMPTY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Wait for a member that gets no clients from the fronts, if it is silent.
 const AVOIDED_TIMEOUT: Duration = Duration::from_millis(500);
 /// The same if it answers: other clients may connect to it directly.
@@ -70,16 +72,42 @@ pub(super) async fn ask_some<T, F>(
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
+    ask_members(context, wanted, |_| false, call).await
+}
+
+/// As [`ask_some`], about queued messages. A node that has handed over all of them need not answer.
+pub(super) async fn ask_queues<T, F>(
+    context: &Context,
+    wanted: impl Fn(&str) -> bool,
+    call: impl Fn(AdminClient<Channel>) -> F,
+) -> (Vec<T>, Vec<String>, HashMap<String, String>)
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
+    ask_members(context, wanted, Member::has_handed_over, call).await
+}
+
+async fn ask_members<T, F>(
+    context: &Context,
+    wanted: impl Fn(&str) -> bool,
+    may_be_silent: fn(&Member) -> bool,
+    call: impl Fn(AdminClient<Channel>) -> F,
+) -> (Vec<T>, Vec<String>, HashMap<String, String>)
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
     let members: Vec<_> = others(context).into_iter().filter(|member| wanted(&member.name)).collect();
     let calls = members.iter().map(|member| {
         let client = AdminClient::new(context.dialer.channel(&member.rpc_address, &member.name));
-        tokio::time::timeout(NODE_TIMEOUT, call(client.max_decoding_message_size(64 << 20)))
+        let timeout = if may_be_silent(member) { EMPTY_TIMEOUT } else { NODE_TIMEOUT };
+        tokio::time::timeout(timeout, call(client.max_decoding_message_size(64 << 20)))
     });
     let answers = join_all(calls).await;
     let (mut came, mut unreachable, mut errors) = (Vec::new(), Vec::new(), HashMap::new());
     for (member, answer) in members.into_iter().zip(answers) {
         match answer {
             Ok(Ok(reply)) => came.push(reply.into_inner()),
+            _ if may_be_silent(&member) => {}
             Ok(Err(status)) => {
                 errors.extend(said(&status).map(|words| (member.name.clone(), words)));
                 unreachable.push(member.name);

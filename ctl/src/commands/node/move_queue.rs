@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use posthouse_policy::state::Member as StoredMember;
 use posthouse_proto::v1::{ClusterStatusReply, Member};
 use tokio::time::Instant;
 
@@ -13,6 +14,8 @@ use crate::parse::grouped;
 
 /// Time between two checks.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// How long an empty node may take to note that in the state. Versions before 0.3.0 never do.
+const NOTED_WITHIN: Duration = Duration::from_secs(3);
 
 /// What the machine is still needed for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,6 +63,7 @@ impl Left {
 /// When no other node can take the messages, or nothing has changed for `patience`.
 pub(super) async fn until_moved(client: &mut Client, name: &str, patience: Duration) -> Result<(), Failure> {
     let (mut before, mut changed) = (None, Instant::now());
+    let mut empty_since: Option<Instant> = None;
     loop {
         let status = client.cluster_status().await?;
         let member = NODE.find(status.members.clone(), name, |member| &member.name)?;
@@ -67,6 +71,12 @@ pub(super) async fn until_moved(client: &mut Client, name: &str, patience: Durat
         // A takeover that the node has applied may be unknown to the one that answers.
         let is_current = status.revision >= member.applied;
         if left == Some(Left::default()) && is_current {
+            let label = member.labels.get(StoredMember::MOVE_QUEUE);
+            let is_unnoted = label.is_some_and(|value| value == StoredMember::QUEUE_MOVES);
+            if is_unnoted && empty_since.get_or_insert_with(Instant::now).elapsed() < NOTED_WITHIN {
+                tokio::time::sleep(INTERVAL).await;
+                continue;
+            }
             if member.quarantined > 0 {
                 let count = grouped(member.quarantined);
                 output::note(&format!(
@@ -76,6 +86,7 @@ pub(super) async fn until_moved(client: &mut Client, name: &str, patience: Durat
             output::note(&format!("{name} has no messages left and can be switched off"));
             return Ok(());
         }
+        empty_since = None;
         let can_take = |other: &Member| other.name != name && other.reachable && other.state == "active";
         if member.queued > 0 && !status.members.iter().any(can_take) {
             return Err(Failure::new(

@@ -203,6 +203,25 @@ pub struct Member {
 }
 
 impl Member {
+    /// Label of a node that moves its queue while it is drained. As a part of the state it survives restarts.
+    pub const MOVE_QUEUE: &str = "move-queue";
+    /// Its value while the node may have messages.
+    pub const QUEUE_MOVES: &str = "yes";
+    /// Its value while the node has none. The node sets it itself.
+    pub const QUEUE_MOVED: &str = "done";
+
+    /// Whether the queue of this node is to move to another one.
+    #[must_use]
+    pub fn moves_queue(&self) -> bool {
+        self.state == MemberState::Draining && self.labels.contains_key(Self::MOVE_QUEUE)
+    }
+
+    /// Whether this node has moved its queue, and has reported that no message is left.
+    #[must_use]
+    pub fn has_handed_over(&self) -> bool {
+        self.moves_queue() && self.labels.get(Self::MOVE_QUEUE).is_some_and(|value| value == Self::QUEUE_MOVED)
+    }
+
     /// Whether a certificate with this public key (SHA-256 in hexadecimal) belongs to this node.
     #[must_use]
     pub fn has_key(&self, key: &str) -> bool {

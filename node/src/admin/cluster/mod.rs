@@ -6,6 +6,7 @@ pub(super) mod authority;
 pub(super) mod backup;
 pub(super) mod front_link;
 pub(super) mod fronts;
+pub(super) mod handed_over;
 pub(super) mod join;
 pub(super) mod local;
 pub(super) mod members;

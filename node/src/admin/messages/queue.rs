@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::admin::context::Context;
-use crate::admin::peers::{ask_some, includes_us, unknown_node};
+use crate::admin::peers::{ask_queues, includes_us, unknown_node};
 use crate::admin::problem::{internal, problem, reject, status};
 use crate::admin::status::quorum;
 use crate::admin::write::Actor;
@@ -66,7 +66,7 @@ where
     let here = includes_us(context, node) && goes_on(&context.node_name);
     let here = OptionFuture::from(here.then_some(search));
     let wanted = |name: &str| !request.this_node_only && (node.is_empty() || name == node) && goes_on(name);
-    let others = ask_some(context, wanted, call);
+    let others = ask_queues(context, wanted, call);
     let (here, (came, silent, _)) = tokio::join!(here, others);
     let mut unreachable = Vec::new();
     let found = here.map(|answer| own(context, answer, &mut unreachable)).transpose()?.flatten();
@@ -220,7 +220,7 @@ pub(in crate::admin) async fn summary(
         unknown_node(context, &request.node)?;
     }
     // Before the search: what arrives meanwhile may be missing from it.
-    let arriving = context.shadows.arriving();
+    let arriving = context.arriving();
     let asked = forward(&request);
     let (own, came, unreachable) = ask_all(context, &request, context.queue.summary(&filter, stretch), |mut client| {
         let asked = asked.clone();
@@ -272,7 +272,7 @@ pub(in crate::admin) async fn list(
     }
     let limit = limit(request.limit);
     let asked = forward(&request);
-    let arriving = context.shadows.arriving();
+    let arriving = context.arriving();
     let search = async {
         if !request.in_pages {
             return Ok::<_, QueueError>((context.queue.list(&filter, limit).await?, None));
@@ -418,7 +418,7 @@ async fn change_here(
     let (after, before) = begun(context, request)?;
     order.filter = as_begun(order.filter, before);
     let failed = |error| internal("the queue cannot be changed", error);
-    let arriving = context.shadows.arriving();
+    let arriving = context.arriving();
     let began = Instant::now();
     let (chosen, mut next) = context.queue.choose(&order.filter, after, CHANGES_MAX).await.map_err(failed)?;
     let (order, mut changed) = (Arc::new(order), Vec::new());
@@ -460,7 +460,7 @@ async fn change_elsewhere(
     wanted: impl Fn(&str) -> bool,
     reply: &mut v1::QueueChangeReply,
 ) {
-    let (came, unreachable, errors) = ask_some(context, wanted, |mut client| {
+    let (came, unreachable, errors) = ask_queues(context, wanted, |mut client| {
         let asked = asked.clone();
         async move {
             match verb {

@@ -38,7 +38,7 @@ pub(in crate::admin) async fn shape(
     let asked = v1::QueueShapeRequest { filter: Some(inner), ..request };
     // A page keeps every row: a small one here may be the largest over all pages.
     let rows_max = if wanted.in_pages { usize::MAX } else { SHAPE_ROWS_MAX };
-    let arriving = context.shadows.arriving();
+    let arriving = context.arriving();
     let search = context.queue.shape(&meant, by, stretch, rows_max);
     let (own, came, unreachable) = ask_all(context, &wanted, search, |mut client| {
         let asked = asked.clone();
@@ -90,7 +90,7 @@ pub(in crate::admin) async fn show(
 ) -> Result<v1::QueueShowReply, Status> {
     let id = ids(std::slice::from_ref(&request.id))?.into_iter().next();
     let Some(id) = id else { return Ok(v1::QueueShowReply::default()) };
-    let mut reply = v1::QueueShowReply { arriving: context.shadows.arriving(), ..Default::default() };
+    let mut reply = v1::QueueShowReply { arriving: context.arriving(), ..Default::default() };
     let here = own(context, context.queue.show(id, request.header).await, &mut reply.unreachable)?;
     if let Some(shown) = here.flatten() {
         let rule = context.queue.rule_about(&shown.record);

@@ -31,7 +31,7 @@ pub(in crate::admin) async fn trace(
     let before = one(request.after.get(&context.node_name).map_or("", String::as_str))?;
     let status = filter.status;
     // While messages move, their old node leaves them out, and the new one may not have them yet.
-    let arriving = if is_waiting(status) { context.shadows.arriving() } else { Vec::new() };
+    let arriving = if is_waiting(status) { context.arriving() } else { Vec::new() };
     let search = async {
         let (found, next) = if request.in_pages {
             context.spool.tracking().search_page(filter, before).await?

@@ -13,14 +13,13 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::risks::{self, MailRisk, RiskKind, START_NODE, Survey, wait};
+use crate::admin::cluster::handed_over::has_handed_over;
 use crate::admin::cluster::member_statuses;
 use crate::admin::context::Context;
 use crate::admin::problem::reject;
 use crate::admin::write::{Actor, write};
 use crate::shadow::{SINGLE_MESSAGES, ShadowStatus};
 
-/// Label of a node that moves its queue while it is drained. As a part of the state it survives restarts.
-const MOVE_QUEUE: &str = "move-queue";
 const INTERVAL: Duration = Duration::from_millis(500);
 /// One copy for a shorter time, as when the other node restarts, is not reported.
 const SINGLE_SECS_MAX: u64 = 10;
@@ -52,7 +51,7 @@ pub async fn watch_copies(context: Arc<Context>, report: CopyReport) {
     loop {
         let (view, raft) = (context.view(), context.raft.status());
         let own = view.state.members.get(&context.node_id);
-        context.shadows.hand_over(own.is_some_and(|found| moves_queue(&found.value)));
+        context.shadows.hand_over(own.is_some_and(|found| found.value.moves_queue()));
 
         let is_voter = raft.voters.contains(&context.node_id);
         let has_quorum = has_delivery_lease(context.raft.state_age().confirmed_ago, is_voter, raft.voters.len());
@@ -127,10 +126,6 @@ fn single_cause(state: &ClusterState, shadow: ShadowStatus, has_quorum: bool) ->
     })
 }
 
-fn moves_queue(member: &Member) -> bool {
-    member.state == MemberState::Draining && member.labels.contains_key(MOVE_QUEUE)
-}
-
 fn name_of(state: &ClusterState, id: u64) -> String {
     state.members.get(&id).map_or_else(|| format!("node {id}"), |found| found.value.name.clone())
 }
@@ -147,7 +142,7 @@ pub(in crate::admin) fn describe(
         member.copies_to_move = moving;
         let shadow = state.shadow_assignment(member.id).and_then(|assignment| assignment.shadow);
         member.shadow = shadow.map(|id| name_of(state, id)).unwrap_or_default();
-        member.moves_queue = state.members.get(&member.id).is_some_and(|found| moves_queue(&found.value));
+        member.moves_queue = state.members.get(&member.id).is_some_and(|found| found.value.moves_queue());
         if let Some(answer) = answer {
             let copies = answer.copies.clone().unwrap_or_default();
             member.single_copies = copies.single;
@@ -182,10 +177,11 @@ fn copies_to_move(
     members.iter().zip(answers).filter(moves).map(|(primary, _)| primary.name.clone()).collect()
 }
 
-/// The takeovers that are not finished.
+/// The takeovers that are not finished, except those of a node that had no messages left when it fell silent.
 pub(in crate::admin) fn takeovers(state: &ClusterState, members: &[v1::Member]) -> Vec<v1::Takeover> {
     let is_silent = |id: &u64| members.iter().any(|member| member.id == *id && !member.reachable);
-    let out = state.takeovers().map(|(primary, takeover)| {
+    let is_empty = |id: &u64| is_silent(id) && has_handed_over(state, &name_of(state, *id));
+    let out = state.takeovers().filter(|(primary, _)| !is_empty(primary)).map(|(primary, takeover)| {
         let others = || takeover.other_holders.iter().copied().filter(|holder| *holder != takeover.successor);
         let needed = std::iter::once(takeover.successor).chain(others());
         v1::Takeover {
@@ -264,6 +260,9 @@ fn refusing_connectors(survey: &Survey<'_>) -> Vec<MailRisk> {
 /// Messages of a member that does not answer, which no other node has taken over.
 fn waiting_for(member: &v1::Member, survey: &Survey<'_>) -> Option<MailRisk> {
     let (name, messages, state) = (&member.name, member.waiting_copies, survey.state);
+    if has_handed_over(state, name) {
+        return None;
+    }
     let is_silent = |id: &u64| survey.status.members.iter().any(|member| member.id == *id && !member.reachable);
     let holders: Vec<u64> = state.shadow_assignment(member.id).into_iter().flat_map(|one| one.holders()).collect();
     let (summary, why) = if messages > 0 {
@@ -332,10 +331,10 @@ pub(in crate::admin) async fn note_move(
 ) -> Result<Option<v1::WriteReply>, Status> {
     let view = context.view();
     let Some(member) = view.state.member_named(node) else { return Ok(None) };
-    if member.labels.contains_key(MOVE_QUEUE) == is_wanted {
+    if member.labels.contains_key(Member::MOVE_QUEUE) == is_wanted {
         return Ok(None);
     }
-    let labels = vec![(MOVE_QUEUE.to_owned(), is_wanted.then(|| "yes".to_owned()))];
+    let labels = vec![(Member::MOVE_QUEUE.to_owned(), is_wanted.then(|| Member::QUEUE_MOVES.to_owned()))];
     let change = Change::SetMember { name: node.to_owned(), role: None, labels };
     write(context, actor, options, change, vec![]).await.map(Some)
 }

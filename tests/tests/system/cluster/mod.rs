@@ -7,6 +7,7 @@ mod lost_raft_data;
 mod members;
 mod moved_members;
 mod persistence;
+mod planned_work;
 mod procedures;
 mod released;
 mod rolling_upgrade;

@@ -1,0 +1,109 @@
+//! Promoting, removing and switching off nodes costs neither the quorum nor mail.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use posthouse_tests::clients::never_retry::OnDrop;
+use posthouse_tests::cluster::START;
+use posthouse_tests::{Device, Outcome, TestCluster, claims, until};
+use serde_json::{Value, json};
+
+#[test]
+fn planned_work_on_one_cluster() {
+    let mut cluster = TestCluster::start();
+    cluster.join_learner("n4");
+    claims! {
+        cluster;
+        a_dead_learner_is_not_promoted,
+        lead_and_copies_move_before_a_removal,
+        an_emptied_node_is_not_waited_for,
+    }
+}
+
+/// What the history has, the oldest first.
+fn history(cluster: &TestCluster) -> Vec<String> {
+    let listed = cluster.ctl.json(&["history", "list", "--limit", "100"]);
+    let records = listed["records"].as_array().unwrap().iter().rev();
+    records.map(|record| record["what"].as_str().unwrap().to_owned()).collect()
+}
+
+/// The members, once each has all its copies on another one.
+fn until_copied(cluster: &TestCluster) -> Vec<Value> {
+    until(START, "each node has a shadow", || {
+        let members = cluster.ctl.try_json(&["status"])?["members"].as_array()?.clone();
+        let is_copied = |member: &Value| member["shadow"] != "" && member["single_copies_cause"] == "";
+        members.iter().all(is_copied).then_some(members)
+    })
+}
+
+fn a_dead_learner_is_not_promoted(cluster: &mut TestCluster) {
+    cluster.kill_node(3);
+    let promote = ["node", "set", "n4", "--role", "voter"];
+    let (code, said) = cluster.ctl.fails(&promote);
+    assert!(code == 1 && said.contains("PH-NODE-021"), "{code}: {said}");
+    cluster.restart_node(3);
+    cluster.wait_healthy();
+    cluster.ctl.ok(&promote);
+    until(START, "it votes", || (cluster.ctl.try_json(&["status"])?["voters"] == 4).then_some(()));
+}
+
+fn lead_and_copies_move_before_a_removal(cluster: &mut TestCluster) {
+    cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
+    let members = until_copied(cluster);
+    let index = cluster.leader();
+    let name = cluster.nodes[index].name.clone();
+    let primary = members.iter().position(|member| member["shadow"] == name.as_str()).expect("the leader has copies");
+    let (stop, device) = (AtomicBool::new(false), Device::new("127.0.31.7", cluster.nodes[primary].smtp));
+    let before = history(cluster).len();
+    let outcomes = std::thread::scope(|scope| {
+        let stops = OnDrop(&stop);
+        let sending = scope.spawn(|| {
+            let numbers = (0..).take_while(|_| !stop.load(Ordering::Relaxed));
+            let send = |number: u32| {
+                std::thread::sleep(Duration::from_millis(50));
+                device.send(&format!("during-{number}"), "x@partner.example")
+            };
+            numbers.map(send).collect::<Vec<_>>()
+        });
+        cluster.ctl.ok(&["node", "remove", &name, "--move-queue", "--yes"]);
+        until(START, "three voters have a leader", || {
+            let status = cluster.own_ctl(primary).try_json(&["status"])?;
+            (status["voters"] == 3 && status["leader"].is_string()).then_some(())
+        });
+        drop(stops);
+        sending.join().unwrap()
+    });
+    let log = cluster.procs[index].as_ref().unwrap().log_text();
+    cluster.kill_node(index);
+    let changes = history(cluster).split_off(before);
+    let place = |words: String| changes.iter().position(|what| what.contains(&words));
+    let moved = place(format!("has copies of all messages of {}", cluster.nodes[primary].name));
+    assert!(moved.is_some() && moved < place(format!("removed node {name}")), "{changes:#?}");
+    assert!(log.contains("another node leads the cluster from now on"), "{log}");
+    assert!(outcomes.iter().all(|outcome| matches!(outcome, Outcome::Promised(_))), "{outcomes:?}");
+}
+
+fn an_emptied_node_is_not_waited_for(cluster: &mut TestCluster) {
+    let leader = cluster.leader();
+    let index = (0..4).find(|index| *index != leader && cluster.procs[*index].is_some()).unwrap();
+    let (name, ctl) = (cluster.nodes[index].name.clone(), cluster.own_ctl(leader));
+    let (code, said) = ctl.fails(&["node", "drain", &name, "--move-queue"]);
+    assert!(code == 0 && said.contains("can be switched off"), "{code}: {said}");
+    let before = history(cluster).len();
+    cluster.kill_node(index);
+    let summary = ctl.run(&["queue", "summary"]);
+    assert!(summary.status.success(), "{summary:?}");
+    // The leader looks after a silent node within five seconds.
+    let began = std::time::Instant::now();
+    until(START, "the leader has decided", || {
+        let is_taken_over = history(cluster)[before..].iter().any(|what| what.contains("takes over"));
+        (is_taken_over || began.elapsed() > Duration::from_secs(8)).then_some(())
+    });
+    let status = ctl.json(&["status"]);
+    assert!(status["takeovers"] == json!([]) && status["mail_risks"] == json!([]), "{status}");
+    assert_eq!(ctl.json(&["queue", "summary"])["arriving"], json!([]));
+    // A node that may have messages again is waited for.
+    ctl.ok(&["node", "resume", &name]);
+    assert_eq!(ctl.run(&["queue", "summary"]).status.code(), Some(5));
+}
