@@ -30,6 +30,7 @@ pub use context::{Context, ContextSlot};
 pub(crate) use problem::carried;
 pub use rpc::{bind_local, peer, serve_local, serve_tls};
 pub use service::AdminService;
+pub use status::clocks::watch as watch_clocks;
 pub use status::copies::{CopyReport, watch_copies};
 pub use status::divergence::{STATE_DIFFERS, watch as watch_divergence};
 pub use status::expiry::{SeenIdentities, publish_certificate_expiry};

@@ -1,7 +1,7 @@
 //! Access to a running queue. Searches and administrators' changes have files of their own.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard, Weak};
+use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use posthouse_outbound::Outbound;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::index::QueueIndex;
 use super::shared::QueueShared;
-use super::{MESSAGES, MessageState, OLDEST_AGE_SECONDS};
+use super::{MESSAGES, MessageState, OLDEST_AGE_SECONDS, OtherClocks};
 
 /// Access to a running queue. Clones refer to the same queue.
 #[derive(Clone)]
@@ -117,6 +117,11 @@ impl QueueHandle {
             index.remove(*id);
         }
         free
+    }
+
+    /// No message expires while the clocks of the other members contradict this node's.
+    pub fn set_other_clocks(&self, clocks: OtherClocks) {
+        *self.shared.other_clocks.lock().unwrap_or_else(PoisonError::into_inner) = clocks;
     }
 
     /// Starts deliveries. Call it when routes and rules are up to date.

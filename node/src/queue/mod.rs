@@ -32,6 +32,7 @@ pub use operator::listing::{QueueList, QueueSummary, QueuedMessage, ShownMessage
 pub use operator::search::QueueSpan;
 pub use operator::shape::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShapeRow};
 pub use operator::test_route::RouteTest;
+pub use scheduling::other_clocks::OtherClocks;
 pub use scheduling::schedule::QueueSettings;
 
 /// Messages by `state`: active, ready, retry, held.

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use metrics::{Counter, counter};
 use posthouse_outbound::ATTEMPTS_TOTAL;
+use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_storage::spool::{CopyMark, Spool};
 use tokio::sync::Notify;
@@ -13,7 +14,7 @@ use super::attempt::fence::FinalSteps;
 use super::attempt::idle_connections::IdleConnections;
 use super::index::{Job, QueueIndex};
 use super::results::delivery_times::DeliveryTimes;
-use super::{FINISHED_TOTAL, QueueDeps};
+use super::{FINISHED_TOTAL, OtherClocks, QueueDeps, QueueSettings};
 
 pub(super) struct QueueShared {
     pub(super) spool: Spool,
@@ -33,6 +34,7 @@ pub(super) struct QueueShared {
     pub(super) workers: Scope,
     pub(super) delivered: DeliveredCounters,
     pub(super) times: DeliveryTimes,
+    pub(super) other_clocks: Mutex<OtherClocks>,
 }
 
 /// Counters of the common case, looked up once: a look-up by name takes longer than writing a trace event.
@@ -61,11 +63,18 @@ impl QueueShared {
                 messages: counter!(FINISHED_TOTAL, "result" => "delivered"),
             },
             times: DeliveryTimes::new(),
+            other_clocks: Mutex::new(OtherClocks::Known(Vec::new())),
         }
     }
 
     pub(super) fn index(&self) -> MutexGuard<'_, QueueIndex> {
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The settings by which messages expire, if the clock has just shown `now_ms`.
+    pub(super) fn schedule(&self, now_ms: i64) -> QueueSettings {
+        let others = self.other_clocks.lock().unwrap_or_else(PoisonError::into_inner);
+        QueueSettings { is_clock_doubted: others.contradict(now_ms, uptime_ms()), ..self.deps.settings }
     }
 
     /// Whether no attempt may begin: the node stops, or the disk cannot store results. Messages delivered then would be

@@ -1,11 +1,56 @@
-//! Warns of nodes whose clocks differ: they refuse the headers of fronts, and sort messages and logs wrongly.
+//! Compares the clocks of the nodes. One that differs refuses the headers of fronts, sorts messages and logs wrongly,
+//! and must let no message expire.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_policy::state::Member;
 use posthouse_proto::v1::MemberStatusReply;
+use posthouse_runtime::clock::uptime_ms;
+use tokio::time::Instant;
+
+use crate::admin::cluster::member_status;
+use crate::admin::context::Context;
+use crate::admin::peers::others;
+use crate::queue::OtherClocks;
 
 /// Allowed difference. The answers of members are up to a second apart.
 const TOLERANCE_MS: i64 = 5_000;
+/// How often the other members are asked for their time, and how often until the first one has answered.
+const INTERVAL: Duration = Duration::from_secs(5);
+const FIRST_INTERVAL: Duration = Duration::from_millis(500);
+/// A node that has had no answer for this long believes its own clock. Otherwise a lone survivor would return no
+/// message.
+const ANSWER_COUNTS: Duration = Duration::from_secs(600);
+
+/// Tells the queue the time of the other members. Runs until the scope ends.
+pub async fn watch(context: Arc<Context>) {
+    let (began, mut has_answer) = (Instant::now(), false);
+    let mut offsets = BTreeMap::<u64, (Instant, i64)>::new();
+    loop {
+        let members = others(&context);
+        let answers = futures_util::future::join_all(members.iter().map(|member| ask(&context, member))).await;
+        for (answer, at_ms) in answers.into_iter().flatten() {
+            has_answer = true;
+            // Version 0.1.0 does not tell its time.
+            if answer.clock_ms != 0 {
+                offsets.insert(answer.id, (Instant::now(), answer.clock_ms.saturating_sub_unsigned(at_ms)));
+            }
+        }
+        offsets.retain(|id, (at, _)| at.elapsed() < ANSWER_COUNTS && members.iter().any(|member| member.id == *id));
+        let is_known = has_answer || members.is_empty() || began.elapsed() >= ANSWER_COUNTS;
+        if is_known {
+            context.queue.set_other_clocks(OtherClocks::Known(offsets.values().map(|(_, offset)| *offset).collect()));
+        }
+        tokio::time::sleep(if is_known { INTERVAL } else { FIRST_INTERVAL }).await;
+    }
+}
+
+/// The answer of a member, and the uptime at which it arrived.
+async fn ask(context: &Context, member: &Member) -> Option<(MemberStatusReply, u64)> {
+    Some((member_status(context, member).await?, uptime_ms()))
+}
 
 /// Compares the clocks with the middle one, because more of them are right than wrong. Versions that do not tell their
 /// time are left out.

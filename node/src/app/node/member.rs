@@ -27,7 +27,7 @@ use crate::counts::{Counts, CountsService};
 use crate::inbound::{Inbound, InboundOptions, Sockets};
 use crate::pickup::PickupOptions;
 use crate::pki::{DataKey, Identity};
-use crate::queue::{NodeFacts, QueueDeps, QueueHandle, QueueManager, QueueSettings};
+use crate::queue::{NodeFacts, OtherClocks, QueueDeps, QueueHandle, QueueManager, QueueSettings};
 use crate::raft::{CloneProbe, LogLimits, RaftHandle, RaftOptions};
 use crate::records::protocol_log::{self, ProtocolLog};
 use crate::records::refusals::Refusals;
@@ -202,6 +202,7 @@ impl Node {
             dkim_keys: Arc::new(delivery::dkim_keys(data_key.clone())),
         };
         let queue = QueueManager::start(spool.clone(), deps, scope);
+        queue.set_other_clocks(OtherClocks::Unknown);
         shadow::describe_metrics();
         let shadows = ShadowDeps {
             raft: raft.clone(),
@@ -258,6 +259,7 @@ impl Node {
         });
         let _ = self.slot.set(Arc::clone(&context));
         scope.spawn_until_ended(crate::admin::watch_divergence(Arc::clone(&context)));
+        scope.spawn_until_ended(crate::admin::watch_clocks(Arc::clone(&context)));
         scope.spawn_until_ended(crate::admin::watch_copies(Arc::clone(&context), facts.copies.clone()));
         scope.spawn_until_ended(crate::admin::note_handed_over(Arc::clone(&context)));
         scope.spawn_until_ended(backup::daily(Arc::clone(&context), self.config.backup.clone()));

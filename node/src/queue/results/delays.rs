@@ -51,7 +51,8 @@ fn check_interval(shared: &QueueShared) -> Duration {
 pub(in crate::queue) async fn report_delays(shared: &Arc<QueueShared>) {
     let mut next = Some(MessageId(0));
     while let Some(from) = next.filter(|_| shared.may_deliver()) {
-        let (overdue, more) = shared.index().take_overdue(from, now_ms(), &shared.deps.settings);
+        let now = now_ms();
+        let (overdue, more) = shared.index().take_overdue(from, now, &shared.schedule(now));
         join_all(overdue.iter().map(|job| catch_crash(shared, job, report_delay(shared, job)))).await;
         next = more;
         tokio::time::sleep(PAUSE).await;
@@ -73,7 +74,8 @@ async fn report_delay(shared: &QueueShared, job: &Job) {
         Err(error) => return handle_unreadable(shared, job, error).await,
     };
     let indexes = pending_recipients(job, &record);
-    let (now, settings) = (now_ms(), shared.deps.settings.on(job.route.as_deref()));
+    let now = now_ms();
+    let settings = shared.schedule(now).on(job.route.as_deref());
     let delay_notice_pending = indexes.iter().any(|&index| record.delay_notice_pending(&record.recipients[index]));
     if !delay_notice_pending {
         shared.index().delay_notice_sent(job);

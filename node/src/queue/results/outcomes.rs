@@ -69,7 +69,7 @@ pub(in crate::queue) async fn record_outcomes(
         node: &shared.deps.node,
         record,
         route: job.route.as_deref(),
-        settings: shared.deps.settings.on(job.route.as_deref()),
+        settings: shared.schedule(now_ms).on(job.route.as_deref()),
         next_hop: &next_hop,
         unreached,
         cause: cause.as_ref(),

@@ -63,7 +63,7 @@ pub(in crate::queue) fn note_replies(
         return false;
     };
     shared.has_refusals.store(true, Ordering::Relaxed);
-    let has_expired = now_ms >= shared.deps.settings.on(Some(route)).expires_at_ms(record.received_at_ms);
+    let has_expired = now_ms >= shared.schedule(now_ms).on(Some(route)).expires_at_ms(record.received_at_ms);
     let is_early = !has_expired && meanings().all(|one| one.is_some_and(|one| one.class == ReplyClass::SlowDown));
     let is_news = {
         let mut index = shared.index();

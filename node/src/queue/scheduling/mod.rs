@@ -3,6 +3,7 @@
 pub(super) mod destinations;
 mod fair_queue;
 mod held_senders;
+pub(super) mod other_clocks;
 pub(super) mod pace;
 pub(super) mod refusal;
 pub(super) mod rules;

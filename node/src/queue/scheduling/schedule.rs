@@ -28,6 +28,8 @@ pub struct QueueSettings {
     pub delay_notification_timeout: Duration,
     /// Attempts running at a time on this node, on all routes.
     pub attempts_max: usize,
+    /// The age of messages is not known, because the clock may be wrong: none expires or counts as delayed.
+    pub is_clock_doubted: bool,
 }
 
 impl Default for QueueSettings {
@@ -47,6 +49,7 @@ impl Default for QueueSettings {
             delay_notification_timeout: Duration::from_secs(4 * 3600),
             // Exchange: MaxOutboundConnections.
             attempts_max: 1000,
+            is_clock_doubted: false,
         }
     }
 }
@@ -83,7 +86,11 @@ impl QueueSettings {
     /// When a message expires, in unix milliseconds.
     #[must_use]
     pub fn expires_at_ms(&self, received_at_ms: i64) -> i64 {
-        received_at_ms.saturating_add(ms(self.message_expiration_timeout))
+        if self.is_clock_doubted {
+            i64::MAX
+        } else {
+            received_at_ms.saturating_add(ms(self.message_expiration_timeout))
+        }
     }
 
     /// The longest time between two attempts, in milliseconds.
@@ -96,7 +103,7 @@ impl QueueSettings {
     /// When the sender of a queued message is due a delay notification, in unix milliseconds.
     pub(in crate::queue) fn delay_notice_at_ms(&self, received_at_ms: i64) -> Option<i64> {
         let timeout = self.delay_notification_timeout;
-        (!timeout.is_zero()).then(|| received_at_ms.saturating_add(ms(timeout)))
+        (!timeout.is_zero() && !self.is_clock_doubted).then(|| received_at_ms.saturating_add(ms(timeout)))
     }
 
     /// Whether the sender of a queued message is due a delay notification.
@@ -124,7 +131,7 @@ pub(in crate::queue) fn after_deferral(
     now_ms: i64,
     chance: f64,
 ) -> AfterDeferral {
-    let expires_at = received_at_ms.saturating_add(ms(settings.message_expiration_timeout));
+    let expires_at = settings.expires_at_ms(received_at_ms);
     if now_ms >= expires_at {
         return AfterDeferral::Expired;
     }
