@@ -224,6 +224,7 @@ fn taking_over(takeover: &Takeover) -> String {
 pub(super) fn serving(member: &Member) -> Cell {
     match (member.reachable, member.state.as_str(), member.ready) {
         (false, ..) => Cell::toned(Tone::Bad, "unreachable"),
+        (true, "active", true) if !member.refused_fronts.is_empty() => Cell::toned(Tone::Bad, "unusable"),
         (true, "active", true) => Cell::toned(Tone::Good, "serving"),
         (true, "active", false) => Cell::toned(Tone::Bad, "not ready"),
         (true, state, _) => Cell::toned(Tone::Warning, state),

@@ -1,6 +1,7 @@
 //! Finds the device behind a connection. The peer's address decides whether a PROXY header is required: our fronts must
 //! sign it, listed balancers must send a well-formed one, and all other peers must not send any.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -113,8 +114,7 @@ pub(super) async fn read_proxy_header(
     let (front, deep) = if policy == ProxyHeaderPolicy::Signed {
         match verify_front(shared, view, &header, &raw, door.service_port) {
             Ok(verified) => (verified.front, verified.deep_probe),
-            Err(cause) => {
-                let fix = "a front joins with its own key: posthousectl cluster join-token create --role front";
+            Err(Unverified { cause, fix }) => {
                 refuse(shared, peer, "unsigned", &cause, fix);
                 return None;
             }
@@ -165,6 +165,18 @@ pub(super) async fn is_check(shared: &Shared, view: &StateView, tcp: &mut TcpStr
         && verify(&header, &raw, |id| keys.get(id).cloned(), &shared.options.node_name, now_ms()).is_ok()
 }
 
+/// Why the header of a front is refused, and what helps.
+struct Unverified {
+    cause: String,
+    fix: &'static str,
+}
+
+impl From<String> for Unverified {
+    fn from(cause: String) -> Self {
+        Self { cause, fix: "a front joins with its own key: posthousectl cluster join-token create --role front" }
+    }
+}
+
 /// Verifies a front's signature, time and service port, and refuses a replayed header.
 fn verify_front(
     shared: &Shared,
@@ -172,24 +184,32 @@ fn verify_front(
     header: &Header,
     raw: &[u8],
     service_port: u16,
-) -> Result<VerifiedFront, String> {
+) -> Result<VerifiedFront, Unverified> {
     let (keys, now_ms) = (shared.front_keys.of(view), now_ms());
     let verified = verify(header, raw, |id| keys.get(id).cloned(), &shared.options.node_name, now_ms);
     let verified = verified.map_err(|error| {
-        if let SignatureError::UnknownKey(id) = &error {
-            shared.unknown_key.saw(header, id, view);
+        match &error {
+            SignatureError::UnknownKey(id) => shared.unknown_key.saw(header, id, view),
+            SignatureError::Time { front, .. } => {
+                shared.other_time.saw(front);
+                let fix = "set the clocks of this node and of the front, and run NTP: timedatectl status";
+                return Unverified { cause: error.to_string(), fix };
+            }
+            _ => {}
         }
-        error.to_string()
+        error.to_string().into()
     })?;
     if verified.service_port != service_port {
-        return Err(format!("the header is for service {}, the socket for {service_port}", verified.service_port));
+        return Err(
+            format!("the header is for service {}, the socket for {service_port}", verified.service_port).into()
+        );
     }
     shared.front_clocks.saw(&verified.key_id, verified.time_ms, now_ms);
     let is_from_before = shared.front_clocks.is_from_before(&verified.key_id, verified.time_ms, now_ms, uptime_ms());
     let mut replay = shared.replay.lock().unwrap_or_else(PoisonError::into_inner);
     match replay.check_and_insert(&verified.key_id, verified.nonce, verified.time_ms, now_ms) {
         Replay::Fresh if !is_from_before => Ok(verified),
-        _ => Err("the header was seen before or is too old".to_owned()),
+        _ => Err("the header was seen before or is too old".to_owned().into()),
     }
 }
 
@@ -214,6 +234,25 @@ impl UnknownKey {
     pub(super) fn trouble(&self) -> Option<String> {
         let seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         seen.as_ref().filter(|(at, _)| at.elapsed() < UNKNOWN_KEY_COUNTS).map(|(_, said)| said.clone())
+    }
+}
+
+/// The fronts whose headers were signed rightly, at a time too far from this node's.
+#[derive(Default)]
+pub(super) struct OtherTime(Mutex<BTreeMap<String, Instant>>);
+
+/// How long such a header is reported.
+const OTHER_TIME_COUNTS: Duration = Duration::from_secs(3);
+
+impl OtherTime {
+    fn saw(&self, front: &str) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(front.to_owned(), Instant::now());
+    }
+
+    pub(super) fn fronts(&self) -> Vec<String> {
+        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.retain(|_, at| at.elapsed() < OTHER_TIME_COUNTS);
+        seen.keys().cloned().collect()
     }
 }
 

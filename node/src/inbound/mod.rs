@@ -127,6 +127,7 @@ struct Shared {
     permits: Arc<Semaphore>,
     log_throttle: LogThrottle,
     unknown_key: header::UnknownKey,
+    other_time: header::OtherTime,
     refusal_handshakes: listener::RefusalHandshakeLimit,
     counters: Counters,
 }
@@ -220,6 +221,7 @@ impl Inbound {
             permits: Arc::new(Semaphore::new(SESSIONS_MAX)),
             log_throttle: LogThrottle::default(),
             unknown_key: header::UnknownKey::default(),
+            other_time: header::OtherTime::default(),
             refusal_handshakes: listener::RefusalHandshakeLimit::default(),
             counters: Counters::new(),
             options,
@@ -240,6 +242,12 @@ impl Inbound {
     #[must_use]
     pub fn unknown_front_key(&self) -> Option<String> {
         self.shared.unknown_key.trouble()
+    }
+
+    /// The fronts that this node refuses, because their clocks and its own differ.
+    #[must_use]
+    pub fn fronts_with_other_time(&self) -> Vec<String> {
+        self.shared.other_time.fronts()
     }
 
     /// Closes the sockets, ends sessions at their next command boundary, and waits for messages in transfer. Returns

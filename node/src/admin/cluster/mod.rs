@@ -169,6 +169,7 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
             level: if answer.is_some() { answered.level.max(1) } else { 0 },
             labels: member.labels.clone().into_iter().collect(),
             weight: member.weight,
+            refused_fronts: answered.mail.map(|mail| mail.refused_fronts).unwrap_or_default(),
             services: member
                 .services
                 .iter()

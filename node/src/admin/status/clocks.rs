@@ -10,6 +10,7 @@ use posthouse_proto::v1::MemberStatusReply;
 use posthouse_runtime::clock::uptime_ms;
 use tokio::time::Instant;
 
+use super::risks::{MailRisk, RiskKind, Survey};
 use crate::admin::cluster::member_status;
 use crate::admin::context::Context;
 use crate::admin::peers::others;
@@ -52,18 +53,48 @@ async fn ask(context: &Context, member: &Member) -> Option<(MemberStatusReply, u
     Some((member_status(context, member).await?, uptime_ms()))
 }
 
-/// Compares the clocks with the middle one, because more of them are right than wrong. Versions that do not tell their
-/// time are left out.
+/// Names the nodes whose clocks differ, and the fronts that cannot use a node for that reason.
 pub(in crate::admin) fn warnings(answers: &[Option<MemberStatusReply>]) -> Vec<String> {
+    let differing = differing(answers);
+    let warning = |answer: &MemberStatusReply| {
+        let (name, difference) = (&answer.name, differing.get(answer.name.as_str()).cloned());
+        let words = match answer.mail.as_ref().map(|mail| mail.refused_fronts.join(" and ")).unwrap_or_default() {
+            fronts if fronts.is_empty() => difference?,
+            fronts => {
+                let cause = difference.unwrap_or_else(|| "their clocks differ by more than a minute".to_owned());
+                format!("{fronts} cannot use {name}: {cause}")
+            }
+        };
+        Some(format!("{words}   timedatectl status"))
+    };
+    answers.iter().flatten().filter_map(warning).collect()
+}
+
+/// Fronts that every node refuses which could serve them.
+pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
+    let serving = || survey.status.members.iter().filter(|member| member.ready);
+    let is_refused =
+        |name: &&String| serving().next().is_some() && serving().all(|one| one.refused_fronts.contains(name));
+    let risk = |name: &String| {
+        let cause = "its clock and those of the nodes differ by more than a minute";
+        MailRisk::new(RiskKind::FrontClock, format!("every node refuses the clients of {name}"), cause)
+            .remedy(format!("on {name} and the nodes"), "timedatectl status")
+    };
+    survey.status.fronts.iter().map(|front| &front.name).filter(is_refused).map(risk).collect()
+}
+
+/// Compares the clocks with the middle one, because more of them are right than wrong. Returns the difference in words
+/// for each node that has one. Versions that do not tell their time are left out.
+fn differing(answers: &[Option<MemberStatusReply>]) -> BTreeMap<&str, String> {
     let told = answers.iter().flatten().filter(|answer| answer.clock_ms != 0);
     let mut clocks: Vec<(i64, &str)> = told.map(|answer| (answer.clock_ms, answer.name.as_str())).collect();
     clocks.sort_unstable();
-    let Some(&(middle_ms, middle)) = clocks.get(clocks.len() / 2) else { return Vec::new() };
+    let Some(&(middle_ms, middle)) = clocks.get(clocks.len() / 2) else { return BTreeMap::new() };
     let differing = clocks.iter().filter(|(at_ms, _)| at_ms.abs_diff(middle_ms) > TOLERANCE_MS.unsigned_abs());
     let words = differing.map(|(at_ms, name)| {
         let difference = humantime::format_duration(Duration::from_secs(at_ms.abs_diff(middle_ms) / 1000));
         let side = if *at_ms > middle_ms { "ahead of" } else { "behind" };
-        format!("the clock of {name} is {difference} {side} that of {middle}   timedatectl status")
+        (*name, format!("the clock of {name} is {difference} {side} that of {middle}"))
     });
     words.collect()
 }
@@ -87,5 +118,19 @@ mod tests {
         let ahead = told(&[("n1", now), ("n2", now), ("n3", now + 86_400_000)]);
         assert_eq!(ahead, ["the clock of n3 is 1day ahead of that of n2   timedatectl status"]);
         assert!(told(&[]).is_empty());
+    }
+
+    #[test]
+    fn a_front_without_any_node_is_a_risk() {
+        use posthouse_proto::v1;
+        let risks_if = |refusing: [bool; 2]| {
+            let refused_fronts = |refuses: bool| refuses.then(|| "front1".to_owned()).into_iter().collect();
+            let member =
+                |refuses| v1::Member { ready: true, refused_fronts: refused_fronts(refuses), ..Default::default() };
+            let fronts = vec![v1::Front { name: "front1".to_owned(), ..Default::default() }];
+            let status = v1::ClusterStatusReply { members: refusing.map(member).into(), fronts, ..Default::default() };
+            risks(&Survey { state: &Default::default(), status: &status, answers: &[] }).len()
+        };
+        assert_eq!([risks_if([true, false]), risks_if([true, true])], [0, 1]);
     }
 }

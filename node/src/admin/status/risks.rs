@@ -4,7 +4,7 @@
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 
-use super::{copies, machines, quorum};
+use super::{clocks, copies, machines, quorum};
 
 /// What a risk means for mail, the gravest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,6 +22,7 @@ enum Effect {
 pub(in crate::admin) enum RiskKind {
     NoNode,
     NoFront,
+    FrontClock,
     QuorumRequired,
     CopyRequired,
     WaitsForQuorum,
@@ -41,6 +42,7 @@ impl RiskKind {
         match self {
             Self::NoNode => ("no_node", Effect::Refused),
             Self::NoFront => ("no_front", Effect::Refused),
+            Self::FrontClock => ("front_clock", Effect::Refused),
             Self::QuorumRequired => ("quorum_required", Effect::Refused),
             Self::CopyRequired => ("copy_required", Effect::Refused),
             Self::WaitsForQuorum => ("waits_for_quorum", Effect::Waits),
@@ -146,7 +148,7 @@ pub(in crate::admin) fn add(
     status: &mut v1::ClusterStatusReply,
 ) {
     let survey = Survey { state, status, answers };
-    for find in [quorum::risks, machines::risks, copies::risks] {
+    for find in [quorum::risks, machines::risks, clocks::risks, copies::risks] {
         found.extend(find(&survey));
     }
     found.sort_by_key(|risk| risk.effect);

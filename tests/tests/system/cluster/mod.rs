@@ -12,3 +12,4 @@ mod procedures;
 mod released;
 mod rolling_upgrade;
 mod sick_nodes;
+mod wrong_clock;
