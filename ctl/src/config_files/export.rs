@@ -1,13 +1,15 @@
 //! `export`: the configuration of the cluster as files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use posthouse_proto::v1::ListRequest;
 use serde_json::json;
 
 use super::{cluster, read, write};
+use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::output::{self, Format};
@@ -19,7 +21,8 @@ use crate::output::{self, Format};
   posthousectl export > relay.toml
   posthousectl --context test export | posthousectl --context production diff -f -
 
-Passwords and private keys are not exported. Queue rules, nodes, fronts and join tokens are not configuration.")]
+Passwords, private keys, DKIM keys and administrators are not exported: posthousectl backup create has them. \
+Queue rules, nodes, fronts and join tokens are not configuration.")]
 pub(crate) struct ExportArgs {
     /// Write a file for each kind of object and for each connector; files of an earlier export are replaced
     #[arg(long, value_name = "DIR")]
@@ -33,10 +36,16 @@ pub(crate) struct ExportArgs {
 pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
     let found = cluster::read(&mut client).await?;
+    let left_out = left_out(&mut client).await;
+    if !console.out.format.is_json() {
+        output::note(&format!("not exported: {}; posthousectl backup create has them", left_out.join("; ")));
+    }
     let Some(directory) = args.out else {
         let document = write::document(&found.objects);
         match console.out.format.is_json() {
-            true => console.out.json("export", &json!({"toml": document, "revision": found.revision}))?,
+            true => console
+                .out
+                .json("export", &json!({"toml": document, "revision": found.revision, "left_out": left_out}))?,
             false => output::raw(&document)?,
         }
         return Ok(Exit::Done);
@@ -49,7 +58,7 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
     let Earlier { deleted, others } = replace(&directory, &files, write::MARK).map_err(failed)?;
     if console.out.format.is_json() {
         let files: Vec<&PathBuf> = files.keys().collect();
-        let object = json!({"files": files, "deleted": deleted, "revision": found.revision});
+        let object = json!({"files": files, "deleted": deleted, "revision": found.revision, "left_out": left_out});
         console.out.json("export", &object)?;
         return Ok(Exit::Done);
     }
@@ -64,6 +73,21 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
     let (count, directory) = (files.len(), directory.display());
     output::text(&format!("{count} files written to {directory}{gone}   revision {}\n", found.revision))?;
     Ok(Exit::Done)
+}
+
+/// What another cluster would lack after `apply`.
+async fn left_out(client: &mut Client) -> Vec<String> {
+    let mut left_out = vec!["passwords and private keys".to_owned(), "administrators and API tokens".to_owned()];
+    match client.read(async |mut admin| admin.list_dkim_keys(ListRequest::default()).await).await {
+        Ok(reply) if reply.keys.is_empty() => {}
+        Ok(reply) => {
+            let domains: BTreeSet<String> = reply.keys.into_iter().map(|key| key.domain).collect();
+            left_out.push(format!("DKIM keys of {}", Vec::from_iter(domains).join(", ")));
+        }
+        // The export itself is complete.
+        Err(_) => left_out.push("any DKIM keys".to_owned()),
+    }
+    left_out
 }
 
 /// Files that were in the directory before and are not in this export.
