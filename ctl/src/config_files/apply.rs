@@ -170,6 +170,7 @@ pub(crate) async fn run(args: ApplyArgs, console: &Console) -> Result<u8, Failur
         }
         return Err(failure);
     }
+    made.written.warnings.retain(|warning| !tried.outdated_warnings.contains(warning));
     let finished = finish(console, &mut client, &args.write, made.written, deed(&plan, &tried)).await;
     if let Some(period) = period {
         period.end(console, &made.revisions).await?;

@@ -25,6 +25,8 @@ const STEP_TIME: Duration = Duration::from_millis(50);
 pub(super) struct Tried {
     pub(super) refused: Vec<(Id, Problem)>,
     pub(super) warnings: Vec<String>,
+    /// Warnings of a change that a later one ends.
+    pub(super) outdated_warnings: Vec<String>,
     /// Addresses that may relay afterwards.
     pub(super) gains: Vec<RelayGain>,
 }
@@ -37,13 +39,13 @@ pub(super) async fn run(client: &mut Client, console: &Console, plan: &mut Plan)
     let patience = STEP_TIME.saturating_mul(u32::try_from(plan.steps.len()).unwrap_or(u32::MAX));
     client.set_timeout(console.global.timeout.saturating_add(patience));
     let mut fewest = usize::MAX;
-    let results = loop {
-        let results = ask(client, &plan.steps).await?;
+    let (results, outdated_warnings) = loop {
+        let (results, outdated_warnings) = ask(client, &plan.steps).await?;
         let is_refused =
             |result: &Option<ConfigurationChangeResult>| result.as_ref().is_some_and(|result| result.problem.is_some());
         let refused = results.iter().filter(|result| is_refused(result)).count();
         if refused == 0 || refused >= fewest {
-            break results;
+            break (results, outdated_warnings);
         }
         fewest = refused;
         // A later change may make room for a refused one, as when a range moves to another connector. So these go last.
@@ -52,11 +54,14 @@ pub(super) async fn run(client: &mut Client, console: &Console, plan: &mut Plan)
         plan.steps = first.into_iter().chain(last).map(|(step, _)| step).collect();
     };
     client.set_timeout(console.global.timeout);
-    Ok(settle(plan, results))
+    Ok(Tried { outdated_warnings, ..settle(plan, results) })
 }
 
-/// The result of each step; `None` for ranges that were too many to be tried.
-async fn ask(client: &mut Client, steps: &[Step]) -> Result<Vec<Option<ConfigurationChangeResult>>, Failure> {
+/// The result of each step; `None` for ranges that were too many to be tried. Also the outdated warnings.
+async fn ask(
+    client: &mut Client,
+    steps: &[Step],
+) -> Result<(Vec<Option<ConfigurationChangeResult>>, Vec<String>), Failure> {
     let mut size = 0;
     let mut changes = Vec::new();
     let is_tried: Vec<bool> = steps
@@ -72,12 +77,13 @@ async fn ask(client: &mut Client, steps: &[Step]) -> Result<Vec<Option<Configura
         })
         .collect();
     if changes.is_empty() {
-        return Ok(vec![None; steps.len()]);
+        return Ok((vec![None; steps.len()], Vec::new()));
     }
     let request = ChangeConfigurationRequest { changes, dry_run: true };
     let reply = client.read(async |mut admin| admin.change_configuration(request.clone()).await).await?;
     let mut results = reply.results.into_iter();
-    Ok(is_tried.into_iter().map(|is_tried| if is_tried { results.next() } else { None }).collect())
+    let results = is_tried.into_iter().map(|is_tried| if is_tried { results.next() } else { None }).collect();
+    Ok((results, reply.outdated_warnings))
 }
 
 fn settle(plan: &mut Plan, results: Vec<Option<ConfigurationChangeResult>>) -> Tried {

@@ -60,10 +60,13 @@ fn a_long_list_is_tried_before_anything_is_added() {
     let list: String = (0..5001).map(|index| format!("10.140.{}.{}\n", index / 200, index % 200)).collect();
     let line = format!("allowlist add printers --from-file {}", bench.file("list", list));
 
-    bench.fake.says("change_configuration", Ok(ChangeConfigurationReply { results: vec![good.clone(), bad] }));
+    bench.fake.says(
+        "change_configuration",
+        Ok(ChangeConfigurationReply { results: vec![good.clone(), bad], ..Default::default() }),
+    );
     let ran = bench.run(&line).exits(1);
     assert!(ran.err.contains("too wide"), "{}", ran.err);
-    bench.fake.says("change_configuration", Ok(ChangeConfigurationReply { results: vec![good] }));
+    bench.fake.says("change_configuration", Ok(ChangeConfigurationReply { results: vec![good], ..Default::default() }));
     let ran = bench.run(&format!("{line} --dry-run")).exits(0);
     assert!(ran.out.contains("5001 ranges") && !ran.err.contains("were added"), "{}{}", ran.out, ran.err);
     assert!(bench.fake.asked("add_allowlist_entries").is_empty());

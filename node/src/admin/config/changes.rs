@@ -1,9 +1,10 @@
 //! Several changes in one call, for `posthousectl apply`: made one after another, or tried on a copy of the state, so
 //! that refusals are known before anything is changed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use posthouse_policy::state::Change;
+use posthouse_policy::state::{Change, ClusterState};
 use posthouse_proto::v1::{self, configuration_change::Change as Requested};
 use tonic::Status;
 
@@ -33,9 +34,16 @@ pub(in crate::admin) async fn change(
         actor.trial = Some(Arc::new(Trial::new(context.view())));
     }
     let mut results = Vec::with_capacity(request.changes.len());
+    let mut about_state = BTreeSet::new();
     for change in request.changes {
         results.push(match one(context, &actor, change.change).await {
-            Ok(write) => v1::ConfigurationChangeResult { write: Some(write), problem: None },
+            Ok(write) => {
+                if request.dry_run && !write.warnings.is_empty() {
+                    let holding = lasting_warnings(&actor.view(context).state);
+                    about_state.extend(write.warnings.iter().filter(|warning| holding.contains(*warning)).cloned());
+                }
+                v1::ConfigurationChangeResult { write: Some(write), problem: None }
+            }
             Err(status) if request.dry_run => {
                 let problem = carried(&status)
                     .unwrap_or_else(|| v1::Problem { message: status.message().to_owned(), ..v1::Problem::default() });
@@ -46,7 +54,19 @@ pub(in crate::admin) async fn change(
         // A trial has no other point at which it waits.
         tokio::task::yield_now().await;
     }
-    Ok(v1::ChangeConfigurationReply { results })
+    let mut outdated_warnings = Vec::new();
+    if !about_state.is_empty() {
+        outdated_warnings.extend(about_state.difference(&lasting_warnings(&actor.view(context).state)).cloned());
+    }
+    for write in results.iter_mut().filter_map(|result| result.write.as_mut()) {
+        write.warnings.retain(|warning| !outdated_warnings.contains(warning));
+    }
+    Ok(v1::ChangeConfigurationReply { results, outdated_warnings })
+}
+
+/// The warnings that describe a state, and not the change that led to it.
+fn lasting_warnings(state: &ClusterState) -> BTreeSet<String> {
+    state.route_warnings().into_iter().chain(state.missing_certificates()).chain(state.unencrypted_logins()).collect()
 }
 
 async fn one(context: &Arc<Context>, actor: &Actor, change: Option<Requested>) -> Result<v1::WriteReply, Status> {

@@ -122,7 +122,9 @@ fn an_export_makes_the_same_configuration_elsewhere() {
     });
     fill(&old, root);
     let (first, second) = (root.join("first"), root.join("second"));
-    old.ok(&format!("export --out {}", first.display()));
+    old.ok("dkim create corp.example");
+    let (code, _, said) = old.run(&format!("export --out {}", first.display()));
+    assert!(code == 0 && said.contains("DKIM keys of corp.example") && said.contains("administrators"), "{said}");
     let exported = tree(&first);
     assert!(exported.contains_key(Path::new("connectors/scanners.toml")), "{exported:#?}");
     let everything = exported.values().map(String::as_str).collect::<String>();
@@ -163,6 +165,7 @@ fn an_export_makes_the_same_configuration_elsewhere() {
     let (code, out, said) = told(applied);
     assert_eq!(code, 0, "{out}{said}");
     assert!(out.contains("connector scanners") && !format!("{out}{said}").contains("s3cret"), "{out}{said}");
+    assert!(!said.contains("no route covers"), "the files have the route: {said}");
 
     new.ok(&format!("export --out {}", second.display()));
     assert_eq!(tree(&second), exported);

@@ -53,6 +53,15 @@ pub(in crate::state) fn warn_of_lost_routes(before: &ClusterState, state: &Clust
     warnings
 }
 
+impl ClusterState {
+    /// The warnings about routes of accepted domains that hold in this state.
+    #[must_use]
+    pub fn route_warnings(&self) -> Vec<String> {
+        let routes = routes_of(self);
+        self.domains.values().filter_map(|found| route_problem(&routes, &found.value)).collect()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
