@@ -135,16 +135,20 @@ impl Client {
         &mut self,
         call: impl AsyncFn(AdminClient<AdminChannel>) -> Result<Response<T>, Status>,
     ) -> Result<T, Failure> {
-        let mut last = None;
+        // A refused certificate says more than a node that is down.
+        let (mut last, mut refused) = (None, None);
         for _ in 0..self.targets.len() {
             let channel = match self.channel().await {
                 Ok(channel) => channel,
-                Err(failure) => return Err(last.unwrap_or(failure)),
+                Err(failure) => return Err(refused.or(last).unwrap_or(failure)),
             };
             last = Some(match timeout(self.timeout, call(admin(channel, self.authorization.clone()))).await {
                 Ok(Ok(reply)) => return Ok(reply.into_inner()),
                 Ok(Err(status)) => {
                     let failure = Failure::from_status(&status);
+                    if is_refused_certificate(&deepest_cause(&status)) {
+                        refused = Some(outdated_certificate(&deepest_cause(&status)));
+                    }
                     if connection_broke(&status, &failure) {
                         let target = self.targets.get(self.at).map(ToString::to_string).unwrap_or_default();
                         unreachable(&[format!("{target}: {}", deepest_cause(&status))])
@@ -158,7 +162,7 @@ impl Client {
             });
             self.advance();
         }
-        Err(last.unwrap_or_else(|| unreachable(&[])))
+        Err(refused.or(last).unwrap_or_else(|| unreachable(&[])))
     }
 
     /// Makes a change. The next endpoint is tried only when it is certain that nothing was changed: no connection, no
@@ -182,6 +186,9 @@ impl Client {
                     Ok(Ok(reply)) => return Ok(reply.into_inner()),
                     Ok(Err(status)) => {
                         let failure = Failure::from_status(&status);
+                        if is_refused_certificate(&deepest_cause(&status)) {
+                            return Err(outdated_certificate(&deepest_cause(&status)));
+                        }
                         if connection_broke(&status, &failure) {
                             return Err(no_answer(self.timeout, &deepest_cause(&status)));
                         }
@@ -490,7 +497,28 @@ fn is_denied(socket: &Path) -> bool {
     tried.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
 }
 
+/// Whether a node, which this context trusts, has found no CA for the context's certificate. The old and the new CA of a
+/// cluster have the same name, so that the signature is wrong (RFC 8446 §6.2: `decrypt_error`).
+fn is_refused_certificate(cause: &str) -> bool {
+    ["received fatal alert: DecryptError", "received fatal alert: UnknownCA"].iter().any(|alert| cause.contains(alert))
+}
+
+fn outdated_certificate(cause: &str) -> Failure {
+    Failure::new(
+        Exit::Unreachable,
+        code::UNREACHABLE,
+        "the cluster no longer accepts the certificate of this context",
+        format!("its CA was replaced while this context was not in use ({cause})"),
+        "another administrator, or root on a node, runs posthousectl user remove NAME, then posthousectl user add NAME --role \
+         ROLE. With that file, run here: posthousectl context remove CONTEXT, then posthousectl context add CONTEXT \
+         --from-file NAME.toml",
+    )
+}
+
 fn unreachable(refused: &[String]) -> Failure {
+    if let Some(cause) = refused.iter().find(|cause| is_refused_certificate(cause)) {
+        return outdated_certificate(cause);
+    }
     if !refused.is_empty() && refused.iter().all(|cause| cause.ends_with(ANOTHER_CLUSTER)) {
         return Failure::new(
             Exit::Unreachable,

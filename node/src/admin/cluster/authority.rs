@@ -47,6 +47,21 @@ pub(in crate::admin) fn renew(
     Ok((chain_pem, ca_pem))
 }
 
+fn trusts_two(facts: &ClusterFacts) -> bool {
+    first_certificate(&facts.ca_pem).trim() != facts.ca_pem.trim()
+}
+
+/// Warns of a rotation that is not finished.
+pub(super) fn warning(facts: &ClusterFacts) -> Option<String> {
+    let rest = match facts.next_ca_key {
+        Some(_) => "the new one does not sign yet   posthousectl tls ca rotate",
+        None => {
+            "run status once with every context, or it loses its access at the end   posthousectl tls ca rotate --finish"
+        }
+    };
+    trusts_two(facts).then(|| format!("the CA is being replaced, and the old one is still trusted; {rest}"))
+}
+
 /// Machines that do not trust the CAs with this hash yet.
 async fn behind(context: &Context, trust: &str) -> Vec<String> {
     let view = context.view();
@@ -69,8 +84,7 @@ pub(in crate::admin) async fn rotate(
     let v1::RotateAuthorityRequest { finish, options } = request;
     let view = context.view();
     let facts = view.state.facts.clone().ok_or_else(|| internal("the state is empty", "cluster init has not run"))?;
-    let trusts_two = first_certificate(&facts.ca_pem).trim() != facts.ca_pem.trim();
-    let step = match (&facts.next_ca_key, trusts_two) {
+    let step = match (&facts.next_ca_key, trusts_two(&facts)) {
         (Some(_), _) => "trusted",
         (None, true) => "signing",
         (None, false) => "none",

@@ -189,6 +189,7 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
     }
     warnings.extend(super::status::clocks::warnings(&answers));
     warnings.extend(upgrade::warning(view.state.level(), &out));
+    warnings.extend(view.state.facts.as_deref().and_then(authority::warning));
     let backed_up_ms = answers.iter().flatten().map(|answer| answer.backup_at_ms).max().unwrap_or_default();
     let created_at_ms = view.state.facts.as_ref().map_or(0, |facts| facts.created_at_ms);
     warnings.extend(backup::warning(created_at_ms, backed_up_ms, now_ms()));

@@ -112,7 +112,7 @@ fn a_wrong_clock_is_named(cluster: &mut TestCluster) {
     let is_named = |cluster: &TestCluster| {
         let status = cluster.ctl.try_json(&["status"])?;
         let warnings = status["warnings"].as_array()?;
-        Some(warnings.iter().any(|warning| warning.as_str().is_some_and(|text| text.starts_with(&wanted))))
+        Some(warnings.iter().any(|warning| warning.as_str().is_some_and(|text| text.contains(&wanted))))
     };
     let later = days_later(cluster.path(), 1);
     let mut restart = |under: Vec<String>, is_wrong: bool| {
@@ -169,7 +169,9 @@ fn the_ca_is_replaced_while_mail_flows(cluster: &mut TestCluster) {
         until(START, "the other administrator sees a healthy cluster", || {
             ben.run(&["status"]).status.success().then_some(())
         });
+        assert!(cluster.ctl.status().contains("posthousectl tls ca rotate --finish"), "status names the rotation");
         cluster.ctl.ok(&["tls", "ca", "rotate", "--finish", "--yes"]);
+        assert!(!cluster.ctl.status().contains("tls ca rotate"));
         let (count, after) = authorities(&cluster.ctl);
         assert!(count == 1 && after != before && both.starts_with(&after));
         println!("CA replaced after {} ms", began.elapsed().as_millis());
@@ -197,7 +199,17 @@ fn the_ca_is_replaced_while_mail_flows(cluster: &mut TestCluster) {
     assert!(failed.len() as u64 <= allowed as u64, "{} messages were not accepted", failed.len());
     tally.ledger.into_inner().unwrap().settle(cluster, START);
     until(START, "all is well", || ben.run(&["status"]).status.success().then_some(()));
-    assert_ne!(away.run(&["node", "list"]).status.code(), Some(0), "its certificate is of the old CA");
+    // Its certificate is of the old CA.
+    for words in [&["node", "list"][..], &["domain", "add", "away.example"]] {
+        let (code, said) = away.fails(words);
+        assert!(code == 5 && said.contains("CA was replaced") && said.contains("user add"), "{code}: {said}");
+    }
+    cluster.ctl.ok(&["user", "remove", "away"]);
+    away.ok(&["context", "remove", "test", "--yes"]);
+    let file = cluster.path().join("again.toml");
+    cluster.ctl.ok(&["user", "add", "away", "--role", "admin", "--out", file.to_str().unwrap()]);
+    away.ok(&["context", "add", "test", "--from-file", file.to_str().unwrap()]);
+    away.ok(&["node", "list"]);
     // The certificate's key and the front's are still readable.
     verifies(cluster, &before);
     let outcome = Device::new("127.0.31.7", cluster.smtp).send("resealed", "x@partner.example");
