@@ -361,6 +361,8 @@ async fn change_to(args: ChangeArgs, to: String, console: &Console, verb: Verb) 
         };
         sum.changed += reply.changed;
         sum.left += reply.left;
+        sum.staying += reply.staying;
+        sum.recipients += reply.recipients;
         sum.awaiting_quorum += reply.awaiting_quorum;
         risks::merge(&mut sum.mail_risks, reply.mail_risks);
         sum.ids.extend(reply.ids);
@@ -410,8 +412,18 @@ async fn ask(client: &mut Client, request: &QueueRequest, verb: Verb) -> Result<
 }
 
 fn print_change(console: &Console, verb: Verb, reply: &QueueChangeReply) -> Result<(), Failure> {
-    let QueueChangeReply { changed, ids, unreachable, dry_run, left, arriving, awaiting_quorum, mail_risks, .. } =
-        reply;
+    let QueueChangeReply {
+        changed,
+        ids,
+        unreachable,
+        dry_run,
+        left,
+        arriving,
+        awaiting_quorum,
+        mail_risks,
+        staying,
+        ..
+    } = reply;
     let (schema, done) = match verb {
         Verb::Retry => ("queue-retry", "tried again now"),
         Verb::Delete => ("queue-delete", "deleted"),
@@ -426,14 +438,27 @@ fn print_change(console: &Console, verb: Verb, reply: &QueueChangeReply) -> Resu
         if verb == Verb::Bounce {
             object["left"] = (*left).into();
         }
+        if matches!(verb, Verb::Delete | Verb::Bounce) {
+            (object["staying"], object["recipients"]) = (json!(staying), json!(reply.recipients));
+        }
         if verb == Verb::Retry {
             (object["awaiting_quorum"], object["mail_risks"]) = (json!(awaiting_quorum), json!(mail_risks));
         }
         console.out.json(schema, &object)?;
     } else {
         let (would, unchanged) = if *dry_run { ("would be ", "; nothing was changed") } else { ("", "") };
-        let whole = changed.saturating_sub(*awaiting_quorum);
-        output::text(&format!("{} {would}{done}{unchanged}\n", messages(whole)))?;
+        let whole = changed.saturating_sub(awaiting_quorum + staying);
+        if whole > 0 || *staying == 0 {
+            output::text(&format!("{} {would}{done}{unchanged}\n", messages(whole)))?;
+        }
+        if *staying > 0 {
+            let (recipients, stay) = match reply.recipients {
+                1 => ("1 recipient".to_owned(), "its message stays"),
+                more => (format!("{} recipients", grouped(more)), "their messages stay"),
+            };
+            let done = if verb == Verb::Bounce { "reported as failed" } else { done };
+            output::text(&format!("{recipients} {would}{done}; {stay}{unchanged}\n"))?;
+        }
         if *awaiting_quorum > 0 {
             output::text(&format!("{} {would}tried when the quorum is back\n", messages(*awaiting_quorum)))?;
         }

@@ -1,7 +1,7 @@
 //! Queue commands of the Admin API. Each node knows only its own messages, so every node is asked and the answers are
 //! combined. Nodes that do not answer are named, because the result is incomplete without them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -422,6 +422,7 @@ async fn change_here(
     let began = Instant::now();
     let (chosen, mut next) = context.queue.choose(&order.filter, after, CHANGES_MAX).await.map_err(failed)?;
     let (order, mut changed) = (Arc::new(order), Vec::new());
+    let mut partly = BTreeMap::new();
     let mut steps = chosen.chunks(CHANGES_PER_STEP).peekable();
     while let Some(step) = steps.next() {
         let (ids, left) = match order.verb {
@@ -429,6 +430,9 @@ async fn change_here(
             _ => (step.to_vec(), 0),
         };
         reply.left += left;
+        if matches!(order.verb, Verb::Delete | Verb::Bounce) {
+            partly.extend(context.queue.partly_matched(&ids, &order.filter).await.map_err(failed)?);
+        }
         changed.extend(if reply.dry_run {
             ids
         } else {
@@ -443,6 +447,10 @@ async fn change_here(
     }
     reply.more.extend(more(context, &order.filter, next));
     reply.changed = changed.len() as u64;
+    for recipients in changed.iter().filter_map(|id| partly.get(id)) {
+        reply.staying += 1;
+        reply.recipients += recipients;
+    }
     if order.verb == Verb::Retry {
         reply.awaiting_quorum = changed.iter().filter(|id| context.queue.awaits_lease(**id)).count() as u64;
         reply.mail_risks.extend(quorum::own_risk(context));
@@ -477,6 +485,8 @@ async fn change_elsewhere(
     for other in came {
         reply.changed += other.changed;
         reply.left += other.left;
+        reply.staying += other.staying;
+        reply.recipients += other.recipients;
         reply.awaiting_quorum += other.awaiting_quorum;
         reply.mail_risks.extend(other.mail_risks);
         reply.arriving.extend(other.arriving);

@@ -1,6 +1,7 @@
 //! Administrators' changes to queued messages. A change is durable before it takes effect, and the message's tracking
 //! events name who made it. Many messages are changed at a time, so that they share synced writes.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 
@@ -148,6 +149,26 @@ impl QueueHandle {
         by: &str,
     ) -> Result<Vec<MessageId>, QueueError> {
         change_each(ids, CHANGES_AT_ONCE, |id| self.delete_one(id, filter, by)).await.changed()
+    }
+
+    /// Of these messages, those that have pending recipients beside the ones that match `filter`, each with the number
+    /// of matching ones.
+    ///
+    /// # Errors
+    /// When the spool cannot be read.
+    pub async fn partly_matched(
+        &self,
+        ids: &[MessageId],
+        filter: &QueueFilter,
+    ) -> Result<BTreeMap<MessageId, u64>, QueueError> {
+        if !filter.is_about_recipients() {
+            return Ok(BTreeMap::new());
+        }
+        let partly = |record: &MessageRecord| {
+            let matching = record.pending().filter(|(_, one)| filter.matches_recipient(one)).count();
+            (matching < record.pending().count()).then_some((record.id, matching as u64))
+        };
+        Ok(self.spool().records(ids.to_vec()).await?.iter().filter_map(partly).collect())
     }
 
     async fn delete_one(&self, id: MessageId, filter: &QueueFilter, by: &str) -> Result<bool, SpoolError> {

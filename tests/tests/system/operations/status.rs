@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::{Device, Outcome, TestCluster, free_port, http_get, until};
 
 const SOON: Duration = Duration::from_secs(30);
@@ -28,6 +29,17 @@ fn until_shown(cluster: &TestCluster, within: Duration, exit: i32, words: &[&str
     });
 }
 
+fn send_to_two_domains(cluster: &TestCluster) {
+    let mut dialog = Dialog::connect("127.0.31.7".parse().unwrap(), cluster.nodes[0].smtp).unwrap();
+    dialog.reply().unwrap();
+    let recipients = ["RCPT TO:<x@away.example>", "RCPT TO:<x@also.example>", "RCPT TO:<y@also.example>"];
+    for line in [&["EHLO device.example", "MAIL FROM:<scan@corp.example>"][..], &recipients, &["DATA"]].concat() {
+        dialog.command(line).unwrap();
+    }
+    let reply = dialog.command("Subject: two domains\r\n\r\ntext\r\n.").unwrap();
+    assert!(reply.starts_with("250"), "{reply}");
+}
+
 #[test]
 fn status_names_what_stops_mail() {
     let mut cluster = TestCluster::start();
@@ -38,10 +50,21 @@ fn status_names_what_stops_mail() {
         let outcome = Device::new("127.0.31.7", node.smtp).send(&format!("waits-{number}"), "x@away.example");
         assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
     }
-    // A warning does not make a cluster unhealthy.
-    until_shown(&cluster, REPORTED, 0, &[&format!("3 messages wait for {away}: connection refused")]);
+    cluster.ctl.ok(&["route", "add", "also.example", "--to", &away]);
+    send_to_two_domains(&cluster);
+    // A risk does not make a cluster unhealthy. The message with two domains counts once.
+    let is_old =
+        |cluster: &TestCluster| cluster.ctl.json(&["queue", "summary", "--older-than", "60s"])["messages"] == 4;
+    until(REPORTED, "all have waited for a minute", || is_old(&cluster).then_some(()));
+    until_shown(&cluster, SOON, 0, &["MAIL WAITS", &format!("4 messages wait for {away}: connection refused")]);
+    assert_eq!(cluster.ctl.run(&["status", "--strict"]).status.code(), Some(1));
 
-    // Each node has one message in its queue.
+    let delete = ["queue", "delete", "--domain", "also.example", "--yes"];
+    let said = cluster.ctl.ok(&[&delete[..], &["--dry-run"]].concat());
+    assert_eq!(said, "2 recipients would be deleted; their messages stay; nothing was changed\n");
+    assert_eq!(cluster.ctl.ok(&delete), "2 recipients deleted; their messages stay\n");
+
+    // Each node has a message in its queue.
     cluster.ctl.ok(&["settings", "set", "back_pressure_queue_length=1/99/3/0", "--reason", "test"]);
     until_shown(&cluster, SOON, 1, &["NOT HEALTHY", "no node is ready", "queue_length 1 messages is medium"]);
     cluster.ctl.ok(&["settings", "reset", "back_pressure_queue_length"]);
