@@ -1,9 +1,10 @@
 //! The Raft state machine: passes committed entries to [`posthouse_policy::state::apply`], writes the changed objects
 //! as one batch and publishes the new [`StateView`]. Nothing else publishes it.
 //!
-//! **Durability.** The batch is not synced. The log entries were synced before they were acknowledged, log and state
-//! share one write-ahead log, and the log is purged only with a synced write. So what a power cut takes from the state
-//! is still in the log and is applied again. A received snapshot replaces state and log in one synced batch.
+//! **Durability.** A batch that changes objects is synced before its state is published. Without a quorum a node cannot
+//! apply its log again, so a power cut would bring back a right that it has already refused. Log and state share one
+//! write-ahead log, and the log is purged only with a synced write. A received snapshot replaces both in one synced
+//! batch.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -165,7 +166,7 @@ impl Machine {
             }
             batch.put_cf(&family, APPLIED, to_record(&AppliedRecord::new(applied, &membership)));
         }
-        let written = self.store.write(batch);
+        let written = if touched.is_empty() { self.store.write(batch) } else { self.store.write_synced(batch) };
         if written.is_ok() {
             self.publish(state, applied, membership);
         }
