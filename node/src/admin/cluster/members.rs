@@ -8,7 +8,7 @@ use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
 use tonic::Status;
 
-use super::member_status;
+use super::{can_vote, member_status};
 use crate::admin::context::Context;
 use crate::admin::problem::{not_found, problem, reject, status};
 use crate::admin::write::{Actor, write};
@@ -48,7 +48,7 @@ async fn others(context: &Context, id: u64) -> Others {
     let voters: Vec<Member> = voters.filter(|one| one.id != id && one.role == MemberRole::Voter).cloned().collect();
     let answers = futures_util::future::join_all(voters.iter().map(|voter| member_status(context, voter))).await;
     let mut others = Others { voters: voters.len(), answering: Vec::new() };
-    let answering = voters.into_iter().zip(answers).filter(|(_, answer)| answer.is_some());
+    let answering = voters.into_iter().zip(answers).filter(|(_, answer)| answer.as_ref().is_some_and(can_vote));
     others.answering.extend(answering.map(|(voter, _)| voter.name));
     others
 }

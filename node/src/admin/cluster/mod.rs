@@ -377,3 +377,8 @@ async fn must_leave_one(context: &Context, node: &str) -> Result<(), Status> {
     let cause = if others.is_empty() { "no other node is active".to_owned() } else { others };
     Err(reject(code::LAST_ACTIVE_NODE, format!("{node} is the last node that accepts connections"), cause))
 }
+
+/// A member whose Raft store has failed still answers, and counts for no quorum.
+pub(super) fn can_vote(answer: &v1::MemberStatusReply) -> bool {
+    answer.raft_state != "stopped"
+}

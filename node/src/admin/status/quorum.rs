@@ -7,8 +7,7 @@ use super::risks::{MailRisk, RiskKind, START_NODE, Survey, count, wait};
 use crate::admin::context::Context;
 
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
-    let silent = survey.status.members.iter().filter(|member| member.voter && !member.reachable);
-    let silent = silent.map(|member| member.name.as_str()).collect::<Vec<_>>().join(" and ");
+    let silent = survey.absent_voters().map(|member| member.name.as_str()).collect::<Vec<_>>().join(" and ");
     let mut risks = Vec::new();
     for (member, answer) in survey.answered() {
         let messages = answer.copies.as_ref().map_or(0, |copies| copies.awaiting_quorum);

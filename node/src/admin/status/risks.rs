@@ -5,6 +5,7 @@ use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 
 use super::{clocks, copies, machines, quorum};
+use crate::admin::cluster::can_vote;
 
 /// What a risk means for mail, the gravest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -131,8 +132,15 @@ impl Survey<'_> {
         self.status.members.iter().zip(self.answers).filter_map(|(member, answer)| Some((member, answer.as_ref()?)))
     }
 
+    /// The voters that do not answer, or whose Raft has stopped.
+    pub(super) fn absent_voters(&self) -> impl Iterator<Item = &v1::Member> {
+        let has_stopped =
+            |member: &v1::Member| self.answered().any(|(one, answer)| one.id == member.id && !can_vote(answer));
+        self.status.members.iter().filter(move |member| member.voter && (!member.reachable || has_stopped(member)))
+    }
+
     pub(super) fn answering_voters(&self) -> usize {
-        self.status.members.iter().filter(|member| member.voter && member.reachable).count()
+        self.status.members.iter().filter(|member| member.voter).count() - self.absent_voters().count()
     }
 
     pub(super) fn has_quorum(&self) -> bool {
