@@ -380,8 +380,11 @@ impl Spool {
     /// Ends the committer after the changes already sent to it, then RocksDB's background work. Later changes fail with
     /// [`SpoolError::Closed`].
     pub async fn close(&self) {
+        // A session that waits for a second copy would wait for ever, and keep the database open.
+        self.copies().expire(tokio::time::Instant::now(), false).await;
         // Fails only if the committer has already ended.
         let _ = self.change(|done| Change::Close { done }).await;
+        self.copies().expire(tokio::time::Instant::now(), false).await;
         let (committer, store) = (Arc::clone(&self.committer), Arc::clone(&self.store));
         run_blocking(move || {
             committer.join();
