@@ -66,7 +66,8 @@ pub(super) fn assignment(
 ) {
     let epoch = takeovers.iter().map(|takeover| takeover.epoch).max().unwrap_or(0) + 1;
     let former_shadows = former_shadows.iter().copied().collect();
-    let value = ShadowAssignment { primary, epoch, spool_id: "spool".to_owned(), shadow, former_shadows, takeovers };
+    let (former_name, spool_id) = (String::new(), "spool".to_owned());
+    let value = ShadowAssignment { primary, former_name, epoch, spool_id, shadow, former_shadows, takeovers };
     Arc::make_mut(&mut state.shadows).insert(primary, Versioned { revision: REVISION, value });
 }
 

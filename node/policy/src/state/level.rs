@@ -9,13 +9,15 @@ use super::{Change, ClusterState};
 use crate::setting::Record;
 
 /// The newest level that this version supports.
-pub const LEVEL: u32 = 2;
+pub const LEVEL: u32 = 3;
 /// The level of clusters that have none in their state.
 pub(super) const FIRST: u32 = 1;
 
 /// What each level adds, for administrators.
-const FEATURES: [(u32, &str); 1] =
-    [(2, "removing, replacing and restoring nodes, administrators with roles, renewal of identities, DKIM")];
+const FEATURES: [(u32, &str); 2] = [
+    (2, "removing, replacing and restoring nodes, administrators with roles, renewal of identities, DKIM"),
+    (3, "every node deletes a copy only on a receipt for its message"),
+];
 
 /// What the levels after `level` add.
 pub fn features_after(level: u32) -> impl Iterator<Item = &'static str> {

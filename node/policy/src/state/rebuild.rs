@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::changes::shadow::forget_removed_members;
-use super::{AuditRecord, ClusterState, LEVEL, Member, Versioned};
+use super::{AuditRecord, ClusterState, Member, Versioned};
 
 impl ClusterState {
     /// This state with `member` as the only node, as of the revision in `record`. The new generation shuts out the
@@ -17,11 +17,13 @@ impl ClusterState {
             let facts = Arc::make_mut(facts);
             facts.next_node_id = facts.next_node_id.max(member.id + 1);
             if facts.level >= 2 {
-                (facts.level, facts.generation) = (LEVEL, facts.generation + 1);
+                facts.generation += 1;
             }
         }
+        let others = self.members.values().map(|found| &found.value).filter(|other| other.id != member.id);
+        let removed: Vec<(u64, &str)> = others.map(|other| (other.id, other.name.as_str())).collect();
         state.members = Arc::new([(member.id, Versioned { revision, value: member })].into());
-        forget_removed_members(&mut state, revision);
+        forget_removed_members(&mut state, revision, &removed);
         Arc::make_mut(&mut state.audit).insert(revision, Arc::new(record));
         state.with_new_digest()
     }

@@ -126,10 +126,6 @@ fn single_cause(state: &ClusterState, shadow: ShadowStatus, has_quorum: bool) ->
     })
 }
 
-fn name_of(state: &ClusterState, id: u64) -> String {
-    state.members.get(&id).map_or_else(|| format!("node {id}"), |found| found.value.name.clone())
-}
-
 /// Adds what is known of copies to the status of each member. `answers` are in the same order; `None`: no answer.
 pub(in crate::admin) fn describe(
     state: &ClusterState,
@@ -141,7 +137,7 @@ pub(in crate::admin) fn describe(
     for ((member, answer), moving) in members.iter_mut().zip(answers).zip(moving) {
         member.copies_to_move = moving;
         let shadow = state.shadow_assignment(member.id).and_then(|assignment| assignment.shadow);
-        member.shadow = shadow.map(|id| name_of(state, id)).unwrap_or_default();
+        member.shadow = shadow.map(|id| state.node_name(id)).unwrap_or_default();
         member.moves_queue = state.members.get(&member.id).is_some_and(|found| found.value.moves_queue());
         if let Some(answer) = answer {
             let copies = answer.copies.clone().unwrap_or_default();
@@ -180,15 +176,15 @@ fn copies_to_move(
 /// The takeovers that are not finished, except those of a node that had no messages left when it fell silent.
 pub(in crate::admin) fn takeovers(state: &ClusterState, members: &[v1::Member]) -> Vec<v1::Takeover> {
     let is_silent = |id: &u64| members.iter().any(|member| member.id == *id && !member.reachable);
-    let is_empty = |id: &u64| is_silent(id) && has_handed_over(state, &name_of(state, *id));
+    let is_empty = |id: &u64| is_silent(id) && has_handed_over(state, &state.node_name(*id));
     let out = state.takeovers().filter(|(primary, _)| !is_empty(primary)).map(|(primary, takeover)| {
         let others = || takeover.other_holders.iter().copied().filter(|holder| *holder != takeover.successor);
         let needed = std::iter::once(takeover.successor).chain(others());
         v1::Takeover {
-            node: name_of(state, primary),
-            successor: name_of(state, takeover.successor),
-            holders: others().map(|id| name_of(state, id)).collect(),
-            waits_for: needed.filter(is_silent).map(|id| name_of(state, id)).collect(),
+            node: state.node_name(primary),
+            successor: state.node_name(takeover.successor),
+            holders: others().map(|id| state.node_name(id)).collect(),
+            waits_for: needed.filter(is_silent).map(|id| state.node_name(id)).collect(),
         }
     });
     out.collect()
@@ -273,7 +269,7 @@ fn waiting_for(member: &v1::Member, survey: &Survey<'_>) -> Option<MailRisk> {
         };
         (format!("{} {} for {name}", risks::count(messages), wait(messages)), why.to_owned())
     } else if !member.reachable && !holders.is_empty() && holders.iter().all(is_silent) {
-        let names: Vec<String> = holders.into_iter().map(|id| name_of(state, id)).collect();
+        let names: Vec<String> = holders.into_iter().map(|id| state.node_name(id)).collect();
         let why = format!("their copies are on {}, which does not answer either", names.join(" or "));
         (format!("any messages that {name} has wait for it"), why)
     } else {

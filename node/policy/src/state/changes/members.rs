@@ -131,7 +131,7 @@ pub(in crate::state) fn add_member(
     let mut what = format!("node {name} joined as {id}");
     if let Some(replaced) = replaced {
         touched.push(ObjectKey::Member(replaced.id));
-        touched.extend(forget_removed_members(state, revision));
+        touched.extend(forget_removed_members(state, revision, &[(replaced.id, &replaced.name)]));
         what.push_str(&format!(", replacing node {} ({})", replaced.name, replaced.id));
     }
     Ok(Done { touched, assigned: Some(id), what, warnings, ..Done::default() })
@@ -184,7 +184,7 @@ pub(in crate::state) fn remove_member(
     Arc::make_mut(&mut state.members).remove(&id);
     let warnings = warn_of_even_voters(state).into_iter().collect();
     let mut done = one(ObjectKey::Member(id), format!("removed node {name} ({id})"));
-    done.touched.extend(forget_removed_members(state, revision));
+    done.touched.extend(forget_removed_members(state, revision, &[(id, name)]));
     Ok(Done { warnings, ..done })
 }
 

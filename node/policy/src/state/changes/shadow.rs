@@ -21,6 +21,9 @@ const TAKEOVERS_MAX: usize = 64;
 pub struct ShadowAssignment {
     /// The node that accepted the messages. It may have left the cluster.
     pub primary: u64,
+    /// Its name, once it has left a cluster of feature level 3.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub former_name: String,
     /// Rises by one with each takeover. Messages of earlier epochs belong to a successor.
     pub epoch: u64,
     /// Of the primary's spool; empty: not known. With a new disk it is another one.
@@ -97,6 +100,7 @@ impl ShadowAssignment {
     fn new(primary: u64) -> Self {
         Self {
             primary,
+            former_name: String::new(),
             epoch: FIRST_EPOCH,
             spool_id: String::new(),
             shadow: None,
@@ -140,11 +144,16 @@ impl ClusterState {
             .values()
             .flat_map(|found| found.value.takeovers.iter().map(|takeover| (found.value.primary, takeover)))
     }
-}
 
-/// The name of a node, for texts. A node that was removed has only its number.
-fn name(state: &ClusterState, id: u64) -> String {
-    state.members.get(&id).map_or_else(|| format!("node {id}"), |found| found.value.name.clone())
+    /// The name of a node, for texts. A node that was removed keeps it while its messages are taken over.
+    #[must_use]
+    pub fn node_name(&self, id: u64) -> String {
+        match (self.members.get(&id), self.shadow_assignment(id)) {
+            (Some(found), _) => found.value.name.clone(),
+            (None, Some(found)) if !found.former_name.is_empty() => format!("the former {}", found.former_name),
+            (None, _) => format!("node {id}"),
+        }
+    }
 }
 
 fn check_member(state: &ClusterState, id: u64) -> Result<(), Refusal> {
@@ -154,13 +163,13 @@ fn check_member(state: &ClusterState, id: u64) -> Result<(), Refusal> {
 /// The assignment that a change is for. Refused if the node's messages were taken over since.
 fn at_epoch(state: &ClusterState, command: &Command, primary: u64, epoch: u64) -> Result<ShadowAssignment, Refusal> {
     let found = state.shadows.get(&primary);
-    check_revision(found, command, "shadow of node", &name(state, primary))?;
+    check_revision(found, command, "shadow of node", &state.node_name(primary))?;
     let assignment = found.map_or_else(|| ShadowAssignment::new(primary), |found| found.value.clone());
     match assignment.epoch == epoch {
         true => Ok(assignment),
         false => Err(outdated(format!(
             "it is for epoch {epoch} of {}, which has epoch {}",
-            name(state, primary),
+            state.node_name(primary),
             assignment.epoch
         ))),
     }
@@ -178,8 +187,8 @@ fn store(state: &mut ClusterState, revision: u64, assignment: ShadowAssignment) 
     ObjectKey::ShadowAssignment(primary)
 }
 
-/// Names the shadow of a primary. The one before keeps its copies until the new one is complete. Without a shadow, all
-/// copies are given up.
+/// Names the shadow of a primary. The one before keeps its copies until the new one is complete. Without a shadow, the
+/// state lists no copies.
 pub(in crate::state) fn set_shadow(
     state: &mut ClusterState,
     command: &Command,
@@ -193,7 +202,10 @@ pub(in crate::state) fn set_shadow(
     let mut assignment = before.clone();
     if before.has_copies() && !before.spool_id.is_empty() && before.spool_id != spool_id {
         // The copies are all that is left.
-        return Err(outdated(format!("{} has a new disk: its messages are taken over first", name(state, primary))));
+        return Err(outdated(format!(
+            "{} has a new disk: its messages are taken over first",
+            state.node_name(primary)
+        )));
     }
     let what = match shadow {
         Some(new) if new == primary => return Err(outdated("a node cannot have the copies of its own messages")),
@@ -201,11 +213,11 @@ pub(in crate::state) fn set_shadow(
             check_member(state, new)?;
             assignment.former_shadows.extend(before.shadow);
             assignment.former_shadows.remove(&new);
-            format!("{} gets copies of the messages of {}", name(state, new), name(state, primary))
+            format!("{} gets copies of the messages of {}", state.node_name(new), state.node_name(primary))
         }
         None => {
             assignment.former_shadows.clear();
-            format!("no node has copies of the messages of {}", name(state, primary))
+            format!("no node has copies of the messages of {}", state.node_name(primary))
         }
     };
     assignment.shadow = shadow;
@@ -227,13 +239,13 @@ pub(in crate::state) fn complete_shadow(
 ) -> Result<Done, Refusal> {
     let mut assignment = at_epoch(state, command, primary, epoch)?;
     if assignment.shadow != Some(shadow) || assignment.spool_id != spool_id {
-        return Err(outdated(format!("{} has another shadow, or another disk, since", name(state, primary))));
+        return Err(outdated(format!("{} has another shadow, or another disk, since", state.node_name(primary))));
     }
     if assignment.former_shadows.is_empty() {
         return Ok(Done::default());
     }
     assignment.former_shadows.clear();
-    let what = format!("{} has copies of all messages of {}", name(state, shadow), name(state, primary));
+    let what = format!("{} has copies of all messages of {}", state.node_name(shadow), state.node_name(primary));
     Ok(one(store(state, revision, assignment), what))
 }
 
@@ -253,11 +265,11 @@ pub(in crate::state) fn start_takeover(
         || state.takeovers().any(|(_, one)| one.successor == primary && one.other_holders.contains(&successor));
     // A queue that is moved needs no copies: its node sends everything.
     if successor == primary || !(has_copies || reason == TakeoverReason::HandOver) {
-        return Err(outdated(format!("{} has no copies of these messages", name(state, successor))));
+        return Err(outdated(format!("{} has no copies of these messages", state.node_name(successor))));
     }
     // A node that was removed cannot return to end what it had begun to take over.
     if lost.takeovers.len() >= TAKEOVERS_MAX && state.members.contains_key(&primary) {
-        return Err(outdated(format!("{TAKEOVERS_MAX} takeovers of {} are not finished", name(state, primary))));
+        return Err(outdated(format!("{TAKEOVERS_MAX} takeovers of {} are not finished", state.node_name(primary))));
     }
     let mut other_holders: BTreeSet<u64> = lost.holders().filter(|holder| *holder != successor).collect();
     // Also with a new spool: the node may have accepted messages before this change.
@@ -271,8 +283,12 @@ pub(in crate::state) fn start_takeover(
     if reason == TakeoverReason::NewSpool {
         spool_id.clone_into(&mut lost.spool_id);
     }
-    let what =
-        format!("{} takes over the messages of {}, {}", name(state, successor), name(state, primary), reason.words());
+    let what = format!(
+        "{} takes over the messages of {}, {}",
+        state.node_name(successor),
+        state.node_name(primary),
+        reason.words()
+    );
     let is_member = state.members.contains_key(&primary);
     let mut touched = vec![store(state, revision, lost)];
     touched.extend(change_all(state, revision, |assignment| {
@@ -302,22 +318,30 @@ pub(in crate::state) fn finish_takeover(
     epoch: u64,
 ) -> Result<Done, Refusal> {
     let found = state.shadows.get(&primary);
-    check_revision(found, command, "shadow of node", &name(state, primary))?;
+    check_revision(found, command, "shadow of node", &state.node_name(primary))?;
     let Some(mut assignment) = found.map(|found| found.value.clone()) else { return Ok(Done::default()) };
     let Some(position) = assignment.takeovers.iter().position(|takeover| takeover.epoch == epoch) else {
         return Ok(Done::default());
     };
     let finished = assignment.takeovers.remove(position);
-    let what = format!("{} has taken over all messages of {}", name(state, finished.successor), name(state, primary));
+    let what =
+        format!("{} has taken over all messages of {}", state.node_name(finished.successor), state.node_name(primary));
     Ok(one(store(state, revision, assignment), what))
 }
 
 /// Removes nodes that have left the cluster from all assignments: their copies are gone, and they cannot be asked. The
-/// leader finds a successor for their own messages.
-pub(in crate::state) fn forget_removed_members(state: &mut ClusterState, revision: u64) -> Vec<ObjectKey> {
-    let members = Arc::clone(&state.members);
+/// leader finds a successor for their own messages. `removed` has their names.
+pub(in crate::state) fn forget_removed_members(
+    state: &mut ClusterState,
+    revision: u64,
+    removed: &[(u64, &str)],
+) -> Vec<ObjectKey> {
+    let (members, keeps_names) = (Arc::clone(&state.members), state.level() >= 3);
     let is_member = |id: &u64| members.contains_key(id);
     change_all(state, revision, |assignment| {
+        if let Some((_, name)) = removed.iter().find(|(id, _)| *id == assignment.primary && keeps_names) {
+            assignment.former_name = (*name).to_owned();
+        }
         assignment.shadow = assignment.shadow.filter(is_member);
         assignment.former_shadows.retain(is_member);
         for takeover in &mut assignment.takeovers {
@@ -472,7 +496,7 @@ mod tests {
         assert_eq!(assigned(&state, 1), (1, Some(3), vec![]), "its messages are left");
         apply_all(&mut state, [take_over(1, 1, 3, TakeoverReason::Removed)]);
         assert_eq!(takeovers(&state), [(1, 1, 3, vec![])]);
-        assert_eq!(state.audit[&10].what, "n3 takes over the messages of node 1, which was removed");
+        assert_eq!(state.audit[&10].what, "n3 takes over the messages of the former n1, which was removed");
         apply_all(&mut state, [Change::FinishTakeover { primary: 1, epoch: 1 }]);
         assert!(state.shadow_assignment(1).is_none(), "nothing is left of it");
         // With the last node that had any, a takeover is over, too.
