@@ -19,6 +19,7 @@ pub(super) fn is_part(name: &str) -> bool {
 
 /// Moves the parts of a member into a directory of their own. Returns that directory.
 pub(super) fn set_aside(data_dir: &Path) -> io::Result<PathBuf> {
+    posthouse_storage::spool::note_leaving(&data_dir.join("spool"))?;
     let stamp: String = rfc3339(now_ms()).chars().filter(char::is_ascii_alphanumeric).collect();
     let aside = data_dir.join(format!("{ASIDE}{stamp}"));
     std::fs::create_dir_all(&aside)?;

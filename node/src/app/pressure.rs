@@ -150,7 +150,7 @@ fn tell(flip: PressureFlip, low_at: u64, needed_mib: u64) {
 }
 
 /// Test writes for three cases without traffic: a node out of rotation because of a slow disk must notice that the disk
-/// has recovered, and an idle node must notice a failed table write, and that its disk takes no writes. Another node
+/// has recovered, and an idle node must notice a failed table write, and that its disk hangs or takes no writes. Another node
 /// then takes over its messages.
 async fn probe_when_needed(pressure: Arc<Mutex<Pressure>>, disk: DiskProbe, spool: Spool) {
     let mut known = 0;
@@ -161,7 +161,7 @@ async fn probe_when_needed(pressure: Arc<Mutex<Pressure>>, disk: DiskProbe, spoo
         // After a failure for lack of space, wait until there is some. Trying earlier would close the spool.
         let is_new = std::mem::replace(&mut known, errors) != errors;
         let has_failed = is_new && level(Resource::DiskSpace) < Level::High;
-        if has_failed || disk.has_failed() || level(Resource::CommitLatency) > Level::Low {
+        if has_failed || !disk.can_write() || level(Resource::CommitLatency) > Level::Low {
             // The spool reports failures, and a write that hangs shows by its age.
             let _ = tokio::time::timeout(PROBE_TIMEOUT, spool.probe()).await;
         }

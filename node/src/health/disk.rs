@@ -79,13 +79,6 @@ impl DiskProbe {
         state.trouble.clone()
     }
 
-    /// Whether the last write failed although there was space.
-    #[must_use]
-    pub fn has_failed(&self) -> bool {
-        let state = self.state();
-        !state.hangs() && state.trouble.is_some() && !state.is_full
-    }
-
     /// Whether messages can be written. A disk that counts as full still has room for some.
     #[must_use]
     pub fn can_write(&self) -> bool {
@@ -167,12 +160,12 @@ mod tests {
         let with = |trouble: Option<&str>, is_full, began| {
             let (trouble, sync_timeout) = (trouble.map(str::to_owned), LIMITS.sync_timeout);
             *probe.state() = State { began, sync_timeout, trouble, is_full };
-            (probe.trouble().is_none(), probe.can_write(), probe.has_failed())
+            (probe.trouble().is_none(), probe.can_write())
         };
-        assert_eq!(with(None, false, Some(Instant::now())), (true, true, false));
-        assert_eq!(with(Some("96 % of its space is used"), true, None), (false, true, false));
-        assert_eq!(with(Some("cannot be written: read-only"), false, None), (false, false, true));
-        assert_eq!(with(None, false, Some(Instant::now() - LIMITS.sync_timeout)), (false, false, false));
+        assert_eq!(with(None, false, Some(Instant::now())), (true, true));
+        assert_eq!(with(Some("96 % of its space is used"), true, None), (false, true));
+        assert_eq!(with(Some("cannot be written: read-only"), false, None), (false, false));
+        assert_eq!(with(None, false, Some(Instant::now() - LIMITS.sync_timeout)), (false, false));
     }
 
     #[test]

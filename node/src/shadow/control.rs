@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use posthouse_policy::shadow::{PrimaryFacts, SilenceWatch, primary_change};
-use posthouse_policy::state::{Change, TakeoverReason};
+use posthouse_policy::shadow::{PrimaryFacts, SilenceWatch, primary_change, wants_copies};
+use posthouse_policy::state::{Change, ClusterState};
 use posthouse_runtime::clock::uptime_ms;
+use posthouse_storage::spool::MessageId;
 use tokio::time::Instant;
 
 use super::Shared;
@@ -20,6 +21,14 @@ const WRITE_MAX: Duration = Duration::from_secs(1);
 /// How long a node that gives its messages away waits for the replies of next hops, so that nothing is delivered twice.
 /// A next hop that is silent for longer may get its messages a second time.
 const REPLIES_WAIT: Duration = Duration::from_secs(30);
+/// A disk counts as failed while one write has not returned for so long.
+const HANG_MAX: Duration = Duration::from_secs(15);
+/// How often the queue is searched for messages with copies while no connector wants any.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
+/// Time for that search, which reads every record if it finds none.
+const SEARCH_MAX: Duration = Duration::from_secs(10);
+/// A leader whose quorum has not answered for so long cannot tell who is silent.
+const QUORUM_SILENCE_MAX: Duration = Duration::from_millis(1_500);
 
 /// Lets no message wait too long for its second copy.
 pub(super) async fn expire(shared: Arc<Shared>) {
@@ -34,11 +43,13 @@ pub(super) async fn expire(shared: Arc<Shared>) {
 /// Proposes what this node decides about the copies of its own messages.
 pub(super) async fn decide(shared: Arc<Shared>) {
     let mut resigned: Option<Instant> = None;
-    let mut placement = Placement::new();
+    let (mut placement, mut copied) = (Placement::new(), CopiedMessages::new(&shared));
     loop {
         tokio::time::sleep(DECISION_INTERVAL).await;
+        let has_copied_messages = copied.exist(&shared).await;
         let view = shared.deps.raft.current_view();
-        let (id, link) = (shared.node_id(), &shared.link);
+        let (id, link, spool) = (shared.node_id(), &shared.link, &shared.deps.spool);
+        let spool_has_failed = spool.is_failing() || spool.hangs_for() >= HANG_MAX;
         placement.see(view.state.shadow_revision(id), Instant::now());
         let is_connected = link.is_connected.load(Ordering::Relaxed);
         let silent_ms = uptime_ms().saturating_sub(link.answered_ms.load(Ordering::Relaxed));
@@ -51,7 +62,8 @@ pub(super) async fn decide(shared: Arc<Shared>) {
             &PrimaryFacts {
                 id,
                 spool_id: &shared.spool_id,
-                spool_has_failed: shared.deps.spool.is_failing(),
+                spool_has_failed,
+                has_copied_messages: has_copied_messages && shared.has_messages_to_give(&view.state, spool_has_failed),
                 shadow_silent_for: if is_connected { Duration::ZERO } else { Duration::from_millis(silent_ms) },
                 shadow_refuses: link.refuses.load(Ordering::Relaxed),
                 is_complete: shared.is_complete(&view.state),
@@ -61,7 +73,8 @@ pub(super) async fn decide(shared: Arc<Shared>) {
             },
         );
         // The leader would give all messages back from a node that is down, and each turn leaves a takeover open.
-        if let Some(Change::StartTakeover { successor, reason: TakeoverReason::DiskFailed, .. }) = change
+        if let Some(Change::StartTakeover { successor, .. }) = change
+            && spool_has_failed
             && !(is_connected && shared.status().shadow == Some(successor))
             && !shared.is_answering(successor).await
         {
@@ -77,7 +90,7 @@ pub(super) async fn decide(shared: Arc<Shared>) {
             shared.deps.lease.set(0);
             // The successor does not wait, so it must know of every delivery. A failed disk cannot record any.
             let since = *resigned.get_or_insert_with(Instant::now);
-            let may_wait = !shared.deps.spool.is_failing() && since.elapsed() < REPLIES_WAIT;
+            let may_wait = !spool_has_failed && since.elapsed() < REPLIES_WAIT;
             if may_wait && !shared.has_told_all().await {
                 continue;
             }
@@ -88,7 +101,7 @@ pub(super) async fn decide(shared: Arc<Shared>) {
             match (before, next) {
                 (Some(_), Some(next)) if works && !shared.is_answering(next).await => {
                     shared.avoid(next);
-                    placement.note_failure(next, false, Instant::now());
+                    placement.note_silence(next, Instant::now());
                     continue;
                 }
                 (Some(before), Some(_)) if !works => {
@@ -106,7 +119,46 @@ pub(super) async fn decide(shared: Arc<Shared>) {
     }
 }
 
+/// Whether messages may be queued that were accepted with a copy. They keep it, whatever connectors want by now.
+struct CopiedMessages {
+    may_exist: bool,
+    /// When the queue was last searched, and the number of gaps then: each message from another node adds one.
+    searched: (Instant, u64),
+}
+
+impl CopiedMessages {
+    fn new(shared: &Shared) -> Self {
+        Self { may_exist: shared.deps.spool.copies().had_copies(), searched: (Instant::now(), 0) }
+    }
+
+    async fn exist(&mut self, shared: &Shared) -> bool {
+        let (spool, state) = (&shared.deps.spool, &shared.deps.raft.current_view().state);
+        let (at, gaps) = (self.searched.0, spool.copies().gaps());
+        let has_assignment = state.shadow_assignment(shared.node_id()).is_some();
+        let takes_over = state.takeovers().any(|(_, takeover)| takeover.successor == shared.node_id());
+        if wants_copies(state) {
+            (self.may_exist, self.searched) = (true, (Instant::now(), gaps));
+        } else if (self.may_exist || gaps != self.searched.1 && (has_assignment || takes_over))
+            && at.elapsed() >= SEARCH_INTERVAL
+            && spool.hangs_for() < WRITE_MAX
+        {
+            let first =
+                tokio::time::timeout(SEARCH_MAX, spool.copies().list_own(MessageId(0), MessageId(u64::MAX), 1)).await;
+            self.may_exist = !matches!(first, Ok(Ok(found)) if found.is_empty());
+            self.searched = (Instant::now(), gaps);
+        }
+        self.may_exist
+    }
+}
+
 impl Shared {
+    /// Whether this node has messages of its present epoch. A disk that has failed must be able to give some.
+    fn has_messages_to_give(&self, state: &ClusterState, spool_has_failed: bool) -> bool {
+        let spool = &self.deps.spool;
+        spool.copies().epoch() == state.epoch_of(self.node_id())
+            && (!spool_has_failed || spool.is_failing() && !self.deps.queue.is_empty())
+    }
+
     /// Whether the shadow knows of each delivery, once this node has no lease and begins none.
     async fn has_told_all(&self) -> bool {
         let (queue, spool) = (&self.deps.queue, &self.deps.spool);
@@ -125,7 +177,9 @@ pub(super) async fn watch_members(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(DECISION_INTERVAL).await;
         let now_ms = uptime_ms();
-        let Some(term) = shared.deps.raft.status().leads_in() else {
+        // A proposal without a quorum would take effect when the others return, and silence counts from then.
+        let has_quorum = shared.deps.raft.state_age().confirmed_ago <= QUORUM_SILENCE_MAX;
+        let Some(term) = shared.deps.raft.status().leads_in().filter(|_| has_quorum) else {
             watch = None;
             continue;
         };

@@ -1,206 +1,325 @@
-//! What is left after takeovers: copies that no node needs are deleted, and messages of this machine that no successor
-//! has got are queued again. An own message is deleted only if another node has had it.
+//! Records that the state does not list, and damaged records. This node asks all members about each, and does what
+//! [`judge`] decides: deletes it on a receipt, mends it, queues it, or reports it to its sender.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use posthouse_policy::shadow::{DELIVERY_LEASE, keeps_copies};
-use posthouse_policy::state::{ShadowAssignment, Versioned};
+use posthouse_policy::shadow::{Claim, DELIVERY_LEASE, Standing, Verdict, assignment_digest, deliverer_of, judge};
+use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1 as pb;
-use posthouse_storage::spool::{CopyOwner, MessageFate, MessageId, SpoolError};
+use posthouse_runtime::system::small_in_simulation;
+use posthouse_storage::spool::{
+    BEYOND_REPAIR, CopyOwner, Disposal, FROM_ANOTHER_CLUSTER, MessageFate, MessageId, OLDER_THAN_TRACKING, RecordKey,
+    SpoolError,
+};
 use tokio::time::Instant;
 
 use super::Shared;
-use super::takeover::{FETCHED_AT_ONCE, PAGE_TIMEOUT, TakeoverError};
+use super::peer::{CallError, Peer};
+use super::standing::{Answer, Own, ask};
 
-/// The assignments of all nodes.
-type Shadowed = BTreeMap<u64, Versioned<ShadowAssignment>>;
+/// How often it is checked whether there is a reason for a round.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a round that has left something open doubles up to this.
+const PAUSE_MAX: Duration = Duration::from_secs(16);
+/// It is at least so many times as long as the round, which reads all that it asks about.
+const PAUSE_TIMES: u32 = 4;
+/// Without a reason there is a round at this interval.
+const ROUND_INTERVAL: Duration = Duration::from_secs(600);
+/// Messages, and their bytes, that are asked about at once.
+const PAGE_ENTRIES: usize = small_in_simulation(500, 6);
+const PAGE_BYTES: u64 = 32 << 20;
+/// Time for the first answer of a member, which may lie behind a slow link, and for the answer about a page.
+const FIRST_ANSWER_MAX: Duration = Duration::from_secs(3);
+const PAGE_MAX: Duration = Duration::from_secs(30);
+/// For so long no member must have a message whole before its sender is told: a read error may pass.
+const BEYOND_REPAIR_AFTER: Duration = Duration::from_secs(30);
+/// How often tombstones are looked at.
+const FORGET_INTERVAL: Duration = Duration::from_secs(30);
 
-const RECLAIM_INTERVAL: Duration = Duration::from_secs(2);
-const CLEAN_INTERVAL: Duration = Duration::from_secs(30);
-/// The same for a node that starts or was cut off: it may soon be the shadow again of a node that has delivered the old
-/// copies long ago, and would take them for messages that its disk has lost.
-const RETURN_INTERVAL: Duration = Duration::from_millis(500);
-/// Copies are counted, which reads all their keys, after a change of the assignments and at this interval.
-const CLEAN_AGAIN: Duration = Duration::from_secs(600);
+/// What the last round has left.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Leftovers {
+    /// The digest of the assignments under which it ran.
+    pub(super) asked_under: Option<u64>,
+    /// The same, if no record waits for a receipt.
+    pub(super) settled_under: Option<u64>,
+    /// Messages that this node has, and that no member is known to own whole.
+    pub unclaimed: u64,
+    /// Messages and copies that are damaged, and not mended yet.
+    pub damaged: u64,
+    /// Messages in quarantine whose senders were told.
+    pub beyond_repair: Vec<MessageId>,
+}
 
-/// Queues messages that this machine brought along from an earlier membership, if no member knows them: the cluster has
-/// taken over those that had copies.
-pub(super) async fn reclaim(shared: Arc<Shared>) {
+/// One round of questions.
+struct Round<'a> {
+    shared: &'a Shared,
+    state: &'a ClusterState,
+    epoch: u64,
+    /// The members that have answered so far.
+    peers: Vec<Peer>,
+    left: Leftovers,
+    /// Whether the next round may do more.
+    is_open: bool,
+    /// Since when each damaged message has had no whole record, as far as rounds have seen it.
+    hopeless_since: &'a mut BTreeMap<MessageId, Instant>,
+}
+
+pub(super) async fn run(shared: Arc<Shared>) {
+    let (mut hopeless_since, mut known) = (BTreeMap::new(), None);
+    let (mut pause, mut due_at) = (CHECK_INTERVAL, Instant::now());
     loop {
-        match reclaim_all(&shared).await {
-            Ok(true) => return,
-            Ok(false) => {}
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let (view, spool, began) = (shared.deps.raft.current_view(), &shared.deps.spool, Instant::now());
+        let (state, epoch) = (&view.state, spool.copies().epoch());
+        let reasons = Some((assignment_digest(state), spool.copies().flawed(), spool.stats().quarantined));
+        if known != reasons {
+            (known, pause, due_at) = (reasons, CHECK_INTERVAL, began);
+        }
+        if began < due_at || !shared.is_confirmed() || !shared.may_take_over(state, epoch) || spool.is_failing() {
+            continue;
+        }
+        let left = Leftovers { asked_under: Some(assignment_digest(state)), ..Leftovers::default() };
+        let (peers, hopeless_since) = (Vec::new(), &mut hopeless_since);
+        let mut round = Round { shared: &shared, state, epoch, peers, left, is_open: false, hopeless_since };
+        match round.run().await {
+            Ok(()) => *shared.leftovers() = round.left,
+            Err(CallError::Spool(SpoolError::Reassigned | SpoolError::TakenOver)) => round.is_open = true,
             Err(error) => {
-                tracing::warn!(%error, "messages of this machine's earlier membership wait for all members; remove those that are gone for good")
+                tracing::warn!(%error, "records that are left over or damaged wait for the next attempt");
+                round.is_open = true;
             }
         }
-        tokio::time::sleep(RECLAIM_INTERVAL).await;
+        pause = (pause * 2).min(PAUSE_MAX);
+        let rest = began.elapsed().saturating_sub(FIRST_ANSWER_MAX).saturating_mul(PAUSE_TIMES);
+        due_at = Instant::now() + if round.is_open { rest.clamp(pause, ROUND_INTERVAL) } else { ROUND_INTERVAL };
     }
 }
 
-/// Returns whether none is left.
-async fn reclaim_all(shared: &Shared) -> Result<bool, TakeoverError> {
-    let spool = &shared.deps.spool;
-    let owners: Vec<CopyOwner> = spool.copies().count().await?.into_keys().filter(|owner| owner.is_brought()).collect();
-    if owners.is_empty() {
-        return Ok(true);
-    }
-    if shared.deps.raft.state_age().confirmed_ago > DELIVERY_LEASE {
-        return Ok(false);
-    }
-    for owner in owners {
-        reclaim_unknown(shared, owner).await?;
-    }
-    Ok(true)
-}
-
-/// Queues those messages of `owner` that no member knows, and deletes the others. All members must answer.
-async fn reclaim_unknown(shared: &Shared, owner: CopyOwner) -> Result<(), TakeoverError> {
-    let (spool, view) = (&shared.deps.spool, shared.deps.raft.current_view());
-    let others = view.state.members.values().map(|found| &found.value).filter(|member| member.id != shared.node_id());
-    let mut clients: Vec<_> = others.map(|member| shared.client(&member.rpc_address, &member.name)).collect();
-    let mut after = Some(MessageId(0));
-    while let Some(from) = after {
-        let (page, next) = spool.copies().list(owner, from, FETCHED_AT_ONCE).await?;
-        let ids: Vec<MessageId> = page.iter().map(|entry| entry.id).collect();
-        // A later takeover may have brought them back to this node.
-        let finished =
-            spool.copies().fates(ids.clone()).await?.into_iter().filter(|(_, fate)| *fate == MessageFate::Finished);
-        let mut known: BTreeSet<u64> = finished.map(|(id, _)| id.0).collect();
-        for client in &mut clients {
-            let request = pb::FindMessagesRequest { ids: ids.iter().map(|id| id.0).collect() };
-            let reply = tokio::time::timeout(PAGE_TIMEOUT, client.find_messages(request)).await;
-            known.extend(reply.map_err(|_| TakeoverError::Timeout)??.into_inner().known);
+impl Round<'_> {
+    async fn run(&mut self) -> Result<(), CallError> {
+        let (spool, id) = (&self.shared.deps.spool, self.shared.node_id());
+        let (mut damaged, mut owners) = (spool.copies().flawed(), Vec::new());
+        for entry in spool.quarantine().entries().await.unwrap_or_default() {
+            if entry.reason.starts_with(BEYOND_REPAIR) { &mut self.left.beyond_repair } else { &mut damaged }
+                .push(entry.id);
         }
-        let (others, own): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| known.contains(&id.0));
-        tracing::info!(queued = own.len(), known = others.len(), "messages that no member knows are queued again");
-        spool.copies().reclaim(owner, own, others).await?;
-        // They have no copy yet.
-        shared.note_change();
-        after = next;
+        damaged.sort();
+        damaged.dedup();
+        self.hopeless_since.retain(|id, _| damaged.binary_search(id).is_ok());
+        owners.extend(spool.copies().count().await?.into_keys());
+        owners.retain(|owner| deliverer_of(self.state, id, owner.node_id, owner.epoch).is_none());
+        self.left.settled_under = self.left.asked_under;
+        if damaged.is_empty() && owners.is_empty() {
+            return Ok(());
+        }
+        self.peers = self.shared.other_members(self.state);
+        ask(self.state, &mut self.peers, (&[], true), FIRST_ANSWER_MAX).await;
+        // One at a time, because their size is not known.
+        for id in &damaged {
+            self.settle(vec![*id]).await?;
+        }
+        for owner in owners {
+            let mut after = MessageId(0);
+            loop {
+                let (page, _) = spool.copies().list(owner, after, PAGE_ENTRIES).await?;
+                let mut bytes = 0;
+                let fitting = page.iter().take_while(|entry| {
+                    let fits = bytes < PAGE_BYTES;
+                    bytes += entry.length;
+                    fits
+                });
+                let mut ids: Vec<MessageId> = fitting.map(|entry| entry.id).collect();
+                let Some(last) = ids.last().copied() else { break };
+                ids.retain(|id| damaged.binary_search(id).is_err());
+                self.settle(ids).await?;
+                after = last;
+            }
+        }
+        Ok(())
     }
-    // An administrator finds those that cannot be read.
-    Ok(spool.copies().quarantine_incomplete(owner).await?)
+
+    /// Asks all members about some messages, and acts on the answers.
+    async fn settle(&mut self, ids: Vec<MessageId>) -> Result<(), CallError> {
+        let (shared, state) = (self.shared, self.state);
+        let all_own = shared.examine(state, ids.clone(), true).await;
+        let answers = ask(state, &mut self.peers, (&ids, true), PAGE_MAX).await;
+        let are_all = answers.iter().filter(|answer| answer.is_current).count() + 1 == state.members.len();
+        let mut disposals = Vec::new();
+        for (index, mut own) in all_own.into_iter().enumerate().filter(|(_, own)| !own.found.records.is_empty()) {
+            // An end is true under any assignments. The report of this node's own end is stored here.
+            let counts = |answer: &&Answer| answer.is_current || answer.standings[index].claim == Claim::Ended;
+            let others: Vec<Standing> = answers.iter().filter(counts).map(|answer| answer.standings[index]).collect();
+            if own.standing.claim == Claim::Ending {
+                own.standing.claim = Claim::Ended;
+            }
+            let verdict = judge(&own.standing, !own.leftovers.is_empty(), &others, are_all);
+            let disposal = self.act(&own, verdict, &answers).await?;
+            self.count(&own, verdict);
+            disposals.extend(disposal.map(|disposal| (own.found.id, disposal)));
+        }
+        self.dispose(disposals).await
+    }
+
+    /// Does what needs the network or the queue. Returns what the spool is to do.
+    async fn act(&mut self, own: &Own, verdict: Verdict, answers: &[Answer]) -> Result<Option<Disposal>, CallError> {
+        let (shared, id) = (self.shared, own.found.id);
+        if verdict != Verdict::BeyondRepair && own.standing.claim == Claim::Owns {
+            self.hopeless_since.remove(&id);
+        }
+        match verdict {
+            Verdict::Delete(receipt) => return Ok(Some(Disposal::Delete(own.leftovers.clone(), receipt))),
+            Verdict::Adopt => return self.adoption(own, answers).await.map(Some),
+            Verdict::Rest if own.found.fate == MessageFate::Damaged && own.standing.claim == Claim::Owns => {
+                tracing::info!(message.id = %id, "damaged message mended");
+                return Ok(Some(Disposal::Adopt(RecordKey::Quarantined)));
+            }
+            Verdict::MendFrom(node) => {
+                let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == node) else { return Ok(None) };
+                let request = pb::FetchCopiesRequest {
+                    primary: 0,
+                    entries: vec![pb::CopyEntry { id: id.0, ..Default::default() }],
+                };
+                let detail = format!("from {}", peer.name);
+                match shared.fetch(peer, request, None).await {
+                    Ok(()) => tracing::info!(message.id = %id, detail, "damaged content was fetched again"),
+                    Err(error) => {
+                        tracing::warn!(message.id = %id, detail, %error, "damaged content could not be fetched")
+                    }
+                }
+                // The next round reads it back. The shadow may lack what could not be read.
+                shared.deps.spool.copies().examine(vec![id], true).await;
+                shared.note_change();
+                shared.have_compared(own.standing.claim);
+            }
+            Verdict::BeyondRepair => {
+                let since = *self.hopeless_since.entry(id).or_insert_with(Instant::now);
+                if since.elapsed() >= BEYOND_REPAIR_AFTER && shared.deps.lease.is_valid() {
+                    shared.deps.queue.report_damaged(id).await?;
+                }
+            }
+            // A primary of version 0.2.0 sends a copy again only when it compares.
+            Verdict::Wait if !own.standing.is_whole && own.standing.claim != Claim::Owns => {
+                if self.hopeless_since.insert(id, Instant::now()).is_none() {
+                    shared.have_compared(own.standing.claim);
+                }
+            }
+            Verdict::Rest | Verdict::Wait => {}
+        }
+        Ok(None)
+    }
+
+    /// Queues the best record of a message, unless it may have ended without any member knowing of it.
+    async fn adoption(&self, own: &Own, answers: &[Answer]) -> Result<Disposal, CallError> {
+        let foreign = RecordKey::Copy(CopyOwner::FOREIGN);
+        let records = own.found.records.iter();
+        let best = records.max_by_key(|one| (one.key != foreign, one.record.as_ref().map(|record| record.events)));
+        let key = best.map_or(foreign, |best| best.key);
+        let mut tracked_from = answers.iter().map(|answer| answer.tracked_from).max();
+        // A message of this machine has not ended here, however old it is.
+        if matches!(key, RecordKey::Copy(owner) if !owner.is_brought() && owner.node_id != self.shared.node_id()) {
+            tracked_from = tracked_from.max(Some(self.shared.deps.spool.copies().tracked_from().await?));
+        }
+        Ok(match key {
+            _ if key == foreign => Disposal::Park(key, FROM_ANOTHER_CLUSTER),
+            RecordKey::Copy(_) if Some(own.found.id) < tracked_from => Disposal::Park(key, OLDER_THAN_TRACKING),
+            _ => Disposal::Adopt(key),
+        })
+    }
+
+    fn count(&mut self, own: &Own, verdict: Verdict) {
+        let (is_parked, is_done) =
+            (own.standing.claim == Claim::Parked, matches!(verdict, Verdict::Delete(_) | Verdict::Adopt));
+        let is_left = !own.leftovers.is_empty() && !is_done;
+        self.is_open |= is_left || !own.standing.is_whole || verdict == Verdict::Adopt;
+        if is_left && !is_parked {
+            self.left.settled_under = None;
+            self.left.unclaimed += u64::from(verdict == Verdict::Wait);
+        } else if !is_done && !is_parked {
+            self.left.damaged += u64::from(!own.standing.is_whole);
+        }
+    }
+
+    async fn dispose(&self, disposals: Vec<(MessageId, Disposal)>) -> Result<(), CallError> {
+        let (shared, assignments) = (self.shared, self.left.asked_under);
+        if disposals.is_empty() {
+            return Ok(());
+        }
+        if !shared.is_confirmed() || Some(assignment_digest(&shared.deps.raft.current_view().state)) != assignments {
+            return Err(SpoolError::Reassigned.into());
+        }
+        let count = |is_meant: fn(&Disposal) -> bool| disposals.iter().filter(|(_, one)| is_meant(one)).count();
+        let (deleted, parked) =
+            (count(|one| matches!(one, Disposal::Delete(..))), count(|one| matches!(one, Disposal::Park(..))));
+        let queued = shared
+            .deps
+            .spool
+            .copies()
+            .dispose((self.epoch, assignments), "a record that was left over", disposals)
+            .await?;
+        if deleted > 0 {
+            tracing::info!(messages = deleted, "copies are not needed any more");
+        }
+        if parked > 0 {
+            tracing::warn!(messages = parked, "messages that no member knows wait in quarantine for an administrator");
+        }
+        if queued > 0 {
+            tracing::info!(queued, "messages that no member delivers are queued again");
+            shared.note_change();
+        }
+        Ok(())
+    }
 }
 
-/// Notes in the spool when a successor has all messages that it has asked for. If this machine joins a cluster again,
-/// they are not taken for messages that it brings along.
-pub(super) async fn note_given(shared: Arc<Shared>) {
-    let (spool, id, mut views) = (&shared.deps.spool, shared.node_id(), shared.deps.raft.view());
+/// Deletes tombstones once no member has a record that could need them.
+pub(super) async fn forget_ends(shared: Arc<Shared>) {
     loop {
-        let view = Arc::clone(&views.borrow_and_update());
-        let is_finished = |epoch: &u64| view.state.epoch_of(id) > *epoch && !keeps_copies(&view.state, id, id, *epoch);
-        // Without the note, all members are asked about these messages.
-        for epoch in spool.copies().offered().await.unwrap_or_default().into_iter().rev().filter(is_finished) {
-            let _ = spool.copies().note_given(epoch).await;
-        }
-        if views.changed().await.is_err() {
-            return;
-        }
+        tokio::time::sleep(FORGET_INTERVAL).await;
+        // Each page is read before the members are asked, so the answers are about these ends.
+        while let Ok(page) = shared.deps.spool.copies().noted_ends(MessageId(0)).await
+            && !page.is_empty()
+            && shared.is_all_settled().await
+            && shared.deps.spool.copies().forget_ends(page).await.is_ok()
+        {}
     }
 }
 
 impl Shared {
-    /// Whether these copies are messages of this machine that no successor may have got. If one has read a failed disk,
-    /// or this is an old copy of the data directory, this node may have accepted more messages in that epoch before it
-    /// learned of the takeover.
-    pub(super) async fn is_unclaimed(&self, owner: CopyOwner) -> Result<bool, SpoolError> {
-        let id = self.node_id();
-        let is_left = owner.node_id == id && !keeps_copies(&self.deps.raft.current_view().state, id, id, owner.epoch);
-        Ok(owner.is_brought() || is_left && !self.deps.spool.copies().offered().await?.contains(&owner.epoch))
+    pub(super) fn leftovers(&self) -> MutexGuard<'_, Leftovers> {
+        self.leftovers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn is_discarding(&self, owner: CopyOwner) -> bool {
-        *self.discarding.lock().unwrap_or_else(PoisonError::into_inner) == Some(owner)
+    /// Whether a quorum has just confirmed the state. An older state may lack members and assignments.
+    fn is_confirmed(&self) -> bool {
+        self.deps.raft.state_age().confirmed_ago <= DELIVERY_LEASE
     }
 
-    /// Deletes the copies of `owner`, unless this node has just become its shadow again.
-    async fn discard(&self, owner: CopyOwner) -> Result<(), SpoolError> {
-        let note = |owner| *self.discarding.lock().unwrap_or_else(PoisonError::into_inner) = owner;
-        // First the note, then the state. A connection does it the other way round, so one sees the other.
-        note(Some(owner));
-        let is_kept = keeps_copies(&self.deps.raft.current_view().state, self.node_id(), owner.node_id, owner.epoch);
-        let discarded = if is_kept { Ok(()) } else { self.deps.spool.copies().discard(owner).await };
-        note(None);
-        discarded
+    fn other_members(&self, state: &ClusterState) -> Vec<Peer> {
+        state.members.keys().filter(|id| **id != self.node_id()).filter_map(|id| self.peer(*id)).collect()
     }
-}
 
-/// Deletes copies, and notes of finished messages, that no node needs any more. Only by a state that a quorum has
-/// confirmed since this process started: an older one may not list a node that got copies later.
-pub(super) async fn clean(shared: Arc<Shared>) {
-    // What the last round went by, and when.
-    let mut last: Option<(Arc<Shadowed>, Instant)> = None;
-    let mut is_confirmed = false;
-    loop {
-        tokio::time::sleep(if is_confirmed { CLEAN_INTERVAL } else { RETURN_INTERVAL }).await;
-        is_confirmed = shared.deps.raft.state_age().confirmed_ago <= DELIVERY_LEASE;
-        if !is_confirmed {
-            continue;
-        }
-        let view = shared.deps.raft.current_view();
-        let is_done =
-            |(by, at): &(Arc<Shadowed>, Instant)| Arc::ptr_eq(by, &view.state.shadows) && at.elapsed() < CLEAN_AGAIN;
-        if last.as_ref().is_some_and(is_done) {
-            continue;
-        }
-        let began = (Arc::clone(&view.state.shadows), Instant::now());
-        match clean_now(&shared).await {
-            Ok(is_complete) => last = is_complete.then_some(began),
-            Err(error) => {
-                tracing::warn!(%error, "copies that are not needed were not deleted");
-                last = Some(began);
-            }
+    /// Makes the primary of a copy compare again, by ending its connection.
+    fn have_compared(&self, claim: Claim) {
+        if let Claim::Shadows(primary) = claim {
+            self.begin_receiving(primary);
         }
     }
-}
 
-/// Returns false if messages of this node are left that must be looked at again soon.
-async fn clean_now(shared: &Shared) -> Result<bool, SpoolError> {
-    let (spool, id) = (&shared.deps.spool, shared.node_id());
-    let is_settled = shared.may_take_over(&shared.deps.raft.current_view().state, spool.copies().epoch());
-    let mut is_complete = is_settled;
-    // First the copies, then the state: this node may become a shadow in between.
-    for (owner, (messages, _)) in spool.copies().count().await? {
-        let state = &shared.deps.raft.current_view().state;
-        if owner.is_brought() || keeps_copies(state, id, owner.node_id, owner.epoch) {
-            continue;
+    /// Whether each message is only with its owner and the owner's shadow.
+    async fn is_all_settled(&self) -> bool {
+        let state = &self.deps.raft.current_view().state;
+        let has_others = state
+            .shadows
+            .values()
+            .any(|found| !found.value.former_shadows.is_empty() || !found.value.takeovers.is_empty());
+        let has_shadow = state.shadow_assignment(self.node_id()).is_some_and(|found| found.shadow.is_some());
+        let is_settled = self.leftovers().settled_under == Some(assignment_digest(state));
+        if has_others || !is_settled || has_shadow && !self.is_complete(state) || !self.is_confirmed() {
+            return false;
         }
-        if !shared.is_unclaimed(owner).await? {
-            tracing::info!(messages, node.id = owner.node_id, epoch = owner.epoch, "copies are not needed any more");
-            shared.discard(owner).await?;
-        } else if is_settled && let Err(error) = reclaim_unknown(shared, owner).await {
-            tracing::warn!(%error, messages, "messages from before a takeover wait for all members; remove those that are gone for good");
-            is_complete = false;
-        }
-    }
-    forget_ends(shared).await?;
-    Ok(is_complete)
-}
-
-/// Deletes the notes of finished messages, once no older copy of them can arrive.
-async fn forget_ends(shared: &Shared) -> Result<(), SpoolError> {
-    let (spool, id) = (&shared.deps.spool, shared.node_id());
-    let state = &shared.deps.raft.current_view().state;
-    let is_shadow_of = |primary: u64| state.shadow_assignment(primary).is_some_and(|found| found.shadow == Some(id));
-    // Their copies may still arrive here.
-    let takes_over =
-        state.takeovers().any(|(_, takeover)| takeover.successor == id || is_shadow_of(takeover.successor));
-    let has_former = state.shadows.values().any(|found| {
-        let assignment = &found.value;
-        !assignment.former_shadows.is_empty() && (assignment.primary == id || assignment.shadow == Some(id))
-    });
-    let is_complete = state.shadow_assignment(id).is_none() || shared.is_complete(state);
-    if takes_over || has_former || !is_complete {
-        return Ok(());
-    }
-    loop {
-        let page = spool.copies().noted_ends(MessageId(0)).await?;
-        if page.is_empty() {
-            return Ok(());
-        }
-        spool.copies().forget_ends(page).await?;
+        let answers = ask(state, &mut self.other_members(state), (&[], true), FIRST_ANSWER_MAX).await;
+        answers.iter().filter(|answer| answer.is_current && answer.is_settled).count() + 1 == state.members.len()
     }
 }

@@ -3,14 +3,17 @@
 //! decisions.
 //!
 //! It never delivers a message. The queue asks it for the delivery lease before it ends one that another node may have.
+//! `docs/internals/replication.md` has the rules.
 
-mod compare;
 mod control;
 mod lease;
 mod leftovers;
+mod peer;
 mod placement;
 mod receiver;
+mod reconcile;
 mod sender;
+mod standing;
 mod takeover;
 mod wire;
 
@@ -20,13 +23,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
+use posthouse_policy::shadow::assignment_digest;
 use posthouse_policy::state::{ClusterState, Command};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::Scope;
-use posthouse_storage::spool::{CopyOwner, MessageId, Spool, SpoolError};
+use posthouse_storage::spool::{Spool, SpoolError};
 use tokio::sync::Notify;
 
 pub use lease::Lease;
+pub use leftovers::Leftovers;
 pub use receiver::ShadowService;
 
 use crate::queue::QueueHandle;
@@ -124,12 +129,9 @@ struct Shared {
     is_alone: AtomicBool,
     /// Messages may have come that the shadow does not have.
     compare_again: Notify,
-    /// Damaged messages whose copies were fetched. A copy that is damaged, too, is not fetched again and again.
-    repaired: Mutex<BTreeSet<MessageId>>,
     /// The newest connection of each node whose copies this one stores.
     receiving: Mutex<BTreeMap<u64, u64>>,
-    /// Whose copies are being deleted. That node must not count them, or send new ones, until all are gone.
-    discarding: Mutex<Option<CopyOwner>>,
+    leftovers: Mutex<Leftovers>,
     /// Takeovers (primary, epoch that ended) whose copies here are messages of this node.
     adopted: Mutex<BTreeSet<(u64, u64)>>,
     /// Those of which no other node has more.
@@ -183,9 +185,8 @@ impl Shadows {
             hands_over: AtomicBool::new(false),
             is_alone: AtomicBool::new(false),
             compare_again: Notify::new(),
-            repaired: Mutex::default(),
             receiving: Mutex::default(),
-            discarding: Mutex::default(),
+            leftovers: Mutex::default(),
             adopted: Mutex::default(),
             collected: Mutex::default(),
             scope: scope.clone(),
@@ -198,9 +199,8 @@ impl Shadows {
         scope.spawn_until_ended(takeover::give_up(Arc::clone(&shared)));
         scope.spawn_until_ended(takeover::adopt(Arc::clone(&shared)));
         scope.spawn_until_ended(takeover::collect(Arc::clone(&shared)));
-        scope.spawn_until_ended(leftovers::clean(Arc::clone(&shared)));
-        scope.spawn_until_ended(leftovers::note_given(Arc::clone(&shared)));
-        scope.spawn_until_ended(leftovers::reclaim(Arc::clone(&shared)));
+        scope.spawn_until_ended(leftovers::run(Arc::clone(&shared)));
+        scope.spawn_until_ended(leftovers::forget_ends(Arc::clone(&shared)));
         scope.spawn_until_ended(publish_gauges(Arc::clone(&shared)));
         Ok(Self { shared })
     }
@@ -223,12 +223,12 @@ impl Shadows {
         self.shared.has_given_up(epoch.max(self.shared.deps.spool.copies().epoch()))
     }
 
-    /// Whether these copies are messages of this machine that wait until all members have told whether they know them.
-    ///
-    /// # Errors
-    /// When the disk fails.
-    pub async fn is_unclaimed(&self, owner: CopyOwner) -> Result<bool, SpoolError> {
-        self.shared.is_unclaimed(owner).await
+    /// What is left over or damaged here, and whether that was found under the present assignments.
+    #[must_use]
+    pub fn leftovers(&self) -> (Leftovers, bool) {
+        let leftovers = self.shared.leftovers().clone();
+        let is_current = leftovers.asked_under == Some(assignment_digest(&self.shared.deps.raft.current_view().state));
+        (leftovers, is_current)
     }
 
     /// Moves all messages of this node to another one, as long as it is set.
@@ -274,11 +274,6 @@ impl Shared {
         let (changes, gaps) = (self.link.changes.load(Ordering::SeqCst), self.deps.spool.copies().gaps());
         let complete = *self.link.complete.lock().unwrap_or_else(PoisonError::into_inner);
         complete == Some(Complete { changes, gaps, shadow, epoch })
-    }
-
-    /// Whether a damaged message was replaced by a copy since this process started.
-    fn was_repaired(&self, id: MessageId) -> bool {
-        self.repaired.lock().unwrap_or_else(PoisonError::into_inner).contains(&id)
     }
 
     /// Messages may have come that the shadow lacks.

@@ -4,18 +4,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use posthouse_proto::v1::FindMessagesRequest;
 use tokio::time::Instant;
-
-use super::Shared;
 
 /// How long an assignment stays at least. Nodes often join, or get their labels, one after another.
 const SETTLED_AFTER: Duration = Duration::from_secs(20);
-/// How long a node is not preferred after it failed as a shadow.
-const TRUSTED_AFTER: Duration = Duration::from_secs(600);
+/// How long a node is not preferred after it failed as a shadow: long enough for a restart...
+const TRUSTED_AFTER: Duration = Duration::from_secs(30);
+/// ...and if it had failed within this time before.
+const TRUSTED_AGAIN_AFTER: Duration = Duration::from_secs(600);
 /// The same after it had no room for all copies.
 const ROOMY_AFTER: Duration = Duration::from_secs(86_400);
-const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// When the assignment changed, and which nodes failed.
 pub(super) struct Placement {
@@ -38,26 +36,27 @@ impl Placement {
     }
 
     pub(super) fn note_failure(&mut self, id: u64, had_no_room: bool, now: Instant) {
-        let until = now + if had_no_room { ROOMY_AFTER } else { TRUSTED_AFTER };
+        let has_failed_lately = self.failed.get(&id).is_some_and(|until| now < *until + TRUSTED_AGAIN_AFTER);
+        let until = now
+            + match (had_no_room, has_failed_lately) {
+                (true, _) => ROOMY_AFTER,
+                (false, true) => TRUSTED_AGAIN_AFTER,
+                (false, false) => TRUSTED_AFTER,
+            };
         let known = self.failed.entry(id).or_insert(until);
         *known = until.max(*known);
+    }
+
+    /// A node that does not answer has cost no copying, so it is asked again soon.
+    pub(super) fn note_silence(&mut self, id: u64, now: Instant) {
+        let known = self.failed.entry(id).or_insert(now);
+        *known = (now + TRUSTED_AFTER).max(*known);
     }
 
     /// Whether this node may replace a shadow that works.
     pub(super) fn allows(&self, id: u64, now: Instant) -> bool {
         let is_trusted = self.failed.get(&id).is_none_or(|until| now >= *until);
         is_trusted && now - self.since >= SETTLED_AFTER
-    }
-}
-
-impl Shared {
-    /// Whether a member answers now.
-    pub(super) async fn is_answering(&self, id: u64) -> bool {
-        let view = self.deps.raft.current_view();
-        let Some(member) = view.state.members.get(&id).map(|found| &found.value) else { return false };
-        let mut client = self.client(&member.rpc_address, &member.name);
-        let asked = client.find_messages(FindMessagesRequest::default());
-        matches!(tokio::time::timeout(ANSWER_MAX, asked).await, Ok(Ok(_)))
     }
 }
 
@@ -75,10 +74,13 @@ mod tests {
         assert!(!placement.allows(3, after(19)) && placement.allows(3, after(20)));
         placement.note_failure(3, false, after(20));
         placement.note_failure(4, true, after(20));
-        assert!(!placement.allows(3, after(60)) && placement.allows(2, after(60)), "it has failed as a shadow");
+        assert!(!placement.allows(3, after(49)) && placement.allows(2, after(49)), "it has failed as a shadow");
+        assert!(placement.allows(3, after(50)), "that was a restart");
+        placement.note_failure(3, false, after(55));
         placement.see(8, after(60));
         assert!(!placement.allows(2, after(70)), "the assignment is new");
-        assert!(placement.allows(3, after(620)) && !placement.allows(4, after(80_000)));
+        assert!(!placement.allows(3, after(650)), "it has failed twice");
+        assert!(placement.allows(3, after(655)) && !placement.allows(4, after(80_000)));
         assert!(placement.allows(4, after(90_000)));
     }
 }

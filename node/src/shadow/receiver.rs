@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use posthouse_policy::shadow::keeps_copies;
+use posthouse_policy::shadow::assignment_digest;
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_server::{Shadow, ShadowServer};
@@ -25,10 +25,14 @@ const STATE_WAIT: Duration = Duration::from_secs(3);
 const FIRST_FRAME_WAIT: Duration = Duration::from_secs(5);
 /// How often a connection without frames checks whether the disk has failed.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A disk gets no more copies or questions while one write has not returned for so long.
+const HANG_MAX: Duration = Duration::from_secs(3);
 /// Frames that are being stored at a time. One write may store all of them.
 const FRAMES_AT_ONCE: usize = 16;
 /// Copies listed on a page.
 const PAGE_ENTRIES: usize = small_in_simulation(10_000, 8);
+/// Messages in one question at most.
+const ASKED_MAX: usize = 10_000;
 /// Parts of messages that are read ahead of a slow receiver.
 const PARTS_AHEAD: usize = 8;
 
@@ -68,8 +72,14 @@ impl ShadowService {
         member.ok_or_else(|| Status::permission_denied("only members may call this"))
     }
 
-    /// Refuses while the disk has failed, so that the caller chooses another node for its copies.
+    /// Refuses while the disk hangs: each call would hold a thread.
+    fn check_hang(&self) -> Result<(), Status> {
+        if self.shared.deps.spool.hangs_for() < HANG_MAX { Ok(()) } else { Err(Status::unavailable("the disk hangs")) }
+    }
+
+    /// Refuses while the disk hangs or has failed, so that the caller chooses another node for its copies.
     fn check_disk(&self) -> Result<(), Status> {
+        self.check_hang()?;
         self.shared.deps.spool.failing().map_or(Ok(()), |reason| Err(Status::unavailable(reason)))
     }
 
@@ -127,10 +137,7 @@ impl Shadow for ShadowService {
             return Err(Status::permission_denied("these are messages of another node"));
         }
         self.await_assignment(owner).await?;
-        // After the state names this node, so that no deletion begins later.
-        if self.shared.is_discarding(owner) {
-            return Err(Status::unavailable("earlier copies of these messages are being deleted"));
-        }
+        self.shared.deps.spool.copies().fence(assignment_digest(&self.shared.deps.raft.current_view().state)).await;
         let (replies, outgoing) = mpsc::channel(FRAMES_AT_ONCE);
         let _ = replies.send(Ok(pb::ShadowFrameReply::default())).await;
         // Frames of an earlier connection must not arrive after those of this one.
@@ -146,17 +153,19 @@ impl Shadow for ShadowService {
     ) -> Result<Response<pb::ListCopiesReply>, Status> {
         let caller = self.admit(&request)?;
         let request = request.into_inner();
+        self.check_hang()?;
         if !self.may_list(caller, &request) {
             return Ok(Response::new(pb::ListCopiesReply::default()));
         }
         let pb::ListCopiesRequest { primary, epoch, after } = request;
         let (owner, after) = (CopyOwner { node_id: primary, epoch }, MessageId(after));
         let spool = &self.shared.deps.spool;
-        if primary == self.shared.node_id() && !spool.is_failing() {
-            spool.copies().note_offered(epoch).await.map_err(|error| failed(&error))?;
-        }
+        spool.copies().fence(assignment_digest(&self.shared.deps.raft.current_view().state)).await;
         let found = spool.copies().list(owner, after, PAGE_ENTRIES).await;
-        let (entries, next) = found.map_err(|error| failed(&error))?;
+        let (mut entries, next) = found.map_err(|error| failed(&error))?;
+        // A primary sends again what is not listed, and a successor does not wait for it.
+        let flawed = spool.copies().flawed();
+        entries.retain(|entry| flawed.binary_search(&entry.id).is_err());
         Ok(Response::new(pb::ListCopiesReply {
             is_ready: true,
             entries: entries.iter().map(wire::entry).collect(),
@@ -169,21 +178,16 @@ impl Shadow for ShadowService {
         request: Request<pb::FindMessagesRequest>,
     ) -> Result<Response<pb::FindMessagesReply>, Status> {
         self.admit(&request)?;
-        let ids = request.into_inner().ids;
-        if ids.is_empty() {
+        let request = request.into_inner();
+        if request.ids.is_empty() && !request.reads_back {
             // The caller looks for a node for its copies.
             self.check_disk()?;
         }
-        if ids.len() > PAGE_ENTRIES {
+        self.check_hang()?;
+        if request.ids.len() > ASKED_MAX {
             return Err(Status::invalid_argument("too many messages"));
         }
-        // The caller deletes what is known here, so a copy counts only if its message is still to be delivered.
-        let (view, id) = (self.shared.deps.raft.current_view(), self.shared.node_id());
-        let is_kept =
-            move |owner: CopyOwner| !owner.is_brought() && keeps_copies(&view.state, id, owner.node_id, owner.epoch);
-        let known = self.shared.deps.spool.copies().known(ids.into_iter().map(MessageId).collect(), is_kept).await;
-        let known = known.map_err(|error| failed(&error))?.into_iter().map(|id| id.0).collect();
-        Ok(Response::new(pb::FindMessagesReply { known }))
+        self.shared.answer(request).await.map(Response::new).map_err(|error| failed(&error))
     }
 
     async fn fetch_copies(
@@ -192,14 +196,14 @@ impl Shadow for ShadowService {
     ) -> Result<Response<Self::FetchCopiesStream>, Status> {
         self.admit(&request)?;
         let pb::FetchCopiesRequest { primary, entries } = request.into_inner();
-        if entries.len() > PAGE_ENTRIES {
+        if entries.len() > ASKED_MAX {
             return Err(Status::invalid_argument("too many messages"));
         }
         let (parts, outgoing) = mpsc::channel(PARTS_AHEAD);
         let spool = self.shared.deps.spool.clone();
         self.shared.scope.spawn_until_ended(async move {
             for entry in &entries {
-                let owner = CopyOwner { node_id: primary, epoch: entry.epoch };
+                let owner = (primary != 0).then_some(CopyOwner { node_id: primary, epoch: entry.epoch });
                 let send = |part| {
                     let parts = parts.clone();
                     async move { parts.send(Ok(wire::part(part))).await.is_ok() }
@@ -207,15 +211,8 @@ impl Shadow for ShadowService {
                 match spool.copies().read(MessageId(entry.id), owner, send).await {
                     Ok(true) => {}
                     Ok(false) => return,
-                    // The others can be read. This one is asked for again, unless it is damaged.
-                    Err(error) => {
-                        tracing::error!(message.id = %MessageId(entry.id), %error, "a copy cannot be read");
-                        if matches!(error, SpoolError::Damaged { .. })
-                            && let Err(error) = spool.copies().quarantine(MessageId(entry.id), owner, &error).await
-                        {
-                            tracing::error!(message.id = %MessageId(entry.id), %error, "a damaged copy cannot be quarantined");
-                        }
-                    }
+                    // The others can be read.
+                    Err(error) => tracing::error!(message.id = %MessageId(entry.id), %error, "a copy cannot be read"),
                 }
             }
         });
@@ -240,15 +237,13 @@ async fn store(
             if !is_newest || !is_shadow_of(&shared.deps.raft.current_view().state, id, owner) {
                 return;
             }
-            let (number, notes_ends) = (frame.number, frame.notes_ends);
-            let mut frame = wire::read_frame(frame);
+            let (number, frame) = (frame.number, wire::read_frame(frame));
+            // All of it: an end must not be stored without the report that takes its place.
             let is_refused = frame.has_new() && !shared.deps.spool.copies().has_room();
-            if is_refused {
-                // The ends of earlier messages make room.
-                frame.drop_new();
-            }
-            let stored = shared.deps.spool.copies().store_frame(&stream, frame, notes_ends).await;
-            let answer = stored.and_then(|answer| if is_refused { Err(SpoolError::NoRoom) } else { Ok(answer) });
+            let answer = match is_refused {
+                true => Err(SpoolError::NoRoom),
+                false => shared.deps.spool.copies().store_frame(&stream, frame).await,
+            };
             let answer = answer.unwrap_or_else(|error| {
                 let (done, answer) = oneshot::channel();
                 drop(done.send(Err(error)));
@@ -277,7 +272,10 @@ async fn store(
     };
     // Also while no frame comes: the copies that are here already need another disk.
     let until_failed = async {
-        while !shared.deps.spool.is_failing() {
+        while !shared.deps.spool.is_failing()
+            && shared.deps.spool.hangs_for() < HANG_MAX
+            && shared.is_receiving(owner.node_id, connection)
+        {
             tokio::time::sleep(DISK_CHECK_INTERVAL).await;
         }
     };

@@ -1,4 +1,5 @@
 //! The side whose messages are copied: keeps one connection to the shadow and sends the changes of the spool over it.
+//! It reconciles both nodes after a new connection, when messages were accepted with one copy, and once a day.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -8,14 +9,15 @@ use posthouse_policy::shadow::DELIVERY_LEASE;
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_client::ShadowClient;
 use posthouse_runtime::clock::uptime_ms;
-use posthouse_storage::spool::CopyLink;
+use posthouse_storage::spool::{CopyLink, CopyOwner};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use super::wire::{self, MESSAGE_BYTES_MAX};
-use super::{Shared, compare};
+use super::peer::{CallError, Peer};
+use super::{Complete, Shared, wire};
 
 /// Time for connecting, and for the first reply.
 const CONNECT_MAX: Duration = Duration::from_secs(4);
@@ -27,14 +29,22 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Frames that may wait in the connection.
 const FRAMES_AHEAD: usize = 4;
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// The same after a comparison that has left something out.
+const RECONCILE_AGAIN: Duration = Duration::from_secs(10);
+/// How often it is checked whether there is a reason for the next comparison.
+const REASON_INTERVAL: Duration = Duration::from_millis(500);
+/// Pause after a comparison, as a multiple of its duration: on a slow link, new messages need the time.
+const REST: u32 = 4;
+const REST_MAX: Duration = Duration::from_secs(20);
 
 /// The node that gets the copies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Target {
-    pub(super) id: u64,
-    pub(super) name: String,
-    pub(super) address: String,
-    pub(super) epoch: u64,
+struct Target {
+    id: u64,
+    name: String,
+    address: String,
+    epoch: u64,
 }
 
 /// Why a connection ended.
@@ -80,22 +90,6 @@ impl Shared {
             epoch: assignment.epoch,
         })
     }
-
-    /// Whether older copies may exist elsewhere, so that the shadow must note what is finished: on former shadows, and
-    /// on the nodes whose messages this one takes over.
-    fn has_other_copies(&self) -> bool {
-        let view = self.deps.raft.current_view();
-        let assignment = view.state.shadow_assignment(self.node_id());
-        assignment.is_some_and(|found| !found.former_shadows.is_empty())
-            || view.state.takeovers().any(|(_, takeover)| takeover.successor == self.node_id())
-    }
-
-    /// A client of a member on a connection of its own.
-    pub(super) fn client(&self, address: &str, name: &str) -> ShadowClient<Channel> {
-        ShadowClient::new(self.deps.dialer.own_channel(address, name))
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
-    }
 }
 
 async fn connect(
@@ -111,9 +105,9 @@ async fn connect(
 
 /// Copies to `target` until the connection breaks or another node is the shadow.
 async fn copy_to(shared: &Arc<Shared>, target: &Target) -> Ended {
-    let mut client = shared.client(&target.address, &target.name);
+    let Some(mut peer) = shared.peer(target.id) else { return Ended::Broken };
     let first = pb::ShadowFrame { primary: shared.node_id(), epoch: target.epoch, ..Default::default() };
-    let connected = tokio::time::timeout(CONNECT_MAX, connect(&mut client, first)).await;
+    let connected = tokio::time::timeout(CONNECT_MAX, connect(&mut peer.client, first)).await;
     let Ok(Some((frames, replies))) = connected else {
         shared.avoid(target.id);
         return Ended::Broken;
@@ -126,13 +120,45 @@ async fn copy_to(shared: &Arc<Shared>, target: &Target) -> Ended {
     tracing::info!(node = target.name, "messages are copied to another node");
     let ended = tokio::select! {
         ended = exchange(shared, target, &link, frames, replies) => ended,
-        () = compare::run(shared, target, &link, client) => Ended::Broken,
+        Err(error) = keep_reconciled(shared, target, &link, peer) => {
+            tracing::warn!(node = target.name, %error, "the copies of this node's messages could not be compared");
+            Ended::Broken
+        }
         () = until_replaced(shared, target) => Ended::Broken,
     };
     if !shared.scope.is_ended() {
         tracing::info!(node = target.name, "messages are not copied to this node any more");
     }
     ended
+}
+
+/// Reconciles again and again, as long as the connection lasts.
+async fn keep_reconciled(shared: &Shared, target: &Target, link: &CopyLink, mut peer: Peer) -> Result<(), CallError> {
+    let (spool, shadow, epoch) = (&shared.deps.spool, target.id, target.epoch);
+    let reasons = || (shared.link.changes.load(Ordering::SeqCst), spool.copies().gaps(), spool.stats().quarantined);
+    while link.is_open() {
+        // What comes during the comparison counts for the next one.
+        let (known @ (changes, gaps, _), began) = (reasons(), Instant::now());
+        // Clients wait for these.
+        shared.send(&[]).await?;
+        let is_everything = shared.reconcile(&mut peer, CopyOwner { node_id: shared.node_id(), epoch }, epoch).await?;
+        if is_everything && link.is_open() {
+            *shared.link.complete.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(Complete { changes, gaps, shadow, epoch });
+        }
+        let (rest, ended) = ((began.elapsed() * REST).min(REST_MAX), Instant::now());
+        let interval = if is_everything { RECONCILE_INTERVAL } else { RECONCILE_AGAIN };
+        loop {
+            shared.send(&[]).await?;
+            let now = reasons();
+            let is_due = now.0 != changes || now != known && ended.elapsed() >= rest || ended.elapsed() >= interval;
+            if is_due && !spool.copies().are_behind() {
+                break;
+            }
+            let _ = tokio::time::timeout(REASON_INTERVAL, shared.compare_again.notified()).await;
+        }
+    }
+    Ok(())
 }
 
 /// Sends frames and reads what the other node has stored.
@@ -145,7 +171,7 @@ async fn exchange(
 ) -> Ended {
     let send = async {
         while let Some(frame) = link.next().await {
-            let frame = wire::frame(shared.node_id(), target.epoch, shared.has_other_copies(), frame);
+            let frame = wire::frame(shared.node_id(), target.epoch, frame);
             if frames.send(frame).await.is_err() {
                 return;
             }

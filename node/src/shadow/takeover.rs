@@ -6,44 +6,29 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use metrics::counter;
-use posthouse_policy::shadow::{TakeoverTimer, has_lost_disk, keeps_copies, wants_copies};
+use posthouse_policy::shadow::{Claim, Receipt, TakeoverTimer, deliverer_of, has_lost_disk, wants_copies};
 use posthouse_policy::state::{Change, ClusterState};
-use posthouse_proto::v1 as pb;
-use posthouse_proto::v1::shadow_client::ShadowClient;
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::system::small_in_simulation;
-use posthouse_storage::spool::{CopyEntry, CopyOwner, MessageFate, MessageId, SpoolError};
+use posthouse_storage::spool::{CopyOwner, Disposal, MessageId, RecordKey, SpoolError};
 use tokio::time::Instant;
-use tonic::transport::Channel;
 
-use super::{Shared, TAKEN_OVER_TOTAL, wire};
+use super::Shared;
+use super::peer::{CallError, Peer};
+use super::standing::ask;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long messages that were taken over stay queued while next hops may still reply to what they got. New messages
 /// wait meanwhile.
 const REPLIES_WAIT: Duration = Duration::from_secs(5);
-/// Time for a page of another node's copies.
-pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for the next part of a message.
-const PART_TIMEOUT: Duration = Duration::from_secs(30);
-/// Messages fetched with one call.
-pub(super) const FETCHED_AT_ONCE: usize = small_in_simulation(500, 3);
+/// Copies that are taken over at a time.
+const PAGE_ENTRIES: usize = small_in_simulation(1_000, 5);
+/// Time for other holders to tell which of them have ended. Mostly the lost node does not answer, and mail waits.
+const ENDS_WAIT: Duration = Duration::from_millis(300);
 /// Pause before a node is asked again that had no answer: as long as that took, within these limits. A silent node holds
 /// up the others, and one that starts is ready soon.
 const HOLDER_PAUSE_MIN_MS: u64 = 500;
 const HOLDER_PAUSE_MAX_MS: u64 = 5_000;
-
-/// Why messages could not be taken over now. It is tried again.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum TakeoverError {
-    #[error(transparent)]
-    Spool(#[from] SpoolError),
-    #[error("{0}")]
-    Call(#[from] tonic::Status),
-    #[error("no answer in time")]
-    Timeout,
-}
 
 /// Moves messages that another node has taken over out of the queue. They are kept for that node.
 pub(super) async fn give_up(shared: Arc<Shared>) {
@@ -107,8 +92,8 @@ async fn give_up_before(shared: &Shared, epoch: u64) -> Result<u64, SpoolError> 
     }
 }
 
-/// Makes the copies that this node has of lost nodes its own messages, where it is the successor. Never waits for
-/// another node.
+/// Makes the copies that this node has of lost nodes its own messages, where it is the successor. Waits only a moment
+/// for other nodes.
 pub(super) async fn adopt(shared: Arc<Shared>) {
     let mut timer = TakeoverTimer::new();
     loop {
@@ -145,8 +130,7 @@ pub(super) async fn collect(shared: Arc<Shared>) {
             continue;
         }
         let due = shared.adopted().clone();
-        progress.collected.retain(|(primary, ended, _)| due.contains(&(*primary, *ended)));
-        progress.asked_again.retain(|takeover| due.contains(takeover));
+        progress.collected.retain(|(primary, ended, _), _| due.contains(&(*primary, *ended)));
         shared.collected().retain(|takeover| due.contains(takeover));
         for (primary, ended) in due {
             match shared.collect_all(&view.state, (primary, ended), epoch, &mut progress).await {
@@ -164,16 +148,10 @@ pub(super) async fn collect(shared: Arc<Shared>) {
 /// What this node has fetched so far.
 #[derive(Default)]
 struct Progress {
-    /// Primary, epoch and holder whose messages this node has.
-    collected: BTreeSet<(u64, u64, u64)>,
-    /// Takeovers whose holders were asked a second time, for messages that have turned out to be damaged here.
-    asked_again: BTreeSet<(u64, u64)>,
+    /// Primary, epoch and holder whose messages this node has, and how many were in quarantine then.
+    collected: BTreeMap<(u64, u64, u64), u64>,
     /// The uptime before which a node is not asked again that was not ready.
     paused: BTreeMap<u64, u64>,
-}
-
-fn name_of(state: &ClusterState, id: u64) -> String {
-    state.members.get(&id).map_or_else(|| format!("node {id}"), |found| found.value.name.clone())
 }
 
 impl Shared {
@@ -195,7 +173,7 @@ impl Shared {
         let missing = state.takeovers().filter(|(primary, takeover)| {
             *primary == id || takeover.successor == id && !collected.contains(&(*primary, takeover.epoch))
         });
-        let mut names: Vec<String> = missing.map(|(primary, _)| name_of(state, primary)).collect();
+        let mut names: Vec<String> = missing.map(|(primary, _)| state.node_name(primary)).collect();
         names.dedup();
         names
     }
@@ -215,13 +193,41 @@ impl Shared {
         epoch: u64,
     ) -> Result<u64, SpoolError> {
         // It may have copies from an earlier time as a shadow: they are outdated.
-        if !keeps_copies(state, self.node_id(), primary, ended) {
+        if deliverer_of(state, self.node_id(), primary, ended) != Some(self.node_id()) {
             return Ok(0);
         }
-        let (owner, from) = (CopyOwner { node_id: primary, epoch: ended }, name_of(state, primary));
-        let adopted = self.deps.spool.copies().adopt(owner, &from, epoch).await?;
-        self.note_taken_over(adopted, &from);
+        let (owner, from) = (CopyOwner { node_id: primary, epoch: ended }, state.node_name(primary));
+        let (copies, mut holders) = (self.deps.spool.copies(), self.other_holders(state, (primary, ended)));
+        let (mut adopted, mut after) = (0, Some(MessageId(0)));
+        while let Some(first) = after {
+            let (page, next) = copies.list(owner, first, PAGE_ENTRIES).await?;
+            let ids: Vec<MessageId> = page.iter().map(|entry| entry.id).collect();
+            if ids.is_empty() {
+                break;
+            }
+            // The lost node may be back, and know of deliveries of which these copies have not learned.
+            let answers = ask(state, &mut holders, (&ids, false), ENDS_WAIT).await;
+            let disposal = |(index, id): (usize, MessageId)| {
+                let any = |claim| answers.iter().any(|answer| answer.standings[index].claim == claim);
+                match any(Claim::Ended) {
+                    true => Some((id, Disposal::Delete(Vec::new(), Receipt::Ended))),
+                    false => (!any(Claim::Ending)).then_some((id, Disposal::Adopt(RecordKey::Copy(owner)))),
+                }
+            };
+            let queued = copies
+                .dispose((epoch, None), &from, ids.into_iter().enumerate().filter_map(disposal).collect())
+                .await?;
+            self.note_adopted(queued, &from);
+            (adopted, after) = (adopted + queued, next);
+        }
         Ok(adopted)
+    }
+
+    /// The other members that may have messages of a takeover.
+    fn other_holders(&self, state: &ClusterState, (primary, ended): (u64, u64)) -> Vec<Peer> {
+        let takeovers = state.takeovers().filter(|(of, takeover)| *of == primary && takeover.epoch == ended);
+        let holders = takeovers.flat_map(|(_, takeover)| &takeover.other_holders);
+        holders.filter(|holder| **holder != self.node_id()).filter_map(|holder| self.peer(*holder)).collect()
     }
 
     /// Fetches what other nodes have of one epoch of a lost node. Returns whether that is everything, and another node
@@ -232,30 +238,35 @@ impl Shared {
         (primary, ended): (u64, u64),
         epoch: u64,
         progress: &mut Progress,
-    ) -> Result<bool, TakeoverError> {
+    ) -> Result<bool, SpoolError> {
         let takeover = state.takeovers().find(|(of, takeover)| *of == primary && takeover.epoch == ended);
         let Some((_, takeover)) = takeover else { return Ok(false) };
-        let mut is_everything = true;
+        // Each message was read for its copy by then, so the damaged ones are known.
+        let has_shadow = state.shadow_assignment(self.node_id()).is_some_and(|found| found.shadow.is_some());
+        let is_copied =
+            if has_shadow { self.is_complete(state) } else { !wants_copies(state) || state.members.len() < 2 };
+        let (mut is_everything, quarantined) = (true, self.deps.spool.stats().quarantined);
         for &holder in takeover.other_holders.iter().filter(|holder| **holder != self.node_id()) {
+            // Holders of version 0.2.0 delete what they have after the takeover, so damaged messages are fetched first.
             let key = (primary, ended, holder);
-            if progress.collected.contains(&key) {
+            if progress.collected.get(&key).is_some_and(|before| *before >= quarantined) {
                 continue;
             }
             is_everything = false;
-            let Some(member) = state.members.get(&holder).map(|found| &found.value) else { continue };
-            if progress.paused.get(&holder).is_some_and(|until_ms| uptime_ms() < *until_ms) {
+            let is_paused = progress.paused.get(&holder).is_some_and(|until_ms| uptime_ms() < *until_ms);
+            let Some(mut peer) = Some(holder).filter(|_| !is_paused).and_then(|holder| self.peer(holder)) else {
                 continue;
-            }
-            let (owner, began_ms) = (CopyOwner { node_id: primary, epoch: ended }, uptime_ms());
-            match self.collect(owner, &member.rpc_address, &member.name, epoch).await {
+            };
+            let began_ms = uptime_ms();
+            match self.reconcile(&mut peer, CopyOwner { node_id: primary, epoch: ended }, epoch).await {
                 Ok(true) => {
-                    progress.collected.insert(key);
+                    progress.collected.insert(key, quarantined);
                     continue;
                 }
                 Ok(false) => {}
-                Err(TakeoverError::Spool(error)) => return Err(error.into()),
+                Err(CallError::Spool(error)) => return Err(error),
                 Err(error) => {
-                    tracing::debug!(node = member.name, %error, "a node that may have messages of a lost one did not answer");
+                    tracing::debug!(node = peer.name, %error, "a node that may have messages of a lost one did not answer");
                 }
             }
             let now_ms = uptime_ms();
@@ -265,113 +276,7 @@ impl Shared {
         if is_everything {
             self.collected().insert((primary, ended));
         }
-        // The other holders delete what they have after this.
-        let has_shadow = state.shadow_assignment(self.node_id()).is_some_and(|found| found.shadow.is_some());
-        let is_copied = if has_shadow { self.is_complete(state) } else { !wants_copies(state) };
         // A copy may have been stored while the first ones were taken over.
-        if !is_everything || !is_copied || self.adopt_copies(state, (primary, ended), epoch).await? > 0 {
-            return Ok(false);
-        }
-        // Each message was read for its copy by now, so the damaged ones are known.
-        if self.deps.spool.stats().quarantined > 0 && progress.asked_again.insert((primary, ended)) {
-            progress.collected.retain(|(of, epoch, _)| (*of, *epoch) != (primary, ended));
-            return Ok(false);
-        }
-        if keeps_copies(state, self.node_id(), primary, ended) {
-            self.deps.spool.copies().quarantine_incomplete(CopyOwner { node_id: primary, epoch: ended }).await?;
-        }
-        Ok(true)
-    }
-
-    fn note_taken_over(&self, messages: u64, from: &str) {
-        if messages == 0 {
-            return;
-        }
-        tracing::info!(messages, from, "messages of a lost node were taken over");
-        counter!(TAKEN_OVER_TOTAL).increment(messages);
-        // They have no copy yet.
-        self.note_change();
-    }
-
-    /// Fetches from a node what it has of `owner`'s messages and this node lacks. Returns false if it is not ready.
-    async fn collect(&self, owner: CopyOwner, address: &str, name: &str, epoch: u64) -> Result<bool, TakeoverError> {
-        let mut client = self.client(address, name);
-        let (mut after, mut has_all) = (0, true);
-        loop {
-            let request = pb::ListCopiesRequest { primary: owner.node_id, epoch: owner.epoch, after };
-            let reply = tokio::time::timeout(PAGE_TIMEOUT, client.list_copies(request)).await;
-            let reply = reply.map_err(|_| TakeoverError::Timeout)??.into_inner();
-            if !reply.is_ready {
-                return Ok(false);
-            }
-            let entries: Vec<CopyEntry> = reply.entries.iter().map(wire::read_entry).collect();
-            let fates = self.deps.spool.copies().fates(entries.iter().map(|entry| entry.id).collect()).await?;
-            let missing: BTreeSet<MessageId> =
-                fates.into_iter().filter(|found| self.is_missing(*found)).map(|(id, _)| id).collect();
-            let wanted: Vec<CopyEntry> = entries.into_iter().filter(|entry| missing.contains(&entry.id)).collect();
-            for part in wanted.chunks(FETCHED_AT_ONCE) {
-                let fetched = match self.fetch(&mut client, owner.node_id, part, name, epoch).await {
-                    // One that cannot be read must not hold up those after it.
-                    Err(TakeoverError::Timeout) => {
-                        has_all = false;
-                        continue;
-                    }
-                    fetched => fetched?,
-                };
-                self.note_taken_over(fetched, name);
-                // A node that stops ends its answer early, and one message may be unreadable there.
-                has_all &= self.has_all(part).await?;
-            }
-            match reply.next {
-                Some(next) => after = next,
-                None => return Ok(has_all),
-            }
-        }
-    }
-
-    /// Whether a message is worth fetching from another node.
-    fn is_missing(&self, (id, fate): (MessageId, MessageFate)) -> bool {
-        match fate {
-            MessageFate::Unknown => true,
-            MessageFate::Damaged => !self.was_repaired(id),
-            MessageFate::Here | MessageFate::Finished => false,
-        }
-    }
-
-    /// Whether none of these messages is left to fetch.
-    pub(super) async fn has_all(&self, entries: &[CopyEntry]) -> Result<bool, SpoolError> {
-        let fates = self.deps.spool.copies().fates(entries.iter().map(|entry| entry.id).collect()).await?;
-        Ok(!fates.into_iter().any(|found| self.is_missing(found)))
-    }
-
-    /// Fetches messages of `primary` from another node and queues them here, in this node's `epoch`. Returns how many
-    /// were missing.
-    pub(super) async fn fetch(
-        &self,
-        client: &mut ShadowClient<Channel>,
-        primary: u64,
-        entries: &[CopyEntry],
-        from: &str,
-        epoch: u64,
-    ) -> Result<u64, TakeoverError> {
-        let fates = self.deps.spool.copies().fates(entries.iter().map(|entry| entry.id).collect()).await?;
-        let damaged: BTreeSet<MessageId> =
-            fates.into_iter().filter(|(_, fate)| *fate == MessageFate::Damaged).map(|(id, _)| id).collect();
-        let request = pb::FetchCopiesRequest { primary, entries: entries.iter().map(wire::entry).collect() };
-        let call = tokio::time::timeout(PART_TIMEOUT, client.fetch_copies(request)).await;
-        let mut parts = call.map_err(|_| TakeoverError::Timeout)??.into_inner();
-        let mut fetched = 0;
-        loop {
-            let part =
-                tokio::time::timeout(PART_TIMEOUT, parts.message()).await.map_err(|_| TakeoverError::Timeout)??;
-            let Some(part) = part else { return Ok(fetched) };
-            let part = wire::read_part(part);
-            let ended = part.ended_message();
-            fetched += u64::from(self.deps.spool.copies().adopt_part(part, from, epoch).await?);
-            self.repaired
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .extend(ended.filter(|id| damaged.contains(id)));
-        }
+        Ok(is_everything && is_copied && self.adopt_copies(state, (primary, ended), epoch).await? == 0)
     }
 }

@@ -13,14 +13,9 @@ pub fn wants_copies(state: &ClusterState) -> bool {
     state.level() >= 2 && connectors.any(|connector| connector.enabled && connector.shadow != ShadowPolicy::Off)
 }
 
-/// The next shadow of `primary`: none while no connector wants copies.
-pub fn choose_shadow(state: &ClusterState, primary: u64, is_usable: &dyn Fn(u64) -> bool) -> Option<u64> {
-    if wants_copies(state) { next_member(state, primary, is_usable) } else { None }
-}
-
-/// The next member in the order of ids, so that each node gets the copies of about one other. A draining one only if no
+/// The next shadow of `primary`: the next member in the order of ids, so that each node gets the copies of about one other. A draining one only if no
 /// other can be used, and one at the wrong site only if none is at the right one.
-pub(super) fn next_member(state: &ClusterState, primary: u64, is_usable: &dyn Fn(u64) -> bool) -> Option<u64> {
+pub fn choose_shadow(state: &ClusterState, primary: u64, is_usable: &dyn Fn(u64) -> bool) -> Option<u64> {
     let own_site = site(&state.members.get(&primary)?.value);
     let is_misplaced = |member: &Member| match state.settings.shadow_placement {
         ShadowPlacement::OtherSite => site(member) == own_site,
@@ -94,9 +89,9 @@ mod tests {
     fn no_shadow_while_no_connector_wants_copies() {
         let mut state = cluster(3);
         super::super::test_cluster::policy(&mut state, ShadowPolicy::Off);
-        assert_eq!(choose_shadow(&state, 1, &|_| true), None);
+        assert!(!wants_copies(&state));
         super::super::test_cluster::policy(&mut state, ShadowPolicy::Require);
-        assert_eq!(choose_shadow(&state, 1, &|_| true), Some(2));
+        assert!(wants_copies(&state));
     }
 
     #[test]

@@ -1,61 +1,59 @@
-//! Which copies a node must keep.
+//! Which records the state lists, and which node delivers their messages. The state never decides what is deleted.
 
-use crate::state::{ClusterState, FIRST_EPOCH, Takeover};
+use crate::state::ClusterState;
 
-/// Whether `node_id` keeps what it has of the messages of `primary` in `epoch`: copies, and its own messages that were
-/// taken over. A successor makes only these its own. The rest may be deleted, but only if a quorum has confirmed the
-/// state since this process started: an older state may not list a node that got copies later.
-///
-/// Not for messages that a machine brings along from an earlier membership.
+/// The node that delivers the messages of `primary` in `epoch`, if the state lists `node_id` as having them: as their
+/// primary, a shadow or former shadow, the successor, or another holder in a takeover. `None`: what the node has of
+/// them is left over, and waits for receipts.
 #[must_use]
-pub fn keeps_copies(state: &ClusterState, node_id: u64, primary: u64, epoch: u64) -> bool {
-    if !state.members.contains_key(&node_id) {
-        // Its removal took it off all lists, whether or not others had got its messages.
-        return true;
+pub fn deliverer_of(state: &ClusterState, node_id: u64, primary: u64, epoch: u64) -> Option<u64> {
+    let assignment = state.shadow_assignment(primary);
+    if epoch == state.epoch_of(primary) {
+        let is_holder = assignment.is_some_and(|found| found.holders().any(|holder| holder == node_id));
+        return (node_id == primary || is_holder).then_some(primary);
     }
-    let Some(assignment) = state.shadow_assignment(primary) else {
-        // Without an assignment, the node has its own messages only, or has left and everything is done.
-        return node_id == primary || epoch > FIRST_EPOCH && !state.was_removed(primary);
-    };
-    if epoch == assignment.epoch {
-        return node_id == primary || assignment.holders().any(|holder| holder == node_id);
-    }
-    let mut ended = assignment.takeovers.iter().filter(|takeover| takeover.epoch == epoch);
-    let is_expected = |takeover: &Takeover| {
-        takeover.successor == node_id && !takeover.lacks_copies || takeover.other_holders.contains(&node_id)
-    };
-    // Otherwise this state is older than the copies.
-    epoch > assignment.epoch || ended.any(is_expected)
+    let takeover = assignment?.takeovers.iter().find(|takeover| takeover.epoch == epoch)?;
+    let is_expected = takeover.successor == node_id && !takeover.lacks_copies;
+    (is_expected || takeover.other_holders.contains(&node_id)).then_some(takeover.successor)
+}
+
+/// Names the members and their assignments. Two nodes with the same digest agree on who has and delivers what.
+#[must_use]
+pub fn assignment_digest(state: &ClusterState) -> u64 {
+    let assignments = state.shadows.iter().flat_map(|(primary, found)| [*primary, found.revision]);
+    let numbers = state.members.keys().copied().chain([0]).chain(assignments);
+    xxhash_rust::xxh3::xxh3_64(&numbers.flat_map(u64::to_be_bytes).collect::<Vec<u8>>())
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::test_cluster::{assignment, cluster, remove, takeover};
     use super::*;
+    use crate::state::Takeover;
 
     #[test]
-    fn copies_are_kept_where_the_state_lists_them() {
+    fn the_state_lists_who_has_what_for_whom() {
         let mut state = cluster(6);
-        assert!(keeps_copies(&state, 1, 1, 1) && !keeps_copies(&state, 2, 1, 1));
+        assert_eq!([1, 2].map(|id| deliverer_of(&state, id, 1, 1)), [Some(1), None]);
         assignment(&mut state, 1, Some(2), &[3], vec![takeover(1, 4, &[1, 5])]);
-        // Epoch, and the nodes that keep copies. The present epoch is 2.
-        for (epoch, expected) in [(1, &[1, 4, 5][..]), (2, &[1, 2, 3]), (3, &[1, 2, 3, 4, 5, 6])] {
-            let keeping: Vec<u64> = (1..=6).filter(|id| keeps_copies(&state, *id, 1, epoch)).collect();
-            assert_eq!(keeping, expected, "epoch {epoch}");
+        // Epoch, its deliverer, and the nodes that are listed. The present epoch is 2.
+        for (epoch, deliverer, expected) in [(1, 4, &[1, 4, 5][..]), (2, 1, &[1, 2, 3]), (3, 1, &[])] {
+            let listed: Vec<u64> =
+                (1..=6).filter(|id| deliverer_of(&state, *id, 1, epoch) == Some(deliverer)).collect();
+            assert_eq!(listed, expected, "epoch {epoch}");
         }
         let without = Takeover { lacks_copies: true, ..takeover(1, 4, &[1]) };
         assignment(&mut state, 1, None, &[], vec![without]);
-        assert!(keeps_copies(&state, 1, 1, 1) && !keeps_copies(&state, 4, 1, 1), "what node 4 has is outdated");
+        assert_eq!([1, 4].map(|id| deliverer_of(&state, id, 1, 1)), [Some(4), None], "what node 4 has is outdated");
     }
 
     #[test]
-    fn a_node_that_is_removed_during_a_takeover_keeps_what_it_has() {
+    fn the_digest_follows_members_and_assignments() {
         let mut state = cluster(4);
-        assignment(&mut state, 1, None, &[], vec![takeover(1, 2, &[1, 3])]);
-        for removed in [1, 3] {
-            remove(&mut state, removed);
-            assert!(keeps_copies(&state, removed, 1, 1), "node {removed}");
-        }
-        assert!(!keeps_copies(&state, 4, 1, 1));
+        let first = assignment_digest(&state);
+        assignment(&mut state, 1, Some(2), &[], vec![]);
+        let second = assignment_digest(&state);
+        remove(&mut state, 4);
+        assert!(first != second && second != assignment_digest(&state));
     }
 }

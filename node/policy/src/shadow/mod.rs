@@ -2,8 +2,8 @@
 //! functions with the replicated state and with what it observes, and proposes the changes that they return. `now_ms`
 //! is a clock that continues while the machine sleeps.
 //!
-//! `model_tests` searches all short histories of one message for a loss or a double delivery, and `simulation_tests`
-//! runs random ones of many. Both break each rule on purpose, and find it.
+//! `model_tests` searches all short histories of one message for a loss or a double delivery. It breaks each rule on
+//! purpose, and finds it. `docs/internals/replication.md` has the rules.
 
 mod choice;
 mod holders;
@@ -11,16 +11,16 @@ mod lease;
 #[cfg(test)]
 mod model_tests;
 mod primary;
+mod receipt;
 mod silence;
-#[cfg(test)]
-mod simulation_tests;
 #[cfg(test)]
 mod test_cluster;
 mod timer;
 
 pub use choice::{choose_shadow, choose_successor, wants_copies};
-pub use holders::keeps_copies;
+pub use holders::{assignment_digest, deliverer_of};
 pub use lease::{DELIVERY_LEASE, TAKEOVER_WAIT, has_delivery_lease};
 pub use primary::{PrimaryFacts, has_lost_disk, primary_change};
+pub use receipt::{Claim, Receipt, Standing, Verdict, judge};
 pub use silence::SilenceWatch;
 pub use timer::TakeoverTimer;

@@ -10,7 +10,7 @@ use std::hash::{BuildHasherDefault, Hasher};
 use std::rc::Rc;
 
 use super::choice::choose_successor;
-use super::holders::keeps_copies;
+use super::holders::deliverer_of;
 use super::test_cluster::{assignment, cluster, propose};
 use crate::state::{Change, ClusterState, Outcome, ShadowAssignment, TakeoverReason};
 
@@ -173,7 +173,7 @@ impl Facts {
         let assigned = [1, 2, 3].map(|id| {
             let found = state.shadow_assignment(id);
             let all = (1..=NODES).flat_map(|primary| (1..=EPOCHS).map(move |epoch| (primary, epoch)));
-            let kept = all.filter(|(primary, epoch)| keeps_copies(&state, id, *primary, *epoch));
+            let kept = all.filter(|(primary, epoch)| deliverer_of(&state, id, *primary, *epoch).is_some());
             Assigned {
                 epoch: state.epoch_of(id),
                 shadow: found.and_then(|found| found.shadow),

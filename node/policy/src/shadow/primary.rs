@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::choice::{choose_shadow, choose_successor, next_member, wants_copies};
+use super::choice::{choose_shadow, choose_successor, wants_copies};
 use crate::state::{Change, ClusterState, MemberState, TakeoverReason};
 
 /// A shadow that is silent for less is probably restarting. Its copies are still there.
@@ -13,8 +13,11 @@ pub struct PrimaryFacts<'a> {
     /// The id of this node.
     pub id: u64,
     pub spool_id: &'a str,
-    /// The disk takes no more writes. The node has stopped all deliveries.
+    /// The disk takes no more writes, or hangs.
     pub spool_has_failed: bool,
+    /// The spool is in the epoch that the state names, and has messages that should have a copy, whatever connectors
+    /// want by now.
+    pub has_copied_messages: bool,
     /// Since the last reply of the shadow, or since this process started; zero while it is connected.
     pub shadow_silent_for: Duration,
     /// The shadow has no room for copies.
@@ -64,6 +67,11 @@ pub fn primary_change(state: &ClusterState, facts: &PrimaryFacts<'_>) -> Option<
 
     // The copies are all that is left, or all that can be delivered.
     let is_new_spool = has_lost_disk(state, primary, facts.spool_id);
+    if facts.spool_has_failed && !has_copies && facts.has_copied_messages {
+        // No node has copies, so any node may read this disk.
+        return choose_shadow(state, primary, facts.is_usable)
+            .map(|heir| start_takeover(heir, TakeoverReason::HandOver));
+    }
     if is_new_spool || facts.spool_has_failed {
         let successor = choose_successor(state, primary, facts.is_usable)?;
         let reason = if is_new_spool { TakeoverReason::NewSpool } else { TakeoverReason::DiskFailed };
@@ -81,7 +89,7 @@ pub fn primary_change(state: &ClusterState, facts: &PrimaryFacts<'_>) -> Option<
     let is_active = |id: u64| state.members.get(&id).is_some_and(|found| found.value.state == MemberState::Active);
     let may_inherit = |id: u64| is_active(id) || is_active(primary);
     if facts.hands_over
-        && let Some(heir) = next_member(state, primary, &|id| may_inherit(id) && (facts.is_usable)(id))
+        && let Some(heir) = choose_shadow(state, primary, &|id| may_inherit(id) && (facts.is_usable)(id))
     {
         return match shadow {
             None if !has_copies => Some(start_takeover(heir, TakeoverReason::HandOver)),
@@ -92,7 +100,7 @@ pub fn primary_change(state: &ClusterState, facts: &PrimaryFacts<'_>) -> Option<
             _ => Some(set_shadow(Some(heir))),
         };
     }
-    if !wants_copies(state) {
+    if !wants_copies(state) && !facts.has_copied_messages {
         return has_copies.then(|| set_shadow(None));
     }
     if let Some(shadow) = shadow.filter(|_| !is_shadow_gone && !facts.shadow_refuses) {
@@ -120,6 +128,7 @@ mod tests {
             id: 1,
             spool_id: "spool",
             spool_has_failed: false,
+            has_copied_messages: false,
             shadow_silent_for: Duration::ZERO,
             shadow_refuses: false,
             is_complete: true,
@@ -166,6 +175,8 @@ mod tests {
         assert_eq!(proposed(&state, &alone), "nothing", "a draining shadow is better than none");
         policy(&mut state, ShadowPolicy::Off);
         assert_eq!(proposed(&state, &well()), "no shadow");
+        let waiting = PrimaryFacts { has_copied_messages: true, ..well() };
+        assert_eq!(proposed(&state, &waiting), "shadow 3", "a message keeps the copies that it was accepted with");
         assignment(&mut state, 1, None, &[], vec![]);
         assert_eq!(proposed(&state, &well()), "nothing");
     }

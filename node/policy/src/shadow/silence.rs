@@ -43,7 +43,12 @@ impl SilenceWatch {
 
         let mut primaries: BTreeSet<u64> = state.shadows.keys().copied().collect();
         primaries.extend(state.takeovers().map(|(_, takeover)| takeover.successor));
-        let lost = primaries.into_iter().filter(|id| is_silent(id) || !state.members.contains_key(id));
+        // A node that has handed over everything may be switched off.
+        let is_empty = |id: &u64| {
+            let is_successor = state.takeovers().any(|(_, takeover)| takeover.successor == *id);
+            !is_successor && state.members.get(id).is_some_and(|found| found.value.has_handed_over())
+        };
+        let lost = primaries.into_iter().filter(|id| is_silent(id) && !is_empty(id) || !state.members.contains_key(id));
         let change = |primary: u64| {
             let successor = choose_successor(state, primary, &answers)?;
             // A former shadow would deliver again what was delivered since. So it is asked only if the shadow is silent

@@ -16,6 +16,10 @@ use crate::admin::write::{Actor, write};
 /// How long this node may need to learn what another one knows.
 const PUBLISHED_WAIT: Duration = Duration::from_secs(2);
 
+/// After a change of copies, a node needs a moment to find out whether others have its records.
+const ASKING_ROUNDS: usize = 12;
+const ASKING_PAUSE: Duration = Duration::from_millis(250);
+
 /// The voters without one node.
 struct Others {
     voters: usize,
@@ -66,7 +70,17 @@ pub(in crate::admin) async fn remove(
 ) -> Result<v1::WriteReply, Status> {
     let v1::RemoveNodeRequest { node, force, options } = request;
     let member = find(context, &node)?;
-    let (others, answer) = (others(context, member.id).await, member_status(context, &member).await);
+    let (others, mut answer) = (others(context, member.id).await, member_status(context, &member).await);
+    let is_asking = |answer: &Option<v1::MemberStatusReply>| {
+        answer.iter().flat_map(|one| &one.copies).any(|copies| copies.is_asking)
+    };
+    for _ in 0..ASKING_ROUNDS {
+        if force || !is_asking(&answer) {
+            break;
+        }
+        tokio::time::sleep(ASKING_PAUSE).await;
+        answer = member_status(context, &member).await;
+    }
     if !others.have_quorum() {
         return Err(status(problem(
             Exit::No,
@@ -112,6 +126,10 @@ pub(in crate::admin) async fn remove(
                 format!("{} wait until all members have told whether they took them over", copies.unclaimed),
             ));
         }
+        Some(v1::MemberStatusReply { copies: Some(copies), .. }) if copies.is_asking => {
+            let cause = "it is asking the members about its copies; try again in a minute";
+            return Err(reject("PH-NODE-017", format!("{node} may have messages that no other node has"), cause));
+        }
         Some(answer) => {
             // A takeover that the node has applied may be unknown here.
             context.raft.await_published(answer.applied, PUBLISHED_WAIT).await;
@@ -136,7 +154,11 @@ async fn check_copies(context: &Context, member: &Member) -> Result<(), Status> 
     };
     let primaries: Vec<&Member> = view.state.members.values().map(|found| &found.value).filter(holds).collect();
     let answers = futures_util::future::join_all(primaries.iter().map(|one| member_status(context, one))).await;
-    let silent = primaries.iter().zip(answers).find(|(_, answer)| answer.is_none());
+    let silent = primaries.iter().zip(&answers).find(|(_, answer)| answer.is_none());
+    let may_lack = |(_, answer): &(_, &Option<v1::MemberStatusReply>)| {
+        answer.iter().flat_map(|one| &one.copies).any(|copies| copies.damaged > 0)
+    };
+    let lacking = primaries.iter().zip(&answers).find(may_lack);
     // After the answers, because the takeover may have begun meanwhile.
     let takes_over = context.view().state.takeovers().any(|(_, takeover)| takeover.successor == member.id);
     let cause = match silent {
@@ -144,7 +166,10 @@ async fn check_copies(context: &Context, member: &Member) -> Result<(), Status> 
         None if takes_over => {
             "it takes them over; start or remove the nodes that this waits for in posthousectl status".to_owned()
         }
-        None => return Ok(()),
+        None => match lacking {
+            Some((primary, _)) => format!("{} has damaged messages, and is fetching them", primary.name),
+            None => return Ok(()),
+        },
     };
     Err(reject(
         "PH-NODE-017",

@@ -18,7 +18,7 @@ use crate::admin::cluster::member_statuses;
 use crate::admin::context::Context;
 use crate::admin::problem::reject;
 use crate::admin::write::{Actor, write};
-use crate::shadow::{SINGLE_MESSAGES, ShadowStatus};
+use crate::shadow::{Leftovers, SINGLE_MESSAGES, ShadowStatus};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// One copy for a shorter time, as when the other node restarts, is not reported.
@@ -31,6 +31,8 @@ const PAGE_ENTRIES: usize = 1_000;
 const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 /// Pause after a count, as a multiple of its duration: it reads every record.
 const COUNT_PAUSE: u32 = 200;
+/// Messages beyond repair that `status` names; the others are counted.
+const NAMED_MAX: usize = 5;
 
 /// What this node knows of second copies. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -63,6 +65,10 @@ pub async fn watch_copies(context: Arc<Context>, report: CopyReport) {
         if cause.is_none() {
             latest.single = 0;
         }
+        let (Leftovers { unclaimed, damaged, beyond_repair, .. }, is_current) = context.shadows.leftovers();
+        (latest.unclaimed, latest.damaged, latest.is_asking) = (unclaimed, damaged, !is_current);
+        latest.beyond_repair_count = beyond_repair.len() as u64;
+        latest.beyond_repair = beyond_repair.iter().take(NAMED_MAX).map(ToString::to_string).collect();
         if Instant::now() >= count_at {
             let began = Instant::now();
             if let Err(error) = count(&context, cause.is_some(), &mut latest).await {
@@ -82,14 +88,8 @@ async fn count(context: &Context, has_single: bool, latest: &mut v1::CopyStatus)
         latest.single = count_single(context).await?;
     }
     latest.kept.clear();
-    latest.unclaimed = 0;
     if context.shadows.status().copies > 0 {
         let kept = context.spool.copies().count().await?;
-        for (owner, (messages, _)) in &kept {
-            if context.shadows.is_unclaimed(*owner).await? {
-                latest.unclaimed += messages;
-            }
-        }
         let kept = kept.into_iter().filter(|(owner, _)| owner.node_id != context.node_id);
         let kept =
             kept.map(|(owner, (messages, _))| v1::KeptCopies { node: owner.node_id, epoch: owner.epoch, messages });
@@ -114,7 +114,7 @@ async fn count_single(context: &Context) -> Result<u64, SpoolError> {
 
 /// Why messages of this node may have one copy. `None`: another node has all that it should have.
 fn single_cause(state: &ClusterState, shadow: ShadowStatus, has_quorum: bool) -> Option<&'static str> {
-    if !wants_copies(state) || state.members.len() < 2 || shadow.is_complete {
+    if !wants_copies(state) && shadow.shadow.is_none() || state.members.len() < 2 || shadow.is_complete {
         return None;
     }
     Some(match shadow {
@@ -196,7 +196,12 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
         risks.extend(one_copy(member));
         risks.extend(waiting_for(member, survey));
     }
-    risks.extend(survey.answered().filter_map(|(member, answer)| unclaimed(&member.name, answer.copies.as_ref()?)));
+    for (name, copies) in survey.answered().filter_map(|(member, answer)| Some((&member.name, answer.copies.as_ref()?)))
+    {
+        risks.extend(
+            [unclaimed(name, copies), damaged(name, copies), beyond_repair(name, copies)].into_iter().flatten(),
+        );
+    }
     risks
 }
 
@@ -289,6 +294,28 @@ fn unclaimed(name: &str, copies: &v1::CopyStatus) -> Option<MailRisk> {
             .remedy("on the nodes that are down", START_NODE)
             .remedy("for a node that is gone for good", "posthousectl node remove NAME --force")
     })
+}
+
+fn damaged(name: &str, copies: &v1::CopyStatus) -> Option<MailRisk> {
+    (copies.damaged > 0).then(|| {
+        let summary = format!("{name} has damaged content of {}", risks::count(copies.damaged));
+        MailRisk::new(RiskKind::Damaged, summary, "no member that answers has given it whole yet")
+            .on_node(name)
+            .messages(copies.damaged)
+            .remedy("on the nodes that are down", START_NODE)
+    })
+}
+
+fn beyond_repair(name: &str, copies: &v1::CopyStatus) -> Option<MailRisk> {
+    let (first, messages) = (copies.beyond_repair.first()?, copies.beyond_repair_count);
+    let more = if messages > copies.beyond_repair.len() as u64 { ", and more" } else { "" };
+    let summary = format!("{name} has lost {}: {}{more}", risks::count(messages), copies.beyond_repair.join(", "));
+    let risk = MailRisk::new(RiskKind::BeyondRepair, summary, "damaged on all nodes, and returned to the sender")
+        .on_node(name)
+        .messages(messages)
+        .remedy("to see what it was", format!("posthousectl message show {first}"))
+        .remedy("to end this warning", format!("posthousectl queue quarantine delete {first}"));
+    Some(risk)
 }
 
 /// Refuses to move the queue of a node if no other one can take it.

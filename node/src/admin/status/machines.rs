@@ -10,7 +10,7 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
     for (member, answer) in survey.answered() {
         risks.extend(disk(&member.name, answer));
         risks.extend(cloned(&member.name, answer));
-        risks.extend(quarantined(member));
+        risks.extend(quarantined(member, answer));
     }
     risks
 }
@@ -63,8 +63,10 @@ fn cloned(name: &str, answer: &v1::MemberStatusReply) -> Option<MailRisk> {
     })
 }
 
-fn quarantined(member: &v1::Member) -> Option<MailRisk> {
-    let v1::Member { name, quarantined, .. } = member;
+/// Messages that are beyond repair have a risk of their own.
+fn quarantined(member: &v1::Member, answer: &v1::MemberStatusReply) -> Option<MailRisk> {
+    let beyond_repair = answer.copies.as_ref().map_or(0, |copies| copies.beyond_repair_count);
+    let (name, quarantined) = (&member.name, &member.quarantined.saturating_sub(beyond_repair));
     (*quarantined > 0).then(|| {
         let summary = format!("{name} has {} in quarantine", count(*quarantined));
         MailRisk::new(RiskKind::Quarantined, summary, "they are not delivered until an administrator releases them")

@@ -10,7 +10,7 @@ use posthouse_policy::state::{Command, StateView};
 use posthouse_proto::v1::{admin_server::AdminServer, front_link_server::FrontLinkServer, join_server::JoinServer};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
-use posthouse_runtime::system::TcpListener;
+use posthouse_runtime::system::{TcpListener, small_in_simulation};
 use posthouse_smtp::mail::Domain;
 use posthouse_storage::spool::{Spool, SpoolError, TrackingLimits};
 use tokio::sync::watch;
@@ -41,6 +41,8 @@ const ROOM_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the spool may still be in use when this machine joins again, and the pause between attempts.
 const LOCKED_MAX: Duration = Duration::from_secs(10);
 const LOCKED_INTERVAL: Duration = Duration::from_millis(100);
+/// Time between two checks of all messages and copies: six hours.
+const CHECK_INTERVAL: Duration = Duration::from_secs(small_in_simulation(6 * 3600, 40) as u64);
 /// Largest HTTP/2 frame on the port for other members. With the default of 16 KiB, each 16 KiB of copied messages would
 /// need a second TLS record for nine bytes.
 const HTTP2_FRAME_BYTES: u32 = 256 << 10;
@@ -215,7 +217,7 @@ impl Node {
         let shadows = Shadows::start(shadows, scope).await?;
         scope.spawn_until_ended(delivery::deliver_while_member(raft.clone(), shadows.clone(), queue.clone()));
         scope.spawn_until_ended(delivery::keep_sent(raft.view(), spool.clone()));
-        forget_quarantined(spool, &queue, scope);
+        scope.spawn_until_ended(check_at_rest(spool.clone(), queue.clone()));
         let _ = facts.queue.set(queue.downgrade());
         Ok(Delivery { outbound, counts, queue, shadows })
     }
@@ -419,17 +421,18 @@ fn queue_settings(config: &NodeConfig) -> QueueSettings {
     }
 }
 
-/// Removes messages from the queue that the spool's check after the start quarantines.
-fn forget_quarantined(spool: &Spool, queue: &QueueHandle, scope: &Scope) {
-    let (verify, read, told) = (spool.verify(), spool.clone(), queue.clone());
-    scope.spawn_until_ended(async move {
-        let aside = verify.await.unwrap_or_default().quarantined;
-        let ids: Vec<_> = aside.iter().map(|message| message.id).collect();
-        // An administrator may have released one already.
-        if let Ok(back) = read.records(ids.clone()).await {
-            told.forget(ids.into_iter().filter(|id| back.iter().all(|record| record.id != *id)));
+/// Checks the spool after the start and then regularly, and removes from the queue what that quarantines.
+async fn check_at_rest(spool: Spool, queue: QueueHandle) {
+    let mut report = spool.verify().await;
+    loop {
+        let ids: Vec<_> = report.unwrap_or_default().quarantined.iter().map(|message| message.id).collect();
+        // One may have been mended or released already.
+        if let Ok(back) = spool.records(ids.clone()).await {
+            queue.forget(ids.into_iter().filter(|id| back.iter().all(|record| record.id != *id)));
         }
-    });
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        report = spool.verify_again().await;
+    }
 }
 
 fn protocol_log_settings(config: &NodeConfig, data_dir: &Path) -> protocol_log::ProtocolLogSettings {

@@ -87,7 +87,10 @@ impl Node {
     }
 
     fn collect_mail_facts(&self, admission: &Admission) -> MailFacts {
-        let failing = self.slot.get().and_then(|context| context.spool.failing());
+        let failing = self.slot.get().and_then(|context| {
+            let hangs = context.spool.hangs_for() >= self.config.health.sync_timeout;
+            context.spool.failing().or_else(|| hangs.then(|| "a write of the spool does not return".to_owned()))
+        });
         let disk_fault = failing.or_else(|| self.disk.trouble().filter(|_| !self.disk.can_write()));
         MailFacts {
             refuses_mail: admission.refusing.is_some() || admission.shortage.is_some() || disk_fault.is_some(),

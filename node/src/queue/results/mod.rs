@@ -1,6 +1,7 @@
 //! What follows from an attempt: the state of each recipient, tracking events, and reports.
 
 pub(super) mod bounce;
+mod damaged;
 mod decisions;
 pub(super) mod delays;
 pub(super) mod delivery_times;

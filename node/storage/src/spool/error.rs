@@ -60,6 +60,9 @@ pub enum SpoolError {
     /// Another node has taken over this node's messages.
     #[error("another node has taken over this node's messages")]
     TakenOver,
+    /// A receipt is from before a change of members, shadows or successors.
+    #[error("the nodes that have copies have changed meanwhile")]
+    Reassigned,
     /// No quorum confirms that these messages are still this node's.
     #[error("without a quorum, another node may be delivering these messages")]
     NoLease,

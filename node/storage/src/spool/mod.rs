@@ -25,13 +25,16 @@ mod write;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use tokio::sync::oneshot;
 
 pub use copies::frame::{CopiedChunk, CopiedRecord, FinishedMessage, Frame, FrameStream};
-pub use copies::replication::{Copies, CopyLink, CopyPart, MessageFate};
-pub use copies::{CopyEntry, CopyOwner};
+pub use copies::membership::note_leaving;
+pub use copies::records::{Disposal, Examined, FoundRecord, MessageFate};
+pub use copies::replication::{Copies, CopyLink, CopyPart};
+pub use copies::{CopyEntry, CopyOwner, RecordKey};
 pub use db::arrival::{Arrival, CopyMark, PendingDomain};
 pub use db::id::{MessageId, MessageIdError};
 pub use db::reader::{BodyReader, StoredMessage};
@@ -40,7 +43,9 @@ pub use db::record::{
 };
 pub use db::space::SpaceNeeds;
 pub use error::SpoolError;
-pub use recovery::quarantine::{Quarantine, QuarantineEntry, QuarantinedMessage};
+pub use recovery::quarantine::{
+    BEYOND_REPAIR, FROM_ANOTHER_CLUSTER, OLDER_THAN_TRACKING, Quarantine, QuarantineEntry, QuarantinedMessage,
+};
 pub use recovery::recover::RecoveryReport;
 pub use recovery::repair::{RepairReport, repair};
 pub use recovery::verify::VerifyReport;
@@ -62,6 +67,7 @@ use db::store::Store;
 use state::SpoolState;
 use write::change::{Answer, Change};
 use write::committer::Committer;
+use write::write_batch::BatchBuilder;
 
 /// The spool of one node. Clones share it.
 #[derive(Clone)]
@@ -103,6 +109,7 @@ impl Spool {
         let state = Arc::new(SpoolState::new(epoch, had_copies));
         let (report, newest) = recovery::recover::recover(&store, &state.arrivals)?;
         let ids = Arc::new(db::id::IdSource::new(node_id, newest));
+        state.copies.link_began.store(newest.map_or(0, |id| id.0), Ordering::Relaxed);
         let committer = Committer::start(Arc::clone(&store), Arc::clone(&state), Arc::clone(&ids), watermark)
             .map_err(|error| SpoolError::Open { dir: dir.to_owned(), reason: error.to_string() })?;
         let wanted = Arc::clone(&state.upkeep_wanted);
@@ -129,16 +136,24 @@ impl Spool {
         Quarantine { spool: self }
     }
 
-    /// Reads every message that was here at start once, using about half of the time. Damaged messages go to
+    /// Reads every message and copy that was here at start once, using about half of the time. Damaged messages go to
     /// quarantine, and chunks that were never committed are deleted. Call it once. It does not keep the spool open: the
     /// result is `None` if the spool was closed or its disk failed before the end.
     ///
     /// # Cancel safety
     /// Cancel safe; the remaining messages are not read.
     pub fn verify(&self) -> impl Future<Output = Option<VerifyReport>> + Send + 'static {
+        self.verifier(self.newest_at_start, true).run()
+    }
+
+    /// As [`Spool::verify`] for all that is here now, and without deleting anything.
+    pub fn verify_again(&self) -> impl Future<Output = Option<VerifyReport>> + Send + 'static {
+        self.verifier(Some(MessageId(u64::MAX)), false).run()
+    }
+
+    fn verifier(&self, newest: Option<MessageId>, is_first: bool) -> recovery::verify::Verifier {
         let (store, committer) = (Arc::downgrade(&self.store), Arc::downgrade(&self.committer));
-        let copies = Arc::downgrade(&self.state.copies);
-        recovery::verify::Verifier { store, copies, committer, newest: self.newest_at_start }.run()
+        recovery::verify::Verifier { store, committer, newest, is_first }
     }
 
     /// Starts a new message.
@@ -336,6 +351,12 @@ impl Spool {
         self.store.commit_latency_ms()
     }
 
+    /// For how long one write has not returned.
+    #[must_use]
+    pub fn hangs_for(&self) -> Duration {
+        self.store.busy_for()
+    }
+
     /// Makes one synced write without content, to refresh [`Spool::commit_latency_ms`].
     ///
     /// # Errors
@@ -399,6 +420,14 @@ impl Spool {
         let (done, answer) = oneshot::channel();
         self.committer.send(make(done)).await?;
         answer.await.map_err(|_| SpoolError::Closed)?
+    }
+
+    /// Makes a change in a batch of its own, and returns when that is durable.
+    async fn alone(
+        &self,
+        work: impl FnOnce(&mut BatchBuilder<'_>) -> Result<u64, SpoolError> + Send + 'static,
+    ) -> Result<u64, SpoolError> {
+        self.change(|done| Change::Alone { work: Box::new(work), done }).await
     }
 
     /// Makes the next write fail.

@@ -61,11 +61,12 @@ async fn a_record_names_its_owner() {
         run_blocking(move || Spool::open(&at, ("test", 7), "n7", TrackingLimits::default(), &Scope::new())).await;
     let (spool, _) = opened.unwrap();
     let id = store_message(&spool, b"x\r\n", &["a@x.example"]).await;
+    assert_eq!(spool.store.record(id).unwrap().unwrap().owner, 7);
     spool.close().await;
     drop(spool);
     let (spool, _) = open(dir.path()).await;
     let record = spool.store.record(id).unwrap().unwrap();
-    assert_eq!((record.id, record.owner, record.epoch), (id, 7, 1), "whoever opens it: another node may hold a copy");
+    assert_eq!((record.id, record.owner, record.epoch), (id, 1, 1), "no other node has it: the new member owns it");
 }
 
 #[test]

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 
 use posthouse_simulated_machine::lock;
 
-use crate::stored::{Change, Value};
 use crate::db::Handle;
+use crate::stored::{Change, Value};
 use crate::{DEFAULT_COLUMN_FAMILY_NAME, Error, Options};
 
 const PUT: u8 = 0;

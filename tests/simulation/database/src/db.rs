@@ -254,12 +254,7 @@ impl DB {
         Ok(())
     }
 
-    pub fn put_cf(
-        &self,
-        family: &Handle<'_>,
-        key: impl AsRef<[u8]>,
-        value: impl AsRef<[u8]>,
-    ) -> Result<(), Error> {
+    pub fn put_cf(&self, family: &Handle<'_>, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), Error> {
         let mut batch = WriteBatch::default();
         batch.put_cf(family, key, value);
         self.write_opt(batch, &WriteOptions::default())

@@ -3,11 +3,12 @@
 
 use std::fs::File;
 use std::path::Path;
+use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, StatVfs};
 use rustix::io::Errno;
 
-use crate::Machine;
+use crate::{Machine, thread};
 
 const SIZE_BYTES: u64 = 100 << 30;
 
@@ -42,11 +43,14 @@ impl Health {
     }
 }
 
-/// statvfs(3).
+/// statvfs(3). It hangs with the spool.
 ///
 /// # Errors
 /// When the drive has failed under the spool. So the node's own probe notices it, which writes a small file.
 pub fn statvfs(path: &Path) -> rustix::io::Result<StatVfs> {
+    while thread::is_thread() && Machine::running().state().drive.spool == Health::Hangs {
+        thread::sleep(Duration::from_millis(100));
+    }
     let drive = Machine::running().state().drive;
     if drive.spool.fails_writes() {
         return Err(Errno::IO);

@@ -37,6 +37,8 @@ pub(crate) struct Record {
     pub(crate) is_quarantined: bool,
     pub(crate) copies: usize,
     pub(crate) is_held: bool,
+    /// In quarantine until an administrator decides.
+    pub(crate) is_parked: bool,
     /// The recipients for which it is a place. None if it is damaged or not synced.
     pub(crate) place_for: BTreeSet<String>,
     /// Where a report goes.
@@ -101,6 +103,8 @@ fn read(image: &Image, id: u64) -> Option<(usize, bool, Record)> {
     let (is_queued, is_quarantined) = (!queued.is_empty(), !quarantined.is_empty());
     let (mut found, mut about) =
         (Record { is_queued, is_quarantined, copies: copies.len(), ..Record::default() }, None);
+    let reasons = values(image, "quarantine", &[&id.to_be_bytes()[..], b"r"].concat());
+    found.is_parked = reasons.iter().any(|reason| reason.bytes.starts_with(b"no member knows it"));
     // After the format's byte; a copy has its size and its number of chunks before that.
     let own = queued.iter().chain(&quarantined).map(|value| (value, 1));
     for (value, head) in own.chain(copies.iter().map(|value| (value, 13))) {
@@ -213,11 +217,22 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
         let is_halved = before.holders().len() >= 2 && after.holders().len() == 1 && after.wants_copy;
         match lost {
             None if !is_halved => {}
+            _ if is_expired_report(&before, &after) => {
+                journal::count("excuse: a report expires by a clock that is days ahead", 1);
+                with_message(number, |message| message.recipients.iter_mut().for_each(|one| one.is_reported = true));
+            }
             _ if after.was_just_struck() => journal::count("excuse: a disk is lost while its receipt is under way", 1),
             Some(lost) => fail("kept", Some(number), &format!("loses its last place for {lost} by a write of {name}")),
             None => fail("two", Some(number), &format!("goes from two places to one by a write of {name}")),
         }
     }
+}
+
+/// A report that cannot be delivered ends there.
+fn is_expired_report(before: &super::Message, after: &super::Message) -> bool {
+    let has_ended =
+        |(key, record): (_, &Record)| record.is_report && record.is_queued && !after.records.contains_key(key);
+    Machine::running().state().wall_clock_ahead_ms > 5 * 86_400_000 && before.records.iter().any(has_ended)
 }
 
 impl super::Message {
@@ -276,6 +291,12 @@ pub(crate) fn before_planned_loss(host: &Host) {
             &format!("has its last place on {}, which was removed as planned", host.name),
         );
     }
+}
+
+pub(crate) fn has_parked(host: usize) -> bool {
+    MESSAGES.with_borrow(|all| {
+        all.iter().flat_map(|one| &one.records).any(|(key, record)| key.0 == host && record.is_parked)
+    })
 }
 
 /// The machine with a copy of the newest message that waits on another machine.

@@ -20,6 +20,8 @@ pub struct Frame {
     pub records: Vec<CopiedRecord>,
     /// Messages that are done.
     pub finished: Vec<FinishedMessage>,
+    /// Whether they get tombstones, because a third node may have a record.
+    pub notes_ends: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,12 +89,6 @@ impl Frame {
         !self.chunks.is_empty() || self.records.iter().any(|one| one.is_new)
     }
 
-    /// Leaves out new messages, and keeps what is about earlier ones.
-    pub fn drop_new(&mut self) {
-        self.chunks.clear();
-        self.records.retain(|one| !one.is_new);
-    }
-
     /// Its size in memory and on the network, roughly.
     pub(in crate::spool) fn bytes(&self) -> usize {
         let chunks: usize = self.chunks.iter().map(|chunk| chunk.bytes.len() + ENTRY_BYTES).sum();
@@ -129,8 +125,9 @@ impl FrameBuilder {
         self.open.records.push(CopiedRecord { id, length, chunks, is_new, record: encoded.into(), body: body.into() });
     }
 
-    pub(in crate::spool) fn add_end(&mut self, finished: FinishedMessage) {
+    pub(in crate::spool) fn add_end(&mut self, finished: FinishedMessage, is_noted: bool) {
         self.make_room(ENTRY_BYTES);
+        self.open.notes_ends |= is_noted;
         self.open.finished.push(finished);
     }
 

@@ -5,7 +5,7 @@
 use posthouse_policy::connector::ShadowPolicy;
 use tempfile::{TempDir, tempdir};
 
-use super::tests::{OWNER, copy, copy_until, open_second, send};
+use super::tests::{OWNER, adopt, copy, copy_until, delete_copy, open_second, send};
 use crate::spool::db::store;
 use crate::spool::tests::{NOW, open, outcome, read, update};
 use crate::spool::*;
@@ -57,7 +57,7 @@ impl Copied {
 
     /// The message as the second node queues it after the loss of the first; `None` if it is done.
     async fn taken_over(&self) -> Option<MessageRecord> {
-        self.second.copies().adopt(OWNER, "n1", 1).await.unwrap();
+        adopt(&self.second, OWNER, 1).await.unwrap();
         assert!(self.second.take_arrivals().await.unwrap().iter().all(|arrival| arrival.id == self.id));
         self.second.records(vec![self.id]).await.unwrap().pop()
     }
@@ -144,15 +144,15 @@ async fn a_node_that_returns_gives_up_its_quarantine() {
     let mut parts = Vec::new();
     first
         .copies()
-        .read(id, OWNER, |part| {
+        .read(id, Some(OWNER), |part| {
             parts.push(part);
             std::future::ready(true)
         })
         .await
         .unwrap();
-    copied.second.copies().discard(OWNER).await.unwrap();
+    delete_copy(&copied.second, id, None).await.unwrap();
     for part in parts {
-        copied.second.copies().adopt_part(part, "n1", 1).await.unwrap();
+        copied.second.copies().store_part(part, "n1", Some(1)).await.unwrap();
     }
     assert!(copied.second.take_arrivals().await.unwrap()[0].held);
     assert_eq!(read(&copied.second, id).await.unwrap().len(), 300_000);
@@ -168,21 +168,21 @@ async fn a_damaged_message_is_replaced_by_its_copy() {
     let later = RecipientOutcome { next_attempt_ms: 77, ..outcome(0, RecipientState::Pending) };
     first.update(update(id, vec![later])).await.unwrap();
     first.quarantine().add(id, NOW, "the checksum is wrong").await.unwrap();
-    assert_eq!(first.copies().fates(vec![id]).await.unwrap(), [(id, MessageFate::Damaged)]);
+    assert_eq!(first.copies().fates(vec![id]).await.unwrap(), [MessageFate::Damaged]);
     let mut parts = Vec::new();
     copied
         .second
         .copies()
-        .read(id, OWNER, |part| {
+        .read(id, Some(OWNER), |part| {
             parts.push(part);
             std::future::ready(true)
         })
         .await
         .unwrap();
     for part in parts {
-        first.copies().adopt_part(part, "n2", 1).await.unwrap();
+        copied.change(first.copies().store_part(part, "n2", Some(1))).await.unwrap();
     }
-    assert_eq!(first.copies().fates(vec![id]).await.unwrap(), [(id, MessageFate::Here)]);
+    assert_eq!(first.copies().fates(vec![id]).await.unwrap(), [MessageFate::Here]);
     assert_eq!((first.stats().messages, first.stats().quarantined), (1, 0));
     assert_eq!(first.take_arrivals().await.unwrap()[0].id, id);
     assert_eq!(read(first, id).await.unwrap().len(), 300_000);
@@ -199,17 +199,18 @@ async fn no_part_of_a_copy_with_wrong_content_is_given_away() {
         parts += 1;
         std::future::ready(true)
     };
-    let read = second.copies().read(*id, OWNER, send).await;
+    let read = second.copies().read(*id, Some(OWNER), send).await;
     assert!(matches!(read, Err(SpoolError::Damaged { .. })) && parts == 0, "{read:?}, {parts} parts");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_copy_goes_to_quarantine() {
+async fn a_parked_copy_waits_for_an_administrator() {
     let dirs = dirs();
-    let copied = Copied::start(&dirs).await;
-    let damage = SpoolError::Damaged { id: copied.id, reason: "chunk 1 of its copy is missing".to_owned() };
-    copied.second.copies().quarantine(copied.id, OWNER, &damage).await.unwrap();
-    assert!(copied.second.copies().count().await.unwrap().is_empty(), "the takeover can be finished without it");
-    let found = copied.second.quarantine().list().await.unwrap();
-    assert!(found.len() == 1 && found[0].reason.contains("chunk 1"), "{found:?}");
+    let Copied { second, id, .. } = &Copied::start(&dirs).await;
+    let parked = Disposal::Park(RecordKey::Copy(OWNER), FROM_ANOTHER_CLUSTER);
+    second.copies().dispose((1, None), "n1", vec![(*id, parked)]).await.unwrap();
+    assert!(second.copies().count().await.unwrap().is_empty() && second.take_arrivals().await.unwrap().is_empty());
+    assert_eq!(second.quarantine().list().await.unwrap()[0].reason, FROM_ANOTHER_CLUSTER);
+    assert!(second.quarantine().resolve(*id, NOW, true, "admin").await.unwrap());
+    assert_eq!(read(second, *id).await.unwrap().len(), 300_000);
 }

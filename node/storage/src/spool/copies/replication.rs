@@ -15,14 +15,12 @@ use tokio::time::Instant;
 use super::frame::{Frame, FrameStream};
 use super::frame_queue::{REQUIRED_COPY_WAIT_MAX, RequiredCopy};
 use super::state::CopyState;
-use super::{CopyEntry, CopyOwner};
+use super::{CopyEntry, CopyOwner, finished_key};
 use crate::spool::write::change::Change;
 use crate::spool::{CopyMark, MessageId, MessageRecord, Spool, SpoolError};
 
 /// Records read at once to find messages or copies.
 const PAGE_ENTRIES: usize = small_in_simulation(1_000, 5);
-/// Copies that are deleted at once.
-const DISCARDED_AT_ONCE: usize = 500;
 
 /// Second copies: of this node's messages on another node, and of other nodes' messages here. See [`Spool::copies`].
 #[derive(Clone, Copy)]
@@ -36,19 +34,6 @@ pub struct CopyLink {
     number: u64,
 }
 
-/// What became of a message on this node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MessageFate {
-    /// Queued, or quarantined because it crashed workers.
-    Here,
-    /// Quarantined because its content or record is damaged.
-    Damaged,
-    /// Delivered, failed or deleted.
-    Finished,
-    /// It never was here, or the disk has lost it.
-    Unknown,
-}
-
 /// A part of a message that another node takes over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CopyPart {
@@ -59,17 +44,6 @@ pub enum CopyPart {
     },
     /// Follows the chunks.
     Record(Vec<u8>),
-}
-
-impl CopyPart {
-    /// The message whose last part this is.
-    #[must_use]
-    pub fn ended_message(&self) -> Option<MessageId> {
-        match self {
-            Self::Chunk { .. } => None,
-            Self::Record(record) => MessageRecord::decode(record).ok().map(|record| record.id),
-        }
-    }
 }
 
 impl CopyLink {
@@ -136,7 +110,7 @@ impl Copies<'_> {
     /// Whether another node ever had copies of these messages.
     #[must_use]
     pub fn had_copies(self) -> bool {
-        self.spool.state.copies.had_copies.load(Ordering::SeqCst)
+        self.spool.state.copies.had_copies()
     }
 
     /// Whether another node may have a copy of a message, and may take it over.
@@ -179,6 +153,8 @@ impl Copies<'_> {
             run_blocking(move || store.save_had_copies()).await?;
             self.spool.state.copies.had_copies.store(true, Ordering::SeqCst);
         }
+        self.spool.state.copies.link_began.store(self.spool.now().0, Ordering::Relaxed);
+        self.spool.state.copies.set_reconciled(false);
         let (number, released) = self.spool.state.copies.frames.open();
         self.spool.state.copies.release_closed(released);
         let link = CopyLink { copies: Arc::clone(&self.spool.state.copies), number };
@@ -214,11 +190,10 @@ impl Copies<'_> {
         self,
         stream: &FrameStream,
         frame: Frame,
-        notes_ends: bool,
     ) -> Result<oneshot::Receiver<Result<(), SpoolError>>, SpoolError> {
         let (done, answer) = oneshot::channel();
         let stream = stream.clone();
-        self.spool.committer.send(Change::StoreFrame { stream, frame, notes_ends, done }).await?;
+        self.spool.committer.send(Change::StoreFrame { stream, frame, done }).await?;
         Ok(answer)
     }
 
@@ -246,168 +221,46 @@ impl Copies<'_> {
         run_blocking(move || store.list_own(after, until, max)).await
     }
 
-    /// What became of messages that another node has.
-    ///
-    /// # Errors
-    /// When the disk fails.
-    pub async fn fates(self, ids: Vec<MessageId>) -> Result<Vec<(MessageId, MessageFate)>, SpoolError> {
-        if ids.is_empty() {
-            return Ok(Vec::new());
-        }
-        let store = Arc::clone(&self.spool.store);
-        run_blocking(move || {
-            let fate = |id: MessageId| {
-                Ok::<_, SpoolError>(if store.is_queued(id)? || store.held_in_quarantine(id)?.is_some() {
-                    MessageFate::Here
-                } else if store.is_quarantined(id)? {
-                    MessageFate::Damaged
-                } else if store.is_noted_finished(id)? || store.is_tracked_as_finished(id)? {
-                    MessageFate::Finished
-                } else {
-                    MessageFate::Unknown
-                })
-            };
-            ids.into_iter().map(|id| Ok((id, fate(id)?))).collect()
-        })
-        .await
-    }
-
-    /// Those of `ids` that are here, were finished here, or have a copy here that `is_kept`. Not damaged ones: the node
-    /// that asks may have them whole.
-    ///
-    /// # Errors
-    /// When the disk fails.
-    pub async fn known(
-        self,
-        ids: Vec<MessageId>,
-        is_kept: impl Fn(CopyOwner) -> bool + Send + 'static,
-    ) -> Result<Vec<MessageId>, SpoolError> {
-        let fates = self.fates(ids).await?;
-        let store = Arc::clone(&self.spool.store);
-        run_blocking(move || {
-            let mut known = Vec::new();
-            for (id, fate) in fates {
-                if matches!(fate, MessageFate::Here | MessageFate::Finished)
-                    || store.copy_owners(id)?.into_iter().any(&is_kept)
-                {
-                    known.push(id);
-                }
-            }
-            Ok(known)
-        })
-        .await
-    }
-
     /// Whether there is room for other nodes' copies beside the space that own messages need.
     #[must_use]
     pub fn has_room(self) -> bool {
         self.spool.store.has_room_for(self.spool.store.plan.reserve())
     }
 
-    /// Takes over all messages of `owner` of which this node has copies, as long as this node's own epoch lasts. `from`
-    /// is the owner's name. Returns how many.
+    /// The shadow has got every message that was here when it was compared.
+    pub fn note_reconciled(self) {
+        self.spool.state.copies.set_reconciled(true);
+    }
+
+    /// Stores a part of a message that comes from the node named `from`. With an `epoch`, the message is queued as long
+    /// as that epoch lasts; without, only its content is replaced. Returns whether the queue lacked it.
     ///
     /// # Errors
     /// When the disk fails, or another epoch has begun.
-    pub async fn adopt(self, owner: CopyOwner, from: &str, epoch: u64) -> Result<u64, SpoolError> {
-        let (mut adopted, mut after) = (0, MessageId(0));
-        loop {
-            let (page, next) = self.list(owner, after, PAGE_ENTRIES).await?;
-            if !page.is_empty() {
-                let (ids, from) = (page.iter().map(|entry| entry.id).collect(), from.to_owned());
-                adopted += self.spool.change(|done| Change::Adopt { owner, ids, from, epoch, done }).await?;
-            }
-            match next {
-                Some(next) => after = next,
-                None => return Ok(adopted),
-            }
-        }
-    }
-
-    /// Notes that a successor asks for this node's messages of `epoch`, all of which have left the queue.
-    ///
-    /// # Errors
-    /// When the disk fails.
-    pub async fn note_offered(self, epoch: u64) -> Result<(), SpoolError> {
-        let store = Arc::clone(&self.spool.store);
-        run_blocking(move || store.save_offered(epoch)).await
-    }
-
-    /// Notes that the successor has all messages of `epoch`, which it has asked for.
-    ///
-    /// # Errors
-    /// When the disk fails.
-    pub async fn note_given(self, epoch: u64) -> Result<(), SpoolError> {
-        let store = Arc::clone(&self.spool.store);
-        run_blocking(move || store.save_given(epoch)).await
-    }
-
-    /// The epochs that [`Copies::note_offered`] noted last.
-    ///
-    /// # Errors
-    /// When the disk fails.
-    pub async fn offered(self) -> Result<Vec<u64>, SpoolError> {
-        let store = Arc::clone(&self.spool.store);
-        run_blocking(move || store.load_offered()).await
-    }
-
-    /// Queues messages of this machine that no other node has taken over, and deletes those that another member knows.
-    ///
-    /// # Errors
-    /// When the disk fails.
-    pub async fn reclaim(self, owner: CopyOwner, own: Vec<MessageId>, known: Vec<MessageId>) -> Result<(), SpoolError> {
-        let from = if owner.is_brought() { "an earlier membership" } else { "this node's own disk" };
-        let (from, epoch) = (from.to_owned(), self.epoch());
-        self.spool.change(|done| Change::Adopt { owner, ids: own, from, epoch, done }).await?;
-        let copies = known.into_iter().map(|id| (id, owner)).collect();
-        self.spool.change(|done| Change::DiscardCopies { copies, done }).await
-    }
-
-    /// Stores a part of a message that this node takes over from the node named `from`, as long as its own epoch lasts.
-    /// Returns whether that completed a message which was missing here.
-    ///
-    /// # Errors
-    /// When the disk fails, or another epoch has begun.
-    pub async fn adopt_part(self, part: CopyPart, from: &str, epoch: u64) -> Result<bool, SpoolError> {
-        match part {
+    pub async fn store_part(self, part: CopyPart, from: &str, epoch: Option<u64>) -> Result<bool, SpoolError> {
+        let copies = &self.spool.state.copies;
+        let record = match part {
             CopyPart::Chunk { id, chunk, bytes } => {
-                self.spool.state.copies.note_arriving(id);
-                self.spool.change(|done| Change::Chunk { id, chunk, bytes, done }).await.map(|()| false)
+                copies.note_arriving(id);
+                return self.spool.change(|done| Change::Chunk { id, chunk, bytes, done }).await.map(|()| false);
             }
             CopyPart::Record(record) => {
-                let from = from.to_owned();
-                self.spool.change(|done| Change::AdoptSent { record, from, epoch, done }).await
+                MessageRecord::decode(&record).map_err(|error| SpoolError::Encode(error.to_string()))?
             }
-        }
-    }
-
-    /// Moves a copy to quarantine that the node which takes it over could not get, because it is damaged.
-    ///
-    /// # Errors
-    /// When the disk fails.
-    pub async fn quarantine(self, id: MessageId, owner: CopyOwner, cause: &SpoolError) -> Result<(), SpoolError> {
-        metrics::counter!(crate::spool::QUARANTINED_TOTAL).increment(1);
-        let reason = cause.to_string();
-        self.spool.change(|done| Change::QuarantineCopy { id, owner, reason, done }).await
-    }
-
-    /// Moves copies of `owner`'s messages to quarantine that [`Copies::adopt`] has left: a part of them is
-    /// missing. Call it once no other node can have them.
-    ///
-    /// # Errors
-    /// When the disk fails.
-    pub async fn quarantine_incomplete(self, owner: CopyOwner) -> Result<(), SpoolError> {
-        let mut after = Some(MessageId(0));
-        while let Some(from) = after {
-            let (page, next) = self.list(owner, from, PAGE_ENTRIES).await?;
-            for CopyEntry { id, .. } in page {
-                let cause = SpoolError::Damaged { id, reason: "a part of its copy is missing".to_owned() };
-                tracing::error!(message.id = %id, %cause, "a message of a lost node cannot be delivered");
-                self.quarantine(id, owner, &cause).await?;
+        };
+        let (id, from) = (record.id, from.to_owned());
+        let stored = match epoch {
+            Some(epoch) => {
+                self.spool
+                    .alone(move |batch| {
+                        batch.check_epoch(epoch).and_then(|()| batch.adopt_record(record, &from)).map(u64::from)
+                    })
+                    .await
             }
-            after = next;
-        }
-        Ok(())
+            None => self.spool.probe().await.map(|()| 0),
+        };
+        copies.forget_arriving(id);
+        Ok(stored? > 0)
     }
 
     /// A page of the messages of epochs before this one: another node has taken them over.
@@ -424,7 +277,7 @@ impl Copies<'_> {
     /// # Errors
     /// When the disk fails.
     pub async fn give_up(self, ids: Vec<MessageId>) -> Result<u64, SpoolError> {
-        self.spool.change(|done| Change::GiveUp { ids, done }).await
+        self.spool.alone(move |batch| batch.give_up(&ids)).await
     }
 
     /// How many copies there are for each owner, and their size in bytes.
@@ -436,32 +289,21 @@ impl Copies<'_> {
         run_blocking(move || store.count_copies()).await
     }
 
-    /// How many messages of this machine have left its queue although no other node is known to have them, and how many
-    /// copies it has for other nodes.
+    /// How many messages of this machine have left its queue and wait for a receipt, and how many copies it has for
+    /// other nodes.
     ///
     /// # Errors
     /// When the disk fails.
     pub async fn count_kept(self) -> Result<(u64, u64), SpoolError> {
-        let store = Arc::clone(&self.spool.store);
-        run_blocking(move || store.count_kept()).await
-    }
-
-    /// Deletes all copies of `owner`'s messages.
-    ///
-    /// # Errors
-    /// When the disk fails.
-    pub async fn discard(self, owner: CopyOwner) -> Result<(), SpoolError> {
-        let mut after = Some(MessageId(0));
-        while let Some(from) = after {
-            let (page, next) = self.list(owner, from, DISCARDED_AT_ONCE).await?;
-            let copies = page.iter().map(|entry| (entry.id, owner)).collect();
-            self.spool.change(|done| Change::DiscardCopies { copies, done }).await?;
-            after = next;
+        let (mut own, mut others) = (0, 0);
+        for (owner, (messages, _)) in self.count().await? {
+            *if owner.is_brought() || owner.node_id == self.spool.store.node_id { &mut own } else { &mut others } +=
+                messages;
         }
-        Ok(())
+        Ok((own, others))
     }
 
-    /// A page of the finished messages of which another node may still have a copy.
+    /// A page of the tombstones.
     ///
     /// # Errors
     /// When the disk fails.
@@ -470,11 +312,17 @@ impl Copies<'_> {
         run_blocking(move || store.list_finished(after, PAGE_ENTRIES)).await
     }
 
-    /// Forgets the finished messages in `ids`: no node has a copy any more.
+    /// Deletes tombstones: no member has a record of their messages any more.
     ///
     /// # Errors
     /// When the disk fails.
     pub async fn forget_ends(self, ids: Vec<MessageId>) -> Result<(), SpoolError> {
-        self.spool.change(|done| Change::ForgetEnds { ids, done }).await
+        self.spool
+            .alone(move |batch| {
+                ids.iter().for_each(|id| batch.batch.delete(finished_key(*id)));
+                Ok(0)
+            })
+            .await
+            .map(drop)
     }
 }

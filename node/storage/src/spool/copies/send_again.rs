@@ -7,10 +7,9 @@ use std::time::Duration;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 
+use super::CopyOwner;
 use super::frame::FinishedMessage;
 use super::frame_queue::{AGAIN_BYTES_MAX, REQUIRED_COPY_WAIT_MAX};
-use super::{CopyOwner, StoredCopy};
-use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::Store;
 use crate::spool::write::change::{Change, CopyToSend};
 use crate::spool::{CHUNK_BYTES, Copies, CopyPart, MessageId, MessageRecord, SpoolError};
@@ -28,45 +27,33 @@ enum Prepared {
     NotSent,
 }
 
-fn read_chunk(store: &Store, id: MessageId, chunk: u32) -> Result<Vec<u8>, SpoolError> {
-    let missing = || SpoolError::Damaged { id, reason: format!("chunk {chunk} is missing") };
-    store.copied_chunk(id, chunk)?.ok_or_else(missing)
-}
-
-/// Reads the whole content of a message, and returns its last chunk. Blocking.
-fn verify(store: &Store, record: &MessageRecord) -> Result<Vec<u8>, SpoolError> {
-    let (mut sum, mut bytes) = (BodyHasher::like(&record.checksum), Vec::new());
-    for chunk in 0..record.chunks {
-        bytes = read_chunk(store, record.id, chunk)?;
-        sum.add(&bytes);
-    }
-    if sum.finish(record.chunks).checksum != record.checksum {
-        return Err(SpoolError::Damaged { id: record.id, reason: "the checksum is wrong".to_owned() });
-    }
-    Ok(bytes)
-}
-
 /// A message of this node with its last chunk. Blocking.
 fn read_verified(store: &Store, id: MessageId) -> Result<Option<(MessageRecord, Vec<u8>)>, SpoolError> {
-    store.copied_record(id)?.map(|record| verify(store, &record).map(|last| (record, last))).transpose()
+    store.copied_record(id)?.map(|record| store.read_back(&record).map(|last| (record, last))).transpose()
 }
 
-/// A copy with its last chunk. Blocking.
+/// The copy for `owner`, or else any record of a message, with the last chunk. Blocking.
 fn read_verified_copy(
     store: &Store,
     id: MessageId,
-    owner: CopyOwner,
-) -> Result<Option<(StoredCopy, Vec<u8>)>, SpoolError> {
-    let Some(copy) = store.copy(id, owner)? else { return Ok(None) };
-    let record =
-        MessageRecord::decode(&copy.record).map_err(|error| SpoolError::Damaged { id, reason: error.to_string() })?;
-    Ok(Some((copy, verify(store, &record)?)))
+    owner: Option<CopyOwner>,
+) -> Result<Option<(MessageRecord, Vec<u8>)>, SpoolError> {
+    let record = match owner {
+        Some(owner) => store.copy(id, owner)?.map(|copy| MessageRecord::decode(&copy.record).ok()),
+        None => store.records_of(id)?.into_iter().find_map(|found| found.record).map(Some),
+    };
+    let damaged = || SpoolError::Damaged { id, reason: "its record cannot be read".to_owned() };
+    let read = |record: Option<MessageRecord>| {
+        let record = record.ok_or_else(damaged)?;
+        store.read_back(&record).map(|last| (record, last))
+    };
+    record.map(read).transpose().inspect_err(|_| _ = store.flawed().insert(id))
 }
 
 impl Copies<'_> {
     /// Sends messages again, as they are now, and the ends of others. Returns when the other node has stored them, or
-    /// the connection is closed, and whether all were sent. A damaged message goes to quarantine, from where its copy
-    /// replaces it.
+    /// the connection is closed, and whether all were sent. A message that is damaged or cannot be read is left
+    /// out until it is mended.
     ///
     /// # Errors
     /// When the disk fails.
@@ -85,6 +72,7 @@ impl Copies<'_> {
                     is_everything = false;
                     self.quarantine_if_queued(id, reason).await?;
                 }
+                Err(SpoolError::Io(_)) if !self.spool.is_failing() => is_everything = false,
                 Err(error) => return Err(error),
             }
             if bytes >= CHUNK_BYTES * 2 {
@@ -100,14 +88,15 @@ impl Copies<'_> {
         Ok(self.spool.change(|done| Change::SendCopies { messages, finished, done }).await? && is_everything)
     }
 
-    /// Reads a copy to send it to the node that takes it over: calls `send` with each part until it returns false.
+    /// Reads the copy for `owner`, or any record of a message, for another node: calls `send` with each part until it
+    /// returns false.
     ///
     /// # Errors
     /// When the disk fails, or the copy is damaged.
     pub async fn read<S: Future<Output = bool>>(
         self,
         id: MessageId,
-        owner: CopyOwner,
+        owner: Option<CopyOwner>,
         mut send: impl FnMut(CopyPart) -> S,
     ) -> Result<bool, SpoolError> {
         let store = Arc::clone(&self.spool.store);
@@ -118,13 +107,13 @@ impl Copies<'_> {
             let store = Arc::clone(&self.spool.store);
             let bytes = match chunk + 1 == copy.chunks {
                 true => std::mem::take(&mut last),
-                false => run_blocking(move || read_chunk(&store, id, chunk)).await?,
+                false => run_blocking(move || store.copied_chunk(id, chunk)).await?,
             };
             if !send(CopyPart::Chunk { id, chunk, bytes }).await {
                 return Ok(false);
             }
         }
-        Ok(send(CopyPart::Record(copy.record)).await)
+        Ok(send(CopyPart::Record(copy.stored()?)).await)
     }
 
     /// Reads a message. A large one is read twice, because each chunk that is sent overwrites the one there.
@@ -139,7 +128,7 @@ impl Copies<'_> {
         let mut sent_on = None;
         for chunk in 0..record.chunks {
             let store = Arc::clone(&self.spool.store);
-            let bytes = run_blocking(move || read_chunk(&store, id, chunk)).await?;
+            let bytes = run_blocking(move || store.copied_chunk(id, chunk)).await?;
             let sent = (id, chunk, bytes.as_slice());
             sent_on = self.spool.state.copies.frames.send_chunk(sent_on, sent, AGAIN_BYTES_MAX, CHUNK_WAIT_MAX).await;
             if sent_on.is_none() {

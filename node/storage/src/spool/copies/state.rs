@@ -8,9 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use super::frame::FrameBuilder;
 use super::frame_queue::{FrameQueue, Released, RequiredCopy, Settled, Ticket};
 use crate::spool::arrivals::Arrivals;
-use crate::spool::db::store::Store;
 use crate::spool::write::change::PendingAnswer;
-use crate::spool::{Arrival, CopyMark, MessageId, SpoolError};
+use crate::spool::{Arrival, CopyMark, MessageId};
 
 pub(in crate::spool) struct CopyState {
     /// What the node with the copies still has to store.
@@ -19,6 +18,16 @@ pub(in crate::spool) struct CopyState {
     epoch: AtomicU64,
     /// Whether another node ever had copies of this spool's messages.
     pub(super) had_copies: AtomicBool,
+    /// Messages with this id or a smaller one are older than the connection to the shadow, so a third node may have a
+    /// record of them.
+    pub(in crate::spool) link_began: AtomicU64,
+    /// Whether the shadow has got all messages since the connection began, and since this node last took any over.
+    is_reconciled: AtomicBool,
+    /// The digest of the assignments under which this node last asked or answered other members. Receipts from other
+    /// assignments are refused.
+    pub(super) assignments: AtomicU64,
+    /// The same, once no deletion on an older receipt is still being written.
+    pub(super) fenced: AtomicU64,
     /// Messages of other nodes of which some chunks have arrived, and not their records.
     arriving: Mutex<HashSet<MessageId>>,
     /// Ends that were sent to another node, and not confirmed when the connection closed. The next batch notes them.
@@ -35,6 +44,10 @@ impl CopyState {
             frames: FrameQueue::default(),
             epoch: AtomicU64::new(epoch),
             had_copies: AtomicBool::new(had_copies),
+            link_began: AtomicU64::new(0),
+            is_reconciled: AtomicBool::new(false),
+            assignments: AtomicU64::new(0),
+            fenced: AtomicU64::new(0),
             arriving: Mutex::default(),
             lost_ends: Mutex::default(),
             unrecorded: Mutex::default(),
@@ -50,6 +63,22 @@ impl CopyState {
         self.epoch.store(epoch, Ordering::SeqCst);
     }
 
+    pub(in crate::spool) fn had_copies(&self) -> bool {
+        self.had_copies.load(Ordering::SeqCst)
+    }
+
+    pub(in crate::spool) fn is_older_than_link(&self, id: MessageId) -> bool {
+        id.0 <= self.link_began.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::spool) fn is_reconciled(&self) -> bool {
+        self.is_reconciled.load(Ordering::SeqCst)
+    }
+
+    pub(in crate::spool) fn set_reconciled(&self, is_reconciled: bool) {
+        self.is_reconciled.store(is_reconciled, Ordering::SeqCst);
+    }
+
     /// The disk has failed, and cannot record that these messages are delivered.
     pub(in crate::spool) fn note_unrecorded(&self, ids: impl IntoIterator<Item = MessageId>) {
         self.unrecorded.lock().unwrap_or_else(PoisonError::into_inner).extend(ids);
@@ -59,7 +88,7 @@ impl CopyState {
         self.unrecorded.lock().unwrap_or_else(PoisonError::into_inner).contains(&id)
     }
 
-    /// A chunk of another node's message arrives before its record: `verify` must not delete it.
+    /// A chunk of another node's message arrives before its record, and must not be taken for an orphan.
     pub(in crate::spool) fn note_arriving(&self, id: MessageId) {
         self.arriving.lock().unwrap_or_else(PoisonError::into_inner).insert(id);
     }
@@ -131,14 +160,5 @@ impl CopyState {
             answers.push(PendingAnswer::Done(one.done));
         }
         self.release_settled([Settled { answers, arrivals, ..Settled::default() }]);
-    }
-
-    /// Whether another node may need the content of a message that is not queued here: there is a copy, or one is
-    /// arriving.
-    pub(in crate::spool) fn may_be_copied(&self, store: &Store, id: MessageId) -> Result<bool, SpoolError> {
-        /// Longer than a message takes to arrive.
-        const ARRIVAL_MAX_MS: i64 = 3_600_000;
-        let is_young = posthouse_runtime::clock::now_ms().saturating_sub(id.made_at_ms()) < ARRIVAL_MAX_MS;
-        Ok(!store.is_own_id(id) && is_young || self.is_arriving(id) || !store.copy_owners(id)?.is_empty())
     }
 }

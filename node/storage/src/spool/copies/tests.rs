@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use posthouse_policy::connector::ShadowPolicy;
+use posthouse_policy::shadow::Receipt;
 
 use crate::spool::db::store;
 use crate::spool::tests::{new_message, open, outcome, read, update};
@@ -56,8 +57,21 @@ pub(super) async fn copy_until(
 
 pub(in crate::spool) async fn copy(frame: Frame, link: &CopyLink, second: &Spool) {
     let number = frame.number;
-    second.copies().store_frame(&FrameStream::new(OWNER), frame, false).await.unwrap().await.unwrap().unwrap();
+    second.copies().store_frame(&FrameStream::new(OWNER), frame).await.unwrap().await.unwrap().unwrap();
     link.confirm(number);
+}
+
+/// Queues the copies of `owner`'s messages, as a successor does in its `epoch`. Returns how many.
+pub(super) async fn adopt(spool: &Spool, owner: CopyOwner, epoch: u64) -> Result<u64, SpoolError> {
+    let (page, _) = spool.copies().list(owner, MessageId(0), 100).await?;
+    let disposals = page.iter().map(|entry| (entry.id, Disposal::Adopt(RecordKey::Copy(owner))));
+    spool.copies().dispose((epoch, None), "n1", disposals.collect()).await
+}
+
+/// Deletes the copy of a message as on a receipt from its owner and the owner's shadow.
+pub(super) async fn delete_copy(spool: &Spool, id: MessageId, assignments: Option<u64>) -> Result<u64, SpoolError> {
+    let disposal = Disposal::Delete(vec![RecordKey::Copy(OWNER)], Receipt::Whole);
+    spool.copies().dispose((spool.copies().epoch(), assignments), "n1", vec![(id, disposal)]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -107,9 +121,9 @@ async fn copies_become_messages_of_the_successor() {
         ids.push(id);
     }
     assert!(second.take_arrivals().await.unwrap().is_empty(), "copies are not delivered");
-    assert_eq!(second.copies().adopt(OWNER, "n1", 9).await, Err(SpoolError::TakenOver), "in another epoch");
-    assert_eq!(second.copies().adopt(OWNER, "n1", 1).await.unwrap(), 3);
-    assert_eq!(second.copies().adopt(OWNER, "n1", 1).await.unwrap(), 0);
+    assert_eq!(adopt(&second, OWNER, 9).await, Err(SpoolError::TakenOver), "in another epoch");
+    assert_eq!(adopt(&second, OWNER, 1).await.unwrap(), 3);
+    assert_eq!(adopt(&second, OWNER, 1).await.unwrap(), 0);
     assert_eq!(second.take_arrivals().await.unwrap().len(), 3);
     for (id, body) in ids.iter().zip(&bodies) {
         assert!(read(&second, *id).await.unwrap() == *body, "{} bytes", body.len());
@@ -127,7 +141,7 @@ async fn a_copy_ends_with_its_message() {
     first.update(update(id, vec![outcome(0, RecipientState::Delivered)])).await.unwrap();
     copy(link.next().await.unwrap(), &link, &second).await;
     assert!(second.copies().count().await.unwrap().is_empty());
-    assert_eq!(second.copies().adopt(OWNER, "n1", 1).await.unwrap(), 0);
+    assert_eq!(adopt(&second, OWNER, 1).await.unwrap(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,7 +161,7 @@ async fn a_machine_that_joins_again_sets_its_messages_apart() {
     assert!(again.open_message(copied).await.unwrap().is_none() && again.open_message(alone).await.unwrap().is_none());
     let (owner, (messages, _)) = again.copies().count().await.unwrap().pop_first().unwrap();
     assert!(owner.is_brought() && owner.node_id == 1 && messages == 2);
-    again.copies().reclaim(owner, vec![copied, alone], vec![]).await.unwrap();
+    adopt(&again, owner, FIRST_EPOCH).await.unwrap();
     assert_eq!(read(&again, copied).await.unwrap(), b"scan\r\n");
     assert_eq!(read(&again, alone).await.unwrap(), b"scan\r\n");
 }
@@ -173,19 +187,19 @@ async fn no_frame_follows_a_refused_one() {
     let (done, answer) = oneshot::channel();
     let frame = link.next().await.unwrap();
     assert!(frame.has_new());
-    let refused = Change::StoreFrame { stream: stream.clone(), frame, notes_ends: false, done };
+    let refused = Change::StoreFrame { stream: stream.clone(), frame, done };
     assert!(refused.refuse_message(&SpoolError::NoRoom).is_none(), "the disk was full for a moment");
     assert_eq!(answer.await.unwrap(), Err(SpoolError::NoRoom));
     while link.next().await.is_some_and(|frame| frame.records.is_empty()) {}
     let (_, mut committed) = send(&first, b"scan\r\n", ShadowPolicy::Prefer).await;
     let next = link.next().await.unwrap();
-    let stored = second.copies().store_frame(&stream, next, false).await.unwrap().await.unwrap();
+    let stored = second.copies().store_frame(&stream, next).await.unwrap().await.unwrap();
     assert_eq!(stored, Err(SpoolError::NoRoom), "a message could lack a part");
     assert!(second.copies().count().await.unwrap().is_empty() && committed.try_recv().is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_incomplete_copy_does_not_hold_up_the_others() {
+async fn an_incomplete_copy_is_found_at_rest_and_mended() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
     let link = first.copies().open_link(1).await.unwrap().unwrap();
@@ -196,12 +210,13 @@ async fn an_incomplete_copy_does_not_hold_up_the_others() {
         ids.push(id);
     }
     second.store.db.delete_cf(&second.store.family(store::BODY).unwrap(), store::chunk_key(ids[0], 1)).unwrap();
-    assert_eq!(second.copies().adopt(OWNER, "n1", 1).await.unwrap(), 1);
-    assert_eq!(second.take_arrivals().await.unwrap()[0].id, ids[1]);
-    assert_eq!(second.copies().count().await.unwrap()[&OWNER].0, 1, "another node may have all of it");
-    second.copies().quarantine_incomplete(OWNER).await.unwrap();
-    assert!(second.copies().count().await.unwrap().is_empty());
-    assert_eq!(second.quarantine().list().await.unwrap()[0].id, ids[0], "an administrator finds it");
+    assert_eq!(second.verify_again().await.unwrap().damaged_copies, 1);
+    assert_eq!(second.copies().flawed(), [ids[0]]);
+    let found = second.copies().examine(ids.clone(), true).await;
+    assert_eq!(found.iter().map(|one| one.is_whole).collect::<Vec<_>>(), [false, true]);
+    let chunk = CopyPart::Chunk { id: ids[0], chunk: 1, bytes: vec![b'x'; CHUNK_BYTES] };
+    second.copies().store_part(chunk, "n1", None).await.unwrap();
+    assert!(second.copies().examine(vec![ids[0]], true).await[0].is_whole && second.copies().flawed().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -234,9 +249,9 @@ async fn a_disk_that_takes_no_more_writes_still_gives_its_messages() {
             let parts = parts.clone();
             async move { parts.send(part).await.is_ok() }
         };
-        assert!(spool.copies().read(*id, OWNER, send).await.unwrap());
+        assert!(spool.copies().read(*id, Some(OWNER), send).await.unwrap());
         while let Ok(part) = sent.try_recv() {
-            second.copies().adopt_part(part, "n1", 1).await.unwrap();
+            second.copies().store_part(part, "n1", Some(1)).await.unwrap();
         }
     }
     assert_eq!(read(&second, ids[1]).await.unwrap().len(), 300_000);
@@ -268,7 +283,7 @@ async fn a_new_cluster_begins_without_the_epochs_of_the_old_one() {
     assert!(
         spool.copies().epoch() == FIRST_EPOCH && owner.is_brought() && spool.open_message(id).await.unwrap().is_none()
     );
-    spool.copies().reclaim(owner, vec![id], Vec::new()).await.unwrap();
+    adopt(&spool, owner, FIRST_EPOCH).await.unwrap();
     assert_eq!(read(&spool, id).await.unwrap(), b"scan\r\n");
 }
 
@@ -284,34 +299,28 @@ async fn a_new_cluster_inherits_no_copies() {
     let dir = dirs[1].path().to_owned();
     let opened = run_blocking(move || Spool::open(&dir, ("new", 2), "n2", TrackingLimits::default(), &Scope::new()));
     let (second, _) = opened.await.unwrap();
-    assert_eq!(second.copies().adopt(OWNER, "n1", 1).await.unwrap(), 0, "this is another node 1");
+    assert_eq!(adopt(&second, OWNER, 1).await.unwrap(), 0, "this is another node 1");
     let owners: Vec<CopyOwner> = second.copies().count().await.unwrap().into_keys().collect();
     assert_eq!(owners, [CopyOwner { node_id: 0, epoch: FIRST_EPOCH }]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_that_a_successor_may_lack_are_brought_along() {
-    for was_given in [false, true] {
+    // A cluster from a backup gives the machine its old id, and only the note of its leaving shows the difference.
+    for node_id in [1, 2] {
         let dir = tempfile::tempdir().unwrap();
         let first = open(dir.path()).await.0;
         let (id, committed) = send(&first, b"scan\r\n", ShadowPolicy::Off).await;
         committed.await.unwrap().unwrap();
         first.copies().begin_epoch(2).await.unwrap();
         assert_eq!(first.copies().give_up(vec![id]).await.unwrap(), 1);
-        first.copies().note_offered(1).await.unwrap();
-        if was_given {
-            first.copies().note_given(1).await.unwrap();
-        }
-        // A drain often ends a second epoch, which has no messages.
-        first.copies().note_offered(2).await.unwrap();
-        first.copies().note_given(2).await.unwrap();
-        assert_eq!(first.copies().offered().await.unwrap(), [2, 1]);
-        assert_eq!(first.copies().count_kept().await.unwrap(), (u64::from(!was_given), 0));
+        assert_eq!(first.copies().count_kept().await.unwrap(), (1, 0));
         first.close().await;
         drop(first);
-        let again = open_second(dir.path()).await;
+        note_leaving(dir.path()).unwrap();
+        let again = if node_id == 1 { open(dir.path()).await.0 } else { open_second(dir.path()).await };
         let (owner, _) = again.copies().count().await.unwrap().pop_first().unwrap();
-        assert_eq!((owner.is_brought(), again.copies().offered().await.unwrap()), (!was_given, vec![]));
+        assert!(owner.is_brought() && again.copies().epoch() == FIRST_EPOCH, "{node_id}");
     }
 }
 
@@ -341,12 +350,14 @@ async fn a_message_that_comes_back_keeps_its_content() {
     committed.await.unwrap().unwrap();
     first.copies().begin_epoch(2).await.unwrap();
     first.copies().give_up(vec![id]).await.unwrap();
-    assert_eq!(first.copies().known(vec![id], |_| true).await.unwrap(), [id]);
-    assert_eq!(first.copies().known(vec![id], |_| false).await.unwrap(), [], "this copy is about to be deleted");
     let record = first.store.copy(id, OWNER).unwrap().unwrap().record;
-    first.copies().adopt_part(CopyPart::Chunk { id, chunk: 0, bytes: b"scan\r\n".to_vec() }, "n2", 2).await.unwrap();
-    first.copies().discard(OWNER).await.unwrap();
-    assert!(first.copies().adopt_part(CopyPart::Record(record), "n2", 2).await.unwrap());
+    first
+        .copies()
+        .store_part(CopyPart::Chunk { id, chunk: 0, bytes: b"scan\r\n".to_vec() }, "n2", Some(2))
+        .await
+        .unwrap();
+    delete_copy(&first, id, None).await.unwrap();
+    assert!(first.copies().store_part(CopyPart::Record(record), "n2", Some(2)).await.unwrap());
     assert_eq!(read(&first, id).await.unwrap(), b"scan\r\n");
 }
 
@@ -370,7 +381,7 @@ async fn copies_for_other_nodes_are_brought_along() {
     let (again, _) = opened.await.unwrap();
     let (owner, _) = again.copies().count().await.unwrap().pop_first().unwrap();
     assert!(owner.is_brought());
-    again.copies().reclaim(owner, vec![id], Vec::new()).await.unwrap();
+    adopt(&again, owner, FIRST_EPOCH).await.unwrap();
     assert_eq!(read(&again, id).await.unwrap(), b"scan\r\n");
 }
 
@@ -378,28 +389,50 @@ async fn copies_for_other_nodes_are_brought_along() {
 async fn a_copy_whose_content_a_repair_has_not_found_does_not_count() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let path = dirs[1].path().join("spool");
-    let (first, second, id) = one_copy([dirs[0].path(), &path]).await;
+    let (_, second, id) = one_copy([dirs[0].path(), &path]).await;
     second.store.db.delete_cf(&second.store.family(store::BODY).unwrap(), store::chunk_key(id, 0)).unwrap();
     second.close().await;
     drop(second);
     let to_repair = path.clone();
     run_blocking(move || repair(&to_repair, "then")).await.unwrap();
     let second = open_second(&path).await;
-    let own = first.copies().list_own(MessageId(0), MessageId(u64::MAX), 10).await.unwrap();
-    let (copies, _) = second.copies().list(OWNER, MessageId(0), 10).await.unwrap();
-    assert!(copies[0].id == id && copies[0].digest != own[0].digest, "a comparison sends it again");
-    assert_eq!(second.copies().adopt(OWNER, "n1", 1).await.unwrap(), 0, "a takeover fetches it");
+    second.verify().await.unwrap();
+    assert_eq!(second.copies().flawed(), [id]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_message_is_no_reason_to_delete_a_whole_one_elsewhere() {
+async fn a_receipt_from_other_assignments_deletes_nothing() {
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let (_, second, id) = one_copy([dirs[0].path(), dirs[1].path()]).await;
+    second.copies().fence(8).await;
+    assert_eq!(delete_copy(&second, id, Some(7)).await, Err(SpoolError::Reassigned));
+    assert!(second.copies().examine(vec![id], true).await[0].is_whole);
+    delete_copy(&second, id, Some(8)).await.unwrap();
+    assert!(second.copies().count().await.unwrap().is_empty() && second.store.copied_chunk(id, 0).is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn content_goes_with_the_last_record_that_names_it() {
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let (_, second, id) = one_copy([dirs[0].path(), dirs[1].path()]).await;
+    let record = second.store.copy(id, OWNER).unwrap().unwrap().record;
+    assert!(second.copies().store_part(CopyPart::Record(record), "n3", Some(1)).await.unwrap());
+    second.quarantine().add(id, 1, "the checksum is wrong").await.unwrap();
+    assert!(second.quarantine().resolve(id, 2, false, "admin").await.unwrap());
+    let found = second.copies().examine(vec![id], true).await.remove(0);
+    assert!(found.is_whole && found.records.len() == 1, "the copy keeps it: {found:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_that_waits_for_its_second_copy_ends_with_the_spool() {
     let dir = tempfile::tempdir().unwrap();
-    let spool = open(dir.path()).await.0;
-    let (id, committed) = send(&spool, b"scan\r\n", ShadowPolicy::Off).await;
-    committed.await.unwrap().unwrap();
-    assert_eq!(spool.copies().known(vec![id], |_| true).await.unwrap(), [id]);
-    spool.quarantine().add(id, 1, "the checksum is wrong").await.unwrap();
-    assert_eq!(spool.copies().known(vec![id], |_| true).await.unwrap(), []);
+    let first = open(dir.path()).await.0;
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
+    let (_, committed) = send(&first, b"scan\r\n", ShadowPolicy::Require).await;
+    link.next().await.unwrap();
+    drop(link);
+    first.close().await;
+    assert!(tokio::time::timeout(Duration::from_secs(30), committed).await.unwrap().unwrap().is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -419,7 +452,7 @@ async fn a_damaged_message_is_not_sent_over_its_good_copy() {
         drop(body);
         let link = spool.copies().open_link(1).await.unwrap().unwrap();
         assert!(!spool.copies().send(vec![id], Vec::new()).await.unwrap());
-        assert_eq!(spool.copies().fates(vec![id]).await.unwrap(), [(id, MessageFate::Damaged)], "{size}, {wrong:?}");
+        assert_eq!(spool.copies().fates(vec![id]).await.unwrap(), [MessageFate::Damaged], "{size}, {wrong:?}");
         while !spool.copies().are_settled() {
             let frame = link.next().await.unwrap();
             assert!(!frame.has_new(), "{size}, {wrong:?}");

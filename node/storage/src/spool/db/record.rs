@@ -11,7 +11,7 @@ use posthouse_smtp::mail::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::spool::MessageId;
+use crate::spool::{MessageId, SpoolError};
 
 /// First byte of a stored record. Other values are refused.
 pub const RECORD_FORMAT: u8 = 1;
@@ -310,6 +310,11 @@ impl MessageRecord {
         self.reverse_path.mailbox().is_some() && !recipient.delay_reported && Notify::wants_delay(recipient.notify)
     }
 
+    /// Whether a report about it may have been queued.
+    pub(in crate::spool) fn has_failed_recipient(&self) -> bool {
+        self.recipients.iter().any(|recipient| recipient.state == RecipientState::Failed)
+    }
+
     /// Whether no recipient is pending.
     #[must_use]
     pub fn is_finished(&self) -> bool {
@@ -322,6 +327,11 @@ impl MessageRecord {
         out.push(RECORD_FORMAT);
         serde_json::to_writer(&mut out, self).map_err(|error| RecordError::Decode(error.to_string()))?;
         Ok(out)
+    }
+
+    /// [`MessageRecord::encode`] with the spool's error.
+    pub(in crate::spool) fn stored(&self) -> Result<Vec<u8>, SpoolError> {
+        self.encode().map_err(|error| SpoolError::Encode(error.to_string()))
     }
 
     /// Reads what [`MessageRecord::encode`] wrote.

@@ -1,9 +1,11 @@
 //! The spool's RocksDB: column families, options, keys, and counters of what it holds. It has no state of the spool's
 //! features. Its functions block and are never called on an async worker.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use rocksdb::{
     BlockBasedOptions, BoundColumnFamily, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, DBWithThreadMode,
@@ -59,6 +61,8 @@ pub(in crate::spool) struct Store {
     pub(in crate::spool) node_name: String,
     opened: Instant,
     failing: OnceLock<String>,
+    /// Messages whose content was found damaged or unreadable here, and is not known to be whole again.
+    flawed: Mutex<BTreeSet<MessageId>>,
     /// Whether RocksDB starts compactions by itself.
     pub(super) compactions_allowed: AtomicBool,
     /// Whether they merge what has gathered while they were not allowed.
@@ -92,6 +96,8 @@ pub(in crate::spool) struct Counters {
     pub(super) sync_began_ms: AtomicU64,
     /// Duration of the latest synced write.
     pub(super) sync_took_ms: AtomicU64,
+    /// Start of the batch that the committer builds or writes, as `sync_began_ms`.
+    batch_began_ms: AtomicU64,
 }
 
 impl Store {
@@ -114,6 +120,7 @@ impl Store {
             node_name: node_name.to_owned(),
             opened: Instant::now(),
             failing: OnceLock::new(),
+            flawed: Mutex::default(),
             compactions_allowed: AtomicBool::new(compactions_allowed),
             is_catching_up: AtomicBool::new(false),
             blob_gc_enabled: AtomicBool::new(false),
@@ -177,6 +184,31 @@ impl Store {
         }
     }
 
+    /// Notes whether the committer works on a batch. Waiting for free space is no work.
+    pub(in crate::spool) fn set_busy(&self, is_busy: bool) {
+        let began = if is_busy { self.since_opened_ms() + 1 } else { 0 };
+        self.counters.batch_began_ms.store(began, Ordering::Relaxed);
+    }
+
+    /// For how long the committer has been working on one batch.
+    pub(in crate::spool) fn busy_for(&self) -> Duration {
+        let began = self.counters.batch_began_ms.load(Ordering::Relaxed).checked_sub(1);
+        Duration::from_millis(began.map_or(0, |began| self.since_opened_ms().saturating_sub(began)))
+    }
+
+    pub(in crate::spool) fn flawed(&self) -> MutexGuard<'_, BTreeSet<MessageId>> {
+        self.flawed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Ends all writing because records cannot be read. This node does not know what it has, so another node must take
+    /// over.
+    pub(in crate::spool) fn unreadable(&self, error: &rocksdb::Error) -> SpoolError {
+        match error.kind() {
+            rocksdb::ErrorKind::Corruption => self.fail(&with_repair_hint(error.as_ref())),
+            _ => self.fail(error.as_ref()),
+        }
+    }
+
     /// Fails once a write has failed.
     pub(in crate::spool) fn check_writes(&self) -> Result<(), SpoolError> {
         if let Some(reason) = self.failing.get() {
@@ -223,6 +255,7 @@ impl Store {
             // If other messages can be read, only a bad sector is at fault, and the disk stays in use.
             rocksdb::ErrorKind::IOError if self.can_read_others(id) => {
                 tracing::error!(message.id = %id, %error, "message cannot be read but others can; it stays queued");
+                self.flawed().insert(id);
                 SpoolError::Io(error.to_string())
             }
             _ => self.read_error(id, &error),

@@ -1,23 +1,20 @@
 //! Quarantine: damaged messages, and those that crashed delivery workers repeatedly (Exchange's poison queue). They are
 //! never delivered and never expire until an administrator releases or deletes them.
 //!
-//! The committer only adds messages here. Releasing and deleting change nothing that it writes, so they write directly.
-//!
-//! Another node that has a copy must not deliver a message that crashed workers here, so there it is held. The copy of
-//! a damaged message is whole: it is fetched, and replaces the message.
+//! Another node that has a copy must not deliver a message that crashed workers here, so there it is held. A damaged
+//! message leaves the quarantine when another node has it whole.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use posthouse_runtime::shutdown::run_blocking;
 use rocksdb::{IteratorMode, ReadOptions, WriteBatch};
 
+use crate::spool::copies::RecordKey;
 use crate::spool::db::record::Held;
 use crate::spool::db::store::{BODY, ID_BYTES, META, QUARANTINE, Store, chunk_key, id_of, key};
-use crate::spool::state::SpoolState;
 use crate::spool::write::change::Change;
 use crate::spool::write::message_update::MessageUpdate;
-use crate::spool::{Arrival, MessageId, MessageRecord, Spool, SpoolError, TrackingEvent, TrackingEventKind};
+use crate::spool::{FoundRecord, MessageId, MessageRecord, Spool, SpoolError};
 
 /// The quarantine of a spool. See [`Spool::quarantine`].
 #[derive(Clone, Copy)]
@@ -25,13 +22,17 @@ pub struct Quarantine<'a> {
     pub(in crate::spool) spool: &'a Spool,
 }
 
-/// Held while a message is released or deleted from quarantine.
+/// Held while chunks may return from the quarantine.
 #[derive(Default)]
 pub(in crate::spool) struct QuarantineLock(Mutex<()>);
 
 impl QuarantineLock {
     pub(in crate::spool) fn lock(&self) -> MutexGuard<'_, ()> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(in crate::spool) fn try_lock(&self) -> Option<MutexGuard<'_, ()>> {
+        self.0.try_lock().ok()
     }
 }
 
@@ -59,11 +60,19 @@ pub struct QuarantineEntry {
 const TAG_REASON: u8 = b'r';
 const TAG_META: u8 = b'm';
 const TAG_BODY: u8 = b'b';
+/// How the reason begins for a message that is whole. These words are stored.
+pub(in crate::spool) const CRASHED: &str = "it crashed a delivery worker";
+/// The same for a record that no member knows, and that may have ended.
+const UNKNOWN: &str = "no member knows it";
+pub const FROM_ANOTHER_CLUSTER: &str = "no member knows it, and it is a copy from another cluster";
+pub const OLDER_THAN_TRACKING: &str = "no member knows it, and it is older than their message tracking";
+/// The same for a message whose sender was told, and in the reply for its recipients.
+pub const BEYOND_REPAIR: &str = "damaged beyond repair";
 /// RocksDB's error text for a damaged blob whose table is whole.
 const DAMAGED_BLOB: &str = "Blob CRC mismatch";
 
 /// The key of a message's reason; present for every quarantined message.
-pub(super) fn reason_key(id: MessageId) -> [u8; ID_BYTES + 1] {
+fn reason_key(id: MessageId) -> [u8; ID_BYTES + 1] {
     tagged_key(id, TAG_REASON)
 }
 
@@ -71,6 +80,20 @@ fn tagged_key(id: MessageId, tag: u8) -> [u8; ID_BYTES + 1] {
     let mut out = [tag; ID_BYTES + 1];
     out[..ID_BYTES].copy_from_slice(&key(id));
     out
+}
+
+/// Adds an entry to `batch`. The chunks stay where they are.
+pub(in crate::spool) fn put_quarantined(
+    store: &Store,
+    batch: &mut WriteBatch,
+    stored: &[u8],
+    meta: &[u8],
+    reason: &str,
+) -> Result<(), SpoolError> {
+    let quarantine = store.family(QUARANTINE)?;
+    batch.put_cf(&quarantine, [stored, &[TAG_REASON]].concat(), reason);
+    batch.put_cf(&quarantine, [stored, &[TAG_META]].concat(), meta);
+    Ok(())
 }
 
 /// Adds to `batch` that the record stored under `stored`, and its chunks, move to quarantine.
@@ -83,8 +106,7 @@ pub(in crate::spool) fn move_to_quarantine(
 ) -> Result<(), SpoolError> {
     let (quarantine, body) = (store.family(QUARANTINE)?, store.family(BODY)?);
     let tagged = |tag: u8, rest: &[u8]| [stored, &[tag], rest].concat();
-    batch.put_cf(&quarantine, tagged(TAG_REASON, &[]), reason);
-    batch.put_cf(&quarantine, tagged(TAG_META, &[]), meta);
+    put_quarantined(store, batch, stored, meta, reason)?;
     batch.delete_cf(&store.family(META)?, stored);
     let Some(id) = id_of(stored).filter(|_| stored.len() == ID_BYTES) else { return Ok(()) };
     let chunks = |verified| {
@@ -106,18 +128,15 @@ pub(in crate::spool) fn move_to_quarantine(
     Ok(())
 }
 
-/// A quarantined message as other nodes must have it. `None` if it is damaged: then it has crashed no worker.
+/// A quarantined message as other nodes must have it. `None` unless it has crashed workers.
 pub(in crate::spool) fn held_copy(mut record: MessageRecord, reason: &str) -> Option<MessageRecord> {
-    if record.crashes == 0 {
+    if !reason.starts_with(CRASHED) {
         return None;
     }
     let held = Held { at_ms: record.received_at_ms, by: format!("quarantine: {reason}") };
     record.held.get_or_insert(held);
     Some(record)
 }
-
-/// A key and its value.
-type Item = (Box<[u8]>, Box<[u8]>);
 
 impl Store {
     /// Lists the quarantined messages.
@@ -156,30 +175,39 @@ impl Store {
     }
 
     fn quarantined_item(&self, id: MessageId, tag: u8) -> Result<Option<Vec<u8>>, SpoolError> {
-        let found = self.db.get_cf(&self.family(QUARANTINE)?, tagged_key(id, tag));
-        found.map_err(|error| SpoolError::Io(error.to_string()))
+        self.db.get_cf(&self.family(QUARANTINE)?, tagged_key(id, tag)).map_err(|error| self.unreadable(&error))
+    }
+
+    pub(in crate::spool) fn quarantine_reason(&self, id: MessageId) -> Result<Option<String>, SpoolError> {
+        Ok(self.quarantined_item(id, TAG_REASON)?.map(|reason| String::from_utf8_lossy(&reason).into_owned()))
     }
 
     pub(in crate::spool) fn is_quarantined(&self, id: MessageId) -> Result<bool, SpoolError> {
-        Ok(self.quarantined_item(id, TAG_REASON)?.is_some())
+        Ok(self.quarantine_reason(id)?.is_some())
+    }
+
+    /// The entry of a message.
+    pub(in crate::spool) fn quarantined(&self, id: MessageId) -> Result<Option<FoundRecord>, SpoolError> {
+        let Some(reason) = self.quarantine_reason(id)? else { return Ok(None) };
+        let record = self.quarantined_item(id, TAG_META)?.and_then(|bytes| MessageRecord::decode(&bytes).ok());
+        let is_brought = record.as_ref().is_some_and(|record| record.owner != self.node_id);
+        let is_parked = reason.starts_with(UNKNOWN) || reason.starts_with(CRASHED) && is_brought;
+        Ok(Some(FoundRecord { key: RecordKey::Quarantined, record, is_parked }))
     }
 
     /// A message that crashed workers, as other nodes must have it.
     pub(in crate::spool) fn held_in_quarantine(&self, id: MessageId) -> Result<Option<MessageRecord>, SpoolError> {
-        let Some(reason) = self.quarantined_item(id, TAG_REASON)? else { return Ok(None) };
-        Ok(self.quarantined_record(id)?.and_then(|record| held_copy(record, &String::from_utf8_lossy(&reason))))
-    }
-
-    /// The record of a quarantined message, if it can be read.
-    pub(in crate::spool) fn quarantined_record(&self, id: MessageId) -> Result<Option<MessageRecord>, SpoolError> {
-        Ok(self.quarantined_item(id, TAG_META)?.and_then(|bytes| MessageRecord::decode(&bytes).ok()))
+        let Some(reason) = self.quarantine_reason(id)?.filter(|reason| reason.starts_with(CRASHED)) else {
+            return Ok(None);
+        };
+        Ok(self.quarantined(id)?.and_then(|found| held_copy(found.record?, &reason)))
     }
 
     /// All messages that crashed workers, as other nodes must have them, the oldest first.
     pub(in crate::spool) fn all_held_in_quarantine(&self) -> Result<Vec<MessageRecord>, SpoolError> {
         let mut found = Vec::new();
-        for QuarantineEntry { id, .. } in self.quarantine_entries()? {
-            found.extend(self.held_in_quarantine(id)?);
+        for entry in self.quarantine_entries()?.iter().filter(|entry| entry.reason.starts_with(CRASHED)) {
+            found.extend(self.held_in_quarantine(entry.id)?);
         }
         Ok(found)
     }
@@ -192,91 +220,30 @@ impl Store {
         }
     }
 
-    /// A chunk of such a message.
-    pub(in crate::spool) fn copied_chunk(&self, id: MessageId, chunk: u32) -> Result<Option<Vec<u8>>, SpoolError> {
+    /// A chunk of any message, also from the quarantine.
+    pub(in crate::spool) fn copied_chunk(&self, id: MessageId, chunk: u32) -> Result<Vec<u8>, SpoolError> {
         if let Some(bytes) = self.chunk(id, chunk)? {
-            return Ok(Some(bytes));
+            return Ok(bytes);
         }
         let stored = [&tagged_key(id, TAG_BODY)[..], &chunk.to_be_bytes()].concat();
-        let found = self.db.get_cf(&self.family(QUARANTINE)?, stored);
-        found.map_err(|error| SpoolError::Io(error.to_string()))
+        let found = self.db.get_cf(&self.family(QUARANTINE)?, stored).map_err(|error| error.to_string());
+        let found = found.and_then(|found| found.ok_or_else(|| format!("chunk {chunk} is missing")));
+        found.map_err(|reason| SpoolError::Damaged { id, reason })
     }
 
-    /// Everything that quarantine holds of a message: reason, record and chunks.
-    fn quarantined_items(&self, id: MessageId) -> Result<Vec<Item>, SpoolError> {
-        let mut options = ReadOptions::default();
-        options.set_iterate_lower_bound(key(id));
-        options.set_iterate_upper_bound(key(MessageId(id.0.saturating_add(1))));
-        let items = self.db.iterator_cf_opt(&self.family(QUARANTINE)?, options, IteratorMode::Start);
-        items.collect::<Result<_, _>>().map_err(|error| SpoolError::Io(error.to_string()))
-    }
-
-    /// Adds to `batch` that a message leaves quarantine, and that its chunks return to their place. Returns its record
-    /// as it is stored; `None` if it is not in quarantine.
-    pub(in crate::spool) fn leave_quarantine(
-        &self,
-        batch: &mut WriteBatch,
-        id: MessageId,
-    ) -> Result<Option<Vec<u8>>, SpoolError> {
-        let (body, quarantine) = (self.family(BODY)?, self.family(QUARANTINE)?);
-        let mut meta = None;
-        for (stored, value) in self.quarantined_items(id)? {
-            batch.delete_cf(&quarantine, &stored);
-            match stored.get(ID_BYTES) {
-                Some(&TAG_META) => meta = Some(value.into_vec()),
-                Some(&TAG_BODY) => batch.put_cf(&body, [&key(id)[..], &stored[ID_BYTES + 1..]].concat(), value),
-                _ => {}
+    /// Adds to `batch` that a message leaves quarantine. Its chunks return to their place, unless they were mended
+    /// there. Returns whether it was in quarantine.
+    pub(in crate::spool) fn leave_quarantine(&self, batch: &mut WriteBatch, id: MessageId) -> Result<bool, SpoolError> {
+        let Some(found) = self.quarantined(id)? else { return Ok(false) };
+        let body = self.family(BODY)?;
+        for chunk in 0..found.record.map_or(0, |record| record.chunks) {
+            if matches!(self.db.get_pinned_cf(&body, chunk_key(id, chunk)), Ok(None))
+                && let Ok(bytes) = self.copied_chunk(id, chunk)
+            {
+                batch.put_cf(&body, chunk_key(id, chunk), bytes);
             }
         }
-        Ok(meta)
-    }
-
-    /// Adds to `batch` that a message in quarantine is deleted.
-    pub(in crate::spool) fn drop_quarantined(&self, batch: &mut WriteBatch, id: MessageId) -> Result<(), SpoolError> {
-        let quarantine = self.family(QUARANTINE)?;
-        self.quarantined_items(id)?.iter().for_each(|(stored, _)| batch.delete_cf(&quarantine, stored));
-        Ok(())
-    }
-
-    /// Moves a message back to the queue. Returns whether it was in quarantine.
-    fn release(&self, state: &SpoolState, id: MessageId) -> Result<bool, SpoolError> {
-        let _guard = state.quarantine.lock();
-        let mut batch = WriteBatch::default();
-        let Some(stored) = self.leave_quarantine(&mut batch, id)? else { return Ok(false) };
-        let mut record =
-            MessageRecord::decode(&stored).map_err(|error| SpoolError::Damaged { id, reason: error.to_string() })?;
-        if record.crashes > 0 && record.epoch < state.copies.epoch() {
-            // Another node has taken it over, and holds it.
-            return Ok(false);
-        }
-        // It starts again: no crashes counted, and the next attempt now.
-        record.crashes = 0;
-        (record.owner, record.epoch) = (self.node_id, state.copies.epoch());
-        record.recipients.iter_mut().for_each(|recipient| recipient.next_attempt_ms = 0);
-        let encoded = record.encode().map_err(|error| SpoolError::Encode(error.to_string()))?;
-        batch.put_cf(&self.family(META)?, key(id), encoded);
-        self.write(batch, true)?;
-        self.counters.quarantined.fetch_sub(1, Ordering::Relaxed);
-        self.counters.messages.fetch_add(1, Ordering::Relaxed);
-        self.counters.bytes.fetch_add(record.length, Ordering::Relaxed);
-        state.arrivals.add([Arrival::of(&record)]);
-        state.arrivals.arrived.notify_one();
-        Ok(true)
-    }
-
-    /// Deletes a message from quarantine. Returns whether it was there.
-    fn discard(&self, state: &SpoolState, id: MessageId) -> Result<bool, SpoolError> {
-        let _guard = state.quarantine.lock();
-        let (items, quarantine) = (self.quarantined_items(id)?, self.family(QUARANTINE)?);
-        let mut batch = WriteBatch::default();
-        items.iter().for_each(|(stored, _)| batch.delete_cf(&quarantine, stored));
-        // Chunks that were unreadable when the message was quarantined are still in their own family.
-        batch.delete_range_cf(&self.family(BODY)?, key(id), key(MessageId(id.0.saturating_add(1))));
-        if items.is_empty() {
-            return Ok(false);
-        }
-        self.write(batch, true)?;
-        self.counters.quarantined.fetch_sub(1, Ordering::Relaxed);
+        batch.delete_range_cf(&self.family(QUARANTINE)?, key(id), key(MessageId(id.0.saturating_add(1))));
         Ok(true)
     }
 }
@@ -317,17 +284,19 @@ impl Quarantine<'_> {
     /// # Errors
     /// When the disk fails, or the record of a message to be released cannot be read.
     pub async fn resolve(self, id: MessageId, at_ms: i64, release: bool, by: &str) -> Result<bool, SpoolError> {
-        let (store, state) = (Arc::clone(&self.spool.store), Arc::clone(&self.spool.state));
-        let resolve = move || if release { store.release(&state, id) } else { store.discard(&state, id) };
-        let found = run_blocking(resolve).await?;
-        if found {
-            let event = if release { TrackingEventKind::Released } else { TrackingEventKind::Deleted };
-            let node = self.spool.store.node_name.clone();
-            let event = TrackingEvent { at_ms, event, node, detail: by.to_owned(), ..TrackingEvent::default() };
-            self.spool
-                .update(MessageUpdate { id, at_ms, outcomes: vec![], events: vec![event], reports: vec![] })
-                .await?;
-        }
-        Ok(found)
+        let by = by.to_owned();
+        let found = self.spool.alone(move |batch| {
+            if release { batch.release(id, at_ms, by) } else { batch.discard(id, at_ms, by) }.map(u64::from)
+        });
+        Ok(found.await? > 0)
+    }
+
+    /// Ends a damaged message that no member has whole: `update` fails its recipients and has the reports. Returns
+    /// whether it was in quarantine, and this node's.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn fail(self, update: MessageUpdate) -> Result<bool, SpoolError> {
+        Ok(self.spool.alone(move |batch| batch.fail_quarantined(update).map(u64::from)).await? > 0)
     }
 }

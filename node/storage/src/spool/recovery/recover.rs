@@ -8,7 +8,7 @@ use rocksdb::{Direction, IteratorMode, ReadOptions, WriteBatch};
 
 use super::quarantine::{QuarantineEntry, move_to_quarantine};
 use crate::spool::arrivals::Arrivals;
-use crate::spool::db::store::{BODY, META, QUARANTINE, Store, TRACKING, id_of, key};
+use crate::spool::db::store::{BODY, META, QUARANTINE, Store, TRACKING, id_of, key, with_repair_hint};
 use crate::spool::{Arrival, MessageId, MessageRecord, SpoolError};
 
 /// Messages on one page for the queue; few in tests, so that they need several pages.
@@ -48,7 +48,7 @@ pub(in crate::spool) fn recover(
     let (mut oldest, mut newest) = (None, None);
     let meta = store.family(META)?;
     for item in store.db.iterator_cf_opt(&meta, scan_options(), IteratorMode::Start) {
-        let (stored, value) = item.map_err(|error| SpoolError::Io(error.to_string()))?;
+        let (stored, value) = item.map_err(|error| SpoolError::Io(with_repair_hint(error.as_ref())))?;
         match read(&stored, &value) {
             Ok(record) => {
                 report.kept += 1;

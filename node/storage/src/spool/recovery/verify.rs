@@ -1,27 +1,28 @@
-//! Verification after a start, while mail flows: reads every message that was in the spool once, quarantines damaged
-//! ones and deletes chunks that were never committed. Delivery does not wait for it, because each reader verifies what
-//! it reads.
+//! The check at rest, after a start and then regularly, while mail flows: reads every message and every copy once.
+//! Damaged messages go to quarantine, and damaged copies are noted, so that both are mended from another node. The
+//! first check also deletes chunks that were never committed. Delivery does not wait for it, because each reader
+//! verifies what it reads.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use posthouse_runtime::shutdown::run_blocking;
-use rocksdb::WriteBatch;
+use posthouse_runtime::system::small_in_simulation;
 use tokio::sync::oneshot;
 
-use super::quarantine::reason_key;
 use super::recover::scan_options;
-use crate::spool::copies::state::CopyState;
 use crate::spool::db::record::BodyHasher;
-use crate::spool::db::store::{BODY, ID_BYTES, META, QUARANTINE, Store, TRACKING, chunk_key, id_of, key};
+use crate::spool::db::store::{BODY, ID_BYTES, META, Store, TRACKING, chunk_key, id_of, key};
 use crate::spool::tracking::entry_bytes;
-use crate::spool::write::change::Change;
+use crate::spool::write::change::{Answer, Change, Work};
 use crate::spool::write::committer::Committer;
 use crate::spool::{MessageId, MessageRecord, QuarantineEntry, SpoolError};
 
 /// Time for one page. The pause after it is as long.
 const PAGE_TIME: Duration = Duration::from_millis(20);
+/// Copies that are listed at once.
+const COPIES_AT_ONCE: usize = small_in_simulation(100, 5);
 
 /// Result of the verification.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,53 +33,65 @@ pub struct VerifyReport {
     pub abandoned: u64,
     /// Accepted messages that are damaged.
     pub quarantined: Vec<QuarantineEntry>,
+    /// Copies for other nodes that are whole.
+    pub whole_copies: u64,
+    /// Copies that are damaged.
+    pub damaged_copies: u64,
 }
 
 /// A verification of all messages up to `newest`.
 pub(in crate::spool) struct Verifier {
     pub(in crate::spool) store: Weak<Store>,
-    pub(in crate::spool) copies: Weak<CopyState>,
     pub(in crate::spool) committer: Weak<Committer>,
-    /// The newest id at start. Later messages need no check.
+    /// The newest id at start, for the first check. Later ids may belong to messages that are still arriving.
     pub(in crate::spool) newest: Option<MessageId>,
+    pub(in crate::spool) is_first: bool,
 }
 
 impl Verifier {
     /// Reads all messages. `None` if the spool was closed or its disk failed before the end.
     pub(in crate::spool) async fn run(self) -> Option<VerifyReport> {
         let mut report = VerifyReport::default();
-        let Some(newest) = self.newest else { return Some(report) };
+        // Copies may lack all their content.
+        let newest = self.newest.unwrap_or(MessageId(0));
         let began = Instant::now();
-        let mut next = Some(Position::Tracking(MessageId(0)));
+        let mut next = Some(if self.is_first { Position::Tracking } else { Position::Messages }(MessageId(0)));
         while let Some(position) = next {
-            let (store, copies) = (self.store.upgrade()?, self.copies.upgrade()?);
+            let store = self.store.upgrade()?;
             let page_began = Instant::now();
-            let page = run_blocking(move || page(&store, &copies, position, newest)).await;
+            let page = run_blocking(move || page(&store, position, newest)).await;
             let page = page.inspect_err(|error| tracing::error!(%error, "spool verification failed")).ok()?;
             report.whole += page.whole;
-            report.abandoned += page.abandoned;
+            report.whole_copies += page.whole_copies;
+            report.damaged_copies += page.damaged_copies;
+            if !page.orphans.is_empty() {
+                let work: Work =
+                    Box::new(|batch| page.orphans.into_iter().map(|id| batch.delete_orphan(id).map(u64::from)).sum());
+                report.abandoned += self.change(|done| Change::Alone { work, done }).await?;
+            }
             for message in page.damaged {
                 // `false` if the message was delivered in the meantime.
-                if self.move_to_quarantine(&message).await? {
+                let (id, reason, at_ms) = (message.id, message.reason.clone(), posthouse_runtime::clock::now_ms());
+                if self.change(|done| Change::Quarantine { id, at_ms, reason, done }).await? {
                     tracing::error!(message.id = %message.id, reason = message.reason, "damaged message quarantined");
                     metrics::counter!(crate::spool::QUARANTINED_TOTAL).increment(1);
                     report.quarantined.push(message);
                 }
             }
-            next = page.next;
+            next = page.next.filter(|next| self.is_first || !matches!(next, Position::Orphans(_)));
             tokio::time::sleep(page_began.elapsed()).await;
         }
         let (whole, forgotten, quarantined) = (report.whole, report.abandoned, report.quarantined.len());
-        tracing::info!(whole, forgotten, quarantined, took = ?began.elapsed(), "spool verified");
+        let (copies, damaged_copies) = (report.whole_copies, report.damaged_copies);
+        tracing::info!(whole, forgotten, quarantined, copies, damaged_copies, took = ?began.elapsed(), "spool verified");
         Some(report)
     }
 
     /// Through the committer, which may be changing the message.
-    async fn move_to_quarantine(&self, message: &QuarantineEntry) -> Option<bool> {
+    async fn change<T>(&self, make: impl FnOnce(Answer<T>) -> Change) -> Option<T> {
         let (done, answer) = oneshot::channel();
-        let (id, reason, at_ms) = (message.id, message.reason.clone(), posthouse_runtime::clock::now_ms());
         let committer = self.committer.upgrade()?;
-        let sent = committer.send(Change::Quarantine { id, at_ms, reason, done }).await;
+        let sent = committer.send(make(done)).await;
         // Dropping the last handle blocks until the committer has ended.
         run_blocking(move || drop(committer)).await;
         sent.ok()?;
@@ -93,6 +106,8 @@ enum Position {
     Tracking(MessageId),
     /// Reads the records with their chunks.
     Messages(MessageId),
+    /// Reads the copies after this id.
+    Copies(MessageId),
     /// Finds chunks without a record.
     Orphans(MessageId),
 }
@@ -100,16 +115,19 @@ enum Position {
 #[derive(Default)]
 struct Page {
     whole: u64,
-    abandoned: u64,
+    whole_copies: u64,
+    damaged_copies: u64,
+    orphans: Vec<MessageId>,
     damaged: Vec<QuarantineEntry>,
     next: Option<Position>,
 }
 
-fn page(store: &Arc<Store>, copies: &CopyState, position: Position, newest: MessageId) -> Result<Page, SpoolError> {
+fn page(store: &Arc<Store>, position: Position, newest: MessageId) -> Result<Page, SpoolError> {
     match position {
         Position::Tracking(from) => count_tracking(store, from, newest),
         Position::Messages(from) => verify_messages(store, from, newest),
-        Position::Orphans(from) => delete_orphans(store, copies, from, newest),
+        Position::Copies(after) => verify_copies(store, after),
+        Position::Orphans(from) => find_orphans(store, from, newest),
     }
 }
 
@@ -134,7 +152,9 @@ fn count_tracking(store: &Store, from: MessageId, newest: MessageId) -> Result<P
         bytes += entry_bytes(stored, iterator.value().unwrap_or_default());
         iterator.next();
     }
-    iterator.status().map_err(|error| SpoolError::Io(error.to_string()))?;
+    if let Err(error) = iterator.status() {
+        tracing::warn!(%error, "not all message tracking can be read");
+    }
     // Later entries of old messages are counted twice. That is little, and only makes pruning start earlier.
     store.counters.tracked.fetch_add(tracked, Ordering::Relaxed);
     store.counters.tracking_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -143,7 +163,7 @@ fn count_tracking(store: &Store, from: MessageId, newest: MessageId) -> Result<P
 
 fn verify_messages(store: &Store, from: MessageId, newest: MessageId) -> Result<Page, SpoolError> {
     let began = Instant::now();
-    let mut page = Page { next: Some(Position::Orphans(MessageId(0))), ..Page::default() };
+    let mut page = Page { next: Some(Position::Copies(MessageId(0))), ..Page::default() };
     let (mut records, mut bodies) = (scan_options(), scan_options());
     records.set_iterate_lower_bound(key(from));
     bodies.set_iterate_lower_bound(key(from));
@@ -171,12 +191,13 @@ fn verify_messages(store: &Store, from: MessageId, newest: MessageId) -> Result<
             Err(Flaw::Message(reason)) => page.damaged.push(QuarantineEntry { id, reason }),
             Err(Flaw::Disk(error)) if store.can_read_others(id) => {
                 tracing::error!(message.id = %id, %error, "message cannot be read but others can; it stays queued");
+                store.flawed().insert(id);
             }
             Err(Flaw::Disk(error)) => return Err(error),
         }
         records.next();
     }
-    records.status().map_err(|error| SpoolError::Io(error.to_string()))?;
+    records.status().map_err(|error| store.unreadable(&error))?;
     Ok(page)
 }
 
@@ -219,69 +240,49 @@ fn check(
     Ok(())
 }
 
-/// Deletes chunks without a record.
-fn delete_orphans(store: &Store, copies: &CopyState, from: MessageId, newest: MessageId) -> Result<Page, SpoolError> {
+fn verify_copies(store: &Store, after: MessageId) -> Result<Page, SpoolError> {
     let began = Instant::now();
-    let mut page = Page::default();
-    let body = store.family(BODY)?;
-    let mut options = scan_options();
-    options.set_iterate_lower_bound(key(from));
-    let snapshot = store.db.snapshot();
-    let mut iterator = snapshot.raw_iterator_cf_opt(&body, options);
-    let mut batch = WriteBatch::default();
-    let mut known: Option<(MessageId, bool)> = None;
-    iterator.seek_to_first();
-    while let Some(stored) = iterator.key() {
-        let id = id_of(stored).unwrap_or(newest);
-        if id > newest {
+    let mut page = Page { next: Some(Position::Orphans(MessageId(0))), ..Page::default() };
+    for id in store.list_copied(after, COPIES_AT_ONCE)? {
+        let found = store.examine(id, true)?;
+        if found.is_whole {
+            page.whole_copies += 1;
+        } else if !found.records.is_empty() {
+            tracing::error!(message.id = %id, "the copy of another node's message is damaged");
+            page.damaged_copies += 1;
+        }
+        page.next = Some(Position::Copies(id));
+        if began.elapsed() > PAGE_TIME {
             break;
         }
-        let is_owned = match known {
-            Some((last, is_owned)) if last == id => is_owned,
-            _ => {
-                if began.elapsed() > PAGE_TIME && id > from {
-                    page.next = Some(Position::Orphans(id));
-                    break;
-                }
-                // Unreadable chunks of a quarantined message are still here.
-                let quarantined = reason_key(id);
-                let has = |family: &str, key: &[u8]| {
-                    let found = snapshot.get_pinned_cf(&store.family(family)?, key);
-                    Ok::<_, SpoolError>(found.map_err(|error| SpoolError::Io(error.to_string()))?.is_some())
-                };
-                // Since the snapshot a copy may have been taken over, and a message delivered and retained. Each place
-                // is read before the one to which it can move.
-                let is_owned = has(META, &key(id))?
-                    || has(QUARANTINE, &quarantined)?
-                    || copies.may_be_copied(store, id)?
-                    || store.is_queued(id)?
-                    || store.is_quarantined(id)?
-                    || store.is_retained(id)?;
-                page.abandoned += u64::from(!is_owned);
-                is_owned
-            }
-        };
-        known = Some((id, is_owned));
-        if is_owned {
-            // Skips the other chunks of the message.
-            iterator.seek(chunk_key(MessageId(id.0.saturating_add(1)), 0));
-        } else {
-            batch.delete_cf(&body, stored);
-            iterator.next();
+    }
+    Ok(page)
+}
+
+/// Finds chunks that seem to have no record. The committer looks again before it deletes them.
+fn find_orphans(store: &Store, from: MessageId, newest: MessageId) -> Result<Page, SpoolError> {
+    let (began, mut page) = (Instant::now(), Page::default());
+    let mut iterator = store.db.raw_iterator_cf_opt(&store.family(BODY)?, scan_options());
+    iterator.seek(key(from));
+    while let Some(id) = iterator.key().and_then(id_of).filter(|id| *id <= newest) {
+        if began.elapsed() > PAGE_TIME && id > from {
+            page.next = Some(Position::Orphans(id));
+            break;
         }
+        if !store.is_queued(id)? && !store.is_retained(id)? && store.records_of(id)?.is_empty() {
+            page.orphans.push(id);
+        }
+        // Skips the other chunks of the message.
+        iterator.seek(key(MessageId(id.0.saturating_add(1))));
     }
     match iterator.status() {
         // The unreadable chunks belong to messages that were reported above. Orphans after them wait for the next
         // start. If nothing can be read, the disk has failed.
         Err(error) if error.kind() == rocksdb::ErrorKind::Corruption || store.can_read_others(MessageId(0)) => {
             tracing::warn!(%error, "not all chunks without a message were deleted");
-            page.next = None;
         }
         Err(error) => return Err(SpoolError::Io(error.to_string())),
         Ok(()) => {}
-    }
-    if !batch.is_empty() {
-        store.write(batch, false)?;
     }
     Ok(page)
 }

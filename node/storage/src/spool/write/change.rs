@@ -5,13 +5,16 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::message_update::{MessageUpdate, UpdateResult};
-use crate::spool::copies::CopyOwner;
+use super::write_batch::BatchBuilder;
 use crate::spool::copies::frame::{FinishedMessage, Frame, FrameStream};
 use crate::spool::db::record::{Held, Redirect};
 use crate::spool::{MessageId, MessageRecord, SpoolError};
 
 /// Receives the result of a change.
 pub(in crate::spool) type Answer<T> = oneshot::Sender<Result<T, SpoolError>>;
+
+/// A rare change that moves or deletes records. Returns how many messages it concerned.
+pub(in crate::spool) type Work = Box<dyn FnOnce(&mut BatchBuilder<'_>) -> Result<u64, SpoolError> + Send>;
 
 /// A message that is sent to the node with the copies again.
 pub(in crate::spool) struct CopyToSend {
@@ -51,21 +54,11 @@ pub(in crate::spool) enum Change {
     /// A message is damaged and goes to quarantine.
     Quarantine { id: MessageId, at_ms: i64, reason: String, done: Answer<bool> },
     /// Another node sent changes of its messages.
-    StoreFrame { stream: FrameStream, frame: Frame, notes_ends: bool, done: Answer<()> },
+    StoreFrame { stream: FrameStream, frame: Frame, done: Answer<()> },
     /// The node with the copies lacks these messages, or the ends of others. Answered when it has them.
     SendCopies { messages: Vec<CopyToSend>, finished: Vec<FinishedMessage>, done: Answer<bool> },
-    /// This node takes over messages of which it has copies. `from` is their owner's name.
-    Adopt { owner: CopyOwner, ids: Vec<MessageId>, from: String, epoch: u64, done: Answer<u64> },
-    /// This node takes over a message that another one sent. Its chunks are stored already.
-    AdoptSent { record: Vec<u8>, from: String, epoch: u64, done: Answer<bool> },
-    /// Another node has taken over these messages.
-    GiveUp { ids: Vec<MessageId>, done: Answer<u64> },
-    /// The node that takes a message over needs this copy, and it is damaged.
-    QuarantineCopy { id: MessageId, owner: CopyOwner, reason: String, done: Answer<()> },
-    /// No node needs these copies any more.
-    DiscardCopies { copies: Vec<(MessageId, CopyOwner)>, done: Answer<()> },
-    /// No node has copies of these finished messages any more.
-    ForgetEnds { ids: Vec<MessageId>, done: Answer<()> },
+    /// It gets a batch of its own: it reads all earlier changes from the database, and leaves nothing if it fails.
+    Alone { work: Work, done: Answer<u64> },
     /// A message that must have two copies did not get the second one.
     Withdraw { id: MessageId, done: Answer<()> },
     /// A synced write without content, to measure the disk.
@@ -85,6 +78,10 @@ impl Change {
             Self::Commit { record, .. } => Some(record.id),
             _ => None,
         }
+    }
+
+    pub(super) fn is_alone(&self) -> bool {
+        matches!(self, Self::Alone { .. })
     }
 
     /// Answers with `error` if the change stores a new message. Returns any other change.
@@ -114,13 +111,8 @@ impl Change {
             }
             Self::StoreFrame { frame, .. } => frame.bytes(),
             Self::SendCopies { messages, .. } => messages.iter().map(|one| one.body.len()).sum(),
-            Self::AdoptSent { record, .. } => record.len(),
             Self::Delete { .. }
-            | Self::Adopt { .. }
-            | Self::GiveUp { .. }
-            | Self::QuarantineCopy { .. }
-            | Self::DiscardCopies { .. }
-            | Self::ForgetEnds { .. }
+            | Self::Alone { .. }
             | Self::Withdraw { .. }
             | Self::Hold { .. }
             | Self::Redirect { .. }

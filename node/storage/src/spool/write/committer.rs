@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
+use std::thread::panicking;
 use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram};
@@ -165,7 +166,7 @@ struct ExitGuard {
 
 impl Drop for ExitGuard {
     fn drop(&mut self) {
-        if std::thread::panicking() {
+        if panicking() {
             // Without a committer no delivery can be recorded, and each message would be sent again and again.
             self.store.fail("the spool's writer crashed");
         }
@@ -228,8 +229,15 @@ impl<'a> CommitLoop<'a> {
     /// Writes until the spool is closed or its last handle is dropped. Blocking.
     fn run(mut self) {
         while let Some(first) = self.next_change() {
-            let group = self.collect_group(first);
-            if self.commit(group).is_break() {
+            self.store.set_busy(true);
+            let flow = if first.is_alone() {
+                self.commit_alone(first)
+            } else {
+                let group = self.collect_group(first);
+                self.commit(group, true)
+            };
+            self.store.set_busy(false);
+            if flow.is_break() {
                 return;
             }
         }
@@ -283,14 +291,24 @@ impl<'a> CommitLoop<'a> {
         group
     }
 
-    /// Writes the queued deliveries and `group` as one batch. Breaks when the spool was closed with it.
-    fn commit(&mut self, mut group: ChangeGroup) -> ControlFlow<()> {
+    /// Writes the queued deliveries, and then a change in a batch of its own.
+    fn commit_alone(&mut self, change: Change) -> ControlFlow<()> {
+        if !self.deliveries.is_empty() {
+            self.commit(ChangeGroup::new(Change::Wake), true)?;
+        }
+        let _content = self.state.quarantine.lock();
+        self.commit(ChangeGroup::new(change), false)
+    }
+
+    /// Writes `group` as one batch, with or without the queued deliveries. Breaks when the spool was closed with it.
+    fn commit(&mut self, mut group: ChangeGroup, with_deliveries: bool) -> ControlFlow<()> {
         let capacity = self.batch_capacity.max(group.bytes + BATCH_CAPACITY_MIN);
         let (families, last_step, overlay) = (&self.families, &mut self.last_step, &mut self.overlay);
         let mut batch = BatchBuilder::new(self.store, self.state, families, self.ids, last_step, overlay, capacity);
 
         // Deliveries come first because they happened first: a later deletion must find the message gone.
-        let mut delivered = std::mem::take(&mut *self.deliveries.lock()).waiting;
+        let mut delivered =
+            if with_deliveries { std::mem::take(&mut *self.deliveries.lock()).waiting } else { Vec::new() };
         // RocksDB inserts faster when keys ascend.
         delivered.sort_by_key(|(update, _)| update.id);
         group.changes.sort_by_key(Change::new_message_id);
@@ -307,7 +325,7 @@ impl<'a> CommitLoop<'a> {
             }
         }
         batch.delete_abandoned(self.state.abandoned.take());
-        batch.note_lost_ends(&self.state.copies.take_lost_ends());
+        batch.note_ends(&self.state.copies.take_lost_ends());
 
         let is_sync_due = self.unsynced_since.is_some_and(|since| since.elapsed() >= SYNC_DELAY_MAX);
         let has_unsynced = self.unsynced_since.is_some() || batch.has_deliveries;
@@ -423,9 +441,11 @@ fn write_when_there_is_room(
     tracing::error!("the disk is full: results of deliveries wait until there is space, and new messages are refused");
     let mut full = FullDisk::new(store.plan.memtable_bytes());
     while written == Err(SpoolError::NoRoom) && changes.refuse_messages() {
+        store.set_busy(false);
         if !full.pause(|| store.free_bytes()) {
             return Err(store.fail("the database does not continue although the disk has space again"));
         }
+        store.set_busy(true);
         (confirmed, written) = (last(), store.write(WriteBatch::from_data(&copy), sync));
     }
     if written.is_ok() {
@@ -463,6 +483,9 @@ impl ChangeGroup {
     fn take_waiting(&mut self, changes: &mut Inbox) {
         while !self.is_full() {
             let Some(next) = changes.try_next() else { return };
+            if next.is_alone() {
+                return changes.put_back(next);
+            }
             self.push(next);
         }
     }
@@ -548,7 +571,7 @@ mod tests {
         drop(ExitGuard { deliveries: Arc::clone(&deliveries), store: Arc::clone(&store) });
         assert!(deliveries.lock().closed && !store.is_failing(), "a normal end is no failure");
         let guard = ExitGuard { deliveries, store: Arc::clone(&store) };
-        let crashed = std::thread::spawn(move || {
+        let crashed = thread::spawn(move || {
             let _guard = guard;
             panic!("on purpose");
         });

@@ -33,6 +33,11 @@ impl Inbox {
         self.postponed.pop_front().or_else(|| self.changes.try_recv().ok())
     }
 
+    /// Returns a change that was just taken: it is the next again.
+    pub(super) fn put_back(&mut self, change: Change) {
+        self.postponed.push_front(change);
+    }
+
     /// Refuses the messages that wait, and keeps the other changes. Returns false when the spool is being closed.
     pub(super) fn refuse_messages(&mut self) -> bool {
         loop {

@@ -24,8 +24,7 @@ impl MessageUpdate {
     /// Whether it answers only when another node has it, too: a takeover must not undo what an administrator has done,
     /// nor a failure of which the sender was told.
     pub(super) fn needs_copy(&self) -> bool {
-        let is_decision =
-            |event: &TrackingEvent| matches!(event.event, TrackingEventKind::Deleted | TrackingEventKind::Released);
+        let is_decision = |event: &TrackingEvent| event.event == TrackingEventKind::Deleted;
         self.outcomes.iter().any(|one| one.state == RecipientState::Failed) || self.events.iter().any(is_decision)
     }
 }

@@ -8,4 +8,4 @@ mod inbox;
 pub(super) mod large_body;
 pub(super) mod message_update;
 pub(super) mod upkeep;
-mod write_batch;
+pub(super) mod write_batch;

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::large_body::BATCHED_CHUNKS_MAX;
 use super::write_batch::PROBE;
+use crate::spool::copies::TRACKED_FROM;
 use crate::spool::db::store::{BODY, ID_BYTES, META, Store, TRACKING, chunk_key, id_of, key};
 use crate::spool::state::SpoolState;
 use crate::spool::tracking::{TrackingLimits, entry_bytes};
@@ -114,6 +115,7 @@ pub(in crate::spool) fn prune_tracking(store: &Store, now_ms: i64, limits: Track
     let mut batch = WriteBatch::default();
     // From the first existing key, because overlapping range deletions cost RocksDB quadratic time.
     batch.delete_range_cf(&tracking, key(first), key(keep_from));
+    batch.put(TRACKED_FROM, key(keep_from));
     store.write(batch, false)?;
     // Soon after a start, deleted entries may not be counted yet.
     for (counter, removed) in [(&store.counters.tracked, removed), (&store.counters.tracking_bytes, removed_bytes)] {
@@ -130,8 +132,8 @@ fn delete_large_body_tables(store: &Store, state: &SpoolState) -> Result<(), Spo
         return Ok(());
     }
     let io = |error: rocksdb::Error| SpoolError::Io(error.to_string());
-    // Releasing a message from quarantine writes its chunks again.
-    let _alone = state.quarantine.lock();
+    // A message that leaves the quarantine gets its chunks again. The next round deletes these tables.
+    let Some(_alone) = state.quarantine.try_lock() else { return Ok(()) };
     let mut gone = Vec::new();
     for table in store.db.live_files().map_err(io)? {
         let (Some(first), Some(last)) = (table.start_key, table.end_key) else { continue };

@@ -23,7 +23,8 @@ use rocksdb::{IngestExternalFileOptions, Options, WriteBatch};
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use crate::disk::{self, wal_backup, watermark};
-use crate::spool::copies::{copied_chunks, is_kept_for_others, marked_incomplete};
+use crate::spool::copies::membership::{LEFT_FILE, note_leaving};
+use crate::spool::copies::{copied_chunks, is_kept_for_others};
 use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::{BODY, Db, ID_BYTES, META, QUARANTINE, Store, TRACKING, chunk_key, families, id_of, key};
 use crate::spool::tracking::{TrackingStatus, TrackingStep};
@@ -94,6 +95,9 @@ fn write(dir: &Path, work: &Path, new: &Path) -> Result<RepairReport, SpoolError
     let refused = |error: io::Error| SpoolError::Open { dir: dir.to_owned(), reason: error.to_string() };
     let sources = Sources::open(dir, work).map_err(refused)?;
     let mut report = sources.write(new)?;
+    if dir.join(LEFT_FILE).exists() {
+        note_leaving(new).map_err(refused)?;
+    }
     report.short =
         watermark::confirmed_write(dir).zip(sources.last_write()).filter(|(confirmed, found)| found < confirmed);
     report.unread = sources.unread.into_inner();
@@ -206,20 +210,17 @@ impl Sources {
     }
 
     fn write_copy(&self, store: &Store, stored: &[u8], value: &[u8]) -> Result<(), SpoolError> {
-        let mut incomplete = None;
         if let Some((id, chunks)) = copied_chunks(stored, value) {
             for chunk in 0..chunks {
-                let Some(bytes) = self.chunk(id, chunk) else {
-                    incomplete = marked_incomplete(value);
-                    continue;
-                };
+                // The check after the start finds what is missing.
+                let Some(bytes) = self.chunk(id, chunk) else { continue };
                 let mut batch = WriteBatch::default();
                 batch.put_cf(&store.family(BODY)?, chunk_key(id, chunk), bytes);
                 store.write(batch, false)?;
             }
         }
         let mut batch = WriteBatch::default();
-        batch.put(stored, incomplete.as_deref().unwrap_or(value));
+        batch.put(stored, value);
         store.write(batch, false)
     }
 

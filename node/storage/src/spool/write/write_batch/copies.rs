@@ -2,19 +2,21 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::shadow::Receipt;
+use posthouse_runtime::clock::now_ms;
+
 use super::super::change::CopyToSend;
+use super::deletion::End;
 use super::{BatchBuilder, to_json};
 use crate::spool::copies::frame::{FinishedMessage, Frame};
-use crate::spool::copies::{CopyOwner, copy_key, copy_value, finished_key};
+use crate::spool::copies::{CopyOwner, RecordKey, copy_key, copy_value, finished_key};
 use crate::spool::db::store::{chunk_key, key};
-use crate::spool::recovery::quarantine::move_to_quarantine;
 use crate::spool::tracking::{TrackingEventKind, TrackingHead, TrackingStatus, WITHDRAWN, entry_bytes};
-use crate::spool::{Arrival, CopyMark, MessageId, MessageRecord, SpoolError};
+use crate::spool::{Arrival, CopyMark, MessageFate, MessageId, MessageRecord, SpoolError, TrackingEvent};
 
 impl BatchBuilder<'_> {
-    /// Stores what `owner` has sent of its messages. With `notes_ends` a finished message is noted, because an older
-    /// copy of it may still arrive.
-    pub(super) fn store_frame(&mut self, owner: CopyOwner, frame: Frame, notes_ends: bool) -> Result<(), SpoolError> {
+    /// Stores what `owner` has sent of its messages.
+    pub(super) fn store_frame(&mut self, owner: CopyOwner, frame: Frame) -> Result<(), SpoolError> {
         for chunk in frame.chunks {
             self.state.copies.note_arriving(chunk.id);
             self.batch.put_cf(&self.families.body, chunk_key(chunk.id, chunk.chunk), chunk.bytes);
@@ -40,20 +42,23 @@ impl BatchBuilder<'_> {
             self.sync = true;
         }
         for FinishedMessage { id, mut chunks, mut length } in frame.finished {
+            if frame.notes_ends {
+                self.note_ends(&[id]);
+            }
             if chunks == 0 && !self.new_copies.contains(&id) {
-                // The sender does not know the size any more.
-                let copy = self.store.copy(id, owner)?;
-                (chunks, length) = copy.map_or((0, 0), |copy| (copy.chunks, copy.length));
+                // A tombstone has no size, and mostly there is no copy for it.
+                let Some(copy) = self.store.copy(id, owner)? else { continue };
+                (chunks, length) = (copy.chunks, copy.length);
             }
-            self.batch.delete(copy_key(id, owner));
-            self.delete_chunks(id, chunks);
-            if notes_ends {
-                self.batch.put(finished_key(id), []);
+            self.delete_record(id, (RecordKey::Copy(owner), length), Receipt::Ended)?;
+            self.delete_content(id, Some(chunks));
+            if chunks > 0 && length == 0 {
+                // It was never committed.
+                self.state.copies.forget_arriving(id);
             }
-            self.totals.copies_removed += 1;
-            self.totals.copy_bytes_removed += length;
             self.has_deliveries = true;
         }
+        self.sync |= frame.notes_ends;
         Ok(())
     }
 
@@ -68,7 +73,7 @@ impl BatchBuilder<'_> {
             };
             // Otherwise it was finished meanwhile.
             let Some(record) = record else { continue };
-            let encoded = record.encode().map_err(|error| SpoolError::Encode(error.to_string()))?;
+            let encoded = record.stored()?;
             match &mut self.frame {
                 Some(frame) if sent_on.is_none_or(|link| link == frame.link) => {
                     self.state.copies.frames.note_sent_again();
@@ -84,114 +89,94 @@ impl BatchBuilder<'_> {
     /// Sends the ends of messages of which the other node still has a copy.
     pub(super) fn send_ends(&mut self, finished: Vec<FinishedMessage>) {
         if let Some(frame) = &mut self.frame {
-            finished.into_iter().for_each(|one| frame.add_end(one));
+            finished.into_iter().for_each(|one| frame.add_end(one, true));
         }
     }
 
     /// Fails if another node has taken over this node's messages since `epoch`, and with them these.
-    fn check_epoch(&self, epoch: u64) -> Result<(), SpoolError> {
+    pub(in crate::spool) fn check_epoch(&self, epoch: u64) -> Result<(), SpoolError> {
         if self.state.copies.epoch() == epoch { Ok(()) } else { Err(SpoolError::TakenOver) }
     }
 
-    /// Makes copies of `owner` messages of this node, in its epoch. `from` is the owner's name. Returns how many.
-    pub(super) fn adopt(
+    /// Makes a record that is here a message of this node, whether its content is whole or not: damage is mended later.
+    /// `from` is the name of its last owner. Returns whether the queue lacked it.
+    pub(in crate::spool) fn adopt(
         &mut self,
-        owner: CopyOwner,
-        ids: &[MessageId],
+        id: MessageId,
+        from_key: RecordKey,
         from: &str,
-        epoch: u64,
-    ) -> Result<u64, SpoolError> {
-        self.check_epoch(epoch)?;
-        let mut adopted = 0;
-        for &id in ids {
-            let Some(copy) = self.store.copy(id, owner)? else { continue };
-            let is_here = self.has_message(id)? || self.store.held_in_quarantine(id)?.is_some();
-            let is_finished = !is_here && self.store.is_noted_finished(id)?;
-            if !is_here && !is_finished && copy.may_lack_chunks() && !self.store.has_chunks(id, copy.chunks)? {
-                // Another node may have all of it.
-                continue;
-            }
+    ) -> Result<bool, SpoolError> {
+        let Some(found) = self.store.records_of(id)?.into_iter().find(|found| found.key == from_key) else {
+            return Ok(false);
+        };
+        let Some(record) = found.record else {
+            tracing::error!(message.id = %id, "the record of a message that was taken over is damaged");
+            return self.park(id, from_key, &format!("its record from {from} is damaged")).map(|()| false);
+        };
+        let length = record.length;
+        let is_adopted = self.adopt_record(record, from)?;
+        // Otherwise the copy waits for its receipt.
+        if let RecordKey::Copy(owner) = from_key
+            && is_adopted
+        {
             self.batch.delete(copy_key(id, owner));
             self.totals.copies_removed += 1;
-            self.totals.copy_bytes_removed += copy.length;
-            if is_finished {
-                self.delete_chunks(id, copy.chunks);
-            }
-            if is_here || is_finished {
-                continue;
-            }
-            match MessageRecord::decode(&copy.record) {
-                Ok(record) => self.take_over(record, from)?,
-                Err(error) => {
-                    tracing::error!(message.id = %id, %error, "the record of a message that was taken over is damaged");
-                    let reason = format!("its copy from {from} is damaged: {error}");
-                    move_to_quarantine(self.store, &mut self.batch, &key(id), &copy.record, &reason)?;
-                    self.totals.quarantined += 1;
-                }
-            }
-            adopted += 1;
+            self.totals.copy_bytes_removed += length;
         }
-        self.sync |= !ids.is_empty();
-        Ok(adopted)
+        Ok(is_adopted)
     }
 
-    /// Takes over a message that another node has sent. Its chunks are stored already. Returns whether it was missing.
-    pub(super) fn adopt_sent(&mut self, record: &[u8], from: &str, epoch: u64) -> Result<bool, SpoolError> {
-        self.check_epoch(epoch)?;
-        let record = MessageRecord::decode(record).map_err(|error| SpoolError::Encode(error.to_string()))?;
-        self.state.copies.forget_arriving(record.id);
+    /// Queues a message whose chunks are stored already, unless it is here or has ended. Returns whether it did.
+    pub(in crate::spool) fn adopt_record(&mut self, mut record: MessageRecord, from: &str) -> Result<bool, SpoolError> {
+        match self.store.fate(record.id)? {
+            MessageFate::Unknown => {}
+            MessageFate::Damaged => {
+                // If only its content was damaged, the record here may know of more deliveries than the copy.
+                let is_current =
+                    |own: &MessageRecord| (own.owner, own.epoch) == self.own_epoch() && own.checksum == record.checksum;
+                record =
+                    self.store.quarantined(record.id)?.and_then(|own| own.record).filter(is_current).unwrap_or(record);
+            }
+            MessageFate::Here | MessageFate::Finished | MessageFate::Reported { .. } => return Ok(false),
+        }
+        let event = self.event(now_ms(), TrackingEventKind::TakenOver, format!("from {from}"));
+        // A message that moves between nodes should not depend on one disk afterwards.
+        record.wants_copy |= record.owner != self.store.node_id || self.state.copies.had_copies();
+        self.queue(record, from, event).map(|()| true)
+    }
+
+    /// Puts a record into the queue, in this node's epoch, and takes it out of the quarantine.
+    pub(super) fn queue(
+        &mut self,
+        mut record: MessageRecord,
+        from: &str,
+        event: TrackingEvent,
+    ) -> Result<(), SpoolError> {
         let id = record.id;
-        let is_here = self.has_message(id)? || self.store.held_in_quarantine(id)?.is_some();
-        if is_here || self.store.is_noted_finished(id)? {
-            return Ok(false);
-        }
-        self.take_over(record, from)?;
-        self.sync = true;
-        Ok(true)
-    }
-
-    fn has_message(&mut self, id: MessageId) -> Result<bool, SpoolError> {
-        match self.overlay.get(id) {
-            Some(known) => Ok(known.is_some()),
-            None => self.store.is_queued(id),
-        }
-    }
-
-    fn take_over(&mut self, mut record: MessageRecord, from: &str) -> Result<(), SpoolError> {
-        let id = record.id;
-        if self.store.is_quarantined(id)? {
-            // It was damaged here. If only its content was, the record here may know of more deliveries than the copy.
-            let is_current = |own: &MessageRecord| {
-                (own.owner, own.epoch) == (self.store.node_id, self.state.copies.epoch())
-                    && own.checksum == record.checksum
-            };
-            record = self.store.quarantined_record(id)?.filter(is_current).unwrap_or(record);
-            self.store.drop_quarantined(&mut self.batch, id)?;
+        if self.store.leave_quarantine(&mut self.batch, id)? {
             self.totals.quarantined -= 1;
         }
         // A disk that was lost had the head, too.
-        let is_tracked = record.owner == self.store.node_id && self.store.is_tracked(id)?;
-        (record.owner, record.epoch, record.wants_copy) = (self.store.node_id, self.state.copies.epoch(), true);
-        if !is_tracked {
+        if !self.store.is_tracked(id) {
             let head = to_json(&TrackingHead::of(&record, from))?;
             self.totals.tracking_bytes += entry_bytes(&key(id), &head);
             self.batch.put_cf(&self.families.tracking, key(id), head);
         }
-        let at_ms = posthouse_runtime::clock::now_ms();
-        let event = self.event(at_ms, TrackingEventKind::TakenOver, format!("from {from}"));
+        (record.owner, record.epoch) = self.own_epoch();
         self.put_tracking_step(id, Some(TrackingStatus::of(&record)), vec![event])?;
-        let encoded = record.encode().map_err(|error| SpoolError::Encode(error.to_string()))?;
-        self.batch.put_cf(&self.families.meta, key(id), encoded);
+        self.batch.delete(finished_key(id));
         self.totals.adopted += 1;
         self.totals.bytes_added += record.length;
-        // Another node may have a copy, whoever made it.
-        self.arrivals.push(Arrival { copy: CopyMark::POSSIBLE, ..Arrival::of(&record) });
-        self.overlay.insert(id, Some(Arc::new(record)));
-        Ok(())
+        // Another node may have a copy, whoever made it, and the shadow may have none.
+        let copy = if record.wants_copy { CopyMark::POSSIBLE } else { CopyMark::NEVER };
+        self.arrivals.push(Arrival { copy, ..Arrival::of(&record) });
+        self.state.copies.set_reconciled(false);
+        self.state.copies.frames.note_gap();
+        self.put_record(Arc::new(record))
     }
 
     /// Keeps messages of this node for the one that has taken them over. Returns how many.
-    pub(super) fn give_up(&mut self, ids: &[MessageId]) -> Result<u64, SpoolError> {
+    pub(in crate::spool) fn give_up(&mut self, ids: &[MessageId]) -> Result<u64, SpoolError> {
         let mut given_up = 0;
         for &id in ids {
             let Some(record) = self.take_record(id)? else {
@@ -211,7 +196,6 @@ impl BatchBuilder<'_> {
             self.totals.bytes_retained += record.length;
             given_up += 1;
         }
-        self.sync |= given_up > 0;
         Ok(given_up)
     }
 
@@ -226,7 +210,7 @@ impl BatchBuilder<'_> {
     }
 
     fn keep_for_successor(&mut self, record: &MessageRecord) -> Result<(), SpoolError> {
-        let encoded = record.encode().map_err(|error| SpoolError::Encode(error.to_string()))?;
+        let encoded = record.stored()?;
         let owner = CopyOwner { node_id: self.store.node_id, epoch: record.epoch };
         self.batch.put(copy_key(record.id, owner), copy_value(record.length, record.chunks, &encoded));
         self.totals.copies_added += 1;
@@ -234,55 +218,13 @@ impl BatchBuilder<'_> {
         Ok(())
     }
 
-    /// Moves a damaged copy to quarantine, where an administrator finds it: no other node can take the message over.
-    pub(super) fn quarantine_copy(&mut self, id: MessageId, owner: CopyOwner, reason: &str) -> Result<(), SpoolError> {
-        let Some(copy) = self.store.copy(id, owner)? else { return Ok(()) };
-        self.batch.delete(copy_key(id, owner));
-        self.totals.copies_removed += 1;
-        self.totals.copy_bytes_removed += copy.length;
-        if !self.has_message(id)? && !self.store.is_quarantined(id)? {
-            move_to_quarantine(self.store, &mut self.batch, &key(id), &copy.record, reason)?;
-            self.totals.quarantined += 1;
-        }
-        self.sync = true;
-        Ok(())
-    }
-
-    /// Deletes copies that no node needs any more.
-    pub(super) fn discard_copies(&mut self, copies: &[(MessageId, CopyOwner)]) -> Result<(), SpoolError> {
-        for &(id, owner) in copies {
-            let Some(copy) = self.store.copy(id, owner)? else { continue };
-            self.batch.delete(copy_key(id, owner));
-            self.totals.copies_removed += 1;
-            self.totals.copy_bytes_removed += copy.length;
-            let has_others = self.store.copy_owners(id)?.iter().any(|other| *other != owner);
-            // The same message may be coming back, as a copy or to be delivered from here.
-            let is_coming = self.new_copies.contains(&id) || self.state.copies.is_arriving(id);
-            if !has_others && !is_coming && !self.has_message(id)? && !self.store.is_retained(id)? {
-                self.delete_chunks(id, copy.chunks);
-            }
-        }
-        self.has_deliveries |= !copies.is_empty();
-        Ok(())
-    }
-
     /// Removes a message that must have two copies and has one. The client is told to send it again.
     pub(super) fn withdraw(&mut self, id: MessageId) -> Result<(), SpoolError> {
         let Some(record) = self.record(id)? else { return Ok(()) };
-        let event = self.event(posthouse_runtime::clock::now_ms(), TrackingEventKind::Deleted, WITHDRAWN.to_owned());
+        let event = self.event(now_ms(), TrackingEventKind::Deleted, WITHDRAWN.to_owned());
         self.put_tracking_step(id, Some(TrackingStatus::Deleted), vec![event])?;
-        self.remove(&record)?;
+        self.end(&record, End::deleted(&record))?;
         self.sync = true;
         Ok(())
-    }
-
-    /// Notes ends that were sent on a connection which was closed before they were confirmed.
-    pub(in crate::spool) fn note_lost_ends(&mut self, ids: &[MessageId]) {
-        ids.iter().for_each(|id| self.batch.put(finished_key(*id), []));
-    }
-
-    /// Deletes notes of finished messages.
-    pub(super) fn forget_ends(&mut self, ids: &[MessageId]) {
-        ids.iter().for_each(|id| self.batch.delete(finished_key(*id)));
     }
 }

@@ -2,6 +2,8 @@
 //! same batch. Nothing is written here: the committer does that.
 
 mod copies;
+mod deletion;
+mod quarantine;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -9,16 +11,16 @@ use std::sync::Arc;
 use rocksdb::WriteBatch;
 use tokio::time::Instant;
 
-use super::change::{Change, PendingAnswer};
-use super::message_update::{MessageUpdate, UpdateResult, apply};
-use crate::spool::copies::finished_key;
+use self::deletion::End;
+use super::change::{Change, PendingAnswer, Work};
+use super::message_update::{DsnMessage, MessageUpdate, UpdateResult, apply};
 use crate::spool::copies::frame::{FinishedMessage, FrameBuilder};
 use crate::spool::copies::frame_queue::{RequiredCopy, Settled};
 use crate::spool::db::id::IdSource;
 use crate::spool::db::record::{BodyHasher, Held, RecipientState, Redirect};
 use crate::spool::db::record_overlay::RecordOverlay;
 use crate::spool::db::store::{BODY, Family, META, Store, TRACKING, chunk_key, key, step_key};
-use crate::spool::recovery::quarantine::{held_copy, move_to_quarantine};
+use crate::spool::recovery::quarantine::CRASHED;
 use crate::spool::state::SpoolState;
 use crate::spool::tracking::{
     EVENTS_PER_MESSAGE_MAX, TrackingEvent, TrackingEventKind, TrackingHead, TrackingStatus, TrackingStep, entry_bytes,
@@ -33,8 +35,6 @@ const RECIPIENT_EVENTS_MAX: usize = 10_000;
 const CRASHES_MAX: u32 = 2;
 /// The key that a probe writes. Its column family, the default one, has no other.
 pub(super) const PROBE: &[u8] = b"probe";
-/// Messages with more chunks are deleted by one range instead of one key per chunk.
-const SINGLE_DELETES_MAX: u32 = 16;
 
 /// The column families that a batch writes to, looked up once.
 pub(in crate::spool) struct Families<'a> {
@@ -205,15 +205,13 @@ impl<'a> BatchBuilder<'a> {
                 Err(error) => drop(done.send(Err(error))),
             },
             Change::StoreFrame { stream, done, .. } if stream.is_broken() => drop(done.send(Err(SpoolError::NoRoom))),
-            Change::StoreFrame { stream, frame, notes_ends, done } => {
-                match self.store_frame(stream.owner, frame, notes_ends) {
-                    Ok(()) => self.answers.push(PendingAnswer::Done(done)),
-                    Err(error) => {
-                        stream.break_off();
-                        drop(done.send(Err(error)));
-                    }
+            Change::StoreFrame { stream, frame, done } => match self.store_frame(stream.owner, frame) {
+                Ok(()) => self.answers.push(PendingAnswer::Done(done)),
+                Err(error) => {
+                    stream.break_off();
+                    drop(done.send(Err(error)));
                 }
-            }
+            },
             Change::SendCopies { messages, finished, done } => {
                 let before = self.copied();
                 self.send_ends(finished);
@@ -223,29 +221,8 @@ impl<'a> BatchBuilder<'a> {
                     Err(error) => drop(done.send(Err(error))),
                 }
             }
-            Change::Adopt { owner, ids, from, epoch, done } => match self.adopt(owner, &ids, &from, epoch) {
-                Ok(adopted) => self.answers.push(PendingAnswer::Counted(done, adopted)),
-                Err(error) => drop(done.send(Err(error))),
-            },
-            Change::AdoptSent { record, from, epoch, done } => match self.adopt_sent(&record, &from, epoch) {
-                Ok(is_new) => self.answers.push(PendingAnswer::Found(done, is_new)),
-                Err(error) => drop(done.send(Err(error))),
-            },
-            Change::GiveUp { ids, done } => match self.give_up(&ids) {
-                Ok(given_up) => self.answers.push(PendingAnswer::Counted(done, given_up)),
-                Err(error) => drop(done.send(Err(error))),
-            },
-            Change::QuarantineCopy { id, owner, reason, done } => match self.quarantine_copy(id, owner, &reason) {
-                Ok(()) => self.answers.push(PendingAnswer::Done(done)),
-                Err(error) => drop(done.send(Err(error))),
-            },
-            Change::DiscardCopies { copies, done } => match self.discard_copies(&copies) {
-                Ok(()) => self.answers.push(PendingAnswer::Done(done)),
-                Err(error) => drop(done.send(Err(error))),
-            },
-            Change::ForgetEnds { ids, done } => {
-                self.forget_ends(&ids);
-                self.answers.push(PendingAnswer::Done(done));
+            Change::Alone { work, done } => {
+                self.answer_when_copied(done, PendingAnswer::Counted, |batch| batch.run(work))
             }
             Change::Withdraw { id, done } => match self.withdraw(id) {
                 Ok(()) => self.answers.push(PendingAnswer::Done(done)),
@@ -259,6 +236,17 @@ impl<'a> BatchBuilder<'a> {
             Change::Wake => {}
             Change::Close { done } => drop(done.send(Ok(()))),
         }
+    }
+
+    /// Runs the only change of this batch.
+    fn run(&mut self, work: Work) -> Result<u64, SpoolError> {
+        debug_assert!(self.batch.is_empty());
+        let concerned = work(self).inspect_err(|_| {
+            (self.batch, self.totals, self.frame, *self.overlay) = Default::default();
+            (self.arrivals, self.recent, self.settled) = Default::default();
+        })?;
+        self.sync = !self.batch.is_empty();
+        Ok(concerned)
     }
 
     /// Makes a change whose answer waits for the copy, if the frame has anything of it.
@@ -316,11 +304,9 @@ impl<'a> BatchBuilder<'a> {
     pub(super) fn delete_abandoned(&mut self, abandoned: Vec<(MessageId, u32)>) {
         for (id, chunks) in abandoned {
             self.totals.bytes_abandoned += u64::from(chunks) * CHUNK_BYTES as u64;
-            for chunk in 0..chunks {
-                self.batch.delete_cf(&self.families.body, chunk_key(id, chunk));
-            }
+            self.delete_content(id, Some(chunks));
             // The other node may have them, too.
-            self.send_ends(vec![FinishedMessage { id, chunks, length: 0 }]);
+            self.frame.iter_mut().for_each(|frame| frame.add_end(FinishedMessage { id, chunks, length: 0 }, false));
         }
     }
 
@@ -336,7 +322,7 @@ impl<'a> BatchBuilder<'a> {
             // Another node took over this node's messages while it arrived, and cannot know of it.
             Arc::make_mut(&mut record).epoch = self.state.copies.epoch();
         }
-        let encoded = record.encode().map_err(|error| SpoolError::Encode(error.to_string()))?;
+        let encoded = record.stored()?;
         let head = to_json(&TrackingHead::of(&record, &self.store.node_name))?;
         let Families { meta, body, tracking } = self.families;
         self.batch.put_cf(meta, key(record.id), &encoded);
@@ -377,32 +363,47 @@ impl<'a> BatchBuilder<'a> {
         let MessageUpdate { id, at_ms, outcomes, mut events, reports } = update;
         let Some(mut found) = self.take_record(id)? else {
             self.overlay.insert(id, None);
-            // An administrator removed the message during the attempt, or has just deleted it from quarantine. Tracking
-            // still gets the events.
-            let is_deleted =
-                |event: &TrackingEvent| event.event == TrackingEventKind::Deleted && event.recipient.is_empty();
-            let status = events.iter().any(is_deleted).then_some(TrackingStatus::Deleted);
-            self.put_tracking_step(id, status, events)?;
+            // An administrator removed the message during the attempt. Tracking still gets the events.
+            self.put_tracking_step(id, None, events)?;
             self.sync = true;
-            if status.is_some() {
-                // The other node keeps a copy of a quarantined message, and knows its size.
-                match &mut self.frame {
-                    Some(frame) => frame.add_end(FinishedMessage { id, chunks: 0, length: 0 }),
-                    None => self.batch.put(finished_key(id), []),
-                }
-            }
             return Ok((UpdateResult { status: None, reports: Vec::new() }, false));
         };
         // Rarely a copy: by now this is mostly the only reference.
         let record = Arc::make_mut(&mut found);
+        let has_earlier_report = record.has_failed_recipient();
         let changed = apply(record, outcomes);
         let status = TrackingStatus::of(record);
         let finished = record.is_finished();
-        let (mut queued, mut is_copied) = (Vec::new(), false);
-        for report in reports {
-            if !report.about.iter().any(|index| changed.contains(index)) {
-                continue;
+        let (queued, is_copied) = self.queue_reports(reports, &changed, at_ms, &mut events)?;
+        if finished && queued.is_empty() {
+            self.ended.push(id);
+        }
+        let is_deleted = events.iter().any(|event| event.event == TrackingEventKind::Deleted);
+        limit_events(record, &mut events);
+        self.put_tracking_step(id, Some(status), events)?;
+        if finished {
+            let is_retained = self.state.retention.applies_to(record);
+            if is_retained {
+                self.retain(record, at_ms)?;
             }
+            self.end(record, End { has_earlier_report, is_deleted, is_retained })?;
+        } else {
+            self.put_record(found)?;
+        }
+        self.sync = true;
+        Ok((UpdateResult { status: Some(status), reports: queued }, is_copied))
+    }
+
+    /// Queues the reports about the recipients that have `changed`. Returns their ids, and whether the frame has them.
+    fn queue_reports(
+        &mut self,
+        reports: Vec<DsnMessage>,
+        changed: &[usize],
+        at_ms: i64,
+        events: &mut Vec<TrackingEvent>,
+    ) -> Result<(Vec<MessageId>, bool), SpoolError> {
+        let (mut queued, mut is_copied) = (Vec::new(), false);
+        for report in reports.into_iter().filter(|report| report.about.iter().any(|index| changed.contains(index))) {
             let id = self.ids.next(at_ms);
             let digest = BodyHasher::new().finish_with(&report.bytes, 1);
             let message =
@@ -418,20 +419,7 @@ impl<'a> BatchBuilder<'a> {
             events.push(self.event(at_ms, TrackingEventKind::Dsn, id.to_string()));
             queued.push(id);
         }
-        if finished && queued.is_empty() {
-            self.ended.push(id);
-        }
-        limit_events(record, &mut events);
-        self.put_tracking_step(id, Some(status), events)?;
-        if finished && self.state.retention.applies_to(record) {
-            self.retain(record, at_ms)?;
-        } else if finished {
-            self.remove(record)?;
-        } else {
-            self.put_record(found)?;
-        }
-        self.sync = true;
-        Ok((UpdateResult { status: Some(status), reports: queued }, is_copied))
+        Ok((queued, is_copied))
     }
 
     /// Returns whether the message was found.
@@ -439,7 +427,7 @@ impl<'a> BatchBuilder<'a> {
         let Some(record) = self.own_record(id)? else { return Ok(false) };
         let event = self.event(at_ms, TrackingEventKind::Deleted, by);
         self.put_tracking_step(id, Some(TrackingStatus::Deleted), vec![event])?;
-        self.remove(&record)?;
+        self.end(&record, End::deleted(&record))?;
         self.sync = true;
         Ok(true)
     }
@@ -484,42 +472,12 @@ impl<'a> BatchBuilder<'a> {
         let Some(mut record) = self.record(id)? else { return Ok(false) };
         record.crashes = record.crashes.saturating_add(1);
         if record.crashes >= CRASHES_MAX {
-            self.quarantine(id, at_ms, &format!("it crashed a delivery worker {} times", record.crashes))?;
+            self.quarantine(id, at_ms, &format!("{CRASHED} {} times", record.crashes))?;
             return Ok(true);
         }
         self.put_record(Arc::new(record))?;
         self.sync = true;
         Ok(false)
-    }
-
-    /// Returns whether the message was found.
-    fn quarantine(&mut self, id: MessageId, at_ms: i64, reason: &str) -> Result<bool, SpoolError> {
-        drop(self.state.recent.lock().remove(id));
-        let meta = match self.overlay.get(id) {
-            Some(None) => return Ok(false),
-            // With the latest recipient states: a released message must not go again to recipients that have it.
-            Some(Some(record)) => record.encode().map_err(|error| SpoolError::Encode(error.to_string()))?,
-            None => match self.store.db.get_cf(&self.families.meta, key(id)) {
-                Ok(Some(stored)) => stored,
-                Ok(None) => return Ok(false),
-                Err(error) => return Err(SpoolError::Io(error.to_string())),
-            },
-        };
-        let record = MessageRecord::decode(&meta).ok();
-        self.totals.bytes_removed += record.as_ref().map_or(0, |record| record.length);
-        move_to_quarantine(self.store, &mut self.batch, &key(id), &meta, reason)?;
-        if let (Some(frame), Some(held)) = (&mut self.frame, record.and_then(|record| held_copy(record, reason)))
-            && held.wants_copy
-        {
-            frame.add_change(&held, held.encode().map_err(|error| SpoolError::Encode(error.to_string()))?);
-        }
-        let event = self.event(at_ms, TrackingEventKind::Quarantined, reason.to_owned());
-        self.put_tracking_step(id, None, vec![event])?;
-        self.overlay.insert(id, None);
-        self.totals.removed += 1;
-        self.totals.quarantined += 1;
-        self.sync = true;
-        Ok(true)
     }
 
     /// The record of a message that an administrator changes; `None` if another node has taken the message over, which
@@ -548,7 +506,7 @@ impl<'a> BatchBuilder<'a> {
     }
 
     fn put_record(&mut self, record: Arc<MessageRecord>) -> Result<(), SpoolError> {
-        let encoded = record.encode().map_err(|error| SpoolError::Encode(error.to_string()))?;
+        let encoded = record.stored()?;
         self.batch.put_cf(&self.families.meta, key(record.id), &encoded);
         if let Some(frame) = self.frame.as_mut().filter(|_| record.wants_copy) {
             frame.add_change(&record, encoded);
@@ -557,55 +515,14 @@ impl<'a> BatchBuilder<'a> {
         Ok(())
     }
 
-    /// Lets other nodes know that a message is done.
-    fn note_end(&mut self, record: &MessageRecord) {
-        let MessageRecord { id, chunks, length, .. } = *record;
-        match &mut self.frame {
-            Some(frame) if record.wants_copy => frame.add_end(FinishedMessage { id, chunks, length }),
-            // A node may have a copy that it got before.
-            None if record.wants_copy && self.state.copies.frames.is_wanted() => self.batch.put(finished_key(id), []),
-            _ => {}
-        }
-        // Another node may return with a message that was taken over from it.
-        if !self.store.is_own_id(id) {
-            self.batch.put(finished_key(id), []);
-        }
-    }
-
-    /// Takes a message out of the queue and keeps it for resending.
+    /// Keeps a message that has ended, for resending.
     fn retain(&mut self, record: &MessageRecord, at_ms: i64) -> Result<(), SpoolError> {
-        self.batch.delete_cf(&self.families.meta, key(record.id));
-        self.note_end(record);
         self.store.retain(&mut self.batch, record, at_ms)?;
-        self.totals.removed += 1;
-        self.totals.bytes_removed += record.length;
         self.totals.bytes_retained += record.length;
-        self.overlay.insert(record.id, None);
         if self.state.retention.is_over_limit(self.store) {
             self.state.upkeep_wanted.notify_one();
         }
         Ok(())
-    }
-
-    fn remove(&mut self, record: &MessageRecord) -> Result<(), SpoolError> {
-        self.batch.delete_cf(&self.families.meta, key(record.id));
-        self.delete_chunks(record.id, record.chunks);
-        self.note_end(record);
-        self.totals.removed += 1;
-        self.totals.bytes_removed += record.length;
-        self.overlay.insert(record.id, None);
-        Ok(())
-    }
-
-    fn delete_chunks(&mut self, id: MessageId, chunks: u32) {
-        let body = &self.families.body;
-        if chunks <= SINGLE_DELETES_MAX {
-            for chunk in 0..chunks {
-                self.batch.delete_cf(body, chunk_key(id, chunk));
-            }
-        } else {
-            self.batch.delete_range_cf(body, chunk_key(id, 0), chunk_key(id, chunks));
-        }
     }
 
     fn event(&self, at_ms: i64, event: TrackingEventKind, detail: String) -> TrackingEvent {

@@ -1,0 +1,162 @@
+//! What this node says about a message to the other members, and how it asks them. A receipt is made of such answers.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use posthouse_policy::shadow::{Claim, Standing, assignment_digest, deliverer_of};
+use posthouse_policy::state::ClusterState;
+use posthouse_proto::v1 as pb;
+use posthouse_storage::spool::{Examined, FoundRecord, MessageFate, MessageId, RecordKey, SpoolError};
+
+use super::peer::{Peer, within};
+use super::{Shared, wire};
+
+/// The first feature level at which every member gives receipts.
+const RECEIPTS_LEVEL: u32 = 3;
+
+/// What this node has of one message.
+pub(super) struct Own {
+    pub(super) found: Examined,
+    pub(super) standing: Standing,
+    /// Its records that the state does not list.
+    pub(super) leftovers: Vec<RecordKey>,
+}
+
+/// The answer of one member.
+pub(super) struct Answer {
+    /// In the order of the question.
+    pub(super) standings: Vec<Standing>,
+    /// Whether it was given under the assignments of the question.
+    pub(super) is_current: bool,
+    pub(super) is_settled: bool,
+    pub(super) tracked_from: MessageId,
+}
+
+impl Shared {
+    /// Examines messages here, under the assignments of `state`.
+    pub(super) async fn examine(&self, state: &ClusterState, ids: Vec<MessageId>, reads_back: bool) -> Vec<Own> {
+        let copies = self.deps.spool.copies();
+        copies.fence(assignment_digest(state)).await;
+        copies.examine(ids, reads_back).await.into_iter().map(|found| self.own(state, found)).collect()
+    }
+
+    fn own(&self, state: &ClusterState, found: Examined) -> Own {
+        let claims: Vec<Claim> = found.records.iter().map(|record| self.claim(state, record)).collect();
+        let is_left = |(_, claim): &(&FoundRecord, &Claim)| matches!(claim, Claim::Leftover | Claim::Parked);
+        let leftovers = found.records.iter().zip(&claims).filter(is_left).map(|(record, _)| record.key);
+        let leftovers = leftovers.filter(|key| *key != RecordKey::Queued).collect();
+        let rank = |claim: &Claim| match claim {
+            Claim::Owns => 0,
+            Claim::Shadows(_) => 1,
+            Claim::Keeps(_) => 2,
+            Claim::Parked => 3,
+            _ => 4,
+        };
+        let claim = match found.fate {
+            MessageFate::Finished => Claim::Ended,
+            MessageFate::Reported { is_queued } => {
+                let has_two = is_queued && self.is_complete(state) && self.deps.spool.copies().are_settled();
+                if has_two { Claim::Ended } else { Claim::Ending }
+            }
+            // It was queued while its records were read.
+            MessageFate::Here if found.records.iter().all(|one| matches!(one.key, RecordKey::Copy(_))) => {
+                Claim::Keeps(self.node_id())
+            }
+            // Its records cannot be read.
+            MessageFate::Damaged if found.records.is_empty() => Claim::Keeps(self.node_id()),
+            _ => claims.iter().copied().min_by_key(rank).unwrap_or_default(),
+        };
+        let records = || found.records.iter().filter_map(|one| one.record.as_ref());
+        let standing = Standing {
+            node: self.node_id(),
+            claim,
+            is_whole: found.is_whole,
+            checksum: records().next().map_or(0, |record| xxhash_rust::xxh3::xxh3_64(record.checksum.as_bytes())),
+            events: records().map(|record| record.events.into()).max().unwrap_or(0),
+            wants_copy: records().any(|record| record.wants_copy),
+        };
+        Own { found, standing, leftovers }
+    }
+
+    /// The role that the state gives one record.
+    fn claim(&self, state: &ClusterState, found: &FoundRecord) -> Claim {
+        let (id, is_failing) = (self.node_id(), self.deps.spool.is_failing());
+        let unlisted = if is_failing { Claim::Parked } else { Claim::Leftover };
+        let (primary, epoch) = match (found.key, &found.record) {
+            (RecordKey::Copy(owner), _) => (owner.node_id, owner.epoch),
+            (_, None) => return Claim::Parked,
+            _ if found.is_parked => return Claim::Parked,
+            (RecordKey::Quarantined, Some(record)) if record.owner != id => return unlisted,
+            (_, Some(record)) => (id, record.epoch),
+        };
+        let is_present = epoch == state.epoch_of(primary);
+        let is_shadow = is_present && state.shadow_assignment(primary).is_some_and(|found| found.shadow == Some(id));
+        match (deliverer_of(state, id, primary, epoch), found.key) {
+            (Some(deliverer), _) if is_failing => Claim::Keeps(deliverer),
+            (Some(deliverer), RecordKey::Copy(_)) if is_shadow => Claim::Shadows(deliverer),
+            (Some(_), RecordKey::Queued | RecordKey::Quarantined) if is_present => Claim::Owns,
+            (Some(deliverer), RecordKey::Queued | RecordKey::Copy(_)) => Claim::Keeps(deliverer),
+            // It is about to leave the queue.
+            (None, RecordKey::Queued) if !is_failing => Claim::Keeps(id),
+            _ => unlisted,
+        }
+    }
+
+    /// Answers another member.
+    pub(super) async fn answer(&self, request: pb::FindMessagesRequest) -> Result<pb::FindMessagesReply, SpoolError> {
+        let state = &self.deps.raft.current_view().state;
+        let own = self.examine(state, request.ids.into_iter().map(MessageId).collect(), request.reads_back).await;
+        // A member of version 0.2.0 deletes what is known here.
+        let is_known = |one: &&Own| match one.standing.claim {
+            Claim::Nothing | Claim::Leftover | Claim::Parked => false,
+            _ => one.found.fate != MessageFate::Damaged,
+        };
+        let assignments = assignment_digest(state);
+        let tracked_from = self.deps.spool.copies().tracked_from().await?.0;
+        Ok(pb::FindMessagesReply {
+            known: own.iter().filter(is_known).map(|one| one.found.id.0).collect(),
+            assignments: Some(assignments),
+            standings: own.iter().map(|one| wire::standing(&one.standing)).collect(),
+            is_settled: self.leftovers().settled_under == Some(assignments),
+            tracked_from,
+        })
+    }
+}
+
+/// Asks members about messages. Those that do not answer in `time_max` are removed from `peers`.
+pub(super) async fn ask(
+    state: &ClusterState,
+    peers: &mut Vec<Peer>,
+    (ids, reads_back): (&[MessageId], bool),
+    time_max: Duration,
+) -> Vec<Answer> {
+    let request = pb::FindMessagesRequest { ids: ids.iter().map(|id| id.0).collect(), reads_back };
+    let ask_one = async |peer: &mut Peer| {
+        let (node, reply) =
+            (peer.id, within(time_max, peer.client.find_messages(request.clone())).await.ok()?.into_inner());
+        let known = |id: &MessageId| Standing {
+            node,
+            claim: if reply.known.contains(&id.0) { Claim::Known } else { Claim::Nothing },
+            ..Standing::default()
+        };
+        let standings: Vec<Standing> = match reply.assignments {
+            Some(_) => reply.standings.iter().map(|one| wire::read_standing(node, one)).collect(),
+            None if state.level() < RECEIPTS_LEVEL => ids.iter().map(known).collect(),
+            None => return None,
+        };
+        (standings.len() == ids.len()).then(|| Answer {
+            standings,
+            is_current: reply.assignments.is_none_or(|digest| digest == assignment_digest(state)),
+            is_settled: reply.is_settled || reply.assignments.is_none(),
+            tracked_from: MessageId(reply.tracked_from),
+        })
+    };
+    let mut calls = Vec::new();
+    for peer in peers.iter_mut() {
+        calls.push(ask_one(peer));
+    }
+    let answers = join_all(calls).await;
+    let mut has_answered = answers.iter().map(Option::is_some);
+    peers.retain(|_| has_answered.next() == Some(true));
+    answers.into_iter().flatten().collect()
+}

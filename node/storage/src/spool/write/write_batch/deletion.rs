@@ -1,0 +1,148 @@
+//! The deletion rule: a record is deleted only on a receipt for that very message, in
+//! [`BatchBuilder::delete_record`]. Elsewhere a key is deleted only when the same batch moves its record.
+
+use posthouse_policy::shadow::Receipt;
+
+use super::BatchBuilder;
+use crate::spool::copies::frame::FinishedMessage;
+use crate::spool::copies::{RecordKey, copy_key, finished_key};
+use crate::spool::db::store::{chunk_key, key};
+use crate::spool::{MessageId, MessageRecord, SpoolError};
+
+/// Messages with more chunks are deleted by one range instead of one key per chunk.
+const SINGLE_DELETES_MAX: u32 = 16;
+
+/// How a message of this node ends.
+#[derive(Clone, Copy)]
+pub(super) struct End {
+    /// A report about it was queued before this batch.
+    pub(super) has_earlier_report: bool,
+    /// By an administrator.
+    pub(super) is_deleted: bool,
+    /// Its content is kept for resending.
+    pub(super) is_retained: bool,
+}
+
+impl End {
+    pub(super) fn deleted(record: &MessageRecord) -> Self {
+        Self { has_earlier_report: record.has_failed_recipient(), is_deleted: true, is_retained: false }
+    }
+}
+
+impl BatchBuilder<'_> {
+    /// Deletes one record of a message of `length` bytes. Each caller has a receipt.
+    pub(super) fn delete_record(
+        &mut self,
+        id: MessageId,
+        (record, length): (RecordKey, u64),
+        receipt: Receipt,
+    ) -> Result<(), SpoolError> {
+        debug_assert!(receipt == Receipt::Ended || record != RecordKey::Queued, "a queued message is never left over");
+        match record {
+            RecordKey::Queued => {
+                self.batch.delete_cf(&self.families.meta, key(id));
+                self.overlay.insert(id, None);
+                self.totals.removed += 1;
+                self.totals.bytes_removed += length;
+            }
+            RecordKey::Quarantined => {
+                // The content returns to its place, because a copy may share it.
+                self.store.leave_quarantine(&mut self.batch, id)?;
+                self.totals.quarantined -= 1;
+            }
+            RecordKey::Copy(owner) => {
+                self.batch.delete(copy_key(id, owner));
+                self.totals.copies_removed += 1;
+                self.totals.copy_bytes_removed += length;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the chunks of a message that has ended, or that no record names. `None`: their number is not known.
+    pub(super) fn delete_content(&mut self, id: MessageId, chunks: Option<u32>) {
+        let body = &self.families.body;
+        match chunks {
+            Some(chunks @ ..=SINGLE_DELETES_MAX) => {
+                (0..chunks).for_each(|chunk| self.batch.delete_cf(body, chunk_key(id, chunk)));
+            }
+            _ => self.batch.delete_range_cf(body, chunk_key(id, 0), chunk_key(id, chunks.unwrap_or(u32::MAX))),
+        }
+    }
+
+    /// Ends a queued message.
+    pub(super) fn end(&mut self, record: &MessageRecord, end: End) -> Result<(), SpoolError> {
+        self.delete_record(record.id, (RecordKey::Queued, record.length), Receipt::Ended)?;
+        if !end.is_retained {
+            self.delete_content(record.id, Some(record.chunks));
+        }
+        self.announce_end(record, end);
+        Ok(())
+    }
+
+    /// Gives the shadow its receipt. If a third node may have a record, both nodes keep a tombstone for it.
+    pub(super) fn announce_end(&mut self, record: &MessageRecord, end: End) {
+        let (MessageRecord { id, chunks, length, .. }, copies) = (record, &self.state.copies);
+        let is_foreign = !self.store.is_own_id(*id);
+        let is_older = is_foreign || copies.is_older_than_link(*id);
+        // The shadow's copy stands for the report until the shadow has the report.
+        let waits = is_older && end.has_earlier_report && !copies.is_reconciled();
+        let mut is_noted = is_foreign || copies.had_copies() && (is_older || end.is_deleted);
+        match self.frame.as_mut().filter(|_| record.wants_copy) {
+            Some(frame) if !waits => {
+                frame.add_end(FinishedMessage { id: *id, chunks: *chunks, length: *length }, is_noted)
+            }
+            Some(_) => copies.frames.note_gap(),
+            None => is_noted |= record.wants_copy && copies.frames.is_wanted(),
+        }
+        if is_noted {
+            self.batch.put(finished_key(*id), []);
+        }
+    }
+
+    /// Deletes records of a message on a receipt from other members: `leftovers`, or all if it has ended. The content
+    /// goes with the last record.
+    pub(in crate::spool) fn delete_on_receipt(
+        &mut self,
+        id: MessageId,
+        leftovers: &[RecordKey],
+        receipt: Receipt,
+    ) -> Result<(), SpoolError> {
+        let (mut is_named, mut chunks) = (self.store.is_retained(id)? || self.state.copies.is_arriving(id), None);
+        for found in self.store.records_of(id)? {
+            if found.is_beyond_repair() || receipt == Receipt::Whole && !leftovers.contains(&found.key) {
+                is_named = true;
+                continue;
+            }
+            self.delete_record(id, (found.key, found.record.as_ref().map_or(0, |record| record.length)), receipt)?;
+            chunks = chunks.max(found.record.as_ref().map(|record| record.chunks));
+            if let Some(record) = found.record.filter(|_| receipt == Receipt::Ended && found.key.is_own()) {
+                drop(self.state.recent.lock().remove(id));
+                self.announce_end(&record, End::deleted(&record));
+            }
+        }
+        if receipt == Receipt::Ended {
+            self.note_ends(&[id]);
+        }
+        if !is_named {
+            self.delete_content(id, chunks);
+            self.store.flawed().remove(&id);
+        }
+        Ok(())
+    }
+
+    /// Deletes the content of a message that was never committed. Returns false if a record names it after all.
+    pub(in crate::spool) fn delete_orphan(&mut self, id: MessageId) -> Result<bool, SpoolError> {
+        let is_orphan =
+            self.store.records_of(id)?.is_empty() && !self.store.is_retained(id)? && !self.state.copies.is_arriving(id);
+        if is_orphan {
+            self.delete_content(id, None);
+        }
+        Ok(is_orphan)
+    }
+
+    /// Notes ends that were sent on a connection which was closed before they were confirmed.
+    pub(in crate::spool) fn note_ends(&mut self, ids: &[MessageId]) {
+        ids.iter().for_each(|id| self.batch.put(finished_key(*id), []));
+    }
+}

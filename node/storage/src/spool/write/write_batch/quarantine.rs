@@ -1,0 +1,126 @@
+//! Moves messages into the quarantine and out of it.
+
+use posthouse_policy::shadow::Receipt;
+
+use super::deletion::End;
+use super::{BatchBuilder, limit_events};
+use crate::spool::copies::{RecordKey, copy_key};
+use crate::spool::db::store::key;
+use crate::spool::recovery::quarantine::{BEYOND_REPAIR, held_copy, move_to_quarantine, put_quarantined};
+use crate::spool::write::message_update::apply;
+use crate::spool::{
+    MessageId, MessageRecord, MessageUpdate, RecipientState, SpoolError, TrackingEventKind, TrackingStatus,
+};
+
+impl BatchBuilder<'_> {
+    /// Moves a queued message to quarantine. Returns whether it was found.
+    pub(super) fn quarantine(&mut self, id: MessageId, at_ms: i64, reason: &str) -> Result<bool, SpoolError> {
+        drop(self.state.recent.lock().remove(id));
+        let meta = match self.overlay.get(id) {
+            Some(None) => return Ok(false),
+            // With the latest recipient states: a released message must not go again to recipients that have it.
+            Some(Some(record)) => record.stored()?,
+            None => match self.store.db.get_cf(&self.families.meta, key(id)) {
+                Ok(Some(stored)) => stored,
+                Ok(None) => return Ok(false),
+                Err(error) => return Err(self.store.unreadable(&error)),
+            },
+        };
+        let record = MessageRecord::decode(&meta).ok();
+        self.totals.bytes_removed += record.as_ref().map_or(0, |record| record.length);
+        move_to_quarantine(self.store, &mut self.batch, &key(id), &meta, reason)?;
+        if let (Some(frame), Some(held)) = (&mut self.frame, record.and_then(|record| held_copy(record, reason)))
+            && held.wants_copy
+        {
+            frame.add_change(&held, held.stored()?);
+        }
+        let event = self.event(at_ms, TrackingEventKind::Quarantined, reason.to_owned());
+        self.put_tracking_step(id, None, vec![event])?;
+        self.overlay.insert(id, None);
+        self.totals.removed += 1;
+        self.totals.quarantined += 1;
+        self.sync = true;
+        Ok(true)
+    }
+
+    /// Moves a copy to quarantine, where an administrator decides about it. This node does not own it.
+    pub(in crate::spool) fn park(&mut self, id: MessageId, record: RecordKey, reason: &str) -> Result<(), SpoolError> {
+        let RecordKey::Copy(owner) = record else { return Ok(()) };
+        let Some(copy) = self.store.copy(id, owner)? else { return Ok(()) };
+        if !self.store.is_queued(id)? && !self.store.is_quarantined(id)? {
+            put_quarantined(self.store, &mut self.batch, &key(id), &copy.record, reason)?;
+            self.batch.delete(copy_key(id, owner));
+            self.totals.copies_removed += 1;
+            self.totals.copy_bytes_removed += copy.length;
+            self.totals.quarantined += 1;
+        }
+        Ok(())
+    }
+
+    /// Moves a message from quarantine to the queue. Returns whether it was there, and is this node's to release.
+    pub(in crate::spool) fn release(&mut self, id: MessageId, at_ms: i64, by: String) -> Result<bool, SpoolError> {
+        let Some(found) = self.store.quarantined(id)? else { return Ok(false) };
+        let damaged = || SpoolError::Damaged { id, reason: "its record cannot be read".to_owned() };
+        let is_beyond_repair = found.is_beyond_repair();
+        let mut record = found.record.ok_or_else(damaged)?;
+        if record.owner == self.store.node_id && record.epoch < self.state.copies.epoch() && !found.is_parked {
+            // Another node has taken it over.
+            return Ok(false);
+        }
+        // It starts again: no crashes counted, and the next attempt now.
+        record.crashes = 0;
+        for recipient in &mut record.recipients {
+            recipient.next_attempt_ms = 0;
+            if is_beyond_repair && recipient.last_reply.contains(BEYOND_REPAIR) {
+                recipient.state = RecipientState::Pending;
+            }
+        }
+        let event = self.event(at_ms, TrackingEventKind::Released, by);
+        self.queue(record, "the quarantine", event)?;
+        Ok(true)
+    }
+
+    /// Deletes a message from quarantine for an administrator. Returns whether it was there.
+    pub(in crate::spool) fn discard(&mut self, id: MessageId, at_ms: i64, by: String) -> Result<bool, SpoolError> {
+        let Some(found) = self.store.quarantined(id)? else { return Ok(false) };
+        let is_own = |record: &MessageRecord| (record.owner, record.epoch) == self.own_epoch();
+        // The entry of a message that another node has taken over says nothing about that node's record.
+        let ends = found.is_parked || found.record.as_ref().is_none_or(is_own);
+        let is_last = self.store.records_of(id)?.len() == 1 && !self.store.is_retained(id)?;
+        self.delete_record(id, (RecordKey::Quarantined, 0), Receipt::Ended)?;
+        if is_last {
+            self.delete_content(id, None);
+        }
+        if ends {
+            self.note_ends(&[id]);
+            found.record.inspect(|record| self.announce_end(record, End::deleted(record)));
+        }
+        let event = self.event(at_ms, TrackingEventKind::Deleted, by);
+        self.put_tracking_step(id, ends.then_some(TrackingStatus::Deleted), vec![event])?;
+        Ok(true)
+    }
+
+    /// Ends a quarantined message that no member has whole, and queues its reports. Its entry stays, so that `status`
+    /// names it. Returns whether it was there.
+    pub(in crate::spool) fn fail_quarantined(&mut self, update: MessageUpdate) -> Result<bool, SpoolError> {
+        let MessageUpdate { id, at_ms, outcomes, mut events, reports } = update;
+        let Some(mut record) = self.store.quarantined(id)?.and_then(|found| found.record) else { return Ok(false) };
+        if (record.owner, record.epoch) != self.own_epoch() || record.is_finished() {
+            return Ok(false);
+        }
+        let end = End::deleted(&record);
+        let changed = apply(&mut record, outcomes);
+        self.queue_reports(reports, &changed, at_ms, &mut events)?;
+        limit_events(&mut record, &mut events);
+        self.put_tracking_step(id, Some(TrackingStatus::of(&record)), events)?;
+        let reason = format!("{BEYOND_REPAIR}: {}", self.store.quarantine_reason(id)?.unwrap_or_default());
+        put_quarantined(self.store, &mut self.batch, &key(id), &record.stored()?, &reason)?;
+        self.announce_end(&record, end);
+        self.store.flawed().remove(&id);
+        Ok(true)
+    }
+
+    pub(super) fn own_epoch(&self) -> (u64, u64) {
+        (self.store.node_id, self.state.copies.epoch())
+    }
+}
