@@ -32,14 +32,27 @@ fn upgrade_from_0_1_0_fails_no_device() {
 fn upgrade_from_0_2_0_fails_no_device() {
     let old = released_program("0.2.0");
     needs!(old);
-    let mut cluster = upgrade_under_load(&old, 2);
-    // The feature level is the same, so nodes can still go back. A node that runs another version than both others has
-    // its copies on that version.
+    upgrade_under_load(&old, 2);
+}
+
+/// Until `cluster upgrade finish`, the guarantees of 0.2.0 hold.
+#[test]
+#[ignore = "extended: needs an older release"]
+fn nodes_of_0_2_0_and_of_this_version_take_each_other_over() {
+    let (old, new) = (released_program("0.2.0"), binary("posthouse"));
+    needs!(old);
+    let mut cluster =
+        TestCluster::start_on(&Stage { program: Some(&old), cluster_lines: PATIENT, ..Stage::loopback() });
+    cluster.wait_healthy();
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
-    restart(&mut cluster, 0, &old);
+    // A node that runs another version than both others has its copies on that version.
+    restart(&mut cluster, 0, &new);
     copies_are_taken_over(&mut cluster, 0);
-    restart(&mut cluster, 1, &old);
+    restart(&mut cluster, 1, &new);
     copies_are_taken_over(&mut cluster, 2);
+    until(START, "no node keeps a copy of what was delivered", || {
+        (0..3).all(|index| cluster.node_page(index, "/metrics").1.contains("posthouse_shadow_copies 0")).then_some(())
+    });
 }
 
 /// Where `tests/previous_release.sh` puts the program of a release.
@@ -47,8 +60,8 @@ fn released_program(version: &str) -> PathBuf {
     cache().join("posthouse-previous").join(version).join("posthouse")
 }
 
-/// Starts a cluster with the program `old`, which has the feature level `level`, and returns the upgraded cluster.
-fn upgrade_under_load(old: &Path, level: u32) -> TestCluster {
+/// Starts a cluster with the program `old`, which has the feature level `level`, and upgrades it.
+fn upgrade_under_load(old: &Path, level: u32) {
     let new = binary("posthouse");
     let stage = Stage { program: Some(old), cluster_lines: PATIENT, ..Stage::loopback() };
     let mut cluster = TestCluster::start_on(&stage);
@@ -112,7 +125,6 @@ fn upgrade_under_load(old: &Path, level: u32) -> TestCluster {
         tally.slowest_banner_ms.into_inner()
     );
     demand_load(tried, took);
-    cluster
 }
 
 /// Whether each node has a shadow, and no message with a single copy.

@@ -1,19 +1,17 @@
-//! The last whole copy of a message is delivered, wherever it is: on a machine that the cluster has forgotten, or on
-//! the node whose messages were taken over.
+//! The last whole copy of a message is delivered, wherever it is: on a machine that the cluster has forgotten, on the
+//! shadow of a node that has lost it, or with a successor.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
-use posthouse_tests::cluster::{START, binary};
-use posthouse_tests::{Book, Load, TestCluster, until};
+use posthouse_tests::cluster::{START, binary, stop};
+use posthouse_tests::{Book, TestCluster, free_port, until};
+use rustix::process::Signal;
 
 use super::shadow::{QUIET, cluster, load, shadow_of, until_queues_are_empty};
 
 /// The node that has the copies of the first one, and the third.
-fn shadow_and_third(cluster: &TestCluster) -> (usize, usize) {
+pub(super) fn shadow_and_third(cluster: &TestCluster) -> (usize, usize) {
     let shadow = until(START, "the first node has a shadow", || shadow_of(cluster, 0));
     (shadow, 3 - shadow)
 }
@@ -49,53 +47,85 @@ fn copies_on_a_machine_that_joins_after_a_recovery_are_delivered() {
     assert_eq!(book.account(&hop).most, 1);
 }
 
-/// Changes one octet of the first message with this text in the content files of a spool.
-fn damage(spool: &Path, text: &str) -> Option<()> {
-    let files = std::fs::read_dir(spool).ok()?.map(|entry| entry.unwrap().path());
-    files.filter(|path| path.extension().is_some_and(|end| end == "blob")).find_map(|path| {
-        let at = std::fs::read(&path).ok()?.windows(text.len()).position(|bytes| bytes == text.as_bytes())?;
-        std::fs::File::options().write(true).open(&path).ok()?.write_all_at(b"#", at as u64).ok()
-    })
+#[test]
+fn messages_keep_their_copies_when_no_connector_wants_any() {
+    let (mut cluster, hop) = cluster("require");
+    hop.greets(false);
+    let (book, index) = (Book::default(), (cluster.leader() + 1) % 3);
+    load(&cluster, index, &book, "kept").burst(1, 5);
+    for connector in cluster.ctl.json(&["connector", "list"])["connectors"].as_array().unwrap() {
+        cluster.ctl.ok(&["connector", "set", connector["name"].as_str().unwrap(), "--shadow", "off"]);
+    }
+    until(START, "the nodes without messages have no shadow", || {
+        (0..3).all(|other| shadow_of(&cluster, other).is_some() == (other == index)).then_some(())
+    });
+    cluster.kill_node(index);
+    hop.greets(true);
+    book.settle(&hop, QUIET).demand_whole();
 }
 
-/// No delivery finds the damage before the successor has compared its copies with the first node's messages.
 #[test]
-fn a_damaged_copy_does_not_replace_the_whole_message() {
+fn a_spool_that_has_lost_its_newest_messages_gets_them_back() {
     let (mut cluster, hop) = cluster("require");
     hop.greets(false);
     cluster.ctl.ok(&["settings", "set", "shadow_takeover_secs=3600"]);
+    let (spool, old) = (cluster.nodes[1].dir.join("data/spool"), cluster.path().join("old-spool"));
+    let node = cluster.procs[1].as_ref().unwrap();
+    stop(node.pid());
+    assert!(Command::new("cp").arg("-a").args([&spool, &old]).status().unwrap().success());
+    node.signal(Signal::CONT);
     let book = Book::default();
-    Load { bytes: Some(20_000), ..load(&cluster, 0, &book, "rotten") }.burst(1, 5);
-    // Nothing reads a held message for a delivery.
-    cluster.ctl.ok(&["queue", "hold", "--all", "--yes"]);
-    let (shadow, _) = shadow_and_third(&cluster);
-    cluster.kill_node(0);
-    // A start moves the copies from the log into files.
-    cluster.kill_node(shadow);
-    cluster.restart_node(shadow);
-    until(START, "it has started", || cluster.own_ctl(shadow).try_json(&["status"]));
-    until(START, "a copy is damaged", || damage(&cluster.nodes[shadow].dir.join("data/spool"), "rotten"));
-    until(START, "a leader takes the setting", || {
-        cluster.ctl.run(&["settings", "set", "shadow_takeover_secs=5"]).status.success().then_some(())
-    });
-    let has_logged = |cluster: &TestCluster, index: usize, text: &str| {
-        cluster.procs[index].as_ref().unwrap().log_text().contains(text).then_some(())
-    };
-    until(START, "the takeover", || has_logged(&cluster, shadow, "messages of a lost node were taken over"));
-    cluster.restart_node(0);
-    until(START, "the first node offers its messages", || has_logged(&cluster, 0, "these messages are kept for"));
-    // The successor asks within five seconds.
-    std::thread::sleep(Duration::from_secs(6));
+    until(START, "it accepts messages again", || load(&cluster, 1, &book, "newest").send(5).ok());
+    (0..3).for_each(|index| cluster.kill_node(index));
+    std::fs::remove_dir_all(&spool).unwrap();
+    std::fs::rename(&old, &spool).unwrap();
+    (0..3).for_each(|index| cluster.restart_node(index));
     hop.greets(true);
-    // Repeated, because the message comes back as the first node has it: held.
-    until(QUIET, "all messages arrive", || {
-        cluster.ctl.run(&["queue", "release", "--all", "--yes"]);
-        cluster.ctl.run(&["queue", "retry", "--all"]);
-        book.account(&hop).lost.is_empty().then_some(())
-    });
+    book.settle(&hop, QUIET).demand_whole();
     until_queues_are_empty(&cluster);
-    let account = book.account(&hop);
-    account.demand_whole();
-    assert_eq!(account.most, 1);
-    assert!(has_logged(&cluster, shadow, "quarantine").is_some(), "the damage was never met");
+    assert_eq!(book.account(&hop).most, 1);
+}
+
+#[test]
+fn a_takeover_ends_on_a_cluster_of_one() {
+    let (cluster, hop) = cluster("prefer");
+    cluster.ctl.ok(&["route", "set", "default", "--to", &format!("127.0.0.1:{}", free_port())]);
+    let book = Book::default();
+    load(&cluster, 1, &book, "last").burst(1, 5);
+    for name in ["n3", "n2"] {
+        cluster.ctl.ok(&["node", "remove", name, "--move-queue", "--yes"]);
+    }
+    until(START, "no takeover is left", || cluster.has_no_takeover().then_some(()));
+    cluster.ctl.ok(&["route", "set", "default", "--to", &cluster.sink_addr.to_string()]);
+    cluster.ctl.ok(&["queue", "retry", "--all"]);
+    book.settle(&hop, QUIET).demand_whole();
+}
+
+#[test]
+#[ignore = "extended: a holder has 300 ms for its answer"]
+fn a_successor_asks_the_lost_node_what_has_ended() {
+    let (mut cluster, hop) = cluster("require");
+    hop.greets(false);
+    let leader = cluster.leader();
+    let is_apart = |first: &usize| *first != leader && shadow_of(&cluster, *first).is_some_and(|its| its != leader);
+    let first = until(START, "a follower has its copies on the other follower", || (0..3).find(is_apart));
+    let (book, shadow) = (Book::default(), 3 - leader - first);
+    load(&cluster, first, &book, "ended").burst(4, 5);
+    cluster.kill_node(shadow);
+    hop.greets(true);
+    book.settle(&hop, QUIET).demand_whole();
+    let own = cluster.own_ctl(first);
+    until(START, "the deliveries are recorded", || {
+        (own.try_json(&["queue", "summary"])?["messages"] == 0).then_some(())
+    });
+    // Before it has chosen another shadow, so the copies that are taken over are outdated.
+    stop(cluster.procs[first].as_ref().unwrap().pid());
+    cluster.restart_node(shadow);
+    let leader = cluster.procs[leader].as_ref().unwrap();
+    until(START, "the takeover", || leader.log_text().contains("a node is lost").then_some(()));
+    cluster.procs[first].as_ref().unwrap().signal(Signal::CONT);
+    cluster.wait_healthy();
+    until(START, "no takeover is left", || cluster.has_no_takeover().then_some(()));
+    until_queues_are_empty(&cluster);
+    assert_eq!(book.account(&hop).most, 1);
 }

@@ -13,3 +13,4 @@ mod shadow;
 mod sick_starts;
 mod slow_links;
 mod storm;
+mod whole_copies;

@@ -51,7 +51,7 @@ pub(crate) fn cluster(policy: &str) -> (TestCluster, NextHop) {
 }
 
 /// Waits until another node has a copy of every message of this one.
-fn until_copied(cluster: &TestCluster, index: usize) {
+pub(super) fn until_copied(cluster: &TestCluster, index: usize) {
     until(START, "another node has every message", || {
         metric(cluster, index, "posthouse_shadow_complete").filter(|complete| *complete == 1.0)
     });
@@ -279,6 +279,8 @@ fn an_administrator_lets_the_last_node_deliver() {
     hop.greets(true);
     std::thread::sleep(Duration::from_secs(4));
     assert_eq!(book.account(&hop).lost.len(), 5, "another node might have them");
+    let log = cluster.procs[last].as_ref().unwrap().log_text();
+    assert!(!log.contains("a node is lost"), "a proposal would take effect when the others are back");
     let said = cluster.own_ctl(last).ok(&["node", "deliver-alone", "--yes"]);
     assert!(said.contains("delivers its messages without a quorum until it is restarted"), "{said}");
     book.settle(&hop, QUIET).demand_whole();
