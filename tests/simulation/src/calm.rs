@@ -90,8 +90,9 @@ impl Calm {
     /// Ends all faults of a machine.
     fn mend(&self, host: &Host) {
         host.is_given_up.set(false);
+        host.is_cut_off.set(false);
         host.machine.state().drive = Drive::default();
-        for other in self.world.hosts.iter().filter(|other| !other.is_given_up.get()) {
+        for other in self.world.hosts.iter().filter(|other| !other.is_cut_off.get()) {
             net::change_link(host.machine.ip(), other.machine.ip(), |link| *link = net::Link::default());
             net::change_link(other.machine.ip(), host.machine.ip(), |link| *link = net::Link::default());
         }
@@ -162,6 +163,16 @@ impl Calm {
         }
         if orders::are_released() {
             let _ = admin!(world, member, queue_release, v1::QueueRequest { all: true, ..Default::default() });
+            let parked = checks::messages().into_iter().flat_map(|message| message.records.into_values());
+            let ids: Vec<String> = parked.filter(|record| record.is_parked).map(|record| record.id).collect();
+            // Two nodes may have the same one in quarantine, and both would queue it.
+            if let Some(host) = self.present().find(|host| checks::places::has_parked(host.number)) {
+                self.act(&format!("the quarantine of {} is released", host.name));
+                let request =
+                    v1::QuarantineRequest { this_node_only: true, verb: "release".to_owned(), ids, options: None };
+                let _ = admin!(world, host, queue_quarantine, request);
+                sleep(20_000).await;
+            }
         }
         (self.acts.get() == acts).then_some(status)
     }
@@ -247,7 +258,7 @@ impl Calm {
                         && !checks::may_differ()
                 });
             let records: Vec<_> = self.records(message).chain(readable).collect();
-            let is_held = !with_held && message.records.values().any(|record| record.is_held);
+            let is_held = !with_held && message.records.values().any(|record| record.is_held || record.is_parked);
             let is_due = |to: &&str| {
                 let places = || records.iter().filter(|(_, record)| record.is_place_for(to));
                 let goes_to = |record: &Record| next_hop::takes(if record.is_report { &record.reports_to } else { to });
@@ -292,7 +303,8 @@ impl Calm {
         let name = |host: usize| &self.world.hosts[host].name;
         let is_whole = |record: &Record| !record.place_for.is_empty();
         let Some((owner, _)) = records.iter().find(|(_, record)| record.is_queued && is_whole(record)) else {
-            return (!records.iter().any(|(host, _)| self.waits_for_absent(status, *host))).then_some("is in no queue");
+            return (!records.iter().any(|(host, record)| record.is_parked || self.waits_for_absent(status, *host)))
+                .then_some("is in no queue");
         };
         let shadow = status.members.iter().find(|member| member.name == *name(*owner)).map(|member| &member.shadow);
         let has_copy =

@@ -40,6 +40,8 @@ pub(crate) struct Host {
     pub(crate) error: RefCell<Option<String>>,
     /// It has a fault that does not end.
     pub(crate) is_given_up: Cell<bool>,
+    /// That fault cuts its links.
+    pub(crate) is_cut_off: Cell<bool>,
 }
 
 struct Running {
@@ -70,8 +72,8 @@ impl Host {
         let file = PathBuf::from(format!("{name}.toml"));
         fs::write(&file, text).expect("the run has a directory");
         let config = NodeConfig::load(&file).expect("the file is valid");
-        let (running, error, is_given_up) = Default::default();
-        Self { number, name, machine: Machine::new(ip.into()), config, running, error, is_given_up }
+        let (running, error, is_given_up, is_cut_off) = Default::default();
+        Self { number, name, machine: Machine::new(ip.into()), config, running, error, is_given_up, is_cut_off }
     }
 
     pub(crate) fn dir(&self) -> &Path {

@@ -25,7 +25,7 @@ struct Journal {
 
 pub(crate) fn start(verbose: u8) {
     JOURNAL.with_borrow_mut(|journal| journal.verbose = verbose);
-    tracing::subscriber::set_global_default(Logs).expect("it is the first");
+    tracing::subscriber::set_global_default(Logs { has_details: verbose > 2 }).expect("it is the first");
     std::panic::set_hook(Box::new(|panic| finish(Some(format!("truth: {panic}").replace('\n', " ")))));
 }
 
@@ -57,7 +57,7 @@ pub(crate) fn trace(kind: &str, what: &[u8]) {
     JOURNAL.with_borrow_mut(|Journal { verbose, summary, .. }| {
         let place = host::number_of(ip).map_or(0, |number| number as u64 + 1);
         summary.digest = xxh3_64_with_seed(what, summary.digest ^ true_ms() << 8 ^ place);
-        if *verbose > 1 {
+        if *verbose == 2 {
             println!("{:>8} {ip} {kind} {what:02x?}", true_ms());
         }
     });
@@ -87,15 +87,18 @@ pub(crate) fn finish(failure: Option<String>) -> ! {
 }
 
 /// Receives the log lines of all nodes.
-struct Logs;
+struct Logs {
+    has_details: bool,
+}
 
 impl Subscriber for Logs {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && *metadata.level() <= Level::INFO && metadata.target().starts_with("posthouse")
+        let is_meant = |prefix| metadata.target().starts_with(prefix);
+        metadata.is_event() && (is_meant("posthouse") || self.has_details && is_meant("openraft"))
     }
 
     fn max_level_hint(&self) -> Option<tracing::level_filters::LevelFilter> {
-        Some(Level::INFO.into())
+        Some(if self.has_details { Level::DEBUG } else { Level::INFO }.into())
     }
 
     fn event(&self, event: &Event<'_>) {

@@ -42,7 +42,7 @@ struct Arguments {
     /// Leave out these faults of the seed's plan, by their numbers
     #[arg(long, value_delimiter = ',', value_name = "NUMBERS")]
     without: Vec<usize>,
-    /// Print the faults and the logs of all nodes; twice: also each write to a disk or socket
+    /// Print the faults and the logs of all nodes; twice: also each write to a disk or socket; three times: debug logs
     #[arg(long, short, action = clap::ArgAction::Count)]
     verbose: u8,
 }

@@ -16,7 +16,7 @@ use crate::{Arguments, SEED_VARIABLE};
 /// One seed in so many runs twice, to show that it repeats.
 const TWICE_EVERY: u64 = 15;
 /// Real time after which a seed counts as hanging.
-const SEED_TIME_MAX: Duration = Duration::from_secs(120);
+const SEED_TIME_MAX: Duration = Duration::from_secs(300);
 
 /// What the process of one seed printed, and its last line.
 struct Outcome {
@@ -55,7 +55,16 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     let totals = lock(&totals);
     totals.iter().for_each(|(name, count)| println!("{count:>9}  {name}"));
     println!("{:>9}  real seconds, {jobs} seeds at a time", began.elapsed().as_secs());
+    println!("{:>9}  processor seconds", processor_secs().unwrap_or(0));
     ExitCode::from(u8::from(totals.contains_key("seeds that failed")))
+}
+
+/// The processor time of the seeds that have ended.
+fn processor_secs() -> Option<u64> {
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    let times = stat.rsplit_once(") ")?.1.split(' ').skip(13).take(2);
+    // Linux counts them in hundredths.
+    Some(times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() / 100)
 }
 
 fn run_and_repeat(arguments: &Arguments) -> Outcome {

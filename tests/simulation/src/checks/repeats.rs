@@ -1,5 +1,5 @@
 //! The checks *one* and *twice*: two nodes never deliver at the same time, and each repeated delivery has a cause that
-//! `docs/durability.md` names.
+//! `docs/durability.md` or `docs/internals/replication.md` names.
 
 use std::cell::RefCell;
 
@@ -131,7 +131,7 @@ pub(super) fn on_delivery(number: usize, recipient: &str, arrival: &Arrival) {
     }
 }
 
-/// The row of `docs/durability.md` by which `host` may repeat the last of these deliveries, and the fault. Each fault
+/// The documented cause by which `host` may repeat the last of these deliveries, and the fault. Each fault
 /// excuses one repeat.
 fn excuse(deliveries: &[Delivery], host: usize) -> Option<(&'static str, Option<usize>)> {
     let last = deliveries.last()?;

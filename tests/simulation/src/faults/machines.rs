@@ -176,7 +176,7 @@ impl Strike {
         let set = |is_on| {
             let own = self.host.machine.ip();
             // The links of a machine that is cut off for good stay so.
-            for other in others.iter().filter(|other| is_on || !other.is_given_up.get()) {
+            for other in others.iter().filter(|other| is_on || !other.is_cut_off.get()) {
                 net::change_link(own, other.machine.ip(), |link| change(link, is_on));
                 if is_both_ways {
                     net::change_link(other.machine.ip(), own, |link| change(link, is_on));
@@ -184,7 +184,9 @@ impl Strike {
             }
         };
         set(true);
-        if self.passes().await {
+        self.host.is_cut_off.update(|before| before || self.lasts_ms == FOR_GOOD);
+        self.passes().await;
+        if !self.host.is_cut_off.get() {
             set(false);
         }
     }

@@ -139,7 +139,8 @@ pub(crate) async fn strike(world: &'static World, number: usize, fault: Fault) {
         {
             journal::note(format!("fault {number} is given up: {error}"));
         }
-        if lasts_ms != FOR_GOOD {
+        // A record that rots strikes when it is read.
+        if lasts_ms != FOR_GOOD && kind != Kind::RecordRots {
             repeats::fault_ends(noted);
         }
     }

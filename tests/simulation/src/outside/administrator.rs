@@ -2,6 +2,7 @@
 //! does.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use hyper_util::rt::TokioIo;
 use posthouse_node::app;
 use posthouse_proto::v1;
 use posthouse_simulated_machine::net::{TcpStream, UnixListener};
+use posthouse_simulated_machine::true_ms;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
@@ -88,7 +90,7 @@ pub(crate) async fn status(world: &'static World) -> Result<(&'static Host, v1::
     for host in nodes.filter(|host| host.is_running() && !host.is_given_up.get()) {
         if let Ok(status) = admin!(world, host, cluster_status, v1::ClusterStatusRequest::default())
             && status.leader.is_some()
-            && status.members.iter().filter(|one| one.voter && one.reachable).count() >= status.quorum as usize
+            && status.mail_risks.iter().all(|risk| risk.kind != "no_quorum")
         {
             checks::on_status(&status);
             return Ok((host, status));
@@ -117,9 +119,24 @@ pub(crate) async fn form_cluster(world: &'static World) -> Result<(), Error> {
             join(world, host).await?;
         }
     }
-    // Copies follow new nodes after this time.
-    sleep(if world.plan.seed % 4 < 2 { 21_000 } else { 1_000 }).await;
-    Ok(())
+    sleep(1_000).await;
+    // In the other runs, faults meet copies that have not followed the new nodes yet.
+    if world.plan.seed % 4 < 2 { until_ring(world).await } else { Ok(()) }
+}
+
+/// Waits until each node has the copies of one other node.
+async fn until_ring(world: &'static World) -> Result<(), Error> {
+    let deadline_ms = true_ms() + 45_000;
+    loop {
+        let shadows: BTreeSet<String> = status(world).await?.1.members.into_iter().map(|one| one.shadow).collect();
+        if shadows.len() == world.plan.nodes {
+            return Ok(());
+        }
+        if true_ms() > deadline_ms {
+            return Err(format!("only {shadows:?} get copies"));
+        }
+        sleep(3_500).await;
+    }
 }
 
 fn list(values: &[&str]) -> Option<v1::StringList> {
