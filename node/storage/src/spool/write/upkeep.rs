@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use posthouse_runtime::shutdown::run_blocking;
+use posthouse_runtime::system::thread;
 use rocksdb::{CompactOptions, IteratorMode, WriteBatch};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -132,14 +133,12 @@ fn delete_large_body_tables(store: &Store, state: &SpoolState) -> Result<(), Spo
         return Ok(());
     }
     let io = |error: rocksdb::Error| SpoolError::Io(error.to_string());
-    // A message that leaves the quarantine gets its chunks again. The next round deletes these tables.
-    let Some(_alone) = state.quarantine.try_lock() else { return Ok(()) };
     let mut gone = Vec::new();
     for table in store.db.live_files().map_err(io)? {
         let (Some(first), Some(last)) = (table.start_key, table.end_key) else { continue };
         let Some(id) = id_of(&last).filter(|_| table.column_family_name == BODY && table.level > 0) else { continue };
         if first == chunk_key(id, BATCHED_CHUNKS_MAX) && is_deleted(store, id, &last)? {
-            gone.push((first, last, table.size as u64));
+            gone.push((id, first, last, table.size as u64));
         }
         if gone.len() >= TABLES_PER_ROUND {
             // The next round deletes the others.
@@ -155,7 +154,14 @@ fn delete_large_body_tables(store: &Store, state: &SpoolState) -> Result<(), Spo
     probe.put(PROBE, []);
     store.write(probe, true)?;
     let body = store.family(BODY)?;
-    for (first, last, size) in gone {
+    for (id, first, last, size) in gone {
+        // The committer may be waiting for the lock.
+        thread::sleep(Duration::from_millis(1));
+        // A message that leaves the quarantine gets its chunks again. The next round deletes these tables.
+        let Some(_alone) = state.quarantine.try_lock() else { return Ok(()) };
+        if !is_deleted(store, id, &last)? {
+            continue;
+        }
         store.db.delete_file_in_range_cf(&body, &first, &last).map_err(io)?;
         let _ = freed_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |all| Some(all.saturating_sub(size)));
     }
