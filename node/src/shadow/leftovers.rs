@@ -217,10 +217,12 @@ impl Round<'_> {
         let records = own.found.records.iter();
         let best = records.max_by_key(|one| (one.key != foreign, one.record.as_ref().map(|record| record.events)));
         let key = best.map_or(foreign, |best| best.key);
-        let mut tracked_from = answers.iter().map(|answer| answer.tracked_from).max();
+        let mut tracked_from = answers.iter().filter_map(|answer| answer.tracked_from).max();
         // A message of this machine has not ended here, however old it is.
         if matches!(key, RecordKey::Copy(owner) if !owner.is_brought() && owner.node_id != self.shared.node_id()) {
-            tracked_from = tracked_from.max(Some(self.shared.deps.spool.copies().tracked_from().await?));
+            let own = self.shared.deps.spool.copies().tracked_from().await?;
+            let are_known = answers.iter().all(|answer| answer.tracked_from.is_some());
+            tracked_from = tracked_from.max(Some(if are_known { own } else { MessageId(u64::MAX) }));
         }
         Ok(match key {
             _ if key == foreign => Disposal::Park(key, FROM_ANOTHER_CLUSTER),

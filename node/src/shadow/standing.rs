@@ -29,7 +29,8 @@ pub(super) struct Answer {
     /// Whether it was given under the assignments of the question.
     pub(super) is_current: bool,
     pub(super) is_settled: bool,
-    pub(super) tracked_from: MessageId,
+    /// Below this id the member cannot know of an end. `None`: a member of version 0.2.0, which does not tell.
+    pub(super) tracked_from: Option<MessageId>,
 }
 
 impl Shared {
@@ -148,7 +149,7 @@ pub(super) async fn ask(
             standings,
             is_current: reply.assignments.is_none_or(|digest| digest == assignment_digest(state)),
             is_settled: reply.is_settled || reply.assignments.is_none(),
-            tracked_from: MessageId(reply.tracked_from),
+            tracked_from: reply.assignments.map(|_| MessageId(reply.tracked_from)),
         })
     };
     let mut calls = Vec::new();

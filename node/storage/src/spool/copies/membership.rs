@@ -132,7 +132,7 @@ impl Store {
         self.save(HAD_COPIES, &[])
     }
 
-    pub(super) fn load_number(&self, key: &[u8]) -> Result<Option<u64>, SpoolError> {
+    pub(in crate::spool) fn load_number(&self, key: &[u8]) -> Result<Option<u64>, SpoolError> {
         Ok(self.load(key)?.and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes))
     }
 

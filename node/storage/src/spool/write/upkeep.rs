@@ -116,7 +116,8 @@ pub(in crate::spool) fn prune_tracking(store: &Store, now_ms: i64, limits: Track
     let mut batch = WriteBatch::default();
     // From the first existing key, because overlapping range deletions cost RocksDB quadratic time.
     batch.delete_range_cf(&tracking, key(first), key(keep_from));
-    batch.put(TRACKED_FROM, key(keep_from));
+    // An old message that is still queued adds steps below what was deleted before.
+    batch.put(TRACKED_FROM, key(keep_from.max(MessageId(store.load_number(TRACKED_FROM)?.unwrap_or(0)))));
     store.write(batch, false)?;
     // Soon after a start, deleted entries may not be counted yet.
     for (counter, removed) in [(&store.counters.tracked, removed), (&store.counters.tracking_bytes, removed_bytes)] {
