@@ -1,7 +1,7 @@
 //! Records that the state does not list, and damaged records. This node asks all members about each, and does what
 //! [`judge`] decides: deletes it on a receipt, mends it, queues it, or reports it to its sender.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -61,6 +61,8 @@ struct Round<'a> {
     /// The members that have answered so far.
     peers: Vec<Peer>,
     left: Leftovers,
+    /// Primaries whose connection ends after the round, so that they compare their copies again.
+    to_compare: BTreeSet<u64>,
     /// Whether the next round may do more.
     is_open: bool,
     /// Since when each damaged message has had no whole record, as far as rounds have seen it.
@@ -82,9 +84,12 @@ pub(super) async fn run(shared: Arc<Shared>) {
             continue;
         }
         let left = Leftovers { asked_under: Some(assignment_digest(state)), ..Leftovers::default() };
-        let (peers, hopeless_since) = (Vec::new(), &mut hopeless_since);
-        let mut round = Round { shared: &shared, state, epoch, peers, left, is_open: false, hopeless_since };
-        match round.run().await {
+        let (peers, to_compare, hopeless_since) = (Vec::new(), BTreeSet::new(), &mut hopeless_since);
+        let mut round =
+            Round { shared: &shared, state, epoch, peers, left, to_compare, is_open: false, hopeless_since };
+        let ended = round.run().await;
+        round.to_compare.iter().for_each(|primary| _ = shared.begin_receiving(*primary));
+        match ended {
             Ok(()) => *shared.leftovers() = round.left,
             Err(CallError::Spool(SpoolError::Reassigned | SpoolError::TakenOver)) => round.is_open = true,
             Err(error) => {
@@ -189,10 +194,10 @@ impl Round<'_> {
                         tracing::warn!(message.id = %id, detail, %error, "damaged content could not be fetched")
                     }
                 }
-                // The next round reads it back. The shadow may lack what could not be read.
-                shared.deps.spool.copies().examine(vec![id], true).await;
-                shared.note_change();
-                shared.have_compared(own.standing.claim);
+                // If its record is damaged, the primary must send it.
+                if !shared.deps.spool.copies().examine(vec![id], true).await.iter().all(|found| found.is_whole) {
+                    self.compare_later(own.standing.claim);
+                }
             }
             Verdict::BeyondRepair => {
                 let since = *self.hopeless_since.entry(id).or_insert_with(Instant::now);
@@ -203,12 +208,18 @@ impl Round<'_> {
             // A primary of version 0.2.0 sends a copy again only when it compares.
             Verdict::Wait if !own.standing.is_whole && own.standing.claim != Claim::Owns => {
                 if self.hopeless_since.insert(id, Instant::now()).is_none() {
-                    shared.have_compared(own.standing.claim);
+                    self.compare_later(own.standing.claim);
                 }
             }
             Verdict::Rest | Verdict::Wait => {}
         }
         Ok(None)
+    }
+
+    fn compare_later(&mut self, claim: Claim) {
+        if let Claim::Shadows(primary) = claim {
+            self.to_compare.insert(primary);
+        }
     }
 
     /// Queues the best record of a message, unless it may have ended without any member knowing of it.
@@ -300,13 +311,6 @@ impl Shared {
 
     fn other_members(&self, state: &ClusterState) -> Vec<Peer> {
         state.members.keys().filter(|id| **id != self.node_id()).filter_map(|id| self.peer(*id)).collect()
-    }
-
-    /// Makes the primary of a copy compare again, by ending its connection.
-    fn have_compared(&self, claim: Claim) {
-        if let Claim::Shadows(primary) = claim {
-            self.begin_receiving(primary);
-        }
     }
 
     /// Whether each message is only with its owner and the owner's shadow.
