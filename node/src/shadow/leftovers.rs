@@ -30,6 +30,8 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(600);
 /// Messages, and their bytes, that are asked about at once.
 const PAGE_ENTRIES: usize = small_in_simulation(500, 6);
 const PAGE_BYTES: u64 = 32 << 20;
+/// The same of those that wait for an administrator. Their size is not known.
+const PARKED_AT_ONCE: usize = 20;
 /// Time for the first answer of a member, which may lie behind a slow link, and for the answer about a page.
 const FIRST_ANSWER_MAX: Duration = Duration::from_secs(3);
 const PAGE_MAX: Duration = Duration::from_secs(30);
@@ -106,10 +108,13 @@ pub(super) async fn run(shared: Arc<Shared>) {
 impl Round<'_> {
     async fn run(&mut self) -> Result<(), CallError> {
         let (spool, id) = (&self.shared.deps.spool, self.shared.node_id());
-        let (mut damaged, mut owners) = (spool.copies().flawed(), Vec::new());
+        let (mut damaged, mut parked, mut owners) = (spool.copies().flawed(), Vec::new(), Vec::new());
         for entry in spool.quarantine().entries().await.unwrap_or_default() {
-            if entry.reason.starts_with(BEYOND_REPAIR) { &mut self.left.beyond_repair } else { &mut damaged }
-                .push(entry.id);
+            match entry.reason.as_str() {
+                FROM_ANOTHER_CLUSTER | OLDER_THAN_TRACKING => parked.push(entry.id),
+                reason if reason.starts_with(BEYOND_REPAIR) => self.left.beyond_repair.push(entry.id),
+                _ => damaged.push(entry.id),
+            }
         }
         damaged.sort();
         damaged.dedup();
@@ -117,7 +122,7 @@ impl Round<'_> {
         owners.extend(spool.copies().count().await?.into_keys());
         owners.retain(|owner| deliverer_of(self.state, id, owner.node_id, owner.epoch).is_none());
         self.left.settled_under = self.left.asked_under;
-        if damaged.is_empty() && owners.is_empty() {
+        if damaged.is_empty() && parked.is_empty() && owners.is_empty() {
             return Ok(());
         }
         self.peers = self.shared.other_members(self.state);
@@ -143,11 +148,15 @@ impl Round<'_> {
                 after = last;
             }
         }
+        for page in parked.chunks(PARKED_AT_ONCE) {
+            self.settle(page.to_vec()).await?;
+        }
         Ok(())
     }
 
     /// Asks all members about some messages, and acts on the answers.
     async fn settle(&mut self, ids: Vec<MessageId>) -> Result<(), CallError> {
+        self.check_assignments()?;
         let (shared, state) = (self.shared, self.state);
         let all_own = shared.examine(state, ids.clone(), true).await;
         let answers = ask(state, &mut self.peers, (&ids, true), PAGE_MAX).await;
@@ -255,14 +264,18 @@ impl Round<'_> {
         }
     }
 
+    /// Ends the round when its answers no longer count.
+    fn check_assignments(&self) -> Result<(), SpoolError> {
+        let is_same = Some(assignment_digest(&self.shared.deps.raft.current_view().state)) == self.left.asked_under;
+        if is_same && self.shared.is_confirmed() { Ok(()) } else { Err(SpoolError::Reassigned) }
+    }
+
     async fn dispose(&self, disposals: Vec<(MessageId, Disposal)>) -> Result<(), CallError> {
         let (shared, assignments) = (self.shared, self.left.asked_under);
         if disposals.is_empty() {
             return Ok(());
         }
-        if !shared.is_confirmed() || Some(assignment_digest(&shared.deps.raft.current_view().state)) != assignments {
-            return Err(SpoolError::Reassigned.into());
-        }
+        self.check_assignments()?;
         let count = |is_meant: fn(&Disposal) -> bool| disposals.iter().filter(|(_, one)| is_meant(one)).count();
         let (deleted, parked) =
             (count(|one| matches!(one, Disposal::Delete(..))), count(|one| matches!(one, Disposal::Park(..))));
@@ -290,12 +303,16 @@ impl Round<'_> {
 pub(super) async fn forget_ends(shared: Arc<Shared>) {
     loop {
         tokio::time::sleep(FORGET_INTERVAL).await;
+        let (copies, mut after) = (shared.deps.spool.copies(), Some(MessageId(0)));
         // Each page is read before the members are asked, so the answers are about these ends.
-        while let Ok(page) = shared.deps.spool.copies().noted_ends(MessageId(0)).await
+        while let Some(first) = after
+            && let Ok((page, next)) = copies.noted_ends(first).await
             && !page.is_empty()
             && shared.is_all_settled().await
-            && shared.deps.spool.copies().forget_ends(page).await.is_ok()
-        {}
+            && copies.forget_ends(page).await.is_ok()
+        {
+            after = next;
+        }
     }
 }
 

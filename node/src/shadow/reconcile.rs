@@ -96,15 +96,14 @@ impl Shared {
 
     /// Sends all tombstones, also those from other nodes, so that they outlive this node.
     async fn send_tombstones(&self) -> Result<(), SpoolError> {
-        let (copies, mut after) = (self.deps.spool.copies(), MessageId(0));
-        loop {
-            let page = copies.noted_ends(after).await?;
-            let Some(last) = page.last().copied() else { return Ok(()) };
-            copies
-                .send(Vec::new(), page.into_iter().map(|id| FinishedMessage { id, chunks: 0, length: 0 }).collect())
-                .await?;
-            after = last;
+        let (copies, mut after) = (self.deps.spool.copies(), Some(MessageId(0)));
+        while let Some(first) = after {
+            let (page, next) = copies.noted_ends(first).await?;
+            let ends = page.into_iter().map(|id| FinishedMessage { id, chunks: 0, length: 0 });
+            copies.send(Vec::new(), ends.collect()).await?;
+            after = next;
         }
+        Ok(())
     }
 
     /// Fetches messages that this node lacks or has damaged. Returns whether it has them all now.

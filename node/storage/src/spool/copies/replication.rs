@@ -303,13 +303,15 @@ impl Copies<'_> {
         Ok((own, others))
     }
 
-    /// A page of the tombstones.
+    /// A page of the tombstones, and where the next page starts; `None` after the last.
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn noted_ends(self, after: MessageId) -> Result<Vec<MessageId>, SpoolError> {
+    pub async fn noted_ends(self, after: MessageId) -> Result<(Vec<MessageId>, Option<MessageId>), SpoolError> {
         let store = Arc::clone(&self.spool.store);
-        run_blocking(move || store.list_finished(after, PAGE_ENTRIES)).await
+        let page = run_blocking(move || store.list_finished(after, PAGE_ENTRIES)).await?;
+        let next = page.get(PAGE_ENTRIES - 1).copied();
+        Ok((page, next))
     }
 
     /// Deletes tombstones: no member has a record of their messages any more.
