@@ -84,12 +84,12 @@ impl Shared {
         Ok(is_everything)
     }
 
-    /// Sends messages to the shadow, after each part those for which clients wait. Returns whether all were sent.
+    /// Sends messages to the shadow, before each part those for which clients wait. Returns whether all were sent.
     pub(super) async fn send(&self, ids: &[MessageId]) -> Result<bool, SpoolError> {
         let copies = self.deps.spool.copies();
         let mut is_everything = copies.send(copies.unsent(), Vec::new()).await?;
         for part in ids.chunks(SENT_AT_ONCE) {
-            is_everything &= copies.send([part, &copies.unsent()].concat(), Vec::new()).await?;
+            is_everything &= copies.send([&copies.unsent(), part].concat(), Vec::new()).await?;
         }
         Ok(is_everything)
     }

@@ -180,7 +180,7 @@ async fn a_damaged_message_is_replaced_by_its_copy() {
         .await
         .unwrap();
     for part in parts {
-        copied.change(first.copies().store_part(part, "n2", Some(1))).await.unwrap();
+        first.copies().store_part(part, "n2", Some(1)).await.unwrap();
     }
     assert_eq!(first.copies().fates(vec![id]).await.unwrap(), [MessageFate::Here]);
     assert_eq!((first.stats().messages, first.stats().quarantined), (1, 0));

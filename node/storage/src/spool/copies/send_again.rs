@@ -63,7 +63,8 @@ impl Copies<'_> {
         for id in ids {
             match self.prepare(id).await {
                 Ok(Prepared::Ready(message)) => {
-                    bytes += message.body.len();
+                    // The chunks of a large message are sent, and count only with its record.
+                    bytes += if message.sent_on.is_some() { CHUNK_BYTES * 2 } else { message.body.len() };
                     messages.push(message);
                 }
                 Ok(Prepared::Gone) => {}

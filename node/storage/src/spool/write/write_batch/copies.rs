@@ -142,16 +142,18 @@ impl BatchBuilder<'_> {
         let event = self.event(now_ms(), TrackingEventKind::TakenOver, format!("from {from}"));
         // A message that moves between nodes should not depend on one disk afterwards.
         record.wants_copy |= record.owner != self.store.node_id || self.state.copies.had_copies();
-        self.queue(record, from, event).map(|()| true)
+        // Without a frame: the shadow has no copy to change, and each message would wait for its reply.
+        let record = self.queue(record, from, event)?;
+        self.store_record(record).map(|_| true)
     }
 
-    /// Puts a record into the queue, in this node's epoch, and takes it out of the quarantine.
+    /// Takes a message into the queue, in this node's epoch, and out of the quarantine. Returns the record to store.
     pub(super) fn queue(
         &mut self,
         mut record: MessageRecord,
         from: &str,
         event: TrackingEvent,
-    ) -> Result<(), SpoolError> {
+    ) -> Result<Arc<MessageRecord>, SpoolError> {
         let id = record.id;
         if self.store.leave_quarantine(&mut self.batch, id)? {
             self.totals.quarantined -= 1;
@@ -172,7 +174,7 @@ impl BatchBuilder<'_> {
         self.arrivals.push(Arrival { copy, ..Arrival::of(&record) });
         self.state.copies.set_reconciled(false);
         self.state.copies.frames.note_gap();
-        self.put_record(Arc::new(record))
+        Ok(Arc::new(record))
     }
 
     /// Keeps messages of this node for the one that has taken them over. Returns how many.

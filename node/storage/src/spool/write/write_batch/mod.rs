@@ -505,14 +505,21 @@ impl<'a> BatchBuilder<'a> {
         }
     }
 
+    /// Stores a changed record, here and on the shadow.
     fn put_record(&mut self, record: Arc<MessageRecord>) -> Result<(), SpoolError> {
-        let encoded = record.stored()?;
-        self.batch.put_cf(&self.families.meta, key(record.id), &encoded);
+        let encoded = self.store_record(Arc::clone(&record))?;
         if let Some(frame) = self.frame.as_mut().filter(|_| record.wants_copy) {
             frame.add_change(&record, encoded);
         }
-        self.overlay.insert(record.id, Some(record));
         Ok(())
+    }
+
+    /// Stores a record here only, and returns it encoded.
+    fn store_record(&mut self, record: Arc<MessageRecord>) -> Result<Vec<u8>, SpoolError> {
+        let encoded = record.stored()?;
+        self.batch.put_cf(&self.families.meta, key(record.id), &encoded);
+        self.overlay.insert(record.id, Some(record));
+        Ok(encoded)
     }
 
     /// Keeps a message that has ended, for resending.

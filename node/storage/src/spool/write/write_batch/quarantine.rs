@@ -76,7 +76,8 @@ impl BatchBuilder<'_> {
             }
         }
         let event = self.event(at_ms, TrackingEventKind::Released, by);
-        self.queue(record, "the quarantine", event)?;
+        let record = self.queue(record, "the quarantine", event)?;
+        self.put_record(record)?;
         Ok(true)
     }
 
