@@ -38,10 +38,13 @@ impl Shared {
     pub(super) async fn examine(&self, state: &ClusterState, ids: Vec<MessageId>, reads_back: bool) -> Vec<Own> {
         let copies = self.deps.spool.copies();
         copies.fence(assignment_digest(state)).await;
-        copies.examine(ids, reads_back).await.into_iter().map(|found| self.own(state, found)).collect()
+        let found = copies.examine(ids, reads_back).await;
+        let has_reports = found.iter().any(|one| one.fate == MessageFate::Reported { is_queued: true });
+        let are_reports_copied = has_reports && copies.await_sent().await && self.is_complete(state);
+        found.into_iter().map(|found| self.own(state, found, are_reports_copied)).collect()
     }
 
-    fn own(&self, state: &ClusterState, found: Examined) -> Own {
+    fn own(&self, state: &ClusterState, found: Examined, are_reports_copied: bool) -> Own {
         let claims: Vec<Claim> = found.records.iter().map(|record| self.claim(state, record)).collect();
         let is_left = |(_, claim): &(&FoundRecord, &Claim)| matches!(claim, Claim::Leftover | Claim::Parked);
         let leftovers = found.records.iter().zip(&claims).filter(is_left).map(|(record, _)| record.key);
@@ -55,10 +58,8 @@ impl Shared {
         };
         let claim = match found.fate {
             MessageFate::Finished => Claim::Ended,
-            MessageFate::Reported { is_queued } => {
-                let has_two = is_queued && self.is_complete(state) && self.deps.spool.copies().are_settled();
-                if has_two { Claim::Ended } else { Claim::Ending }
-            }
+            MessageFate::Reported { is_queued: true } if are_reports_copied => Claim::Ended,
+            MessageFate::Reported { .. } => Claim::Ending,
             // It was queued while its records were read.
             MessageFate::Here if found.records.iter().all(|one| matches!(one.key, RecordKey::Copy(_))) => {
                 Claim::Keeps(self.node_id())

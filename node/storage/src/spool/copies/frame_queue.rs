@@ -347,6 +347,18 @@ impl FrameQueue {
         self.lock().unconfirmed.is_empty()
     }
 
+    /// Returns a test of whether the other node has stored everything that was sent until now.
+    pub(super) fn mark(&self) -> impl Fn() -> bool {
+        let (link, number) = {
+            let state = self.lock();
+            (state.link, state.number)
+        };
+        move || {
+            let state = self.lock();
+            state.link == link && (state.unconfirmed.is_empty() || state.confirmed >= number)
+        }
+    }
+
     /// The number of the present generation, for [`crate::spool::CopyMark`].
     pub(in crate::spool) fn generation(&self) -> u32 {
         self.generation.load(Ordering::SeqCst)

@@ -21,6 +21,8 @@ use crate::spool::{CopyMark, MessageId, MessageRecord, Spool, SpoolError};
 
 /// Records read at once to find messages or copies.
 const PAGE_ENTRIES: usize = small_in_simulation(1_000, 5);
+/// Less than a successor waits for the answer of a holder.
+const SENT_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// Second copies: of this node's messages on another node, and of other nodes' messages here. See [`Spool::copies`].
 #[derive(Clone, Copy)]
@@ -123,6 +125,15 @@ impl Copies<'_> {
     #[must_use]
     pub fn are_settled(self) -> bool {
         self.spool.state.copies.frames.is_settled()
+    }
+
+    /// Waits a moment until the other node has stored everything that was sent until now. Returns whether it has.
+    pub async fn await_sent(self) -> bool {
+        let (is_stored, began) = (self.spool.state.copies.frames.mark(), Instant::now());
+        while !is_stored() && began.elapsed() < SENT_WAIT_MAX {
+            tokio::time::sleep(SENT_WAIT_MAX / 20).await;
+        }
+        is_stored()
     }
 
     /// Rises when the other node lacks something that it should have, although the connection goes on.
