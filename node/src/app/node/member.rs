@@ -423,15 +423,11 @@ fn queue_settings(config: &NodeConfig) -> QueueSettings {
 
 /// Checks the spool after the start and then regularly, and removes from the queue what that quarantines.
 async fn check_at_rest(spool: Spool, queue: QueueHandle) {
-    let mut report = spool.verify().await;
+    let mut is_first = true;
     loop {
-        let ids: Vec<_> = report.unwrap_or_default().quarantined.iter().map(|message| message.id).collect();
-        // One may have been mended or released already.
-        if let Ok(back) = spool.records(ids.clone()).await {
-            queue.forget(ids.into_iter().filter(|id| back.iter().all(|record| record.id != *id)));
-        }
+        // At once, because the message may be mended and queued again before the check ends.
+        spool.check(std::mem::take(&mut is_first), |id| queue.forget([id])).await;
         tokio::time::sleep(CHECK_INTERVAL).await;
-        report = spool.verify_again().await;
     }
 }
 

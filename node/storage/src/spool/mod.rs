@@ -136,24 +136,26 @@ impl Spool {
         Quarantine { spool: self }
     }
 
-    /// Reads every message and copy that was here at start once, using about half of the time. Damaged messages go to
-    /// quarantine, and chunks that were never committed are deleted. Call it once. It does not keep the spool open: the
-    /// result is `None` if the spool was closed or its disk failed before the end.
+    /// Reads every message and copy once, using about half of the time. Damaged messages go to quarantine, and
+    /// `on_quarantine` is called at once for each. The first check after a start also deletes chunks that were never
+    /// committed. It does not keep the spool open: the result is `None` if the spool was closed or its disk failed
+    /// before the end.
     ///
     /// # Cancel safety
     /// Cancel safe; the remaining messages are not read.
-    pub fn verify(&self) -> impl Future<Output = Option<VerifyReport>> + Send + 'static {
-        self.verifier(self.newest_at_start, true).run()
-    }
-
-    /// As [`Spool::verify`] for all that is here now, and without deleting anything.
-    pub fn verify_again(&self) -> impl Future<Output = Option<VerifyReport>> + Send + 'static {
-        self.verifier(Some(MessageId(u64::MAX)), false).run()
-    }
-
-    fn verifier(&self, newest: Option<MessageId>, is_first: bool) -> recovery::verify::Verifier {
+    pub fn check<F: Fn(MessageId)>(
+        &self,
+        is_first: bool,
+        on_quarantine: F,
+    ) -> impl Future<Output = Option<VerifyReport>> + use<F> {
         let (store, committer) = (Arc::downgrade(&self.store), Arc::downgrade(&self.committer));
-        recovery::verify::Verifier { store, committer, newest, is_first }
+        let newest = if is_first { self.newest_at_start } else { Some(MessageId(u64::MAX)) };
+        recovery::verify::Verifier { store, committer, newest, is_first }.run(on_quarantine)
+    }
+
+    /// The first [`Spool::check`], where no queue has the messages.
+    pub fn verify(&self) -> impl Future<Output = Option<VerifyReport>> + Send + 'static {
+        self.check(true, |_| ())
     }
 
     /// Starts a new message.

@@ -210,7 +210,7 @@ async fn an_incomplete_copy_is_found_at_rest_and_mended() {
         ids.push(id);
     }
     second.store.db.delete_cf(&second.store.family(store::BODY).unwrap(), store::chunk_key(ids[0], 1)).unwrap();
-    assert_eq!(second.verify_again().await.unwrap().damaged_copies, 1);
+    assert_eq!(second.check(false, |_| ()).await.unwrap().damaged_copies, 1);
     assert_eq!(second.copies().flawed(), [ids[0]]);
     let found = second.copies().examine(ids.clone(), true).await;
     assert_eq!(found.iter().map(|one| one.is_whole).collect::<Vec<_>>(), [false, true]);

@@ -50,7 +50,7 @@ pub(in crate::spool) struct Verifier {
 
 impl Verifier {
     /// Reads all messages. `None` if the spool was closed or its disk failed before the end.
-    pub(in crate::spool) async fn run(self) -> Option<VerifyReport> {
+    pub(in crate::spool) async fn run(self, on_quarantine: impl Fn(MessageId)) -> Option<VerifyReport> {
         let mut report = VerifyReport::default();
         // Copies may lack all their content.
         let newest = self.newest.unwrap_or(MessageId(0));
@@ -75,6 +75,7 @@ impl Verifier {
                 if self.change(|done| Change::Quarantine { id, at_ms, reason, done }).await? {
                     tracing::error!(message.id = %message.id, reason = message.reason, "damaged message quarantined");
                     metrics::counter!(crate::spool::QUARANTINED_TOTAL).increment(1);
+                    on_quarantine(id);
                     report.quarantined.push(message);
                 }
             }
