@@ -256,12 +256,14 @@ impl Round<'_> {
             (own.standing.claim == Claim::Parked, matches!(verdict, Verdict::Delete(_) | Verdict::Adopt));
         let is_left = !own.leftovers.is_empty() && !is_done;
         self.is_open |= is_left || !own.standing.is_whole || verdict == Verdict::Adopt;
-        if is_left && !is_parked {
-            self.left.settled_under = None;
-            self.left.unclaimed += u64::from(verdict == Verdict::Wait);
-        } else if !is_done && !is_parked {
-            self.left.damaged += u64::from(!own.standing.is_whole);
+        if is_parked || is_done {
+            return;
         }
+        if is_left {
+            self.left.settled_under = None;
+        }
+        self.left.unclaimed += u64::from(is_left && verdict == Verdict::Wait && own.standing.is_whole);
+        self.left.damaged += u64::from(!own.standing.is_whole && verdict != Verdict::Rest);
     }
 
     /// Ends the round when its answers no longer count.

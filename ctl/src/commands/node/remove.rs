@@ -31,7 +31,9 @@ pub(in crate::commands) async fn run(args: RemoveArgs, console: &Console) -> Res
     } else if member.reachable {
         "it is drained first, and loses every right in the cluster".to_owned()
     } else {
-        format!("it does not answer; messages that only {name} has are lost with it")
+        format!(
+            "it does not answer; messages that only {name} has are lost with it, and some that it has delivered may be sent again"
+        )
     };
     if !write.dry_run {
         console.confirm(&format!("remove node {name}"), &question)?;

@@ -42,8 +42,10 @@ pub(crate) async fn run(command: QuarantineCommand, console: &Console) -> Result
         QuarantineCommand::Release(args) => decide(args, console, "release").await,
         QuarantineCommand::Delete(args) => {
             if !args.write.dry_run {
-                console
-                    .confirm("deleting quarantined messages", "they are lost, and their senders are not notified")?;
+                console.confirm(
+                    "deleting quarantined messages",
+                    "they are lost, and no report is sent for the deletion",
+                )?;
             }
             decide(args, console, "delete").await
         }

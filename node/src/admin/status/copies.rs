@@ -196,10 +196,13 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
         risks.extend(one_copy(member));
         risks.extend(waiting_for(member, survey));
     }
+    let silent: Vec<&str> = survey.status.members.iter().filter(|one| !one.reachable).map(|one| &*one.name).collect();
     for (name, copies) in survey.answered().filter_map(|(member, answer)| Some((&member.name, answer.copies.as_ref()?)))
     {
         risks.extend(
-            [unclaimed(name, copies), damaged(name, copies), beyond_repair(name, copies)].into_iter().flatten(),
+            [unclaimed(name, copies, &silent), damaged(name, copies, &silent), beyond_repair(name, copies)]
+                .into_iter()
+                .flatten(),
         );
     }
     risks
@@ -284,25 +287,26 @@ fn waiting_for(member: &v1::Member, survey: &Survey<'_>) -> Option<MailRisk> {
     Some(risk.remedy(format!("on {name}"), START_NODE))
 }
 
-/// Messages that no queue has.
-fn unclaimed(name: &str, copies: &v1::CopyStatus) -> Option<MailRisk> {
-    (copies.unclaimed > 0).then(|| {
-        let summary = format!("messages on {name} wait until all members have told whether they took them over");
-        MailRisk::new(RiskKind::WaitsForMembers, summary, format!("no queue has {}", risks::count(copies.unclaimed)))
-            .on_node(name)
-            .messages(copies.unclaimed)
-            .remedy("on the nodes that are down", START_NODE)
-            .remedy("for a node that is gone for good", "posthousectl node remove NAME --force")
+/// Messages that no queue has. `silent` are the members that do not answer.
+fn unclaimed(name: &str, copies: &v1::CopyStatus, silent: &[&str]) -> Option<MailRisk> {
+    let summary = format!("messages on {name} wait until all members have told whether they took them over");
+    let cause = format!("{name} keeps {} outside its queue", risks::count(copies.unclaimed));
+    let risk = MailRisk::new(RiskKind::WaitsForMembers, summary, cause).on_node(name).messages(copies.unclaimed);
+    (copies.unclaimed > 0).then(|| match silent.first() {
+        None => risk,
+        Some(first) => risk.remedy(format!("on {}", silent.join(" and ")), START_NODE).remedy(
+            format!("if {first} is gone for good, although what it has delivered may then be sent again"),
+            format!("posthousectl node remove {first} --force"),
+        ),
     })
 }
 
-fn damaged(name: &str, copies: &v1::CopyStatus) -> Option<MailRisk> {
-    (copies.damaged > 0).then(|| {
-        let summary = format!("{name} has damaged content of {}", risks::count(copies.damaged));
-        MailRisk::new(RiskKind::Damaged, summary, "no member that answers has given it whole yet")
-            .on_node(name)
-            .messages(copies.damaged)
-            .remedy("on the nodes that are down", START_NODE)
+fn damaged(name: &str, copies: &v1::CopyStatus, silent: &[&str]) -> Option<MailRisk> {
+    let summary = format!("{name} has damaged content of {}", risks::count(copies.damaged));
+    let risk = |cause| MailRisk::new(RiskKind::Damaged, summary, cause).on_node(name).messages(copies.damaged);
+    (copies.damaged > 0).then(|| match silent {
+        [] => risk("it is being fetched again; what no node has whole is returned to its sender within a minute"),
+        _ => risk("no member that answers has it whole").remedy(format!("on {}", silent.join(" and ")), START_NODE),
     })
 }
 

@@ -63,10 +63,10 @@ fn cloned(name: &str, answer: &v1::MemberStatusReply) -> Option<MailRisk> {
     })
 }
 
-/// Messages that are beyond repair have a risk of their own.
+/// Messages that are damaged or beyond repair have risks of their own.
 fn quarantined(member: &v1::Member, answer: &v1::MemberStatusReply) -> Option<MailRisk> {
-    let beyond_repair = answer.copies.as_ref().map_or(0, |copies| copies.beyond_repair_count);
-    let (name, quarantined) = (&member.name, &member.quarantined.saturating_sub(beyond_repair));
+    let damaged = answer.copies.as_ref().map_or(0, |copies| copies.beyond_repair_count + copies.damaged);
+    let (name, quarantined) = (&member.name, &member.quarantined.saturating_sub(damaged));
     (*quarantined > 0).then(|| {
         let summary = format!("{name} has {} in quarantine", count(*quarantined));
         MailRisk::new(RiskKind::Quarantined, summary, "they are not delivered until an administrator releases them")
