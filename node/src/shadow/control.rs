@@ -122,30 +122,30 @@ pub(super) async fn decide(shared: Arc<Shared>) {
 /// Whether messages may be queued that were accepted with a copy. They keep it, whatever connectors want by now.
 struct CopiedMessages {
     may_exist: bool,
-    /// When the queue was last searched, and the number of gaps then: each message from another node adds one.
-    searched: (Instant, u64),
+    /// When the queue may be searched next, and the number of gaps at the last search: each message from another node adds one.
+    search: (Instant, u64),
 }
 
 impl CopiedMessages {
     fn new(shared: &Shared) -> Self {
-        Self { may_exist: shared.deps.spool.copies().had_copies(), searched: (Instant::now(), 0) }
+        Self { may_exist: shared.deps.spool.copies().had_copies(), search: (Instant::now(), 0) }
     }
 
     async fn exist(&mut self, shared: &Shared) -> bool {
         let (spool, state) = (&shared.deps.spool, &shared.deps.raft.current_view().state);
-        let (at, gaps) = (self.searched.0, spool.copies().gaps());
+        let (at, gaps) = (self.search.0, spool.copies().gaps());
         let has_assignment = state.shadow_assignment(shared.node_id()).is_some();
         let takes_over = state.takeovers().any(|(_, takeover)| takeover.successor == shared.node_id());
         if wants_copies(state) {
-            (self.may_exist, self.searched) = (true, (Instant::now(), gaps));
-        } else if (self.may_exist || gaps != self.searched.1 && (has_assignment || takes_over))
-            && at.elapsed() >= SEARCH_INTERVAL
+            (self.may_exist, self.search) = (true, (Instant::now() + SEARCH_INTERVAL, gaps));
+        } else if (self.may_exist || gaps != self.search.1 && (has_assignment || takes_over))
+            && Instant::now() >= at
             && spool.hangs_for() < WRITE_MAX
         {
             let first =
                 tokio::time::timeout(SEARCH_MAX, spool.copies().list_own(MessageId(0), MessageId(u64::MAX), 1)).await;
             self.may_exist = !matches!(first, Ok(Ok(found)) if found.is_empty());
-            self.searched = (Instant::now(), gaps);
+            self.search = (Instant::now() + SEARCH_INTERVAL, gaps);
         }
         self.may_exist
     }
