@@ -26,6 +26,8 @@ pub(crate) struct Plan {
     pub(crate) connectors: &'static [Connector],
     /// Whether devices stop after the first quarter, so that faults meet an idle cluster.
     pub(crate) goes_idle: bool,
+    /// Whether chance has added no fault to the story.
+    pub(crate) is_story_alone: bool,
     pub(crate) faults: Vec<Fault>,
 }
 
@@ -45,12 +47,18 @@ impl Plan {
         }
         // A few kinds, because all at once would keep the cluster down.
         let kinds: Vec<Kind> = (0..random.within(2..=4)).map(|_| random.pick(Kind::ALL)).collect();
-        let further = if story.is_some() { random.pick(&[0, 0, 1, 2, 3]) } else { random.within(3..=9) };
+        // Each story is first told alone.
+        let is_first = seed / 2 < STORIES.len() as u64;
+        let further = match story {
+            Some(_) => random.pick(&[0, 1, 1, 2, 3]) * u64::from(!is_first),
+            None => random.within(3..=9),
+        };
         for _ in 0..further {
             let kind = random.pick(&kinds);
             faults.push(random_fault(&mut random, kind, nodes));
         }
-        if nodes >= 3 && faults.iter().all(|fault| fault.lasts_ms != FOR_GOOD) && random.one_in(2) {
+        let is_alone = story.is_some() && further == 0;
+        if nodes >= 3 && !is_alone && faults.iter().all(|fault| fault.lasts_ms != FOR_GOOD) && random.one_in(2) {
             let kind = random.pick(&LASTING);
             let fault = random_fault(&mut random, kind, nodes);
             faults.push(Fault { at_ms: random.within(40_000..=FAULTS_MS), lasts_ms: FOR_GOOD, ..fault });
@@ -65,8 +73,9 @@ impl Plan {
             heartbeat_ms: random.pick(&[50, 150, 150, 150, 150, 150]),
             snapshot_count: random.pick(&[10, 5_000]),
             retry_secs: random.pick(&[10, 20, 30]),
-            connectors: random.pick(&mixes),
-            goes_idle: random.one_in(5),
+            connectors: story.and_then(|story| story.connectors).unwrap_or(random.pick(&mixes)),
+            goes_idle: random.one_in(5) || story.is_some_and(|story| story.goes_idle),
+            is_story_alone: is_alone,
             faults,
         }
     }

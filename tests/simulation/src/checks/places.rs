@@ -278,10 +278,14 @@ pub(crate) fn after_fault(host: &Host) {
     }
 }
 
-/// The check *kept* for a machine that `node remove` has let go without `--force`.
-pub(crate) fn before_planned_loss(host: &Host) {
+/// The check *kept* for a machine that `node remove` has let go without `--force`, in a call that began at `asked_ms`.
+pub(crate) fn before_planned_loss(host: &Host, asked_ms: u64) {
     let is_last = |message: &&super::Message| message.holders() == BTreeSet::from([host.number]);
-    let is_unharmed = |message: &&super::Message| !message.was_just_struck();
+    let is_unharmed = |message: &&super::Message| {
+        // Damage is not noticed at once, unlike the loss of a disk.
+        let is_damaged = message.records.values().any(|record| record.place_for.is_empty());
+        message.struck_ms.is_none_or(|at_ms| at_ms < asked_ms) && !(is_damaged && message.was_just_struck())
+    };
     if let Some(message) = super::messages().iter().filter(is_last).find(is_unharmed)
         && !repeats::was_turned_back_since(0)
     {
@@ -290,6 +294,15 @@ pub(crate) fn before_planned_loss(host: &Host) {
             Some(message.number),
             &format!("has its last place on {}, which was removed as planned", host.name),
         );
+    }
+}
+
+/// The check *progress* for a machine whose queue was to move.
+pub(crate) fn after_move(host: &Host) {
+    let is_queued =
+        |message: &&super::Message| message.records.iter().any(|(key, at)| key.0 == host.number && at.is_queued);
+    if let Some(message) = super::messages().iter().find(is_queued) {
+        fail("progress", Some(message.number), &format!("does not move away from {}", host.name));
     }
 }
 

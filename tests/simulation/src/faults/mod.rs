@@ -138,6 +138,9 @@ pub(crate) async fn strike(world: &'static World, number: usize, fault: Fault) {
             && let Err(error) = procedures::strike(&mut strike).await
         {
             journal::note(format!("fault {number} is given up: {error}"));
+            if world.plan.is_story_alone && kind.effect() == Effect::TurnsBack {
+                journal::fail("progress", None, &format!("a survivor cannot begin again: {error}"));
+            }
         }
         // A record that rots strikes when it is read.
         if lasts_ms != FOR_GOOD && kind != Kind::RecordRots {

@@ -6,6 +6,7 @@ use posthouse_simulated_machine::true_ms;
 
 use super::{Kind, Strike};
 use crate::checks::orders::{self, Order};
+use crate::checks::places;
 use crate::host::Host;
 use crate::outside::administrator::{self, Error, admin, local, member};
 use crate::outside::{Connector, OUTSIDE, devices, next_hop};
@@ -13,6 +14,8 @@ use crate::world::sleep;
 
 /// How long an administrator waits for a queue to move.
 const PATIENCE_MS: u64 = 60_000;
+/// A queue has moved after this time, also if a next hop is silent or another node is down.
+const MOVED_MS: u64 = 45_000;
 
 pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
     let Strike { world, host, kind, lasts_ms, .. } = *strike;
@@ -25,20 +28,24 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
                 orders::check_listing(world).await;
                 sleep(150).await;
             }
+            if kind == Kind::MoveQueue && lasts_ms >= MOVED_MS && world.plan.is_story_alone {
+                places::after_move(host);
+            }
             strike.set_state("active", false).await?;
         }
         Kind::Remove => {
             let _alone = world.administrator.lock().await;
             strike.set_state("draining", true).await?;
-            let deadline_ms = true_ms() + PATIENCE_MS;
+            let (deadline_ms, mut asked_ms) = (true_ms() + PATIENCE_MS, true_ms());
             while let Err(error) = strike.remove(false).await {
                 if true_ms() > deadline_ms {
                     return strike.set_state("active", false).await.and(Err(error));
                 }
                 sleep(500).await;
+                asked_ms = true_ms();
             }
             // The machine is switched off for good, and a new one takes its name.
-            crate::checks::places::before_planned_loss(host);
+            places::before_planned_loss(host, asked_ms);
             host.replace("", None);
             sleep(lasts_ms).await;
             administrator::join(world, host).await?;

@@ -3,6 +3,7 @@
 use super::FOR_GOOD;
 use super::Kind::{self, *};
 use super::Target::{self, Hero, Shadow, Third};
+use crate::outside::Connector::{self, Off, Prefer, Require};
 
 pub(crate) struct Story {
     pub(crate) name: &'static str,
@@ -10,38 +11,43 @@ pub(crate) struct Story {
     pub(crate) nodes: &'static [usize],
     /// After how many seconds which fault meets which machine, and for how many seconds.
     pub(crate) steps: &'static [(u64, Kind, Target, u64)],
+    /// The connectors that devices use, if the story depends on them.
+    pub(crate) connectors: Option<&'static [Connector]>,
+    pub(crate) goes_idle: bool,
 }
 
 const THREE: &[usize] = &[3, 3, 3, 4];
 const SMALL: &[usize] = &[2, 3];
+const ANY: Story = Story { name: "", nodes: THREE, steps: &[], connectors: None, goes_idle: false };
 
 pub(crate) const STORIES: &[Story] = &[
     Story {
         name: "a message rots while its shadow is away",
-        nodes: THREE,
         steps: &[(0, Crash, Shadow, 25), (1, MessageRots, Hero, 0), (2, MessageRots, Hero, 0)],
+        ..ANY
     },
     Story {
         name: "bad sectors, and then the shadow changes",
-        nodes: THREE,
         steps: &[(0, BadSector, Hero, 0), (1, BadSector, Hero, 0), (9, Crash, Shadow, 10)],
+        ..ANY
     },
-    Story { name: "a disk hangs for good", nodes: THREE, steps: &[(10, DiskHangs, Hero, FOR_GOOD)] },
+    Story { name: "a disk hangs for good", steps: &[(10, DiskHangs, Hero, FOR_GOOD)], ..ANY },
     Story {
         name: "no connector wants copies, and a disk is lost",
-        nodes: THREE,
         steps: &[(3, CopiesUnwanted, Hero, 45), (42, Destroy, Hero, 5)],
+        ..ANY
     },
-    Story { name: "an old spool comes back", nodes: &[2, 3, 3], steps: &[(0, OldSpool, Hero, 12)] },
+    Story { name: "an old spool comes back", nodes: &[2, 3, 3], steps: &[(0, OldSpool, Hero, 12)], ..ANY },
     Story {
         name: "a disk fails, is taken over, and returns",
-        nodes: THREE,
         steps: &[(0, Hold, Hero, 0), (2, DiskFails, Hero, 20), (12, Crash, Shadow, 8)],
+        ..ANY
     },
     Story {
         name: "copies rot, and then their messages are lost",
         nodes: &[2, 3, 3],
         steps: &[(0, CopyRots, Shadow, 0), (1, CopyRots, Shadow, 0), (3, Stop, Shadow, 1), (25, Destroy, Hero, 5)],
+        ..ANY
     },
     Story {
         name: "a queue moves to and fro",
@@ -52,46 +58,107 @@ pub(crate) const STORIES: &[Story] = &[
             (2, MoveQueue, Hero, 12),
             (22, MoveQueue, Shadow, 12),
         ],
+        ..ANY
     },
     Story {
         name: "a node is cut off, removed, and joins again",
-        nodes: THREE,
         steps: &[(0, Delete, Hero, 0), (2, Isolate, Hero, 25), (14, RemoveByForce, Hero, 15)],
+        ..ANY
     },
-    Story { name: "the majority is lost", nodes: SMALL, steps: &[(5, Crash, Shadow, 4), (20, Recover, Hero, 10)] },
+    Story {
+        name: "the majority is lost",
+        nodes: SMALL,
+        steps: &[(5, Crash, Shadow, 4), (20, Recover, Hero, 10)],
+        ..ANY
+    },
     Story {
         name: "a backup is restored on a survivor",
         nodes: SMALL,
         steps: &[(0, MoveQueue, Hero, 6), (20, Restore, Hero, 5)],
+        ..ANY
     },
     Story {
         name: "a survivor begins a new cluster",
         nodes: SMALL,
         steps: &[(0, MoveQueue, Hero, 6), (20, NewCluster, Hero, 5)],
+        ..ANY
     },
     Story {
         name: "a right is withdrawn before a power cut",
-        nodes: THREE,
         steps: &[(12, Withdraw, Hero, 0), (15, PowerCutOfAll, Hero, 12)],
+        ..ANY
     },
     Story {
         name: "a shadow is away while its primary goes on, and is lost",
         nodes: &[3, 4, 5],
         steps: &[(0, HopDefers, Hero, 4), (3, Crash, Shadow, 35), (12, Delete, Hero, 0), (30, Destroy, Hero, 5)],
+        ..ANY
     },
     Story {
         name: "a shadow runs out of room while messages fail",
         nodes: SMALL,
-        steps: &[(0, DiskIsLow, Shadow, 25), (3, Bounce, Hero, 0), (5, Bounce, Hero, 0), (20, Crash, Hero, 3)],
+        steps: &[(9, DiskIsLow, Shadow, 25), (12, Bounce, Hero, 0), (14, Bounce, Hero, 0), (29, Crash, Hero, 3)],
+        goes_idle: true,
+        ..ANY
     },
     Story {
         name: "a successor dies during its takeover",
         nodes: &[4, 5],
         steps: &[(0, Crash, Hero, 30), (9, Crash, Shadow, 25), (22, Pause, Third, 6)],
+        ..ANY
     },
     Story {
         name: "a node is removed as planned, and its shadow rots",
-        nodes: THREE,
         steps: &[(0, CopyRots, Shadow, 0), (2, Remove, Hero, 10), (20, Repair, Shadow, 2)],
+        ..ANY
+    },
+    Story {
+        name: "a queue moves while a next hop is silent",
+        steps: &[(0, HopIsSilent, Hero, 58), (9, MoveQueue, Hero, 45)],
+        ..ANY
+    },
+    Story {
+        name: "a queue without copies moves while a node is down",
+        steps: &[(0, CopiesUnwanted, Hero, 60), (8, Crash, Shadow, 50), (9, MoveQueue, Hero, 45)],
+        connectors: Some(&[Off]),
+        ..ANY
+    },
+    Story {
+        name: "a disk with the only copies fails for good",
+        steps: &[(20, DiskFails, Hero, FOR_GOOD)],
+        connectors: Some(&[Prefer, Off]),
+        ..ANY
+    },
+    Story {
+        name: "messages and their new copies rot before a former shadow returns",
+        steps: &[
+            (10, Crash, Shadow, 24),
+            (17, CopyRots, Shadow, 0),
+            (17, CopyRots, Shadow, 0),
+            (18, CopyRots, Shadow, 0),
+            (18, CopyRots, Shadow, 0),
+            (18, CopyRots, Shadow, 0),
+            (20, CopyRots, Shadow, 0),
+            (20, CopyRots, Shadow, 0),
+            (20, CopyRots, Shadow, 0),
+            (19, MessageRots, Hero, 0),
+            (19, MessageRots, Hero, 0),
+            (20, MessageRots, Hero, 0),
+        ],
+        connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
+    Story {
+        name: "a shadow is removed just after its primary was lost",
+        nodes: &[4, 5],
+        steps: &[(10, Destroy, Hero, 30), (12, Remove, Shadow, 5)],
+        ..ANY
+    },
+    Story {
+        name: "a survivor leaves while clients wait for second copies",
+        nodes: &[2],
+        steps: &[(0, Crash, Shadow, 30), (6, NewCluster, Hero, 5)],
+        connectors: Some(&[Require]),
+        ..ANY
     },
 ];
