@@ -1,0 +1,122 @@
+#!/usr/bin/env python3
+"""Makes each mistake of mistakes.toml on purpose, and prints after how many seeds the simulation finds it.
+
+All mistakes go into one copy of the work tree, each behind a switch, so that one build serves them all.
+"""
+
+import argparse
+import os
+import re
+import resource
+import shutil
+import subprocess
+import sys
+import tomllib
+from concurrent.futures import ProcessPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+CRATE_ROOTS = ["node/src/lib.rs", "node/policy/src/lib.rs", "node/storage/src/lib.rs"]
+# It tells when it is first asked: a seed that never asks is the same with the mistake and without it.
+SWITCH = """
+pub(crate) fn is_made(name: &'static str) -> bool {
+    static ASKED: std::sync::Mutex<Vec<&str>> = std::sync::Mutex::new(Vec::new());
+    static MADE: std::sync::OnceLock<String> = std::sync::OnceLock::new();
+    let mut asked = ASKED.lock().unwrap();
+    if !asked.contains(&name) {
+        asked.push(name);
+        eprintln!("reached {name}");
+    }
+    MADE.get_or_init(|| std::env::var("POSTHOUSE_MISTAKE").unwrap_or_default()) == name
+}
+"""
+
+
+@dataclass
+class Run:
+    seconds: float
+    reached: set[str]
+    failed_check: str | None
+
+
+def edited(mistakes: dict[str, dict]) -> dict[str, str]:
+    """The text of each file that has mistakes."""
+    texts: dict[str, str] = {}
+    for name, mistake in mistakes.items():
+        for file, old, new in mistake["edits"]:
+            text = texts.setdefault(file, (ROOT / "node" / file).read_text())
+            if text.count(old) != 1:
+                sys.exit(f"mistake {name}: node/{file} has {text.count(old)} times, not once: {old}")
+            texts[file] = text.replace(old, new.replace("MADE", f'crate::is_made("{name}")').replace("OLD", old))
+    return texts
+
+
+def build(texts: dict[str, str]) -> str:
+    """Builds the simulation with all switches, and returns the program."""
+    cache = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache"))
+    target = Path(os.environ.get("CARGO_TARGET_DIR", cache / "posthouse-target")).resolve()
+    copy = target / "mistakes"
+    changed = {f"node/{file}": text for file, text in texts.items()}
+    changed |= {file: (ROOT / file).read_text() + SWITCH for file in CRATE_ROOTS}
+    listed = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    for name in subprocess.check_output(listed, cwd=ROOT, text=True).split("\0"):
+        if (ROOT / name).is_file():
+            content = changed[name].encode() if name in changed else (ROOT / name).read_bytes()
+            # Cargo builds again what has been written.
+            if not (copy / name).exists() or (copy / name).read_bytes() != content:
+                (copy / name).parent.mkdir(parents=True, exist_ok=True)
+                (copy / name).write_bytes(content)
+    command = ["bash", str(copy / "tests/simulation/run.sh"), "--count=0"]
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=os.environ | {"CARGO_TARGET_DIR": str(target)})
+    return str(shutil.copy(target / "first-look/simulation", copy / "simulation"))
+
+
+def run(program: str, seed: int, name: str = "") -> Run:
+    before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+    command = [program, f"--seed={seed}", "--keep-going"]
+    printed = subprocess.run(command, env=os.environ | {"POSTHOUSE_MISTAKE": name}, capture_output=True, text=True)
+    failure = re.search(r"^FAILED seed \d+: (\w+)", printed.stdout, re.MULTILINE)
+    reached = set(re.findall(r"^reached (\S+)$", printed.stdout, re.MULTILINE))
+    return Run(sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before, reached, failure and failure[1])
+
+
+def search(program: str, name: str, without: list[Run]) -> tuple[bool, str]:
+    """Whether the mistake is found, and the cells of its row."""
+    seeds = [seed for seed, right in enumerate(without) if name in right.reached]
+    for seed in seeds:
+        if check := run(program, seed, name).failed_check:
+            minutes = sum(right.seconds for right in without[: seed + 1]) / 60
+            return True, f"{seed + 1} | {minutes:.1f} | {check}"
+    return False, f"not found | | reached in {len(seeds)} seeds"
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", nargs="*", help="the mistakes to make (default: all)")
+    parser.add_argument("--seeds", type=int, default=100, help="give up after so many seeds (default: 100)")
+    parser.add_argument("--check", action="store_true", help="only check that the sources have the quoted text")
+    arguments = parser.parse_args()
+    mistakes = tomllib.loads((ROOT / "tests/simulation/mistakes.toml").read_text())
+    names, texts = arguments.names or list(mistakes), edited(mistakes)
+    if unknown := [name for name in names if name not in mistakes]:
+        parser.error(f"mistakes.toml has no mistake {unknown[0]}")
+    if arguments.check:
+        return
+    program = build(texts)
+    with ProcessPoolExecutor() as pool:
+        without = list(pool.map(run, [program] * arguments.seeds, range(arguments.seeds)))
+        if failed := [seed for seed, right in enumerate(without) if right.failed_check]:
+            sys.exit(f"seeds {failed} fail without a mistake")
+        print("| | Mistake | Seeds | Minutes | Check |\n|---|---|---|---|---|")
+        found = 0
+        for name, searched in [(name, pool.submit(search, program, name, without)) for name in names]:
+            is_found, cells = searched.result()
+            found += is_found
+            print(f"| {name} | {mistakes[name]['what']} | {cells} |", flush=True)
+        minutes = sum(right.seconds for right in without) / 60
+        print(f"\n{found} of {len(names)} found. {arguments.seeds} seeds take {minutes:.1f} minutes of one core.")
+
+
+if __name__ == "__main__":
+    main()
