@@ -8,7 +8,7 @@ usage() {
     cat <<'END'
 Usage: tests/run.sh [--extended]
 
-Checks format and lints, and runs the quick tests. Without root it names the tests that it skipped.
+Checks format and lints, and runs the quick tests and the simulation. Without root it names the tests that it skipped.
 
   --extended   run the rest instead, as root: booted machines, older releases, large servers, measured times, long
                runs under load, documentation, licences and the quickstart
@@ -24,7 +24,7 @@ tools=$cache/posthouse-test-tools
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$cache/posthouse-target}"
 
 # Ignored tests that not even --extended runs; docs/internals/testing.md has their commands.
-by_hand=(for_five_minutes of_six_thousand a_million_entries every_mistake shadow::model_tests shadow::simulation_tests)
+by_hand=(for_five_minutes of_six_thousand a_million_entries every_mistake shadow::model_tests)
 
 prepare() {
     step "tools"
@@ -69,11 +69,13 @@ quick() {
     prepare
     step "format and scripts"
     cargo fmt --all --check
-    shellcheck --external-sources --severity=warning .ci/run deploy/*.sh tests/*.sh tests/clients/*.sh
+    shellcheck --external-sources --severity=warning .ci/run deploy/*.sh tests/*.sh tests/*/*.sh
     "$tools/venv/bin/ruff" check --quiet tests
     build
     # These tests wait half of their time.
     run_tests $(($(nproc) * 2))
+    step "simulation: each story once, and as many seeds without a story"
+    with_lints tests/simulation/run.sh --count 46
 }
 
 check_licences() {
