@@ -73,7 +73,7 @@ impl Plan {
             heartbeat_ms: random.pick(&[50, 150, 150, 150, 150, 150]),
             snapshot_count: random.pick(&[10, 5_000]),
             retry_secs: random.pick(&[10, 20, 30]),
-            connectors: story.and_then(|story| story.connectors).unwrap_or(random.pick(&mixes)),
+            connectors: story.and_then(|story| story.connectors).unwrap_or_else(|| random.pick(&mixes)),
             goes_idle: random.one_in(5) || story.is_some_and(|story| story.goes_idle),
             is_story_alone: is_alone,
             faults,
