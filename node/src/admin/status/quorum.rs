@@ -21,19 +21,31 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
             false => with_all_ways(risk, &member.name, &silent),
         });
     }
+    let (kind, mail) = match survey.state.settings.on_quorum_loss {
+        OnQuorumLoss::Relay => (RiskKind::NoQuorum, "new messages get no second copy"),
+        OnQuorumLoss::AuthenticatedOnly => {
+            (RiskKind::QuorumRequired, "mail is accepted only after a login (on_quorum_loss)")
+        }
+        OnQuorumLoss::Refuse => (RiskKind::QuorumRequired, "mail is refused (on_quorum_loss)"),
+    };
+    let (alive, v1::ClusterStatusReply { voters, quorum, .. }) = (survey.answering_voters(), survey.status);
     if !survey.has_quorum() {
-        let (kind, mail) = match survey.state.settings.on_quorum_loss {
-            OnQuorumLoss::Relay => (RiskKind::NoQuorum, "new messages get no second copy"),
-            OnQuorumLoss::AuthenticatedOnly => {
-                (RiskKind::QuorumRequired, "mail is accepted only after a login (on_quorum_loss)")
-            }
-            OnQuorumLoss::Refuse => (RiskKind::QuorumRequired, "mail is refused (on_quorum_loss)"),
-        };
-        let (alive, v1::ClusterStatusReply { voters, quorum, .. }) = (survey.answering_voters(), survey.status);
         let cause = format!("{alive} of {voters} voters answer, {quorum} are needed; {mail}");
         risks.push(with_recovery(MailRisk::new(kind, "no quorum", cause).remedy(format!("on {silent}"), START_NODE)));
+    } else if !has_leader(&survey.answered().map(|(_, answer)| answer).collect::<Vec<_>>()) {
+        let cause = format!("{alive} of {voters} voters answer, but no leader reaches {quorum} of them; {mail}");
+        let risk = MailRisk::new(kind, "no quorum", cause);
+        risks.push(risk.remedy("look for a disk that hangs or a link that is cut", "posthousectl node list"));
     }
     risks
+}
+
+/// Whether some member has a leader that does not itself say that it has lost its quorum. A voter whose disk hangs still
+/// answers.
+fn has_leader(answers: &[&v1::MemberStatusReply]) -> bool {
+    let is_led = |answer: &v1::MemberStatusReply| !answer.leader_address.is_empty();
+    let has_lost_quorum = |id| answers.iter().any(|answer| Some(answer.id) == id && !is_led(answer));
+    answers.iter().any(|answer| is_led(answer) && !has_lost_quorum(answer.leader))
 }
 
 /// The risk of this node, if it has messages that wait for the quorum.
@@ -55,4 +67,24 @@ fn with_all_ways(risk: MailRisk, name: &str, silent: &str) -> MailRisk {
 
 fn with_recovery(risk: MailRisk) -> MailRisk {
     risk.remedy("if they are lost for good, stop a survivor and run there", "sudo posthouse recover")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_counts_unless_it_says_that_it_has_no_quorum() {
+        let answer = |id, leader_address: &str| v1::MemberStatusReply {
+            id,
+            leader: Some(1),
+            leader_address: leader_address.to_owned(),
+            ..Default::default()
+        };
+        let (leader, follower, cut_off) = (answer(1, "n1:7000"), answer(2, "n1:7000"), answer(3, ""));
+        assert!(has_leader(&[&leader, &follower, &cut_off]));
+        assert!(has_leader(&[&follower, &cut_off]));
+        assert!(!has_leader(&[&answer(1, ""), &follower]));
+        assert!(!has_leader(&[&cut_off]));
+    }
 }
