@@ -380,7 +380,10 @@ pub(super) async fn join_node(node: &Node, request: v1::JoinClusterRequest) -> R
     })
     .await
     .map_err(|error| broken("the identity cannot be kept", error))?;
-    node.start_member(identity, None).await.map_err(|error| broken("the node cannot start", error))?;
+    node.start_member(identity, None).await.map_err(|error| {
+        let fix = "it has joined: mend the cause, then sudo systemctl restart posthouse-node";
+        failure(Exit::Other, code::INTERNAL, "the node cannot start", error, fix)
+    })?;
     wait_until_caught_up(node, &reply).await?;
     Ok(v1::JoinClusterReply {
         cluster: reply.cluster,
