@@ -309,25 +309,27 @@ impl Calm {
         let shadow = status.members.iter().find(|member| member.name == *name(*owner)).map(|member| &member.shadow);
         let has_copy =
             records.iter().any(|(host, record)| Some(name(*host)) == shadow && record.copies > 0 && is_whole(record));
-        let count =
-            |record: &Record| usize::from(record.is_queued) + usize::from(record.is_quarantined) + record.copies;
         if message.wants_copy && self.present().count() > 1 && !has_copy {
             Some("has no whole copy on the shadow of its node")
-        } else if !self.has_absent(status) && records.iter().map(|(_, record)| count(record)).sum::<usize>() > 2 {
+        } else if !self.has_absent(status) && records.iter().map(|(_, record)| record.count()).sum::<usize>() > 2 {
             Some("has more than two records")
         } else {
             None
         }
     }
 
-    /// At the end nothing is left but what is beyond repair, which `status` names.
+    /// At the end nothing is left but what is beyond repair, which `status` names and its sender knows.
     fn leftover(&self, status: &v1::ClusterStatusReply) -> Option<Finding> {
         checks::messages().iter().find_map(|message| {
             let is_named = |host: usize| {
                 status.members.iter().any(|one| one.name == self.world.hosts[host].name && one.quarantined > 0)
             };
-            let is_beyond_repair =
-                |host: usize, record: &Record| record.is_quarantined && record.place_for.is_empty() && is_named(host);
+            // Other faults can take the report, or the record that names the sender.
+            let is_reported =
+                !self.world.plan.is_story_alone || message.owed().iter().all(|to| !to.ends_with(next_hop::LATER));
+            let is_beyond_repair = |host: usize, record: &Record| {
+                record.is_quarantined && record.place_for.is_empty() && is_named(host) && is_reported
+            };
             let (host, record) = self.records(message).find(|(host, record)| !is_beyond_repair(*host, record))?;
             Some(("clean", Some(message.number), format!("is left on {}: {record}", self.world.hosts[host].name)))
         })

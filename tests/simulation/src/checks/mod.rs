@@ -26,6 +26,7 @@ thread_local! {
     static SENDING: RefCell<BTreeMap<SocketAddr, Option<usize>>> = const { RefCell::new(BTreeMap::new()) };
     /// Whether an administrator has changed connectors, so that a port says nothing about copies.
     static MAY_DIFFER: Cell<bool> = const { Cell::new(false) };
+    static IS_STORY_ALONE: Cell<bool> = const { Cell::new(false) };
 }
 
 /// A message that a device has begun to send.
@@ -68,8 +69,8 @@ pub(crate) struct Arrival {
     pub(crate) sender: String,
     pub(crate) recipients: Vec<String>,
     pub(crate) content: String,
-    /// Whether the next hop replies at once.
-    pub(crate) is_answered: bool,
+    /// `None`: the next hop is silent or gone.
+    pub(crate) reply_after_ms: Option<u64>,
 }
 
 impl Message {
@@ -100,6 +101,15 @@ pub(crate) fn messages() -> Vec<Message> {
 /// What the lines of a message's story contain.
 pub(crate) fn names_of(number: usize) -> Vec<String> {
     with_message(number, |message| [format!("<{number}@sim>")].into_iter().chain(message.ids.clone()).collect())
+}
+
+/// Without faults by chance, fewer excuses hold.
+pub(crate) fn set_story_alone(is_alone: bool) {
+    IS_STORY_ALONE.set(is_alone);
+}
+
+fn is_story_alone() -> bool {
+    IS_STORY_ALONE.get()
 }
 
 pub(crate) fn connectors_may_differ() {

@@ -8,7 +8,7 @@ use posthouse_simulated_machine::random::Random;
 use posthouse_simulated_machine::true_ms;
 
 use super::repeats::{self, Effect};
-use super::{Message, messages, with_message};
+use super::{Message, is_story_alone, messages, with_message};
 use crate::journal::{self, fail};
 use crate::outside::administrator::admin;
 use crate::outside::next_hop;
@@ -27,7 +27,7 @@ pub(super) struct Ordered {
     order: Order,
     at_ms: u64,
     had_two_places: bool,
-    /// It was acknowledged while both nodes were well.
+    /// It was acknowledged while both nodes were well, or in a story whose faults cannot undo it.
     is_binding: bool,
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn begin(host: usize, order: Order, random: &mut Random) -> Option<(u
 pub(crate) fn acknowledged(number: usize) {
     let is_settled = !repeats::is_unsettled();
     with_message(number, |message| {
-        message.order.iter_mut().for_each(|one| one.is_binding = one.had_two_places && is_settled);
+        message.order.iter_mut().for_each(|one| one.is_binding = one.had_two_places && is_settled || is_story_alone());
     });
 }
 
@@ -93,13 +93,13 @@ pub(super) fn on_arrival(number: usize, port: u16) {
 
 /// While queues move as planned, `queue list` shows each message or says that some are moving.
 pub(crate) async fn check_listing(world: &'static World) {
-    use Effect::{Forgets, Interrupts, InterruptsAll, Leaves, TurnsBack};
+    use Effect::{FailsWrites, Forgets, Interrupts, InterruptsAll, Leaves, TurnsBack};
     let (before, began_ms) = (messages(), true_ms());
     let request = v1::QueueRequest { limit: 1_000, ..Default::default() };
     let Ok(list) = admin!(world, &world.hosts[0], queue_list, request) else { return };
     if !list.arriving.is_empty()
         || !list.unreachable.is_empty()
-        || repeats::any_since(0, &[Leaves, Interrupts, InterruptsAll, Forgets, TurnsBack])
+        || repeats::any_since(0, &[Leaves, Interrupts, InterruptsAll, FailsWrites, Forgets, TurnsBack])
     {
         return;
     }

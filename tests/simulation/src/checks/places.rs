@@ -39,6 +39,7 @@ pub(crate) struct Record {
     pub(crate) is_held: bool,
     /// In quarantine until an administrator decides.
     pub(crate) is_parked: bool,
+    is_beyond_repair: bool,
     /// The recipients for which it is a place. None if it is damaged or not synced.
     pub(crate) place_for: BTreeSet<String>,
     /// Where a report goes.
@@ -46,6 +47,11 @@ pub(crate) struct Record {
 }
 
 impl Record {
+    /// How many records share the content.
+    pub(crate) fn count(&self) -> usize {
+        usize::from(self.is_queued) + usize::from(self.is_quarantined) + self.copies
+    }
+
     pub(crate) fn is_place_for(&self, recipient: &str) -> bool {
         self.place_for.contains(recipient)
     }
@@ -105,6 +111,7 @@ fn read(image: &Image, id: u64) -> Option<(usize, bool, Record)> {
         (Record { is_queued, is_quarantined, copies: copies.len(), ..Record::default() }, None);
     let reasons = values(image, "quarantine", &[&id.to_be_bytes()[..], b"r"].concat());
     found.is_parked = reasons.iter().any(|reason| reason.bytes.starts_with(b"no member knows it"));
+    found.is_beyond_repair = reasons.iter().any(|reason| reason.bytes.starts_with(b"damaged beyond repair"));
     // After the format's byte; a copy has its size and its number of chunks before that.
     let own = queued.iter().chain(&quarantined).map(|value| (value, 1));
     for (value, head) in own.chain(copies.iter().map(|value| (value, 13))) {
@@ -221,11 +228,23 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
                 journal::count("excuse: a report expires by a clock that is days ahead", 1);
                 with_message(number, |message| message.recipients.iter_mut().for_each(|one| one.is_reported = true));
             }
-            _ if after.was_just_struck() => journal::count("excuse: a disk is lost while its receipt is under way", 1),
+            _ if after.records.values().any(|record| record.is_report && record.is_beyond_repair) => {
+                journal::count("excuse: the only copy of a report is damaged", 1);
+                with_message(number, |message| message.recipients.iter_mut().for_each(|one| one.is_reported = true));
+            }
+            _ if after.was_just_struck() && is_deletion(&before, &after) => {
+                journal::count("excuse: a disk is lost while its receipt is under way", 1)
+            }
             Some(lost) => fail("kept", Some(number), &format!("loses its last place for {lost} by a write of {name}")),
             None => fail("two", Some(number), &format!("goes from two places to one by a write of {name}")),
         }
     }
+}
+
+/// Whether a record has gone, and not only its content.
+fn is_deletion(before: &super::Message, after: &super::Message) -> bool {
+    let count = |message: &super::Message| message.records.values().map(Record::count).sum::<usize>();
+    count(after) < count(before)
 }
 
 /// A report that cannot be delivered ends there.
@@ -329,25 +348,42 @@ pub(crate) enum Part {
     Record,
 }
 
+/// Damages one message on a machine.
 pub(crate) fn damage(host: &Host, part: Part, damage: Damage, random: &mut Random) {
-    let Some(spool) = stored::find(&host.dir().join("spool")) else { return };
-    let image = lock(&spool).live.clone();
-    let is_meant = |id: &u64| {
-        let [queued, _, copies] = stored_records(&image, *id);
-        part != Part::Copy && !queued.is_empty() || part != Part::Message && !copies.is_empty()
-    };
-    let ids: Vec<u64> = NUMBERS.with_borrow(|numbers| numbers.keys().copied().filter(is_meant).collect());
-    if ids.is_empty() {
-        return;
-    }
-    let id = random.pick(&ids);
-    let values = match part {
-        Part::Record => stored_records(&image, id).concat(),
-        Part::Message | Part::Copy => values(&image, "body", &id.to_be_bytes()),
-    };
-    if !values.is_empty() {
-        values[random.below(values.len())].set_damage(damage);
-        journal::note(format!("<{}@sim> is {damage:?} on {}", NUMBERS.with_borrow(|numbers| numbers[&id]), host.name));
+    let all = stored_parts(host, part);
+    if !all.is_empty() {
+        set_damage(host, &all[random.below(all.len())], damage, random);
         after_fault(host);
     }
+}
+
+/// Damages about two thirds of the messages and copies on a machine.
+pub(crate) fn damage_many(host: &Host, damages: &[Damage], random: &mut Random) {
+    for one in [Part::Message, Part::Copy].into_iter().flat_map(|part| stored_parts(host, part)) {
+        if !random.one_in(3) {
+            set_damage(host, &one, random.pick(damages), random);
+        }
+    }
+    after_fault(host);
+}
+
+/// The messages that have this part on a machine, each with the part's values.
+fn stored_parts(host: &Host, part: Part) -> Vec<(usize, Vec<Arc<Value>>)> {
+    let Some(spool) = stored::find(&host.dir().join("spool")) else { return Vec::new() };
+    let image = lock(&spool).live.clone();
+    let of_id = |(id, number): (&u64, &usize)| {
+        let [queued, quarantined, copies] = stored_records(&image, *id);
+        let is_meant = part != Part::Copy && !queued.is_empty() || part != Part::Message && !copies.is_empty();
+        let values = match part {
+            Part::Record => [queued, quarantined, copies].concat(),
+            Part::Message | Part::Copy => values(&image, "body", &id.to_be_bytes()),
+        };
+        (is_meant && !values.is_empty()).then_some((*number, values))
+    };
+    NUMBERS.with_borrow(|numbers| numbers.iter().filter_map(of_id).collect())
+}
+
+fn set_damage(host: &Host, (number, values): &(usize, Vec<Arc<Value>>), damage: Damage, random: &mut Random) {
+    values[random.below(values.len())].set_damage(damage);
+    journal::note(format!("<{number}@sim> is {damage:?} on {}", host.name));
 }

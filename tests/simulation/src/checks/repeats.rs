@@ -25,6 +25,8 @@ pub(crate) enum Effect {
     /// A machine cannot record something, or cannot tell it to another machine.
     Interrupts,
     InterruptsAll,
+    /// A machine cannot record anything, and still answers.
+    FailsWrites,
     /// A machine loses what it had recorded, or leaves the cluster with it.
     Forgets,
     /// An administrator lets a node deliver without the lease.
@@ -45,7 +47,7 @@ struct Struck {
 pub(super) struct Delivery {
     at_ms: u64,
     host: usize,
-    is_answered: bool,
+    replied_ms: Option<u64>,
     /// The fault that excuses it as a repeat.
     excused_by: Option<usize>,
 }
@@ -76,8 +78,11 @@ pub(crate) fn was_turned_back_since(since_ms: u64) -> bool {
 
 /// Whether the copies may be behind.
 pub(crate) fn is_unsettled() -> bool {
-    use Effect::{Forgets, Interrupts, InterruptsAll, Leaves, Moves, TurnsBack};
-    any_since(true_ms().saturating_sub(SETTLED_MS), &[Moves, Leaves, Interrupts, InterruptsAll, Forgets, TurnsBack])
+    use Effect::{FailsWrites, Forgets, Interrupts, InterruptsAll, Leaves, Moves, TurnsBack};
+    any_since(
+        true_ms().saturating_sub(SETTLED_MS),
+        &[Moves, Leaves, Interrupts, InterruptsAll, FailsWrites, Forgets, TurnsBack],
+    )
 }
 
 /// How many faults have met a machine.
@@ -99,29 +104,33 @@ impl Struck {
 pub(super) fn on_end_of_mail_data(number: usize, host: usize) {
     let (later, had_one_place) = with_message(number, |message| {
         let own = (message.owned_since_ms.get(&host).copied().unwrap_or(0), host);
-        let later = message.latest_sender.filter(|latest| *latest > own && latest.1 != host);
+        let queued = message.records.iter().filter(|(_, record)| record.is_queued && !record.is_report);
+        let owners = queued.filter_map(|((other, _), _)| Some((*message.owned_since_ms.get(other)?, *other)));
+        let later = owners.chain(message.latest_sender).find(|latest| *latest > own && latest.1 != host);
         message.latest_sender = message.latest_sender.max(Some(own));
         (later, !message.wants_copy)
     });
     let Some((_, later)) = later else { return };
     if any_since(0, &[Effect::TurnsBack, Effect::Unfences]) {
         journal::count("excuse: two nodes deliver after deliver-alone, recover, restore or with old data", 1);
-    } else if had_one_place && faults_on(host) > 0 {
+    } else if had_one_place && faults_on(host) > 0 && !super::is_story_alone() {
         journal::count("excuse: a node starts again with a disk that another node has read", 1);
     } else {
         let (name, later) = (host::name(host), host::name(later));
-        fail("one", Some(number), &format!("is sent by {name} after its later owner {later} has sent it"));
+        fail("one", Some(number), &format!("is sent by {name} after {later} has become its owner"));
     }
 }
 
 /// The check *twice*.
 pub(super) fn on_delivery(number: usize, recipient: &str, arrival: &Arrival) {
     let (excuse, is_repeat) = with_message(number, |message| {
+        let ends_with_one_copy = !message.wants_copy && message.recipients.len() == 1;
         let found = message.recipients.iter_mut().find(|one| one.address == recipient);
         let deliveries = &mut found.expect("it was accepted").deliveries;
-        let excuse = excuse(deliveries, arrival.host);
+        let excuse = excuse(deliveries, arrival.host, ends_with_one_copy);
         let (at_ms, excused_by) = (true_ms(), excuse.and_then(|(_, fault)| fault));
-        deliveries.push(Delivery { at_ms, host: arrival.host, is_answered: arrival.is_answered, excused_by });
+        let replied_ms = arrival.reply_after_ms.map(|ms| at_ms + ms);
+        deliveries.push(Delivery { at_ms, host: arrival.host, replied_ms, excused_by });
         (excuse, deliveries.len() > 1)
     });
     match excuse {
@@ -133,27 +142,27 @@ pub(super) fn on_delivery(number: usize, recipient: &str, arrival: &Arrival) {
 
 /// The documented cause by which `host` may repeat the last of these deliveries, and the fault. Each fault
 /// excuses one repeat.
-fn excuse(deliveries: &[Delivery], host: usize) -> Option<(&'static str, Option<usize>)> {
+fn excuse(deliveries: &[Delivery], host: usize, ends_with_one_copy: bool) -> Option<(&'static str, Option<usize>)> {
     let last = deliveries.last()?;
-    if !last.is_answered {
+    if last.replied_ms.is_none() {
         return Some(("the next hop did not reply", None));
     }
     let faults = FAULTS.with_borrow(Clone::clone);
     let row = |(number, fault): (usize, &Struck), first: &Delivery| {
         let (at_ms, is_on_sender) = (first.at_ms, fault.is_on(first.host));
+        let recorded_ms = first.replied_ms.unwrap_or(at_ms) + RECORDED_MS;
+        let is_only_fault = faults.iter().filter(|one| one.effect != Effect::Nothing).count() < 2;
         let is_other = |(other, one): (usize, &Struck)| {
-            other != number
-                && one.effect != Effect::Nothing
-                && one.meets(at_ms.saturating_sub(SETTLED_MS), at_ms + RECORDED_MS)
+            other != number && one.effect != Effect::Nothing && one.meets(at_ms.saturating_sub(SETTLED_MS), recorded_ms)
         };
         Some(match fault.effect {
             Effect::Unfences => "a node delivered alone",
             Effect::TurnsBack if fault.until_ms >= at_ms.saturating_sub(SETTLED_MS) => "old data came back",
             _ if !is_on_sender || fault.until_ms < at_ms.saturating_sub(RECORDED_MS) => return None,
-            Effect::Moves | Effect::Leaves if faults.iter().filter(|one| one.effect != Effect::Nothing).count() < 2 => {
-                return None;
-            }
-            _ if fault.from_ms <= at_ms + RECORDED_MS => "its node could not record the delivery",
+            Effect::Moves | Effect::Leaves if is_only_fault => return None,
+            // Until its restart, the node remembers the ends that it could not record.
+            Effect::FailsWrites if is_only_fault && ends_with_one_copy && fault.until_ms == u64::MAX => return None,
+            _ if fault.from_ms <= recorded_ms => "its node could not record the delivery",
             Effect::Forgets | Effect::Leaves if faults.len() > 1 => "the nodes that knew of the delivery are gone",
             _ if host != first.host && faults.iter().enumerate().any(is_other) => {
                 "its node failed while the copies were behind"

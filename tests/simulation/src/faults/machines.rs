@@ -1,4 +1,4 @@
-//! Faults of processes, disks, links, clocks and next hops.
+//! Faults of processes, disks, links, clocks, devices and next hops.
 
 use std::path::PathBuf;
 
@@ -9,10 +9,12 @@ use posthouse_simulated_machine::net;
 use super::{FOR_GOOD, Kind, Strike};
 use crate::checks::places::{self, Part};
 use crate::host::Host;
+use crate::outside::devices;
 use crate::outside::next_hop::{self, Mood};
 use crate::world::sleep;
 
 const DAY_MS: i64 = 86_400_000;
+const BURST_MESSAGES: usize = 12;
 
 /// Returns false if the fault is of another sort.
 pub(super) async fn strike(strike: &mut Strike) -> bool {
@@ -57,6 +59,10 @@ pub(super) async fn strike(strike: &mut Strike) -> bool {
         Kind::MessageRots => strike.rot(Part::Message, &[Damage::Corrupt, Damage::Changed]),
         Kind::BadSector => strike.rot(Part::Message, &[Damage::BadSector, Damage::BadSector, Damage::FailsOnce]),
         Kind::CopyRots => strike.rot(Part::Copy, &[Damage::Corrupt, Damage::Changed, Damage::BadSector]),
+        Kind::FileRots => {
+            let damages = [Damage::Corrupt, Damage::Changed, Damage::Changed, Damage::BadSector];
+            places::damage_many(host, &damages, &mut strike.random);
+        }
         Kind::RecordRots => strike.rot(Part::Record, &[Damage::Corrupt, Damage::FailsOnce]),
         Kind::OldSpool => strike.turn_back("spool").await,
         Kind::OldDirectory => strike.turn_back("").await,
@@ -85,7 +91,9 @@ pub(super) async fn strike(strike: &mut Strike) -> bool {
             sleep(strike.lasts_ms).await;
             host.machine.state().drift = 0;
         }
+        Kind::Burst => (0..BURST_MESSAGES).for_each(|_| devices::send_one(world, host, &mut strike.random)),
         Kind::HopDefers => strike.with_mood(Mood::Defers).await,
+        Kind::HopIsSlow => strike.with_mood(Mood::IsSlow).await,
         Kind::HopIsSilent => strike.with_mood(Mood::IsSilent).await,
         Kind::HopIsGone => strike.with_mood(Mood::IsGone).await,
         _ => return false,

@@ -37,15 +37,15 @@ kinds! {
     Crash: Interrupts, Stop: Interrupts, PowerCut: Interrupts, PowerCutOfAll: InterruptsAll, Pause: Interrupts,
     Suspend: Interrupts,
 
-    DiskFails: Interrupts, DiskDies: Interrupts, DiskHangs: Interrupts, DiskIsFull: Interrupts, DiskIsLow: Interrupts,
-    DiskIsSlow: Interrupts, MessageRots: Nothing, BadSector: Nothing, CopyRots: Nothing, RecordRots: Forgets,
-    Destroy: Forgets, NewSpool: Forgets, Repair: Forgets, IgnoredSyncs: TurnsBack, OldSpool: TurnsBack,
-    OldDirectory: TurnsBack, Clone: TurnsBack,
+    DiskFails: FailsWrites, DiskDies: Interrupts, DiskHangs: Interrupts, DiskIsFull: Interrupts, DiskIsLow: Interrupts,
+    DiskIsSlow: Interrupts, MessageRots: Nothing, BadSector: Nothing, CopyRots: Nothing, FileRots: Nothing,
+    RecordRots: Forgets, Destroy: Forgets, NewSpool: Forgets, Repair: Forgets, IgnoredSyncs: TurnsBack,
+    OldSpool: TurnsBack, OldDirectory: TurnsBack, Clone: TurnsBack,
 
     Cut: InterruptsAll, Isolate: Interrupts, Reset: Interrupts, SlowLink: InterruptsAll, ClockJumps: Nothing,
     ClockDrifts: Nothing,
 
-    HopDefers: Nothing, HopIsSilent: Nothing, HopIsGone: Nothing,
+    Burst: Nothing, HopDefers: Nothing, HopIsSlow: Nothing, HopIsSilent: Nothing, HopIsGone: Nothing,
 
     Drain: Nothing, MoveQueue: Moves, Remove: Leaves, RemoveByForce: Forgets, JoinAgain: Forgets, Recover: TurnsBack,
     Restore: TurnsBack, NewCluster: TurnsBack, DeliverAlone: Unfences, Label: Nothing, CopiesUnwanted: Nothing,

@@ -132,18 +132,12 @@ pub(crate) const STORIES: &[Story] = &[
     Story {
         name: "messages and their new copies rot before a former shadow returns",
         steps: &[
+            (0, Burst, Hero, 0),
             (10, Crash, Shadow, 24),
-            (17, CopyRots, Shadow, 0),
-            (17, CopyRots, Shadow, 0),
-            (18, CopyRots, Shadow, 0),
-            (18, CopyRots, Shadow, 0),
-            (18, CopyRots, Shadow, 0),
-            (20, CopyRots, Shadow, 0),
-            (20, CopyRots, Shadow, 0),
-            (20, CopyRots, Shadow, 0),
-            (19, MessageRots, Hero, 0),
-            (19, MessageRots, Hero, 0),
-            (20, MessageRots, Hero, 0),
+            (21, FileRots, Shadow, 0),
+            (22, MessageRots, Hero, 0),
+            (22, MessageRots, Hero, 0),
+            (22, MessageRots, Hero, 0),
         ],
         connectors: Some(&[Prefer, Require]),
         ..ANY
@@ -159,6 +153,51 @@ pub(crate) const STORIES: &[Story] = &[
         nodes: &[2],
         steps: &[(0, Crash, Shadow, 30), (6, NewCluster, Hero, 5)],
         connectors: Some(&[Require]),
+        ..ANY
+    },
+    Story {
+        name: "messages are held and rot while the only shadow is away",
+        nodes: &[2],
+        steps: &[
+            (0, Burst, Hero, 0),
+            (3, Crash, Shadow, 7),
+            (5, Hold, Hero, 0),
+            (6, Hold, Hero, 0),
+            (8, FileRots, Hero, 0),
+        ],
+        connectors: Some(&[Prefer]),
+        ..ANY
+    },
+    Story {
+        name: "messages rot together with their copies",
+        nodes: SMALL,
+        steps: &[(0, Burst, Hero, 0), (3, FileRots, Shadow, 0), (4, FileRots, Hero, 0), (6, Stop, Hero, 1)],
+        connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
+    Story {
+        name: "a former shadow returns while a primary and its shadow are down",
+        nodes: &[5],
+        steps: &[(0, Burst, Hero, 0), (2, Crash, Shadow, 22), (20, Crash, Shadow, 25), (21, Crash, Hero, 25)],
+        connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
+    Story {
+        name: "a disk fails while a slow next hop replies",
+        steps: &[(0, HopIsSlow, Hero, 12), (1, Burst, Hero, 0), (5, DiskFails, Hero, FOR_GOOD)],
+        connectors: Some(&[Prefer, Off]),
+        ..ANY
+    },
+    Story {
+        name: "a node is removed by force while it delivers",
+        steps: &[(0, HopIsSlow, Hero, 12), (1, Burst, Hero, 0), (2, Burst, Hero, 0), (3, RemoveByForce, Hero, 15)],
+        connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
+    Story {
+        name: "a failed disk is read, and its machine joins again",
+        steps: &[(0, Burst, Hero, 0), (3, DiskFails, Hero, 30), (25, RemoveByForce, Hero, 10)],
+        connectors: Some(&[Prefer, Off]),
         ..ANY
     },
 ];

@@ -204,6 +204,8 @@ pub(crate) async fn leave(world: &'static World, host: &Host) -> Result<(), Erro
             Ok(status) if status.state == "uninitialised" && !host.dir().join("identity.json").exists() => {
                 return Ok(());
             }
+            // It has joined and could not start, so `node add` would advise a restart.
+            Ok(status) if status.state == "uninitialised" && round == 30 => host.crash(),
             Ok(_) => drop(local!(world, host, leave_cluster, v1::LeaveClusterRequest { force: true })),
             Err(error) if host.error.borrow().is_some() || host.is_given_up.get() => return Err(error),
             Err(_) => {}

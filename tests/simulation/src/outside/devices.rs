@@ -13,10 +13,13 @@ use tokio::time::timeout;
 use super::Connector;
 use super::next_hop::{LATER, NEVER, NOW};
 use crate::checks::{self, rights};
+use crate::host::Host;
 use crate::plan::FAULTS_MS;
 use crate::world::{World, sleep};
 
 const SESSION_MAX: Duration = Duration::from_secs(20);
+/// Some devices wait before the end of the mail data, so that faults meet half a message.
+const PAUSE_MAX_MS: u64 = 15_000;
 
 pub(crate) async fn send_mail(world: &'static World, until_ms: u64) {
     let mut random = Random::new(!world.plan.seed);
@@ -25,19 +28,26 @@ pub(crate) async fn send_mail(world: &'static World, until_ms: u64) {
         // Sometimes several at once, so that they share a write.
         let pause_ms = if random.one_in(4) { 0 } else { random.within(200..=1_400) };
         sleep(pause_ms).await;
-        let (connector, host) = (random.pick(world.plan.connectors), &world.hosts[random.below(world.hosts.len())]);
+        let host = &world.hosts[random.below(world.hosts.len())];
         let host = if host.is_running() { host } else { &world.hosts[random.below(world.plan.nodes)] };
-        let kinds: [&[&str]; 9] =
-            [&[NOW], &[NOW], &[NOW], &[LATER], &[LATER], &[LATER], &[NEVER], &[NOW, LATER], &[NEVER, LATER, NOW]];
-        let domains = random.pick(&kinds);
-        // One chunk, several chunks, or a table file of its own.
-        let lines = random.pick(&[1, 1, 1, 1, 40, 40, 150]);
-        let number = checks::new_message(connector, lines);
-        let sender = format!("s{number}@{}", random.pick(&[NOW, LATER]));
-        let recipients = domains.iter().map(|domain| format!("r{number}@{domain}")).collect();
-        let to = SocketAddr::new(host.machine.ip(), connector.port());
-        world.outside(async move { timeout(SESSION_MAX, send(to, number, lines, sender, recipients)).await });
+        send_one(world, host, &mut random);
     }
+}
+
+pub(crate) fn send_one(world: &World, host: &Host, random: &mut Random) {
+    let kinds: [&[&str]; 9] =
+        [&[NOW], &[NOW], &[NOW], &[LATER], &[LATER], &[LATER], &[NEVER], &[NOW, LATER], &[NEVER, LATER, NOW]];
+    let (connector, domains) = (random.pick(world.plan.connectors), random.pick(&kinds));
+    // One chunk, several chunks, or a table file of its own.
+    let lines = random.pick(&[1, 1, 1, 1, 40, 40, 150]);
+    let number = checks::new_message(connector, lines);
+    let sender = format!("s{number}@{}", random.pick(&[NOW, LATER]));
+    let recipients = domains.iter().map(|domain| format!("r{number}@{domain}")).collect();
+    let to = SocketAddr::new(host.machine.ip(), connector.port());
+    let pause = Duration::from_millis(if random.one_in(8) { random.within(0..=PAUSE_MAX_MS) } else { 0 });
+    world.outside(
+        async move { timeout(SESSION_MAX + pause, send(to, (number, lines), pause, sender, recipients)).await },
+    );
 }
 
 /// The content of a message after its header.
@@ -45,7 +55,13 @@ pub(crate) fn body(number: usize, lines: usize) -> String {
     (0..lines).map(|line| format!("This is line {line:03} of the message {number:05}.\r\n")).collect()
 }
 
-async fn send(to: SocketAddr, number: usize, lines: usize, sender: String, recipients: Vec<String>) -> io::Result<()> {
+async fn send(
+    to: SocketAddr,
+    (number, lines): (usize, usize),
+    pause: Duration,
+    sender: String,
+    recipients: Vec<String>,
+) -> io::Result<()> {
     let mut session = Session::open(to, &sender).await?;
     for recipient in recipients {
         session.expect(&format!("RCPT TO:<{recipient}>\r\n"), "250").await?;
@@ -53,8 +69,10 @@ async fn send(to: SocketAddr, number: usize, lines: usize, sender: String, recip
     }
     session.expect("DATA\r\n", "354").await?;
     let header = format!("From: {sender}\r\nMessage-ID: <{number}@sim>\r\nSubject: Scan\r\n");
+    session.0.write_all(format!("{header}\r\n{}", body(number, lines)).as_bytes()).await?;
+    tokio::time::sleep(pause).await;
     // The tap notes the reply when the node writes it.
-    session.expect(&format!("{header}\r\n{}.\r\n", body(number, lines)), "250").await
+    session.expect(".\r\n", "250").await
 }
 
 /// Asks each node again and again whether the device on the withdrawn range may relay.

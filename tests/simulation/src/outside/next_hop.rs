@@ -22,10 +22,14 @@ pub(crate) const NOW: &str = "now.example";
 pub(crate) const LATER: &str = "later.example";
 pub(crate) const NEVER: &str = "never.example";
 
+const SLOW_MS: u64 = 2_500;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mood {
     Works,
     Defers,
+    /// It waits before it asks for the mail data, and before it replies to them.
+    IsSlow,
     /// It takes messages, and replies when its mood has changed.
     IsSilent,
     /// It takes messages, and closes the connection without a reply.
@@ -82,6 +86,7 @@ async fn session(stream: TcpStream, peer: SocketAddr, port: u16) -> io::Result<(
             }
             "DATA" if arrival.recipients.is_empty() => "554 5.5.1 No valid recipients",
             "DATA" => {
+                tokio::time::sleep(Duration::from_millis(delay_ms())).await;
                 stream.write_all(b"354 Go on\r\n").await?;
                 take_message(&mut stream, &mut arrival).await?;
                 "250 2.0.0 Queued"
@@ -92,6 +97,10 @@ async fn session(stream: TcpStream, peer: SocketAddr, port: u16) -> io::Result<(
     }
 }
 
+fn delay_ms() -> u64 {
+    if MOOD.get() == Mood::IsSlow { SLOW_MS } else { 0 }
+}
+
 async fn take_message(stream: &mut BufReader<TcpStream>, arrival: &mut Arrival) -> io::Result<()> {
     arrival.content.clear();
     loop {
@@ -100,8 +109,12 @@ async fn take_message(stream: &mut BufReader<TcpStream>, arrival: &mut Arrival) 
             line => arrival.content += &line,
         }
     }
-    arrival.is_answered = !matches!(MOOD.get(), Mood::IsSilent | Mood::IsGone);
+    arrival.reply_after_ms = (!matches!(MOOD.get(), Mood::IsSilent | Mood::IsGone)).then(delay_ms);
     checks::on_arrival(arrival);
+    if let Some(ms) = arrival.reply_after_ms {
+        tokio::time::sleep(Duration::from_millis(ms)).await;
+        return Ok(());
+    }
     if MOOD.get() == Mood::IsGone {
         return Err(io::ErrorKind::ConnectionAborted.into());
     }
