@@ -122,6 +122,8 @@ fn output(arguments: &Arguments) -> io::Result<String> {
         .args((0..arguments.verbose).map(|_| "-v"))
         .current_dir(&dir)
         .env(SEED_VARIABLE, arguments.seed.to_string())
+        // Without RDRAND, aws-lc draws keys and signatures from the seed alone. Their lengths reach HTTP/2's flow control.
+        .env("OPENSSL_ia32cap", "~0x4000000000000000")
         // Reading the machine's trust store would take longer than a start.
         .envs([("SSL_CERT_FILE", "/dev/null")])
         .env_remove("SSL_CERT_DIR")

@@ -199,7 +199,7 @@ fn id_in(change: &Change) -> Option<u64> {
 pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
     let Some(host) = host::number_of(Machine::running().ip()) else { return };
     for Change { family, key, .. } in changes {
-        // Keys of the state have ids that aws-lc draws, from its own source.
+        // Keys of the state have ids that aws-lc draws, on some processors from a source of its own.
         journal::trace(family, &key[..key.len().min(if family == "state" { 2 } else { 9 })]);
     }
     if changes.iter().any(|change| change.family == "log") {
