@@ -42,6 +42,8 @@ pub(crate) struct Host {
     pub(crate) is_given_up: Cell<bool>,
     /// That fault cuts its links.
     pub(crate) is_cut_off: Cell<bool>,
+    /// How many faults cut it off for a while.
+    pub(crate) isolations: Cell<u32>,
 }
 
 struct Running {
@@ -72,8 +74,18 @@ impl Host {
         let file = PathBuf::from(format!("{name}.toml"));
         fs::write(&file, text).expect("the run has a directory");
         let config = NodeConfig::load(&file).expect("the file is valid");
-        let (running, error, is_given_up, is_cut_off) = Default::default();
-        Self { number, name, machine: Machine::new(ip.into()), config, running, error, is_given_up, is_cut_off }
+        let (running, error, is_given_up, is_cut_off, isolations) = Default::default();
+        Self {
+            number,
+            name,
+            machine: Machine::new(ip.into()),
+            config,
+            running,
+            error,
+            is_given_up,
+            is_cut_off,
+            isolations,
+        }
     }
 
     pub(crate) fn dir(&self) -> &Path {

@@ -73,7 +73,9 @@ pub(super) async fn strike(strike: &mut Strike) -> bool {
         }
         Kind::Isolate => {
             let others: Vec<&Host> = world.hosts.iter().collect();
+            host.isolations.update(|count| count + 1);
             strike.with_links(&others, true, |link, is_on| link.is_cut = is_on).await;
+            host.isolations.update(|count| count - 1);
         }
         Kind::SlowLink => {
             let delay_ms = strike.random.pick(&[20, 200, 900]);
@@ -183,8 +185,9 @@ impl Strike {
     async fn with_links(&self, others: &[&Host], is_both_ways: bool, change: impl Fn(&mut net::Link, bool)) {
         let set = |is_on| {
             let own = self.host.machine.ip();
-            // The links of a machine that is cut off for good stay so.
-            for other in others.iter().filter(|other| is_on || !other.is_cut_off.get()) {
+            // The links of a machine that another fault cuts off stay so.
+            let is_cut_off = |other: &Host| other.is_cut_off.get() || other.isolations.get() > 0;
+            for other in others.iter().filter(|other| is_on || other.number == self.host.number || !is_cut_off(other)) {
                 net::change_link(own, other.machine.ip(), |link| change(link, is_on));
                 if is_both_ways {
                     net::change_link(other.machine.ip(), own, |link| change(link, is_on));
