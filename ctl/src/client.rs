@@ -13,6 +13,7 @@ use posthouse_proto::v1::{ClusterStatusReply, ClusterStatusRequest, RenewCertifi
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
+use tokio::io::AsyncBufReadExt;
 use tokio::net::{TcpStream, UnixStream};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
@@ -135,20 +136,16 @@ impl Client {
         &mut self,
         call: impl AsyncFn(AdminClient<AdminChannel>) -> Result<Response<T>, Status>,
     ) -> Result<T, Failure> {
-        // A refused certificate says more than a node that is down.
-        let (mut last, mut refused) = (None, None);
+        let mut last = None;
         for _ in 0..self.targets.len() {
             let channel = match self.channel().await {
                 Ok(channel) => channel,
-                Err(failure) => return Err(refused.or(last).unwrap_or(failure)),
+                Err(failure) => return Err(last.unwrap_or(failure)),
             };
             last = Some(match timeout(self.timeout, call(admin(channel, self.authorization.clone()))).await {
                 Ok(Ok(reply)) => return Ok(reply.into_inner()),
                 Ok(Err(status)) => {
                     let failure = Failure::from_status(&status);
-                    if is_refused_certificate(&deepest_cause(&status)) {
-                        refused = Some(outdated_certificate(&deepest_cause(&status)));
-                    }
                     if connection_broke(&status, &failure) {
                         let target = self.targets.get(self.at).map(ToString::to_string).unwrap_or_default();
                         unreachable(&[format!("{target}: {}", deepest_cause(&status))])
@@ -162,7 +159,7 @@ impl Client {
             });
             self.advance();
         }
-        Err(refused.or(last).unwrap_or_else(|| unreachable(&[])))
+        Err(last.unwrap_or_else(|| unreachable(&[])))
     }
 
     /// Makes a change. The next endpoint is tried only when it is certain that nothing was changed: no connection, no
@@ -186,9 +183,6 @@ impl Client {
                     Ok(Ok(reply)) => return Ok(reply.into_inner()),
                     Ok(Err(status)) => {
                         let failure = Failure::from_status(&status);
-                        if is_refused_certificate(&deepest_cause(&status)) {
-                            return Err(outdated_certificate(&deepest_cause(&status)));
-                        }
                         if connection_broke(&status, &failure) {
                             return Err(no_answer(self.timeout, &deepest_cause(&status)));
                         }
@@ -404,7 +398,10 @@ async fn connect_tls(
     let tcp = TcpStream::connect(&address).await?;
     tcp.set_nodelay(true)?;
     let name = ServerName::try_from(name).map_err(io::Error::other)?;
-    TlsConnector::from(config).connect(name, tcp).await.map(TokioIo::new)
+    let mut stream = TlsConnector::from(config).connect(name, tcp).await?;
+    // In TLS 1.3 a node refuses a certificate after the handshake. Its first bytes are that alert, or HTTP/2's settings.
+    stream.fill_buf().await?;
+    Ok(TokioIo::new(stream))
 }
 
 fn broken(what: &str, error: &dyn std::error::Error) -> Failure {
