@@ -10,6 +10,7 @@ use posthouse_runtime::system::small_in_simulation;
 use posthouse_storage::spool::{CopyEntry, CopyOwner, FinishedMessage, MessageFate, MessageId, SpoolError};
 
 use super::peer::{CallError, Peer, within};
+use super::standing::ask_for_ends;
 use super::{Shared, TAKEN_OVER_TOTAL, wire};
 
 /// Messages of this node that are compared at a time.
@@ -114,8 +115,17 @@ impl Shared {
         lost: &[CopyEntry],
         epoch: u64,
     ) -> Result<bool, CallError> {
-        let mut has_all = true;
+        if lost.is_empty() {
+            return Ok(true);
+        }
+        let state = &self.deps.raft.current_view().state;
+        let (mut holders, mut has_all) = (self.other_holders(state, (owner.node_id, owner.epoch)), true);
+        holders.retain(|holder| holder.id != peer.id);
         for part in lost.chunks(FETCHED_AT_ONCE) {
+            // The copy of a message that has ended waits for its receipt.
+            let ends = ask_for_ends(state, &mut holders, &part.iter().map(|entry| entry.id).collect::<Vec<_>>()).await;
+            let part: Vec<CopyEntry> =
+                part.iter().zip(ends).filter_map(|(one, end)| end.is_none().then_some(*one)).collect();
             let request =
                 pb::FetchCopiesRequest { primary: owner.node_id, entries: part.iter().map(wire::entry).collect() };
             match self.fetch(peer, request, Some(epoch)).await {

@@ -13,6 +13,8 @@ use super::{Shared, wire};
 
 /// The first feature level at which every member gives receipts.
 const RECEIPTS_LEVEL: u32 = 3;
+/// Time for holders to tell a successor which messages have ended. Mostly the lost node does not answer, and mail waits.
+const ENDS_WAIT: Duration = Duration::from_millis(300);
 
 /// What this node has of one message.
 pub(super) struct Own {
@@ -123,6 +125,21 @@ impl Shared {
             tracked_from,
         })
     }
+}
+
+/// For each message, [`Claim::Ended`] or [`Claim::Ending`] if a holder says so. A lost node may be back, and know of
+/// deliveries of which the copies have not learned.
+pub(super) async fn ask_for_ends(
+    state: &ClusterState,
+    holders: &mut Vec<Peer>,
+    ids: &[MessageId],
+) -> Vec<Option<Claim>> {
+    let answers = ask(state, holders, (ids, false), ENDS_WAIT).await;
+    let end = |index: usize| {
+        let is_told = |claim: &Claim| answers.iter().any(|answer| answer.standings[index].claim == *claim);
+        [Claim::Ended, Claim::Ending].into_iter().find(is_told)
+    };
+    (0..ids.len()).map(end).collect()
 }
 
 /// Asks members about messages. Those that do not answer in `time_max` are removed from `peers`.

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::Shared;
 use super::peer::{CallError, Peer};
-use super::standing::ask;
+use super::standing::ask_for_ends;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long messages that were taken over stay queued while next hops may still reply to what they got. New messages
@@ -23,8 +23,6 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const REPLIES_WAIT: Duration = Duration::from_secs(5);
 /// Copies that are taken over at a time.
 const PAGE_ENTRIES: usize = small_in_simulation(1_000, 5);
-/// Time for other holders to tell which of them have ended. Mostly the lost node does not answer, and mail waits.
-const ENDS_WAIT: Duration = Duration::from_millis(300);
 /// Pause before a node is asked again that had no answer: as long as that took, within these limits. A silent node holds
 /// up the others, and one that starts is ready soon.
 const HOLDER_PAUSE_MIN_MS: u64 = 500;
@@ -205,18 +203,14 @@ impl Shared {
             if ids.is_empty() {
                 break;
             }
-            // The lost node may be back, and know of deliveries of which these copies have not learned.
-            let answers = ask(state, &mut holders, (&ids, false), ENDS_WAIT).await;
-            let disposal = |(index, id): (usize, MessageId)| {
-                let any = |claim| answers.iter().any(|answer| answer.standings[index].claim == claim);
-                match any(Claim::Ended) {
-                    true => Some((id, Disposal::Delete(Vec::new(), Receipt::Ended))),
-                    false => (!any(Claim::Ending)).then_some((id, Disposal::Adopt(RecordKey::Copy(owner)))),
-                }
+            let ends = ask_for_ends(state, &mut holders, &ids).await;
+            let disposal = |(id, end): (MessageId, Option<Claim>)| match end {
+                Some(Claim::Ended) => Some((id, Disposal::Delete(Vec::new(), Receipt::Ended))),
+                Some(_) => None,
+                None => Some((id, Disposal::Adopt(RecordKey::Copy(owner)))),
             };
-            let queued = copies
-                .dispose((epoch, None), &from, ids.into_iter().enumerate().filter_map(disposal).collect())
-                .await?;
+            let queued =
+                copies.dispose((epoch, None), &from, ids.into_iter().zip(ends).filter_map(disposal).collect()).await?;
             self.note_adopted(queued, &from);
             (adopted, after) = (adopted + queued, next);
         }
@@ -224,7 +218,7 @@ impl Shared {
     }
 
     /// The other members that may have messages of a takeover.
-    fn other_holders(&self, state: &ClusterState, (primary, ended): (u64, u64)) -> Vec<Peer> {
+    pub(super) fn other_holders(&self, state: &ClusterState, (primary, ended): (u64, u64)) -> Vec<Peer> {
         let takeovers = state.takeovers().filter(|(of, takeover)| *of == primary && takeover.epoch == ended);
         let holders = takeovers.flat_map(|(_, takeover)| &takeover.other_holders);
         holders.filter(|holder| **holder != self.node_id()).filter_map(|holder| self.peer(*holder)).collect()
