@@ -178,6 +178,18 @@ impl Killer<'_> {
     }
 }
 
+/// Prints what the logs say about a message, among the starts and takeovers.
+fn print_story(cluster: &TestCluster, id: &str) {
+    let traced = cluster.ctl.json(&["message", "trace", "--message-id", &format!("<{id}@device.example>")]).to_string();
+    let is_told = |line: &&str| match line.split_once("\"message.id\":\"") {
+        Some((_, rest)) => rest.split('"').next().is_some_and(|own| traced.contains(own)),
+        None => line.contains("::shadow") || line.contains("spool opened"),
+    };
+    for (node, process) in cluster.nodes.iter().zip(cluster.procs.iter().flatten()) {
+        process.log_text().lines().filter(is_told).for_each(|line| println!("{id} {}: {line}", node.name));
+    }
+}
+
 #[test]
 #[ignore = "extended: a long run under load"]
 fn acknowledged_messages_survive_sigkill() {
@@ -190,6 +202,8 @@ fn acknowledged_messages_survive_sigkill() {
     cluster.sink.kill();
     let hop = NextHop::start(cluster.sink_addr);
     cluster.wait_healthy();
+    // A takeover soon after the death of the shadow repeats more than was in flight, and slow starts would cause one.
+    cluster.ctl.ok(&["settings", "set", "shadow_takeover_secs=60"]);
     let mut dice = Dice::seeded("KILLS");
     let (book, stop, target) = (Book::default(), AtomicBool::new(false), cluster.smtp);
     let load = Load { target, book: &book, prefix: "kill", pace: PACE, bytes: None, seed: dice.roll(u64::MAX) };
@@ -245,6 +259,7 @@ fn acknowledged_messages_survive_sigkill() {
     // Short runs may hit none.
     assert!(!is_full() || hits.iter().all(|hits| *hits > 0), "no kill hit a compaction, or none a snapshot");
     let unasked: Vec<&String> = arrived.keys().take(5).collect();
+    unasked.iter().for_each(|id| print_story(&cluster, id));
     assert!(unasked.is_empty(), "{} arrived again and were in flight at no kill: {unasked:?} …", arrived.len());
     assert!(account.duplicates <= in_flight, "more arrived twice than were in flight at kills");
     assert!(book.broken() <= kills * DEVICES as usize, "only sessions open on a killed node fail");
