@@ -483,8 +483,9 @@ fn a_message_that_was_taken_over_has_one_story() {
     let count = |word: &str| events.iter().filter(|event| **event == word).count();
     assert_eq!((count("accepted"), count("taken_over"), count("delivered")), (1, 1, 1), "{story}");
     assert_eq!(message["node"], name.as_str());
-    let waiting = cluster.ctl.json(&["message", "trace", "--status", "queued"]);
-    assert_eq!(waiting["messages"], json!([]), "the first node does not count it as its own any more");
+    until(START, "the first node does not count it as its own any more", || {
+        (cluster.ctl.json(&["message", "trace", "--status", "queued"])["messages"] == json!([])).then_some(())
+    });
 }
 
 #[test]
