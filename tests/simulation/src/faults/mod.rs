@@ -133,17 +133,20 @@ pub(crate) async fn strike(world: &'static World, number: usize, fault: Fault) {
         journal::note(format!("FAULT {number}: {kind:?} on {} for {time}", host.name));
         journal::count(format!("fault: {kind:?}"), 1);
         let noted = repeats::fault_begins(host.number, kind.effect());
+        // A record that rots strikes when it is read.
+        let mut lasts = lasts_ms == FOR_GOOD || kind == Kind::RecordRots;
         let mut strike = Strike { world, host, kind, lasts_ms, random };
         if !machines::strike(&mut strike).await
             && let Err(error) = procedures::strike(&mut strike).await
         {
             journal::note(format!("fault {number} is given up: {error}"));
+            // The other machines may go on as a second cluster.
+            lasts |= kind.effect() == Effect::TurnsBack;
             if world.plan.is_story_alone && kind.effect() == Effect::TurnsBack {
                 journal::fail("progress", None, &format!("a survivor cannot begin again: {error}"));
             }
         }
-        // A record that rots strikes when it is read.
-        if lasts_ms != FOR_GOOD && kind != Kind::RecordRots {
+        if !lasts {
             repeats::fault_ends(noted);
         }
     }
