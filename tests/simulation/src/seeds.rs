@@ -26,6 +26,8 @@ struct Outcome {
 
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     let (began, next, stops) = (Instant::now(), AtomicU64::new(0), AtomicBool::new(false));
+    // A script that runs this program with `exec` leaves it the time of the build.
+    let before_secs = processor_secs().unwrap_or(0);
     let totals = Mutex::new(BTreeMap::<String, u64>::new());
     let work = || {
         loop {
@@ -55,11 +57,11 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     let totals = lock(&totals);
     totals.iter().for_each(|(name, count)| println!("{count:>9}  {name}"));
     println!("{:>9}  real seconds, {jobs} seeds at a time", began.elapsed().as_secs());
-    println!("{:>9}  processor seconds", processor_secs().unwrap_or(0));
+    println!("{:>9}  processor seconds", processor_secs().unwrap_or(0).saturating_sub(before_secs));
     ExitCode::from(u8::from(totals.contains_key("seeds that failed")))
 }
 
-/// The processor time of the seeds that have ended.
+/// The processor time of the children of this process that have ended.
 fn processor_secs() -> Option<u64> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let times = stat.rsplit_once(") ")?.1.split(' ').skip(13).take(2);
