@@ -91,6 +91,14 @@ pub(super) fn not_committed(error: &ProposeError) -> Status {
             "the change was not made, because the cluster has no leader",
             "this node cannot reach a majority of the voters; new messages are still accepted and delivered",
         ),
+        // With this code, clients and machines that join go on to the next member.
+        ProposeError::Stopped(_) => status(problem(
+            Exit::Unreachable,
+            code::NO_LEADER,
+            "the change was not made, because this node no longer takes part in the cluster",
+            error.to_string(),
+            "repeat the command on another node; posthousectl status says what this node needs",
+        )),
         ProposeError::Timeout => reject(
             "PH-RAFT-002",
             "the cluster did not confirm the change in time; it may still be made",

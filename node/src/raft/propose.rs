@@ -63,7 +63,10 @@ pub enum ProposeError {
     /// The leader does not accept this member.
     #[error("the leader refused: {0}")]
     Refused(String),
-    /// openraft has stopped on this member. Permanent.
+    /// openraft had stopped on this member before. Nothing was written, so the caller can ask another member.
+    #[error("raft has stopped: {0}")]
+    Stopped(String),
+    /// openraft has stopped on this member during the change. Permanent.
     #[error("raft has stopped: {0}")]
     Fatal(String),
 }
@@ -114,7 +117,7 @@ impl RaftHandle {
         loop {
             let status = self.status();
             if let Some(reason) = status.failed {
-                return Err(ProposeError::Fatal(reason));
+                return Err(ProposeError::Stopped(reason));
             }
             let mut result = match status.leader {
                 Some(id) if id == self.inner.node_id => {

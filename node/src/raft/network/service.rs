@@ -150,7 +150,7 @@ fn proposal_status(error: ProposeError) -> Status {
         ProposeError::Timeout => Status::deadline_exceeded(error.to_string()),
         ProposeError::TooLarge { .. } | ProposeError::Level { .. } => Status::invalid_argument(error.to_string()),
         ProposeError::Refused(reason) => Status::permission_denied(reason),
-        ProposeError::Fatal(_) => Status::internal(error.to_string()),
+        ProposeError::Stopped(_) | ProposeError::Fatal(_) => Status::internal(error.to_string()),
     }
 }
 
