@@ -43,6 +43,8 @@ pub(super) async fn expire(shared: Arc<Shared>) {
 /// Proposes what this node decides about the copies of its own messages.
 pub(super) async fn decide(shared: Arc<Shared>) {
     let mut resigned: Option<Instant> = None;
+    // The revision of the assignment on which a proposal of its takeover was last made and not refused.
+    let mut proposed_on: Option<u64> = None;
     let (mut placement, mut copied) = (Placement::new(), CopiedMessages::new(&shared));
     loop {
         tokio::time::sleep(DECISION_INTERVAL).await;
@@ -113,7 +115,12 @@ pub(super) async fn decide(shared: Arc<Shared>) {
             link.refuses.store(false, Ordering::Relaxed);
             shared.note_change();
         }
-        if !shared.propose(&view.state, id, change).await && is_resigning {
+        let (revision, may_take_effect) =
+            (view.state.shadow_revision(id), shared.propose(&view.state, id, change).await);
+        if is_resigning && may_take_effect {
+            proposed_on = Some(revision);
+        } else if is_resigning && proposed_on != Some(revision) {
+            // A repeated proposal is refused if the first has taken effect, which the state here may not show yet.
             shared.resigned_at.store(0, Ordering::SeqCst);
         }
     }
