@@ -95,7 +95,7 @@ impl BatchBuilder<'_> {
 
     /// Fails if another node has taken over this node's messages since `epoch`, and with them these.
     pub(in crate::spool) fn check_epoch(&self, epoch: u64) -> Result<(), SpoolError> {
-        if self.state.copies.epoch() == epoch { Ok(()) } else { Err(SpoolError::TakenOver) }
+        if self.epoch == epoch { Ok(()) } else { Err(SpoolError::TakenOver) }
     }
 
     /// Makes a record that is here a message of this node, whether its content is whole or not: damage is mended later.

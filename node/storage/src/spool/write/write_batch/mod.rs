@@ -58,6 +58,9 @@ pub(in crate::spool) struct BatchBuilder<'a> {
     /// Sequence of the last tracking step.
     last_step: &'a mut u64,
     overlay: &'a mut RecordOverlay,
+    /// This node's epoch when the batch began. A takeover can raise it while a read hangs, and what the batch has taken
+    /// over by then belongs to the successor, too.
+    epoch: u64,
     pub(in crate::spool) batch: WriteBatch,
     /// Whether a caller waits until the batch is synced.
     pub(in crate::spool) sync: bool,
@@ -127,6 +130,7 @@ impl<'a> BatchBuilder<'a> {
             ids,
             last_step,
             overlay,
+            epoch: state.copies.epoch(),
             batch: WriteBatch::with_capacity_bytes(capacity),
             sync: false,
             has_deliveries: false,

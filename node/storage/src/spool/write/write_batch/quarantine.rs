@@ -122,6 +122,6 @@ impl BatchBuilder<'_> {
     }
 
     pub(super) fn own_epoch(&self) -> (u64, u64) {
-        (self.store.node_id, self.state.copies.epoch())
+        (self.store.node_id, self.epoch)
     }
 }
