@@ -45,7 +45,7 @@ pub(super) async fn decide(shared: Arc<Shared>) {
     let mut resigned: Option<Instant> = None;
     // The revision of the assignment on which a proposal of its takeover was last made and not refused.
     let mut proposed_on: Option<u64> = None;
-    let (mut placement, mut copied) = (Placement::new(), CopiedMessages::new(&shared));
+    let (mut placement, mut copied) = (Placement::new(), CopiedMessages::new());
     loop {
         tokio::time::sleep(DECISION_INTERVAL).await;
         let has_copied_messages = copied.exist(&shared).await;
@@ -134,21 +134,16 @@ struct CopiedMessages {
 }
 
 impl CopiedMessages {
-    fn new(shared: &Shared) -> Self {
-        Self { may_exist: shared.deps.spool.copies().had_copies(), search: (Instant::now(), 0) }
+    fn new() -> Self {
+        Self { may_exist: true, search: (Instant::now(), 0) }
     }
 
     async fn exist(&mut self, shared: &Shared) -> bool {
         let (spool, state) = (&shared.deps.spool, &shared.deps.raft.current_view().state);
         let (at, gaps) = (self.search.0, spool.copies().gaps());
-        let has_assignment = state.shadow_assignment(shared.node_id()).is_some();
-        let takes_over = state.takeovers().any(|(_, takeover)| takeover.successor == shared.node_id());
         if wants_copies(state) {
             (self.may_exist, self.search) = (true, (Instant::now() + SEARCH_INTERVAL, gaps));
-        } else if (self.may_exist || gaps != self.search.1 && (has_assignment || takes_over))
-            && Instant::now() >= at
-            && spool.hangs_for() < WRITE_MAX
-        {
+        } else if (self.may_exist || gaps != self.search.1) && Instant::now() >= at && spool.hangs_for() < WRITE_MAX {
             let first =
                 tokio::time::timeout(SEARCH_MAX, spool.copies().list_own(MessageId(0), MessageId(u64::MAX), 1)).await;
             self.may_exist = !matches!(first, Ok(Ok(found)) if found.is_empty());
