@@ -131,6 +131,23 @@ async fn copies_become_messages_of_the_successor() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_successor_that_is_taken_over_while_it_adopts_keeps_nothing_for_its_new_epoch() {
+    let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
+    let link = first.copies().open_link(1).await.unwrap().unwrap();
+    let (id, mut committed) = send(&first, b"scan\r\n", ShadowPolicy::Require).await;
+    copy_until(&mut committed, &link, &second).await.unwrap();
+    let copies = Arc::clone(&second.state.copies);
+    let adopted = second.alone(move |batch| {
+        batch.check_epoch(1)?;
+        copies.set_epoch(2);
+        batch.adopt(id, RecordKey::Copy(OWNER), "n1").map(u64::from)
+    });
+    assert_eq!(adopted.await, Ok(1));
+    assert_eq!(second.store.record(id).unwrap().unwrap().epoch, 1, "it belongs to the next successor");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_copy_ends_with_its_message() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
