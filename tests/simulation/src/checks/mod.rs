@@ -47,6 +47,8 @@ pub(crate) struct Message {
     pub(crate) wants_copy: bool,
     /// When a fault last took a place.
     struck_ms: Option<u64>,
+    /// The same while there were enough places for a receipt and a leftover.
+    receipt_struck_ms: Option<u64>,
     /// When each machine last made it its own.
     owned_since_ms: BTreeMap<usize, u64>,
     /// The latest of those times among the machines that have written its end of mail data, and that machine.
@@ -133,6 +135,7 @@ pub(crate) fn new_message(connector: Connector, lines: usize) -> usize {
             ever: BTreeSet::new(),
             wants_copy: false,
             struck_ms: None,
+            receipt_struck_ms: None,
             owned_since_ms: BTreeMap::new(),
             latest_sender: None,
             order: None,

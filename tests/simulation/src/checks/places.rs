@@ -232,7 +232,7 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
                 journal::count("excuse: the only copy of a report is damaged", 1);
                 with_message(number, |message| message.recipients.iter_mut().for_each(|one| one.is_reported = true));
             }
-            _ if after.was_just_struck() && is_deletion(&before, &after) => {
+            _ if is_recent(after.receipt_struck_ms) && is_deletion(&before, &after) => {
                 journal::count("excuse: a disk is lost while its receipt is under way", 1)
             }
             Some(lost) => fail("kept", Some(number), &format!("loses its last place for {lost} by a write of {name}")),
@@ -254,10 +254,8 @@ fn is_expired_report(before: &super::Message, after: &super::Message) -> bool {
     Machine::running().state().wall_clock_ahead_ms > 5 * 86_400_000 && before.records.iter().any(has_ended)
 }
 
-impl super::Message {
-    fn was_just_struck(&self) -> bool {
-        self.struck_ms.is_some_and(|at_ms| at_ms + RECEIPT_MS >= true_ms())
-    }
+fn is_recent(struck_ms: Option<u64>) -> bool {
+    struck_ms.is_some_and(|at_ms| at_ms + RECEIPT_MS >= true_ms())
 }
 
 fn read_all(host: usize, dir: &Path) {
@@ -288,6 +286,9 @@ pub(crate) fn after_fault(host: &Host) {
             };
             if before.records.iter().any(has_lost) {
                 message.struck_ms = Some(true_ms());
+                if before.holders().len() > 1 + usize::from(before.wants_copy) {
+                    message.receipt_struck_ms = message.struck_ms;
+                }
                 journal::count(
                     "messages that a fault left without a place",
                     u64::from(!before.holders().is_empty() && message.holders().is_empty()),
@@ -303,7 +304,7 @@ pub(crate) fn before_planned_loss(host: &Host, asked_ms: u64) {
     let is_unharmed = |message: &&super::Message| {
         // Damage is not noticed at once, unlike the loss of a disk.
         let is_damaged = message.records.values().any(|record| record.place_for.is_empty());
-        message.struck_ms.is_none_or(|at_ms| at_ms < asked_ms) && !(is_damaged && message.was_just_struck())
+        message.struck_ms.is_none_or(|at_ms| at_ms < asked_ms) && !(is_damaged && is_recent(message.struck_ms))
     };
     if let Some(message) = super::messages().iter().filter(is_last).find(is_unharmed)
         && !repeats::was_turned_back_since(0)
