@@ -49,6 +49,7 @@ pub(super) async fn strike(strike: &mut Strike) -> bool {
             let health = strike.random.pick(&[Health::SyncsHang, Health::Hangs]);
             strike.with_health(health).await;
         }
+        Kind::SyncsHang => strike.with_stores(Health::SyncsHang, Health::SyncsHang).await,
         Kind::DiskIsFull => strike.with_drive(|drive, is_on| drive.free_bytes = is_on.then_some(0)).await,
         // More than the node needs for its own messages, and too little for copies.
         Kind::DiskIsLow => strike.with_drive(|drive, is_on| drive.free_bytes = is_on.then_some(700 << 20)).await,
@@ -134,11 +135,16 @@ impl Strike {
         }
     }
 
-    /// The spool gets the fault, or the Raft store, or both. A disk that failed is mended with a restart.
+    /// The spool gets the fault, or the Raft store, or both.
     async fn with_health(&mut self, health: Health) {
         let [spool, raft] = self.random.pick(&[[health, Health::Well], [health, Health::Well], [health, health]]);
         let (spool, raft) =
             if self.lasts_ms != FOR_GOOD && self.random.one_in(8) { (raft, spool) } else { (spool, raft) };
+        self.with_stores(spool, raft).await;
+    }
+
+    /// A disk that failed is mended with a restart.
+    async fn with_stores(&self, spool: Health, raft: Health) {
         let set = |spool, raft| {
             let drive = &mut self.host.machine.state().drive;
             (drive.spool, drive.raft) = (spool, raft);
@@ -146,7 +152,7 @@ impl Strike {
         set(spool, raft);
         if self.passes().await {
             set(Health::Well, Health::Well);
-            if health.fails_writes() {
+            if spool.fails_writes() || raft.fails_writes() {
                 self.host.crash();
                 self.host.start();
             }

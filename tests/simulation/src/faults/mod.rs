@@ -38,9 +38,9 @@ kinds! {
     Suspend: Interrupts,
 
     DiskFails: FailsWrites, DiskDies: Interrupts, DiskHangs: Interrupts, DiskIsFull: Interrupts, DiskIsLow: Interrupts,
-    DiskIsSlow: Interrupts, MessageRots: Nothing, BadSector: Nothing, CopyRots: Nothing, FileRots: Nothing,
-    RecordRots: Forgets, Destroy: Forgets, NewSpool: Forgets, Repair: Forgets, IgnoredSyncs: TurnsBack,
-    OldSpool: TurnsBack, OldDirectory: TurnsBack, Clone: TurnsBack,
+    DiskIsSlow: Interrupts, SyncsHang: Interrupts, MessageRots: Nothing, BadSector: Nothing, CopyRots: Nothing,
+    FileRots: Nothing, RecordRots: Forgets, Destroy: Forgets, NewSpool: Forgets, Repair: Forgets,
+    IgnoredSyncs: TurnsBack, OldSpool: TurnsBack, OldDirectory: TurnsBack, Clone: TurnsBack,
 
     Cut: InterruptsAll, Isolate: Interrupts, Reset: Interrupts, SlowLink: InterruptsAll, ClockJumps: Nothing,
     ClockDrifts: Nothing,

@@ -4,7 +4,7 @@ use posthouse_node::app;
 use posthouse_proto::v1;
 use posthouse_simulated_machine::true_ms;
 
-use super::{Kind, Strike};
+use super::{FOR_GOOD, Kind, Strike};
 use crate::checks::orders::{self, Order};
 use crate::checks::places;
 use crate::host::Host;
@@ -75,8 +75,10 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
                 false => connector.shadow = Some("off".to_owned()),
             })
             .await?;
-            sleep(lasts_ms).await;
-            administrator::reset_connectors(world).await?;
+            if lasts_ms != FOR_GOOD {
+                sleep(lasts_ms).await;
+                administrator::reset_connectors(world).await?;
+            }
         }
         Kind::Withdraw => {
             world.spawn(devices::try_to_relay(world));

@@ -200,4 +200,35 @@ pub(crate) const STORIES: &[Story] = &[
         connectors: Some(&[Prefer, Off]),
         ..ANY
     },
+    Story {
+        name: "a power cut takes synced messages from a primary",
+        steps: &[(0, Burst, Hero, 0), (1, Burst, Hero, 0), (1, Burst, Hero, 0), (2, IgnoredSyncs, Hero, 1)],
+        connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
+    Story {
+        name: "all syncs of a node hang while its messages become due",
+        steps: &[
+            (0, HopDefers, Hero, 12),
+            (1, Burst, Hero, 0),
+            (8, Burst, Hero, 0),
+            (9, Burst, Hero, 0),
+            (10, Burst, Hero, 0),
+            (12, SyncsHang, Hero, 30),
+        ],
+        connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
+    Story {
+        name: "a machine brings the last records while no connector wants copies",
+        nodes: &[5],
+        steps: &[
+            (0, Burst, Hero, 0),
+            (2, CopiesUnwanted, Third, FOR_GOOD),
+            (4, Destroy, Shadow, 5),
+            (5, JoinAgain, Hero, 5),
+        ],
+        connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
 ];
