@@ -282,7 +282,15 @@ impl Calm {
         }
         checks::messages().iter().find_map(|message| {
             let owed = message.owed();
-            let is_place = |record: &Record| owed.iter().any(|to| record.is_place_for(to));
+            // The record of a message that has failed stays until a takeover ends, which may wait for the absent node.
+            let is_reported = |to: &str| {
+                has_absent
+                    && self.records(message).any(|(_, one)| one.is_report && one.is_queued && one.is_place_for(to))
+            };
+            let is_place = |record: &Record| {
+                owed.iter()
+                    .any(|to| record.is_place_for(to) && (record.is_report || record.is_queued || !is_reported(to)))
+            };
             let ids: BTreeSet<&str> =
                 self.records(message).filter(|(_, one)| is_place(one)).map(|(_, one)| &*one.id).collect();
             let what = ids.into_iter().find_map(|id| {

@@ -49,6 +49,8 @@ pub(crate) struct Message {
     struck_ms: Option<u64>,
     /// The same while there were enough places for a receipt and a leftover.
     receipt_struck_ms: Option<u64>,
+    /// The recipients whose report has had two places.
+    reports_copied: BTreeSet<String>,
     /// When each machine last made it its own.
     owned_since_ms: BTreeMap<usize, u64>,
     /// The latest of those times among the machines that have written its end of mail data, and that machine.
@@ -136,6 +138,7 @@ pub(crate) fn new_message(connector: Connector, lines: usize) -> usize {
             wants_copy: false,
             struck_ms: None,
             receipt_struck_ms: None,
+            reports_copied: BTreeSet::new(),
             owned_since_ms: BTreeMap::new(),
             latest_sender: None,
             order: None,

@@ -165,6 +165,9 @@ fn update(host: usize, id: u64) {
                 message.acknowledged_ms.inspect(|_| Aim::Takeover.happens_on(host));
             }
         }
+        for (_, other) in message.records.iter().filter(|(key, _)| key.1 == id && record.is_report) {
+            message.reports_copied.extend(other.place_for.intersection(&record.place_for).cloned());
+        }
         message.ids.insert(record.id.clone());
         let told = (before.as_ref() != Some(&record)).then(|| format!("has {record}"));
         message.records.insert((host, id), record);
@@ -235,6 +238,9 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
             _ if is_recent(after.receipt_struck_ms) && is_deletion(&before, &after) => {
                 journal::count("excuse: a disk is lost while its receipt is under way", 1)
             }
+            None if is_replaced_by_report(&before, &after) => {
+                journal::count("excuse: a tombstone outlives one copy of its report", 1)
+            }
             Some(lost) => fail("kept", Some(number), &format!("loses its last place for {lost} by a write of {name}")),
             None => fail("two", Some(number), &format!("goes from two places to one by a write of {name}")),
         }
@@ -245,6 +251,15 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
 fn is_deletion(before: &super::Message, after: &super::Message) -> bool {
     let count = |message: &super::Message| message.records.values().map(Record::count).sum::<usize>();
     count(after) < count(before)
+}
+
+/// Whether only records of the message itself have gone, and the reports that replace them have had two places.
+fn is_replaced_by_report(before: &super::Message, after: &super::Message) -> bool {
+    let mut gone = before.records.iter().filter(|(key, record)| after.records.get(key) != Some(record));
+    gone.all(|(_, record)| {
+        let mut owed = before.owed().into_iter().filter(|to| record.is_place_for(to));
+        !record.is_report && owed.all(|to| before.reports_copied.contains(to))
+    })
 }
 
 /// A report that cannot be delivered ends there.
