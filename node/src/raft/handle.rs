@@ -36,6 +36,8 @@ pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(150);
 
 /// A member is in contact with a quorum if the last sign of it is this recent.
 pub(crate) const QUORUM_RECENT: Duration = Duration::from_secs(5);
+/// openraft publishes metrics at each heartbeat. It hangs if it has missed two, and this time more.
+const HANG_AFTER: Duration = Duration::from_secs(3);
 /// A leader without an answer from its quorum for this long may have been replaced: 20 heartbeats, longer than an
 /// election.
 const LEADERSHIP_RECENT: Duration = Duration::from_secs(1);
@@ -189,6 +191,8 @@ pub struct RaftStatus {
     pub has_quorum_recently: bool,
     /// Why openraft has stopped for good: broken storage, or a command of a newer version.
     pub failed: Option<String>,
+    /// Whether openraft waits for a write of its store that does not return.
+    pub hangs: bool,
     /// Whether everything committed is applied here.
     pub progress: ApplyProgress,
     /// Whether this member was removed from the cluster.
@@ -232,6 +236,8 @@ pub(crate) struct Inner {
     view: watch::Receiver<Arc<StateView>>,
     /// When a leader last sent something.
     last_leader_contact: Mutex<Option<Instant>>,
+    /// For how long this process has run since openraft last published metrics.
+    pub(super) metrics_age: Mutex<Duration>,
     lag: Mutex<ApplyLag>,
     /// Heartbeat interval and longest election timeout.
     timing: (Duration, Duration),
@@ -328,6 +334,7 @@ impl RaftHandle {
                 pending,
                 view,
                 last_leader_contact: Mutex::new(None),
+                metrics_age: Mutex::default(),
                 lag: Mutex::new(ApplyLag::new(Instant::now(), options.election_timeout_max)),
                 timing: (options.heartbeat, options.election_timeout_max),
                 store: weak,
@@ -415,7 +422,7 @@ impl RaftHandle {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
-        let acked_within = |limit| metrics.millis_since_quorum_ack.is_some_and(|ms| Duration::from_millis(ms) <= limit);
+        let acked_within = |limit| self.quorum_answered_within(metrics.millis_since_quorum_ack, limit);
         let recent = match metrics.state {
             ServerState::Leader => acked_within(QUORUM_RECENT),
             ServerState::Follower | ServerState::Learner => {
@@ -448,6 +455,7 @@ impl RaftHandle {
         };
         RaftStatus {
             progress,
+            hangs: self.hangs(),
             node_id: self.inner.node_id,
             leader: metrics.current_leader,
             has_leader,
@@ -497,7 +505,7 @@ impl RaftHandle {
             reason: facts.reason,
             sessions: facts.sessions,
             queued: facts.queued,
-            raft_state: status.state.to_owned(),
+            raft_state: if status.hangs { "stopped" } else { status.state }.to_owned(),
             shared_addresses: facts.shared_addresses,
             seen_addresses: facts.seen_addresses,
             leads_in: status.leads_in(),
@@ -519,7 +527,17 @@ impl RaftHandle {
     /// Whether a leader's message arrived within `limit` or, on the leader, a quorum answered.
     pub(super) fn is_in_contact(&self, limit: Duration) -> bool {
         let quorum = self.inner.raft.metrics().borrow().millis_since_quorum_ack;
-        self.leader_contact_within(limit) || quorum.is_some_and(|ms| Duration::from_millis(ms) <= limit)
+        self.leader_contact_within(limit) || self.quorum_answered_within(quorum, limit)
+    }
+
+    /// `ago_ms` is from openraft's metrics, which stand still while it hangs.
+    pub(super) fn quorum_answered_within(&self, ago_ms: Option<u64>, limit: Duration) -> bool {
+        !self.hangs() && ago_ms.is_some_and(|ms| Duration::from_millis(ms) <= limit)
+    }
+
+    fn hangs(&self) -> bool {
+        let age = *self.inner.metrics_age.lock().unwrap_or_else(PoisonError::into_inner);
+        age >= HANG_AFTER.saturating_add(self.inner.timing.0.saturating_mul(3))
     }
 
     /// Whether this member waits for log entries that it has lost. Until then it must not vote.

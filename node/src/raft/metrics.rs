@@ -92,20 +92,25 @@ impl LeaderChanges {
 /// Interval at which the process checks whether it was paused.
 const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Records when this member's quorum last answered, while it leads.
+/// Records how old openraft's metrics are, and when this member's quorum last answered while it leads.
 pub(crate) async fn track_quorum_answers(handle: RaftHandle) {
     let mut metrics = handle.inner.raft.metrics();
     let mut ticks = tokio::time::interval(PAUSE_CHECK_INTERVAL);
+    // A pause of the whole process is no hang.
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let age = || handle.inner.metrics_age.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     loop {
         tokio::select! {
             _ = ticks.tick() => {
                 handle.inner.peers.staleness().tick(uptime_ms());
+                *age() += PAUSE_CHECK_INTERVAL;
                 continue;
             }
             changed = metrics.changed() => if changed.is_err() {
                 return;
             }
         }
+        *age() = Duration::ZERO;
         let ago_ms = {
             let metrics = metrics.borrow_and_update();
             metrics.millis_since_quorum_ack.filter(|_| metrics.state == ServerState::Leader)

@@ -258,7 +258,7 @@ impl RaftHandle {
             && self.inner.handed_over_in.load(Ordering::Relaxed) != metrics.current_term
             && metrics.state == openraft::ServerState::Leader
             && metrics.current_leader == Some(self.inner.node_id)
-            && metrics.millis_since_quorum_ack.is_some_and(|ms| Duration::from_millis(ms) <= QUORUM_FOR_WRITES);
+            && self.quorum_answered_within(metrics.millis_since_quorum_ack, QUORUM_FOR_WRITES);
         leads.then_some(metrics.current_term)
     }
 
