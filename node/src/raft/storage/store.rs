@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use openraft::StorageIOError;
+use openraft::{AnyError, StorageIOError};
 use posthouse_policy::state::{CommandDecodeError, SnapshotError};
 use posthouse_storage::disk;
 use posthouse_storage::disk::wal_backup::WalBackup;
@@ -80,11 +80,11 @@ impl StoreError {
 
     /// A failed write. It stops openraft and is never retried.
     pub(crate) fn write(self) -> StorageError {
-        StorageIOError::write(&self).into()
+        StorageIOError::write(AnyError::error(self)).into()
     }
 
     pub(crate) fn read(self) -> StorageError {
-        StorageIOError::read(&self).into()
+        StorageIOError::read(AnyError::error(self)).into()
     }
 }
 
