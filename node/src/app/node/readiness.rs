@@ -94,9 +94,17 @@ impl Node {
         let disk_fault = failing.or_else(|| self.disk.trouble().filter(|_| !self.disk.can_write()));
         MailFacts {
             refuses_mail: admission.refusing.is_some() || admission.shortage.is_some() || disk_fault.is_some(),
-            disk_fault: disk_fault.unwrap_or_default(),
+            disk_fault: disk_fault.or_else(|| self.raft_fault()).unwrap_or_default(),
             refused_fronts: self.running.get().map(|one| one.inbound.fronts_with_other_time()).unwrap_or_default(),
         }
+    }
+
+    fn raft_fault(&self) -> Option<String> {
+        let raft = self.slot.get()?.raft.status();
+        // On a full disk the store waits for space.
+        let hangs = raft.hangs && self.disk.trouble().is_none();
+        let stopped = raft.failed.map(|reason| format!("Raft has stopped: {reason}"));
+        stopped.or_else(|| hangs.then(|| "a write of the Raft store does not return".to_owned()))
     }
 
     /// Publishes the result of each check as a metric.
