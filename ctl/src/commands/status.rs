@@ -104,7 +104,8 @@ pub(super) fn headline(page: &mut Page, reply: &ClusterStatusReply) {
         false => page.paint(Tone::Bad, "NOT HEALTHY"),
     }
     let leader = reply.leader.as_ref().map_or_else(|| "no leader".to_owned(), |leader| format!("leader {leader}"));
-    let alive = reply.members.iter().filter(|member| member.voter && member.reachable).count();
+    let alive =
+        reply.members.iter().filter(|member| member.voter && member.reachable && !member.raft_has_stopped).count();
     let tolerates = match reply.may_lose {
         0 => "no node failure".to_owned(),
         1 => "1 more node failure".to_owned(),

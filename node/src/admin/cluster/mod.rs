@@ -155,6 +155,7 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
             role: role.to_owned(),
             state: member.state.as_str().to_owned(),
             reachable: answer.is_some(),
+            raft_has_stopped: answer.as_ref().is_some_and(|answer| !can_vote(answer)),
             applied: answered.applied,
             lag: if answer.is_some() { leader_log.saturating_sub(answered.applied) } else { 0 },
             digest: answered.digest,
@@ -207,6 +208,7 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
     let voters = raft.voters.len();
     let quorum = voters / 2 + 1;
     let alive = out.iter().filter(|member| member.voter && member.reachable).count();
+    let stopped = out.iter().filter(|member| member.voter && member.raft_has_stopped).count();
     let is_served = out.iter().any(|member| member.reachable && member.ready);
     if !is_served {
         warnings.push("no node is ready for new connections".to_owned());
@@ -228,7 +230,7 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
         revision: view.revision,
         voters: u32::try_from(voters).unwrap_or(u32::MAX),
         quorum: u32::try_from(quorum).unwrap_or(u32::MAX),
-        may_lose: u32::try_from(alive.saturating_sub(quorum)).unwrap_or(0),
+        may_lose: u32::try_from(alive.saturating_sub(stopped + quorum)).unwrap_or(0),
         healthy,
         answered_by: context.node_name.clone(),
         members: out,
@@ -378,7 +380,7 @@ async fn must_leave_one(context: &Context, node: &str) -> Result<(), Status> {
     Err(reject(code::LAST_ACTIVE_NODE, format!("{node} is the last node that accepts connections"), cause))
 }
 
-/// A member whose Raft store has failed still answers, and counts for no quorum.
-pub(super) fn can_vote(answer: &v1::MemberStatusReply) -> bool {
+/// A member whose Raft store hangs or has failed still answers, and counts for no quorum.
+fn can_vote(answer: &v1::MemberStatusReply) -> bool {
     answer.raft_state != "stopped"
 }

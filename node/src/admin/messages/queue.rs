@@ -295,7 +295,7 @@ pub(in crate::admin) async fn list(
     }
     for other in came {
         reply.matched += other.matched;
-        reply.mail_risks.extend(other.mail_risks);
+        reply.mail_risks.extend(other.mail_risks.into_iter().map(|risk| quorum::relayed_risk(context, risk)));
         reply.messages.extend(other.messages);
         reply.arriving.extend(other.arriving);
         reply.unreachable.extend(other.unreachable);
@@ -488,7 +488,7 @@ async fn change_elsewhere(
         reply.staying += other.staying;
         reply.recipients += other.recipients;
         reply.awaiting_quorum += other.awaiting_quorum;
-        reply.mail_risks.extend(other.mail_risks);
+        reply.mail_risks.extend(other.mail_risks.into_iter().map(|risk| quorum::relayed_risk(context, risk)));
         reply.arriving.extend(other.arriving);
         reply.ids.extend(other.ids);
         reply.more.extend(other.more);

@@ -193,7 +193,7 @@ pub(in crate::admin) fn takeovers(state: &ClusterState, members: &[v1::Member]) 
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
     let mut risks = refusing_connectors(survey);
     for member in &survey.status.members {
-        risks.extend(one_copy(member));
+        risks.extend(one_copy(member).filter(|_| !survey.has_disk_fault(member)));
         risks.extend(waiting_for(member, survey));
     }
     let silent: Vec<&str> = survey.status.members.iter().filter(|one| !one.reachable).map(|one| &*one.name).collect();
@@ -244,7 +244,8 @@ fn refusing_connectors(survey: &Survey<'_>) -> Vec<MailRisk> {
         let is_lasting = member.single_copies_secs >= SINGLE_SECS_MAX || !survey.has_quorum();
         member.state == "active" && is_lasting && !["", "catching_up"].contains(&member.single_copies_cause.as_str())
     };
-    let refusing: Vec<&v1::Member> = members.iter().filter(has_no_shadow).collect();
+    let refusing: Vec<&v1::Member> =
+        members.iter().filter(has_no_shadow).filter(|member| !survey.has_disk_fault(member)).collect();
     let (place, why) = match refusing.first() {
         _ if members.len() == 1 => (String::new(), "the cluster has no second node".to_owned()),
         Some(first) => {

@@ -9,7 +9,7 @@ use crate::admin::context::Context;
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
     let silent = survey.absent_voters().map(|member| member.name.as_str()).collect::<Vec<_>>().join(" and ");
     let mut risks = Vec::new();
-    for (member, answer) in survey.answered() {
+    for (member, answer) in survey.answered().filter(|(member, _)| !survey.has_disk_fault(member)) {
         let messages = answer.copies.as_ref().map_or(0, |copies| copies.awaiting_quorum);
         if messages == 0 {
             continue;
@@ -17,7 +17,7 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
         let risk = waiting(&member.name, messages);
         // Beside a quorum that works, the other ways would deliver messages twice or split the cluster.
         risks.push(match survey.has_quorum() {
-            true => risk.remedy("check its contact with the leader", "posthousectl cluster status"),
+            true => with_check(risk),
             false => with_all_ways(risk, &member.name, &silent),
         });
     }
@@ -51,7 +51,23 @@ fn has_leader(answers: &[&v1::MemberStatusReply]) -> bool {
 /// The risk of this node, if it has messages that wait for the quorum.
 pub(in crate::admin) fn own_risk(context: &Context) -> Option<v1::MailRisk> {
     let (name, messages) = (&context.node_name, (context.local_facts)().copies.awaiting_quorum);
-    (messages > 0).then(|| with_all_ways(waiting(name, messages), name, "the nodes that are down").into())
+    let raft = context.raft.status();
+    (messages > 0).then(|| match raft.hangs || raft.failed.is_some() {
+        true => with_check(waiting(name, messages)).into(),
+        false => with_all_ways(waiting(name, messages), name, "the nodes that are down").into(),
+    })
+}
+
+/// The [`own_risk`] of another node, which cannot see that this node has a quorum.
+pub(in crate::admin) fn relayed_risk(context: &Context, risk: v1::MailRisk) -> v1::MailRisk {
+    match context.raft.status().has_quorum_recently {
+        true => with_check(waiting(&risk.node, risk.messages)).into(),
+        false => risk,
+    }
+}
+
+fn with_check(risk: MailRisk) -> MailRisk {
+    risk.remedy("check its disk and its contact with the leader", "posthousectl status")
 }
 
 fn waiting(name: &str, messages: u64) -> MailRisk {

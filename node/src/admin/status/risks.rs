@@ -5,7 +5,6 @@ use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 
 use super::{clocks, copies, machines, quorum};
-use crate::admin::cluster::can_vote;
 
 /// What a risk means for mail, the gravest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -138,9 +137,14 @@ impl Survey<'_> {
 
     /// The voters that do not answer, or whose Raft has stopped.
     pub(super) fn absent_voters(&self) -> impl Iterator<Item = &v1::Member> {
-        let has_stopped =
-            |member: &v1::Member| self.answered().any(|(one, answer)| one.id == member.id && !can_vote(answer));
-        self.status.members.iter().filter(move |member| member.voter && (!member.reachable || has_stopped(member)))
+        self.status.members.iter().filter(|member| member.voter && (!member.reachable || member.raft_has_stopped))
+    }
+
+    /// Such a member also misses the quorum and its shadow, but only its disk is named as the cause.
+    pub(super) fn has_disk_fault(&self, member: &v1::Member) -> bool {
+        let has_fault =
+            |answer: &v1::MemberStatusReply| answer.mail.as_ref().is_some_and(|mail| !mail.disk_fault.is_empty());
+        self.answered().any(|(one, answer)| one.id == member.id && has_fault(answer))
     }
 
     pub(super) fn answering_voters(&self) -> usize {

@@ -4,8 +4,10 @@
 use std::process::Command;
 use std::time::Duration;
 
-use posthouse_tests::cluster::START;
-use posthouse_tests::{Ctl, Device, NextHop, Outcome, TestCluster, binary, claims, until};
+use posthouse_tests::cluster::{START, Stage};
+use posthouse_tests::faults::disk::Disk;
+use posthouse_tests::faults::on_disk::{NODE, on_disk};
+use posthouse_tests::{Ability, Ctl, Device, NextHop, Outcome, TestCluster, binary, claims, needs, until};
 use serde_json::Value;
 
 /// Shorter than the first retry interval.
@@ -129,6 +131,42 @@ fn recover_names_the_nodes_without_copies(cluster: &TestCluster, status: &Value)
         // The copies may just have been moving.
         assert!(says(expected) || says("some of the"), "{status}\n{text}");
     }
+}
+
+/// Thaws a disk before the cluster is dropped, because a killed process ends only when its writes return.
+struct Thaws<'a>(&'a Disk);
+
+impl Drop for Thaws<'_> {
+    fn drop(&mut self) {
+        self.0.thaw();
+    }
+}
+
+#[test]
+fn a_frozen_disk_is_not_taken_for_a_lost_quorum() {
+    needs!(Ability::Disks);
+    let disk = Disk::new(512);
+    let place = on_disk(disk.path());
+    let mut cluster = TestCluster::start_on(&Stage { place: &place, ..Stage::loopback() });
+    cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
+    cluster.sink.kill();
+    until(START, "a message has two copies", || {
+        let outcome = Device::new("127.0.31.7", cluster.nodes[NODE].smtp).send("frozen", "x@partner.example");
+        matches!(outcome, Outcome::Promised(_)).then_some(())
+    });
+    let ctl = cluster.own_ctl(0);
+    disk.freeze();
+    let _thaws = Thaws(&disk);
+    until(SOON, "a change is made without n3", || (run(&ctl, "node set n1 --label rack=1").0 == 0).then_some(()));
+    let listed = until(SOON, "n3 misses the quorum", || {
+        ctl.try_json(&["queue", "list"]).filter(|listed| listed["mail_risks"][0]["node"] == "n3")
+    });
+    assert_eq!(listed["mail_risks"][0]["remedies"].as_array().unwrap().len(), 1, "{listed}");
+    assert_eq!(listed["mail_risks"][0]["remedies"][0]["command"], "posthousectl status");
+    let text =
+        until(SOON, "n3 does not vote", || Some(run(&ctl, "status").1).filter(|text| text.contains("2/3 nodes vote")));
+    demand(&text, &["tolerates no node failure", "the disk of n3 hangs or has failed"]);
+    assert!(!text.contains("quorum"), "{text}");
 }
 
 #[test]
