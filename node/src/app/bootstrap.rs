@@ -381,6 +381,7 @@ pub(super) async fn join_node(node: &Node, request: v1::JoinClusterRequest) -> R
     .await
     .map_err(|error| broken("the identity cannot be kept", error))?;
     node.start_member(identity, None).await.map_err(|error| {
+        tracing::error!(%error, "this node has joined, and cannot start");
         let fix = "it has joined: mend the cause, then sudo systemctl restart posthouse-node";
         failure(Exit::Other, code::INTERNAL, "the node cannot start", error, fix)
     })?;

@@ -105,6 +105,12 @@ const DATA_KEY: &str = "data.key";
 const FRONT_KEY: &str = "front.key";
 
 impl Identity {
+    /// Whether `dir` has an identity, whole or not.
+    #[must_use]
+    pub fn exists(dir: &Path) -> bool {
+        dir.join(FACTS).exists()
+    }
+
     /// Reads the identity in `dir`. `None` if this machine belongs to no cluster yet.
     ///
     /// # Errors

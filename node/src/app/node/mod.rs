@@ -325,6 +325,11 @@ impl Lifecycle for Node {
             ),
             (Some(_), _) => ("member", "posthousectl cluster status".to_owned(), ""),
             (None, Some(refused)) => (refused.state, refused.next_step.clone(), refused.reason.as_str()),
+            (None, None) if self.lifecycle.try_lock().is_ok() && Identity::exists(&self.config.node.data_dir) => (
+                "uninitialised",
+                "sudo systemctl restart posthouse-node".to_owned(),
+                "its data directory belongs to a cluster, and the member has not started",
+            ),
             (None, None) => (
                 "uninitialised",
                 "first node: posthousectl cluster init; any other: posthousectl node add --token TOKEN (a token comes from \
