@@ -139,7 +139,7 @@ impl Calm {
         for host in self.present().filter(|_| self.acts.get() == acts) {
             let found = status.members.iter().find(|one| one.name == host.name);
             match found {
-                Some(one) if one.reachable && has_failed(one) => self.restart(host),
+                Some(one) if one.reachable && has_failed(&status, one) => self.restart(host),
                 Some(one) if one.reachable && one.state == "draining" => {
                     self.act(&format!("{} is still drained", host.name));
                     let request = v1::SetNodeStateRequest {
@@ -344,6 +344,7 @@ impl Calm {
     }
 }
 
-fn has_failed(member: &v1::Member) -> bool {
-    ["spool", "raft"].iter().any(|check| member.reason.contains(check)) && !member.reason.contains("catching up")
+fn has_failed(status: &v1::ClusterStatusReply, member: &v1::Member) -> bool {
+    member.reason.starts_with("spool")
+        || status.mail_risks.iter().any(|risk| risk.node == member.name && risk.cause.starts_with("Raft has stopped"))
 }

@@ -38,9 +38,9 @@ kinds! {
     Suspend: Interrupts,
 
     DiskFails: FailsWrites, DiskDies: Interrupts, DiskHangs: Interrupts, DiskIsFull: Interrupts, DiskIsLow: Interrupts,
-    DiskIsSlow: Interrupts, SyncsHang: Interrupts, MessageRots: Nothing, BadSector: Nothing, CopyRots: Nothing,
-    FileRots: Nothing, RecordRots: Forgets, Destroy: Forgets, NewSpool: Forgets, Repair: Forgets,
-    IgnoredSyncs: TurnsBack, OldSpool: TurnsBack, OldDirectory: TurnsBack, Clone: TurnsBack,
+    DiskIsSlow: Interrupts, SyncsHang: Interrupts, RaftFails: Interrupts, MessageRots: Nothing, BadSector: Nothing,
+    CopyRots: Nothing, FileRots: Nothing, RecordRots: Forgets, Destroy: Forgets, NewSpool: Forgets,
+    Repair: Forgets, IgnoredSyncs: TurnsBack, OldSpool: TurnsBack, OldDirectory: TurnsBack, Clone: TurnsBack,
 
     Cut: InterruptsAll, Isolate: Interrupts, Reset: Interrupts, SlowLink: InterruptsAll, ClockJumps: Nothing,
     ClockDrifts: Nothing,
@@ -72,6 +72,9 @@ pub(crate) enum Target {
     Shadow,
     /// The next machine that is neither.
     Third,
+    /// The founder, which mostly leads, and which a machine that joins asks first.
+    First,
+    Last,
 }
 
 /// An event after which a fault is most likely to do harm.
@@ -127,6 +130,8 @@ pub(crate) async fn strike(world: &'static World, number: usize, fault: Fault) {
         Target::Hero => hero,
         Target::Shadow => shadow,
         Target::Third => (0..nodes).find(|other| ![hero, shadow].contains(other)).unwrap_or(hero),
+        Target::First => 0,
+        Target::Last => nodes - 1,
     }];
     if !host.is_given_up.get() {
         let time = if lasts_ms == FOR_GOOD { "good".to_owned() } else { format!("{lasts_ms} ms") };

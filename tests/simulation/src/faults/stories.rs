@@ -2,7 +2,7 @@
 
 use super::FOR_GOOD;
 use super::Kind::{self, *};
-use super::Target::{self, Hero, Shadow, Third};
+use super::Target::{self, First, Hero, Last, Shadow, Third};
 use crate::outside::Connector::{self, Off, Prefer, Require};
 
 pub(crate) struct Story {
@@ -210,11 +210,11 @@ pub(crate) const STORIES: &[Story] = &[
         name: "all syncs of a node hang while its messages become due",
         steps: &[
             (0, HopDefers, Hero, 12),
-            (1, Burst, Hero, 0),
-            (8, Burst, Hero, 0),
-            (9, Burst, Hero, 0),
-            (10, Burst, Hero, 0),
-            (12, SyncsHang, Hero, 30),
+            (1, Burst, Last, 0),
+            (8, Burst, Last, 0),
+            (9, Burst, Last, 0),
+            (10, Burst, Last, 0),
+            (12, SyncsHang, Last, 30),
         ],
         connectors: Some(&[Prefer, Require]),
         ..ANY
@@ -229,6 +229,17 @@ pub(crate) const STORIES: &[Story] = &[
             (5, JoinAgain, Hero, 5),
         ],
         connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
+    Story {
+        name: "a machine joins while the syncs of the leader hang",
+        nodes: &[4, 5],
+        steps: &[(0, SyncsHang, First, FOR_GOOD), (5, RemoveByForce, Last, 3)],
+        ..ANY
+    },
+    Story {
+        name: "the Raft store of a drained node fails",
+        steps: &[(0, MoveQueue, Last, 20), (5, RaftFails, Last, FOR_GOOD)],
         ..ANY
     },
 ];
