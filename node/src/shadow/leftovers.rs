@@ -323,9 +323,11 @@ impl Shared {
         self.leftovers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether a quorum has just confirmed the state. An older state may lack members and assignments.
+    /// Whether a quorum has just confirmed a state with this node as a member. An older state may lack members and
+    /// assignments, and the members do not answer a removed node.
     fn is_confirmed(&self) -> bool {
-        self.deps.raft.state_age().confirmed_ago <= DELIVERY_LEASE
+        let is_member = self.deps.raft.current_view().state.members.contains_key(&self.node_id());
+        is_member && self.deps.raft.state_age().confirmed_ago <= DELIVERY_LEASE
     }
 
     fn other_members(&self, state: &ClusterState) -> Vec<Peer> {

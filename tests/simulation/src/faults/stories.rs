@@ -242,4 +242,11 @@ pub(crate) const STORIES: &[Story] = &[
         steps: &[(0, MoveQueue, Last, 20), (5, RaftFails, Last, FOR_GOOD)],
         ..ANY
     },
+    Story {
+        name: "one of two nodes is removed by force while it has copies",
+        nodes: &[2],
+        steps: &[(0, Burst, First, 0), (1, Burst, First, 0), (1, RemoveByForce, Last, 15)],
+        connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
 ];
