@@ -129,6 +129,7 @@ pub(super) async fn collect(shared: Arc<Shared>) {
         }
         let due = shared.adopted().clone();
         progress.collected.retain(|(primary, ended, _), _| due.contains(&(*primary, *ended)));
+        progress.paused.retain(|_, until_ms| uptime_ms() < *until_ms);
         shared.collected().retain(|takeover| due.contains(takeover));
         for (primary, ended) in due {
             match shared.collect_all(&view.state, (primary, ended), epoch, &mut progress).await {
@@ -148,8 +149,8 @@ pub(super) async fn collect(shared: Arc<Shared>) {
 struct Progress {
     /// Primary, epoch and holder whose messages this node has, and how many were in quarantine then.
     collected: BTreeMap<(u64, u64, u64), u64>,
-    /// The uptime before which a node is not asked again that was not ready.
-    paused: BTreeMap<u64, u64>,
+    /// The uptime before which a holder is not asked again about one takeover or, if it was silent, about any.
+    paused: BTreeMap<(u64, Option<(u64, u64)>), u64>,
 }
 
 impl Shared {
@@ -247,25 +248,30 @@ impl Shared {
                 continue;
             }
             is_everything = false;
-            let is_paused = progress.paused.get(&holder).is_some_and(|until_ms| uptime_ms() < *until_ms);
+            let is_paused =
+                [None, Some((primary, ended))].iter().any(|about| progress.paused.contains_key(&(holder, *about)));
             let Some(mut peer) = Some(holder).filter(|_| !is_paused).and_then(|holder| self.peer(holder)) else {
                 continue;
             };
             let began_ms = uptime_ms();
-            match self.reconcile(&mut peer, CopyOwner { node_id: primary, epoch: ended }, epoch).await {
+            let has_failed = match self.reconcile(&mut peer, CopyOwner { node_id: primary, epoch: ended }, epoch).await
+            {
                 Ok(true) => {
                     progress.collected.insert(key, quarantined);
                     continue;
                 }
-                Ok(false) => {}
+                Ok(false) => false,
                 Err(CallError::Spool(error)) => return Err(error),
                 Err(error) => {
                     tracing::debug!(node = peer.name, %error, "a node that may have messages of a lost one did not answer");
+                    true
                 }
-            }
+            };
             let now_ms = uptime_ms();
             let pause_ms = now_ms.saturating_sub(began_ms).clamp(HOLDER_PAUSE_MIN_MS, HOLDER_PAUSE_MAX_MS);
-            progress.paused.insert(holder, now_ms + pause_ms);
+            // A holder that refuses one takeover may be ready for the next.
+            let is_silent = has_failed && pause_ms > HOLDER_PAUSE_MIN_MS;
+            progress.paused.insert((holder, (!is_silent).then_some((primary, ended))), now_ms + pause_ms);
         }
         if is_everything {
             self.collected().insert((primary, ended));

@@ -249,4 +249,11 @@ pub(crate) const STORIES: &[Story] = &[
         connectors: Some(&[Prefer, Require]),
         ..ANY
     },
+    Story {
+        name: "a primary loses its spool, and the disk of a node with its copies fails",
+        nodes: &[3],
+        steps: &[(0, Burst, Shadow, 0), (3, NewSpool, Hero, 5), (4, DiskFails, Shadow, FOR_GOOD)],
+        connectors: Some(&[Prefer, Off]),
+        ..ANY
+    },
 ];
