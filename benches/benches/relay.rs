@@ -266,7 +266,10 @@ async fn start(options: &Options, sink: &Sink) -> Result<Vec<Relay>> {
         relays.push(posthouse("other", program, &options.fresh("other")?, sink.address)?);
     }
     if options.copies {
-        relays.push(copied(&binary("posthouse"), &options.fresh("copied")?, sink.address)?);
+        relays.push(copied("copied", &binary("posthouse"), &options.fresh("copied")?, sink.address)?);
+        if let Some(program) = &options.beside {
+            relays.push(copied("other-copied", program, &options.fresh("other-copied")?, sink.address)?);
+        }
     }
     // The second has the default setting, which slows clients that send faster than messages leave.
     for (name, in_flow_delay) in [("postfix", 0), ("postfix-slowed", 1)] {
@@ -338,9 +341,10 @@ async fn measure(
     let medians: Vec<(&str, Run)> = sides.iter().map(|(relay, _, runs)| (relay.name, median(runs))).collect();
     medians.iter().for_each(|(name, run)| show(name, run));
     let find = |name: &str| medians.iter().find(|(found, _)| *found == name).map(|(_, run)| run);
-    if let (Some(ours), Some(other)) = (find("posthouse"), find("other")) {
+    for (ours, other, words) in [("posthouse", "other", ""), ("copied", "other-copied", ", with two copies")] {
+        let (Some(ours), Some(other)) = (find(ours), find(other)) else { continue };
         println!(
-            "  beside the other build: delivered {:.2} x, cpu {:.2} x, p50 {:.2} x, p99 {:.2} x",
+            "  beside the other build{words}: delivered {:.2} x, cpu {:.2} x, p50 {:.2} x, p99 {:.2} x",
             ours.delivered / other.delivered,
             ours.cpu_ms / other.cpu_ms,
             ours.p50_ms / other.p50_ms,
@@ -397,7 +401,7 @@ async fn at_the_same_rate(
 ) -> Result<()> {
     let messages = ((rate * RUN.as_secs_f64()) as usize).max(load.connections);
     let load = Load { messages, rate: Some(rate), ..load.clone() };
-    sides.retain(|(relay, ..)| relay.name != "other");
+    sides.retain(|(relay, ..)| !relay.name.starts_with("other"));
     sides.iter_mut().for_each(|(.., runs)| runs.clear());
     for round in 0..options.paced_rounds.unwrap_or(options.rounds) {
         let count = sides.len();

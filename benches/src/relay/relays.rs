@@ -82,7 +82,7 @@ pub fn posthouse(name: &'static str, program: &Path, dir: &Path, sink: SocketAdd
 ///
 /// # Errors
 /// When they do not start, or the second has no copies in time.
-pub fn copied(program: &Path, dir: &Path, sink: SocketAddr) -> Result<Relay> {
+pub fn copied(name: &'static str, program: &Path, dir: &Path, sink: SocketAddr) -> Result<Relay> {
     let (first, second) = (dir.join("n1"), dir.join("n2"));
     std::fs::create_dir_all(&first)?;
     std::fs::create_dir_all(&second)?;
@@ -102,7 +102,7 @@ pub fn copied(program: &Path, dir: &Path, sink: SocketAddr) -> Result<Relay> {
         }
         std::thread::sleep(Duration::from_millis(100));
     }
-    Ok(Relay { name: "copied", smtp, pid: process.child.id(), running: Running::Pair(process, partner) })
+    Ok(Relay { name, smtp, pid: process.child.id(), running: Running::Pair(process, partner) })
 }
 
 /// A running Posthouse node, killed on drop.
