@@ -277,6 +277,10 @@ impl Calm {
 
     fn clean(&self, status: &v1::ClusterStatusReply) -> Option<Finding> {
         let has_absent = self.has_absent(status);
+        let is_named = |name: &str| status.mail_risks.iter().any(|risk| risk.kind == "disk" && risk.node == name);
+        if let Some(member) = status.members.iter().find(|one| one.raft_has_stopped && !is_named(&one.name)) {
+            return Some(("truth", None, format!("status does not name the disk of {}", member.name)));
+        }
         if let Some(takeover) = status.takeovers.first().filter(|_| !has_absent) {
             return Some(("clean", None, format!("the takeover of {} does not end", takeover.node)));
         }

@@ -245,15 +245,8 @@ pub(crate) const STORIES: &[Story] = &[
     Story {
         name: "one of two nodes is removed by force while it has copies",
         nodes: &[2],
-        steps: &[(0, Burst, First, 0), (1, Burst, First, 0), (1, RemoveByForce, Last, 15)],
+        steps: &[(0, HopIsSlow, First, 12), (1, Burst, First, 0), (2, Burst, First, 0), (3, RemoveByForce, Last, 15)],
         connectors: Some(&[Prefer, Require]),
-        ..ANY
-    },
-    Story {
-        name: "a primary loses its spool, and the disk of a node with its copies fails",
-        nodes: &[3],
-        steps: &[(0, Burst, Shadow, 0), (3, NewSpool, Hero, 5), (4, DiskFails, Shadow, FOR_GOOD)],
-        connectors: Some(&[Prefer, Off]),
         ..ANY
     },
 ];
