@@ -99,7 +99,10 @@ impl Shared {
     async fn send_tombstones(&self) -> Result<(), SpoolError> {
         let (copies, mut after) = (self.deps.spool.copies(), Some(MessageId(0)));
         while let Some(first) = after {
-            let (page, next) = copies.noted_ends(first).await?;
+            let (mut page, next) = copies.noted_ends(first).await?;
+            // An old data directory or an administrator may have queued a message again. It keeps its copy.
+            let mut fates = copies.fates(page.clone()).await?.into_iter();
+            page.retain(|_| fates.next() != Some(MessageFate::Here));
             let ends = page.into_iter().map(|id| FinishedMessage { id, chunks: 0, length: 0 });
             copies.send(Vec::new(), ends.collect()).await?;
             after = next;
