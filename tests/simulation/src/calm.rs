@@ -319,8 +319,15 @@ impl Calm {
                 .then_some("is in no queue");
         };
         let shadow = status.members.iter().find(|member| member.name == *name(*owner)).map(|member| &member.shadow);
-        let has_copy =
-            records.iter().any(|(host, record)| Some(name(*host)) == shadow && record.copies > 0 && is_whole(record));
+        // A node whose Raft store alone has failed stays a shadow.
+        let stores_copies = |host: &Host| {
+            let drive = &host.machine.state().drive;
+            !host.is_given_up.get() || drive.spool == Health::Well && drive.raft != Health::Well
+        };
+        let has_copy = message.records.iter().any(|((host, _), record)| {
+            let is_copy = record.id == records[0].1.id && record.copies > 0 && is_whole(record);
+            Some(name(*host)) == shadow && is_copy && stores_copies(&self.world.hosts[*host])
+        });
         if message.wants_copy && self.present().count() > 1 && !has_copy {
             Some("has no whole copy on the shadow of its node")
         } else if !self.has_absent(status) && records.iter().map(|(_, record)| record.count()).sum::<usize>() > 2 {
