@@ -212,8 +212,13 @@ impl Calm {
         administrator::recover(host);
         administrator::lead_from(host);
         sleep(5_000).await;
-        if administrator::status(world).await.is_err() && administrator::leave(world, host).await.is_ok() {
-            let _ = administrator::init(world, host).await;
+        if administrator::status(world).await.is_err()
+            && administrator::leave(world, host).await.is_ok()
+            && administrator::init(world, host).await.is_err()
+        {
+            // As the error advises. The next turn creates the cluster.
+            host.repair_spool();
+            host.start();
         }
         repeats::fault_ends(noted);
         self.acted_ms.set(true_ms());
