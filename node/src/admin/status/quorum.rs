@@ -17,7 +17,7 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
         let risk = waiting(&member.name, messages);
         // Beside a quorum that works, the other ways would deliver messages twice or split the cluster.
         risks.push(match survey.has_quorum() {
-            true => with_check(risk),
+            true => risk.remedy("check its contact with the leader", "posthousectl cluster status"),
             false => with_all_ways(risk, &member.name, &silent),
         });
     }
