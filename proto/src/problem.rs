@@ -1097,7 +1097,7 @@ pub const ALL: &[ProblemCode] = &[
         Exit::Invalid,
         "Delivered messages are not stored.",
         "Nodes store them for message resend only if keep_sent_hours is set.",
-        "For future messages: posthousectl settings set keep_sent_hours=24.",
+        "For messages that have failed, add --status kept. For future messages: posthousectl settings set keep_sent_hours=24.",
     ),
     row(
         "PH-SENT-003",
@@ -1110,8 +1110,8 @@ pub const ALL: &[ProblemCode] = &[
         "PH-SENT-004",
         Exit::NotFound,
         "The message is not stored any more.",
-        "It was not delivered in this time, or is older than delivered messages are kept.",
-        "posthousectl message trace --id ID; the limits: posthousectl settings show keep_sent_hours.",
+        "It was not delivered or did not fail in this time, was sent again or purged, or is older than messages are kept.",
+        "posthousectl message trace --id ID; the limits: posthousectl settings list.",
     ),
     row(
         "PH-SESS-001",

@@ -33,6 +33,7 @@ fn join(mut parts: Vec<TracedMessage>) -> Option<TracedMessage> {
         }
         whole.events.sort_by(|a, b| a.time.cmp(&b.time));
         whole.status = part.status;
+        whole.kept |= part.kept;
     }
     Some(whole)
 }

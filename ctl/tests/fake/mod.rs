@@ -253,6 +253,7 @@ service!(Admin {
     queue_shape(QueueShapeRequest) -> QueueShapeReply,
     queue_show(QueueShowRequest) -> QueueShowReply,
     queue_quarantine(QuarantineRequest) -> QuarantineReply,
+    message_purge(MessageResendRequest) -> QueueChangeReply,
     message_resend(MessageResendRequest) -> QueueChangeReply,
     add_queue_rule(AddQueueRuleRequest) -> WriteReply,
     cancel_queue_rule(NameRequest) -> WriteReply,

@@ -33,7 +33,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::cluster::ca_sha256;
 use super::messages::queue::ask_all;
-use super::messages::resend::send_next;
+use super::messages::resend::{Work, send_next};
 use super::{
     AdminService, Context, ContextSlot, FrontLinkService, FrontReports, JoinService, LastBackup, PushedReadiness,
     SeenIdentities, serve_tls,
@@ -326,8 +326,7 @@ impl Member {
         });
         // A second ago, so that it lies before the end of the requested period.
         let at_ms = posthouse_runtime::clock::now_ms() - 1000;
-        let (events, reports) = (Vec::new(), Vec::new());
-        let delivered = MessageUpdate { id: id.parse().unwrap(), at_ms, outcomes: outcomes.into(), events, reports };
+        let delivered = MessageUpdate { outcomes: outcomes.into(), ..MessageUpdate::new(id.parse().unwrap(), at_ms) };
         self.context.spool.update(delivered).await.unwrap();
         id
     }
@@ -536,7 +535,7 @@ async fn messages_are_sent_again_as_long_as_there_is_time_and_each_once() {
         (&member.context.spool, TrackingFilter::default(), (0, posthouse_runtime::clock::now_ms()));
     let (mut sent, mut after, mut calls) = (Vec::new(), None, 0);
     loop {
-        let again = send_next(spool, &filter, window, after, "admin", Duration::ZERO).await;
+        let again = send_next(Work::ResendDelivered, spool, &filter, window, after, "admin", Duration::ZERO).await;
         sent.extend(again.messages.iter().map(ToString::to_string));
         (after, calls) = (again.next, calls + 1);
         if after.is_none() {

@@ -691,7 +691,15 @@ impl Admin for AdminService {
         request: Request<v1::MessageResendRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
-        super::messages::resend::resend(&context, &actor, request.into_inner()).await.map(Response::new)
+        super::messages::resend::resend(&context, &actor, request.into_inner(), false).await.map(Response::new)
+    }
+
+    async fn message_purge(
+        &self,
+        request: Request<v1::MessageResendRequest>,
+    ) -> Result<Response<v1::QueueChangeReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::messages::resend::resend(&context, &actor, request.into_inner(), true).await.map(Response::new)
     }
 
     async fn list_audit(&self, request: Request<v1::ListAuditRequest>) -> Result<Response<v1::ListAuditReply>, Status> {

@@ -15,7 +15,7 @@ use super::attempt::worker;
 use super::handle::QueueHandle;
 use super::index::QueueIndex;
 use super::results::bounce::bounce_by_rule;
-use super::results::{delays, tls_reports};
+use super::results::{delays, kept, tls_reports};
 use super::scheduling::rules::ActiveRules;
 use super::shared::QueueShared;
 use super::{QueueDeps, QueueSettings, route_metrics};
@@ -34,6 +34,7 @@ impl QueueManager {
         let shared = Arc::new(QueueShared::new(spool, deps));
         scope.spawn_until_ended(dispatch(Arc::clone(&shared)));
         scope.spawn_until_ended(delays::run(Arc::clone(&shared)));
+        scope.spawn_until_ended(kept::run(Arc::clone(&shared)));
         scope.spawn_until_ended(tls_reports::run(Arc::clone(&shared)));
         scope.spawn_until_ended(route_metrics::run(Arc::clone(&shared)));
         QueueHandle::new(shared)

@@ -32,6 +32,7 @@ pub use operator::listing::{QueueList, QueueSummary, QueuedMessage, ShownMessage
 pub use operator::search::QueueSpan;
 pub use operator::shape::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShapeRow};
 pub use operator::test_route::RouteTest;
+pub use results::kept::Evicted;
 pub use scheduling::other_clocks::OtherClocks;
 pub use scheduling::schedule::QueueSettings;
 
@@ -65,6 +66,7 @@ pub fn describe_metrics() {
     metrics::describe_counter!(TLS_REPORTS_TOTAL, "TLS reports to recipients' domains that were queued.");
     metrics::counter!(TLS_REPORTS_TOTAL).absolute(0);
     results::delivery_times::describe();
+    results::kept::describe();
     route_metrics::describe();
 }
 

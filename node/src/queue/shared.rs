@@ -14,7 +14,7 @@ use super::attempt::fence::FinalSteps;
 use super::attempt::idle_connections::IdleConnections;
 use super::index::{Job, QueueIndex};
 use super::results::delivery_times::DeliveryTimes;
-use super::{FINISHED_TOTAL, OtherClocks, QueueDeps, QueueSettings};
+use super::{Evicted, FINISHED_TOTAL, OtherClocks, QueueDeps, QueueSettings};
 
 pub(super) struct QueueShared {
     pub(super) spool: Spool,
@@ -35,6 +35,7 @@ pub(super) struct QueueShared {
     pub(super) delivered: DeliveredCounters,
     pub(super) times: DeliveryTimes,
     pub(super) other_clocks: Mutex<OtherClocks>,
+    pub(super) evicted: Mutex<Evicted>,
 }
 
 /// Counters of the common case, looked up once: a look-up by name takes longer than writing a trace event.
@@ -64,6 +65,7 @@ impl QueueShared {
             },
             times: DeliveryTimes::new(),
             other_clocks: Mutex::new(OtherClocks::Known(Vec::new())),
+            evicted: Mutex::default(),
         }
     }
 

@@ -57,7 +57,7 @@ pub(super) async fn decide(shared: Arc<Shared>) {
         let silent_ms = uptime_ms().saturating_sub(link.answered_ms.load(Ordering::Relaxed));
         // A takeover that was proposed must come about: until then this node delivers nothing that has copies.
         let is_wanted = shared.hands_over.load(Ordering::Relaxed) || shared.is_resigned(&view.state);
-        let hands_over = is_wanted && !shared.deps.queue.is_empty();
+        let hands_over = is_wanted && shared.deps.queue.has_messages();
         let is_usable = |other| shared.is_usable(other);
         let change = primary_change(
             &view.state,
@@ -158,7 +158,7 @@ impl Shared {
     fn has_messages_to_give(&self, state: &ClusterState, spool_has_failed: bool) -> bool {
         let spool = &self.deps.spool;
         spool.copies().epoch() == state.epoch_of(self.node_id())
-            && (!spool_has_failed || spool.is_failing() && !self.deps.queue.is_empty())
+            && (!spool_has_failed || spool.is_failing() && self.deps.queue.has_messages())
     }
 
     /// Whether the shadow knows of each delivery, once this node has no lease and begins none.

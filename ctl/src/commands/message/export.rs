@@ -281,6 +281,7 @@ fn words(message: &TracedMessage, event: &TraceEvent) -> (&'static str, &'static
         "quarantined" => ("POISONMESSAGE", "POISONMESSAGE", ""),
         "released" => ("RESUBMIT", "ADMIN", "released"),
         "resent" => ("RESUBMIT", "ADMIN", "resent"),
+        "purged" => ("DROP", "QUEUE", "purged"),
         "held" => ("DEFER", "ADMIN", "held"),
         "taken_over" => ("RESUBMIT", "REDUNDANCY", "taken over"),
         _ => ("DEFER", "QUEUE", "other"),

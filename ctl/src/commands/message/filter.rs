@@ -32,20 +32,23 @@ pub(super) struct MessageFlags {
     /// SMTP session: the id at the end of each refusal
     #[arg(long, alias = "session", value_name = "ID", default_value = "", hide_default_value = true)]
     pub(super) session_id: String,
+    /// A next hop's refusal contains this text (case-insensitive)
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    error: String,
 }
 
 impl MessageFlags {
     /// Whether there is no filter.
     pub(super) fn is_empty(&self) -> bool {
-        let Self { id, message_id, sender, recipient, client_ip, connector, credential, session_id } = self;
-        [id, message_id, sender, recipient, client_ip, connector, credential, session_id]
+        let Self { id, message_id, sender, recipient, client_ip, connector, credential, session_id, error } = self;
+        [id, message_id, sender, recipient, client_ip, connector, credential, session_id, error]
             .into_iter()
             .all(String::is_empty)
     }
 
     /// The filters for a request.
     pub(super) fn request(self) -> LetterFilter {
-        let Self { id, message_id, sender, recipient, client_ip, connector, credential, session_id } = self;
+        let Self { id, message_id, sender, recipient, client_ip, connector, credential, session_id, error } = self;
         // In an SMTP reply the session's id is in brackets.
         let session_id = session_id.trim_matches(['[', ']']).to_owned();
         LetterFilter {
@@ -57,6 +60,7 @@ impl MessageFlags {
             connector,
             credential,
             session_id,
+            error,
             ..LetterFilter::default()
         }
     }
@@ -88,6 +92,8 @@ enum Status {
     Partial,
     /// for all recipients
     Failed,
+    /// failed for some or all recipients, and can be sent again
+    Kept,
     /// by an administrator
     Deleted,
 }
@@ -96,6 +102,11 @@ impl TracedFlags {
     /// Whether there is no filter.
     pub(super) fn is_empty(&self) -> bool {
         self.messages.is_empty() && self.subject.is_empty() && self.status.is_none()
+    }
+
+    /// Whether only messages are meant that have failed and are kept.
+    pub(super) fn is_kept(&self) -> bool {
+        matches!(self.status, Some(Status::Kept))
     }
 
     /// The filters for a request.

@@ -36,8 +36,10 @@ pub(crate) enum MessageCommand {
     Show(ShowArgs),
     /// Write the tracking log with Exchange's fields
     Export(export::ExportArgs),
-    /// Send delivered messages again
+    /// Send failed or delivered messages again
     Resend(resend::ResendArgs),
+    /// Delete failed messages that are kept
+    Purge(resend::PurgeArgs),
 }
 
 /// Options of `message trace`.
@@ -51,7 +53,7 @@ Without a filter, these are the newest 100 messages of the last day. For the eve
 pub(crate) struct TraceArgs {
     #[command(flatten)]
     messages: TracedFlags,
-    /// Accepted since: how long ago, or a time such as 2026-12-21 [default: 1d; with --id: any time]
+    /// Accepted since: how long ago, or a time such as 2026-12-21 [default: 1d; with --id or --status kept: any time]
     #[arg(long, value_name = "TIME", value_parser = parse::past)]
     since: Option<Timestamp>,
     /// Accepted before [default: now]
@@ -81,9 +83,11 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
         MessageCommand::Trace(args) => args,
         MessageCommand::Show(args) => return show(args, console).await,
         MessageCommand::Export(args) => return export::run(args, console).await,
-        MessageCommand::Resend(args) => return resend::run(args, console).await,
+        MessageCommand::Resend(args) => return resend::resend(args, console).await,
+        MessageCommand::Purge(args) => return resend::purge(args, console).await,
     };
     let mut client = console.client().await?;
+    let is_kept = args.messages.is_kept();
     let messages = args.messages.request();
     let refused = ListRefusalsRequest {
         client_ip: messages.client_ip.clone(),
@@ -96,12 +100,12 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
     let now = Timestamp::now();
     let since_secs = match args.since {
         Some(since) => u64::try_from(now.duration_since(since).as_secs()).unwrap_or(0),
-        None if is_named => EVER_SECS,
+        None if is_named || is_kept => EVER_SECS,
         None => 24 * 3600,
     };
     let found = pages::newest(&mut client, messages, since_secs, args.until, args.limit).await?;
     console.out.list("message-trace", &found, "messages", "id", || table(&found.messages))?;
-    if found.messages.is_empty() && args.since.is_none() && !is_named {
+    if found.messages.is_empty() && args.since.is_none() && !is_named && !is_kept {
         output::note("no message of the last day matches; --since looks further back");
     }
     if found.messages.is_empty() && !(refused.client_ip.is_empty() && refused.session_id.is_empty()) {
@@ -189,7 +193,7 @@ fn table(messages: &[TracedMessage]) -> Rows {
             ago(&message.received_at).into(),
             sender(&message.sender).into(),
             recipients(&message.recipients).into(),
-            status(&message.status),
+            status(message),
             or_dash(&message.client_ip).into(),
             or_dash(&message.connector).into(),
             or_dash(&message.subject).into(),
@@ -204,8 +208,10 @@ fn table(messages: &[TracedMessage]) -> Rows {
     rows
 }
 
-fn status(word: &str) -> Cell {
+fn status(message: &TracedMessage) -> Cell {
+    let word = message.status.as_str();
     let tone = match word {
+        _ if message.kept => return Cell::toned(Tone::Bad, format!("{word}, kept")),
         "delivered" => Tone::Good,
         "failed" | "partial" => Tone::Bad,
         "deferred" | "deleted" => Tone::Warning,
@@ -238,6 +244,9 @@ fn details(message: &TracedMessage) -> String {
     }
     fact("client", client.trim_start_matches(", "));
     fact("session", &message.session_id);
+    if message.kept {
+        fact("kept", &format!("to send it again: posthousectl message resend --status kept --id {}", message.id));
+    }
     format!("{text}\n{}", story(&message.events))
 }
 

@@ -1,14 +1,14 @@
-//! `message resend`: sends delivered messages again.
+//! `message resend` and `message purge`: messages that the nodes keep after their delivery or their failure.
 
 use std::io;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use jiff::Timestamp;
-use posthouse_proto::v1::{MessageResendRequest, QueueChangeReply};
+use posthouse_proto::v1::{LetterFilter, MessageResendRequest, QueueChangeReply};
 use serde_json::json;
 
 use super::filter::MessageFlags;
-use crate::commands::shared::messages::messages;
+use crate::commands::shared::messages::{messages, note_arriving};
 use crate::commands::shared::nodes::{complete_change, of_which_node};
 use crate::commands::shared::paging::Progress;
 use crate::console::Console;
@@ -19,15 +19,51 @@ use crate::{output, parse};
 /// Options of `message resend`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
-  posthousectl message resend --id 01ABCDEFGHJKM
+  posthousectl message resend --status kept --since 2h --error 'account blocked'
+  posthousectl message resend --status kept --id 01ABCDEFGHJKM
   posthousectl message resend --recipient a@partner.example --since 2h --reason 'lost there'
   posthousectl message resend --all --since 2h --until 1h --dry-run
 
-Delivered messages are stored only if this is set before: posthousectl settings set keep_sent_hours=24.
+Each message is sent as a new one with the same content; with --recipient, only to that recipient.
 
-Each message is sent as a new one with the same content, to its recipients; with --recipient, only to that one. If you \
-repeat the command, they are sent once more. If a node did not answer, repeat it with --on-node for that node.")]
+With --status kept, failed messages go to the recipients for which they have failed. They are sent once, however often \
+you repeat the command.
+
+Without it, delivered messages go to their recipients. They are stored only if this is set before: posthousectl \
+settings set keep_sent_hours=24. If you repeat the command, they are sent once more. If a node did not answer, repeat \
+it with --on-node for that node.")]
 pub(crate) struct ResendArgs {
+    /// Which messages
+    #[arg(long, value_enum, default_value_t)]
+    status: Stored,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+enum Stored {
+    /// to some or all recipients
+    #[default]
+    Delivered,
+    /// failed or expired for some or all recipients
+    #[value(alias = "failed")]
+    Kept,
+}
+
+/// Options of `message purge`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl message purge --error 'user unknown' --dry-run
+  posthousectl message purge --all
+
+Purged messages cannot be sent again. To see them first: posthousectl message trace --status kept.")]
+pub(crate) struct PurgeArgs {
+    #[command(flatten)]
+    selection: Selection,
+}
+
+#[derive(Debug, Args)]
+struct Selection {
     #[command(flatten)]
     messages: MessageFlags,
     /// Only messages of this node
@@ -36,10 +72,10 @@ pub(crate) struct ResendArgs {
     /// All messages; needed when there is no filter
     #[arg(long)]
     all: bool,
-    /// Delivered since: how long ago, or a time such as 2026-12-21
-    #[arg(long, value_name = "TIME", default_value = "30d", value_parser = parse::past)]
-    since: Timestamp,
-    /// Delivered before [default: now]
+    /// Delivered or failed since: how long ago, or a time such as 2026-12-21 [default: any time]
+    #[arg(long, value_name = "TIME", value_parser = parse::past)]
+    since: Option<Timestamp>,
+    /// Delivered or failed before [default: now]
     #[arg(long, value_name = "TIME", value_parser = parse::past)]
     until: Option<Timestamp>,
     #[command(flatten)]
@@ -50,30 +86,68 @@ pub(crate) struct ResendArgs {
 const INSTEAD: &str = "do not repeat this command: it would send some messages once more (see message trace). Add \
                        --on-node NODE for a node that did not answer, or --id for single messages";
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Work {
+    ResendDelivered,
+    ResendFailed,
+    Purge,
+}
+
+impl Work {
+    fn participle(self) -> &'static str {
+        if self == Self::Purge { "purged" } else { "sent again" }
+    }
+}
+
 /// Runs `message resend`.
 ///
 /// # Errors
 /// When the command fails, or a node did not answer, after what is known was printed.
-pub(crate) async fn run(args: ResendArgs, console: &Console) -> Result<Exit, Failure> {
-    let ResendArgs { messages: filter, on_node, all, since, until, write } = args;
-    if filter.is_empty() && on_node.is_empty() && !all {
+pub(crate) async fn resend(args: ResendArgs, console: &Console) -> Result<Exit, Failure> {
+    let work = if args.status == Stored::Kept { Work::ResendFailed } else { Work::ResendDelivered };
+    run(work, args.selection, console).await
+}
+
+/// Runs `message purge`.
+///
+/// # Errors
+/// As [`resend`].
+pub(crate) async fn purge(args: PurgeArgs, console: &Console) -> Result<Exit, Failure> {
+    run(Work::Purge, args.selection, console).await
+}
+
+async fn run(work: Work, selection: Selection, console: &Console) -> Result<Exit, Failure> {
+    let Selection { messages: filter, on_node, all, since, until, write } = selection;
+    if work != Work::ResendFailed && filter.is_empty() && on_node.is_empty() && !all {
+        let (which, or) = match work {
+            Work::Purge => ("failed", ""),
+            _ => ("delivered", "; for messages that have failed, add --status kept"),
+        };
         return Err(Failure::usage(
             "no filter was given",
-            "without one, every delivered message that is still stored would be sent again",
-            "add a filter such as --id, --sender, --recipient or --client-ip, or add --all",
+            format!("without one, every {which} message that is still stored would be {}", work.participle()),
+            format!("add a filter such as --id, --sender, --recipient or --client-ip, or add --all{or}"),
         ));
     }
-    let filter = filter.request();
+    let status = if work == Work::ResendDelivered { "" } else { "kept" };
+    let filter = LetterFilter { status: status.to_owned(), ..filter.request() };
     let id = filter.id.clone();
     of_which_node(console, !id.is_empty() || !on_node.is_empty())?;
-    if !write.dry_run {
-        console.confirm("sending messages again", "recipients who have them get them twice")?;
+    match work {
+        _ if write.dry_run => {}
+        Work::ResendDelivered => {
+            console.confirm("sending messages again", "recipients who have them get them twice")?
+        }
+        Work::ResendFailed => {}
+        Work::Purge => console.confirm("purging failed messages", "they cannot be sent again")?,
     }
+    // A failed message is kept no longer once it is sent, so only delivered messages could go twice.
+    let may_go_twice = work == Work::ResendDelivered && !write.dry_run;
     let mut request = MessageResendRequest {
         this_node_only: false,
         letters: Some(filter),
         all,
-        since_ms: since.as_millisecond(),
+        since_ms: since.map_or(0, Timestamp::as_millisecond),
         until_ms: until.unwrap_or_else(Timestamp::now).as_millisecond(),
         options: Some(write.options()),
         after: std::collections::HashMap::new(),
@@ -83,14 +157,18 @@ pub(crate) async fn run(args: ResendArgs, console: &Console) -> Result<Exit, Fai
     let mut sum = QueueChangeReply { dry_run: write.dry_run, ..QueueChangeReply::default() };
     let mut progress = Progress::new();
     loop {
-        let reply = match client.write(async |mut admin| admin.message_resend(request.clone()).await).await {
+        let call = client.write(async |mut admin| match work {
+            Work::Purge => admin.message_purge(request.clone()).await,
+            _ => admin.message_resend(request.clone()).await,
+        });
+        let reply = match call.await {
             Ok(reply) => reply,
             Err(failure) => {
                 // These messages were sent, and must not be sent again.
                 if sum.changed > 0 {
-                    print(console, &sum)?;
+                    print(console, work, &sum)?;
                 }
-                let may_have_gone = !write.dry_run && (sum.changed > 0 || failure.code() == code::NO_ANSWER);
+                let may_have_gone = may_go_twice && (sum.changed > 0 || failure.code() == code::NO_ANSWER);
                 return Err(if may_have_gone { failure.not_to_be_repeated(INSTEAD) } else { failure });
             }
         };
@@ -99,6 +177,7 @@ pub(crate) async fn run(args: ResendArgs, console: &Console) -> Result<Exit, Fai
         sum.unreachable.extend(reply.unreachable);
         sum.errors.extend(reply.errors);
         if reply.more.is_empty() {
+            note_arriving(&reply.arriving);
             break;
         }
         request.after = reply.more;
@@ -107,18 +186,18 @@ pub(crate) async fn run(args: ResendArgs, console: &Console) -> Result<Exit, Fai
     // A node is listed once per page.
     sum.unreachable.sort_unstable();
     sum.unreachable.dedup();
-    print(console, &sum)?;
+    print(console, work, &sum)?;
     let QueueChangeReply { changed, unreachable, errors, .. } = sum;
     // A message is on one node, so no other node matters.
     if !id.is_empty() && changed > 0 {
         return Ok(Exit::Done);
     }
     let what = match write.dry_run {
-        true => "its messages are not counted",
-        false => "its messages may have been sent again",
+        true => "its messages are not counted".to_owned(),
+        false => format!("its messages may have been {}", work.participle()),
     };
-    complete_change(&unreachable, &errors, what)
-        .map_err(|failure| if write.dry_run { failure } else { failure.not_to_be_repeated(INSTEAD) })?;
+    complete_change(&unreachable, &errors, &what)
+        .map_err(|failure| if may_go_twice { failure.not_to_be_repeated(INSTEAD) } else { failure })?;
     if id.is_empty() {
         return Ok(Exit::Done);
     }
@@ -126,18 +205,26 @@ pub(crate) async fn run(args: ResendArgs, console: &Console) -> Result<Exit, Fai
         Exit::NotFound,
         code::NOT_KEPT,
         format!("message {id} is not stored any more"),
-        "it was not delivered in this time or to this recipient, or is older than delivered messages are kept",
+        match work {
+            Work::ResendDelivered => {
+                "it was not delivered in this time or to this recipient, or is older than delivered messages are kept; \
+                 if it has failed, add --status kept"
+            }
+            _ => "it did not fail in this time or for this recipient, was sent again or purged, or is too old",
+        },
         format!("posthousectl message trace --id {id}"),
     ))
 }
 
-fn print(console: &Console, sum: &QueueChangeReply) -> io::Result<()> {
+fn print(console: &Console, work: Work, sum: &QueueChangeReply) -> io::Result<()> {
     let QueueChangeReply { changed, ids, unreachable, dry_run, .. } = sum;
     if console.out.format.is_json() {
         let object = json!({"changed": changed, "ids": ids, "unreachable": unreachable, "dry_run": dry_run});
-        console.out.json("message-resend", &object)
+        console.out.json(if work == Work::Purge { "message-purge" } else { "message-resend" }, &object)
     } else if *dry_run {
-        output::text(&format!("{} would be sent again; nothing was changed\n", messages(*changed)))
+        output::text(&format!("{} would be {}; nothing was changed\n", messages(*changed), work.participle()))
+    } else if work == Work::Purge {
+        output::text(&format!("{} purged\n", messages(*changed)))
     } else {
         output::text(&format!("sending {} again\n", messages(*changed)))
     }

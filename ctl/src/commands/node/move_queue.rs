@@ -32,7 +32,7 @@ impl Left {
     fn of(member: &Member, status: &ClusterStatusReply) -> Self {
         let is_read = status.takeovers.iter().any(|takeover| takeover.holders.contains(&member.name));
         Self {
-            queued: member.queued,
+            queued: member.queued + member.kept,
             sessions: member.sessions,
             is_read,
             has_copies: !member.copies_to_move.is_empty(),
@@ -88,14 +88,14 @@ pub(super) async fn until_moved(client: &mut Client, name: &str, patience: Durat
         }
         empty_since = None;
         let can_take = |other: &Member| other.name != name && other.reachable && other.state == "active";
-        if member.queued > 0 && !status.members.iter().any(can_take) {
+        if member.queued + member.kept > 0 && !status.members.iter().any(can_take) {
             return Err(Failure::new(
                 Exit::No,
                 code::NO_HEIR,
                 format!("no other node can take the messages of {name}"),
                 format!(
                     "{} are queued there, and every other node is drained or does not answer",
-                    grouped(member.queued)
+                    grouped(member.queued + member.kept)
                 ),
                 "posthousectl status; when another node is back, the queue moves by itself",
             ));

@@ -44,8 +44,11 @@ pub(in crate::commands) async fn run(args: RemoveArgs, console: &Console) -> Res
             }
             if move_queue {
                 move_queue::until_moved(&mut client, &name, patience).await?;
-            } else {
-                until_empty(&mut client, &name, patience).await?;
+            } else if until_empty(&mut client, &name, patience).await? > 0 {
+                output::note(&format!("{name} keeps failed messages: they move to another node"));
+                set_state(console, &mut client, &name, Wanted::Draining { force: false, move_queue: true }, &write)
+                    .await?;
+                move_queue::until_moved(&mut client, &name, patience).await?;
             }
         }
     }
@@ -62,15 +65,16 @@ pub(in crate::commands) async fn run(args: RemoveArgs, console: &Console) -> Res
     }
 }
 
-/// Waits until the node has no messages, sessions or copies that are moving, as long as their number falls.
-async fn until_empty(client: &mut Client, name: &str, patience: Duration) -> Result<(), Failure> {
+/// Waits until the node has no messages, sessions or copies that are moving, as long as their number falls. Returns
+/// how many failed messages it keeps.
+async fn until_empty(client: &mut Client, name: &str, patience: Duration) -> Result<u64, Failure> {
     let mut fewest = u64::MAX;
     let mut progress = Instant::now();
     loop {
         let member = NODE.find(nodes(client).await?.nodes, name, |member| &member.name)?;
         let left = member.sessions + member.queued + member.quarantined + member.copies_to_move.len() as u64;
         if left == 0 && member.reachable {
-            return Ok(());
+            return Ok(member.kept);
         }
         if left < fewest {
             let copies = match member.copies_to_move.as_slice() {

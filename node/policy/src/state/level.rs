@@ -16,7 +16,7 @@ pub(super) const FIRST: u32 = 1;
 /// What each level adds, for administrators.
 const FEATURES: [(u32, &str); 2] = [
     (2, "removing, replacing and restoring nodes, administrators with roles, renewal of identities, DKIM"),
-    (3, "every node deletes a copy only on a receipt for its message"),
+    (3, "failed messages are kept; every node deletes a copy only on a receipt for its message"),
 ];
 
 /// What the levels after `level` add.

@@ -4,6 +4,7 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use posthouse_smtp::mail::Mailbox;
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,9 @@ use crate::setting::{Field, Record, Word, parsed, row, settings};
 
 /// Enough for the printers of a site in several /24 networks. A /16 is more often a mistake than intended.
 pub const RELAY_ADDRESSES_MAX_DEFAULT: u64 = 4096;
+
+/// A week, so that failed messages outlast a long weekend and the search for the cause.
+const KEEP_FAILED_HOURS_DEFAULT: u64 = 7 * 24;
 
 settings! {
     /// Cluster-wide settings.
@@ -65,6 +69,10 @@ settings! {
         shadow_takeover_secs: u64 = 5 => row(12, Number, Availability).bounds(3, 3600).level(2);
         /// which node gets the copies of a node's messages: other_site, same_site or any; sites are the label site
         shadow_placement: ShadowPlacement = ShadowPlacement::OtherSite => row(13, Kind::Word, Availability).level(2);
+        /// hours for which failed messages are kept for message resend; 0: messages that fail from now on are not kept
+        keep_failed_hours: u64 = KEEP_FAILED_HOURS_DEFAULT => row(19, Number, General).bounds(0, 90 * 24).level(3);
+        /// most MiB of failed messages that each node keeps, at most a tenth of its disk; the oldest are deleted first
+        keep_failed_mib: u64 = 1024 => row(20, Number, General).bounds(1, 1 << 20).level(3);
     }
     parts {
         /// per cent used of the spool's disk, as four thresholds: to medium/to high/back to medium/back to low
@@ -132,7 +140,22 @@ exact_words!(OnQuorumLoss, Relay => "relay", AuthenticatedOnly => "authenticated
 exact_words!(ShadowPlacement, OtherSite => "other_site", SameSite => "same_site", Any => "any");
 parsed!(Thresholds);
 
+impl ClusterState {
+    /// Whether messages that fail are kept. Nodes of older levels would never delete them.
+    #[must_use]
+    pub fn keeps_failed(&self) -> bool {
+        self.level() >= 3 && self.settings.keep_failed_hours > 0
+    }
+}
+
 impl Settings {
+    /// For how long failed messages are kept. Switching that off deletes none before its time.
+    #[must_use]
+    pub fn keep_failed_for(&self) -> Duration {
+        let hours = if self.keep_failed_hours == 0 { KEEP_FAILED_HOURS_DEFAULT } else { self.keep_failed_hours };
+        Duration::from_secs(hours.saturating_mul(3600))
+    }
+
     /// The settings after a rollback to `then`. The certificate authorities stay, because restoring old ones would undo
     /// a revocation.
     pub(super) fn rolled_back_to(&self, then: Self, revision: u64) -> Self {
@@ -283,6 +306,7 @@ mod tests {
                 "dsn_copy_to" => "a@corp.example,b@corp.example",
                 "postmaster" => "admin@corp.example",
                 "keep_sent_hours" | "keep_sent_mib" | "max_state_age_hours" | "shadow_takeover_secs" => "48",
+                "keep_failed_hours" | "keep_failed_mib" => "48",
                 "shadow_placement" => "same_site",
                 "on_quorum_loss" => "authenticated_only",
                 "dane" => "off",

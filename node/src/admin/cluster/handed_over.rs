@@ -25,7 +25,7 @@ pub async fn note_handed_over(context: Arc<Context>) {
         let takes_part = view.state.takeovers().any(|(_, takeover)| {
             takeover.successor == context.node_id || takeover.other_holders.contains(&context.node_id)
         });
-        let has_messages = facts.queued + facts.copies.unclaimed > 0 || takes_part;
+        let has_messages = facts.queued + facts.mail.kept + facts.copies.unclaimed > 0 || takes_part;
         // A session may bring a message, and after a start the queue is read in steps.
         let may_get_some = facts.sessions > 0 || context.spool.backlog_next().is_some();
         let value = match was_done {

@@ -119,6 +119,15 @@ pub(in crate::admin) async fn remove(
                 ),
             ));
         }
+        Some(v1::MemberStatusReply { mail: Some(mail), .. }) if mail.kept > 0 => {
+            return Err(status(problem(
+                Exit::No,
+                "PH-NODE-017",
+                format!("{node} still keeps failed messages"),
+                format!("kept: {}", mail.kept),
+                &format!("let another node take them: posthousectl node remove {node} --move-queue"),
+            )));
+        }
         Some(v1::MemberStatusReply { copies: Some(copies), .. }) if copies.unclaimed > 0 => {
             return Err(reject(
                 "PH-NODE-017",

@@ -24,7 +24,7 @@ use tonic::{Request, Status};
 
 use super::context::Context;
 use super::problem::{internal, reject};
-use super::status::{copies, expiry, risks, waiting};
+use super::status::{copies, expiry, failures, risks, waiting};
 use super::write::{Actor, write};
 use crate::pki::{JoinTokenText, sha256_hex};
 use crate::records::usage::is_shared;
@@ -118,6 +118,7 @@ pub(super) async fn status_with_risks(context: &Arc<Context>) -> v1::ClusterStat
     let ((mut status, answers), waiting) = tokio::join!(survey(context, &view), waiting::count(context));
     risks::add(&view.state, &answers, waiting.risks, &mut status);
     status.warnings.extend(waiting.warnings);
+    status.warnings.extend(failures::warnings(&view.state, &answers));
     status
 }
 
@@ -166,6 +167,7 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
             sessions: answered.sessions,
             queued: answered.queued,
             quarantined: answered.quarantined,
+            kept: answered.mail.as_ref().map_or(0, |mail| mail.kept),
             voter,
             level: if answer.is_some() { answered.level.max(1) } else { 0 },
             labels: member.labels.clone().into_iter().collect(),

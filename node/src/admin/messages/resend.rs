@@ -1,4 +1,4 @@
-//! Sends delivered messages again that the nodes still store.
+//! Sends messages again that the nodes still store, delivered or failed ones, and purges failed messages.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
-use posthouse_smtp::mail::AddressFilter;
-use posthouse_storage::spool::{MessageId, RESENDS_MAX, RetainedPosition, Spool, SpoolError, TrackingFilter};
+use posthouse_storage::spool::{
+    MessageId, RESENDS_MAX, RetainedPage, RetainedPosition, Spool, SpoolError, TrackingFilter, TrackingStatus,
+};
 use tonic::{Request, Status};
 
 use super::tracking::messages;
@@ -32,25 +33,68 @@ pub(in crate::admin) struct SentAgain {
     trouble: Option<SpoolError>,
 }
 
-/// Sends the next matching messages of every node again.
+/// What is done with which messages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::admin) enum Work {
+    ResendDelivered,
+    ResendFailed,
+    Purge,
+}
+
+impl Work {
+    async fn page(
+        self,
+        spool: &Spool,
+        filter: &TrackingFilter,
+        (window, after): ((i64, i64), Option<RetainedPosition>),
+        messages_max: usize,
+    ) -> Result<RetainedPage, SpoolError> {
+        match self {
+            Self::ResendDelivered => spool.tracking().retained(filter.clone(), window, after, messages_max).await,
+            Self::ResendFailed | Self::Purge => spool.failed().page(filter.clone(), window, after, messages_max).await,
+        }
+    }
+
+    /// Returns whether the message was still there.
+    async fn on(self, spool: &Spool, id: MessageId, filter: &TrackingFilter, by: &str) -> Result<bool, SpoolError> {
+        let at_ms = now_ms();
+        Ok(match self {
+            Self::ResendDelivered => spool.tracking().resend(id, at_ms, filter.recipient.as_ref(), by).await?.is_some(),
+            Self::ResendFailed => spool.failed().resend(id, at_ms, filter, by).await?.is_some(),
+            Self::Purge => spool.failed().purge(vec![id], at_ms, filter, by).await? > 0,
+        })
+    }
+
+    fn participle(self) -> &'static str {
+        if self == Self::Purge { "purged" } else { "sent again" }
+    }
+}
+
+/// Sends the next matching messages of every node again, or purges them.
 pub(in crate::admin) async fn resend(
     context: &Arc<Context>,
     actor: &Actor,
     request: v1::MessageResendRequest,
+    purges: bool,
 ) -> Result<v1::QueueChangeReply, Status> {
     let is_filtered = request.letters.clone().unwrap_or_default() != v1::LetterFilter::default();
     if !is_filtered && request.node.is_empty() && !request.all {
         return Err(reject(
             "PH-SENT-001",
             "no filter was given",
-            "without one, every delivered message that is still stored would be sent again",
+            "without one, this would concern every message that is still stored",
         ));
     }
     if !request.node.is_empty() {
         unknown_node(context, &request.node)?;
     }
     let filter = messages(request.letters.as_ref())?;
-    if !request.this_node_only && context.view().state.settings.keep_sent_hours == 0 {
+    let work = match filter.is_kept || filter.status == Some(TrackingStatus::Failed) {
+        _ if purges => Work::Purge,
+        true => Work::ResendFailed,
+        false => Work::ResendDelivered,
+    };
+    if work == Work::ResendDelivered && !request.this_node_only && context.view().state.settings.keep_sent_hours == 0 {
         return Err(reject("PH-SENT-002", "delivered messages are not stored", "keep_sent_hours is 0"));
     }
     let options = request.options.clone().unwrap_or_default();
@@ -61,19 +105,24 @@ pub(in crate::admin) async fn resend(
         let begun = request.after.get(&context.node_name).map(|text| place(text)).transpose()?;
         // Resent messages are stored again, with a time after `until_ms`, so the search does not find them.
         let until_ms = begun.map_or_else(|| request.until_ms.min(now_ms()), |(_, until_ms)| until_ms);
-        let failed = |error| internal("messages cannot be sent again", error);
+        let failed = |error| internal("the stored messages cannot be read", error);
         let (window, after) = ((request.since_ms, until_ms), begun.map(|(place, _)| place));
         let who = if actor.is_member && !options.reason.is_empty() { "" } else { actor.who.as_str() };
         let by = format!("{who} {}", options.reason).trim().to_owned();
         let SentAgain { messages: sent, next, trouble } = if options.dry_run {
-            let page = context.spool.tracking().retained(filter, window, after, MESSAGES_MAX).await.map_err(failed)?;
+            let page = work.page(&context.spool, &filter, (window, after), MESSAGES_MAX).await.map_err(failed)?;
             SentAgain { messages: page.messages, next: page.next, trouble: None }
+        } else if work != Work::ResendDelivered && context.queue.kept().messages > 0 && !context.queue.may_end_kept() {
+            SentAgain { trouble: Some(SpoolError::NoLease), ..SentAgain::default() }
         } else {
-            send_next(&context.spool, &filter, window, after, &by, BEGINS_FOR).await
+            let spool = context.spool.clone();
+            // Between the new message and the end of the old one, a caller that goes away must not interrupt it.
+            let next = async move { send_next(work, &spool, &filter, window, after, &by, BEGINS_FOR).await };
+            context.queue.run_to_completion(next).await.ok_or_else(|| Status::unavailable("this node is stopping"))?
         };
         if let Some(error) = trouble {
             reply.unreachable.push(context.node_name.clone());
-            let why = format!("not every message was sent again (its log says more): {error}");
+            let why = format!("not every message was {} (its log says more): {error}", work.participle());
             reply.errors.insert(context.node_name.clone(), why);
         }
         reply.changed = sent.len() as u64;
@@ -87,7 +136,10 @@ pub(in crate::admin) async fn resend(
         let asked = v1::MessageResendRequest { this_node_only: true, options: Some(said), ..request.clone() };
         let (came, unreachable, errors) = ask_some(context, goes_on, |mut client| {
             let asked = asked.clone();
-            async move { client.message_resend(Request::new(asked)).await }
+            async move {
+                let asked = Request::new(asked);
+                if purges { client.message_purge(asked).await } else { client.message_resend(asked).await }
+            }
         })
         .await;
         for other in came {
@@ -99,12 +151,16 @@ pub(in crate::admin) async fn resend(
         }
         reply.unreachable.extend(unreachable);
         reply.errors.extend(errors);
+        if work != Work::ResendDelivered {
+            reply.arriving = context.arriving();
+        }
     }
     Ok(reply)
 }
 
-/// Sends matching messages after `after` again, starting new ones for at most `time`.
+/// Works on the matching messages after `after`, starting new ones for at most `time`.
 pub(in crate::admin) async fn send_next(
+    work: Work,
     spool: &Spool,
     filter: &TrackingFilter,
     window: (i64, i64),
@@ -114,7 +170,7 @@ pub(in crate::admin) async fn send_next(
 ) -> SentAgain {
     let (mut all, began) = (SentAgain { next: after, ..SentAgain::default() }, Instant::now());
     loop {
-        let page = match spool.tracking().retained(filter.clone(), window, all.next, RESENDS_MAX).await {
+        let page = match work.page(spool, filter, (window, all.next), RESENDS_MAX).await {
             Ok(page) => page,
             // Returns what was sent so far; without it the caller would send those messages twice.
             Err(error) => {
@@ -124,15 +180,15 @@ pub(in crate::admin) async fn send_next(
                 break;
             }
         };
-        let (now, mut is_over) = (now_ms(), false);
-        let again = page.messages.iter().map(|id| send_again(spool, *id, now, filter.recipient.as_ref(), by));
+        let mut is_over = false;
+        let again = page.messages.iter().map(|id| with_retry(work, spool, *id, filter, by));
         for (id, done) in page.messages.iter().zip(join_all(again).await) {
             match done {
-                Ok(new) => all.messages.extend(new.map(|_| *id)),
+                Ok(is_done) => all.messages.extend(is_done.then_some(*id)),
                 // An error of one message does not stop the call, because the others would then be sent twice.
                 Err(error) => {
                     tracing::warn!(message.id = %id, %error, "message was not sent again");
-                    is_over |= matches!(error, SpoolError::Tight | SpoolError::Closed);
+                    is_over |= matches!(error, SpoolError::Tight | SpoolError::Closed | SpoolError::NotCopied);
                     all.trouble.get_or_insert(error);
                 }
             }
@@ -144,7 +200,10 @@ pub(in crate::admin) async fn send_next(
         }
     }
     if !all.messages.is_empty() {
-        tracing::info!(count = all.messages.len(), %by, "messages sent again by an administrator");
+        match work {
+            Work::Purge => tracing::info!(count = all.messages.len(), %by, "messages purged by an administrator"),
+            _ => tracing::info!(count = all.messages.len(), %by, "messages sent again by an administrator"),
+        }
     }
     all
 }
@@ -166,15 +225,15 @@ fn place(text: &str) -> Result<(RetainedPosition, i64), Status> {
 }
 
 /// Retries once if a compaction is in the way. The new attempt gets a newer id, which the compaction does not cover.
-async fn send_again(
+async fn with_retry(
+    work: Work,
     spool: &Spool,
     id: MessageId,
-    at_ms: i64,
-    recipient: Option<&AddressFilter>,
+    filter: &TrackingFilter,
     by: &str,
-) -> Result<Option<MessageId>, SpoolError> {
-    match spool.tracking().resend(id, at_ms, recipient, by).await {
-        Err(SpoolError::Busy) => spool.tracking().resend(id, at_ms, recipient, by).await,
+) -> Result<bool, SpoolError> {
+    match work.on(spool, id, filter, by).await {
+        Err(SpoolError::Busy) => work.on(spool, id, filter, by).await,
         done => done,
     }
 }

@@ -19,6 +19,9 @@ use crate::admin::context::Context;
 use crate::admin::peers::ask_some;
 use crate::admin::problem::{internal, reject};
 
+/// The word for messages that have failed and are kept, in place of a status.
+const KEPT: &str = "kept";
+
 /// Lists the newest matching messages of all nodes, or the next page.
 pub(in crate::admin) async fn trace(
     context: &Arc<Context>,
@@ -102,12 +105,12 @@ pub(in crate::admin) fn messages(asked: Option<&v1::LetterFilter>) -> Result<Tra
     let Some(asked) = asked else { return Ok(TrackingFilter::default()) };
     let some = |text: &String| (!text.is_empty()).then(|| text.clone());
     let status = match asked.status.as_str() {
-        "" => None,
+        "" | KEPT => None,
         word => Some(TrackingStatus::parse(word).ok_or_else(|| {
             reject(
                 "PH-TRACE-002",
                 format!("\"{word}\" is not a delivery status"),
-                "it is queued, deferred, delivered, partial, failed or deleted",
+                "it is queued, deferred, delivered, partial, failed, kept or deleted",
             )
         })?),
     };
@@ -122,6 +125,8 @@ pub(in crate::admin) fn messages(asked: Option<&v1::LetterFilter>) -> Result<Tra
         session_id: some(&asked.session_id),
         subject: some(&asked.subject),
         status,
+        is_kept: asked.status == KEPT,
+        error: some(&asked.error.to_lowercase()),
         ..TrackingFilter::default()
     })
 }
@@ -206,6 +211,7 @@ fn trace_out(record: TrackingRecord) -> v1::TracedMessage {
         sender: record.sender,
         recipients: record.recipients,
         status: record.status.as_str().to_owned(),
+        kept: record.is_kept,
         node: record.node,
         events: events.collect(),
         session_id: record.session_id,

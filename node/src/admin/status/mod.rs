@@ -5,6 +5,7 @@ pub(super) mod clocks;
 pub(super) mod copies;
 pub(super) mod divergence;
 pub(super) mod expiry;
+pub(super) mod failures;
 mod machines;
 pub(super) mod quorum;
 pub(super) mod risks;

@@ -69,8 +69,17 @@ impl FactSources {
             shared_addresses: self.usages.get().map(shared_addresses).unwrap_or_default(),
             seen_addresses: self.usages.get().map(seen_addresses).unwrap_or_default(),
             copies: self.copies.latest(),
-            mail: self.mail.borrow().clone(),
+            mail: self.mail_facts(queue.as_ref()),
         }
+    }
+
+    fn mail_facts(&self, queue: Option<&QueueHandle>) -> MailFacts {
+        let mut mail = self.mail.borrow().clone();
+        if let Some(queue) = queue {
+            let kept = queue.kept();
+            (mail.kept, mail.kept_newest_ms, mail.evicted) = (kept.messages, kept.newest_ms, queue.evicted().messages);
+        }
+        mail
     }
 }
 

@@ -394,7 +394,7 @@ impl Lifecycle for Node {
                 let cluster = self.running.get().map(|running| running.cluster.clone()).unwrap_or_default();
                 // A machine with a failed disk may leave, too.
                 let (set_apart, copies) = context.spool.copies().count_kept().await.unwrap_or_default();
-                let queued = context.queue.len() as u64 + set_apart;
+                let queued = context.queue.len() as u64 + context.queue.kept().messages + set_apart;
                 v1::LeaveClusterReply { name: context.node_name.clone(), cluster, queued, copies }
             }
             (None, Some(Refused { identity, .. })) => {

@@ -175,7 +175,8 @@ impl QueueHandle {
         let record = if filter.is_about_recipients() { self.spool().records(vec![id]).await?.pop() } else { None };
         let pending = record.iter().flat_map(MessageRecord::pending);
         let (selected, others): (Vec<_>, Vec<_>) = pending.partition(|(_, one)| filter.matches_recipient(one));
-        if others.is_empty() {
+        let is_kept_for_others = record.iter().flat_map(|record| &record.recipients).any(|one| one.is_kept);
+        if others.is_empty() && !is_kept_for_others {
             let deleted = self.spool().delete(id, now_ms(), by).await?;
             self.index().remove(id);
             metrics::counter!(FINISHED_TOTAL, "result" => "deleted").increment(u64::from(deleted));
@@ -203,7 +204,7 @@ impl QueueHandle {
             ..TrackingEvent::default()
         });
         let (outcomes, events) = (outcomes.collect(), events.collect());
-        let updated = self.spool().update(MessageUpdate { id, at_ms, outcomes, events, reports: Vec::new() }).await?;
+        let updated = self.spool().update(MessageUpdate { outcomes, events, ..MessageUpdate::new(id, at_ms) }).await?;
         let domain = |recipient: &Recipient| recipient.path.filed_under().clone();
         let kept: Vec<Domain> = others.iter().map(|(_, recipient)| domain(recipient)).collect();
         let removed = selected.iter().map(|(_, recipient)| domain(recipient)).filter(|domain| !kept.contains(domain));

@@ -30,7 +30,7 @@ impl QueueHandle {
             Some(EnhancedCode::new(5, 3, 0)),
             format!("the message was {BEYOND_REPAIR} on the relay's disks; send it again"),
         );
-        let mut update = MessageUpdate { id, at_ms, outcomes: Vec::new(), events: Vec::new(), reports: Vec::new() };
+        let mut update = MessageUpdate::new(id, at_ms);
         let mut reported = Vec::new();
         for (index, recipient) in record.pending() {
             let (text, state) = (recipient.path.text(), RecipientState::Failed);

@@ -7,6 +7,7 @@ pub(super) mod delays;
 pub(super) mod delivery_times;
 pub(super) mod dsn;
 pub(super) mod failures;
+pub(super) mod kept;
 pub(super) mod outcomes;
 pub(super) mod reply_actions;
 mod tls_report_mail;

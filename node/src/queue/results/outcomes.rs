@@ -15,7 +15,7 @@ use posthouse_storage::spool::{
 };
 
 use super::decisions::{Decisions, JobFacts};
-use super::dsn::build_reports;
+use super::dsn::{build_reports, is_own_report};
 use super::failures::retry_after_disk_error;
 use crate::queue::index::{Job, NextAttempt};
 use crate::queue::shared::QueueShared;
@@ -102,12 +102,14 @@ pub(in crate::queue) async fn record_outcomes(
     }
     let is_delivered = |outcome: &RecipientOutcome| outcome.state == RecipientState::Delivered;
     if reports.is_empty() && outcomes.len() == record.recipients.len() && outcomes.iter().all(is_delivered) {
-        let update = MessageUpdate { id: job.id, at_ms: now_ms, outcomes, events, reports };
+        let update = MessageUpdate { outcomes, events, ..MessageUpdate::new(job.id, now_ms) };
         record_delivered(shared, update, pending_writes).await;
         return Ok(());
     }
     let due = next_attempts(job, record, &outcomes, now_ms);
-    let update = MessageUpdate { id: job.id, at_ms: now_ms, outcomes, events, reports };
+    // A report that fails is not kept: the message that it is about is.
+    let keeps_failed = !is_own_report(record) && shared.deps.view.borrow().state.keeps_failed();
+    let update = MessageUpdate { id: job.id, at_ms: now_ms, outcomes, events, reports, keeps_failed };
     match shared.spool.update(update).await {
         Ok(updated) => {
             count_finished(&updated);

@@ -36,6 +36,7 @@ pub use copies::records::{Disposal, Examined, FoundRecord, MessageFate};
 pub use copies::replication::{Copies, CopyLink, CopyPart};
 pub use copies::{CopyEntry, CopyOwner, RecordKey};
 pub use db::arrival::{Arrival, CopyMark, PendingDomain};
+pub use db::failed_index::FailedTotals;
 pub use db::id::{MessageId, MessageIdError};
 pub use db::reader::{BodyReader, StoredMessage};
 pub use db::record::{
@@ -49,6 +50,7 @@ pub use recovery::quarantine::{
 pub use recovery::recover::RecoveryReport;
 pub use recovery::repair::{RepairReport, repair};
 pub use recovery::verify::VerifyReport;
+pub use tracking::failed::Failed;
 pub use tracking::query::{Tracking, TrackingPage};
 pub use tracking::retained::{RESENDS_MAX, RetainedPage, RetainedPosition, RetentionLimits};
 pub use tracking::{
@@ -128,6 +130,12 @@ impl Spool {
     #[must_use]
     pub fn tracking(&self) -> Tracking<'_> {
         Tracking { spool: self }
+    }
+
+    /// Messages that have failed, and are kept.
+    #[must_use]
+    pub fn failed(&self) -> Failed<'_> {
+        Failed { spool: self }
     }
 
     /// Damaged messages, and messages that crashed delivery workers.
@@ -387,9 +395,10 @@ impl Spool {
     pub fn stats(&self) -> SpoolStats {
         let (counters, frames) = (&self.store.counters, &self.state.copies.frames);
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let failed = self.failed().totals();
         SpoolStats {
-            messages: read(&counters.messages),
-            bytes: read(&counters.bytes),
+            messages: read(&counters.messages).saturating_sub(failed.messages),
+            bytes: read(&counters.bytes).saturating_sub(failed.bytes),
             quarantined: u64::try_from(counters.quarantined.load(Ordering::Relaxed)).unwrap_or(0),
             commits: read(&counters.commits),
             syncs: read(&counters.syncs),

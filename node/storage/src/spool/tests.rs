@@ -152,7 +152,7 @@ pub(super) fn outcome(index: usize, state: RecipientState) -> RecipientOutcome {
 
 pub(super) fn update(id: MessageId, outcomes: Vec<RecipientOutcome>) -> MessageUpdate {
     let event = TrackingEvent { at_ms: NOW, event: TrackingEventKind::Attempt, ..TrackingEvent::default() };
-    MessageUpdate { id, at_ms: NOW, outcomes, events: vec![event], reports: Vec::new() }
+    MessageUpdate { outcomes, events: vec![event], ..MessageUpdate::new(id, NOW) }
 }
 
 #[tokio::test(flavor = "multi_thread")]

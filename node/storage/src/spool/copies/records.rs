@@ -11,12 +11,12 @@ use super::{COPY, RecordKey, TRACKED_FROM, finished_key, parse_copy, parse_copy_
 use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::{META, Store, TRACKING, key, step_key};
 use crate::spool::tracking::{TrackingStatus, TrackingStep};
-use crate::spool::{Copies, MessageId, MessageRecord, SpoolError, TrackingEventKind};
+use crate::spool::{Copies, MessageId, MessageRecord, SpoolError, TrackingEvent};
 
 /// What became of a message on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MessageFate {
-    /// Queued, or quarantined because it crashed workers.
+    /// Queued, kept after it has failed, or quarantined because it crashed workers.
     Here,
     /// Quarantined for another reason. A whole record from another node replaces it.
     Damaged,
@@ -42,7 +42,7 @@ impl FoundRecord {
     /// Whether the message has ended, and this entry of the quarantine only tells of it.
     #[must_use]
     pub fn is_beyond_repair(&self) -> bool {
-        self.key == RecordKey::Quarantined && self.record.as_ref().is_some_and(MessageRecord::is_finished)
+        self.key == RecordKey::Quarantined && self.record.as_ref().is_some_and(MessageRecord::has_ended)
     }
 }
 
@@ -126,21 +126,22 @@ impl Store {
         Ok(if kept.is_empty() { MessageFate::Finished } else { MessageFate::Reported { is_queued } })
     }
 
-    /// Whether message tracking, as far as it can be read, shows a message as finished, and the ids of its reports.
+    /// Whether message tracking, as far as it can be read, shows the end of a message, and the ids of its reports and of
+    /// the messages as which it was sent again.
     fn tracked_end(&self, id: MessageId) -> Result<(bool, Vec<MessageId>), SpoolError> {
         let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(step_key(id, 0));
         options.set_iterate_upper_bound(key(MessageId(id.0.saturating_add(1))));
-        let (mut last, mut reports) = (None, Vec::new());
+        let (mut has_ended, mut reports) = (false, Vec::new());
         for item in self.db.iterator_cf_opt(&self.family(TRACKING)?, options, IteratorMode::Start) {
             // A later step may have queued it again.
             let Ok((_, value)) = item else { return Ok((false, reports)) };
             let Ok(step) = serde_json::from_slice::<TrackingStep>(&value) else { continue };
-            last = step.status.or(last);
-            let queued = step.events.iter().filter(|event| event.event == TrackingEventKind::Dsn);
-            reports.extend(queued.filter_map(|event| event.detail.parse::<MessageId>().ok()));
+            let is_end = |status| !step.is_kept && !matches!(status, TrackingStatus::Queued | TrackingStatus::Deferred);
+            has_ended = step.status.map_or(has_ended, is_end);
+            reports.extend(step.events.iter().filter_map(TrackingEvent::new_message));
         }
-        Ok((last.is_some_and(|status| !matches!(status, TrackingStatus::Queued | TrackingStatus::Deferred)), reports))
+        Ok((has_ended, reports))
     }
 
     /// Reads the whole content of a message, and returns its last chunk.

@@ -1,6 +1,7 @@
 //! The database of the spool, and the formats of what it stores.
 
 pub(super) mod arrival;
+pub(super) mod failed_index;
 pub(super) mod id;
 pub(super) mod reader;
 pub(super) mod recent_cache;

@@ -126,6 +126,9 @@ pub struct MessageRecord {
     /// Whether a second node should have a copy.
     #[serde(default, skip_serializing_if = "is_default")]
     pub wants_copy: bool,
+    /// Since when no recipient is pending and the message is kept for those that have failed, in Unix milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_since_ms: Option<i64>,
 }
 
 /// Default values are not written, so the record of a new message is short.
@@ -226,6 +229,9 @@ pub struct Recipient {
     /// `ORCPT=` (RFC 3461 §4.2): the address that the sender originally used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orcpt: Option<OriginalRecipient>,
+    /// Whether it has failed, and the message is kept so that it can be sent again.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_kept: bool,
 }
 
 /// Whether a recipient has the message.
@@ -266,6 +272,7 @@ impl MessageRecord {
             unreached: false,
             delay_reported: false,
             last_reply: String::new(),
+            is_kept: false,
         };
         Self {
             id,
@@ -296,6 +303,7 @@ impl MessageRecord {
             held: None,
             redirect: None,
             wants_copy: new.shadow != ShadowPolicy::Off,
+            kept_since_ms: None,
         }
     }
 
@@ -319,6 +327,11 @@ impl MessageRecord {
     #[must_use]
     pub fn is_finished(&self) -> bool {
         self.pending().next().is_none()
+    }
+
+    /// Whether the message is finished, and is not kept either.
+    pub(in crate::spool) fn has_ended(&self) -> bool {
+        self.is_finished() && self.kept_since_ms.is_none()
     }
 
     /// The stored form: the format byte, then JSON.

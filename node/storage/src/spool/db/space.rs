@@ -28,6 +28,8 @@ const LOGS_RESERVED: u64 = 6;
 const FIXED_RESERVE: u64 = 24 * MIB;
 /// Message tracking takes at most this part of the disk, whatever its own limit is.
 const TRACKING_PART: u64 = 8;
+/// The same for failed messages. The copies of another node's failed messages may take as much again.
+const FAILED_PART: u64 = 10;
 /// Compactions begin again when this many times the necessary space is free.
 const COMPACTIONS_RESUME: u64 = 2;
 
@@ -90,6 +92,11 @@ impl SpacePlan {
     /// Largest size of message tracking.
     pub(in crate::spool) fn tracking_bytes_max(self) -> u64 {
         self.disk / TRACKING_PART
+    }
+
+    /// Largest size of the failed messages that are kept.
+    pub(in crate::spool) fn failed_bytes_max(self) -> u64 {
+        self.disk / FAILED_PART
     }
 
     /// Whether a compaction can rewrite `tables` bytes with `free` bytes free.

@@ -13,6 +13,7 @@ use rocksdb::{
 };
 use tokio::time::Instant;
 
+use super::failed_index::FailedIndex;
 use super::space::{MEMTABLE_BYTES_MAX, SpacePlan};
 use crate::disk;
 use crate::spool::{MessageId, MessageRecord, SpoolError};
@@ -63,6 +64,7 @@ pub(in crate::spool) struct Store {
     failing: OnceLock<String>,
     /// Messages whose content was found damaged or unreadable here, and is not known to be whole again.
     flawed: Mutex<BTreeSet<MessageId>>,
+    failed: Mutex<FailedIndex>,
     /// Whether RocksDB starts compactions by itself.
     pub(super) compactions_allowed: AtomicBool,
     /// Whether they merge what has gathered while they were not allowed.
@@ -121,6 +123,7 @@ impl Store {
             opened: Instant::now(),
             failing: OnceLock::new(),
             flawed: Mutex::default(),
+            failed: Mutex::default(),
             compactions_allowed: AtomicBool::new(compactions_allowed),
             is_catching_up: AtomicBool::new(false),
             blob_gc_enabled: AtomicBool::new(false),
@@ -198,6 +201,11 @@ impl Store {
 
     pub(in crate::spool) fn flawed(&self) -> MutexGuard<'_, BTreeSet<MessageId>> {
         self.flawed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The messages that have failed and are kept.
+    pub(in crate::spool) fn failed(&self) -> MutexGuard<'_, FailedIndex> {
+        self.failed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Ends all writing because records cannot be read. This node does not know what it has, so another node must take

@@ -17,7 +17,7 @@ const PAGE_MESSAGES: usize = if cfg!(test) { 10 } else { 10_000 };
 /// Result of the scan at start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// Messages that wait for delivery.
+    /// Messages that wait for delivery, or have failed and are kept.
     pub kept: u64,
     /// Their size in bytes.
     pub bytes: u64,
@@ -53,6 +53,9 @@ pub(in crate::spool) fn recover(
             Ok(record) => {
                 report.kept += 1;
                 report.bytes += record.length;
+                if let Some(since_ms) = record.kept_since_ms {
+                    store.failed().set(record.id, Some((since_ms, record.length)));
+                }
                 oldest = oldest.or(Some(record.id));
                 newest = Some(record.id);
             }

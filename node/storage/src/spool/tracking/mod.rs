@@ -3,7 +3,11 @@
 //!
 //! The field names of the serialized types are a storage format that released versions read.
 
+pub(super) mod failed;
+#[cfg(test)]
+mod failed_tests;
 pub(super) mod query;
+mod resend;
 pub(super) mod retained;
 #[cfg(test)]
 mod retained_tests;
@@ -54,6 +58,8 @@ pub struct TrackingRecord {
     pub sender: String,
     pub recipients: Vec<String>,
     pub status: TrackingStatus,
+    /// Whether it has failed, and this node keeps it.
+    pub is_kept: bool,
     /// The node that accepted it.
     pub node: String,
     /// The SMTP session.
@@ -163,6 +169,20 @@ pub struct TrackingEvent {
     pub detail: String,
 }
 
+impl TrackingEvent {
+    /// The message that was queued in place of this one: a report, or the same content once more.
+    pub(super) fn new_message(&self) -> Option<MessageId> {
+        match self.event {
+            TrackingEventKind::Dsn => self.detail.parse().ok(),
+            TrackingEventKind::Resent => self.detail.strip_prefix(RESENT_AS)?.split(':').next()?.parse().ok(),
+            _ => None,
+        }
+    }
+}
+
+/// The detail of the event of a message that was resent begins so. The new id and a colon follow.
+pub(super) const RESENT_AS: &str = "again as ";
+
 /// Kinds of events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -196,6 +216,8 @@ pub enum TrackingEventKind {
     Resent,
     /// This node took it over from another one.
     TakenOver,
+    /// It had failed, and is not kept any more.
+    Purged,
 }
 
 impl TrackingEventKind {
@@ -217,6 +239,7 @@ impl TrackingEventKind {
             Self::Quarantined => "quarantined",
             Self::Resent => "resent",
             Self::TakenOver => "taken_over",
+            Self::Purged => "purged",
         }
     }
 
@@ -248,6 +271,10 @@ pub struct TrackingFilter {
     pub subject: Option<String>,
     /// The current status.
     pub status: Option<TrackingStatus>,
+    /// Only messages that have failed and are kept.
+    pub is_kept: bool,
+    /// Part of the reply with which a recipient was deferred or has failed, in lower case.
+    pub error: Option<String>,
     /// Accepted at this time or later, in Unix milliseconds.
     pub since_ms: Option<i64>,
     /// Maximum number of messages, newest first; zero means 100.
@@ -257,6 +284,20 @@ pub struct TrackingFilter {
 impl TrackingFilter {
     pub(super) fn limit(&self) -> usize {
         if self.limit == 0 { 100 } else { self.limit.min(TRACKING_RECORDS_MAX) }
+    }
+
+    /// Whether a reply meets the condition about errors.
+    pub(super) fn matches_error(&self, reply: &str) -> bool {
+        self.error.as_ref().is_none_or(|part| reply.to_lowercase().contains(part))
+    }
+
+    /// Whether a message meets the conditions that its head cannot decide.
+    fn matches_steps(&self, record: &TrackingRecord) -> bool {
+        let is_error =
+            |one: &TrackingEvent| one.event != TrackingEventKind::Delivered && self.matches_error(&one.reply);
+        self.status.is_none_or(|wanted| wanted == record.status)
+            && (record.is_kept || !self.is_kept)
+            && (self.error.is_none() || record.events.iter().any(is_error))
     }
 
     /// Whether the head meets the conditions. The status is known only from the steps.
@@ -323,6 +364,9 @@ pub(super) fn entry_bytes(stored: &[u8], value: &[u8]) -> u64 {
 pub(super) struct TrackingStep {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) status: Option<TrackingStatus>,
+    /// The message has not ended with this status, because it is kept.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_kept: bool,
     pub(super) events: Vec<TrackingEvent>,
 }
 
@@ -369,6 +413,7 @@ impl<'a> TrackingHead<'a> {
             sender: self.sender,
             recipients: self.recipients,
             status,
+            is_kept: false,
             node: self.node.into_owned(),
             session_id: self.session_id.into_owned(),
             front: self.front.map(Cow::into_owned),

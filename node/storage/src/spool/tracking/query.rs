@@ -100,6 +100,10 @@ impl Tracking<'_> {
 }
 
 impl Store {
+    fn tracked(&self, id: MessageId, head: TrackingHead<'_>, steps: Vec<TrackingStep>) -> TrackingRecord {
+        TrackingRecord { is_kept: self.failed().contains(id), ..head.join(id, steps) }
+    }
+
     /// See [`Tracking::search_page`].
     pub(in crate::spool) fn search_tracking(
         &self,
@@ -135,8 +139,8 @@ impl Store {
                 && filter.matches(id, &head)
             {
                 let steps = steps.iter().rev().filter_map(|step| serde_json::from_slice::<TrackingStep>(step).ok());
-                let record = head.join(id, steps.collect());
-                if filter.status.is_none_or(|wanted| wanted == record.status) {
+                let record = self.tracked(id, head, steps.collect());
+                if filter.matches_steps(&record) {
                     rows += record.events.len() + record.recipients.len();
                     found.push(record);
                 }
@@ -175,9 +179,10 @@ impl Store {
         let (mut scanned, mut rows) = (0, 0);
         // Adds a message and returns whether the page is full.
         let mut add = |page: &mut TrackingPage, (id, head, steps): (MessageId, TrackingHead<'_>, Vec<TrackingStep>)| {
-            let mut record = head.join(id, steps);
+            let mut record = self.tracked(id, head, steps);
+            let is_meant = filter.matches_steps(&record);
             record.events.retain(|event| (since_ms..until_ms).contains(&event.at_ms));
-            if !record.events.is_empty() && filter.status.is_none_or(|wanted| wanted == record.status) {
+            if !record.events.is_empty() && is_meant {
                 rows += record.events.len() + record.recipients.len();
                 page.messages.push(record);
             }

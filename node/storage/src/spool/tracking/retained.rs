@@ -10,15 +10,13 @@ use std::time::Duration;
 
 use posthouse_policy::connector::ShadowPolicy;
 use posthouse_runtime::shutdown::run_blocking;
-use posthouse_smtp::mail::{AddressFilter, Envelope, EnvelopeRecipient, ForwardPath};
+use posthouse_smtp::mail::AddressFilter;
 use rocksdb::{Direction, IteratorMode, ReadOptions, WriteBatch};
 
-use super::TrackingHead;
-use crate::spool::db::reader;
+use super::{RESENT_AS, TrackingHead};
 use crate::spool::db::store::{BODY, ID_BYTES, RETAINED, Store, chunk_key, id_of, key};
 use crate::spool::{
-    MessageId, MessageRecord, MessageUpdate, NewMessage, RecipientState, SpoolError, Tracking, TrackingEvent,
-    TrackingEventKind, TrackingFilter, TrackingStatus,
+    MessageId, MessageRecord, Recipient, RecipientState, SpoolError, Tracking, TrackingFilter, TrackingStatus,
 };
 
 /// Messages resent at the same time. Free space is checked for that many at once.
@@ -30,9 +28,9 @@ const TIME: u8 = b't';
 /// Messages deleted with one write.
 const DELETED_PER_WRITE: usize = 1000;
 /// Messages examined for one page, so that a filter with few matches still answers in time.
-const PAGE_SCANNED_MAX: usize = 20_000;
+pub(super) const PAGE_SCANNED_MAX: usize = 20_000;
 /// Bytes of the messages on one page, not counting the last one: that many are resent within seconds.
-const PAGE_BYTES: u64 = 64 << 20;
+pub(super) const PAGE_BYTES: u64 = 64 << 20;
 
 /// How many delivered messages are kept; by default none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -101,7 +99,10 @@ impl Retention {
                 (messages, bytes) = (messages + 1, bytes + length);
                 batch.delete_cf(&sent, time_key((at_ms, id)));
                 batch.delete_cf(&sent, record_key(id));
-                (0..chunks).for_each(|chunk| batch.delete_cf(&body, chunk_key(id, chunk)));
+                // A message that is also kept for recipients that have failed still needs its content.
+                if store.records_of(id)?.is_empty() {
+                    (0..chunks).for_each(|chunk| batch.delete_cf(&body, chunk_key(id, chunk)));
+                }
                 Ok(true)
             })?;
             if messages == 0 {
@@ -225,6 +226,7 @@ impl Store {
                 Ok(Some(record)) => {
                     filter.matches(id, &TrackingHead::of(&record, &self.node_name))
                         && filter.status.is_none_or(|wanted| wanted == TrackingStatus::of(&record))
+                        && record.recipients.iter().any(|one| filter.matches_error(&one.last_reply))
                 }
                 // It was pruned in the meantime.
                 Ok(None) => false,
@@ -290,66 +292,14 @@ impl Tracking<'_> {
         by: &str,
     ) -> Result<Option<MessageId>, SpoolError> {
         let store = Arc::clone(&self.spool.store);
-        let found = run_blocking(move || {
-            let Some(record) = store.retained_record(id)? else { return Ok(None) };
-            if !store.has_room_for(record.length.saturating_mul(RESENDS_MAX as u64)) {
-                return Err(SpoolError::Tight);
-            }
-            reader::body_of(&store, &record).map(|body| Some((record, body)))
-        });
-        let Some((record, mut body)) = found.await? else { return Ok(None) };
-        let wanted = |path: &ForwardPath| recipient.is_none_or(|one| one.means(&path.text()));
-        let sent = record.recipients.iter().filter(|one| one.state == RecipientState::Delivered && wanted(&one.path));
-        let recipients: Vec<_> = sent
-            .map(|one| EnvelopeRecipient { path: one.path.clone(), notify: one.notify, orcpt: one.orcpt.clone() })
-            .collect();
-        if recipients.is_empty() {
-            return Ok(None);
-        }
-        let mut resent = self.spool.begin();
-        // The administrator waits for the answer.
-        resent.compaction_wait_max = Duration::ZERO;
-        let new_id = resent.id();
-        while let Some(chunk) = body.next_chunk().await? {
-            resent.write(chunk).await?;
-        }
-        let envelope = Envelope {
-            reverse_path: record.reverse_path,
-            recipients,
-            body: record.body,
-            declared_size: None,
-            smtp_utf8: record.smtp_utf8,
-            ret: record.ret,
-            envid: record.envid,
-            tls_demand: record.tls_demand,
+        let Some(record) = run_blocking(move || store.retained_record(id)).await? else { return Ok(None) };
+        let is_meant = |one: &Recipient| {
+            one.state == RecipientState::Delivered && recipient.is_none_or(|wanted| wanted.means(&one.path.text()))
         };
-        resent
-            .commit(NewMessage {
-                envelope,
-                original_sender: record.original_sender,
-                message_id: record.message_id,
-                source_addr: record.source_addr,
-                front: record.front,
-                connector: record.connector,
-                session_id: record.session_id,
-                helo: String::new(),
-                user: record.user,
-                tls: None,
-                subject: record.subject,
-                header_sender: record.header_sender,
-                shadow: ShadowPolicy::Prefer,
-                size: record.length,
-                received_at_ms: at_ms,
-            })
-            .await?;
-        for (about, detail) in [(id, format!("again as {new_id}: {by}")), (new_id, format!("{id} once more: {by}"))] {
-            let node = self.spool.store.node_name.clone();
-            let event =
-                TrackingEvent { at_ms, event: TrackingEventKind::Resent, node, detail, ..TrackingEvent::default() };
-            let note =
-                MessageUpdate { id: about, at_ms, outcomes: Vec::new(), events: vec![event], reports: Vec::new() };
-            self.spool.update(note).await?;
-        }
+        let Some(new_id) = self.spool.queue_again(record, is_meant, ShadowPolicy::Prefer, at_ms, by).await? else {
+            return Ok(None);
+        };
+        self.spool.note_resent(id, at_ms, format!("{RESENT_AS}{new_id}: {by}")).await?;
         Ok(Some(new_id))
     }
 }

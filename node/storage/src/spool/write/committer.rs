@@ -32,7 +32,7 @@ use crate::spool::SpoolError;
 use crate::spool::copies::frame_queue::RequiredCopy;
 use crate::spool::db::id::IdSource;
 use crate::spool::db::record_overlay::RecordOverlay;
-use crate::spool::db::store::{Counters, Store};
+use crate::spool::db::store::Store;
 use crate::spool::state::SpoolState;
 
 /// How long a complete delivery may be written without a sync. The sync of the next message usually covers it.
@@ -393,7 +393,7 @@ fn write(
         state.copies.frames.count_single(totals.single);
         state.copies.frames.note_gap();
     }
-    totals.count(&store.counters, metrics);
+    totals.count(store, metrics);
     if !recent.is_empty() {
         let now_ms = posthouse_runtime::clock::uptime_ms();
         let mut cache = state.recent.lock();
@@ -509,7 +509,9 @@ impl CommitMetrics {
 }
 
 impl BatchTotals {
-    fn count(&self, counters: &Counters, metrics: &CommitMetrics) {
+    fn count(&self, store: &Store, metrics: &CommitMetrics) {
+        let (counters, mut failed) = (&store.counters, store.failed());
+        self.failed.iter().for_each(|(id, kept)| failed.set(*id, *kept));
         counters.commits.fetch_add(self.commits, Ordering::Relaxed);
         counters.tracked.fetch_add(self.commits, Ordering::Relaxed);
         counters.tracking_bytes.fetch_add(self.tracking_bytes, Ordering::Relaxed);
@@ -532,7 +534,7 @@ impl BatchTotals {
             counters.freed_bytes.fetch_add(self.copy_bytes_removed, Ordering::Relaxed);
         }
         metrics.commits.increment(self.commits);
-        metrics.bytes.set(counters.bytes.load(Ordering::Relaxed) as f64);
+        metrics.bytes.set(counters.bytes.load(Ordering::Relaxed).saturating_sub(failed.totals().bytes) as f64);
     }
 }
 

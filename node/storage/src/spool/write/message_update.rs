@@ -18,9 +18,17 @@ pub struct MessageUpdate {
     pub events: Vec<TrackingEvent>,
     /// Notifications to the sender. Each is queued only if this update changes a recipient that it reports.
     pub reports: Vec<DsnMessage>,
+    /// Whether the message is kept for the recipients that fail now.
+    pub keeps_failed: bool,
 }
 
 impl MessageUpdate {
+    /// An update that changes nothing yet.
+    #[must_use]
+    pub fn new(id: MessageId, at_ms: i64) -> Self {
+        Self { id, at_ms, outcomes: Vec::new(), events: Vec::new(), reports: Vec::new(), keeps_failed: false }
+    }
+
     /// Whether it answers only when another node has it, too: a takeover must not undo what an administrator has done,
     /// nor a failure of which the sender was told.
     pub(super) fn needs_copy(&self) -> bool {
@@ -69,7 +77,11 @@ pub struct UpdateResult {
 }
 
 /// Applies `outcomes` to `record` and returns the indexes of the recipients that changed.
-pub(in crate::spool) fn apply(record: &mut MessageRecord, outcomes: Vec<RecipientOutcome>) -> Vec<usize> {
+pub(in crate::spool) fn apply(
+    record: &mut MessageRecord,
+    outcomes: Vec<RecipientOutcome>,
+    keeps_failed: bool,
+) -> Vec<usize> {
     let mut changed = Vec::new();
     for outcome in outcomes {
         let Some(recipient) = record.recipients.get_mut(outcome.index) else { continue };
@@ -77,6 +89,7 @@ pub(in crate::spool) fn apply(record: &mut MessageRecord, outcomes: Vec<Recipien
             continue;
         }
         recipient.state = outcome.state;
+        recipient.is_kept = keeps_failed && outcome.state == RecipientState::Failed;
         recipient.attempts = recipient.attempts.saturating_add(u32::from(outcome.attempted));
         recipient.next_attempt_ms = outcome.next_attempt_ms;
         recipient.unreached = outcome.unreached;

@@ -165,7 +165,7 @@ impl BatchBuilder<'_> {
             self.batch.put_cf(&self.families.tracking, key(id), head);
         }
         (record.owner, record.epoch) = self.own_epoch();
-        self.put_tracking_step(id, Some(TrackingStatus::of(&record)), vec![event])?;
+        self.put_status(&record, vec![event])?;
         self.batch.delete(finished_key(id));
         self.totals.adopted += 1;
         self.totals.bytes_added += record.length;
@@ -193,6 +193,7 @@ impl BatchBuilder<'_> {
             self.batch.delete_cf(&self.families.meta, key(id));
             self.keep_for_successor(&record)?;
             self.overlay.insert(id, None);
+            self.totals.failed.push((id, None));
             self.totals.removed += 1;
             self.totals.bytes_removed += record.length;
             self.totals.bytes_retained += record.length;

@@ -1,13 +1,15 @@
 //! The deletion rule: a record is deleted only on a receipt for that very message, in
 //! [`BatchBuilder::delete_record`]. Elsewhere a key is deleted only when the same batch moves its record.
 
+use std::sync::Arc;
+
 use posthouse_policy::shadow::Receipt;
 
 use super::BatchBuilder;
 use crate::spool::copies::frame::FinishedMessage;
 use crate::spool::copies::{RecordKey, copy_key, finished_key};
 use crate::spool::db::store::{chunk_key, key};
-use crate::spool::{MessageId, MessageRecord, SpoolError};
+use crate::spool::{MessageId, MessageRecord, Recipient, SpoolError, TrackingEvent};
 
 /// Messages with more chunks are deleted by one range instead of one key per chunk.
 const SINGLE_DELETES_MAX: u32 = 16;
@@ -42,6 +44,7 @@ impl BatchBuilder<'_> {
             RecordKey::Queued => {
                 self.batch.delete_cf(&self.families.meta, key(id));
                 self.overlay.insert(id, None);
+                self.totals.failed.push((id, None));
                 self.totals.removed += 1;
                 self.totals.bytes_removed += length;
             }
@@ -73,11 +76,41 @@ impl BatchBuilder<'_> {
     /// Ends a queued message.
     pub(super) fn end(&mut self, record: &MessageRecord, end: End) -> Result<(), SpoolError> {
         self.delete_record(record.id, (RecordKey::Queued, record.length), Receipt::Ended)?;
-        if !end.is_retained {
+        // A message that was kept for some recipients may have been retained for the others long ago.
+        if !(end.is_retained || record.has_failed_recipient() && self.store.is_retained(record.id)?) {
             self.delete_content(record.id, Some(record.chunks));
         }
         self.announce_end(record, end);
         Ok(())
+    }
+
+    /// Keeps a failed message no longer for some recipients, and ends it with the last one. Returns whether it was kept
+    /// for any of them.
+    pub(in crate::spool) fn stop_keeping(
+        &mut self,
+        id: MessageId,
+        is_meant: impl Fn(&Recipient) -> bool,
+        event: TrackingEvent,
+    ) -> Result<bool, SpoolError> {
+        let is_kept =
+            |record: &MessageRecord| record.kept_since_ms.is_some() && record.recipients.iter().any(&is_meant);
+        let mut record = match self.own_record(id) {
+            Ok(Some(record)) if is_kept(&record) => record,
+            // The next check of the spool finds the damage.
+            Ok(_) | Err(SpoolError::Damaged { .. }) => return Ok(false),
+            Err(error) => return Err(error),
+        };
+        record.recipients.iter_mut().for_each(|one| one.is_kept &= !is_meant(one));
+        let is_last = record.recipients.iter().all(|one| !one.is_kept);
+        record.kept_since_ms.take_if(|_| is_last);
+        record.events = record.events.saturating_add(1);
+        self.put_status(&record, vec![event])?;
+        if is_last {
+            self.end(&record, End::deleted(&record))?
+        } else {
+            self.put_record(Arc::new(record))?
+        }
+        Ok(true)
     }
 
     /// Gives the shadow its receipt. If a third node may have a record, both nodes keep a tombstone for it.

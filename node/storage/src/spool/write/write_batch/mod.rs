@@ -106,6 +106,8 @@ pub(in crate::spool) struct BatchTotals {
     pub(in crate::spool) adopted: u64,
     /// New messages of which another node should have a copy, and has none.
     pub(in crate::spool) single: usize,
+    /// In order: messages that are kept since a time and with a size, and records that have left the queue.
+    pub(super) failed: Vec<(MessageId, Option<(i64, u64)>)>,
     pub(super) copies_added: u64,
     pub(super) copies_removed: u64,
     pub(super) copy_bytes_added: u64,
@@ -364,7 +366,7 @@ impl<'a> BatchBuilder<'a> {
 
     /// Stores the result of an attempt. The second value tells whether it queued a report that waits for its copy.
     fn update(&mut self, update: MessageUpdate) -> Result<(UpdateResult, bool), SpoolError> {
-        let MessageUpdate { id, at_ms, outcomes, mut events, reports } = update;
+        let MessageUpdate { id, at_ms, outcomes, mut events, reports, keeps_failed } = update;
         let Some(mut found) = self.take_record(id)? else {
             self.overlay.insert(id, None);
             // An administrator removed the message during the attempt. Tracking still gets the events.
@@ -375,21 +377,24 @@ impl<'a> BatchBuilder<'a> {
         // Rarely a copy: by now this is mostly the only reference.
         let record = Arc::make_mut(&mut found);
         let has_earlier_report = record.has_failed_recipient();
-        let changed = apply(record, outcomes);
+        let changed = apply(record, outcomes, keeps_failed);
         let status = TrackingStatus::of(record);
-        let finished = record.is_finished();
+        let finishes = record.is_finished() && record.kept_since_ms.is_none();
+        if finishes && record.recipients.iter().any(|one| one.is_kept) {
+            record.kept_since_ms = Some(at_ms);
+        }
         let (queued, is_copied) = self.queue_reports(reports, &changed, at_ms, &mut events)?;
-        if finished && queued.is_empty() {
+        if record.has_ended() && queued.is_empty() {
             self.ended.push(id);
         }
         let is_deleted = events.iter().any(|event| event.event == TrackingEventKind::Deleted);
         limit_events(record, &mut events);
-        self.put_tracking_step(id, Some(status), events)?;
-        if finished {
-            let is_retained = self.state.retention.applies_to(record);
-            if is_retained {
-                self.retain(record, at_ms)?;
-            }
+        self.put_status(record, events)?;
+        let is_retained = finishes && self.state.retention.applies_to(record);
+        if is_retained {
+            self.retain(record, at_ms)?;
+        }
+        if record.has_ended() {
             self.end(record, End { has_earlier_report, is_deleted, is_retained })?;
         } else {
             self.put_record(found)?;
@@ -522,6 +527,9 @@ impl<'a> BatchBuilder<'a> {
     fn store_record(&mut self, record: Arc<MessageRecord>) -> Result<Vec<u8>, SpoolError> {
         let encoded = record.stored()?;
         self.batch.put_cf(&self.families.meta, key(record.id), &encoded);
+        if let Some(since_ms) = record.kept_since_ms {
+            self.totals.failed.push((record.id, Some((since_ms, record.length))));
+        }
         self.overlay.insert(record.id, Some(record));
         Ok(encoded)
     }
@@ -536,8 +544,14 @@ impl<'a> BatchBuilder<'a> {
         Ok(())
     }
 
-    fn event(&self, at_ms: i64, event: TrackingEventKind, detail: String) -> TrackingEvent {
+    pub(in crate::spool) fn event(&self, at_ms: i64, event: TrackingEventKind, detail: String) -> TrackingEvent {
         TrackingEvent { at_ms, event, node: self.store.node_name.clone(), detail, ..TrackingEvent::default() }
+    }
+
+    /// Adds events, and the status that the message has with this record.
+    fn put_status(&mut self, record: &MessageRecord, events: Vec<TrackingEvent>) -> Result<(), SpoolError> {
+        let (status, is_kept) = (Some(TrackingStatus::of(record)), record.kept_since_ms.is_some());
+        self.put_step(record.id, &TrackingStep { status, is_kept, events })
     }
 
     fn put_tracking_step(
@@ -546,10 +560,14 @@ impl<'a> BatchBuilder<'a> {
         status: Option<TrackingStatus>,
         events: Vec<TrackingEvent>,
     ) -> Result<(), SpoolError> {
+        self.put_step(id, &TrackingStep { status, is_kept: false, events })
+    }
+
+    fn put_step(&mut self, id: MessageId, step: &TrackingStep) -> Result<(), SpoolError> {
         // Steps sort by time, also across restarts: the sequence is the time in microseconds, and always grows.
         let now = u64::try_from(posthouse_runtime::clock::now_ms()).unwrap_or(0).saturating_mul(1000);
         *self.last_step = now.max(self.last_step.saturating_add(1));
-        let value = to_json(&TrackingStep { status, events })?;
+        let value = to_json(step)?;
         let stored = step_key(id, *self.last_step);
         self.totals.tracking_bytes += entry_bytes(&stored, &value);
         self.batch.put_cf(&self.families.tracking, stored, value);

@@ -37,6 +37,7 @@ impl BatchBuilder<'_> {
         let event = self.event(at_ms, TrackingEventKind::Quarantined, reason.to_owned());
         self.put_tracking_step(id, None, vec![event])?;
         self.overlay.insert(id, None);
+        self.totals.failed.push((id, None));
         self.totals.removed += 1;
         self.totals.quarantined += 1;
         self.sync = true;
@@ -75,6 +76,10 @@ impl BatchBuilder<'_> {
                 recipient.state = RecipientState::Pending;
             }
         }
+        if record.has_ended() {
+            // It had failed before it was damaged.
+            record.kept_since_ms = Some(at_ms);
+        }
         let event = self.event(at_ms, TrackingEventKind::Released, by);
         let record = self.queue(record, "the quarantine", event)?;
         self.put_record(record)?;
@@ -104,16 +109,17 @@ impl BatchBuilder<'_> {
     /// Ends a quarantined message that no member has whole, and queues its reports. Its entry stays, so that `status`
     /// names it. Returns whether it was there.
     pub(in crate::spool) fn fail_quarantined(&mut self, update: MessageUpdate) -> Result<bool, SpoolError> {
-        let MessageUpdate { id, at_ms, outcomes, mut events, reports } = update;
+        let MessageUpdate { id, at_ms, outcomes, mut events, reports, .. } = update;
         let Some(mut record) = self.store.quarantined(id)?.and_then(|found| found.record) else { return Ok(false) };
-        if (record.owner, record.epoch) != self.own_epoch() || record.is_finished() {
+        if (record.owner, record.epoch) != self.own_epoch() || record.has_ended() {
             return Ok(false);
         }
         let end = End::deleted(&record);
-        let changed = apply(&mut record, outcomes);
+        let changed = apply(&mut record, outcomes, false);
+        record.kept_since_ms = None;
         self.queue_reports(reports, &changed, at_ms, &mut events)?;
         limit_events(&mut record, &mut events);
-        self.put_tracking_step(id, Some(TrackingStatus::of(&record)), events)?;
+        self.put_status(&record, events)?;
         let reason = format!("{BEYOND_REPAIR}: {}", self.store.quarantine_reason(id)?.unwrap_or_default());
         put_quarantined(self.store, &mut self.batch, &key(id), &record.stored()?, &reason)?;
         self.announce_end(&record, end);

@@ -1,0 +1,102 @@
+//! Keeps the failed messages of this node within their age and size, and counts them.
+
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use metrics::{counter, describe_counter, describe_gauge, gauge};
+use posthouse_runtime::clock::now_ms;
+use posthouse_storage::spool::{CopyMark, FailedTotals, SpoolError};
+
+use crate::queue::QueueHandle;
+use crate::queue::shared::QueueShared;
+
+const MESSAGES: &str = "posthouse_queue_kept_messages";
+const BYTES: &str = "posthouse_queue_kept_bytes";
+const EVICTED_TOTAL: &str = "posthouse_queue_kept_evicted_total";
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Failed messages that were deleted before their time, to make room for newer ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Evicted {
+    pub messages: u64,
+    /// When the last of them was deleted, in Unix milliseconds.
+    pub at_ms: i64,
+}
+
+pub(in crate::queue) fn describe() {
+    describe_gauge!(MESSAGES, "Messages that have failed, and are kept so that they can be sent again.");
+    describe_gauge!(BYTES, "Bytes of the failed messages that are kept.");
+    describe_counter!(EVICTED_TOTAL, "Failed messages that were deleted before their time, to make room.");
+    gauge!(MESSAGES).set(0.0);
+    gauge!(BYTES).set(0.0);
+    counter!(EVICTED_TOTAL).absolute(0);
+}
+
+/// Runs until the queue's scope ends.
+pub(in crate::queue) async fn run(shared: Arc<QueueShared>) {
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if let Err(error) = delete_excess(&shared).await {
+            tracing::debug!(%error, "failed messages were not deleted");
+        }
+        let totals = shared.spool.failed().totals();
+        gauge!(MESSAGES).set(totals.messages as f64);
+        gauge!(BYTES).set(totals.bytes as f64);
+    }
+}
+
+async fn delete_excess(shared: &QueueShared) -> Result<(), SpoolError> {
+    // Before deliveries begin, the settings may be outdated.
+    while shared.may_deliver() {
+        let (failed, now) = (shared.spool.failed(), now_ms());
+        let settings = Arc::clone(&shared.deps.view.borrow().state.settings);
+        let age = settings.keep_failed_for();
+        let old = if shared.schedule(now).is_clock_doubted { 0 } else { failed.delete_old(age, now).await? };
+        let messages = if old > 0 { 0 } else { failed.make_room(settings.keep_failed_mib << 20, now).await? };
+        if messages > 0 {
+            tracing::warn!(messages, "failed messages were deleted to make room: see keep_failed_mib");
+            counter!(EVICTED_TOTAL).increment(messages);
+            let before = shared.evicted(now).messages;
+            *shared.evicted.lock().unwrap_or_else(PoisonError::into_inner) =
+                Evicted { messages: before + messages, at_ms: now };
+        } else if old == 0 {
+            break;
+        }
+    }
+    Ok(())
+}
+
+impl QueueShared {
+    /// The evictions, until the last of them is as old as kept messages become.
+    fn evicted(&self, now_ms: i64) -> Evicted {
+        let evicted = *self.evicted.lock().unwrap_or_else(PoisonError::into_inner);
+        let ago = Duration::from_millis(u64::try_from(now_ms.saturating_sub(evicted.at_ms)).unwrap_or(0));
+        if ago < self.deps.view.borrow().state.settings.keep_failed_for() { evicted } else { Evicted::default() }
+    }
+}
+
+impl QueueHandle {
+    /// The failed messages that this node keeps.
+    #[must_use]
+    pub fn kept(&self) -> FailedTotals {
+        self.spool().failed().totals()
+    }
+
+    /// The failed messages that have lately had to make room, since the start.
+    #[must_use]
+    pub fn evicted(&self) -> Evicted {
+        self.shared().evicted(now_ms())
+    }
+
+    /// Whether this node has messages that wait or are kept.
+    #[must_use]
+    pub fn has_messages(&self) -> bool {
+        !self.is_empty() || self.kept().messages > 0
+    }
+
+    /// Whether failed messages may be sent again or purged. Not if another node may have taken them over.
+    #[must_use]
+    pub fn may_end_kept(&self) -> bool {
+        (self.shared().deps.has_lease)(CopyMark::POSSIBLE)
+    }
+}

@@ -1,0 +1,189 @@
+//! Messages that have failed, and are kept so that an administrator can send them again.
+//!
+//! Such a message has not ended. Its record stays among the queued ones, without a pending recipient, so it has its
+//! second copy and is mended and taken over like them. It ends by a resend, a purge, its age or the bound on space.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use posthouse_policy::connector::ShadowPolicy;
+use posthouse_runtime::shutdown::run_blocking;
+
+use super::retained::{PAGE_BYTES, PAGE_SCANNED_MAX};
+use super::{RESENT_AS, TrackingHead};
+use crate::spool::db::store::Store;
+use crate::spool::{
+    FailedTotals, MessageId, MessageRecord, REPLY_BYTES_MAX, Recipient, RetainedPage, RetainedPosition, Spool,
+    SpoolError, TrackingEventKind, TrackingFilter, cut,
+};
+
+/// Messages that end with one write.
+const ENDED_PER_WRITE: usize = 500;
+
+/// The messages that have failed and are kept. See [`Spool::failed`].
+#[derive(Clone, Copy)]
+pub struct Failed<'a> {
+    pub(in crate::spool) spool: &'a Spool,
+}
+
+impl TrackingFilter {
+    /// Whether a message is kept for a recipient that meets the conditions about recipients.
+    fn means_kept(&self, recipient: &Recipient) -> bool {
+        recipient.is_kept
+            && self.recipient.as_ref().is_none_or(|wanted| wanted.means(&recipient.path.text()))
+            && self.matches_error(&recipient.last_reply)
+    }
+}
+
+/// Keeps a second request from sending the same message while it lives.
+struct Resending<'a>(&'a Store, MessageId);
+
+impl Drop for Resending<'_> {
+    fn drop(&mut self) {
+        self.0.failed().resending.remove(&self.1);
+    }
+}
+
+impl Failed<'_> {
+    #[must_use]
+    pub fn totals(self) -> FailedTotals {
+        self.spool.store.failed().totals()
+    }
+
+    /// One page of the messages that match `filter` and failed in `period` (from its first millisecond to before its
+    /// last): at most `messages_max` of those after `after`, and a few megabytes.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn page(
+        self,
+        filter: TrackingFilter,
+        (since_ms, until_ms): (i64, i64),
+        after: Option<RetainedPosition>,
+        messages_max: usize,
+    ) -> Result<RetainedPage, SpoolError> {
+        let store = Arc::clone(&self.spool.store);
+        run_blocking(move || {
+            let (mut page, mut bytes) = (RetainedPage::default(), 0_u64);
+            let mut last = after.unwrap_or((since_ms, MessageId(0)));
+            for _ in 0..PAGE_SCANNED_MAX {
+                let next = store.failed().after(last);
+                let Some((at_ms, id)) = next.filter(|(at_ms, _)| *at_ms < until_ms) else { return Ok(page) };
+                last = (at_ms, id);
+                let record = match store.record(id) {
+                    _ if filter.id.is_some_and(|wanted| wanted != id) => None,
+                    // It is mended from its copy.
+                    Err(SpoolError::Damaged { .. }) => None,
+                    found => found?,
+                };
+                let is_meant = |record: &MessageRecord| {
+                    filter.matches(id, &TrackingHead::of(record, &store.node_name))
+                        && record.recipients.iter().any(|one| filter.means_kept(one))
+                };
+                if let Some(record) = record.filter(is_meant) {
+                    page.messages.push(id);
+                    bytes = bytes.saturating_add(record.length);
+                }
+                if page.messages.len() >= messages_max || bytes >= PAGE_BYTES {
+                    break;
+                }
+            }
+            Ok(RetainedPage { next: Some(last), ..page })
+        })
+        .await
+    }
+
+    /// Queues a new message with the same content for the failed recipients that match `filter`, and then keeps the old
+    /// one no longer for them. `by` goes to the tracking of both. Returns the new id; `None` if nothing matches.
+    ///
+    /// # Errors
+    /// When the disk fails or is low on space, the message is damaged, or the new one gets no second copy. Then the old
+    /// one stays.
+    pub async fn resend(
+        self,
+        id: MessageId,
+        at_ms: i64,
+        filter: &TrackingFilter,
+        by: &str,
+    ) -> Result<Option<MessageId>, SpoolError> {
+        let (spool, copies) = (self.spool, &self.spool.state.copies);
+        if !spool.store.failed().resending.insert(id) {
+            return Ok(None);
+        }
+        let _resending = Resending(&spool.store, id);
+        let is_own = |record: &MessageRecord| record.kept_since_ms.is_some() && record.epoch >= copies.epoch();
+        let Some(record) = spool.records(vec![id]).await?.pop().filter(is_own) else { return Ok(None) };
+        // The old message takes its copy with it, so the new one must have its own by then.
+        let shadow = match record.wants_copy {
+            true if copies.frames.is_wanted() => ShadowPolicy::Require,
+            true => ShadowPolicy::Prefer,
+            false => ShadowPolicy::Off,
+        };
+        let Some(new_id) = spool.queue_again(record, |one| filter.means_kept(one), shadow, at_ms, by).await? else {
+            return Ok(None);
+        };
+        let detail = format!("{RESENT_AS}{new_id}: {by}");
+        self.end(vec![id], at_ms, filter.clone(), TrackingEventKind::Resent, &detail).await?;
+        Ok(Some(new_id))
+    }
+
+    /// Keeps these messages no longer for the recipients that match `filter`. `by` goes to message tracking. Returns how
+    /// many messages were changed.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn purge(
+        self,
+        ids: Vec<MessageId>,
+        at_ms: i64,
+        filter: &TrackingFilter,
+        by: &str,
+    ) -> Result<u64, SpoolError> {
+        self.end(ids, at_ms, filter.clone(), TrackingEventKind::Purged, by).await
+    }
+
+    /// Deletes some hundred of the messages that have been kept for `age` or longer. Returns how many.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn delete_old(self, age: Duration, now_ms: i64) -> Result<u64, SpoolError> {
+        let until_ms = now_ms.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX));
+        let old = self.spool.store.failed().until(until_ms, ENDED_PER_WRITE);
+        self.purge(old, now_ms, &TrackingFilter::default(), "kept for as long as keep_failed_hours says").await
+    }
+
+    /// Deletes some hundred of the oldest messages while all together have more than `bytes_max`, or more than their part
+    /// of a small disk. What is free at the moment does not count: another program must not cost messages. Returns how
+    /// many were deleted.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn make_room(self, bytes_max: u64, now_ms: i64) -> Result<u64, SpoolError> {
+        let store = &self.spool.store;
+        let oldest = store.failed().beyond(bytes_max.min(store.plan.failed_bytes_max()), ENDED_PER_WRITE);
+        self.purge(oldest, now_ms, &TrackingFilter::default(), "to make room: see keep_failed_mib").await
+    }
+
+    async fn end(
+        self,
+        ids: Vec<MessageId>,
+        at_ms: i64,
+        filter: TrackingFilter,
+        event: TrackingEventKind,
+        detail: &str,
+    ) -> Result<u64, SpoolError> {
+        if ids.is_empty() {
+            return Ok(0);
+        }
+        let detail = cut(detail, REPLY_BYTES_MAX).to_owned();
+        let ended = self.spool.alone(move |batch| {
+            let mut changed = 0;
+            for id in ids {
+                let event = batch.event(at_ms, event, detail.clone());
+                changed += u64::from(batch.stop_keeping(id, |one| filter.means_kept(one), event)?);
+            }
+            Ok(changed)
+        });
+        ended.await
+    }
+}

@@ -1,0 +1,111 @@
+//! Tests of failed messages, which are kept until they are resent, purged, too old or in the way.
+#![allow(clippy::unwrap_used)]
+
+use std::time::Duration;
+
+use posthouse_smtp::mail::AddressFilter;
+
+use crate::spool::RecipientState::{Delivered, Failed, Pending};
+use crate::spool::tests::{NOW, open, outcome, read, store_message, update};
+use crate::spool::*;
+
+async fn attempt(spool: &Spool, id: MessageId, at_ms: i64, states: &[RecipientState]) {
+    let outcomes = states.iter().enumerate().map(|(index, state)| outcome(index, *state)).collect();
+    spool.update(MessageUpdate { at_ms, keeps_failed: true, ..update(id, outcomes) }).await.unwrap();
+}
+
+async fn fail(spool: &Spool, bytes: &[u8], at_ms: i64) -> MessageId {
+    let id = store_message(spool, bytes, &["a@x.example"]).await;
+    attempt(spool, id, at_ms, &[Failed]).await;
+    id
+}
+
+async fn kept(spool: &Spool) -> Vec<MessageId> {
+    spool.failed().page(TrackingFilter::default(), (0, i64::MAX), None, 100).await.unwrap().messages
+}
+
+async fn recipients(spool: &Spool, id: MessageId) -> Vec<String> {
+    spool.records(vec![id]).await.unwrap()[0].recipients.iter().map(|one| one.path.text()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_message_is_kept_over_a_restart_and_resent_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let (spool, _) = open(dir.path()).await;
+    let content = vec![b'x'; 2 * CHUNK_BYTES + 5];
+    let id = store_message(&spool, &content, &["a@x.example", "b@x.example", "c@x.example"]).await;
+    attempt(&spool, id, NOW, &[Failed, Pending, Pending]).await;
+    assert_eq!(kept(&spool).await, [], "it still waits");
+    attempt(&spool, id, NOW, &[Pending, Delivered, Failed]).await;
+    drop(spool);
+
+    let (spool, _) = open(dir.path()).await;
+    assert_eq!(spool.failed().totals(), FailedTotals { messages: 1, bytes: content.len() as u64, newest_ms: NOW });
+    assert_eq!((spool.stats().messages, spool.stats().bytes), (0, 0));
+    assert_eq!(spool.copies().fates(vec![id]).await.unwrap(), [MessageFate::Here]);
+    let only_c = TrackingFilter { recipient: AddressFilter::recipient("c@x.example").ok(), ..Default::default() };
+    let first = spool.failed().resend(id, NOW, &only_c, "admin").await.unwrap().unwrap();
+    assert_eq!(recipients(&spool, first).await, ["c@x.example"]);
+    assert_eq!(spool.failed().resend(id, NOW, &only_c, "admin").await.unwrap(), None);
+
+    let all = TrackingFilter::default();
+    let (one, two) = tokio::join!(spool.failed().resend(id, NOW, &all, "a"), spool.failed().resend(id, NOW, &all, "b"));
+    let second = one.unwrap().xor(two.unwrap()).expect("of two requests, one sends it");
+    assert_eq!(recipients(&spool, second).await, ["a@x.example"]);
+    assert_eq!(read(&spool, second).await.unwrap(), content);
+    assert_eq!(kept(&spool).await, []);
+    assert_eq!(spool.copies().fates(vec![id]).await.unwrap(), [MessageFate::Reported { is_queued: true }]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_oldest_failures_go_first_by_age_and_by_size() {
+    let dir = tempfile::tempdir().unwrap();
+    let (spool, _) = open(dir.path()).await;
+    let mut ids = Vec::new();
+    // Accepted in another order than they fail.
+    for at_ms in [NOW + 3_000, NOW, NOW + 2_000, NOW + 1_000] {
+        ids.push(fail(&spool, &[b'x'; 9_216], at_ms).await);
+    }
+    let minute = Duration::from_secs(60);
+    assert_eq!(spool.failed().delete_old(minute, NOW + 59_999).await.unwrap(), 0);
+    assert_eq!(spool.failed().delete_old(minute, NOW + 60_000).await.unwrap(), 1);
+    assert_eq!(spool.failed().make_room(3 * 10_240, NOW).await.unwrap(), 0);
+    assert_eq!(spool.failed().make_room(3 * 10_240 - 1, NOW).await.unwrap(), 1);
+    assert_eq!(kept(&spool).await, [ids[2], ids[0]]);
+    assert_eq!(spool.copies().fates(vec![ids[1], ids[3]]).await.unwrap(), [MessageFate::Finished; 2]);
+    assert!(spool.store.copied_chunk(ids[1], 0).is_err(), "its content stays");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_is_retained_and_kept_has_its_content_until_both_end() {
+    let dir = tempfile::tempdir().unwrap();
+    let (spool, _) = open(dir.path()).await;
+    spool.tracking().set_retention(RetentionLimits { age: Duration::from_secs(1 << 30), bytes: 1 << 30 });
+    let (all, mut ids) = (TrackingFilter::default(), Vec::new());
+    for _ in 0..2 {
+        let id = store_message(&spool, b"scan", &["a@x.example", "b@x.example"]).await;
+        attempt(&spool, id, NOW, &[Delivered, Failed]).await;
+        ids.push(id);
+    }
+    assert_eq!(spool.failed().purge(vec![ids[0]], NOW, &all, "admin").await.unwrap(), 1);
+    let again = spool.tracking().resend(ids[0], NOW, None, "admin").await.unwrap().unwrap();
+    assert_eq!(read(&spool, again).await.unwrap(), b"scan");
+
+    spool.state.retention.prune(&spool.store, i64::MAX, 0).unwrap();
+    let again = spool.failed().resend(ids[1], NOW, &all, "admin").await.unwrap().unwrap();
+    assert_eq!(read(&spool, again).await.unwrap(), b"scan");
+    assert!(ids.iter().all(|id| spool.store.copied_chunk(*id, 0).is_err()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_failed_message_is_not_taken_for_ended() {
+    let dir = tempfile::tempdir().unwrap();
+    let (spool, _) = open(dir.path()).await;
+    let id = fail(&spool, b"scan", NOW).await;
+    spool.damage(id);
+    spool.check(false, |_| ()).await.unwrap();
+    assert_eq!((kept(&spool).await, spool.stats().quarantined), (vec![], 1));
+    assert_eq!(spool.copies().fates(vec![id]).await.unwrap(), [MessageFate::Damaged], "so its copy is fetched");
+    assert!(spool.quarantine().fail(MessageUpdate::new(id, NOW)).await.unwrap());
+    assert_eq!(spool.copies().fates(vec![id]).await.unwrap(), [MessageFate::Finished]);
+}
