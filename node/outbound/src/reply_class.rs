@@ -2,7 +2,7 @@
 //! replies are quotas that end by themselves, and some temporary ones stay until an administrator acts.
 
 use posthouse_policy::route::SendConnector;
-use posthouse_smtp::mail::Reply;
+use posthouse_smtp::mail::{EnhancedCode, Reply};
 
 /// What to do about a refusal that is not about the message itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +39,7 @@ struct Row {
 const ANY: &[&str] = &[];
 /// Hosts of Microsoft 365 that take messages with a login.
 const MICROSOFT_SUBMISSION: &[&str] =
-    &["smtp.office365.com", "outlook.office365.us", "partner.outlook.cn", "hve.mx.microsoft"];
+    &["smtp.office365.com", "office365.us", "smtp-mail.outlook.com", "partner.outlook.cn", "hve.mx.microsoft"];
 const GOOGLE: &[&str] = &["gmail.com", "google.com"];
 const AMAZON: &[&str] = &["amazonaws.com"];
 
@@ -66,6 +66,9 @@ const fn account(reason: &'static str) -> ReplyMeaning {
 const FEWER_CONNECTIONS: ReplyMeaning = slow_down("it allows fewer connections");
 const FEWER_MESSAGES: ReplyMeaning = slow_down("it allows fewer messages at a time");
 const DAILY_QUOTA: ReplyMeaning = quota("the provider's daily quota is used up");
+const BLOCKED_ACCOUNT: ReplyMeaning = account("the provider has blocked the account");
+const BLOCKED_TENANT: ReplyMeaning = account("the provider has blocked the tenant");
+const BLOCKED_ADDRESS: ReplyMeaning = account("the provider has blocked the address from which this relay sends");
 const WRONG_SENDER: ReplyMeaning = sender("the account may not send as this sender");
 
 /// Replies of providers, checked in December 2026. The first match counts. Enhanced codes alone are ambiguous, so each
@@ -81,6 +84,11 @@ const ROWS: &[Row] = &[
     row(ANY, 554, "sendasdenied", WRONG_SENDER),
     row(MICROSOFT_SUBMISSION, 554, "mailbox full", account("the mailbox that sends is full")),
     row(ANY, 430, "mailbox logon failure", account("the login has no right to the mailbox")),
+    row(ANY, 550, "submission quota exceeded", DAILY_QUOTA),
+    row(ANY, 554, "outboundspamexception", BLOCKED_ACCOUNT),
+    row(ANY, 554, "wascl useraction verdict", BLOCKED_ACCOUNT),
+    row(ANY, 550, "bad outbound sender", BLOCKED_ACCOUNT),
+    row(ANY, 550, "tenantinboundattribution", account("no connector of the tenant matches this relay")),
     // Microsoft 365, connector for this relay. It may know the tenant only by the sender's domain, so other senders are
     // not concerned.
     row(ANY, 550, "tenantattribution", sender("no connector of the tenant matches this relay or sender")),
@@ -90,6 +98,9 @@ const ROWS: &[Row] = &[
     row(ANY, 550, "daily smtp relay sending limit exceeded", DAILY_QUOTA),
     row(ANY, 550, "daily user sending", DAILY_QUOTA),
     row(GOOGLE, 550, "daily sending quota exceeded", DAILY_QUOTA),
+    row(GOOGLE, 550, "this account has been disabled", BLOCKED_ACCOUNT),
+    row(GOOGLE, 550, "unusual rate of unsolicited mail", BLOCKED_ADDRESS),
+    row(GOOGLE, 550, "mail sending denied", BLOCKED_ACCOUNT),
     // Also for a sender outside the customer's domains.
     row(
         GOOGLE,
@@ -103,6 +114,8 @@ const ROWS: &[Row] = &[
     row(ANY, 454, "maximum sending rate exceeded", FEWER_MESSAGES),
     row(ANY, 421, "too many concurrent smtp connections", FEWER_CONNECTIONS),
     row(ANY, 454, "daily message quota exceeded", DAILY_QUOTA),
+    row(ANY, 554, "sending paused for this account", BLOCKED_ACCOUNT),
+    row(ANY, 554, "sending suspended for this account", BLOCKED_ACCOUNT),
     row(AMAZON, 554, "email address is not verified", sender("the sender is not verified at the provider")),
     row(AMAZON, 554, "access denied", WRONG_SENDER),
     // SendGrid.
@@ -118,17 +131,30 @@ const ROWS: &[Row] = &[
     row(ANY, 450, "error: too much mail from", FEWER_MESSAGES),
 ];
 
+/// Microsoft's permanent replies `5.7.N` that need no words, because no other server uses these numbers.
+fn by_microsoft_code(reply: &Reply) -> Option<ReplyMeaning> {
+    let code = reply.enhanced.filter(|code| reply.code.is_permanent() && code.subject == 7)?;
+    match code.detail {
+        232 => Some(quota("the trial tenant's daily quota of external recipients is used up")),
+        240 => Some(account("the application may not send with this High Volume Email account")),
+        501..=503 => Some(BLOCKED_ACCOUNT),
+        511 | 606..=649 | 708 => Some(BLOCKED_ADDRESS),
+        705 | 750 => Some(BLOCKED_TENANT),
+        _ => None,
+    }
+}
+
 /// The meaning of a refusal by `next_hop`, as tracking names it (`host:port [address]`). `None` if it is about the
 /// message or a recipient.
 #[must_use]
 pub fn reply_meaning(route: &SendConnector, next_hop: &str, reply: &Reply) -> Option<ReplyMeaning> {
-    let mut rows = ROWS.iter().filter(|row| row.code == reply.code.0).peekable();
-    rows.peek()?;
     let (text, host) = (reply.text().to_ascii_lowercase(), host_of(next_hop));
     let is_of = |row: &&Row| row.hosts.is_empty() || row.hosts.iter().any(|domain| is_within(host, domain));
-    let found = rows.find(|row| text.contains(row.words) && is_of(row))?;
-    match found.meaning {
-        ReplyMeaning { class: ReplyClass::SlowDown, .. } => Some(found.meaning),
+    let found = ROWS.iter().find(|row| row.code == reply.code.0 && text.contains(row.words) && is_of(row));
+    let is_bad_sender = is_microsoft(host) && reply.enhanced == Some(EnhancedCode::new(5, 1, 8));
+    let by_code = || by_microsoft_code(reply).or_else(|| is_bad_sender.then_some(BLOCKED_ACCOUNT));
+    match found.map(|row| row.meaning).or_else(by_code)? {
+        meaning @ ReplyMeaning { class: ReplyClass::SlowDown, .. } => Some(meaning),
         // A recipient's mail server knows no account of ours. What it says about senders is about this message.
         _ if route.mx => None,
         meaning => Some(meaning),
@@ -139,6 +165,10 @@ pub fn reply_meaning(route: &SendConnector, next_hop: &str, reply: &Reply) -> Op
 #[must_use]
 pub fn host_of(next_hop: &str) -> &str {
     next_hop.split(':').next().unwrap_or_default()
+}
+
+fn is_microsoft(host: &str) -> bool {
+    MICROSOFT_SUBMISSION.iter().chain(&["outlook.com", "mx.microsoft"]).any(|domain| is_within(host, domain))
 }
 
 fn is_within(host: &str, domain: &str) -> bool {
@@ -152,8 +182,6 @@ fn is_within(host: &str, domain: &str) -> bool {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use posthouse_smtp::mail::EnhancedCode;
-
     use super::*;
 
     fn class(host: &str, code: u16, enhanced: (u8, u16, u16), text: &str) -> Option<ReplyClass> {
@@ -233,6 +261,36 @@ mod tests {
         ] {
             assert_eq!(class(host, code, enhanced, text), Some(expected), "{code} {text}");
         }
+    }
+
+    #[test]
+    fn blocks_of_an_account_a_tenant_or_an_address_make_messages_wait() {
+        let (office, connector) = ("smtp.office365.com:587", "x.mail.protection.outlook.com:25");
+        for (host, code, enhanced, text) in [
+            (office, 554, (5, 2, 0), "STOREDRV.Submission.Exception:OutboundSpamException; Failed to process message"),
+            (office, 550, (5, 1, 8), "Access denied, bad outbound sender AS(42004)"),
+            (office, 550, (5, 1, 8), "Access denied"),
+            (office, 550, (5, 2, 2), "Submission quota exceeded"),
+            ("smtp.office365.us:587", 554, (5, 2, 2), "mailbox full"),
+            ("smtp.hve.mx.microsoft:587", 550, (5, 7, 240), "The application is not allowed to send"),
+            (connector, 550, (5, 7, 68), "TenantInboundAttribution; Direct Send not allowed for this organization"),
+            (
+                "email-smtp.eu-west-1.amazonaws.com:465",
+                554,
+                (0, 0, 0),
+                "Message rejected: Sending paused for this account",
+            ),
+        ] {
+            assert!(class(host, code, enhanced, text) >= Some(ReplyClass::Quota), "{code} {text}");
+        }
+        for detail in [501, 502, 503, 511, 606, 607, 649, 705, 708, 750] {
+            assert_eq!(class(connector, 550, (5, 7, detail), "Access denied"), Some(ReplyClass::Account), "{detail}");
+        }
+        // About one message or recipient.
+        for enhanced in [(5, 7, 509), (5, 7, 133), (5, 7, 650), (5, 4, 1)] {
+            assert_eq!(class(connector, 550, enhanced, "Access denied"), None, "{enhanced:?}");
+        }
+        assert_eq!(class("hub.corp.example:25", 550, (5, 1, 8), "Domain of the sender not found"), None);
     }
 
     #[test]
