@@ -5,16 +5,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use metrics::{Counter, counter};
 use posthouse_outbound::ATTEMPTS_TOTAL;
-use posthouse_runtime::clock::uptime_ms;
+use posthouse_policy::route::SendConnector;
+use posthouse_runtime::clock::{now_ms, uptime_ms};
 use posthouse_runtime::shutdown::Scope;
-use posthouse_storage::spool::{CopyMark, Spool};
+use posthouse_storage::spool::{CopyMark, MessageRecord, Spool};
 use tokio::sync::Notify;
 
 use super::attempt::fence::FinalSteps;
 use super::attempt::idle_connections::IdleConnections;
 use super::index::{Job, QueueIndex};
 use super::results::delivery_times::DeliveryTimes;
-use super::{Evicted, FINISHED_TOTAL, OtherClocks, QueueDeps, QueueSettings};
+use super::results::dsn::is_own_report;
+use super::{Evicted, FINISHED_TOTAL, OtherClocks, QueueDeps, QueueSettings, RouteTrouble};
 
 pub(super) struct QueueShared {
     pub(super) spool: Spool,
@@ -25,7 +27,7 @@ pub(super) struct QueueShared {
     /// Set once routes and rules are known well enough to deliver.
     pub(super) begun: AtomicBool,
     pub(super) stopping: AtomicBool,
-    /// A next hop has refused something that was not about a message. Until then replies need no look at the index.
+    /// A next hop has refused a message. Until then replies need no look at the index.
     pub(super) has_refusals: AtomicBool,
     /// The index has every message older than this one. The spool is read in order after a start.
     pub(super) known_before: AtomicU64,
@@ -89,6 +91,28 @@ impl QueueShared {
     /// delivers the message, or reports itself.
     pub(super) fn may_report(&self, job: &Job) -> bool {
         job.copy == CopyMark::NEVER || (self.deps.has_lease)(job.copy)
+    }
+
+    /// Without routes that were deleted or disabled since.
+    pub(super) fn troubles(&self) -> Vec<RouteTrouble> {
+        let mut troubles = self.index().troubles(now_ms());
+        let routes = Arc::clone(&self.deps.view.borrow().state.routes);
+        let has_host = |route: &SendConnector, next_hop: &str| {
+            route.enabled && route.smart_hosts.iter().any(|host| host.address() == next_hop)
+        };
+        troubles.retain(|one| {
+            routes.values().any(|route| route.value.name == one.route && has_host(&route.value, &one.next_hop))
+        });
+        troubles
+    }
+
+    /// Whether the client of a message may relay, or it is our own report.
+    pub(super) fn is_from_trusted_client(&self, record: &MessageRecord) -> bool {
+        let view = self.deps.view.borrow();
+        let connector = view.state.connectors.get(&record.connector);
+        record.user.is_some()
+            || is_own_report(record)
+            || connector.is_some_and(|connector| connector.value.relays_anonymously())
     }
 
     /// Whether messages may be tried and given up.

@@ -4,7 +4,7 @@
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 
-use super::{clocks, copies, machines, quorum};
+use super::{clocks, copies, failures, machines, quorum};
 
 /// What a risk means for mail, the gravest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +29,7 @@ pub(in crate::admin) enum RiskKind {
     WaitsForNode,
     WaitsForMembers,
     WaitsForNextHop,
+    RouteFails,
     Quarantined,
     BeyondRepair,
     Damaged,
@@ -51,6 +52,7 @@ impl RiskKind {
             Self::WaitsForNode => ("waits_for_node", Effect::Waits),
             Self::WaitsForMembers => ("waits_for_members", Effect::Waits),
             Self::WaitsForNextHop => ("waits_for_next_hop", Effect::Waits),
+            Self::RouteFails => ("route_fails", Effect::Waits),
             Self::Quarantined => ("quarantined", Effect::Waits),
             Self::BeyondRepair => ("beyond_repair", Effect::Waits),
             Self::Damaged => ("damaged", Effect::AtRisk),
@@ -95,6 +97,15 @@ impl MailRisk {
     pub(super) fn messages(mut self, messages: u64) -> Self {
         self.out.messages = messages;
         self
+    }
+
+    pub(super) fn count(&self) -> u64 {
+        self.out.messages
+    }
+
+    /// Whether it says that messages wait for this `host:port`.
+    pub(super) fn is_about_next_hop(&self, next_hop: &str) -> bool {
+        self.out.kind == RiskKind::WaitsForNextHop.row().0 && self.out.summary.ends_with(&format!(" for {next_hop}"))
     }
 
     /// Adds a command, the safest first. `condition` says when and where to run it, and may be empty.
@@ -167,6 +178,7 @@ pub(in crate::admin) fn add(
     for find in [quorum::risks, machines::risks, clocks::risks, copies::risks] {
         found.extend(find(&survey));
     }
+    failures::add_risks(answers, &mut found);
     found.sort_by_key(|risk| risk.effect);
     status.warnings.extend(found.iter().map(MailRisk::warning));
     status.mail_risks = found.into_iter().map(Into::into).collect();

@@ -4,13 +4,13 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use posthouse_proto::v1::{MailFacts, SeenAddress, SharedAddress};
+use posthouse_proto::v1::{self, MailFacts, SeenAddress, SharedAddress};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use tokio::sync::watch;
 
 use crate::admin::{CopyReport, LastBackup, PushedReadiness};
-use crate::queue::{QueueHandle, WeakQueueHandle};
+use crate::queue::{QueueHandle, RouteTrouble, WeakQueueHandle};
 use crate::raft::LocalFacts;
 use crate::records::usage::UsageTracker;
 use crate::tls::Dialer;
@@ -78,9 +78,15 @@ impl FactSources {
         if let Some(queue) = queue {
             let kept = queue.kept();
             (mail.kept, mail.kept_newest_ms, mail.evicted) = (kept.messages, kept.newest_ms, queue.evicted().messages);
+            mail.routes = queue.troubles().into_iter().map(route_trouble).collect();
         }
         mail
     }
+}
+
+fn route_trouble(trouble: RouteTrouble) -> v1::RouteTrouble {
+    let RouteTrouble { route, next_hop, reply, block, ready, failed, recent } = trouble;
+    v1::RouteTrouble { route, next_hop, reply, block: block.unwrap_or_default().to_owned(), ready, failed, recent }
 }
 
 /// Addresses that many devices seem to share.

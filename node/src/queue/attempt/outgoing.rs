@@ -17,7 +17,6 @@ use tokio::time::timeout;
 
 use super::body_conversion::{Conversion, find_conversion, needs_no_conversion};
 use super::message_body::{HeaderChange, MessageBody};
-use crate::queue::results::dsn::is_own_report;
 use crate::queue::shared::QueueShared;
 
 /// Old authors that a new `Reply-To` has at most.
@@ -131,14 +130,8 @@ async fn signatures(shared: &QueueShared, domain: &Domain, mut message: MessageB
 /// Whether a message may have signatures of this cluster: only those of clients that may relay, because any other
 /// client can write any author. `BODY=BINARYMIME` has no lines, which signatures need.
 fn may_sign(shared: &QueueShared, record: &MessageRecord) -> bool {
-    let view = shared.deps.view.borrow();
-    if view.state.dkim.is_empty() || record.body == BodyType::BinaryMime {
-        return false;
-    }
-    let connector = view.state.connectors.get(&record.connector);
-    record.user.is_some()
-        || is_own_report(record)
-        || connector.is_some_and(|connector| connector.value.relays_anonymously())
+    let has_keys = !shared.deps.view.borrow().state.dkim.is_empty();
+    has_keys && record.body != BodyType::BinaryMime && shared.is_from_trusted_client(record)
 }
 
 /// The authors in `header` who can receive replies.

@@ -133,7 +133,8 @@ async fn attempt(
         return;
     };
     // Another address of a provider that refuses us would refuse us too. Another host may not.
-    let refused_by = keep_refused(job, &mut result).then(|| host_of(&result.next_hop).to_owned());
+    let refused_by =
+        keep_refused(shared, job, &record, &indexes, &mut result).then(|| host_of(&result.next_hop).to_owned());
     if result.outcomes.iter().all(|outcome| matches!(outcome, Outcome::Deferred { .. }))
         && let Some(first) = connection.as_ref().map(Connection::addr)
         && let Some(other) =

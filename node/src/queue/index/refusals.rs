@@ -7,8 +7,9 @@ use posthouse_smtp::mail::ReversePath;
 use posthouse_storage::spool::MessageId;
 
 use super::{Job, NextAttempt, QueueIndex};
+use crate::queue::scheduling::failure_watch::FailureWatch;
 use crate::queue::scheduling::refusal::Refusal;
-use crate::queue::{MessageState, ShareTotals};
+use crate::queue::{MessageState, RouteTrouble, ShareTotals};
 
 impl QueueIndex {
     /// The next hop refused the message of `job` for a reason of ours. Returns whether an administrator should know.
@@ -30,8 +31,24 @@ impl QueueIndex {
 
     /// The next hop accepted the message of `job`, or refused it for a reason of its own. Returns whether other
     /// messages waited for that.
-    pub(in crate::queue) fn note_accepted(&mut self, job: &Job, sender: &ReversePath, now_ms: i64) -> bool {
-        self.destinations.note_accepted(job.destination, sender, job.began, now_ms)
+    pub(in crate::queue) fn note_accepted(
+        &mut self,
+        job: &Job,
+        sender: &ReversePath,
+        is_delivered: bool,
+        now_ms: i64,
+    ) -> bool {
+        self.destinations.note_accepted(job.destination, sender, (job.began, is_delivered), now_ms)
+    }
+
+    /// What the smart hosts of `job` have replied so far. `None` on a route by MX, and after a change of the route.
+    pub(in crate::queue) fn watch(&mut self, job: &Job) -> Option<&mut FailureWatch> {
+        let is_current = job.mx_domain.is_none() && self.destinations.has_route(job.destination, job.route.as_ref());
+        self.destinations.watch(job.destination).filter(|_| is_current)
+    }
+
+    pub(in crate::queue) fn troubles(&self, now_ms: i64) -> Vec<RouteTrouble> {
+        self.destinations.troubles(now_ms)
     }
 
     /// Queues the message of `job` again, as if it had not been tried.

@@ -9,7 +9,8 @@ use posthouse_storage::spool::{
 };
 
 use super::dsn::ReportedRecipient;
-use crate::queue::scheduling::pace::REFUSED_RETRY_MS;
+use crate::queue::scheduling::failure_watch::REPEATED;
+use crate::queue::scheduling::pace::{REFUSED_RETRY_MS, REPEATED_RETRY_MS};
 use crate::queue::scheduling::refusal::Refusal;
 use crate::queue::scheduling::schedule::{AfterDeferral, after_deferral};
 use crate::queue::{NodeFacts, QueueSettings};
@@ -28,6 +29,8 @@ pub(in crate::queue) struct JobFacts<'a> {
     pub(in crate::queue) dsn_offered: bool,
     /// No attempt was made, the message is still ready.
     pub(in crate::queue) still_ready: bool,
+    /// The next hop gives the same refusal to every message.
+    pub(super) is_repeated: bool,
     pub(in crate::queue) now_ms: i64,
     /// The next hop took the message for some recipients.
     pub(super) accepted_some: bool,
@@ -160,6 +163,7 @@ impl JobFacts<'_> {
         self.route
             .filter(|_| !(self.unreached || self.still_ready))
             .and_then(|route| reply_meaning(route, self.next_hop, reply))
+            .or_else(|| self.is_repeated.then_some(REPEATED))
     }
 
     fn has_expired(&self) -> bool {
@@ -171,7 +175,8 @@ impl JobFacts<'_> {
         let received_at_ms = self.record.received_at_ms;
         let notice_ms =
             self.settings.delay_notice_at_ms(received_at_ms).filter(|_| self.record.delay_notice_pending(recipient));
-        let next_ms = self.now_ms.saturating_add(REFUSED_RETRY_MS).min(self.settings.expires_at_ms(received_at_ms));
+        let wait_ms = if self.is_repeated { REPEATED_RETRY_MS } else { REFUSED_RETRY_MS };
+        let next_ms = self.now_ms.saturating_add(wait_ms).min(self.settings.expires_at_ms(received_at_ms));
         notice_ms.filter(|notice_ms| *notice_ms > self.now_ms).map_or(next_ms, |notice_ms| next_ms.min(notice_ms))
     }
 

@@ -41,12 +41,22 @@ pub(in crate::queue) struct AttemptResult {
     pub(in crate::queue) dsn_offered: bool,
     /// No attempt was made. The message is still ready, and stays so unless it has expired.
     pub(in crate::queue) still_ready: bool,
+    /// The next hop gives the same refusal to every message.
+    pub(in crate::queue) is_repeated: bool,
 }
 
 impl AttemptResult {
     /// The result where no next hop has seen the message.
     pub(in crate::queue) fn unsent(next_hop: String, outcomes: Vec<Outcome>) -> Self {
-        Self { next_hop, outcomes, unreached: false, cause: None, dsn_offered: false, still_ready: false }
+        Self {
+            next_hop,
+            outcomes,
+            unreached: false,
+            cause: None,
+            dsn_offered: false,
+            still_ready: false,
+            is_repeated: false,
+        }
     }
 }
 
@@ -63,7 +73,7 @@ pub(in crate::queue) async fn record_outcomes(
     result: AttemptResult,
     pending_writes: &mut PendingWrites,
 ) -> Result<(), SpoolError> {
-    let AttemptResult { next_hop, outcomes, unreached, cause, dsn_offered, still_ready } = result;
+    let AttemptResult { next_hop, outcomes, unreached, cause, dsn_offered, still_ready, is_repeated } = result;
     let now_ms = now_ms();
     let facts = JobFacts {
         node: &shared.deps.node,
@@ -75,6 +85,7 @@ pub(in crate::queue) async fn record_outcomes(
         cause: cause.as_ref(),
         dsn_offered,
         still_ready,
+        is_repeated,
         now_ms,
         accepted_some: outcomes.iter().any(|outcome| matches!(outcome, Outcome::Delivered { .. })),
         chance: rand::random(),

@@ -4,24 +4,33 @@
 use std::sync::atomic::Ordering;
 
 use metrics::counter;
-use posthouse_outbound::{ATTEMPTS_TOTAL, Outcome, ReplyClass, ReplyMeaning, reply_meaning};
+use posthouse_outbound::{ATTEMPTS_TOTAL, Outcome, ReplyClass, ReplyMeaning, host_of, reply_meaning};
 use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::now_ms;
 use posthouse_storage::spool::MessageRecord;
 use tokio::time::Instant;
 
+use super::dsn::is_own_report;
 use super::outcomes::{AttemptResult, RecipientIndexes};
 use crate::queue::index::Job;
+use crate::queue::scheduling::failure_watch::{REPEATED, Refused, may_be_block};
 use crate::queue::shared::QueueShared;
 
 /// Defers the recipients that the next hop refused for good for a reason of ours. Returns whether it refused any, for
 /// good or not.
-pub(in crate::queue) fn keep_refused(job: &Job, result: &mut AttemptResult) -> bool {
+pub(in crate::queue) fn keep_refused(
+    shared: &QueueShared,
+    job: &Job,
+    record: &MessageRecord,
+    indexes: &RecipientIndexes,
+    result: &mut AttemptResult,
+) -> bool {
     let Some(route) = job.route.as_deref() else { return false };
-    let AttemptResult { next_hop, outcomes, .. } = result;
+    result.is_repeated = is_repeated(shared, job, record, indexes, result);
+    let AttemptResult { next_hop, outcomes, is_repeated, .. } = result;
     let mut refused_any = false;
     for outcome in outcomes {
-        if meaning_of(route, next_hop, outcome).is_none() {
+        if !*is_repeated && meaning_of(route, next_hop, outcome).is_none() {
             continue;
         }
         refused_any = true;
@@ -30,6 +39,61 @@ pub(in crate::queue) fn keep_refused(job: &Job, result: &mut AttemptResult) -> b
         }
     }
     refused_any
+}
+
+/// Whether a smart host has refused the whole message as it refused the messages before, with a reply that is in no
+/// table.
+fn is_repeated(
+    shared: &QueueShared,
+    job: &Job,
+    record: &MessageRecord,
+    indexes: &RecipientIndexes,
+    result: &AttemptResult,
+) -> bool {
+    let AttemptResult { next_hop, outcomes, .. } = result;
+    let (Some(route), Some(Outcome::Failed { reply, is_about_recipient })) = (&job.route, outcomes.first()) else {
+        return false;
+    };
+    if !outcomes.iter().all(may_be_block) || reply_meaning(route, next_hop, reply).is_some() {
+        return false;
+    }
+    let Some(first) = indexes.first().and_then(|index| record.recipients.get(*index)) else { return false };
+    let refused = Refused {
+        host: host_of(next_hop),
+        reply,
+        recipient: is_about_recipient.then(|| first.path.text()),
+        has_waited: first.last_reply.contains(REPEATED.reason),
+        is_trusted: shared.is_from_trusted_client(record),
+    };
+    shared.has_refusals.store(true, Ordering::Relaxed);
+    shared.index().watch(job).is_some_and(|watch| watch.is_block(refused))
+}
+
+/// Counts a message that the next hop has accepted, or refused for a reason of its own.
+fn note_answer(shared: &QueueShared, job: &Job, record: &MessageRecord, result: &AttemptResult, now_ms: i64) {
+    let AttemptResult { next_hop, outcomes, .. } = result;
+    let Some(answer) = outcomes.iter().find(|outcome| is_about_message(outcome)) else { return };
+    let is_delivered = outcomes.iter().any(|outcome| matches!(outcome, Outcome::Delivered { .. }));
+    if !is_delivered && job.mx_domain.is_none() {
+        shared.has_refusals.store(true, Ordering::Relaxed);
+    } else if !shared.has_refusals.load(Ordering::Relaxed) {
+        return;
+    }
+    // Reports to a printer's address, and spam to unknown recipients, fail all day.
+    let counts = !is_delivered && !is_own_report(record) && shared.is_from_trusted_client(record);
+    let mut index = shared.index();
+    let has_released = index.note_accepted(job, &record.reverse_path, is_delivered, now_ms);
+    match index.watch(job) {
+        Some(watch) if is_delivered => watch.delivered(host_of(next_hop)),
+        Some(watch) if counts => {
+            watch.failed();
+            watch.quote(next_hop, answer.reply(), now_ms);
+        }
+        _ => {}
+    }
+    if has_released {
+        shared.wake.notify_one();
+    }
 }
 
 /// Applies what the replies to a message show about its destination, and about the recipients of a smart host. Returns
@@ -52,28 +116,28 @@ pub(in crate::queue) fn note_replies(
         }
     }
     let (now_ms, sender) = (now_ms(), &record.reverse_path);
-    let meanings = || outcomes.iter().map(|outcome| meaning_of(route, next_hop, outcome));
+    let meaning = |outcome| meaning_of(route, next_hop, outcome).or_else(|| result.is_repeated.then_some(REPEATED));
+    let meanings = || outcomes.iter().map(meaning);
     let Some(gravest) = meanings().flatten().max_by_key(|meaning| meaning.class) else {
-        if shared.has_refusals.load(Ordering::Relaxed)
-            && outcomes.iter().any(is_about_message)
-            && shared.index().note_accepted(job, sender, now_ms)
-        {
-            shared.wake.notify_one();
-        }
+        note_answer(shared, job, record, result, now_ms);
         return false;
     };
     shared.has_refusals.store(true, Ordering::Relaxed);
     let has_expired = now_ms >= shared.schedule(now_ms).on(Some(route)).expires_at_ms(record.received_at_ms);
     let is_early = !has_expired && meanings().all(|one| one.is_some_and(|one| one.class == ReplyClass::SlowDown));
+    let reply = outcomes.iter().find(|one| meaning(one) == Some(gravest)).map(Outcome::reply);
     let is_news = {
         let mut index = shared.index();
+        if let (Some(watch), Some(reply)) = (index.watch(job), reply.filter(|_| gravest.class != ReplyClass::SlowDown))
+        {
+            watch.quote(next_hop, reply, now_ms);
+        }
         let is_news = index.note_refusal(job, sender, next_hop, gravest, now_ms);
         if is_early {
             index.requeue_job(job, now_ms);
         }
         is_news
     };
-    let reply = outcomes.iter().find(|one| meaning_of(route, next_hop, one) == Some(gravest)).map(Outcome::reply);
     let reply = reply.map(ToString::to_string).unwrap_or_default();
     if is_news {
         report(&route.name, &sender.text(), next_hop, gravest, &reply);
@@ -92,6 +156,7 @@ fn report(route: &str, sender: &str, next_hop: &str, meaning: ReplyMeaning, repl
     let reason = meaning.reason;
     match meaning.class {
         ReplyClass::SlowDown => {}
+        ReplyClass::Repeated => tracing::error!(route, next_hop, reply, "every message is refused, messages wait"),
         ReplyClass::Quota => tracing::warn!(route, next_hop, reason, reply, "quota used up, messages wait"),
         ReplyClass::Account => tracing::error!(route, next_hop, reason, reply, "account refused, messages wait"),
         ReplyClass::Sender => {

@@ -1,6 +1,7 @@
 //! When a message is tried: the retry schedule, turns between sources, throttling of destinations, and queue rules.
 
 pub(super) mod destinations;
+pub(super) mod failure_watch;
 mod fair_queue;
 mod held_senders;
 pub(super) mod other_clocks;

@@ -15,6 +15,10 @@ impl Refusal {
         Self { next_hop: next_hop.split(" [").next().unwrap_or_default().into(), reason }
     }
 
+    pub(in crate::queue) fn reason(&self) -> &'static str {
+        self.reason
+    }
+
     /// `host:port: reason; details`, from which `status` takes the parts before the details.
     pub(in crate::queue) fn with_details(&self, details: &str) -> String {
         format!("{}: {}; {details}", self.next_hop, self.reason)

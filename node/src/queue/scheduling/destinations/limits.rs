@@ -12,6 +12,8 @@ use posthouse_storage::spool::MessageId;
 
 use super::{Destination, DestinationId, Destinations};
 use crate::queue::ShareTotals;
+use crate::queue::scheduling::failure_watch::REPEATED;
+use crate::queue::scheduling::pace::REPEATED_RETRY_MS;
 use crate::queue::scheduling::refusal::Refusal;
 
 /// How often the nodes learn of one another's needs.
@@ -42,6 +44,7 @@ impl Destinations {
                 destination.pace.slow_down(refusal, began.active, began.at_ms, now_ms);
                 false
             }
+            ReplyClass::Repeated => destination.pace.block_with_probes(refusal, REPEATED_RETRY_MS, now_ms),
             ReplyClass::Quota | ReplyClass::Account => destination.pace.block(refusal, now_ms),
             ReplyClass::Sender => {
                 let is_new = destination.held.hold(sender, message, refusal.clone(), now_ms);
@@ -64,10 +67,15 @@ impl Destinations {
         &mut self,
         id: DestinationId,
         sender: &ReversePath,
-        began: Began,
+        (began, is_delivered): (Began, bool),
         now_ms: i64,
     ) -> bool {
         let Some(destination) = self.get_mut(id).filter(|destination| destination.is_limited()) else { return false };
+        if !is_delivered && destination.pace.block_cause().is_some_and(|cause| cause.reason() == REPEATED.reason) {
+            // An unknown recipient is refused before the point at which the block may show.
+            destination.pace.probe_now(now_ms);
+            return true;
+        }
         let was_blocked = destination.pace.accepted(began.active, began.at_ms, now_ms);
         let released: VecDeque<(IpAddr, MessageId)> = destination.held.accepted(sender, began.at_ms);
         if destination.held.is_empty() {
@@ -170,7 +178,7 @@ impl Destination {
 
     /// Whether the next hop has refused something that was not about a message.
     pub(super) fn is_limited(&self) -> bool {
-        self.pace.is_limited() || !self.held.is_empty()
+        self.pace.is_limited() || !self.held.is_empty() || self.watch.is_active()
     }
 
     /// Why messages of `sender` wait, and when the next one is sent, if that is known.

@@ -3,6 +3,7 @@
 //! other.
 
 mod limits;
+mod trouble;
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::net::IpAddr;
@@ -14,7 +15,9 @@ use posthouse_smtp::mail::Domain;
 use posthouse_storage::spool::MessageId;
 
 pub(in crate::queue) use limits::Began;
+pub use trouble::RouteTrouble;
 
+use super::failure_watch::FailureWatch;
 use super::fair_queue::FairQueue;
 use super::held_senders::HeldSenders;
 use super::pace::Pace;
@@ -76,6 +79,7 @@ pub(in crate::queue) struct Destination {
     refused_since_ms: Option<i64>,
     /// What the next hop's replies allow.
     pace: Pace,
+    watch: FailureWatch,
     /// Messages of senders that the next hop refuses.
     held: HeldSenders,
     /// What this node may use of the route's totals for the whole cluster.
@@ -120,7 +124,7 @@ impl Destinations {
             destination.route = route;
             if has_changed && destination.is_limited() {
                 // An administrator may have corrected what the next hop refused.
-                destination.pace = Pace::default();
+                (destination.pace, destination.watch) = Default::default();
                 let held = std::mem::take(&mut destination.held);
                 held.into_messages().for_each(|(source, message)| self.push(known, source, message));
             }
@@ -143,6 +147,7 @@ impl Destinations {
             connection_limit_until_ms: 0,
             refused_since_ms: None,
             pace: Pace::default(),
+            watch: FailureWatch::default(),
             held: HeldSenders::default(),
             share: RouteShare { connections: 0, messages: 0 },
             sent: 0,
@@ -195,6 +200,10 @@ impl Destinations {
             return None;
         }
         destination.follows_until_ms = None;
+        if destination.pace.is_blocked() {
+            // The messages of one client may be what is refused.
+            destination.ready.prefer_another_source();
+        }
         destination.ready.pop()
     }
 
