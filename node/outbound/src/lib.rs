@@ -35,7 +35,7 @@ pub use dns::{Dns, DnsFailure, DnsSettings, LOOKUP_DEADLINE};
 pub use forbidden::ClusterAddresses;
 pub use learned::{Learned, LearnedRefusal};
 pub use oauth::{KeptToken, RefreshTokens, Tokens};
-pub use reply_class::{ReplyClass, ReplyMeaning, host_of, reply_meaning};
+pub use reply_class::{ReplyClass, ReplyMeaning, host_of, names_only_recipients, reply_meaning};
 pub use resolve::{NextHop, Unreachable, no_route};
 pub use tls_policy::{DueReport, FindPolicySettings, PolicySettings, ReportAuthor, TlsPolicies, check_trust_anchors};
 

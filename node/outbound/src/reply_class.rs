@@ -163,6 +163,16 @@ pub fn reply_meaning(route: &SendConnector, next_hop: &str, reply: &Reply) -> Op
     }
 }
 
+/// Whether Amazon SES refuses a message for its recipients alone, as it does for an account in its sandbox. Its reply is
+/// the same as for a sender, and ends with the addresses that are not verified.
+#[must_use]
+pub fn names_only_recipients(reply: &Reply, recipients: &[String]) -> bool {
+    let text = reply.text().to_ascii_lowercase();
+    let Some((_, list)) = text.split_once("identities failed the check") else { return false };
+    let mut named = list.split([' ', ',', '<', '>', '\n']).filter(|word| word.contains('@')).peekable();
+    named.peek().is_some() && named.all(|one| recipients.iter().any(|recipient| recipient.eq_ignore_ascii_case(one)))
+}
+
 /// The host in `host:port [address]`.
 #[must_use]
 pub fn host_of(next_hop: &str) -> &str {
@@ -320,6 +330,19 @@ mod tests {
             |code, text: &str| reply_meaning(&by_mx, "mx.partner.example:25", &Reply::new(code, None, text.to_owned()));
         assert_eq!(refusal(550, "Client does not have permissions to send as this sender"), None);
         assert_eq!(refusal(432, "4.3.2 sender thread limit exceeded").unwrap().class, ReplyClass::SlowDown);
+    }
+
+    #[test]
+    fn an_unverified_recipient_is_told_from_an_unverified_sender() {
+        let names_only = |identities: &str| {
+            let text = "Message rejected: Email address is not verified. The following identities failed the check";
+            let reply = Reply::new(554, None, format!("{text} in region EU-WEST-1: {identities}"));
+            names_only_recipients(&reply, &["a@partner.example".to_owned(), "B@partner.example".to_owned()])
+        };
+        assert!(names_only("a@partner.example") && names_only("b@partner.example, Jane <A@partner.example>"));
+        assert!(
+            !names_only("scan@corp.example") && !names_only("a@partner.example, scan@corp.example") && !names_only("")
+        );
     }
 
     #[test]

@@ -4,9 +4,12 @@
 use std::sync::atomic::Ordering;
 
 use metrics::counter;
-use posthouse_outbound::{ATTEMPTS_TOTAL, Outcome, ReplyClass, ReplyMeaning, host_of, reply_meaning};
+use posthouse_outbound::{
+    ATTEMPTS_TOTAL, Outcome, ReplyClass, ReplyMeaning, host_of, names_only_recipients, reply_meaning,
+};
 use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::Reply;
 use posthouse_storage::spool::MessageRecord;
 use tokio::time::Instant;
 
@@ -26,6 +29,7 @@ pub(in crate::queue) fn keep_refused(
     result: &mut AttemptResult,
 ) -> bool {
     let Some(route) = job.route.as_deref() else { return false };
+    explain_sandbox(record, indexes, result);
     result.is_repeated = is_repeated(shared, job, record, indexes, result);
     let AttemptResult { next_hop, outcomes, is_repeated, .. } = result;
     let mut refused_any = false;
@@ -39,6 +43,20 @@ pub(in crate::queue) fn keep_refused(
         }
     }
     refused_any
+}
+
+/// Replaces the reply of Amazon SES about recipients that are not verified, which reads as a refusal of the sender.
+fn explain_sandbox(record: &MessageRecord, indexes: &RecipientIndexes, result: &mut AttemptResult) {
+    let Some(Outcome::Failed { reply, .. }) = result.outcomes.first() else { return };
+    let recipients = indexes.iter().filter_map(|index| record.recipients.get(*index));
+    if !names_only_recipients(reply, &recipients.map(|one| one.path.text()).collect::<Vec<_>>()) {
+        return;
+    }
+    let named = reply.text().rsplit_once(": ").map(|(_, named)| named.to_owned()).unwrap_or_default();
+    let text = format!("the account at Amazon SES is in the sandbox, where recipients must be verified too: {named}");
+    let mut reply = Reply::new(550, None, text);
+    reply.is_received = true;
+    result.outcomes.fill(Outcome::Failed { reply, is_about_recipient: true });
 }
 
 /// Whether a smart host has refused the whole message as it refused the messages before, with a reply that is in no
