@@ -57,6 +57,8 @@ async fn a_used_quota_fails_no_message() {
         "{waiting:?}"
     );
     assert!(waiting.iter().all(|one| one.attempts == 0), "{waiting:?}");
+    let traced = test.spool.tracking().search(TrackingFilter { id: Some(first), ..Default::default() }).await.unwrap();
+    assert_eq!(traced[0].status, TrackingStatus::Deferred);
 
     // One message is tried at the request of an administrator, and the others follow.
     hop.replies.lock().unwrap().after_dot = "250 2.0.0 taken";

@@ -135,7 +135,8 @@ impl TrackingStatus {
     #[must_use]
     pub fn of(record: &MessageRecord) -> Self {
         let count = |state| record.recipients.iter().filter(|recipient| recipient.state == state).count();
-        let attempted = record.recipients.iter().any(|recipient| recipient.attempts > 0);
+        // A refusal of the account or the sender counts as no attempt, and leaves its reply.
+        let attempted = record.recipients.iter().any(|one| one.attempts > 0 || !one.last_reply.is_empty());
         match (count(RecipientState::Pending), count(RecipientState::Delivered), count(RecipientState::Failed)) {
             (0, _, 0) => Self::Delivered,
             (0, 0, _) => Self::Failed,
