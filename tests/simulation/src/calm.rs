@@ -59,7 +59,7 @@ pub(crate) async fn run(world: &'static World) {
     calm.wait_for(CLEAN_MS, |status| calm.clean(status)).await;
     // Time for mail that must not arrive.
     sleep(3_000).await;
-    calm.act("all messages are released");
+    calm.act("all messages are released, and failed ones are sent again");
     orders::all_are_released();
     calm.wait_for(progress_ms, |status| calm.progress(status, true)).await;
     calm.wait_for(CLEAN_MS, |status| calm.clean(status).or_else(|| calm.leftover(status))).await;
@@ -163,6 +163,9 @@ impl Calm {
         }
         if orders::are_released() {
             let _ = admin!(world, member, queue_release, v1::QueueRequest { all: true, ..Default::default() });
+            if checks::are_kept_sent() {
+                let _ = admin!(world, member, message_resend, administrator::kept(""));
+            }
             let parked = checks::messages().into_iter().flat_map(|message| message.records.into_values());
             let ids: Vec<String> = parked.filter(|record| record.is_parked).map(|record| record.id).collect();
             // Two nodes may have the same one in quarantine, and both would queue it.
@@ -268,7 +271,9 @@ impl Calm {
                 let places = || records.iter().filter(|(_, record)| record.is_place_for(to));
                 let goes_to = |record: &Record| next_hop::takes(if record.is_report { &record.reports_to } else { to });
                 let is_reported_later = message.records.values().any(|one| one.is_place_for(to) && !goes_to(one));
+                let is_kept = !with_held && message.records.values().any(|one| one.kept_for.contains(*to));
                 !is_reported_later
+                    && !is_kept
                     && places().any(|(host, record)| record.is_queued || !self.waits_for_absent(status, *host))
             };
             let owed = message.owed().into_iter().find(is_due).filter(|_| !is_held)?;
@@ -319,7 +324,9 @@ impl Calm {
     ) -> Option<&'static str> {
         let name = |host: usize| &self.world.hosts[host].name;
         let is_whole = |record: &Record| !record.place_for.is_empty();
-        let Some((owner, _)) = records.iter().find(|(_, record)| record.is_queued && is_whole(record)) else {
+        let Some((owner, _)) =
+            records.iter().find(|(_, record)| (record.is_queued || record.is_failed) && is_whole(record))
+        else {
             return (!records.iter().any(|(host, record)| record.is_parked || self.waits_for_absent(status, *host)))
                 .then_some("is in no queue");
         };
@@ -350,7 +357,7 @@ impl Calm {
             };
             // Other faults can take the report, or the record that names the sender.
             let is_reported =
-                !self.world.plan.is_story_alone || message.owed().iter().all(|to| !to.ends_with(next_hop::LATER));
+                !self.world.plan.is_story_alone || message.untold().iter().all(|to| !to.ends_with(next_hop::LATER));
             let is_beyond_repair = |host: usize, record: &Record| {
                 record.is_quarantined && record.place_for.is_empty() && is_named(host) && is_reported
             };

@@ -28,6 +28,8 @@ pub(crate) struct Plan {
     pub(crate) goes_idle: bool,
     /// Whether chance has added no fault to the story.
     pub(crate) is_story_alone: bool,
+    /// Whether failed messages are kept. Otherwise their reports stand for them.
+    pub(crate) keeps_failed: bool,
     pub(crate) faults: Vec<Fault>,
 }
 
@@ -76,6 +78,7 @@ impl Plan {
             connectors: story.and_then(|story| story.connectors).unwrap_or_else(|| random.pick(&mixes)),
             goes_idle: random.one_in(5) || story.is_some_and(|story| story.goes_idle),
             is_story_alone: is_alone,
+            keeps_failed: story.is_some_and(|story| story.keeps_failed) || !(is_first && is_alone) && random.one_in(2),
             faults,
         }
     }
@@ -98,6 +101,8 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, nodes, connectors, retry_secs, .. } = self;
         let story = self.story.unwrap_or("none");
-        write!(f, "seed {seed}: {nodes} nodes, connectors {connectors:?}, retries after {retry_secs} s, story: {story}")
+        let failed = if self.keeps_failed { "kept" } else { "reported" };
+        write!(f, "seed {seed}: {nodes} nodes, connectors {connectors:?}, retries after {retry_secs} s, ")?;
+        write!(f, "failed messages are {failed}, story: {story}")
     }
 }

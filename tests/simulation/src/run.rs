@@ -27,6 +27,7 @@ pub(crate) fn one_seed(arguments: &Arguments) -> ! {
     posthouse_node::tls::install_provider();
     posthouse_simulated_database::stored::set_observer(checks::places::on_write);
     checks::set_story_alone(plan.is_story_alone);
+    checks::set_keeps_failed(plan.keeps_failed);
     net::set_tap(checks::on_sent);
     let (world, without) = (World::new(plan), arguments.without.clone());
     world.spawn(async move {

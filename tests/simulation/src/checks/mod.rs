@@ -27,6 +27,7 @@ thread_local! {
     /// Whether an administrator has changed connectors, so that a port says nothing about copies.
     static MAY_DIFFER: Cell<bool> = const { Cell::new(false) };
     static IS_STORY_ALONE: Cell<bool> = const { Cell::new(false) };
+    static KEEPS_FAILED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// A message that a device has begun to send.
@@ -56,6 +57,8 @@ pub(crate) struct Message {
     /// The latest of those times among the machines that have written its end of mail data, and that machine.
     latest_sender: Option<(u64, usize)>,
     order: Option<Ordered>,
+    /// It had failed, and a wrong clock has ended it.
+    has_aged: bool,
 }
 
 #[derive(Clone)]
@@ -78,11 +81,21 @@ pub(crate) struct Arrival {
 }
 
 impl Message {
-    /// The recipients that the cluster still owes the message or a report.
+    /// The recipients that the cluster still owes the message. Unless failed messages are kept, a report does as well.
     pub(crate) fn owed(&self) -> Vec<&str> {
-        let is_promised = self.acknowledged_ms.is_some() && !self.order.is_some_and(Ordered::deletes);
-        let open = self.recipients.iter().filter(|one| is_promised && one.deliveries.is_empty() && !one.is_reported);
-        open.map(|one| one.address.as_str()).collect()
+        self.open(!keeps_failed())
+    }
+
+    /// The recipients that have neither the message nor a report about them.
+    pub(crate) fn untold(&self) -> Vec<&str> {
+        self.open(true)
+    }
+
+    fn open(&self, counts_reports: bool) -> Vec<&str> {
+        let is_promised = self.acknowledged_ms.is_some() && !self.order.is_some_and(Ordered::deletes) && !self.has_aged;
+        let is_open =
+            |one: &&Recipient| is_promised && one.deliveries.is_empty() && !(counts_reports && one.is_reported);
+        self.recipients.iter().filter(is_open).map(|one| one.address.as_str()).collect()
     }
 
     /// The machines with a place for a recipient that is owed.
@@ -116,6 +129,19 @@ fn is_story_alone() -> bool {
     IS_STORY_ALONE.get()
 }
 
+pub(crate) fn set_keeps_failed(keeps_failed: bool) {
+    KEEPS_FAILED.set(keeps_failed);
+}
+
+fn keeps_failed() -> bool {
+    KEEPS_FAILED.get()
+}
+
+/// Whether the administrator sends failed messages again by now, and the next hop takes them.
+pub(crate) fn are_kept_sent() -> bool {
+    keeps_failed() && orders::are_released()
+}
+
 pub(crate) fn connectors_may_differ() {
     MAY_DIFFER.set(true);
 }
@@ -142,6 +168,7 @@ pub(crate) fn new_message(connector: Connector, lines: usize) -> usize {
             owned_since_ms: BTreeMap::new(),
             latest_sender: None,
             order: None,
+            has_aged: false,
         });
         messages.len() - 1
     })

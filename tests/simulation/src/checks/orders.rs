@@ -20,6 +20,8 @@ pub(crate) enum Order {
     Delete,
     Redirect,
     Bounce,
+    Resend,
+    Purge,
 }
 
 #[derive(Clone, Copy)]
@@ -37,15 +39,23 @@ thread_local! {
 
 impl Ordered {
     pub(super) fn deletes(self) -> bool {
-        self.order == Order::Delete
+        matches!(self.order, Order::Delete | Order::Purge)
+    }
+
+    pub(super) fn resends(self) -> bool {
+        self.order == Order::Resend
     }
 }
 
-/// Chooses a message that waits on a machine. Returns its number and id.
+/// Chooses a message that waits or is kept on a machine. Returns its number and id.
 pub(crate) fn begin(host: usize, order: Order, random: &mut Random) -> Option<(usize, String)> {
     let waiting = |message: &Message| {
-        let (_, record) = message.records.iter().find(|(key, one)| key.0 == host && one.is_queued && !one.is_report)?;
-        let waits = !message.owed().is_empty() && !message.owed().into_iter().any(next_hop::takes);
+        let is_about_failed = matches!(order, Order::Resend | Order::Purge);
+        let is_meant =
+            |one: &super::Record| if is_about_failed { one.is_failed } else { one.is_queued && !one.is_report };
+        let (_, record) = message.records.iter().find(|(key, one)| key.0 == host && is_meant(one))?;
+        let owed = message.owed();
+        let waits = !owed.is_empty() && (is_about_failed || !owed.into_iter().any(next_hop::takes));
         (waits && message.order.is_none()).then(|| (message.number, record.id.clone()))
     };
     let mut waiting: Vec<_> = messages().iter().filter_map(waiting).collect();
@@ -80,7 +90,9 @@ pub(super) fn on_arrival(number: usize, port: u16) {
     let is_obeyed = match order {
         Order::Hold => ARE_RELEASED.get(),
         Order::Redirect => port == next_hop::OTHER_PORT,
-        Order::Delete | Order::Bounce => false,
+        Order::Bounce => super::are_kept_sent(),
+        Order::Resend => true,
+        Order::Delete | Order::Purge => false,
     };
     if is_obeyed {
         journal::count("orders that were seen to hold", 1);
@@ -105,7 +117,9 @@ pub(crate) async fn check_listing(world: &'static World) {
     }
     for (before, message) in before.iter().zip(messages()) {
         let is_there = |message: &Message| {
-            let waits = |one: &&super::Record| !one.is_report && one.place_for.iter().any(|to| !next_hop::takes(to));
+            let waits = |one: &&super::Record| {
+                !one.is_report && one.kept_for.is_empty() && one.place_for.iter().any(|to| !next_hop::takes(to))
+            };
             message.records.values().find(waits).is_some() && message.order.is_none() && message.struck_ms.is_none()
         };
         let is_old = message.acknowledged_ms.is_some_and(|at_ms| at_ms + 1_000 < began_ms);

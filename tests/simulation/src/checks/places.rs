@@ -34,6 +34,8 @@ pub(crate) struct Record {
     pub(crate) id: String,
     pub(crate) is_report: bool,
     pub(crate) is_queued: bool,
+    /// It lies among the queued records, and is kept after it has failed.
+    pub(crate) is_failed: bool,
     pub(crate) is_quarantined: bool,
     pub(crate) copies: usize,
     pub(crate) is_held: bool,
@@ -42,6 +44,8 @@ pub(crate) struct Record {
     is_beyond_repair: bool,
     /// The recipients for which it is a place. None if it is damaged or not synced.
     pub(crate) place_for: BTreeSet<String>,
+    /// The recipients that have failed, and for which it is kept.
+    pub(crate) kept_for: BTreeSet<String>,
     /// Where a report goes.
     pub(crate) reports_to: String,
 }
@@ -49,7 +53,7 @@ pub(crate) struct Record {
 impl Record {
     /// How many records share the content.
     pub(crate) fn count(&self) -> usize {
-        usize::from(self.is_queued) + usize::from(self.is_quarantined) + self.copies
+        usize::from(self.is_queued || self.is_failed) + usize::from(self.is_quarantined) + self.copies
     }
 
     pub(crate) fn is_place_for(&self, recipient: &str) -> bool {
@@ -67,12 +71,15 @@ struct StoredRecord {
     held: Option<serde::de::IgnoredAny>,
     #[serde(default)]
     wants_copy: bool,
+    kept_since_ms: Option<i64>,
 }
 
 #[derive(Deserialize)]
 struct StoredRecipient {
     path: String,
     state: Option<String>,
+    #[serde(default)]
+    is_kept: bool,
 }
 
 fn is_readable(value: &Value) -> bool {
@@ -121,13 +128,18 @@ fn read(image: &Image, id: u64) -> Option<(usize, bool, Record)> {
         let number = number_in(&if found.is_report { format!("<{first}>") } else { record.message_id.clone() })?;
         about = Some((number, record.wants_copy));
         found.is_held |= record.held.is_some();
+        if record.kept_since_ms.is_some() && queued.iter().any(|one| Arc::ptr_eq(one, value)) {
+            (found.is_queued, found.is_failed) = (false, true);
+        }
+        found.kept_for.extend(record.recipients.iter().filter(|one| one.is_kept).map(|one| one.path.clone()));
         match content(image, id, &record).filter(|_| is_readable(value)) {
+            Some(_) if found.is_report && super::keeps_failed() => {}
             Some(report) if found.is_report => {
                 found.place_for.extend(failed_in(&String::from_utf8_lossy(&report)));
                 found.reports_to.clone_from(first);
             }
             Some(_) => {
-                let pending = record.recipients.iter().filter(|one| one.state.is_none());
+                let pending = record.recipients.iter().filter(|one| one.state.is_none() || one.is_kept);
                 found.place_for.extend(pending.map(|one| one.path.clone()));
             }
             None => {}
@@ -181,6 +193,7 @@ impl std::fmt::Display for Record {
         let flags = [
             (self.is_report, " (report)"),
             (self.is_queued, " queued"),
+            (self.is_failed, " failed"),
             (self.is_quarantined, " in quarantine"),
             (self.is_held, " held"),
         ];
@@ -231,7 +244,13 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
                 journal::count("excuse: a report expires by a clock that is days ahead", 1);
                 with_message(number, |message| message.recipients.iter_mut().for_each(|one| one.is_reported = true));
             }
-            _ if after.records.values().any(|record| record.is_report && record.is_beyond_repair) => {
+            _ if has_aged(&before, &after) => {
+                journal::count("excuse: a failed message ages by a clock that is days ahead", 1);
+                with_message(number, |message| message.has_aged = true);
+            }
+            _ if !super::keeps_failed()
+                && after.records.values().any(|record| record.is_report && record.is_beyond_repair) =>
+            {
                 journal::count("excuse: the only copy of a report is damaged", 1);
                 with_message(number, |message| message.recipients.iter_mut().for_each(|one| one.is_reported = true));
             }
@@ -267,6 +286,11 @@ fn is_expired_report(before: &super::Message, after: &super::Message) -> bool {
     let has_ended =
         |(key, record): (_, &Record)| record.is_report && record.is_queued && !after.records.contains_key(key);
     Machine::running().state().wall_clock_ahead_ms > 5 * 86_400_000 && before.records.iter().any(has_ended)
+}
+
+fn has_aged(before: &super::Message, after: &super::Message) -> bool {
+    let has_ended = |(key, record): (_, &Record)| record.is_failed && !after.records.contains_key(key);
+    Machine::running().state().wall_clock_ahead_ms > 7 * 86_400_000 && before.records.iter().any(has_ended)
 }
 
 fn is_recent(struck_ms: Option<u64>) -> bool {
@@ -334,8 +358,9 @@ pub(crate) fn before_planned_loss(host: &Host, asked_ms: u64) {
 
 /// The check *progress* for a machine whose queue was to move.
 pub(crate) fn after_move(host: &Host) {
-    let is_queued =
-        |message: &&super::Message| message.records.iter().any(|(key, at)| key.0 == host.number && at.is_queued);
+    let is_queued = |message: &&super::Message| {
+        message.records.iter().any(|(key, at)| key.0 == host.number && (at.is_queued || at.is_failed))
+    };
     if let Some(message) = super::messages().iter().find(is_queued) {
         fail("progress", Some(message.number), &format!("does not move away from {}", host.name));
     }

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 
 use posthouse_simulated_machine::true_ms;
 
+use super::orders::Ordered;
 use super::{Arrival, with_message};
 use crate::host;
 use crate::journal::{self, fail};
@@ -78,12 +79,13 @@ pub(crate) fn was_turned_back_since(since_ms: u64) -> bool {
 
 /// Whether the copies may be behind.
 pub(crate) fn is_unsettled() -> bool {
-    use Effect::{FailsWrites, Forgets, Interrupts, InterruptsAll, Leaves, Moves, TurnsBack};
-    any_since(
-        true_ms().saturating_sub(SETTLED_MS),
-        &[Moves, Leaves, Interrupts, InterruptsAll, FailsWrites, Forgets, TurnsBack],
-    )
+    any_since(true_ms().saturating_sub(SETTLED_MS), &INTERRUPTIONS)
 }
+
+const INTERRUPTIONS: [Effect; 7] = {
+    use Effect::{FailsWrites, Forgets, Interrupts, InterruptsAll, Leaves, Moves, TurnsBack};
+    [Moves, Leaves, Interrupts, InterruptsAll, FailsWrites, Forgets, TurnsBack]
+};
 
 /// How many faults have met a machine.
 pub(crate) fn faults_on(host: usize) -> usize {
@@ -125,9 +127,12 @@ pub(super) fn on_end_of_mail_data(number: usize, host: usize) {
 pub(super) fn on_delivery(number: usize, recipient: &str, arrival: &Arrival) {
     let (excuse, is_repeat) = with_message(number, |message| {
         let ends_with_one_copy = !message.wants_copy && message.recipients.len() == 1;
+        let was_resent = message.order.is_some_and(Ordered::resends);
         let found = message.recipients.iter_mut().find(|one| one.address == recipient);
         let deliveries = &mut found.expect("it was accepted").deliveries;
-        let excuse = excuse(deliveries, arrival.host, ends_with_one_copy);
+        let is_interrupted = was_resent && !super::is_story_alone() && any_since(0, &INTERRUPTIONS);
+        let excuse = excuse(deliveries, arrival.host, ends_with_one_copy)
+            .or_else(|| is_interrupted.then_some(("a resend was interrupted", None)));
         let (at_ms, excused_by) = (true_ms(), excuse.and_then(|(_, fault)| fault));
         let replied_ms = arrival.reply_after_ms.map(|ms| at_ms + ms);
         deliveries.push(Delivery { at_ms, host: arrival.host, replied_ms, excused_by });

@@ -93,6 +93,8 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
         Kind::Delete => strike.order(Order::Delete).await?,
         Kind::Redirect => strike.order(Order::Redirect).await?,
         Kind::Bounce => strike.order(Order::Bounce).await?,
+        Kind::Resend => strike.order(Order::Resend).await?,
+        Kind::Purge => strike.order(Order::Purge).await?,
         other => unreachable!("{other:?} is a fault of a machine"),
     }
     Ok(())
@@ -147,16 +149,19 @@ impl Strike {
         Ok(())
     }
 
-    /// Gives an order about three messages that wait on this machine.
+    /// Gives an order about three messages that wait or are kept on this machine.
     async fn order(&mut self, order: Order) -> Result<(), Error> {
         let (world, host) = (self.world, self.host);
         for _ in 0..3 {
             let Some((number, id)) = orders::begin(host.number, order, &mut self.random) else { break };
+            let kept = administrator::kept(&id);
             let mut request = v1::QueueRequest { ids: vec![id], ..Default::default() };
             let reply = match order {
                 Order::Hold => admin!(world, host, queue_hold, request),
                 Order::Delete => admin!(world, host, queue_delete, request),
                 Order::Bounce => admin!(world, host, queue_bounce, request),
+                Order::Resend => admin!(world, host, message_resend, kept),
+                Order::Purge => admin!(world, host, message_purge, kept),
                 Order::Redirect => {
                     request.to = format!("{OUTSIDE}:{}", next_hop::OTHER_PORT);
                     admin!(world, host, queue_redirect, request)

@@ -14,11 +14,14 @@ pub(crate) struct Story {
     /// The connectors that devices use, if the story depends on them.
     pub(crate) connectors: Option<&'static [Connector]>,
     pub(crate) goes_idle: bool,
+    /// Whether the story is about failed messages that are kept.
+    pub(crate) keeps_failed: bool,
 }
 
 const THREE: &[usize] = &[3, 3, 3, 4];
 const SMALL: &[usize] = &[2, 3];
-const ANY: Story = Story { name: "", nodes: THREE, steps: &[], connectors: None, goes_idle: false };
+const ANY: Story =
+    Story { name: "", nodes: THREE, steps: &[], connectors: None, goes_idle: false, keeps_failed: false };
 
 pub(crate) const STORIES: &[Story] = &[
     Story {
@@ -247,6 +250,26 @@ pub(crate) const STORIES: &[Story] = &[
         nodes: &[2],
         steps: &[(0, HopIsSlow, First, 12), (1, Burst, First, 0), (2, Burst, First, 0), (3, RemoveByForce, Last, 15)],
         connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
+    Story {
+        name: "failed messages are taken over, and their first node returns",
+        steps: &[(8, Purge, Hero, 0), (10, Crash, Hero, 20), (35, MoveQueue, Shadow, 12)],
+        keeps_failed: true,
+        ..ANY
+    },
+    Story {
+        name: "failed messages are sent again while the shadow is away, and the disk is lost",
+        steps: &[(8, Crash, Shadow, 8), (9, Resend, Hero, 0), (25, Resend, Hero, 0), (35, Destroy, Hero, 5)],
+        keeps_failed: true,
+        ..ANY
+    },
+    Story {
+        name: "a node with failed messages is removed",
+        nodes: &[2, 3],
+        steps: &[(10, Bounce, Hero, 0), (11, FileRots, Hero, 0), (30, Remove, Hero, 5)],
+        connectors: Some(&[Prefer, Off]),
+        keeps_failed: true,
         ..ANY
     },
 ];

@@ -79,6 +79,12 @@ pub(crate) fn options() -> Option<v1::WriteOptions> {
     Some(v1::WriteOptions { accept_risk: true, reason: "simulation".to_owned(), ..Default::default() })
 }
 
+/// Selects the failed message with this id, or all if it is empty.
+pub(crate) fn kept(id: &str) -> v1::MessageResendRequest {
+    let filter = v1::LetterFilter { id: id.to_owned(), status: "kept".to_owned(), ..Default::default() };
+    v1::MessageResendRequest { letters: Some(filter), until_ms: i64::MAX, ..Default::default() }
+}
+
 /// From now on this machine's cluster is the one that counts.
 pub(crate) fn lead_from(host: &Host) {
     FIRST.set(host.number);
@@ -146,6 +152,10 @@ fn list(values: &[&str]) -> Option<v1::StringList> {
 /// Creates a cluster with its connectors and route.
 pub(crate) async fn init(world: &'static World, host: &Host) -> Result<(), Error> {
     local!(world, host, init_cluster, v1::InitClusterRequest::default())?;
+    if !world.plan.keeps_failed {
+        let values = vec![v1::SettingValue { key: "keep_failed_hours".to_owned(), value: Some("0".to_owned()) }];
+        admin!(world, host, set_settings, v1::SetSettingsRequest { values, options: options() })?;
+    }
     let route = v1::Route {
         name: "all".to_owned(),
         address_spaces: list(&["*"]),

@@ -20,6 +20,7 @@ pub(crate) const OTHER_PORT: u16 = 2526;
 pub(crate) const NOW: &str = "now.example";
 /// Deferred until the end of the calm, so that messages wait.
 pub(crate) const LATER: &str = "later.example";
+/// Refused for good, until failed messages are sent again at the end of the calm.
 pub(crate) const NEVER: &str = "never.example";
 
 const SLOW_MS: u64 = 2_500;
@@ -79,7 +80,7 @@ async fn session(stream: TcpStream, peer: SocketAddr, port: u16) -> io::Result<(
                 "250 2.1.0 OK"
             }
             "RCPT" if MOOD.get() == Mood::Defers || !takes(&address) => "450 4.2.1 The mailbox is busy",
-            "RCPT" if address.ends_with(NEVER) => "550 5.1.1 No such user",
+            "RCPT" if address.ends_with(NEVER) && !checks::are_kept_sent() => "550 5.1.1 No such user",
             "RCPT" => {
                 arrival.recipients.push(address);
                 "250 2.1.5 OK"
