@@ -1,6 +1,8 @@
 //! The mailboxes in header fields such as `From` and `To` (RFC 5322 §3.4, with the old syntax of §4.4). Reads what
 //! devices and old programs write, and leaves it to the caller what an invalid address means.
 
+use std::borrow::Cow;
+
 use memchr::memchr;
 
 use super::Mailbox;
@@ -21,7 +23,22 @@ impl ListedMailbox<'_> {
     /// The address, if it is valid.
     #[must_use]
     pub fn mailbox(&self) -> Option<Mailbox> {
-        Mailbox::parse_utf8(std::str::from_utf8(self.address).ok()?).ok()
+        Mailbox::parse_utf8(std::str::from_utf8(&self.bare_address()).ok()?).ok()
+    }
+
+    /// The text in place of the address, without the comments that RFC 5322 §3.4.1 allows in it.
+    #[must_use]
+    pub fn bare_address(&self) -> Cow<'_, [u8]> {
+        if memchr(b'(', self.address).is_none() || memchr(b'"', self.address).is_some() {
+            return self.address.into();
+        }
+        let mut depth = 0_usize;
+        let is_outside = |byte: &u8| {
+            let before = depth;
+            depth = (depth + usize::from(*byte == b'(')).saturating_sub(usize::from(*byte == b')'));
+            before + depth == 0
+        };
+        self.address.iter().copied().filter(is_outside).collect::<Vec<u8>>().trim_ascii().to_vec().into()
     }
 }
 
@@ -40,7 +57,7 @@ pub(super) fn value_of(field: &[u8]) -> &[u8] {
 }
 
 /// The mailboxes in the value of an address field. An unclosed quote or comment contains the rest of the value.
-pub(super) fn mailboxes(value: &[u8]) -> impl Iterator<Item = ListedMailbox<'_>> {
+pub fn mailboxes(value: &[u8]) -> impl Iterator<Item = ListedMailbox<'_>> {
     let mut rest = value;
     std::iter::from_fn(move || {
         while !rest.is_empty() {
@@ -103,7 +120,8 @@ fn split_item(value: &[u8]) -> (ListedMailbox<'_>, &[u8]) {
             address: text((opened, closed.unwrap_or(end))),
         },
         None => {
-            let before = comment.map_or(end, |(first, _)| first);
+            let is_behind = |(_, last): &(usize, usize)| memchr(b'@', &value[*last..end]).is_none();
+            let before = comment.filter(is_behind).map_or(end, |(first, _)| first);
             ListedMailbox {
                 name: b"",
                 comment: comment.map(text).unwrap_or_default(),

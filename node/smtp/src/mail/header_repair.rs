@@ -8,6 +8,7 @@
 use jiff::fmt::rfc2822::DateTimeParser;
 use memchr::memmem;
 
+use super::display_name::with_quoted_name;
 use super::header_fields::{fields, line_end, name_of};
 use super::header_folding::fold;
 
@@ -154,7 +155,14 @@ impl Found {
             self.from |= is_usable;
             match is_usable {
                 false => Verdict::Drop,
-                true if is_signed || has_address(value) => Verdict::Keep,
+                true if is_signed => Verdict::Keep,
+                true if has_address(value) => match with_quoted_name(value) {
+                    Some(value) => {
+                        let line = [b"From: ", value.as_slice(), b"\r\n"].concat();
+                        Verdict::Replace(fold(&line).unwrap_or(line))
+                    }
+                    None => Verdict::Keep,
+                },
                 true => Verdict::Replace(with_address(value, author)),
             }
         } else if is(b"message-id") {

@@ -3,6 +3,7 @@
 
 pub mod address;
 pub mod address_list;
+pub mod display_name;
 pub mod dkim;
 mod dkim_import;
 pub mod dkim_key;

@@ -5,6 +5,7 @@ use memchr::memchr;
 
 use super::Mailbox;
 use super::address_list::{ListedMailbox, is_named, listed, mailboxes, value_of};
+use super::display_name::with_quoted_name;
 use super::header_fields::fields;
 
 /// Mailboxes of one `From` that are read. More are not from a person or device.
@@ -23,13 +24,13 @@ pub fn author_addresses(header: &[u8]) -> Vec<Mailbox> {
 #[must_use]
 pub fn rewrite_from(header: &[u8], address: &Mailbox, reply_to: &[Mailbox]) -> Vec<u8> {
     let old: Vec<&[u8]> = fields(header).filter(|field| is_named(field, "from")).collect();
-    let mut all: Vec<ListedMailbox<'_>> =
-        old.iter().flat_map(|field| mailboxes(value_of(field))).take(AUTHORS_MAX).collect();
-    let is_right = |author: &ListedMailbox<'_>| author.mailbox().as_ref() == Some(address);
-    let is_unchanged = old.len() == 1 && !all.is_empty() && all.iter().all(is_right);
-    if all.is_empty() {
-        all.push(ListedMailbox::default());
-    }
+    let first = old.first().map_or(&[][..], |field| value_of(field));
+    let quoted = with_quoted_name(first);
+    let mut authors = mailboxes(quoted.as_deref().unwrap_or(first));
+    // One mailbox, whatever the old field has: Gmail refuses several.
+    let author = authors.next().unwrap_or_default();
+    let is_one = old.len() == 1 && authors.next().is_none();
+    let is_unchanged = is_one && quoted.is_none() && author.mailbox().as_ref() == Some(address);
     let address = address.text();
     let mut rewritten = Vec::with_capacity(header.len() + 256);
     let mut is_written = false;
@@ -43,17 +44,13 @@ pub fn rewrite_from(header: &[u8], address: &Mailbox, reply_to: &[Mailbox]) -> V
         }
         // Several `From` fields become one. Each old value is kept.
         if !std::mem::replace(&mut is_written, true) {
-            put_from(&mut rewritten, &all, &address);
+            put_from(&mut rewritten, &author, &address);
         }
         rewritten.extend_from_slice(b"X-Original-From:");
         rewritten.extend_from_slice(value_of(field));
     }
     if old.is_empty() {
-        put_from(&mut rewritten, &all, &address);
-    }
-    // RFC 5322 §3.6.2: required with several authors.
-    if all.len() > 1 {
-        rewritten.extend_from_slice(format!("Sender: <{address}>\r\n").as_bytes());
+        put_from(&mut rewritten, &author, &address);
     }
     if !is_unchanged && !reply_to.is_empty() && !fields(header).any(|field| is_named(field, "reply-to")) {
         let addresses: Vec<String> = reply_to.iter().map(|old| format!("<{}>", old.text())).collect();
@@ -76,19 +73,10 @@ fn display_name(author: &ListedMailbox<'_>) -> Vec<u8> {
     if name.trim_ascii().is_empty() { Vec::new() } else { [b"\"", name.trim_ascii(), b"\""].concat() }
 }
 
-fn put_from(out: &mut Vec<u8>, authors: &[ListedMailbox<'_>], address: &str) {
-    out.extend_from_slice(b"From: ");
-    for (index, author) in authors.iter().enumerate() {
-        if index > 0 {
-            out.extend_from_slice(b",\r\n ");
-        }
-        let name = display_name(author);
-        out.extend_from_slice(&name);
-        out.extend_from_slice(if name.is_empty() { b"<" } else { b" <" });
-        out.extend_from_slice(address.as_bytes());
-        out.push(b'>');
-    }
-    out.extend_from_slice(b"\r\n");
+fn put_from(out: &mut Vec<u8>, author: &ListedMailbox<'_>, address: &str) {
+    let name = display_name(author);
+    let space: &[u8] = if name.is_empty() { b"" } else { b" " };
+    out.extend([b"From: ", name.as_slice(), space, b"<", address.as_bytes(), b">\r\n"].concat());
 }
 
 #[cfg(test)]
@@ -114,12 +102,14 @@ mod tests {
             ("=?utf-8?q?M=C3=BCller?= <m@corp.example>", "=?utf-8?q?M=C3=BCller?= <relay@corp.example>"),
             ("a@corp.example <a@corp.example>", "\"a@corp.example\" <relay@corp.example>"),
             ("root@host (Cron Daemon)", "\"Cron Daemon\" <relay@corp.example>"),
-            ("A <a@corp.example>, b@corp.example", "A <relay@corp.example>,\r\n \"b\" <relay@corp.example>"),
+            ("A <a@corp.example>, b@corp.example", "A <relay@corp.example>"),
+            ("Doe, Jane <jane@corp.example>", "\"Doe, Jane\" <relay@corp.example>"),
+            ("Scanner: room 12 <mfp@corp.example>", "\"Scanner: room 12\" <relay@corp.example>"),
+            ("relay@corp.example <relay@corp.example>", "\"relay@corp.example\" <relay@corp.example>"),
             ("Scanner", "\"Scanner\" <relay@corp.example>"),
         ] {
             let new = rewritten(&format!("Subject: x\r\nFrom: {from}\r\nTo: y\r\n"), &[]);
-            let sender = if from.contains(", b") { "Sender: <relay@corp.example>\r\n" } else { "" };
-            let expected = format!("Subject: x\r\nFrom: {expected}\r\nX-Original-From: {from}\r\nTo: y\r\n{sender}");
+            let expected = format!("Subject: x\r\nFrom: {expected}\r\nX-Original-From: {from}\r\nTo: y\r\n");
             assert_eq!(new, expected);
         }
     }
@@ -144,7 +134,7 @@ mod tests {
     fn several_fields_become_one() {
         let new = rewritten("From: a@corp.example\r\nFrom: b@corp.example\r\n", &[]);
         assert_eq!(new.matches("\r\nX-Original-From: ").count(), 2, "{new}");
-        assert!(new.starts_with("From: \"a\" <relay@corp.example>,\r\n \"b\" <relay@corp.example>\r\n"), "{new}");
+        assert!(new.starts_with("From: \"a\" <relay@corp.example>\r\n"), "{new}");
         assert_eq!(rewritten("To: a\r\n", &[]), "To: a\r\nFrom: <relay@corp.example>\r\n");
     }
 
@@ -165,7 +155,7 @@ mod tests {
             let address: Mailbox = "relay@corp.example".parse().unwrap();
             let header = format!("{}\r\n", from.join("\r\n"));
             prop_assert!(author_addresses(header.as_bytes()).iter().all(|author| *author == address), "{}", new);
-            prop_assert!(new.ends_with("To: x\r\n") || new.contains("To: x\r\nSender: "), "{}", new);
+            prop_assert!(new.ends_with("To: x\r\n"), "{}", new);
         }
     }
 }
