@@ -22,6 +22,24 @@ const MAILBOX_LINE: &[u8] = b"X-Mailbox-Line: ";
 /// final server writes `Return-Path` (RFC 5321 §4.4), and a `Content-Length` is wrong after any change.
 const DROPPED: [&[u8]; 4] = [b"bcc", b"resent-bcc", b"return-path", b"content-length"];
 
+/// Further fields that may occur once (RFC 5322 §3.6, RFC 2045). Amazon SES and Gmail refuse a message with two. The
+/// first one stays; those with addresses get the addresses of the others.
+const SINGLE: [&[u8]; 11] = [
+    b"to",
+    b"cc",
+    b"reply-to",
+    b"sender",
+    b"subject",
+    b"in-reply-to",
+    b"references",
+    b"mime-version",
+    b"content-type",
+    b"content-transfer-encoding",
+    b"content-disposition",
+];
+/// How many of them, from the first, are lists of addresses.
+const SINGLE_LISTS: usize = 3;
+
 /// The fields with which a signature covers other fields (RFC 6376 §3.5, RFC 8617 §4.1.2).
 const SIGNATURES: [&[u8]; 2] = [b"dkim-signature", b"arc-message-signature"];
 
@@ -104,6 +122,7 @@ pub(super) fn repair(header: Vec<u8>, defaults: &DefaultFields<'_>) -> RepairedH
         repaired.extend_from_slice(&header[copied..]);
         repaired
     };
+    let header = if found.more.iter().all(Vec::is_empty) { header } else { with_more_addresses(&header, found.more) };
     let mut added = String::new();
     if !found.date {
         added.extend(["Date: ", defaults.date, "\r\n"]);
@@ -126,6 +145,9 @@ struct Found {
     date: bool,
     from: bool,
     message_id: Option<String>,
+    single: [bool; SINGLE.len()],
+    /// The values of repeated lists of addresses, each after a comma.
+    more: [Vec<u8>; SINGLE_LISTS],
 }
 
 /// What happens to a field.
@@ -167,6 +189,14 @@ impl Found {
             }
         } else if is(b"message-id") {
             self.check_message_id(value, is_signed)
+        } else if let Some(at) = SINGLE.iter().position(|single| is(single))
+            && std::mem::replace(&mut self.single[at], true)
+            && !self.is_signed
+        {
+            if let Some(more) = self.more.get_mut(at).filter(|_| !value.is_empty()) {
+                more.extend([b",\r\n ", value].concat());
+            }
+            Verdict::Drop
         } else {
             Verdict::Keep
         }
@@ -186,6 +216,22 @@ impl Found {
         self.message_id = Some(id);
         verdict
     }
+}
+
+/// Adds the addresses of repeated fields to the first field of each name.
+fn with_more_addresses(header: &[u8], more: [Vec<u8>; SINGLE_LISTS]) -> Vec<u8> {
+    let mut merged = Vec::with_capacity(header.len());
+    for field in fields(header) {
+        let found = SINGLE.iter().zip(&more).find(|(name, _)| name.eq_ignore_ascii_case(name_of(field)));
+        let Some((_, more)) = found.filter(|(_, more)| !more.is_empty()) else {
+            merged.extend_from_slice(field);
+            continue;
+        };
+        let more = &more[usize::from(value_of(field).is_empty())..];
+        let line = [field.trim_ascii_end(), more, b"\r\n"].concat();
+        merged.extend(fold(&line).unwrap_or(line));
+    }
+    merged
 }
 
 fn is_one_of(name: &[u8], names: &[&[u8]]) -> bool {
@@ -423,5 +469,20 @@ mod tests {
             prop_assert_eq!(repaired(&once), (once.clone(), id));
             prop_assert!(once.ends_with("\r\n\r\n"));
         }
+    }
+
+    #[test]
+    fn fields_that_may_occur_once_leave_once() {
+        let repaired = |header: &str| {
+            let defaults = DefaultFields { date: "", from: "a@corp.example", message_id: "1@corp.example" };
+            String::from_utf8(repair(header.as_bytes().to_vec(), &defaults).header).unwrap()
+        };
+        let twice = "Subject: a\r\nTo: a@x.example\r\nContent-Type: text/html\r\nSUBJECT: b\r\nComments: 1\r\n\
+                     to: b@x.example\r\nContent-Type: text/plain\r\nComments: 2\r\nFrom: Doe, Jane <j@corp.example>\r\n";
+        let once = "Subject: a\r\nTo: a@x.example,\r\n b@x.example\r\nContent-Type: text/html\r\nComments: 1\r\n\
+                    Comments: 2\r\nFrom: \"Doe, Jane\" <j@corp.example>\r\n";
+        assert_eq!(repaired(twice), once);
+        let signed = format!("DKIM-Signature: v=1\r\n{twice}");
+        assert_eq!(repaired(&signed), signed);
     }
 }
