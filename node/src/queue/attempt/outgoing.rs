@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::body_conversion::{Conversion, find_conversion, needs_no_conversion};
 use super::message_body::{HeaderChange, MessageBody};
+use crate::queue::results::dsn::is_own_report;
 use crate::queue::shared::QueueShared;
 
 /// Old authors that a new `Reply-To` has at most.
@@ -86,7 +87,9 @@ async fn change_header(
     let mut copy = MessageBody::new(message.body);
     let mut header = copy.read_header().await?;
     if let Some(address) = &route.rewrite_from {
-        if !transaction.reverse_path.is_empty() {
+        // A provider that demands one sender also refuses a device without any. Our own reports stay without a sender
+        // where the route has no login, so that they get no report in turn.
+        if !(transaction.reverse_path.is_empty() && is_own_report(record)) {
             transaction.reverse_path = address.text();
         }
         let rewritten = rewrite_from(&header, address, &reachable_authors(shared, &header).await);
