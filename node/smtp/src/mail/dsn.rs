@@ -3,12 +3,17 @@
 //! §4.5.5). Of success a relay only reports that it passed a message to a next hop that does not send reports (RFC 3461
 //! §5.2.2, "relayed").
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+
 use std::fmt::Write as _;
 
 pub use super::dsn_recipient::FailedRecipient;
 use super::trace_header::date_rfc5322;
 use super::{Mailbox, OriginalRecipient};
 
+/// Characters of the original subject in that of a report. Encoded, they still fit into a line (RFC 5322 §2.1.1).
+const SUBJECT_CHARS_MAX: usize = 120;
 /// Most octets of a header that a report returns.
 pub const DSN_HEADER_BYTES_MAX: usize = 64 * 1024;
 /// Largest message that `RET=FULL` returns whole; of larger ones only the header is returned, as RFC 3461 §4.3 permits.
@@ -32,14 +37,26 @@ pub enum ReportKind {
 }
 
 impl ReportKind {
-    /// The subject of the report.
+    /// The subject of the report about a message with the subject `original`, as it was written. People and rules of
+    /// mailboxes find the message by it.
     #[must_use]
-    pub fn subject(self) -> &'static str {
-        match self {
-            Self::Failed => "Undeliverable: your message was not delivered",
-            Self::Delayed { .. } => "Delayed: your message has not been delivered yet",
-            Self::Relayed => "Relayed: your message was passed on",
+    pub fn subject(self, original: &str) -> String {
+        let (word, otherwise) = match self {
+            Self::Failed => ("Undeliverable", "your message was not delivered"),
+            Self::Delayed { .. } => ("Delayed", "your message has not been delivered yet"),
+            Self::Relayed => ("Relayed", "your message was passed on"),
+        };
+        let original = super::decoded_words(original);
+        let original: Vec<char> = original.trim().chars().filter(|c| !c.is_control()).take(SUBJECT_CHARS_MAX).collect();
+        if original.is_empty() {
+            return format!("{word}: {otherwise}");
         }
+        if original.iter().all(char::is_ascii) {
+            return format!("{word}: {}", String::from_iter(original));
+        }
+        // RFC 2047 §2: a word has at most 75 characters, and 11 characters have at most 60 in base64.
+        let encode = |part: &[char]| format!(" =?utf-8?b?{}?=", STANDARD.encode(String::from_iter(part)));
+        format!("{word}:{}", original.chunks(11).map(encode).collect::<String>())
     }
 
     /// RFC 3464 §2.3.3.
@@ -87,6 +104,8 @@ pub struct FailureReport<'a> {
     pub queue_id: &'a str,
     /// The message's `Message-ID`, with angle brackets; empty if it has none.
     pub message_id: &'a str,
+    /// The message's `Subject` as written.
+    pub subject: &'a str,
     /// When the message was accepted, in unix milliseconds.
     pub received_at_ms: i64,
     /// When the report is made, in unix milliseconds.
@@ -144,7 +163,7 @@ pub fn failure_report(report: &FailureReport<'_>) -> Vec<u8> {
     };
     line(&format!("From: Mail Delivery System <{}>", report.from));
     line(&format!("To: <{}>", report.to));
-    line(&format!("Subject: {}", report.kind.subject()));
+    line(&format!("Subject: {}", report.kind.subject(report.subject)));
     line(&format!("Date: {}", date_rfc5322(report.now_ms)));
     line(&format!("Message-ID: <{}@{}>", report.unique, report.reporting_mta));
     if !report.message_id.is_empty() && report.message_id.len() < 900 {
@@ -324,6 +343,7 @@ mod tests {
         failure_report(&FailureReport {
             kind,
             unique: "0ABC",
+            subject: "",
             reporting_mta: "relay.example",
             from: "postmaster@relay.example",
             to: &to.parse().unwrap(),
@@ -489,5 +509,19 @@ mod tests {
             report_of(ReportKind::Relayed, TO, &[failed("a@x.example", taken)], GivenBack::Header(b"Subject: x\r\n"));
         let text = String::from_utf8(text).unwrap();
         assert!(text.contains("Action: relayed\r\nStatus: 2.6.0\r\n"), "{text}");
+    }
+
+    #[test]
+    fn the_subject_names_the_message() {
+        assert_eq!(ReportKind::Failed.subject("Invoice 4711"), "Undeliverable: Invoice 4711");
+        assert_eq!(ReportKind::Failed.subject(" "), "Undeliverable: your message was not delivered");
+        let long = "\u{1F4E0}".repeat(500);
+        for original in ["Grüße aus dem Büro nebenan", "=?iso-8859-1?q?Gr=FC=DFe?=", "=?utf-8?q?a=0D=0ABcc:_b?=", &long]
+        {
+            let subject = ReportKind::Failed.subject(original);
+            assert!(subject.len() < 980 && subject.bytes().all(|byte| matches!(byte, b' '..=b'~')), "{subject}");
+        }
+        let decoded = crate::mail::decoded_words(&ReportKind::Failed.subject("Grüße aus dem Büro nebenan"));
+        assert_eq!(decoded, "Undeliverable: Grüße aus dem Büro nebenan");
     }
 }
