@@ -326,7 +326,14 @@ mod tests {
     fn failed(recipient: &str, reply: Reply) -> FailedRecipient {
         let next_hop = Some("mx.example:25 [192.0.2.1]".to_owned());
         let reply = Reply { is_received: true, ..reply };
-        FailedRecipient { recipient: recipient.to_owned(), next_hop, reply, expired: false, orcpt: None }
+        FailedRecipient {
+            is_from_inside: false,
+            recipient: recipient.to_owned(),
+            next_hop,
+            reply,
+            expired: false,
+            orcpt: None,
+        }
     }
 
     const TO: &str = "printer@corp.example";

@@ -17,6 +17,8 @@ pub struct FailedRecipient {
     pub recipient: String,
     /// The next hop that was tried, as `host:port [address]`.
     pub next_hop: Option<String>,
+    /// Whether the message came from a client that may relay, which may learn our internal addresses.
+    pub is_from_inside: bool,
     /// Its reply, or our own if there was none.
     pub reply: Reply,
     /// Whether delivery failed because the message expired.
@@ -26,7 +28,7 @@ pub struct FailedRecipient {
 }
 
 impl FailedRecipient {
-    /// The name of the server that replied. An address is named only if it is public.
+    /// The name of the server that replied. To strangers, an address is named only if it is public.
     pub(super) fn server(&self) -> Option<String> {
         let hop = self.next_hop.as_deref().filter(|_| self.reply.is_received)?;
         // IPv6 addresses are in brackets because of their colons.
@@ -36,7 +38,7 @@ impl FailedRecipient {
         };
         let host = host.filter(|host| !host.is_empty())?;
         let is_internal = host.parse::<IpAddr>().is_ok_and(is_internal);
-        (!is_internal).then(|| clean(host))
+        (self.is_from_inside || !is_internal).then(|| clean(host))
     }
 
     /// Why the recipient does not have the message.
@@ -128,7 +130,14 @@ mod tests {
 
     fn failed(hop: &str, reply: Reply) -> FailedRecipient {
         let recipient = "a@x.example".to_owned();
-        FailedRecipient { recipient, next_hop: Some(hop.to_owned()), reply, expired: false, orcpt: None }
+        FailedRecipient {
+            recipient,
+            next_hop: Some(hop.to_owned()),
+            is_from_inside: false,
+            reply,
+            expired: false,
+            orcpt: None,
+        }
     }
 
     fn reply(code: u16, (class, subject, detail): (u8, u16, u16), text: &'static str) -> Reply {
@@ -154,6 +163,8 @@ mod tests {
             ("", None),
         ] {
             assert_eq!(failed(hop, refused.clone()).server().as_deref(), name, "{hop}");
+            let inside = FailedRecipient { is_from_inside: true, ..failed(hop, refused.clone()) };
+            assert_eq!(inside.server().is_some_and(|name| hop.contains(&name)), !hop.is_empty(), "{hop}");
             assert_eq!(failed(hop, reply(451, (4, 4, 1), "connection refused")).server(), None, "{hop}");
         }
     }

@@ -80,6 +80,7 @@ pub(super) async fn build_reports(
             .map(|one| FailedRecipient {
                 recipient: one.recipient.clone(),
                 next_hop: (!next_hop.is_empty()).then(|| next_hop.to_owned()),
+                is_from_inside: shared.is_from_trusted_client(record),
                 reply: one.reply.clone(),
                 expired: one.expired,
                 orcpt: one.orcpt.clone(),
