@@ -72,7 +72,7 @@ pub(super) fn session_config(shared: &Shared, opened: &Opened, has_certificate: 
     // Version 0.1.0, to which a node can go back until level 2, would send such a message in clear text.
     config.offer.require_tls = view.state.level() >= 2;
     if let Some(domain) = default_domain(&view.state, &opened.connector) {
-        config.default_domain = domain;
+        (config.default_domain, config.completes_recipients) = (domain, true);
     }
     config.xclient = shared.options.xclient.trusted.iter().any(|peer| peer.contains(opened.source));
     configure(&mut config, &opened.connector, opened.implicit_tls, has_certificate);

@@ -123,7 +123,7 @@ settings! {
         /// Recipient domains that messages may not go to, even if they are allowed
         denied_recipient_domains: BTreeSet<RecipientDomainPattern> = BTreeSet::new()
             => row(47, List, Addresses).bounds(0, RECIPIENT_DOMAINS_MAX).value_name("DOMAIN");
-        /// Domain of a recipient postmaster without a domain
+        /// Domain of senders and recipients that have none, such as root or postmaster
         default_domain: Option<String> = None => row(5, Text, Addresses).value_name("DOMAIN");
         /// Envelope sender of all messages, to which non-delivery reports go; empty: the client's. For smart hosts that
         /// compare it with From, use route set --rewrite-from

@@ -2,7 +2,7 @@
 //! use is reported to the driver, so that an administrator sees which device needs what.
 
 use super::command::{Command, CommandError};
-use crate::mail::AddressError;
+use crate::mail::{AddressError, ForwardPath};
 
 /// A protocol error that can be tolerated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -15,7 +15,7 @@ pub enum Leniency {
     RepairLineEndings,
     /// `MAIL FROM:a@b`, also with a space after the colon.
     AddressWithoutBrackets,
-    /// `MAIL FROM:<root>`, `<root@host.>` or `Scanner <a@b>`.
+    /// `MAIL FROM:<root>`, `RCPT TO:<root>`, `<root@host.>` or `Scanner <a@b>`.
     IncompleteAddress,
 }
 
@@ -105,7 +105,8 @@ pub(super) struct Understood {
     pub(super) leniency: Leniency,
 }
 
-/// Reads an invalid line as the intended command. `default_domain` completes senders without a domain.
+/// Reads an invalid line as the intended command. `default_domain` completes senders without a domain, and with
+/// `completes_recipients` recipients too.
 ///
 /// # Errors
 /// What is wrong with it, if only `permitted` prevents that; else nothing.
@@ -113,9 +114,18 @@ pub(super) fn understand(
     line: &[u8],
     error: CommandError,
     permitted: Leniencies,
-    default_domain: &str,
+    (default_domain, completes_recipients): (&str, bool),
 ) -> Result<Understood, &'static str> {
     let (command, leniency) = intended(line, error, default_domain).ok_or("")?;
+    if matches!(command, Command::Rcpt(_)) && !has_domain(line) && !is_postmaster(&command) {
+        // `host!user` and `user%host` name another domain.
+        if line.iter().take_while(|byte| **byte != b'>').any(|byte| matches!(byte, b'!' | b'%')) {
+            return Err("");
+        }
+        if !completes_recipients {
+            return Err("it has no domain, and the connector has no default domain");
+        }
+    }
     if permitted.contains(leniency) { Ok(Understood { command, leniency }) } else { Err(leniency.fault()) }
 }
 
@@ -127,8 +137,7 @@ fn intended(line: &[u8], error: CommandError, default_domain: &str) -> Option<(C
             Some((hello(verb.eq_ignore_ascii_case(b"EHLO"), printable(name)), Leniency::HeloWithoutDomain))
         }
         CommandError::Sender(AddressError::Syntax) | CommandError::Recipient(AddressError::Syntax) => {
-            let is_sender = matches!(error, CommandError::Sender(_));
-            let (mended, needs) = mend_path(line, default_domain.as_bytes(), is_sender)?;
+            let (mended, needs) = mend_path(line, default_domain.as_bytes())?;
             Command::parse(&mended).ok().map(|command| (command, needs))
         }
         // Tabs, and spaces before the verb.
@@ -142,6 +151,15 @@ fn intended(line: &[u8], error: CommandError, default_domain: &str) -> Option<(C
         }
         _ => None,
     }
+}
+
+/// Whether the path of a `RCPT` line has an `@`. Its `ORCPT` may have another one.
+fn has_domain(line: &[u8]) -> bool {
+    line.split(|byte| *byte == b'>').next().is_some_and(|path| path.contains(&b'@'))
+}
+
+fn is_postmaster(command: &Command) -> bool {
+    matches!(command, Command::Rcpt(rcpt) if rcpt.forward_path == ForwardPath::Postmaster)
 }
 
 fn hello(extended: bool, name: String) -> Command {
@@ -159,7 +177,7 @@ fn printable(name: &[u8]) -> String {
 }
 
 /// Corrects the path of `MAIL` or `RCPT`. Returns the line and the leniency that this needs.
-fn mend_path(line: &[u8], default_domain: &[u8], is_sender: bool) -> Option<(Vec<u8>, Leniency)> {
+fn mend_path(line: &[u8], default_domain: &[u8]) -> Option<(Vec<u8>, Leniency)> {
     let colon = line.iter().position(|byte| *byte == b':')?;
     let (head, tail) = line.split_at(colon + 1);
     let path = tail.trim_ascii_start();
@@ -197,8 +215,9 @@ fn mend_path(line: &[u8], default_domain: &[u8], is_sender: bool) -> Option<(Vec
         }
         needs = Leniency::IncompleteAddress;
     }
-    // RFC 5321 §4.5.1: `<postmaster>` alone is valid as a recipient, and never gets here.
-    if is_sender && !address.is_empty() && !address.contains(&b'@') && !address.contains(&b'"') {
+    // RFC 5321 §4.5.1: `<postmaster>` alone is valid as a recipient.
+    let is_postmaster = address.eq_ignore_ascii_case(b"postmaster") && head.to_ascii_uppercase().ends_with(b"TO:");
+    if !is_postmaster && !address.is_empty() && !address.contains(&b'@') && !address.contains(&b'"') {
         address.push(b'@');
         address.extend_from_slice(default_domain);
         needs = Leniency::IncompleteAddress;
@@ -219,7 +238,7 @@ mod tests {
 
     fn understood(line: &[u8], permitted: &[Leniency]) -> Result<Understood, &'static str> {
         let error = Command::parse(line).unwrap_err();
-        understand(line, error, permitted.iter().copied().collect(), "corp.example")
+        understand(line, error, permitted.iter().copied().collect(), ("corp.example", true))
     }
 
     #[test]
@@ -255,8 +274,6 @@ mod tests {
             "RCPT TO:a@b,c@d",
             "RCPT TO:a@b>,<c@d",
             "RCPT TO:a@b <c@d>",
-            "RCPT TO:<root>",
-            "RCPT TO:root",
             "MAIL FROM:<a@b@c>",
             "\tFOO",
         ] {
@@ -296,5 +313,21 @@ mod tests {
             let Understood { command, .. } = understood(line, &Leniency::ALL).unwrap();
             assert_eq!(command, Command::Ehlo(name.to_owned()));
         }
+    }
+
+    #[test]
+    fn recipients_get_only_a_domain_that_was_named() {
+        let recipient = |line: &str, is_named| {
+            let error = Command::parse(line.as_bytes()).unwrap_err();
+            match understand(line.as_bytes(), error, Leniencies::harmless(), ("corp.example", is_named))?.command {
+                Command::Rcpt(rcpt) => Ok::<_, &str>(rcpt.forward_path.text()),
+                other => panic!("{other:?}"),
+            }
+        };
+        for line in ["RCPT TO:<root>", "RCPT TO: root", "RCPT TO:<root> ORCPT=rfc822;root@nas1"] {
+            assert_eq!(recipient(line, true).unwrap(), "root@corp.example");
+            assert!(recipient(line, false).unwrap_err().contains("no default domain"), "{line}");
+        }
+        assert_eq!(recipient("RCPT TO: postmaster", false).unwrap(), ForwardPath::Postmaster.text());
     }
 }

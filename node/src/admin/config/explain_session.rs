@@ -141,7 +141,7 @@ impl Sessions {
         let fqdn = connector.fqdn.as_deref().or_else(|| state.own_names().next()).unwrap_or("localhost");
         let mut config = SessionConfig::new(fqdn, source);
         if let Some(domain) = default_domain(state, connector) {
-            config.default_domain = domain;
+            (config.default_domain, config.completes_recipients) = (domain, true);
         }
         configure(&mut config, connector, false, false);
         // `explain` decides about encryption.

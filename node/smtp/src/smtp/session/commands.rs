@@ -31,7 +31,12 @@ impl Session {
             Ok(command) => command,
             Err(error) => {
                 let config = &self.config;
-                match leniency::understand(line, error, config.leniencies, &config.default_domain) {
+                match leniency::understand(
+                    line,
+                    error,
+                    config.leniencies,
+                    (&config.default_domain, config.completes_recipients),
+                ) {
                     Ok(Understood { command, leniency }) => {
                         self.act(Action::Note(Note::Lenient(leniency)));
                         command

@@ -161,6 +161,8 @@ pub struct SessionConfig {
     pub strict_order: bool,
     /// Completes senders without a domain, such as `<root>`.
     pub default_domain: String,
+    /// Whether it completes recipients too: only a domain that an administrator has named has their mailboxes.
+    pub completes_recipients: bool,
     /// Whether the peer may use `XCLIENT`.
     pub xclient: bool,
     /// Whether each client line is reported as [`super::Action::TranscriptLine`], with secrets masked.
@@ -177,6 +179,7 @@ impl SessionConfig {
         Self {
             session_id: String::new(),
             default_domain: fqdn.clone(),
+            completes_recipients: false,
             fqdn,
             banner: None,
             source_addr,
