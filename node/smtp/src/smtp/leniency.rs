@@ -2,7 +2,8 @@
 //! use is reported to the driver, so that an administrator sees which device needs what.
 
 use super::command::{Command, CommandError};
-use crate::mail::{AddressError, ForwardPath};
+use crate::mail::dsn_parameters::{parse_envid, xtext_encode};
+use crate::mail::{AddressError, ForwardPath, OriginalRecipient};
 
 /// A protocol error that can be tolerated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -15,7 +16,8 @@ pub enum Leniency {
     RepairLineEndings,
     /// `MAIL FROM:a@b`, also with a space after the colon.
     AddressWithoutBrackets,
-    /// `MAIL FROM:<root>`, `RCPT TO:<root>`, `<root@host.>` or `Scanner <a@b>`.
+    /// `MAIL FROM:<root>`, `RCPT TO:<root>`, `<root@host.>` or `Scanner <a@b>`; an `ORCPT` or `ENVID` that is not
+    /// encoded.
     IncompleteAddress,
 }
 
@@ -126,7 +128,11 @@ pub(super) fn understand(
             return Err("it has no domain, and the connector has no default domain");
         }
     }
-    if permitted.contains(leniency) { Ok(Understood { command, leniency }) } else { Err(leniency.fault()) }
+    match error {
+        _ if permitted.contains(leniency) => Ok(Understood { command, leniency }),
+        CommandError::Arguments => Err("ORCPT and ENVID must be xtext, with +2B for a plus sign"),
+        _ => Err(leniency.fault()),
+    }
 }
 
 fn intended(line: &[u8], error: CommandError, default_domain: &str) -> Option<(Command, Leniency)> {
@@ -139,6 +145,9 @@ fn intended(line: &[u8], error: CommandError, default_domain: &str) -> Option<(C
         CommandError::Sender(AddressError::Syntax) | CommandError::Recipient(AddressError::Syntax) => {
             let (mended, needs) = mend_path(line, default_domain.as_bytes())?;
             Command::parse(&mended).ok().map(|command| (command, needs))
+        }
+        CommandError::Arguments => {
+            Command::parse(mend_labels(line)?.as_bytes()).ok().map(|command| (command, Leniency::IncompleteAddress))
         }
         // Tabs, and spaces before the verb.
         CommandError::Unrecognized => {
@@ -223,6 +232,26 @@ fn mend_path(line: &[u8], default_domain: &[u8]) -> Option<(Vec<u8>, Leniency)> 
         needs = Leniency::IncompleteAddress;
     }
     Some(([head, b"<", &address, b">", parameters].concat(), needs))
+}
+
+/// Encodes an `ORCPT` or `ENVID` that the client has not encoded (RFC 3461 §4), or drops it if that is not enough. They
+/// only label reports.
+fn mend_labels(line: &[u8]) -> Option<String> {
+    let (path, parameters) = std::str::from_utf8(line).ok()?.split_once("> ")?;
+    let mended = parameters.split(' ').filter_map(|parameter| {
+        let (keyword, value) = parameter.split_once('=').unwrap_or((parameter, ""));
+        let (is_valid, kind, text): (fn(&str) -> bool, _, _) = match keyword.to_ascii_uppercase().as_str() {
+            "ORCPT" => {
+                let (kind, text) = value.split_once(';').unwrap_or(("rfc822", value));
+                (|value| OriginalRecipient::parse(value, !value.is_ascii()).is_ok(), format!("{kind};"), text)
+            }
+            "ENVID" => (|value| parse_envid(value).is_ok(), String::new(), value),
+            _ => return Some(parameter.to_owned()),
+        };
+        let forms = [value.to_owned(), format!("{kind}{}", xtext_encode(text))];
+        forms.into_iter().find(|form| is_valid(form)).map(|form| format!("{keyword}={form}"))
+    });
+    Some(mended.fold(format!("{path}>"), |line, parameter| format!("{line} {parameter}")))
 }
 
 /// The address in `<a@b> SIZE=1`, and the rest.
@@ -329,5 +358,27 @@ mod tests {
             assert!(recipient(line, false).unwrap_err().contains("no default domain"), "{line}");
         }
         assert_eq!(recipient("RCPT TO: postmaster", false).unwrap(), ForwardPath::Postmaster.text());
+    }
+
+    #[test]
+    fn labels_of_reports_are_encoded_or_dropped() {
+        for (parameter, expected) in [
+            ("ORCPT=rfc822;sales+news@corp.example", Some("rfc822; sales+news@corp.example")),
+            ("ORCPT=a@corp.example", Some("rfc822; a@corp.example")),
+            ("ORCPT=rfc822;c+0D+0Ad@corp.example", Some("rfc822; c+0D+0Ad@corp.example")),
+            ("ORCPT=", None),
+            (&format!("ORCPT=rfc822;{}", "a".repeat(500)), None),
+        ] {
+            let line = format!("RCPT TO:<a@b.example> {parameter} NOTIFY=NEVER");
+            let Command::Rcpt(rcpt) = understood(line.as_bytes(), &Leniency::ALL).unwrap().command else { panic!() };
+            assert_eq!(rcpt.orcpt.map(|orcpt| orcpt.to_string()).as_deref(), expected);
+            assert!(rcpt.notify.is_some() && understood(line.as_bytes(), &[]).unwrap_err().contains("xtext"));
+        }
+        let Command::Mail(mail) = understood(b"MAIL FROM:<a@b.example> ENVID=a+b", &Leniency::ALL).unwrap().command
+        else {
+            panic!()
+        };
+        assert_eq!(mail.envid.as_deref(), Some("a+b"));
+        assert_eq!(understood(b"RCPT TO:<a@b.example> NOTIFY=OFTEN", &Leniency::ALL), Err(""));
     }
 }
