@@ -123,7 +123,7 @@ async fn message_is_converted_for_a_7_bit_next_hop() {
         let taken = String::from_utf8(narrow.taken().pop().unwrap().data).unwrap();
         assert!(taken.replace("\r\n ", "").as_bytes() == message, "{taken:.200}");
     }
-    let untrue = format!("{}\r\ngrün\r\n", mime.replace("8bit", "7bit"));
+    let untrue = format!("{}\r\ngrün\r\n", mime.replace("8bit", "base64"));
     test.put("a@corp.example", &["x@narrow.example"], untrue.as_bytes()).await;
     test.emptied().await;
     // The queue is empty for a moment between the message and its report.

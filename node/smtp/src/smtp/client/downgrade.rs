@@ -1,4 +1,4 @@
-//! Converts an 8-bit message for a next hop without 8BITMIME (RFC 6152 §3): parts declared as 8-bit become
+//! Converts an 8-bit message for a next hop without 8BITMIME (RFC 6152 §3): text and parts declared as 8-bit become
 //! quoted-printable, which decodes to the same bytes. A message that cannot be converted without loss is refused,
 //! because a declared encoding is wrong or its structure is too complex.
 //!
@@ -20,8 +20,8 @@ const ENCODED_LINE_MAX: usize = 76;
 /// Why a message cannot be converted without loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DowngradeError {
-    /// A part contains 8-bit bytes but is declared 7-bit.
-    #[error("a part of the message has 8-bit bytes although it is declared as 7-bit")]
+    /// 8-bit bytes where no encoding is possible.
+    #[error("it has 8-bit bytes between its parts, in base64, or in a part that is not text and not declared as 8bit")]
     Undeclared,
     /// Parts too deeply nested, or lines or headers too long.
     #[error("the message's parts are nested too deeply or its lines are too long to convert")]
@@ -34,6 +34,8 @@ enum Body {
     Plain,
     /// Encoded as quoted-printable.
     Encode,
+    /// It is quoted-printable already, apart from its 8-bit bytes.
+    Complete,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,6 +134,12 @@ impl Downgrade {
                 encode_line(line.strip_suffix(b"\r\n").unwrap_or(line), out);
                 Ok(())
             }
+            Place::Body(Body::Complete) if line.is_ascii() => plain(line, out),
+            Place::Body(Body::Complete) => {
+                self.was_needed = true;
+                complete_line(line.strip_suffix(b"\r\n").unwrap_or(line), out);
+                Ok(())
+            }
         }
     }
 
@@ -166,8 +174,11 @@ impl Downgrade {
         let kind = value("Content-Type").unwrap_or_else(|| "text/plain".to_owned());
         let main = kind.split(['/', ';']).next().unwrap_or_default().trim().to_ascii_lowercase();
         let is_composite = matches!(main.as_str(), "multipart" | "message");
-        let wide = matches!(encoding.as_deref(), Some("8bit"));
-        let encode = !is_composite && (wide || encoding.is_none());
+        let wide = matches!(encoding.as_deref(), Some("8bit" | "8-bit" | "8bits"));
+        // Devices declare text as 7-bit or binary without looking at it.
+        let is_plain_text =
+            main == "text" && matches!(encoding.as_deref(), Some("7bit" | "7-bit" | "7bits" | "binary"));
+        let encode = !is_composite && (wide || encoding.is_none() || is_plain_text);
         let rewrite = encode || (is_composite && wide);
         for field in &fields {
             if !(rewrite && named(field, "Content-Transfer-Encoding")) {
@@ -184,7 +195,11 @@ impl Downgrade {
         if encode {
             out.extend_from_slice(b"Content-Transfer-Encoding: quoted-printable\r\n");
         }
-        self.place = Place::Body(if encode { Body::Encode } else { Body::Plain });
+        self.place = Place::Body(match encoding.as_deref() {
+            _ if encode => Body::Encode,
+            Some("quoted-printable") if !is_composite => Body::Complete,
+            _ => Body::Plain,
+        });
         if main == "multipart" {
             let boundary = boundary_of(&kind).ok_or(DowngradeError::Shape)?;
             if self.boundaries.len() >= DEPTH_MAX {
@@ -233,6 +248,25 @@ fn boundary_of(kind: &str) -> Option<Vec<u8>> {
         None => rest.split([';', ' ', '\t']).next()?,
     };
     (1..=70).contains(&value.len()).then(|| value.as_bytes().to_vec())
+}
+
+/// Encodes the 8-bit bytes in a line of quoted-printable text.
+fn complete_line(line: &[u8], out: &mut Vec<u8>) {
+    let (mut width, mut rest) = (0, line);
+    while let Some((&byte, tail)) = rest.split_first() {
+        // What is encoded already must not be split.
+        let taken =
+            if byte == b'=' { tail.iter().take(2).take_while(|one| one.is_ascii_hexdigit()).count() } else { 0 };
+        let piece = if byte.is_ascii() { rest[..=taken].to_vec() } else { format!("={byte:02X}").into_bytes() };
+        if width + piece.len() > ENCODED_LINE_MAX - 1 {
+            out.extend_from_slice(b"=\r\n");
+            width = 0;
+        }
+        width += piece.len();
+        out.extend(piece);
+        rest = &tail[taken..];
+    }
+    out.extend_from_slice(b"\r\n");
 }
 
 /// Encodes one line as quoted-printable (RFC 2045 §6.7).
@@ -351,11 +385,26 @@ mod tests {
     }
 
     #[test]
+    fn text_is_encoded_whatever_it_declares() {
+        let text = format!("{}=3D{}", "ö".repeat(12), "ü".repeat(30));
+        for declared in ["7bit", "binary", "8-bit", "Quoted-Printable"] {
+            let head = "MIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Transfer-Encoding";
+            let out = downgrade(format!("{head}: {declared}\r\n\r\n{text}\r\n").as_bytes()).unwrap();
+            assert!(out.is_ascii() && out.split(|byte| *byte == b'\n').all(|line| line.len() <= 77), "{declared}");
+            let meant = if declared == "Quoted-Printable" { text.replace("=3D", "=") } else { text.clone() };
+            let read = mail_parser::MessageParser::new().parse(&out).unwrap();
+            assert_eq!(read.body_text(0).unwrap().trim_end(), meant, "{declared}");
+        }
+    }
+
+    #[test]
     fn lossy_conversion_is_refused() {
         for (message, expected) in [
-            (format!("{HEAD}Content-Transfer-Encoding: 7bit\r\n\r\nö\r\n"), DowngradeError::Undeclared),
             (format!("{HEAD}Content-Transfer-Encoding: base64\r\n\r\nö\r\n"), DowngradeError::Undeclared),
-            (format!("{HEAD}Content-Transfer-Encoding: binary\r\n\r\nö\r\n"), DowngradeError::Undeclared),
+            (
+                "Content-Type: image/png\r\nContent-Transfer-Encoding: binary\r\n\r\nö\r\n".to_owned(),
+                DowngradeError::Undeclared,
+            ),
             ("MIME-Version: 1.0\r\nContent-Type: multipart/mixed\r\n\r\nö\r\n".to_owned(), DowngradeError::Shape),
             (format!("X: {}", "x".repeat(LINE_BYTES_MAX + 1)), DowngradeError::Shape),
         ] {
