@@ -3,7 +3,7 @@
 use memchr::memchr;
 
 /// The fields, each with its folded lines and line ends.
-pub(super) fn fields(header: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub fn fields(header: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = header;
     std::iter::from_fn(move || {
         if rest.is_empty() {
@@ -20,7 +20,8 @@ pub(super) fn fields(header: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// The name of a field, without the white space that obsolete syntax has before the colon (RFC 5322 §4.5).
-pub(super) fn name_of(field: &[u8]) -> &[u8] {
+#[must_use]
+pub fn name_of(field: &[u8]) -> &[u8] {
     let end = memchr(b':', field).unwrap_or(0);
     field[..end].trim_ascii_end()
 }
