@@ -297,6 +297,9 @@ pub struct PickupSection {
     pub directory: PathBuf,
     /// The receive connector whose rights the files have.
     pub connector: String,
+    /// Whether a line that begins with two dots loses one, as in IIS. .NET Framework doubles such a dot.
+    #[serde(default)]
+    pub remove_doubled_dots: bool,
 }
 
 /// `[backup]`: one backup of the configuration a day; seven are kept.

@@ -11,6 +11,7 @@ use posthouse_policy::connector::{
 use posthouse_policy::route::RuledMessage;
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::header_fields::values_of;
 use posthouse_smtp::mail::header_intake::HeaderIntake;
 use posthouse_smtp::mail::header_repair::{RepairedHeader, repair_start};
 use posthouse_smtp::mail::rewrite::author_addresses;
@@ -22,7 +23,7 @@ use tokio::fs::{File, OpenOptions};
 use tokio::io::AsyncReadExt;
 
 use super::folder::Taken;
-use super::line_ends::LineEnds;
+use super::text::{Text, TextError};
 use super::{Pickup, envelope};
 
 /// The client of these messages in tracking and logs.
@@ -49,6 +50,12 @@ impl From<SpoolError> for Failure {
     }
 }
 
+impl From<TextError> for Failure {
+    fn from(error: TextError) -> Self {
+        Self::Refused(error.to_string())
+    }
+}
+
 fn refused<T>(reason: impl Into<String>) -> Result<T, Failure> {
     Err(Failure::Refused(reason.into()))
 }
@@ -56,34 +63,34 @@ fn refused<T>(reason: impl Into<String>) -> Result<T, Failure> {
 /// A file that is read in lines with CRLF.
 struct Lines {
     file: File,
-    /// `None` after the end.
-    ends: Option<LineEnds>,
+    text: Text,
+    has_ended: bool,
     size: u64,
     is_ascii: bool,
 }
 
 impl Lines {
     /// Opens a regular file. It was in a directory that others can write: a link could lead to the keys of this node.
-    async fn open(path: &Path) -> Result<Self, Failure> {
+    async fn open(path: &Path, text: Text) -> Result<Self, Failure> {
         let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or_default();
         let unreadable = |error: std::io::Error| Failure::Refused(format!("the file cannot be read: {error}"));
         let file = OpenOptions::new().read(true).custom_flags(flags).open(path).await.map_err(unreadable)?;
         if !file.metadata().await.map_err(unreadable)?.is_file() {
             return refused("it is not a regular file");
         }
-        Ok(Self { file, ends: Some(LineEnds::default()), size: 0, is_ascii: true })
+        Ok(Self { file, text, has_ended: false, size: 0, is_ascii: true })
     }
 
     /// The next part of the file; `None` after the last.
     async fn next(&mut self, size_max: u64) -> Result<Option<Vec<u8>>, Failure> {
-        let Some(ends) = &mut self.ends else { return Ok(None) };
+        if self.has_ended {
+            return Ok(None);
+        }
         let mut bytes = vec![0; CHUNK_BYTES / 2];
         let count = self.file.read(&mut bytes).await;
         let count = count.map_err(|error| Failure::Waits(format!("the file cannot be read: {error}")))?;
-        let lines = match count {
-            0 => self.ends.take().unwrap_or_default().finish().to_vec(),
-            count => ends.add(&bytes[..count]),
-        };
+        self.has_ended = count == 0;
+        let lines = if self.has_ended { self.text.finish()?.to_vec() } else { self.text.add(&bytes[..count])? };
         self.size += lines.len() as u64;
         self.is_ascii &= lines.is_ascii();
         if self.size > size_max {
@@ -134,9 +141,16 @@ impl Pickup {
         let Some(connector) = found.filter(|connector| connector.enabled) else {
             return Err(Failure::Waits(format!("the cluster has no enabled connector \"{}\"", self.connector)));
         };
-        let mut lines = Lines::open(&taken.path).await?;
+        let mut lines = Lines::open(&taken.path, Text::new(self.removes_doubled_dots)).await?;
         let Head { header, body, received, subject } = read_head(&mut lines, &connector).await?;
-        let (mut envelope, header) = envelope::split(&repair_start(header)).map_err(Failure::Refused)?;
+        if lines.size == 0 {
+            return refused("the file is empty");
+        }
+        let (mut envelope, mut header) = envelope::split(&repair_start(header)).map_err(Failure::Refused)?;
+        if lines.text.is_utf_16() && values_of(&header, "content-type").next().is_none() {
+            // A second `MIME-Version` is dropped with other repeated fields.
+            header.extend_from_slice(b"MIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\n");
+        }
         let client = Client { connector: &connector, standing: Standing::Listed, tls: true, credential: None };
         permit(&view, &client, &mut envelope)?;
         let own_sender = envelope.reverse_path.clone();

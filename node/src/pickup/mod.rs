@@ -7,9 +7,9 @@
 mod accept;
 mod envelope;
 mod folder;
-mod line_ends;
 #[cfg(test)]
 mod tests;
+mod text;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +58,11 @@ pub fn start(sections: &[PickupSection], options: &PickupOptions, scope: &Scope)
         counter!(FILES_TOTAL, "result" => result).absolute(0);
     }
     for section in sections {
-        let pickup = Pickup { connector: section.connector.clone(), options: options.clone() };
+        let pickup = Pickup {
+            connector: section.connector.clone(),
+            removes_doubled_dots: section.remove_doubled_dots,
+            options: options.clone(),
+        };
         let folder = Folder::new(section.directory.clone(), &options.node_name);
         scope.spawn_until_ended(pickup.watch(folder));
     }
@@ -67,6 +71,7 @@ pub fn start(sections: &[PickupSection], options: &PickupOptions, scope: &Scope)
 /// One folder's messages.
 struct Pickup {
     connector: String,
+    removes_doubled_dots: bool,
     options: PickupOptions,
 }
 

@@ -45,7 +45,12 @@ impl TestFolder {
             node_name: "n1".to_owned(),
             fqdn: "n1.relay.example".to_owned(),
         };
-        Self { directory, spool, pickup: Pickup { connector: "erp".to_owned(), options }, scope }
+        Self {
+            directory,
+            spool,
+            pickup: Pickup { connector: "erp".to_owned(), removes_doubled_dots: false, options },
+            scope,
+        }
     }
 
     fn folder(&self) -> Folder {

@@ -1,0 +1,136 @@
+//! Makes lines with CRLF of the text files of all systems (RFC 5321 §2.3.8).
+
+/// Converts a file piece by piece. A line feed ends a line, with or without a carriage return before it. A carriage
+/// return alone becomes a space, as in mail from devices. UTF-16 with a byte order mark becomes UTF-8.
+#[derive(Debug, Default)]
+pub(super) struct Text {
+    removes_doubled_dots: bool,
+    encoding: Option<Encoding>,
+    /// The beginning of a character whose rest is in the next piece.
+    partial: Vec<u8>,
+    after_cr: bool,
+    /// Bytes of the line so far, and whether they are one dot.
+    column: usize,
+    after_first_dot: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Encoding {
+    Bytes,
+    Utf16(fn([u8; 2]) -> u16),
+}
+
+/// Why a file is not text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum TextError {
+    #[error("the file has a NUL byte: encode binary parts as base64, and save text as UTF-8")]
+    Nul,
+    #[error("the file begins as UTF-16, and is not: save it as UTF-8")]
+    Utf16,
+}
+
+impl Text {
+    pub(super) fn new(removes_doubled_dots: bool) -> Self {
+        Self { removes_doubled_dots, ..Self::default() }
+    }
+
+    pub(super) fn is_utf_16(&self) -> bool {
+        matches!(self.encoding, Some(Encoding::Utf16(_)))
+    }
+
+    /// The first piece must have the first two bytes of the file.
+    pub(super) fn add(&mut self, bytes: &[u8]) -> Result<Vec<u8>, TextError> {
+        let encoding = *self.encoding.get_or_insert(match bytes {
+            [0xFF, 0xFE, ..] => Encoding::Utf16(u16::from_le_bytes),
+            [0xFE, 0xFF, ..] => Encoding::Utf16(u16::from_be_bytes),
+            _ => Encoding::Bytes,
+        });
+        match encoding {
+            Encoding::Bytes => self.lines(bytes),
+            Encoding::Utf16(unit) => {
+                self.partial.extend_from_slice(bytes);
+                let mut units: Vec<u16> = self.partial.as_chunks().0.iter().copied().map(unit).collect();
+                units.pop_if(|last| (0xD800..0xDC00).contains(last));
+                self.partial.drain(..2 * units.len());
+                self.lines(String::from_utf16(&units).map_err(|_| TextError::Utf16)?.as_bytes())
+            }
+        }
+    }
+
+    fn lines(&mut self, bytes: &[u8]) -> Result<Vec<u8>, TextError> {
+        let mut lines = Vec::with_capacity(bytes.len() + bytes.len() / 32);
+        for &byte in bytes {
+            if std::mem::take(&mut self.after_cr) && byte != b'\n' {
+                lines.push(b' ');
+                self.column += 1;
+            }
+            let is_doubled = std::mem::take(&mut self.after_first_dot) && self.removes_doubled_dots;
+            match byte {
+                0 => return Err(TextError::Nul),
+                b'\r' => self.after_cr = true,
+                b'\n' => {
+                    lines.extend_from_slice(b"\r\n");
+                    self.column = 0;
+                }
+                b'.' if is_doubled => {}
+                byte => {
+                    lines.push(byte);
+                    self.after_first_dot = byte == b'.' && self.column == 0;
+                    self.column += 1;
+                }
+            }
+        }
+        Ok(lines)
+    }
+
+    /// What the last line lacks.
+    pub(super) fn finish(&self) -> Result<&'static [u8], TextError> {
+        if !self.partial.is_empty() {
+            return Err(TextError::Utf16);
+        }
+        Ok(if self.column > 0 || self.after_cr { b"\r\n" } else { b"" })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The result, which must be the same wherever the file is cut into pieces.
+    fn converted(file: &[u8], removes_doubled_dots: bool) -> Result<String, TextError> {
+        let at = |cut: usize| {
+            let (mut text, (first, second)) = (Text::new(removes_doubled_dots), file.split_at(cut));
+            let lines = [text.add(first)?, text.add(second)?, text.finish()?.to_vec()].concat();
+            Ok(String::from_utf8_lossy(&lines).into_owned())
+        };
+        (file.len().min(2)..file.len()).for_each(|cut| assert_eq!(at(cut), at(file.len()), "{cut}"));
+        at(file.len())
+    }
+
+    #[test]
+    fn every_line_ends_with_crlf() {
+        for (file, lines) in
+            [("a\nb\r\n\nc", "a\r\nb\r\n\r\nc\r\n"), ("a\rb\r", "a b\r\n"), ("a\r\r\n", "a \r\n"), ("", "")]
+        {
+            assert_eq!(converted(file.as_bytes(), false).as_deref(), Ok(lines));
+        }
+    }
+
+    #[test]
+    fn doubled_dots_are_removed_on_request() {
+        let file = "portal=\r\n..corp.example..\r\n...\r\n.a\r\n.\r\n";
+        assert_eq!(converted(file.as_bytes(), false).as_deref(), Ok(file));
+        assert_eq!(converted(file.as_bytes(), true).as_deref(), Ok("portal=\r\n.corp.example..\r\n..\r\n.a\r\n.\r\n"));
+    }
+
+    #[test]
+    fn utf_16_becomes_utf_8_and_nul_is_refused() {
+        let text = "\u{feff}Subject: Grüße \u{1F4E0}\r\n";
+        for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+            let file: Vec<u8> = text.encode_utf16().flat_map(bytes).collect();
+            assert_eq!(converted(&file, false).as_deref(), Ok(text));
+            assert_eq!(converted(&file[..file.len() - 1], false), Err(TextError::Utf16));
+            assert_eq!(converted(&file[2..], false), Err(TextError::Nul));
+        }
+    }
+}
