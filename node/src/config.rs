@@ -300,6 +300,13 @@ pub struct PickupSection {
     /// Whether a line that begins with two dots loses one, as in IIS. .NET Framework doubles such a dot.
     #[serde(default)]
     pub remove_doubled_dots: bool,
+    /// The endings of the names of messages; `*` for any name, as in IIS.
+    #[serde(default = "pickup_endings")]
+    pub endings: Vec<String>,
+}
+
+fn pickup_endings() -> Vec<String> {
+    vec!["eml".to_owned()]
 }
 
 /// `[backup]`: one backup of the configuration a day; seven are kept.
@@ -477,6 +484,13 @@ impl NodeConfig {
             }
             if self.pickup[..index].iter().any(|other| other.directory == folder.directory) {
                 return bad("pickup.directory", "must be different in each [[pickup]]");
+            }
+            let is_ending = |ending: &String| {
+                let bare = ending.trim_start_matches(['*', '.']);
+                ending == "*" || !bare.is_empty() && !bare.contains(['*', '/', ',', ' '])
+            };
+            if folder.endings.is_empty() || !folder.endings.iter().all(is_ending) {
+                return bad("pickup.endings", "must be a list such as [\"eml\", \"txt\"], or [\"*\"] for any name");
             }
             if folder.connector.trim().is_empty() {
                 return bad("pickup.connector", "must name a receive connector");

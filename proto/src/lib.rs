@@ -4,6 +4,7 @@
 
 pub mod problem;
 pub mod tracking;
+pub mod words;
 
 /// Version 1 of every contract. Fields are added, never reused.
 pub mod v1 {

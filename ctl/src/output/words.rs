@@ -1,6 +1,7 @@
 //! Times, sizes and limits in words. Exact values are in the JSON.
 
 use jiff::Timestamp;
+pub(crate) use posthouse_proto::words::quoted;
 
 use crate::parse::{age, grouped};
 
@@ -94,15 +95,6 @@ pub(crate) fn addresses(range: &str, count: &str) -> String {
         Ok(count) => grouped(count as u64),
         Err(_) => or_dash(count),
     }
-}
-
-/// In quotes where the shell needs them (POSIX Shell 2.2).
-pub(crate) fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,=@%+".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use posthouse_policy::connector::{
 use posthouse_policy::route::RuledMessage;
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::run_blocking;
 use posthouse_smtp::mail::header_fields::values_of;
 use posthouse_smtp::mail::header_intake::HeaderIntake;
 use posthouse_smtp::mail::header_repair::{RepairedHeader, repair_start};
@@ -18,11 +19,10 @@ use posthouse_smtp::mail::rewrite::author_addresses;
 use posthouse_smtp::mail::trace_header::{HeaderEnd, HeaderScan, date_rfc5322, note_earlier_hops};
 use posthouse_smtp::mail::{BodyType, Envelope, Mailbox, ReversePath, TlsDemand};
 use posthouse_storage::spool::{Append, CHUNK_BYTES, NewMessage, SpoolError};
-use rustix::fs::OFlags;
-use tokio::fs::{File, OpenOptions};
+use tokio::fs::File;
 use tokio::io::AsyncReadExt;
 
-use super::folder::Taken;
+use super::folder::{self, Taken, Version};
 use super::text::{Text, TextError};
 use super::{Pickup, envelope};
 
@@ -38,6 +38,8 @@ const NAME_CHARS_MAX: usize = 100;
 pub(super) enum Failure {
     /// It never will be as it is.
     Refused(String),
+    /// A program has written to it since it looked complete.
+    Changed,
     /// Not now.
     Waits(String),
     /// The disk failed: it may have been accepted.
@@ -70,11 +72,11 @@ struct Lines {
 }
 
 impl Lines {
-    /// Opens a regular file. It was in a directory that others can write: a link could lead to the keys of this node.
+    /// Opens a regular file.
     async fn open(path: &Path, text: Text) -> Result<Self, Failure> {
-        let flags = i32::try_from((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits()).unwrap_or_default();
         let unreadable = |error: std::io::Error| Failure::Refused(format!("the file cannot be read: {error}"));
-        let file = OpenOptions::new().read(true).custom_flags(flags).open(path).await.map_err(unreadable)?;
+        let path = path.to_owned();
+        let file = File::from_std(run_blocking(move || folder::open(&path)).await.map_err(unreadable)?);
         if !file.metadata().await.map_err(unreadable)?.is_file() {
             return refused("it is not a regular file");
         }
@@ -134,8 +136,9 @@ async fn read_head(lines: &mut Lines, connector: &ReceiveConnector) -> Result<He
 }
 
 impl Pickup {
-    /// Accepts the message in a file. `append` has the id under which the file was taken.
-    pub(super) async fn accept(&self, mut append: Append, taken: &Taken) -> Result<(), Failure> {
+    /// Accepts the message in a file. `append` has the id under which the file was taken, and `version` is what
+    /// looked complete.
+    pub(super) async fn accept(&self, mut append: Append, taken: &Taken, version: Version) -> Result<(), Failure> {
         let view = Arc::clone(&self.options.view.borrow());
         let found = view.state.connectors.get(&self.connector).map(|found| Arc::clone(&found.value));
         let Some(connector) = found.filter(|connector| connector.enabled) else {
@@ -165,6 +168,9 @@ impl Pickup {
         append.write([header.added.as_bytes(), &header.header, b"\r\n", &body].concat()).await?;
         while let Some(piece) = lines.next(connector.max_message_size).await? {
             append.write(piece).await?;
+        }
+        if lines.file.metadata().await.is_ok_and(|facts| folder::version(&facts) != version) {
+            return Err(Failure::Changed);
         }
         if !lines.is_ascii {
             envelope.body = BodyType::EightBitMime;

@@ -10,13 +10,17 @@ mod folder;
 #[cfg(test)]
 mod tests;
 mod text;
+mod writers;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use metrics::counter;
+use metrics::{counter, describe_gauge, gauge};
 use posthouse_policy::state::StateView;
+use posthouse_proto::v1::PickupFolder;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_storage::spool::{MessageId, Spool, SpoolError, TrackingFilter};
@@ -24,10 +28,16 @@ use tokio::sync::watch;
 
 use crate::config::PickupSection;
 use accept::Failure;
-use folder::{Folder, Found, Taken};
+use folder::{Folder, Found, Taken, Version};
 
 /// Files, by `result`: accepted, and refused, which moves them aside.
 pub const FILES_TOTAL: &str = "posthouse_pickup_files_total";
+/// Refused files that are still in `bad`, by `folder`.
+const BAD_FILES: &str = "posthouse_pickup_bad_files";
+/// Files that stay in a `folder` for long.
+const STAYING_FILES: &str = "posthouse_pickup_staying_files";
+/// 1 while files of a `folder` cannot be accepted.
+const FAILING: &str = "posthouse_pickup_failing";
 
 /// Time between two looks into a folder.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -49,11 +59,34 @@ pub struct PickupOptions {
     pub node_name: String,
     /// This node's name in `Received` lines.
     pub fqdn: String,
+    pub report: PickupReport,
+}
+
+/// The state of this node's folders, for `status`. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct PickupReport(Arc<Mutex<BTreeMap<String, PickupFolder>>>);
+
+impl PickupReport {
+    #[must_use]
+    pub fn folders(&self) -> Vec<PickupFolder> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+
+    fn publish(&self, folder: PickupFolder) {
+        let label = [("folder", folder.directory.clone())];
+        gauge!(BAD_FILES, &label).set(folder.bad as f64);
+        gauge!(STAYING_FILES, &label).set(folder.staying as f64);
+        gauge!(FAILING, &label).set(u8::from(!folder.trouble.is_empty()));
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(folder.directory.clone(), folder);
+    }
 }
 
 /// Watches the folders until `scope` ends.
 pub fn start(sections: &[PickupSection], options: &PickupOptions, scope: &Scope) {
     metrics::describe_counter!(FILES_TOTAL, "Files in pickup folders, by result.");
+    describe_gauge!(BAD_FILES, "Refused files that are still in the directory bad of a pickup folder.");
+    describe_gauge!(STAYING_FILES, "Files that stay in a pickup folder: with another ending, open or locked.");
+    describe_gauge!(FAILING, "1 while files of a pickup folder cannot be accepted.");
     for result in ["accepted", "refused"] {
         counter!(FILES_TOTAL, "result" => result).absolute(0);
     }
@@ -63,7 +96,7 @@ pub fn start(sections: &[PickupSection], options: &PickupOptions, scope: &Scope)
             removes_doubled_dots: section.remove_doubled_dots,
             options: options.clone(),
         };
-        let folder = Folder::new(section.directory.clone(), &options.node_name);
+        let folder = Folder::new(section.directory.clone(), &section.endings, &options.node_name);
         scope.spawn_until_ended(pickup.watch(folder));
     }
 }
@@ -79,20 +112,29 @@ impl Pickup {
     async fn watch(self, mut folder: Folder) {
         let mut last_trouble = String::new();
         loop {
+            let mut pause = INTERVAL;
             if (self.options.is_accepting)() {
-                let looked;
-                (folder, looked) = look(folder).await;
+                let (looked, bad);
+                (folder, looked, bad) = look(folder).await;
+                let directory = folder.path().display().to_string();
+                let mut state = PickupFolder { directory, bad, ..PickupFolder::default() };
+                let stuck = folder.stuck_file();
                 let handled = match looked {
-                    Ok(found) => self.handle(&folder, found).await,
+                    Ok(found) => {
+                        (state.staying, state.example) = (found.staying, found.example.clone());
+                        self.handle(&folder, found).await
+                    }
                     Err(error) => Err(error.to_string()),
                 };
-                let trouble = handled.err().unwrap_or_default();
+                pause = if handled.is_ok() { INTERVAL } else { RETRY_INTERVAL };
+                let trouble = handled.err().or(stuck).unwrap_or_default();
+                self.options.report.publish(PickupFolder { trouble: trouble.clone(), ..state });
                 if trouble != last_trouble && !trouble.is_empty() {
                     tracing::warn!(folder = %folder.path().display(), trouble, "files in a pickup folder wait");
                 }
                 last_trouble = trouble;
             }
-            tokio::time::sleep(if last_trouble.is_empty() { INTERVAL } else { RETRY_INTERVAL }).await;
+            tokio::time::sleep(pause).await;
         }
     }
 
@@ -105,7 +147,7 @@ impl Pickup {
             self.settle(folder, taken).await?;
         }
         for names in found.complete.chunks(CONCURRENT_FILES) {
-            let taken = join_all(names.iter().map(|name| self.take(folder, name))).await;
+            let taken = join_all(names.iter().map(|(name, version)| self.take(folder, name, *version))).await;
             taken.into_iter().collect::<Result<(), String>>()?;
         }
         Ok(())
@@ -115,46 +157,48 @@ impl Pickup {
     ///
     /// # Errors
     /// Why it has to wait.
-    async fn take(&self, folder: &Folder, name: &str) -> Result<(), String> {
+    async fn take(&self, folder: &Folder, name: &OsStr, version: Version) -> Result<(), String> {
         let append = self.options.spool.begin();
-        let id = append.id();
-        let Some(taken) = folder.claim(name, id).await? else { return Ok(()) };
-        match self.accept(append, &taken).await {
+        let Some(taken) = folder.claim(name, append.id()).await else { return Ok(()) };
+        match self.accept(append, &taken, version).await {
             Ok(()) => {
                 counter!(FILES_TOTAL, "result" => "accepted").increment(1);
-                folder.remove(taken).await
+                folder.remove(taken).await;
             }
             Err(Failure::Refused(reason)) => self.refuse(folder, taken, &reason).await,
+            Err(Failure::Changed) => folder.give_back(taken).await,
             Err(Failure::Waits(reason)) => {
-                folder.give_back(taken).await?;
-                Err(reason)
+                folder.give_back(taken).await;
+                return Err(reason);
             }
             // Only the spool knows whether it was accepted: the next look asks for it.
-            Err(Failure::Unclear(reason)) => Err(reason),
+            Err(Failure::Unclear(reason)) => return Err(reason),
         }
+        Ok(())
     }
 
     /// Moves a file aside.
-    async fn refuse(&self, folder: &Folder, taken: Taken, reason: &str) -> Result<(), String> {
+    async fn refuse(&self, folder: &Folder, taken: Taken, reason: &str) {
         counter!(FILES_TOTAL, "result" => "refused").increment(1);
         tracing::warn!(file = %taken.name, folder = %folder.path().display(), reason, "file moved aside");
-        folder.set_aside(taken, reason).await
+        folder.set_aside(taken, reason).await;
     }
 
     /// Ends what a crash, or an error of the disk, has interrupted.
     async fn settle(&self, folder: &Folder, taken: Taken) -> Result<(), String> {
         if self.was_accepted(taken.id).await.map_err(|error| error.to_string())? {
-            return folder.remove(taken).await;
-        }
-        if now_ms().saturating_sub(taken.id.made_at_ms()) > UNFINISHED_AGE_MAX_MS {
+            folder.remove(taken).await;
+        } else if now_ms().saturating_sub(taken.id.made_at_ms()) > UNFINISHED_AGE_MAX_MS {
             let reason = format!(
                 "the node stopped while it accepted this file, and it is not certain whether the message was sent. Look for \
                  it with: posthousectl message trace --id {}",
                 taken.id
             );
-            return self.refuse(folder, taken, &reason).await;
+            self.refuse(folder, taken, &reason).await;
+        } else {
+            folder.give_back(taken).await;
         }
-        folder.give_back(taken).await
+        Ok(())
     }
 
     /// Whether the spool has, or had, a message. One that it has taken back for lack of a second copy does not count.
@@ -167,11 +211,11 @@ impl Pickup {
     }
 }
 
-/// Looks into a folder, which is a task for a thread that may block.
-async fn look(mut folder: Folder) -> (Folder, std::io::Result<Found>) {
+/// Looks into a folder, which is a task for a thread that may block. Also counts the files in `bad`.
+async fn look(mut folder: Folder) -> (Folder, std::io::Result<Found>, u64) {
     run_blocking(move || {
-        let found = folder.look();
-        (folder, found)
+        let (found, bad) = (folder.look(), folder.count_bad());
+        (folder, found, bad)
     })
     .await
 }

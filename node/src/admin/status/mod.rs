@@ -7,6 +7,7 @@ pub(super) mod divergence;
 pub(super) mod expiry;
 pub(super) mod failures;
 mod machines;
+mod pickup;
 pub(super) mod quorum;
 pub(super) mod risks;
 pub(super) mod waiting;

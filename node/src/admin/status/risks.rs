@@ -4,7 +4,7 @@
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 
-use super::{clocks, copies, failures, machines, quorum};
+use super::{clocks, copies, failures, machines, pickup, quorum};
 
 /// What a risk means for mail, the gravest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,6 +30,7 @@ pub(in crate::admin) enum RiskKind {
     WaitsForMembers,
     WaitsForNextHop,
     RouteFails,
+    Pickup,
     Quarantined,
     BeyondRepair,
     Damaged,
@@ -53,6 +54,7 @@ impl RiskKind {
             Self::WaitsForMembers => ("waits_for_members", Effect::Waits),
             Self::WaitsForNextHop => ("waits_for_next_hop", Effect::Waits),
             Self::RouteFails => ("route_fails", Effect::Waits),
+            Self::Pickup => ("pickup", Effect::Waits),
             Self::Quarantined => ("quarantined", Effect::Waits),
             Self::BeyondRepair => ("beyond_repair", Effect::Waits),
             Self::Damaged => ("damaged", Effect::AtRisk),
@@ -175,7 +177,7 @@ pub(in crate::admin) fn add(
     status: &mut v1::ClusterStatusReply,
 ) {
     let survey = Survey { state, status, answers };
-    for find in [quorum::risks, machines::risks, clocks::risks, copies::risks] {
+    for find in [quorum::risks, machines::risks, clocks::risks, copies::risks, pickup::risks] {
         found.extend(find(&survey));
     }
     failures::add_risks(answers, &mut found);

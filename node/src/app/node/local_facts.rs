@@ -10,6 +10,7 @@ use posthouse_runtime::shutdown::run_blocking;
 use tokio::sync::watch;
 
 use crate::admin::{CopyReport, LastBackup, PushedReadiness};
+use crate::pickup::PickupReport;
 use crate::queue::{QueueHandle, RouteTrouble, WeakQueueHandle};
 use crate::raft::LocalFacts;
 use crate::records::usage::UsageTracker;
@@ -23,6 +24,7 @@ pub(super) struct FactSources {
     pub(super) usages: OnceLock<UsageTracker>,
     pub(super) last_backup: LastBackup,
     pub(super) copies: CopyReport,
+    pub(super) pickup: PickupReport,
     readiness: watch::Receiver<PushedReadiness>,
     mail: watch::Receiver<MailFacts>,
     dialer: Dialer,
@@ -42,6 +44,7 @@ impl FactSources {
             usages: OnceLock::new(),
             last_backup: run_blocking(move || LastBackup::load(backup_file)).await,
             copies: CopyReport::default(),
+            pickup: PickupReport::default(),
             readiness,
             mail,
             dialer,
@@ -74,7 +77,7 @@ impl FactSources {
     }
 
     fn mail_facts(&self, queue: Option<&QueueHandle>) -> MailFacts {
-        let mut mail = self.mail.borrow().clone();
+        let mut mail = MailFacts { pickup: self.pickup.folders(), ..self.mail.borrow().clone() };
         if let Some(queue) = queue {
             let kept = queue.kept();
             (mail.kept, mail.kept_newest_ms, mail.evicted) = (kept.messages, kept.newest_ms, queue.evicted().messages);

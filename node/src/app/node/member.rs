@@ -320,6 +320,7 @@ impl Node {
             }),
             node_name: identity.name.clone(),
             fqdn: fqdn.clone(),
+            report: facts.pickup.clone(),
         };
         let inbound = Inbound::start(
             sockets,
