@@ -358,7 +358,7 @@ async fn a_certificate_opens_what_its_role_needs_and_nothing_else() {
     let foreign = Authority::create("other", "other-id", now).unwrap().0;
     // The same key, used for another cluster.
     let namesake = Authority::load(ours.ca_pem(), &member.ca_key, "other-id").unwrap();
-    let smtp_server = ours.issue_server(&["n1.example".to_owned()], now).unwrap();
+    let smtp_server = ours.issue_server(&["n1.example".to_owned()], crate::pki::KeyType::Ecdsa, now).unwrap();
 
     // A token is enough to join. This joins the front `f1`, whose certificate is tested below.
     let only_joins = [Denied, Denied, Done, Denied, Denied, Denied, Denied];

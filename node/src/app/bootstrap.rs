@@ -20,8 +20,8 @@ use tonic::{Code, Request, Status};
 use super::node::Node;
 use crate::admin::{carried, failure};
 use crate::pki::{
-    Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, JoinTokenText, Redacted, SUBMISSION_CERTIFICATE_NAME,
-    chain_public_key, server_names, sha256_hex,
+    Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, JoinTokenText, KeyType, Redacted,
+    SUBMISSION_CERTIFICATE_NAME, chain_public_key, server_names, sha256_hex,
 };
 use crate::raft::{ProposeError, RaftHandle, create_store};
 use crate::tls::{self, Dialer, issue_certificate};
@@ -101,8 +101,9 @@ pub(super) async fn init(node: &Node, request: v1::InitClusterRequest) -> Result
     let server_names = server_names.map_err(|error| {
         failure(Exit::Invalid, "PH-TLS-002", "the server certificate cannot be made", error, "correct --smtp-name")
     })?;
-    let certificate = issue_certificate(&authority, &data_key, SUBMISSION_CERTIFICATE_NAME, &server_names, now)
-        .map_err(|error| broken("the server certificate cannot be made", error))?;
+    let certificate =
+        issue_certificate(&authority, &data_key, SUBMISSION_CERTIFICATE_NAME, &server_names, KeyType::DEFAULT, now)
+            .map_err(|error| broken("the server certificate cannot be made", error))?;
     let advertise = if request.advertise.is_empty() { config.advertise() } else { request.advertise };
     let member = Member {
         id: FIRST_NODE_ID,

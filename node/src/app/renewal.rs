@@ -1,14 +1,15 @@
-//! Renews the certificates for devices that the cluster's own CA signed. The leader does it, with the same names, long
-//! before they end.
+//! Renews the certificates for devices that the cluster's own CA signed. The leader does it, with the same names and
+//! type of key, long before they end.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_policy::state::{Certificate, Change, ClusterState, Command, Outcome, Refusal};
 use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::run_blocking;
 use time::OffsetDateTime;
 
-use crate::pki::{Authority, DataKey, PkiError, certificate_details, is_issued_by};
+use crate::pki::{Authority, DataKey, KeyType, PkiError, certificate_details, is_issued_by};
 use crate::raft::{ProposeError, RaftHandle};
 use crate::tls::issue_certificate;
 
@@ -83,7 +84,12 @@ async fn renew(
 ) -> Result<(), RenewalError> {
     let Some(facts) = &state.facts else { return Ok(()) };
     let authority = Authority::of_cluster(facts, data_key)?;
-    let certificate = issue_certificate(&authority, data_key, &old.name, &old.names, OffsetDateTime::now_utc())?;
+    let (data_key, old) = (data_key.clone(), old.clone());
+    let certificate = run_blocking(move || {
+        let key_type = KeyType::of(&old.chain_pem);
+        issue_certificate(&authority, &data_key, &old.name, &old.names, key_type, OffsetDateTime::now_utc())
+    })
+    .await?;
     let command = Command {
         who: format!("node:{}", raft.node_name()),
         from: "itself".to_owned(),
@@ -125,7 +131,8 @@ mod tests {
         let made = certificates.iter().map(|(name, day)| {
             let authority = if *name == "imported" { &other } else { &ours };
             let names = ["smtp.corp.example".to_owned()];
-            let made = issue_certificate(authority, &DataKey::generate(), name, &names, at(*day)).unwrap();
+            let made =
+                issue_certificate(authority, &DataKey::generate(), name, &names, KeyType::Ecdsa, at(*day)).unwrap();
             ((*name).to_owned(), Versioned { revision: 2, value: Arc::new(made) })
         });
         state.certificates = Arc::new(made.collect());

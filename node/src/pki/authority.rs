@@ -11,6 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use time::{Duration, OffsetDateTime};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+use x509_parser::public_key::PublicKey;
 
 use super::server_names::NAMES_MAX;
 use super::{CA_KEY_CONTEXT, DataKey, IdentityRole, MEMBER_DNS_NAME, SealError, member_dns_name};
@@ -51,6 +52,38 @@ pub struct Authority {
     key: KeyPair,
     /// End of its own certificate. No certificate that it signs is valid for longer.
     not_after: OffsetDateTime,
+}
+
+/// The key of a server certificate for devices.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyType {
+    /// 2,048 bits. Making one takes up to a second.
+    Rsa,
+    /// P-256. Handshakes cost less, but many printers know only RSA.
+    Ecdsa,
+}
+
+impl KeyType {
+    /// What every client knows. The simulation founds thousands of clusters, and has no devices with TLS.
+    pub const DEFAULT: Self = if cfg!(feature = "simulation") { Self::Ecdsa } else { Self::Rsa };
+
+    /// That of the first certificate in a PEM chain; [`Self::DEFAULT`] for any other key.
+    #[must_use]
+    pub fn of(chain_pem: &str) -> Self {
+        let der = CertificateDer::from_pem_slice(chain_pem.as_bytes());
+        let is_ecdsa = der.is_ok_and(|der| {
+            X509Certificate::from_der(&der)
+                .is_ok_and(|(_, leaf)| matches!(leaf.public_key().parsed(), Ok(PublicKey::EC(_))))
+        });
+        if is_ecdsa { Self::Ecdsa } else { Self::DEFAULT }
+    }
+
+    fn generate(self) -> Result<KeyPair, rcgen::Error> {
+        match self {
+            Self::Rsa => KeyPair::generate_rsa_for(&rcgen::PKCS_RSA_SHA256, rcgen::RsaKeySize::_2048),
+            Self::Ecdsa => KeyPair::generate(),
+        }
+    }
 }
 
 /// A new private key and its certificate.
@@ -167,14 +200,19 @@ impl Authority {
     /// When the library fails.
     pub fn issue_identity(&self, role: IdentityRole, name: &str, now: OffsetDateTime) -> Result<IssuedKey, PkiError> {
         let params = self.identity_params(role, name, now)?;
-        self.issue(&params)
+        self.issue(&params, KeyType::Ecdsa)
     }
 
     /// Creates a server certificate for devices.
     ///
     /// # Errors
     /// When a name is not a DNS name or an address.
-    pub fn issue_server(&self, names: &[String], now: OffsetDateTime) -> Result<IssuedKey, PkiError> {
+    pub fn issue_server(
+        &self,
+        names: &[String],
+        key_type: KeyType,
+        now: OffsetDateTime,
+    ) -> Result<IssuedKey, PkiError> {
         let mut params = CertificateParams::new(names)?;
         let common_name = names.first().map_or("posthouse", String::as_str);
         params.distinguished_name = subject(common_name, "smtp", &self.cluster_id);
@@ -183,11 +221,11 @@ impl Authority {
         params.not_before = now - BACKDATE;
         params.not_after = self.not_after.min(now + Duration::days(SERVER_DAYS));
         params.use_authority_key_identifier_extension = true;
-        self.issue(&params)
+        self.issue(&params, key_type)
     }
 
-    fn issue(&self, params: &CertificateParams) -> Result<IssuedKey, PkiError> {
-        let key = KeyPair::generate()?;
+    fn issue(&self, params: &CertificateParams, key_type: KeyType) -> Result<IssuedKey, PkiError> {
+        let key = key_type.generate()?;
         let leaf = params.signed_by(&key, &self.issuer()?)?;
         Ok(IssuedKey { chain_pem: self.chain(&leaf.pem()), key_pem: key.serialize_pem(), key_der: key.serialize_der() })
     }

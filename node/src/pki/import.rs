@@ -144,7 +144,9 @@ mod tests {
 
     #[test]
     fn a_whole_chain_with_its_key_is_taken() {
-        let made = authority().issue_server(&["smtp.example".to_owned()], OffsetDateTime::now_utc()).unwrap();
+        let made = authority()
+            .issue_server(&["smtp.example".to_owned()], crate::pki::KeyType::Ecdsa, OffsetDateTime::now_utc())
+            .unwrap();
         let checked = check_certificate(&made.chain_pem, &made.key_pem, now_ms()).unwrap();
         assert_eq!(checked.names, ["smtp.example"]);
         assert_eq!((checked.key_der, checked.warnings), (made.key_der, Vec::<String>::new()));
@@ -153,7 +155,7 @@ mod tests {
     #[test]
     fn what_a_device_would_trip_over_is_refused_or_said() {
         let (authority, now) = (authority(), OffsetDateTime::now_utc());
-        let made = authority.issue_server(&["smtp.example".to_owned()], now).unwrap();
+        let made = authority.issue_server(&["smtp.example".to_owned()], crate::pki::KeyType::Ecdsa, now).unwrap();
         let other = self::authority();
         let (leaf, ca) = made.chain_pem.split_once("-----END CERTIFICATE-----\n").unwrap();
         let leaf = format!("{leaf}-----END CERTIFICATE-----\n");

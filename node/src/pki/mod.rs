@@ -10,8 +10,8 @@ mod server_names;
 mod token;
 
 pub use authority::{
-    Authority, IssuedKey, PkiError, SUBMISSION_CERTIFICATE_NAME, certificate_details, first_certificate, is_issued_by,
-    is_renewal_due,
+    Authority, IssuedKey, KeyType, PkiError, SUBMISSION_CERTIFICATE_NAME, certificate_details, first_certificate,
+    is_issued_by, is_renewal_due,
 };
 pub use identity::{Identity, IdentityError, IdentityRole, Redacted, chain_public_key};
 pub use import::{CheckedCertificate, ImportError, check_certificate};

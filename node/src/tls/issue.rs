@@ -4,7 +4,7 @@ use posthouse_policy::state::Certificate;
 use time::OffsetDateTime;
 
 use super::certificate_context;
-use crate::pki::{Authority, DataKey, PkiError, certificate_details};
+use crate::pki::{Authority, DataKey, KeyType, PkiError, certificate_details};
 
 /// Creates the certificate `name` for the host names and addresses in `names`, with a new private key, which is sealed.
 ///
@@ -15,9 +15,10 @@ pub fn issue_certificate(
     data_key: &DataKey,
     name: &str,
     names: &[String],
+    key_type: KeyType,
     now: OffsetDateTime,
 ) -> Result<Certificate, PkiError> {
-    let issued = authority.issue_server(names, now)?;
+    let issued = authority.issue_server(names, key_type, now)?;
     let (subject, issuer, names, not_after_ms) = certificate_details(&issued.chain_pem)?;
     Ok(Certificate {
         name: name.to_owned(),

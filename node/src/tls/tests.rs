@@ -29,7 +29,7 @@ impl House {
 
     fn certificate(&self, name: &str, names: &[&str]) -> Certificate {
         let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
-        let made = self.authority.issue_server(&names, OffsetDateTime::now_utc()).unwrap();
+        let made = self.authority.issue_server(&names, crate::pki::KeyType::Ecdsa, OffsetDateTime::now_utc()).unwrap();
         let (subject, issuer, names, not_after_ms) = certificate_details(&made.chain_pem).unwrap();
         let sealed_key = self.data_key.seal(&certificate_context(name), &made.key_der).unwrap();
         Certificate {

@@ -103,6 +103,9 @@ pub(crate) struct IssueArgs {
     /// the certificate has]
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     smtp_name: Vec<String>,
+    /// Every client knows RSA; handshakes with ECDSA take less processor time
+    #[arg(long, value_name = "TYPE", default_value = "rsa", value_parser = ["rsa", "ecdsa"])]
+    key_type: String,
     #[command(flatten)]
     write: WriteFlags,
 }
@@ -240,7 +243,7 @@ async fn import(args: ImportArgs, console: &Console) -> Result<Exit, Failure> {
 }
 
 async fn issue(args: IssueArgs, console: &Console) -> Result<Exit, Failure> {
-    let IssueArgs { name, smtp_name, write } = args;
+    let IssueArgs { name, smtp_name, key_type, write } = args;
     let mut client = console.client().await?;
     let before = certificates(&mut client).await?.certificates.into_iter().find(|certificate| certificate.name == name);
     if let Some(foreign) = before.filter(|certificate| !certificate.own_ca && !write.dry_run) {
@@ -249,8 +252,12 @@ async fn issue(args: IssueArgs, console: &Console) -> Result<Exit, Failure> {
             "clients that do not trust the cluster's CA refuse the new one",
         )?;
     }
-    let request =
-        IssueCertificateRequest { name: name.clone(), smtp_names: smtp_name, options: Some(write.options(false)) };
+    let request = IssueCertificateRequest {
+        name: name.clone(),
+        smtp_names: smtp_name,
+        key_type,
+        options: Some(write.options(false)),
+    };
     let reply = client.write(async |mut admin| admin.issue_certificate(request.clone()).await).await?;
     let IssueCertificateReply { write: written, names, expires_at } = reply;
     let mut deed = Deed::new("tls-issue", CERTIFICATE.name, &name, "issued");

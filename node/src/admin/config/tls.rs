@@ -7,6 +7,7 @@ use posthouse_policy::state::{Certificate, CertificateName, Change, ClusterState
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_runtime::shutdown::run_blocking;
 use time::OffsetDateTime;
 use tonic::{Request, Status};
 
@@ -16,7 +17,7 @@ use crate::admin::peers::ask;
 use crate::admin::problem::{internal, invalid, not_found, reject};
 use crate::admin::write::{Actor, write};
 use crate::config::is_name;
-use crate::pki::{PkiError, SUBMISSION_CERTIFICATE_NAME, check_certificate, is_issued_by, server_names};
+use crate::pki::{KeyType, PkiError, SUBMISSION_CERTIFICATE_NAME, check_certificate, is_issued_by, server_names};
 use crate::tls::{certificate_context, certified_key, client_authorities, issue_certificate};
 
 /// Largest PEM input; no chain or bundle is as long.
@@ -81,7 +82,7 @@ pub(in crate::admin) async fn issue(
     actor: &Actor,
     request: v1::IssueCertificateRequest,
 ) -> Result<v1::IssueCertificateReply, Status> {
-    let v1::IssueCertificateRequest { mut name, smtp_names, options } = request;
+    let v1::IssueCertificateRequest { mut name, smtp_names, key_type, options } = request;
     if name.is_empty() {
         SUBMISSION_CERTIFICATE_NAME.clone_into(&mut name);
     }
@@ -96,9 +97,17 @@ pub(in crate::admin) async fn issue(
     let wrong_name =
         |error: PkiError| refused(&error, "name host names or addresses that devices use: --smtp-name NAME");
     let names = names_to_issue(&view.state, &name, &smtp_names).map_err(wrong_name)?;
-    let certificate =
-        issue_certificate(&authority(context)?, &context.data_key, &name, &names, OffsetDateTime::now_utc())
-            .map_err(|error| internal("the certificate cannot be made", error))?;
+    let key_type = match key_type.as_str() {
+        "" => KeyType::DEFAULT,
+        "rsa" => KeyType::Rsa,
+        "ecdsa" => KeyType::Ecdsa,
+        other => return Err(refused(&format!("\"{other}\" is no type of key"), "--key-type rsa or ecdsa")),
+    };
+    let (authority, data_key) = (authority(context)?, context.data_key.clone());
+    let now = OffsetDateTime::now_utc();
+    let certificate = run_blocking(move || issue_certificate(&authority, &data_key, &name, &names, key_type, now))
+        .await
+        .map_err(|error| internal("the certificate cannot be made", error))?;
     let (names, expires_at) = (certificate.names.clone(), rfc3339(certificate.not_after_ms));
     let written = write(context, actor, options, Change::PutCertificate { certificate }, vec![]).await?;
     Ok(v1::IssueCertificateReply { write: Some(written), names, expires_at })

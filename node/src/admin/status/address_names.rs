@@ -89,7 +89,9 @@ mod tests {
             (Authority::create("ours", "id", now).unwrap(), Authority::create("other", "id", now).unwrap());
         let names = ["smtp.corp.example".to_owned(), "10.20.0.25".to_owned()];
         let signer = if own_ca { &ours } else { &other };
-        let certificate = issue_certificate(signer, &DataKey::generate(), "default", &names, now).unwrap();
+        let certificate =
+            issue_certificate(signer, &DataKey::generate(), "default", &names, crate::pki::KeyType::Ecdsa, now)
+                .unwrap();
         let facts = ClusterFacts {
             name: "test".to_owned(),
             id: "id".to_owned(),

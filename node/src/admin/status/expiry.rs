@@ -245,7 +245,8 @@ mod tests {
         let mut init = init_cluster("n1", "127.0.0.1:1");
         if let Change::InitCluster(new) = &mut init.change {
             new.facts.ca_pem = ours.ca_pem().to_owned();
-            new.certificate = issue_certificate(&ours, &data_key, "default", &names, now).unwrap();
+            new.certificate =
+                issue_certificate(&ours, &data_key, "default", &names, crate::pki::KeyType::Ecdsa, now).unwrap();
             new.administrators = vec![Administrator {
                 name: "admin".to_owned(),
                 role: AdministratorRole::Admin,
@@ -259,7 +260,7 @@ mod tests {
         }
         let mut state = ClusterState::default();
         apply(&mut state, &init, 1);
-        let mut smtp = issue_certificate(&other, &data_key, "smtp", &names, now).unwrap();
+        let mut smtp = issue_certificate(&other, &data_key, "smtp", &names, crate::pki::KeyType::Ecdsa, now).unwrap();
         smtp.not_after_ms += DAY_MS;
         Arc::make_mut(&mut state.certificates)
             .insert("smtp".to_owned(), Versioned { revision: 2, value: Arc::new(smtp) });
