@@ -1,4 +1,4 @@
-//! Words that both programs write into the commands that they propose.
+//! Words that both programs write or read.
 
 /// In quotes where the shell needs them (POSIX Shell 2.2).
 #[must_use]
@@ -9,3 +9,8 @@ pub fn quoted(word: &str) -> String {
     }
     format!("'{}'", word.replace('\'', r"'\''"))
 }
+
+/// Why a TLS handshake failed. `posthousectl` knows the remedy by these words.
+pub const NEEDS_RSA: &str = "the client needs an RSA certificate";
+/// See [`NEEDS_RSA`].
+pub const NEEDS_ECDSA: &str = "the client needs an ECDSA certificate";

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use rustls::{AlertDescription, Error, PeerIncompatible};
+use posthouse_proto::words::{NEEDS_ECDSA, NEEDS_RSA};
+use rustls::{AlertDescription, Error, PeerIncompatible, SignatureAlgorithm};
 
 use super::client_hello::{Hello, OfferedCiphers, OfferedVersion};
 
@@ -19,9 +20,15 @@ pub enum HandshakeFailure {
     TimedOut,
 }
 
-/// Explains `failure`. `heard` is what the client sent, `implicit_tls` whether TLS starts with the first byte.
+/// Explains `failure`. `heard` is what the client sent, `implicit_tls` whether TLS starts with the first byte,
+/// `server_key` the key of the certificate that was chosen for the client.
 #[must_use]
-pub fn describe_failure(failure: &HandshakeFailure, heard: &[u8], implicit_tls: bool) -> String {
+pub fn describe_failure(
+    failure: &HandshakeFailure,
+    heard: &[u8],
+    implicit_tls: bool,
+    server_key: Option<SignatureAlgorithm>,
+) -> String {
     match heard.first() {
         // An SMTP client waits for the greeting.
         None if implicit_tls => return EXPECTS_SMTP.to_owned(),
@@ -49,9 +56,13 @@ pub fn describe_failure(failure: &HandshakeFailure, heard: &[u8], implicit_tls: 
         Some(Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon)) => {
             "no common elliptic curve for the key exchange".to_owned()
         }
-        Some(Error::PeerIncompatible(PeerIncompatible::NoSignatureSchemesInCommon)) => {
-            "the client does not support the key of the certificate".to_owned()
-        }
+        // The client has a cipher suite of ours, but none for this key.
+        Some(Error::PeerIncompatible(
+            PeerIncompatible::NoSignatureSchemesInCommon | PeerIncompatible::NoCipherSuitesInCommon,
+        )) => match server_key {
+            Some(SignatureAlgorithm::RSA) => NEEDS_ECDSA.to_owned(),
+            _ => NEEDS_RSA.to_owned(),
+        },
         Some(other) => other.to_string(),
         None if hello.versions.is_empty() => {
             "the client closed the connection before its hello was complete".to_owned()
@@ -87,15 +98,15 @@ mod tests {
     fn the_hello_explains_before_rustls_does() {
         let generic = rustls(Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon));
         let rsa = records(&hello_with(0x0303, &[0x002f, 0x009c, 0x00ff]), 4096);
-        assert_eq!(describe_failure(&generic, &rsa, true), "no common cipher: only RSA key exchange");
+        assert_eq!(describe_failure(&generic, &rsa, true, None), "no common cipher: only RSA key exchange");
         let cbc = records(&hello_with(0x0303, &[0xc013, 0x002f]), 4096);
-        assert!(describe_failure(&generic, &cbc, true).starts_with("no common cipher: none has"));
+        assert!(describe_failure(&generic, &cbc, true, None).starts_with("no common cipher: none has"));
         let old = records(&hello_with(0x0301, &[0xc013]), 4096);
-        assert_eq!(describe_failure(&generic, &old, false), "no common version: only TLS 1.0");
+        assert_eq!(describe_failure(&generic, &old, false, None), "no common version: only TLS 1.0");
         let good = records(&hello_with(0x0303, &[0xc02f]), 4096);
-        assert!(describe_failure(&generic, &good, true).contains("elliptic curve"));
+        assert!(describe_failure(&generic, &good, true, None).contains("elliptic curve"));
         let distrust = rustls(Error::AlertReceived(AlertDescription::UnknownCA));
-        assert!(describe_failure(&distrust, &good, true).contains("does not trust"));
+        assert!(describe_failure(&distrust, &good, true, None).contains("does not trust"));
     }
 
     #[test]
@@ -103,9 +114,9 @@ mod tests {
         let corrupt = rustls(Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType));
         for heard in [&b""[..], b"EHLO printer.example\r\n", b"\r\n"] {
             for failure in [&corrupt, &HandshakeFailure::TimedOut] {
-                assert_eq!(describe_failure(failure, heard, true), EXPECTS_SMTP, "{heard:?}");
+                assert_eq!(describe_failure(failure, heard, true, None), EXPECTS_SMTP, "{heard:?}");
             }
-            assert!(describe_failure(&corrupt, heard, false).contains("after STARTTLS"), "{heard:?}");
+            assert!(describe_failure(&corrupt, heard, false, None).contains("after STARTTLS"), "{heard:?}");
         }
     }
 }

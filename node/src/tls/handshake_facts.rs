@@ -26,6 +26,12 @@ impl HandshakeFacts {
     pub fn server_certificate(&self) -> Option<&CertificateDer<'static>> {
         self.server_key.as_ref()?.cert.first()
     }
+
+    /// The type of its key.
+    #[must_use]
+    pub fn server_key_type(&self) -> Option<rustls::SignatureAlgorithm> {
+        Some(self.server_key.as_ref()?.key.algorithm())
+    }
 }
 
 /// Runs a handshake and returns its facts with its result.

@@ -78,7 +78,7 @@ impl Driver<'_> {
                 return None;
             }
         };
-        let failed = match shaken {
+        let (failed, server_key) = match shaken {
             Ok((Ok(mut stream), facts)) => {
                 stream.get_mut().0.stop();
                 if !self.is_check {
@@ -101,11 +101,11 @@ impl Driver<'_> {
                 self.certificate_user = self.user_of_certificate(shown.filter(|_| facts.client_is_proven));
                 return Some(stream);
             }
-            Ok((Err(error), _)) => HandshakeFailure::Error(error),
-            Err(_) => HandshakeFailure::TimedOut,
+            Ok((Err(error), facts)) => (HandshakeFailure::Error(error), facts.server_key_type()),
+            Err(_) => (HandshakeFailure::TimedOut, None),
         };
         let heard = heard.take();
-        let failed = describe_failure(&failed, &heard, implicit_tls);
+        let failed = describe_failure(&failed, &heard, implicit_tls, server_key);
         if self.is_check {
             tracing::trace!(session.id = %self.session_id, error = %failed, "TLS handshake of a check failed");
             return None;
