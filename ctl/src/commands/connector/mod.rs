@@ -65,12 +65,16 @@ pub(crate) enum ConnectorCommand {
   posthousectl connector create printers --from 10.20.31.0/26 --relay external
   posthousectl connector create erp --from 10.30.4.11,10.30.4.12 --relay external --tls required
   posthousectl connector create apps --template authenticated --from 10.0.0.0/8
+  posthousectl connector create old-printers --like printers --from 10.20.31.43 --tls off
   posthousectl connector create scanners --wizard")]
 pub(crate) struct CreateArgs {
     /// Name of the new connector
     name: String,
     #[command(flatten)]
     settings: ConnectorFlags,
+    /// Begin with the ports, rights and limits of this connector; other flags override them
+    #[arg(long, value_name = "CONNECTOR", conflicts_with_all = ["template", "wizard"])]
+    like: Option<String>,
     /// Ask for the settings that are missing, and show the command without questions
     #[arg(long)]
     wizard: bool,
@@ -143,7 +147,10 @@ async fn create(mut args: CreateArgs, console: &Console) -> Result<Exit, Failure
         return Err(Failure::new(Exit::Conflict, "PH-CONN-002", message, "names are unique", fix));
     }
     let answered = wizard.as_mut().map(|wizard| wizard.complete(&mut args.settings)).transpose()?;
-    let connector = args.settings.connector(&args.name, None)?;
+    let connector = match &args.like {
+        Some(model) => args.settings.connector_like(&args.name, &find(&mut client, model).await?)?,
+        None => args.settings.connector(&args.name, None)?,
+    };
     let request = PutConnectorRequest { connector: Some(connector), create: true, options: Some(options) };
     if let (Some(wizard), Some(flags)) = (&mut wizard, answered) {
         wizard.show(&wizard::command(std::env::args().skip(1), &flags))?;

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use posthouse_policy::connector::{Binding, ReceiveConnector};
-use posthouse_policy::setting::Group;
+use posthouse_policy::setting::{Group, Reach, Record, Setting};
 use posthouse_proto::v1::{Connector, StringList};
+use serde_json::Value;
 
 use super::shortcuts::{Auth, Policy, Relay, Shortcuts, Template, Tls};
 use crate::error::Failure;
+use crate::output::flattened;
 use crate::parse;
 use crate::setting_values::Given;
 
@@ -85,6 +87,24 @@ impl ConnectorFlags {
         connector.rights = list(rights);
         connector.require_tls = shortcuts.tls.map(|tls| tls == Tls::Required).or(connector.require_tls);
         Ok(connector)
+    }
+
+    /// A new connector that has the settings of `model` where the flags say nothing. Its ranges, comment and state are
+    /// its own.
+    ///
+    /// # Errors
+    /// When the flags contradict each other.
+    pub(super) fn connector_like(&self, name: &str, model: &Connector) -> Result<Connector, Failure> {
+        let (mut new, model) = (flattened(&self.connector(name, Some(model))?), flattened(model));
+        let is_copied =
+            |setting: &&Setting| setting.reach != Reach::Shown && !matches!(setting.name, "comment" | "enabled");
+        for Setting { name, .. } in ReceiveConnector::settings().filter(is_copied) {
+            if let (Some(own @ Value::Null), Some(value)) = (new.get_mut(name), model.get(name)) {
+                own.clone_from(value);
+            }
+        }
+        serde_json::from_value(new)
+            .map_err(|error| Failure::usage("the settings cannot be copied", error.to_string(), ""))
     }
 
     fn shortcuts(&self, require_tls: Option<bool>) -> Shortcuts {
