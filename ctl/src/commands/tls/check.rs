@@ -154,7 +154,7 @@ fn name_remedy(names: &[String], lacking: &str, own_ca: bool) -> String {
     };
     format!(
         "add it ({another}), have clients use one of those names, or turn TLS off for them (posthousectl connector create \
-         NAME --from ADDRESS --tls off)"
+         NAME --like CONNECTOR --from ADDRESS --tls off)"
     )
 }
 

@@ -1,6 +1,7 @@
 //! `tls`: certificates of the cluster, the CAs of client certificates, and TLS checks.
 
 mod check;
+mod failed;
 mod rotate;
 
 use std::path::PathBuf;
@@ -8,9 +9,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use posthouse_proto::v1::{
-    Certificate, FailedHandshake, ImportCertificateRequest, IssueCertificateReply, IssueCertificateRequest,
-    ListCertificatesReply, ListFailedHandshakesReply, ListFailedHandshakesRequest, ListRequest, NameRequest,
-    PutClientAuthoritiesRequest,
+    Certificate, ImportCertificateRequest, IssueCertificateReply, IssueCertificateRequest, ListCertificatesReply,
+    ListRequest, NameRequest, PutClientAuthoritiesRequest,
 };
 use serde_json::json;
 
@@ -19,7 +19,7 @@ use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
-use crate::output::{self, Rows, ago, due, or_dash};
+use crate::output::{self, Rows, due, or_dash};
 use crate::parse;
 use check::Target;
 use rotate::CaCommand;
@@ -196,7 +196,9 @@ pub(crate) async fn run(command: TlsCommand, console: &Console) -> Result<Exit, 
         TlsCommand::ClientCa(ClientCaCommand::Clear { write }) => {
             return put_client_ca(console, String::new(), &write, "cleared").await;
         }
-        TlsCommand::Check(args) if args.weak_clients || args.failed => return failed(args, console).await,
+        TlsCommand::Check(args) if args.weak_clients || args.failed => {
+            return failed::run(args.since, args.weak_clients, console).await;
+        }
         TlsCommand::Check(args) => return check(args, console).await,
     }
     Ok(Exit::Done)
@@ -344,60 +346,6 @@ fn target(address: &str, args: &CheckArgs) -> Result<Target, Failure> {
         (None, Err(_)) => bare.to_owned(),
     };
     Ok(Target { address: address.to_owned(), implicit: args.implicit || port == 465, name })
-}
-
-async fn failed(args: CheckArgs, console: &Console) -> Result<Exit, Failure> {
-    let mut client = console.client().await?;
-    let request = ListFailedHandshakesRequest {
-        since_secs: args.since.as_secs().max(1),
-        weak_only: args.weak_clients,
-        this_node_only: false,
-    };
-    let reply: ListFailedHandshakesReply =
-        client.read(async |mut admin| admin.list_failed_handshakes(request).await).await?;
-    console.out.list("tls-failed-handshakes", &reply, "handshakes", "source", || {
-        let mut rows = Rows::new(&[
-            "CLIENT",
-            "PORT",
-            "OFFERED",
-            ">TIMES",
-            "LAST",
-            "ERROR",
-            "+CONNECTOR",
-            "+NAME",
-            "+FIRST",
-            "+NODE",
-        ]);
-        reply.handshakes.iter().for_each(|handshake| rows.push(row(handshake)));
-        rows
-    })?;
-    for node in &reply.unreachable {
-        output::note(&format!("! {node} does not answer; its failed handshakes are missing"));
-    }
-    if reply.handshakes.iter().any(|handshake| handshake.weak) {
-        output::note("to serve clients that are too old: posthousectl connector create NAME --from ADDRESS --tls off");
-    }
-    let found = reply.handshakes.iter().any(|handshake| handshake.weak || args.failed);
-    match (reply.unreachable.is_empty(), found) {
-        (false, _) => Ok(Exit::Unreachable),
-        (true, true) => Ok(Exit::No),
-        (true, false) => Ok(Exit::Done),
-    }
-}
-
-fn row(handshake: &FailedHandshake) -> [String; 10] {
-    [
-        handshake.source.clone(),
-        handshake.port.to_string(),
-        or_dash(&handshake.offered.join(", ")),
-        handshake.count.to_string(),
-        ago(&handshake.last_at),
-        handshake.error.clone(),
-        or_dash(&handshake.connector),
-        or_dash(&handshake.server_name),
-        ago(&handshake.first_at),
-        handshake.node.clone(),
-    ]
 }
 
 fn list(console: &Console, reply: &ListCertificatesReply) -> Result<(), Failure> {

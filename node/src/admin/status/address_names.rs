@@ -64,7 +64,7 @@ fn words(lacking: &Lacking) -> String {
     } else {
         format!(
             "{problem}: give them one of its names, import a certificate with the address, or turn TLS off for them \
-             (posthousectl connector create NAME --from ADDRESS --tls off)"
+             (posthousectl connector create NAME --like CONNECTOR --from ADDRESS --tls off)"
         )
     }
 }

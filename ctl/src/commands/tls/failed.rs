@@ -1,0 +1,120 @@
+//! `tls check --failed`: the clients whose handshakes failed, and the commands after which they can send.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use posthouse_proto::v1::{
+    Connector, FailedHandshake, ListCertificatesReply, ListConnectorsReply, ListFailedHandshakesReply,
+    ListFailedHandshakesRequest, ListRequest,
+};
+use posthouse_proto::words::{NEEDS_ECDSA, NEEDS_RSA};
+
+use crate::commands::connector::lookup::connectors;
+use crate::console::Console;
+use crate::error::{Exit, Failure};
+use crate::output::{self, Rows, ago, or_dash, quoted};
+
+/// Remedies that are printed below the table.
+const REMEDIES_MAX: usize = 5;
+
+/// Lists the failed handshakes of the time `since`.
+pub(super) async fn run(since: Duration, weak_only: bool, console: &Console) -> Result<Exit, Failure> {
+    let mut client = console.client().await?;
+    let request = ListFailedHandshakesRequest { since_secs: since.as_secs().max(1), weak_only, this_node_only: false };
+    let reply: ListFailedHandshakesReply =
+        client.read(async |mut admin| admin.list_failed_handshakes(request).await).await?;
+    console.out.list("tls-failed-handshakes", &reply, "handshakes", "source", || rows(&reply.handshakes))?;
+    for node in &reply.unreachable {
+        output::note(&format!("! {node} does not answer; its failed handshakes are missing"));
+    }
+    // The list is the answer, also without remedies.
+    if !reply.handshakes.is_empty()
+        && let Ok(ListConnectorsReply { connectors, .. }) = connectors(&mut client).await
+        && let Ok(tls) = client.read(async |mut admin| admin.list_certificates(ListRequest::default()).await).await
+    {
+        let mut seen = BTreeSet::new();
+        // One certificate cannot serve both kinds of client, and an older failure may have been mended.
+        let newest = reply
+            .handshakes
+            .iter()
+            .map(|one| one.error.as_str())
+            .find(|error| [NEEDS_RSA, NEEDS_ECDSA].contains(error));
+        let is_current = |one: &&FailedHandshake| one.weak || Some(one.error.as_str()) == newest;
+        let remedies =
+            reply.handshakes.iter().filter(is_current).filter_map(|handshake| remedy(handshake, &connectors, &tls));
+        remedies.filter(|remedy| seen.insert(remedy.clone())).take(REMEDIES_MAX).for_each(|text| output::note(&text));
+    }
+    let found = reply.handshakes.iter().any(|handshake| handshake.weak || !weak_only);
+    Ok(match (reply.unreachable.is_empty(), found) {
+        (false, _) => Exit::Unreachable,
+        (true, true) => Exit::No,
+        (true, false) => Exit::Done,
+    })
+}
+
+fn remedy(handshake: &FailedHandshake, connectors: &[Connector], tls: &ListCertificatesReply) -> Option<String> {
+    let connector = connectors.iter().find(|connector| connector.name == handshake.connector)?;
+    let FailedHandshake { source, port, .. } = handshake;
+    match handshake.error.as_str() {
+        NEEDS_RSA => Some(other_key(connector, "rsa", tls)),
+        NEEDS_ECDSA => Some(other_key(connector, "ecdsa", tls)),
+        _ if !handshake.weak => None,
+        _ if tls.endpoints.iter().any(|endpoint| endpoint.port == *port && endpoint.implicit_tls) => Some(format!(
+            "{source} is too old for port {port}, which always has TLS: set it to port 25 or 587, or see \"Devices with \
+             old TLS\" in docs/logins-and-tls.md"
+        )),
+        _ => Some(format!(
+            "{source} is too old for TLS. To serve it without TLS, with the rights that it has:\n  {}",
+            without_tls(source, connector, connectors).join("\n  ")
+        )),
+    }
+}
+
+/// How the clients of a connector get a certificate with this type of key.
+fn other_key(connector: &Connector, key_type: &str, tls: &ListCertificatesReply) -> String {
+    let named: Vec<_> = tls.certificates.iter().filter(|found| found.connectors.contains(&connector.name)).collect();
+    let presented = if named.is_empty() { tls.certificates.iter().collect() } else { named };
+    let needs = format!("Clients of connector \"{}\" need an {} certificate", connector.name, key_type.to_uppercase());
+    let price = if key_type == "rsa" { "" } else { ". Clients that know only RSA, as many printers do, fail with it" };
+    let needs = format!("{needs}{price}");
+    match presented.as_slice() {
+        [own] if own.own_ca => format!("{needs}:\n  posthousectl tls issue {} --key-type {key_type}", own.name),
+        _ => format!("{needs}. Order one from your CA, then:\n  posthousectl tls import NAME --cert FILE"),
+    }
+}
+
+/// The commands after which `source` is a client of a connector like `connector` that offers no TLS.
+fn without_tls(source: &str, connector: &Connector, connectors: &[Connector]) -> Vec<String> {
+    let (name, twin) = (quoted(&connector.name), format!("{}-no-tls", connector.name));
+    let is_listed = connector.remote_ip_ranges.iter().flat_map(|list| &list.values).any(|range| range == source);
+    if is_listed && connector.range_count == 1 {
+        return vec![format!("posthousectl connector set {name} --tls off")];
+    }
+    let add = if connectors.iter().any(|other| other.name == twin) {
+        format!("posthousectl allowlist add {} {source}", quoted(&twin))
+    } else {
+        format!("posthousectl connector create {} --like {name} --from {source} --tls off", quoted(&twin))
+    };
+    // Two connectors on one port cannot have the same range.
+    is_listed.then(|| format!("posthousectl allowlist remove {name} {source}")).into_iter().chain([add]).collect()
+}
+
+fn rows(handshakes: &[FailedHandshake]) -> Rows {
+    let mut rows =
+        Rows::new(&["CLIENT", "PORT", "OFFERED", ">TIMES", "LAST", "ERROR", "+CONNECTOR", "+NAME", "+FIRST", "+NODE"]);
+    for handshake in handshakes {
+        rows.push([
+            handshake.source.clone(),
+            handshake.port.to_string(),
+            or_dash(&handshake.offered.join(", ")),
+            handshake.count.to_string(),
+            ago(&handshake.last_at),
+            handshake.error.clone(),
+            or_dash(&handshake.connector),
+            or_dash(&handshake.server_name),
+            ago(&handshake.first_at),
+            handshake.node.clone(),
+        ]);
+    }
+    rows
+}
