@@ -13,6 +13,7 @@ use crate::route::SendConnector;
 use crate::state::apply::{Done, check_put, check_revision, delete, one, put};
 use crate::state::refusals::{denied, invalid, not_found};
 use crate::state::warnings::logins::warn_of_unencrypted_logins;
+use crate::state::warnings::lost_rights::warn_of_lost_rights;
 use crate::state::warnings::relay_gains::{Gains, NEIGHBOURS, ends, gains, is_new_to, relaying_at, shut_out};
 use crate::state::{
     AllowlistEntry, CertificateName, ClusterState, Command, Entries, Member, NEVER_MS, ObjectKey, Refusal, Versioned,
@@ -67,6 +68,7 @@ pub(in crate::state) fn put_connector(
         added.extend(wanted.into_iter().filter(|range| !old.contains_key(range)));
         touched.extend(gone.iter().chain(&added).map(|range| ObjectKey::AllowlistEntry(name.clone(), *range)));
     }
+    let lost_rights = warn_of_lost_rights(state, connector, &added, command.at_ms);
     let same_bindings = found.is_some_and(|found| found.value.bindings == connector.bindings);
     if same_bindings {
         add_ranges(state, connector, &mut entries, added.into_iter().map(|range| new_entry(range, command)), revision)?;
@@ -125,6 +127,7 @@ pub(in crate::state) fn put_connector(
     if !same_bindings || before.connectors.get(name).is_some_and(|found| !found.value.enabled) {
         warnings.extend(shut_out(&before, state, connector, command.at_ms));
     }
+    warnings.extend(lost_rights);
     let verb = if create { "created" } else { "changed" };
     Ok(Done { touched, warnings, gains: gained, what: format!("{verb} connector {name}"), assigned: None })
 }
@@ -563,6 +566,8 @@ pub(in crate::state) fn add_allowlist_entries(
         let ranges = list(again.iter().copied());
         warnings.push(format!("{ranges} {verb} listed already; only the fields given were changed"));
     }
+    let ranges: Vec<RemoteIpRange> = fresh.iter().map(|entry| entry.range).collect();
+    warnings.extend(warn_of_lost_rights(state, &connector, &ranges, command.at_ms));
     // A longer expiry grants rights again.
     let grows = !fresh.is_empty() || is_longer;
     add_ranges(state, &connector, &mut entries, fresh.into_iter(), revision)?;

@@ -3,5 +3,6 @@
 mod copies;
 pub mod lint;
 pub(super) mod logins;
+pub(super) mod lost_rights;
 pub(super) mod relay_gains;
 pub(super) mod routes;

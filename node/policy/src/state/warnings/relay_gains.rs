@@ -194,10 +194,10 @@ pub(in crate::state) fn relaying_at(
 }
 
 /// The enabled connectors that apply to one binding.
-struct Listening<'a>(Vec<(&'a ReceiveConnector, &'a Entries)>);
+pub(super) struct Listening<'a>(Vec<(&'a ReceiveConnector, &'a Entries)>);
 
 impl<'a> Listening<'a> {
-    fn on(state: &'a ClusterState, binding: Binding) -> Self {
+    pub(super) fn on(state: &'a ClusterState, binding: Binding) -> Self {
         let exactly = Self::bound(state, binding);
         if !exactly.0.is_empty() || binding.is_wildcard() {
             return exactly;
@@ -234,7 +234,7 @@ impl<'a> Listening<'a> {
     }
 
     /// The connector with the smallest range around `range`, and whether anonymous clients may relay there.
-    fn winner(&self, range: &RemoteIpRange, now_ms: i64) -> Option<(&'a ReceiveConnector, bool)> {
+    pub(super) fn winner(&self, range: &RemoteIpRange, now_ms: i64) -> Option<(&'a ReceiveConnector, bool)> {
         let around = self.0.iter().filter_map(|(connector, entries)| Some((*connector, &entries.around(range)?.value)));
         let (connector, entry) = around.min_by_key(|(_, entry)| entry.range.size())?;
         let expired = entry.expires_at_ms.is_some_and(|at| at <= now_ms);
