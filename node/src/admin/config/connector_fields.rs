@@ -46,6 +46,9 @@ pub(super) fn connector_out(view: &StateView, found: &Versioned<std::sync::Arc<R
         let wanted = connector.tls_certificate_name.as_deref().unwrap_or_default();
         warnings.push(format!("no TLS: the cluster has no certificate {wanted}").trim_end().to_owned());
     }
+    if view.state.has_unencrypted_logins(connector) {
+        warnings.push("passwords can be read on the network; to prevent it: --tls required".to_owned());
+    }
     v1::Connector {
         name: connector.name.clone(),
         remote_ip_ranges: strings(view.state.ranges_of(&connector.name).take(RANGES_SHOWN).map(|entry| entry.range)),

@@ -1,30 +1,35 @@
 //! Warns of connectors that accept passwords on unencrypted connections from the network.
 
 use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, Ipv6Addr};
 
-use crate::connector::ReceiveConnector;
+use crate::connector::{ReceiveConnector, RemoteIpRange, quoted};
 use crate::state::ClusterState;
 
 impl ClusterState {
-    /// A warning for each enabled connector that accepts passwords without TLS, unless only this machine can connect.
+    /// A warning for each connector that accepts passwords without TLS.
     #[must_use]
     pub fn unencrypted_logins(&self) -> BTreeSet<String> {
-        let is_remote = |connector: &ReceiveConnector| {
-            let mut ranges = self.ranges_of(&connector.name);
-            ranges.any(|entry| !(entry.range.first().is_loopback() && entry.range.last().is_loopback()))
+        let words = |name: &String| {
+            let fix = format!("posthousectl connector set {} --tls required", quoted(name));
+            format!("connector \"{name}\" {UNENCRYPTED_LOGINS}; to require TLS: {fix}")
         };
-        let connectors = self.connectors.values().map(|found| &*found.value);
-        let found = connectors.filter(|connector| connector.enabled && connector.takes_passwords(false));
-        let words = |connector: &ReceiveConnector| {
-            let name = &connector.name;
-            format!(
-                "connector \"{name}\" accepts passwords without encryption, so they can be read on the network; to require \
-                 TLS: posthousectl connector set {name} --tls required"
-            )
-        };
-        found.filter(|connector| is_remote(connector)).map(words).collect()
+        let found = self.connectors.values().filter(|found| self.has_unencrypted_logins(&found.value));
+        found.map(|found| words(&found.value.name)).collect()
+    }
+
+    /// Whether a connector accepts passwords without TLS, and not only from the node's own machine.
+    #[must_use]
+    pub fn has_unencrypted_logins(&self, connector: &ReceiveConnector) -> bool {
+        let own = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()].map(RemoteIpRange::single);
+        connector.enabled
+            && connector.takes_passwords(false)
+            && self.ranges_of(&connector.name).any(|entry| !own.contains(&entry.range))
     }
 }
+
+/// What is wrong with such a connector.
+const UNENCRYPTED_LOGINS: &str = "accepts passwords without encryption, so they can be read on the network";
 
 /// The warnings that a change adds.
 pub(in crate::state) fn warn_of_unencrypted_logins(before: &ClusterState, state: &ClusterState) -> Vec<String> {
@@ -58,5 +63,6 @@ mod tests {
         assert_eq!(warnings(with("lan", false, &[BasicAuth, Tls], "10.20.31.0/24")), (0, 1));
         assert_eq!(warnings(with("lan", false, &[BasicAuth, Tls, BasicAuthRequireTls], "10.20.31.0/24")), (0, 0));
         assert_eq!(warnings(with("here", true, &[BasicAuth], "127.0.0.1")), (0, 0));
+        assert_eq!(warnings(with("behind", true, &[BasicAuth], "127.0.41.0/24")), (1, 1));
     }
 }
