@@ -73,11 +73,18 @@ pub(in crate::admin) fn explain_ip(
         recipients,
     };
     let mut answer = explain(&view.table, view, &query);
-    let offers_tls = answer.winner.as_ref().is_some_and(|winner| winner.connector.offers_tls());
-    if offers_tls && !answer.winner.as_ref().is_some_and(|winner| view.state.has_certificate(&winner.connector)) {
+    if let Some(connector) = &decides {
         let mut services = view.state.members.values().flat_map(|member| &member.value.services);
         let is_implicit = services.any(|service| service.port == port && service.implicit_tls);
-        without_certificate(&mut answer, request.tls || is_implicit);
+        let set = format!("posthousectl connector set {}", quoted(&connector.name));
+        if !view.state.has_certificate(connector) && connector.offers_tls() {
+            let fix = format!("choose one of posthousectl tls list: {set} --tls-certificate-name NAME");
+            let why = "not offered: the cluster does not have the connector's certificate";
+            without_tls(&mut answer, request.tls || is_implicit, why, fix);
+        } else if !connector.offers_tls() && request.tls && !is_implicit {
+            let fix = format!("switch TLS off in the device, or offer it: {set} --tls opportunistic");
+            without_tls(&mut answer, true, "TLS is not offered by this connector", fix);
+        }
     }
     let refused_form = decides.and_then(|connector| said.add_refusals(&mut answer, &connector));
     refuse_size(&mut answer, request.size);
@@ -194,20 +201,14 @@ fn refuse_size(answer: &mut Explanation, size: Option<u64>) {
     answer.steps.push(Step { step: "size".to_owned(), accepted: false, detail: answer.reply.to_string() });
 }
 
-/// Corrects the answer for a connector whose certificate is missing: it offers no TLS, and a service with implicit TLS
-/// closes every connection.
-fn without_certificate(answer: &mut Explanation, uses_tls: bool) {
-    let why = "not offered: the cluster does not have the connector's certificate";
+/// Corrects the answer for a connector that offers no TLS: a client that insists on TLS cannot send.
+fn without_tls(answer: &mut Explanation, uses_tls: bool, why: &str, fix: String) {
     let Some(at) = answer.steps.iter().position(|step| step.step == "STARTTLS") else { return };
     why.clone_into(&mut answer.steps[at].detail);
     if uses_tls {
         answer.steps[at].accepted = false;
         answer.steps.truncate(at + 1);
         (answer.accepted, answer.reply, answer.why) = (false, reply::starttls_not_offered(), why.to_owned());
-        let name = answer.winner.as_ref().map(|winner| winner.connector.name.as_str()).unwrap_or_default();
-        let choose = format!(
-            "choose one of posthousectl tls list: posthousectl connector set {name:?} --tls-certificate-name NAME"
-        );
-        answer.fixes = vec![choose];
+        answer.fixes = vec![fix];
     }
 }
