@@ -27,6 +27,11 @@ const WAITING_PER_NETWORK_MAX: u32 = 32;
 /// How long a login may wait for a hash.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
+/// Why a login is refused.
+pub(super) const WRONG_LOGIN: &str = "unknown user or wrong password";
+/// The password is right, but not for this address, connector or time.
+pub(super) const NOT_USABLE: &str = "not usable here";
+
 /// Result of a login.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Login {
@@ -85,16 +90,15 @@ impl Authenticator {
             },
         };
         let (Cached::Verified(id), Some(found)) = (outcome, found) else {
-            let cause = "unknown user or wrong password";
-            return if cached.is_some() { Login::RefusedAgain(cause) } else { Login::Refused(cause) };
+            return if cached.is_some() { Login::RefusedAgain(WRONG_LOGIN) } else { Login::Refused(WRONG_LOGIN) };
         };
         let Some(secret) = live.iter().find(|verifier| verifier.id == id).map(Verifier::secret_id) else {
-            return Login::Refused("unknown user or wrong password");
+            return Login::Refused(WRONG_LOGIN);
         };
         match found.value.facts_ok(source, connector, now_ms) {
             Ok(()) => Login::Verified(user, secret),
             // The reason is for the log only.
-            Err(_) => Login::Refused("not usable here"),
+            Err(_) => Login::Refused(NOT_USABLE),
         }
     }
 

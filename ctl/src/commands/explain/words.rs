@@ -286,9 +286,9 @@ const REPLIES: &[KnownReply] = &[
     known(
         "504 5.7.4",
         "",
-        "Logins are not offered on this connection.",
-        "The connector offers no logins, or only with TLS.",
-        "posthousectl explain ip ADDRESS --auth USER --tls",
+        "The client's way to log in is not offered on this connection.",
+        "The connector offers no logins, only other mechanisms than the client's, or logins only with TLS.",
+        "The cause says what to change in the device: posthousectl session refused --client-ip ADDRESS",
     ),
     known(
         "530 5.7.57",

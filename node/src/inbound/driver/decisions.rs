@@ -175,7 +175,7 @@ impl Driver<'_> {
     }
 
     pub(super) fn verdict(&mut self, decision: connector::Decision) -> Verdict {
-        self.context.cause = decision.reason().map(|reason| reason.to_string()).unwrap_or_default();
+        self.context.cause = decision.reason().map(|reason| self.decision_cause(reason)).unwrap_or_default();
         match decision.verdict {
             connector::Verdict::Permit => Verdict::Permit,
             connector::Verdict::Deny(reply) => Verdict::Deny(reply),

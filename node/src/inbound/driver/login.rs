@@ -14,7 +14,7 @@ use posthouse_smtp::smtp::{Mechanism, Password};
 use rustls::pki_types::CertificateDer;
 
 use super::Driver;
-use crate::inbound::authenticate::Login;
+use crate::inbound::authenticate::{Login, NOT_USABLE, WRONG_LOGIN};
 use crate::inbound::metrics_names::AUTH;
 use crate::inbound::policy::{self, SessionAuth};
 use crate::records::refusals::{Refusal, RefusalKind};
@@ -160,7 +160,7 @@ impl Driver<'_> {
                 });
                 if !usable {
                     // Checked before the server's proof is sent, so that it looks like a wrong password.
-                    return Err("not usable here");
+                    return Err(NOT_USABLE);
                 }
                 self.scram = Some(Scram::Proven(user, secret));
                 Ok(AuthOutcome::Challenge(last))
@@ -287,7 +287,7 @@ impl Driver<'_> {
     async fn delay_refusal(&mut self, cause: &'static str) -> AuthOutcome {
         counter!(AUTH, "result" => "refused").increment(1);
         let Some(opened) = &self.opened else { return AuthOutcome::Refused };
-        cause.clone_into(&mut self.context.cause);
+        self.context.cause = self.login_cause(cause);
         let interval = Duration::from_millis(opened.connector.auth_tarpit_interval_ms);
         self.hold_back("login", interval).await;
         AuthOutcome::Refused
@@ -301,6 +301,6 @@ fn refused(error: ScramError) -> Result<AuthOutcome, &'static str> {
         ScramError::ForeignIdentity => Err("authorization identity differs from the user"),
         ScramError::Downgrade => Err("channel binding was taken out of our offer on its way"),
         ScramError::Binding => Err("channel binding does not match"),
-        ScramError::Proof => Err("unknown user or wrong password"),
+        ScramError::Proof => Err(WRONG_LOGIN),
     }
 }

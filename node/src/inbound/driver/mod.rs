@@ -2,6 +2,7 @@
 //! deadline. The `250` after mail data is sent only after the spool has committed the message.
 
 mod answers;
+mod causes;
 mod decisions;
 mod deep_probe;
 mod login;

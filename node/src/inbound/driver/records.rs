@@ -26,7 +26,7 @@ pub(super) struct RefusalContext {
 
 impl Driver<'_> {
     /// Counts and keeps the refusals among replies that are about to be sent.
-    pub(super) fn record_refusals(&mut self, session: &Session, replies: &[u8]) {
+    pub(super) fn record_refusals(&mut self, session: &mut Session, replies: &[u8]) {
         let Some(opened) = &self.opened else { return };
         count_refusals(&opened.connector.name, replies);
         // The login goes on.
@@ -44,7 +44,9 @@ impl Driver<'_> {
         for line in refused_lines(replies) {
             let id = format!(" [{}]", self.session_id);
             let text = line.strip_suffix(&id).unwrap_or(line);
-            let cause = std::mem::take(&mut cause);
+            let fault = session.take_fault(text);
+            // A fault was not decided about, so the cause is that of another reply.
+            let cause = if fault.is_some() { String::new() } else { std::mem::take(&mut cause) };
             // The end of a session that was idle or had to end is no refusal.
             let is_end = is(text, reply::service_not_available_closing()) || is(text, reply::input_timeout());
             // These follow from the refusal before.
@@ -67,7 +69,7 @@ impl Driver<'_> {
                 },
                 recipient: recipient.clone(),
                 reply: text.to_owned(),
-                cause,
+                cause: if cause.is_empty() { self.fault_cause(text, fault) } else { cause },
                 ..self.refusal(kind)
             };
             self.shared.options.refusals.record(refusal);

@@ -4,7 +4,8 @@
 use std::mem;
 use std::time::Instant;
 
-use super::{Action, AuthOutcome, Awaiting, CloseReason, Phase, Session, TlsMode};
+use super::fault::mechanism_name;
+use super::{Action, AuthOutcome, Awaiting, CloseReason, FaultDetail, Phase, Session, TlsMode};
 use crate::mail::reply;
 use crate::smtp::Mechanism;
 use crate::smtp::command::AuthCommand;
@@ -30,13 +31,14 @@ impl Session {
             Mechanism::find(&auth.mechanism).filter(|mechanism| self.mechanisms().any(|offered| offered == *mechanism));
         let Some(mechanism) = offered else {
             // An initial response is discarded undecoded.
-            let needs_tls = !self.tls_active
-                && self.config.tls != TlsMode::Off
-                && self.config.auth_tls.iter().any(|offered| offered.as_str() == auth.mechanism);
-            return self.protocol_error(&match needs_tls {
+            let can_start_tls = !self.tls_active && self.config.tls != TlsMode::Off;
+            let after_starttls = if can_start_tls { self.config.auth_tls.to_vec() } else { Vec::new() };
+            let reply = match after_starttls.iter().any(|offered| offered.as_str() == auth.mechanism) {
                 true => reply::authentication_needs_tls(),
                 false => reply::unrecognized_authentication_type(),
-            });
+            };
+            let (tried, offered) = (mechanism_name(&auth.mechanism), self.mechanisms().collect());
+            return self.refuse_command(&reply, Some(FaultDetail::Mechanism { tried, offered, after_starttls }));
         };
         match Exchange::begin(mechanism, auth.initial_response.as_deref()) {
             Ok((exchange, step)) => self.handle_sasl_step(exchange, step),

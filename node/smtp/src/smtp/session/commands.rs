@@ -4,7 +4,7 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-use super::{Action, Awaiting, CloseReason, Hello, Note, Probe, Session, SizeMode, TlsMode};
+use super::{Action, Awaiting, CloseReason, FaultDetail, Hello, Note, Probe, Session, SizeMode, TlsMode};
 use crate::mail::{BodyType, Domain, Reply, reply};
 use crate::smtp::command::{Command, CommandError, MailCommand, RcptCommand};
 use crate::smtp::leniency::{self, Understood};
@@ -99,7 +99,7 @@ impl Session {
                 self.send(&error.reply());
                 self.close(CloseReason::EhloDomain);
             }
-            _ => self.protocol_error(&error.reply()),
+            _ => self.refuse_command(&error.reply(), Some(FaultDetail::Syntax(error))),
         }
     }
 

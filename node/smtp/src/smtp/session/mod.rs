@@ -12,6 +12,7 @@ mod action;
 mod auth;
 mod commands;
 mod config;
+mod fault;
 mod transaction;
 mod transcript;
 mod transfer;
@@ -33,6 +34,7 @@ use std::time::{Duration, Instant};
 
 pub use action::{Action, AuthOutcome, CloseReason, MessageLimit, Note, SessionState, Stalled, Verdict};
 pub use config::{Limits, Offer, Probe, SessionConfig, SizeMode, TlsMode};
+pub use fault::{Fault, FaultDetail};
 
 use super::command::{self, Chunk, MailCommand, RcptCommand};
 use super::leniency::Leniency;
@@ -40,6 +42,7 @@ use super::line::{LineBuffer, LineEnd, LineError};
 use super::sasl::{Exchange, Mechanism};
 use crate::mail::trace_header::TransferProtocol;
 use crate::mail::{EnvelopeRecipient, Reply, reply};
+use fault::LineStart;
 use transaction::Transaction;
 use transfer::Transfer;
 
@@ -88,6 +91,10 @@ pub struct Session {
     /// Whether commands that end in LF alone were reported.
     bare_lf_noted: bool,
     protocol_errors: u32,
+    /// Of the current command.
+    line_start: LineStart,
+    /// The last faults, each with the text of its reply.
+    faults: VecDeque<(String, Fault)>,
     logon_failures: u32,
     idle_commands: u32,
     messages: u64,
@@ -249,6 +256,8 @@ impl Session {
             auth_seen: false,
             bare_lf_noted: false,
             protocol_errors: 0,
+            line_start: LineStart::default(),
+            faults: VecDeque::new(),
             logon_failures: 0,
             idle_commands: 0,
             messages: 0,
@@ -444,10 +453,11 @@ impl Session {
             self.close(CloseReason::ConnectionTimeout);
             return true;
         }
-        let (mut auth, mut bdat) = (false, false);
+        let (mut auth, mut bdat, mut line_start) = (false, false, LineStart::default());
         let limit = |start: &[u8]| {
             // Checked here because only now the rest of a previous line that was too long has been skipped.
             bdat = command::is_bdat(start);
+            line_start = LineStart::of(start);
             let limit = command::line_limit(start);
             auth = limit == command::AUTH_LINE_MAX;
             limit
@@ -458,6 +468,7 @@ impl Session {
             self.line = line;
             return false;
         };
+        self.line_start = line_start;
         // Between two chunks only message octets count as progress: empty chunks would otherwise hold a session open
         // for ever.
         if !self.has_chunks() {
@@ -521,6 +532,12 @@ impl Session {
 
     /// Replies to a client error, or ends the session after too many.
     fn protocol_error(&mut self, reply: &Reply) {
+        self.refuse_command(reply, None);
+    }
+
+    /// Like [`Self::protocol_error`], with what the reply does not say.
+    fn refuse_command(&mut self, reply: &Reply, detail: Option<FaultDetail>) {
+        self.note_fault(reply, detail);
         self.protocol_errors = self.protocol_errors.saturating_add(1);
         let max = self.config.limits.max_protocol_errors;
         if max > 0 && self.protocol_errors > max {
