@@ -9,6 +9,8 @@ mod exchange;
 mod findings;
 mod found;
 mod iis;
+mod json;
+mod listing;
 mod new_rights;
 mod postfix;
 mod record;
