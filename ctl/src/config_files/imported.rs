@@ -88,7 +88,8 @@ pub(crate) fn connector_keys(name: &str, typed: &Keys) -> Result<(Keys, Vec<(Str
 
 /// Checks what the cluster would check, as far as the connector alone decides it.
 fn check(connector: &Connector) -> Result<(), String> {
-    let mut stored = ReceiveConnector::new(&connector.name);
+    // Its name on the old server need not be valid here, because it gets another one.
+    let mut stored = ReceiveConnector::new("imported");
     stored.merge(connector).map_err(|error| error.cause)?;
     stored.check().map_err(|error| error.to_string())
 }
