@@ -1,8 +1,11 @@
-//! What PowerShell's `ConvertTo-Json` writes.
+//! What PowerShell's `ConvertTo-Json` writes. Above its `-Depth` a value is an object with its properties, and below it
+//! the text that PowerShell would show. Both become that text.
 
-use serde_json::Value;
+use std::net::Ipv4Addr;
 
-use super::record::{CONNECTORS, Field, Record, wrong};
+use serde_json::{Map, Value};
+
+use super::record::{CONNECTORS, Field, Record, UNKNOWN_IPV6, wrong};
 use crate::error::Failure;
 
 /// The objects of a document.
@@ -46,31 +49,68 @@ fn field(value: &Value) -> Option<Field> {
             });
             Some(texts.collect::<Option<_>>().map_or(Field::Object, Field::List))
         }
-        Value::Object(object) => {
-            let text = |name: &str| object.get(name).and_then(Value::as_str);
-            // A switch of a command.
-            if let Some(Value::Bool(is_present)) = object.get("IsPresent") {
-                return Some(Field::Text(is_present.to_string()));
-            }
-            Some(match (object.get("value"), object.get("TotalSeconds")) {
-                (Some(list @ Value::Array(_)), _) => return field(list),
-                (_, Some(seconds)) => Field::Text(format!("{}s", seconds.as_f64().unwrap_or_default().round())),
-                // An object of the directory, a range of addresses, and a local address with its port.
-                _ => match (text("DistinguishedName"), text("LowerBound"), text("UpperBound"), text("Address")) {
-                    (Some(name), ..) => Field::Text(name.to_owned()),
-                    (_, Some(first), Some(last), _) => Field::Text(format!("{first}-{last}")),
-                    (.., Some(address)) => {
-                        let port = object.get("Port").and_then(Value::as_u64);
-                        let address = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
-                        port.map_or(Field::Object, |port| Field::Text(format!("{address}:{port}")))
-                    }
-                    // A binding of IIS.
-                    _ => match text("Port").filter(|_| object.contains_key("IP")) {
-                        Some(port) => Field::Text(format!("{}:{port}:", text("IP").unwrap_or_default())),
-                        None => Field::Object,
-                    },
-                },
-            })
-        }
+        Value::Object(object) => match object.get("value") {
+            Some(list @ Value::Array(_)) => field(list),
+            _ => Some(shown(object).map_or(Field::Object, |text| Field::of(&text))),
+        },
     }
+}
+
+/// The only property of a name, an account or a login that an import needs.
+const NAMES: [&str; 6] = ["DistinguishedName", "Expression", "RawIdentity", "UserName", "HostnameString", "Domain"];
+
+/// The text that PowerShell shows for an object; `None` if its properties do not tell it, as those of a size.
+fn shown(object: &Map<String, Value>) -> Option<String> {
+    let has = |name: &str| object.contains_key(name);
+    let text = |name: &str| match field(object.get(name)?)? {
+        Field::Text(text) => Some(text),
+        Field::List(_) | Field::Object => None,
+    };
+    let is = |name: &str| object.get(name).and_then(Value::as_bool);
+    if has("IsPresent") {
+        text("IsPresent")
+    } else if is("IsUnlimited") == Some(true) {
+        Some("Unlimited".to_owned())
+    } else if has("IsUnlimited") || has("value") {
+        // An enumeration has its number in `value`, and its names in `Value`.
+        text("Value")
+    } else if has("TotalSeconds") {
+        Some(format!("{}s", object.get("TotalSeconds")?.as_f64()?.round()))
+    } else if has("LowerBound") && !has("Expression") {
+        Some(format!("{}-{}", text("LowerBound")?, text("UpperBound")?))
+    } else if has("IsIPv6LinkLocal") {
+        ip_address(object)
+    } else if has("IP") {
+        // A binding of IIS.
+        Some(format!("{}:{}:", text("IP").unwrap_or_default(), text("Port")?))
+    } else if has("Port") {
+        let address = text("Address").or_else(|| is_ipv6(object.get("Address")?).then(|| UNKNOWN_IPV6.to_owned()))?;
+        let address = if address.contains(':') { format!("[{address}]") } else { address };
+        Some(format!("{address}:{}", text("Port")?))
+    } else if has("Cost") {
+        let kind = text("Type").unwrap_or_else(|| "SMTP".to_owned());
+        Some(format!("{kind}:{};{}", text("Address")?, text("Cost")?))
+    } else if has("IncludeSubDomains") {
+        // `Domain` lacks the `*.` of a domain with its subdomains.
+        text("Address")
+    } else if is("IsIPAddress") == Some(true) {
+        Some(format!("[{}]", text("Address")?))
+    } else {
+        NAMES.into_iter().find_map(text)
+    }
+}
+
+/// .NET's `IPAddress`. It has an IPv4 address as a number whose lowest byte comes first, and an IPv6 address not at
+/// all, unless PowerShell has added the text.
+fn ip_address(object: &Map<String, Value>) -> Option<String> {
+    if let Some(text) = object.get("IPAddressToString").and_then(Value::as_str) {
+        return Some(text.to_owned());
+    }
+    let number = u32::try_from(object.get("Address")?.as_u64()?).ok()?;
+    Some(Ipv4Addr::from(number.to_le_bytes()).to_string())
+}
+
+/// Only an IPv6 address has a scope.
+fn is_ipv6(address: &Value) -> bool {
+    address.get("ScopeId").is_some_and(Value::is_number)
 }

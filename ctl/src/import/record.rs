@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::findings::Findings;
 use crate::error::{Exit, Failure, code};
 
 /// A value.
@@ -51,6 +52,20 @@ impl Record {
         };
         // On the screen, an empty list is {}.
         Ok(Some(text).filter(|text| !text.is_empty() && text != "{}"))
+    }
+
+    /// Whether the export has the property without its value.
+    fn lacks_value(&self, name: &str) -> bool {
+        self.fields.get(&name.to_ascii_lowercase()) == Some(&Field::Object)
+    }
+
+    /// As [`Self::text`], for a value that decides neither who may send nor where mail goes. If the export lacks it, it
+    /// is named as lost of the object `of`.
+    pub(super) fn setting(&self, name: &str, of: &str, findings: &mut Findings) -> Option<String> {
+        if self.lacks_value(name) {
+            findings.lose(of, name, format!("the export does not have its value; this one does: {}", self.export()));
+        }
+        self.text(name).ok().flatten()
     }
 
     /// A switch; `None` if it is missing.
@@ -107,6 +122,9 @@ impl Record {
         found.unwrap_or(if of_iis { METABASE } else { CONNECTORS })
     }
 }
+
+/// Stands for the IPv6 address of a binding, which JSON does not have.
+pub(super) const UNKNOWN_IPV6: &str = "IPv6";
 
 /// An error with its place.
 pub(super) fn wrong(place: &str, what: impl AsRef<str>, cause: impl Into<String>, fix: impl Into<String>) -> Failure {

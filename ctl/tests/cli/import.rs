@@ -4,12 +4,12 @@ use serde_json::json;
 
 use super::*;
 
-fn fixture(name: &str) -> String {
+pub(super) fn fixture(name: &str) -> String {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/import").join(name).display().to_string()
 }
 
 /// Imports without a cluster: no socket, endpoint or context.
-fn import(dir: &Path, line: &str) -> Ran {
+pub(super) fn import(dir: &Path, line: &str) -> Ran {
     run(dir, &["import"].into_iter().chain(line.split_whitespace()).collect::<Vec<_>>(), "")
 }
 
@@ -30,6 +30,68 @@ fn texts(directory: &Path) -> String {
         }
     }
     text
+}
+
+/// What an import has written.
+pub(super) struct Written {
+    /// Its output with `-o json`.
+    pub(super) report: Value,
+    pub(super) markdown: String,
+    /// The tables of all files.
+    pub(super) config: Value,
+}
+
+impl Written {
+    /// Imports, and requires that `diff -f` reads the files.
+    #[track_caller]
+    pub(super) fn by(line: &str) -> Self {
+        let bench = Bench::new();
+        let out = bench.dir.path().join("relay.d");
+        let report = import(bench.dir.path(), &format!("{line} --out {} -o json", out.display())).exits(0).json();
+        // It reads the files first. Then it asks the member, which has no answer.
+        let compared = bench.run(&format!("diff -f {}", out.display()));
+        assert!(compared.err.contains("posthousectl version"), "{line}: {}", compared.err);
+        let files = report["files"].as_array().unwrap().iter().map(|file| file.as_str().unwrap());
+        let files = files.filter(|file| file.ends_with(".toml"));
+        let text: String = files.map(|file| std::fs::read_to_string(file).unwrap()).collect();
+        let markdown = std::fs::read_to_string(out.join("IMPORT.md")).unwrap();
+        Self { report, markdown, config: toml::from_str(&text).unwrap() }
+    }
+
+    /// The same for files with these names and texts. `product` gets those whose name has a dot.
+    #[track_caller]
+    pub(super) fn of(product: &str, files: &[(&str, &str)]) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        Self::by(&with_files(dir.path(), product, files))
+    }
+
+    /// Whether a row of what was not carried over has these words.
+    pub(super) fn has_lost(&self, words: &str) -> bool {
+        let row = |lost: &Value| format!("{} {} {}", lost["of"], lost["what"], lost["why"]);
+        self.report["not_carried"].as_array().unwrap().iter().any(|lost| row(lost).contains(words))
+    }
+
+    /// Whether a task or its command has these words.
+    pub(super) fn has_task(&self, words: &str) -> bool {
+        let row = |task: &Value| format!("{} {}", task["what"], task["command"]);
+        self.report["to_do"].as_array().unwrap().iter().any(|task| row(task).contains(words))
+    }
+
+    pub(super) fn relays(&self, connector: &str) -> bool {
+        self.config["connector"][connector]["rights"] == json!(["anonymous:accept_any_recipient"])
+    }
+}
+
+/// Writes files, and returns the arguments that import those whose name has a dot.
+pub(super) fn with_files(dir: &Path, product: &str, files: &[(&str, &str)]) -> String {
+    let mut line = product.to_owned();
+    for (name, text) in files {
+        std::fs::write(dir.join(name), text).unwrap();
+        if name.contains('.') {
+            line.push_str(&format!(" {}", dir.join(name).display()));
+        }
+    }
+    line
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod endpoints;
 mod fake;
 mod fronts;
 mod import;
+mod import_exports;
 mod lists;
 mod messages;
 #[path = "../../../tests/src/needs.rs"]

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::findings::Findings;
 use super::found::{Found, slug};
-use super::record::{self, CONNECTORS, Record, is_list_separator};
+use super::record::{self, CONNECTORS, Record, UNKNOWN_IPV6, is_list_separator};
 use super::records::{self, Content};
 use super::servers::DEFAULT;
 use super::versions::{ANONYMOUS_RELAY, Relay, Version, ports};
@@ -125,7 +125,14 @@ fn version(
 ) -> Result<Option<(Version, Vec<LaterSetting>)>, Failure> {
     let mut bindings = Vec::new();
     for text in needed(record, "Bindings")? {
-        let binding = Binding::parse(&text);
+        let binding = match text.strip_prefix(UNKNOWN_IPV6) {
+            Some(port) => {
+                let why = "the export does not have its address; here a connector has all addresses of the cluster";
+                findings.lose(&original, format!("binding {text}"), why);
+                Binding::parse(&format!("[::]{port}"))
+            }
+            None => Binding::parse(&text),
+        };
         bindings.push(binding.map_err(|error| record.wrong("Bindings is not valid", error.to_string()))?);
     }
     let mut ports: BTreeSet<u16> = bindings.iter().map(|binding| binding.port).collect();

@@ -124,12 +124,14 @@ pub(in crate::import) fn routes(records: &[Record], findings: &mut Findings) -> 
             keys.push(("comment".to_owned(), comment.split_whitespace().collect::<Vec<_>>().join(" ").into()));
         }
         for (parameter, idle, why) in NOT_CARRIED {
-            let text = record.text(parameter)?.filter(|text| !idle.contains(&text.to_lowercase().as_str()));
+            let text =
+                record.setting(parameter, &name, findings).filter(|text| !idle.contains(&text.to_lowercase().as_str()));
             if let Some(text) = text {
                 findings.lose(&name, format!("{parameter} {text}"), why);
             }
         }
-        if let Some(size) = record.text("MaxMessageSize")?.filter(|size| !size.eq_ignore_ascii_case("unlimited")) {
+        let size = record.setting("MaxMessageSize", &name, findings);
+        if let Some(size) = size.filter(|size| !size.eq_ignore_ascii_case("unlimited")) {
             findings.lose(&name, format!("MaxMessageSize {size}"), "receive connectors limit the size, routes do not");
         }
         let auth = record.text("SmartHostAuthMechanism")?.unwrap_or_else(|| "None".to_owned());

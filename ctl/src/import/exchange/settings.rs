@@ -75,7 +75,8 @@ pub(super) fn settings(
 ) -> Result<Vec<LaterSetting>, Failure> {
     let mut later = Vec::new();
     for &(name, defaults) in SETTINGS {
-        let Some(text) = record.text(name)?.filter(|text| !defaults.contains(&text.as_str())) else { continue };
+        let text = record.setting(name, original, findings);
+        let Some(text) = text.filter(|text| !defaults.contains(&text.as_str())) else { continue };
         // The cluster's own has another one.
         if is_default && name == "ProtocolLoggingLevel" {
             continue;
@@ -108,7 +109,8 @@ pub(super) fn settings(
         later.push((what, format!("--default-domain {}", quoted(&domain))));
     }
     for &(name, idle, why) in WITHOUT_COUNTERPART {
-        let text = record.text(name)?.filter(|text| !idle.contains(&text.to_lowercase().as_str()));
+        let text =
+            record.setting(name, original, findings).filter(|text| !idle.contains(&text.to_lowercase().as_str()));
         if let Some(text) = text {
             findings.lose(original, format!("{name} {text}"), why);
         }

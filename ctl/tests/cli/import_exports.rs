@@ -1,0 +1,57 @@
+//! `import` of Exchange and IIS with what their programs really write. `import/powershell/write.ps1` makes the exports.
+
+use serde_json::json;
+
+use super::import::{Written, fixture, import};
+use super::*;
+
+/// The arguments that import all files of one form.
+fn form(folder: &str) -> String {
+    let files = std::fs::read_dir(fixture(&format!("powershell/{folder}"))).unwrap();
+    files.fold("exchange".to_owned(), |line, file| format!("{line} {}", file.unwrap().path().display()))
+}
+
+/// The connector of these exports.
+const RELAY: &str = "relay-for-the-printers-and-scanners-of-the-third-floor-east-wing";
+
+#[test]
+fn clixml_and_csv_of_powershell_are_read() {
+    let Written { config, .. } = Written::by(&form("clixml"));
+    let connector = json!({
+        "fqdn": "smtp.corp.example", "max_message_size": "50MB", "connection_timeout": "20m",
+        "max_inbound_connection_per_source": 50, "permission_groups": ["anonymous_users"],
+        "rights": ["anonymous:accept_any_recipient"],
+        "remote_ip_ranges": ["10.20.31.0/26", "10.20.32.7", "10.20.33.10-10.20.33.19", "2001:db8:20::/64"],
+    });
+    assert_eq!(config["connector"], json!({RELAY: connector}));
+    assert_eq!(config["domain"], json!({"corp.example": "authoritative", "*.branch.example": "internal_relay"}));
+    let partners = json!({
+        "address_spaces": ["*.partner.example", "supplier.example"], "cost": 10, "tls": "verified",
+        "smart_hosts": ["gate.partner.example:2525", "10.9.0.5:2525"], "tls_names": ["mx.partner.example"],
+    });
+    assert_eq!(config["route"], json!({"default": {"address_spaces": ["*"], "mx": true}, "partner.example": partners}));
+    assert_eq!(Written::by(&form("csv")).config, config);
+}
+
+#[test]
+fn json_of_powershell_is_read_at_every_depth() {
+    let mut expected = Written::by(&form("clixml")).config;
+    // A size has no properties, so JSON has {} for it.
+    expected["connector"][RELAY].as_object_mut().unwrap().remove("max_message_size");
+    for folder in ["json-depth-1", "json-depth-2", "json-depth-4", "snap-in-json-names"] {
+        let written = Written::by(&form(folder));
+        assert_eq!(written.config, expected, "{folder}");
+        assert!(written.has_lost("MaxMessageSize\" \"the export does not have"), "{folder}: {}", written.markdown);
+        assert!(!written.has_lost("SourceIPAddress"), "{folder}: {}", written.markdown);
+    }
+    assert!(Written::by(&form("json-depth-4")).has_lost("binding IPv6:25"));
+}
+
+#[test]
+fn exports_without_the_values_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    for (folder, words) in [("snap-in-json", "numbers lost their names"), ("snap-in-csv", "has no value")] {
+        let ran = import(dir.path(), &form(folder)).exits(8);
+        assert!(ran.err.contains(words) && ran.err.contains("Export-Clixml"), "{folder}: {}", ran.err);
+    }
+}
