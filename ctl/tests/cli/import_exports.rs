@@ -55,3 +55,22 @@ fn exports_without_the_values_are_refused() {
         assert!(ran.err.contains(words) && ran.err.contains("Export-Clixml"), "{folder}: {}", ran.err);
     }
 }
+
+#[test]
+fn lists_that_break_within_words_are_read() {
+    let expected = Written::by(&form("clixml")).config;
+    for folder in ["list-width-50", "list-width-80"] {
+        assert_eq!(Written::by(&form(folder)).config, expected, "{folder}");
+        // An editor may remove the spaces at the ends of lines.
+        let names = ["connectors.txt", "rights.txt", "domains.txt", "sending.txt"];
+        let texts = names.map(|name| {
+            let text = std::fs::read_to_string(fixture(&format!("powershell/{folder}/{name}"))).unwrap();
+            text.lines().map(|line| format!("{}\r\n", line.trim_end())).collect::<String>()
+        });
+        let files: Vec<(&str, &str)> = names.into_iter().zip(texts.iter().map(String::as_str)).collect();
+        assert_eq!(Written::of("exchange", &files).config, expected, "{folder}");
+    }
+    let list = "Identity : EX01\\Relay\nBindings : {0.0.0.0:25}\nRemoteIPRanges : {10.20.31.0/26}\n\
+                PermissionGroups : AnonymousUsers\nAuthMechanism : Tls, ExchangeSer\n                ver\n";
+    assert!(Written::of("exchange", &[("list.txt", list)]).config["connector"]["relay"].is_object());
+}
