@@ -74,3 +74,37 @@ fn lists_that_break_within_words_are_read() {
                 PermissionGroups : AnonymousUsers\nAuthMechanism : Tls, ExchangeSer\n                ver\n";
     assert!(Written::of("exchange", &[("list.txt", list)]).config["connector"]["relay"].is_object());
 }
+
+const CONNECTOR: (&str, &str) = (
+    "connector.csv",
+    "Identity,Bindings,RemoteIPRanges,PermissionGroups,AuthMechanism\n\
+     EX01\\Relay,0.0.0.0:25,10.20.31.0/26,\"AnonymousUsers, Custom\",Tls\n",
+);
+
+/// Imports that connector with the right to relay for each account; `True` denies it.
+fn with_rights(entries: &[(&str, &str)]) -> Written {
+    let line = |(user, deny): &(&str, &str)| format!("EX01\\Relay,{user},{deny},ms-Exch-SMTP-Accept-Any-Recipient\n");
+    let rights = format!("Identity,User,Deny,ExtendedRights\n{}", entries.iter().map(line).collect::<String>());
+    Written::of("exchange", &[CONNECTOR, ("rights.csv", &rights)])
+}
+
+#[test]
+fn the_anonymous_logon_has_many_names() {
+    for (anonymous, everyone) in [
+        (r"NT AUTHORITY\ACCESSO ANONIMO", "Everyone"),
+        (r"AUTORIDADE NT\LOGON ANÔNIMO", "Todos"),
+        (r"NT AUTHORITY\АНОНИМНЫЙ ВХОД", "Все"),
+    ] {
+        assert!(with_rights(&[(anonymous, "False")]).relays("relay"), "{anonymous}");
+        assert!(!with_rights(&[(anonymous, "False"), (everyone, "True")]).relays("relay"), "{everyone}");
+    }
+}
+
+#[test]
+fn an_unknown_account_of_windows_may_be_anonymous() {
+    let command = "posthousectl connector set relay --relay external";
+    let written = with_rights(&[(r"NT-hallinta\TUNTEMATON", "False")]);
+    assert!(!written.relays("relay") && written.has_task(command), "{}", written.markdown);
+    assert!(!written.has_task("credential create"), "{}", written.markdown);
+    assert!(!with_rights(&[(r"CORP\svc-print", "False")]).has_task(command));
+}

@@ -182,7 +182,12 @@ fn version(
         // The cluster's own has these.
         keys.push(("protocol_logging_level".to_owned(), "errors".into()));
     }
-    let later = settings(record, &server, &original, is_default, &mut keys, findings)?;
+    let mut later = settings(record, &server, &original, is_default, &mut keys, findings)?;
+    let may_gain = |grants: &&Grants| !takes_all && !grants.denied.contains(&Right::AcceptAnyRecipient);
+    for user in known.filter(may_gain).into_iter().flat_map(|grants| &grants.maybe_anonymous) {
+        let what = format!("the right to relay of connector {original}, if {user} is the anonymous logon (S-1-5-7)");
+        later.push((what, "--relay external".to_owned()));
+    }
     let typed = connector_keys(&original, &keys);
     let (keys, wrong) = typed.map_err(|failure| failure.in_file(&record.place, CONNECTORS).with_code(code::IMPORT))?;
     for (key, cause) in wrong {

@@ -10,10 +10,33 @@ use crate::import::findings::Findings;
 use crate::import::record::{Record, is_list_separator};
 use crate::output::quoted;
 
-/// The anonymous logon, by its number and in English and German, without the authority before it.
-const ANONYMOUS: [&str; 3] = ["s-1-5-7", "anonymous logon", "anonymous-anmeldung"];
+/// The anonymous logon, by its number and by its names in Windows, without the authority before it. Several languages,
+/// such as French and Spanish, have the English name.
+const ANONYMOUS: [&str; 9] = [
+    "s-1-5-7",
+    "anonymous logon",
+    "anonymous-anmeldung",
+    "accesso anonimo",
+    "anonym inloggning",
+    "logon anônimo",
+    "logowanie anonimowe",
+    "névtelen bejelentkezés",
+    "анонимный вход",
+];
 /// Clients without a login are among them.
-const EVERYONE: [&str; 3] = ["s-1-1-0", "everyone", "jeder"];
+const EVERYONE: [&str; 11] = [
+    "s-1-1-0",
+    "everyone",
+    "alla",
+    "iedereen",
+    "jeder",
+    "mindenki",
+    "todos",
+    "tout le monde",
+    "tutti",
+    "wszyscy",
+    "все",
+];
 /// Everyone who logs in, and the servers of Exchange: permission groups stand for them.
 const GROUPS: [&str; 12] = [
     "s-1-5-11",
@@ -42,6 +65,8 @@ pub(in crate::import) struct Grants {
     pub(in crate::import) denied: BTreeSet<Right>,
     /// Denied to the clients of a connector with `ExternalAuthoritative`.
     pub(super) denied_if_secured: BTreeSet<Right>,
+    /// Accounts of Windows itself that may relay, and whose names are not known here.
+    pub(super) maybe_anonymous: BTreeSet<String>,
 }
 
 impl Rights {
@@ -74,6 +99,12 @@ impl Rights {
         } else if is_denied && (rights.contains(&Right::Submit) || rights.contains(&Right::AcceptAnyRecipient)) {
             findings.lose(&connector, format!("Deny for {user}"), "only those for clients without a login are read");
         } else if !is_denied && rights.contains(&Right::AcceptAnyRecipient) && !GROUPS.contains(&account.as_str()) {
+            if is_of_windows(&user) {
+                let why = "it may be the anonymous logon, in a language that is not known here";
+                findings.lose(&connector, format!("right of {user}"), why);
+                grants.maybe_anonymous.insert(user);
+                return Ok(());
+            }
             let why = "it may relay after a login, and logins are not carried over";
             findings.lose(&connector, format!("right of {user}"), why);
             let command = format!("posthousectl credential create {} --sender ADDRESS --generate", quoted(&account));
@@ -88,11 +119,17 @@ impl Rights {
     }
 }
 
+/// Whether an account is of the NT authority, whose name has the word NT in every language: `AUTORITE NT\…`.
+fn is_of_windows(user: &str) -> bool {
+    let authority = user.split_once('\\').map_or("", |(authority, _)| authority);
+    authority.split([' ', '-']).any(|word| word.eq_ignore_ascii_case("NT"))
+}
+
 /// All rights of a connector's clients without a login: those of its permission group and of its access list, without
 /// those that are denied. `is_secured`: the connector has `ExternalAuthoritative`.
 pub(super) fn anonymous_rights(grants: Option<&Grants>, has_group: bool, is_secured: bool) -> BTreeSet<Right> {
     let none = Grants::default();
-    let Grants { allowed, denied, denied_if_secured } = grants.unwrap_or(&none);
+    let Grants { allowed, denied, denied_if_secured, .. } = grants.unwrap_or(&none);
     let mut rights = allowed.clone();
     // A list with the right to submit is complete: what the group has beyond it was removed.
     if is_secured || has_group && !allowed.contains(&Right::Submit) {
