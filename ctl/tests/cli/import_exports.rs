@@ -108,3 +108,15 @@ fn an_unknown_account_of_windows_may_be_anonymous() {
     assert!(!written.has_task("credential create"), "{}", written.markdown);
     assert!(!with_rights(&[(r"CORP\svc-print", "False")]).has_task(command));
 }
+
+#[test]
+fn the_folder_of_iis_domains_is_no_domain() {
+    let metabase = r#"<configuration><MBProperty>
+        <IIsSmtpServer Location ="/LM/SmtpSvc/1" ServerBindings=":25:"></IIsSmtpServer>
+        <IIsSmtpDomain Location ="/LM/SmtpSvc/1/Domain"></IIsSmtpDomain>
+        <IIsSmtpDomain Location ="/LM/SmtpSvc/1/Domain/corp.example"></IIsSmtpDomain>
+        </MBProperty></configuration>"#;
+    let written = Written::of("iis-smtp", &[("MetaBase.xml", metabase)]);
+    assert!(written.has_task("domain add corp.example"), "{}", written.markdown);
+    assert!(!written.has_task("domain add Domain"), "{}", written.markdown);
+}

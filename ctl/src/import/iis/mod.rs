@@ -126,7 +126,8 @@ fn metabase(file: &str, document: &Element) -> (Vec<VirtualServer>, Vec<Domain>)
                     may_connect: Ok(RelayList::default()),
                 });
             }
-            "IIsSmtpDomain" => {
+            // The folder `/LM/SmtpSvc/1/Domain` has this type too; the domains are below it.
+            "IIsSmtpDomain" if location.to_ascii_lowercase().contains("/domain/") && !last.is_empty() => {
                 let host = values(key).remove("routeactionstring").unwrap_or_default();
                 domains.push(Domain {
                     name: last,
