@@ -252,7 +252,8 @@ impl Report {
         table("Not carried over", &["What", "Of", "Why"], lost.collect());
         let tasks = self.to_do.iter().map(|task| vec![task.what.clone(), format!("`{}`", task.command)]);
         table("To do", &["What", "How"], tasks.collect());
-        text
+        // The names come from another server, and the file is read in a terminal.
+        output::printable(&text)
     }
 }
 

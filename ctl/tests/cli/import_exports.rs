@@ -120,3 +120,13 @@ fn the_folder_of_iis_domains_is_no_domain() {
     assert!(written.has_task("domain add corp.example"), "{}", written.markdown);
     assert!(!written.has_task("domain add Domain"), "{}", written.markdown);
 }
+
+#[test]
+fn the_report_has_no_control_characters() {
+    let connector = json!({
+        "Name": "Relay\u{1b}[2J", "Server": "EX01", "Bindings": ["0.0.0.0:25"], "RemoteIPRanges": ["10.0.0.1"],
+        "AuthMechanism": "Tls", "PermissionGroups": "AnonymousUsers", "TlsCertificateName": "<I>CN=\u{202e}A\r<S>CN=B",
+    });
+    let Written { markdown, .. } = Written::of("exchange", &[("connector.json", &connector.to_string())]);
+    assert!(markdown.contains("Relay\u{fffd}[2J") && !markdown.contains(['\u{1b}', '\u{202e}', '\r']), "{markdown:?}");
+}

@@ -10,6 +10,7 @@ use crate::error::{Failure, code};
 use crate::import::findings::Findings;
 use crate::import::record::{Record, SEND_CONNECTORS, is_list_separator};
 use crate::import::sending::{Routes, smart_host};
+use crate::output::printable;
 
 /// Parameters of send connectors that are not carried over, with the values at which they do nothing.
 const NOT_CARRIED: [(&str, &[&str], &str); 6] = [
@@ -121,7 +122,10 @@ pub(in crate::import) fn routes(records: &[Record], findings: &mut Findings) -> 
             keys.push(("fqdn".to_owned(), fqdn.into()));
         }
         if let Some(comment) = record.text("Comment")? {
-            keys.push(("comment".to_owned(), comment.split_whitespace().collect::<Vec<_>>().join(" ").into()));
+            keys.push((
+                "comment".to_owned(),
+                printable(&comment.split_whitespace().collect::<Vec<_>>().join(" ")).into(),
+            ));
         }
         for (parameter, idle, why) in NOT_CARRIED {
             let text =
