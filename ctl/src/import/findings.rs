@@ -43,6 +43,11 @@ impl Findings {
         }
     }
 
+    /// The open-relay guard will refuse the files.
+    pub(super) fn leave_consent(&mut self, what: String) {
+        self.leave(what, "posthousectl apply -f DIR --accept-risk --reason TEXT");
+    }
+
     /// A connector opens no socket, so each port beside the usual ones needs a service in the node file.
     pub(super) fn leave_services(&mut self, connector: &str, ports: &BTreeSet<u16>) {
         for port in ports.iter().filter(|port| ![25, 465, 587].contains(*port)) {

@@ -5,6 +5,7 @@
 //! that several servers have. A right to relay is written only where an export has it.
 
 mod clixml;
+mod domains;
 mod exchange;
 mod findings;
 mod found;
@@ -179,7 +180,7 @@ fn is_wanted(connector: &Connector, findings: &mut Findings) -> bool {
         let ranges: Vec<RemoteIpRange> = connector.ranges.keys().copied().collect();
         if let Err(refusal) = open_relay_guard(&relay, &ranges, &[], &[], RELAY_ADDRESSES_MAX) {
             let what = format!("narrower ranges in connectors/{name}.toml, or your consent: {refusal}");
-            findings.leave(what, "posthousectl apply -f DIR --accept-risk --reason TEXT");
+            findings.leave_consent(what);
         }
     }
     true

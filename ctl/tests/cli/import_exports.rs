@@ -130,3 +130,13 @@ fn the_report_has_no_control_characters() {
     let Written { markdown, .. } = Written::of("exchange", &[("connector.json", &connector.to_string())]);
     assert!(markdown.contains("Relay\u{fffd}[2J") && !markdown.contains(['\u{1b}', '\u{202e}', '\r']), "{markdown:?}");
 }
+
+#[test]
+fn a_registry_as_accepted_domain_needs_consent() {
+    for (domain, is_wide) in [("*.com", true), ("*.co.uk", true), ("*.corp.example", false), ("*.lan", false)] {
+        let domains = format!("DomainName,DomainType\n{domain},InternalRelay\n");
+        let written = Written::of("exchange", &[CONNECTOR, ("domains.csv", &domains)]);
+        let tasks = (written.has_task("or your consent"), written.has_task("route add"));
+        assert_eq!(tasks, (is_wide, !is_wide), "{}", written.markdown);
+    }
+}

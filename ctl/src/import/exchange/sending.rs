@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::config_files::imported::{Imported, Keys};
 use crate::error::{Failure, code};
+use crate::import::domains::accepted;
 use crate::import::findings::Findings;
 use crate::import::record::{Record, SEND_CONNECTORS, is_list_separator};
 use crate::import::sending::{Routes, smart_host};
@@ -62,15 +63,7 @@ pub(in crate::import) fn domains(records: &[Record], findings: &mut Findings) ->
             Some(_) => {}
         }
     }
-    let mut imported = Vec::new();
-    for (name, kind) in domains.into_values() {
-        findings.leave(
-            format!("a route for {name} to its mail server, unless it is where all mail goes"),
-            format!("posthousectl route add '{name}' --to HOST"),
-        );
-        imported.push(Imported::domain(&name, kind.as_str()));
-    }
-    Ok(imported)
+    Ok(domains.into_values().map(|(name, kind)| accepted(&name, kind, false, findings)).collect())
 }
 
 /// The send connectors.
