@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
+use posthouse_policy::route::{RouteAuth, SendConnector};
 use posthouse_policy::setting::Record;
-use posthouse_proto::v1::Connector;
+use posthouse_proto::v1::{Connector, Route};
 
 use super::{Fields, Id, Kind, Object, Objects, RangeFacts, export, fields, read, write};
 use crate::error::{Exit, Failure, code};
@@ -33,7 +34,9 @@ impl Imported {
     /// # Errors
     /// When a value is not valid.
     pub(crate) fn route(name: &str, keys: &Keys) -> Result<Self, Failure> {
-        let fields = fields::of(Kind::Route, &fields::route(name, keys)?);
+        let route = fields::route(name, keys)?;
+        check_route(&route).map_err(|cause| Failure::usage(format!("route {name} is not valid"), cause, ""))?;
+        let fields = fields::of(Kind::Route, &route);
         Ok(Self((Kind::Route, name.to_owned()), Object { fields, ..Object::default() }))
     }
 
@@ -94,10 +97,18 @@ fn check(connector: &Connector) -> Result<(), String> {
     stored.check().map_err(|error| error.to_string())
 }
 
+/// The same for a route.
+fn check_route(route: &Route) -> Result<(), String> {
+    let mut stored = SendConnector::new(&route.name);
+    stored.merge(route).map_err(|error| error.cause)?;
+    stored.auth = route.auth_user.clone().map(|user| RouteAuth { user, sealed_password: String::new(), oauth: None });
+    stored.check().map_err(|error| error.to_string())
+}
+
 /// Writes the files and a report into a directory. Files of an earlier import are replaced. Returns their paths.
 ///
 /// # Errors
-/// When the directory has other configuration files, or cannot be written.
+/// When the directory has other configuration files, or cannot be written; or when `apply` could not read a file.
 pub(crate) fn write_files(directory: &Path, found: Vec<Imported>, report: String) -> Result<Vec<PathBuf>, Failure> {
     let is_foreign = |path: &PathBuf| !std::fs::read(path).is_ok_and(|text| text.starts_with(MARK.as_bytes()));
     let present = if directory.is_dir() { read::toml_files(directory)? } else { Vec::new() };
@@ -122,6 +133,12 @@ pub(crate) fn write_files(directory: &Path, found: Vec<Imported>, report: String
     for ((_, name), object) in objects.iter().filter(|((kind, _), _)| *kind == Kind::Connector) {
         let path = PathBuf::from("connectors").join(format!("{}.toml", write::file_name(name, &mut taken)));
         files.insert(path, format!("{MARK}\n{}", write::table(Kind::Connector, name, object)));
+    }
+    let mut read_back = read::Files::default();
+    for (path, text) in files.iter().filter(|(_, text)| text.starts_with(MARK)) {
+        read_back.add(&path.display().to_string(), directory, text).map_err(|failure| {
+            failure.with_fix("nothing was written; correct this value in the export").with_code(code::IMPORT)
+        })?;
     }
     export::replace(directory, &files, MARK).map_err(|error| {
         let what = format!("{} cannot be written", directory.display());

@@ -1,5 +1,7 @@
 //! Routes of all importers.
 
+use std::collections::BTreeSet;
+
 use posthouse_policy::route::SmartHost;
 
 use super::findings::Findings;
@@ -9,10 +11,15 @@ use crate::error::Failure;
 
 /// More than a cluster needs.
 const ROUTES_MAX: usize = 10_000;
+/// A name has 64 characters, and may need a number.
+const BASE_CHARS_MAX: usize = 58;
 
 /// The routes that were found, each with another name.
 #[derive(Debug, Default)]
-pub(super) struct Routes(Vec<Imported>);
+pub(super) struct Routes {
+    routes: Vec<Imported>,
+    names: BTreeSet<String>,
+}
 
 impl Routes {
     /// Adds a route. It is named after its first address space, as `route add` does, or else as it was.
@@ -22,11 +29,13 @@ impl Routes {
     pub(super) fn add(&mut self, original: &str, spaces: &[String], keys: Keys) -> Result<(), Failure> {
         let first = spaces.first().map_or("*", String::as_str);
         let usual = if first == "*" { "default" } else { first.trim_start_matches("*.") };
-        let is_free = |name: &str| !self.0.iter().any(|known| known.name() == name);
+        let is_free = |name: &str| !self.names.contains(name);
         let base = if is_free(usual) { usual.to_owned() } else { slug(original, "") };
+        let base: String = base.chars().take(BASE_CHARS_MAX).collect();
         let numbered = (1..).map(|number| if number == 1 { base.clone() } else { format!("{base}-{number}") });
         let name = numbered.take(ROUTES_MAX).find(|name| is_free(name)).unwrap_or_default();
-        self.0.push(Imported::route(&name, &keys)?);
+        self.routes.push(Imported::route(&name, &keys)?);
+        self.names.insert(name);
         Ok(())
     }
 
@@ -40,7 +49,7 @@ impl Routes {
     }
 
     pub(super) fn into_objects(self) -> Vec<Imported> {
-        self.0
+        self.routes
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::import::{Written, fixture, import};
+use super::import::{Written, fixture, import, with_files};
 use super::*;
 
 /// The arguments that import all files of one form.
@@ -138,5 +138,23 @@ fn a_registry_as_accepted_domain_needs_consent() {
         let written = Written::of("exchange", &[CONNECTOR, ("domains.csv", &domains)]);
         let tasks = (written.has_task("or your consent"), written.has_task("route add"));
         assert_eq!(tasks, (is_wide, !is_wide), "{}", written.markdown);
+    }
+}
+
+#[test]
+fn no_route_is_written_that_apply_would_refuse() {
+    let long = format!("{}.partner.example", "a".repeat(60));
+    let sending = format!("Name,AddressSpaces,RequireTLS,TlsDomain\nOut,SMTP:{long};1,True,mx.partner.example\n");
+    let written = Written::of("exchange", &[CONNECTOR, ("sending.csv", &sending)]);
+    let (name, route) = written.config["route"].as_object().unwrap().iter().next().unwrap();
+    assert!(name.len() <= 64 && route["tls_names"].is_null() && written.has_lost("TlsDomain"), "{name} {route}");
+
+    for (sending, words) in [
+        ("Name,AddressSpaces,Fqdn\nOut,SMTP:*;1,two words\n", "fqdn must be"),
+        ("Name,AddressSpaces,DNSRoutingEnabled\nOut,SMTP:*;1,False\n", "SmartHosts is missing"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let ran = import(dir.path(), &with_files(dir.path(), "exchange", &[CONNECTOR, ("sending.csv", sending)]));
+        assert!(ran.code == 8 && ran.err.contains(words), "{sending}: {}", ran.err);
     }
 }

@@ -84,6 +84,9 @@ pub(in crate::import) fn routes(records: &[Record], findings: &mut Findings) -> 
                 })?,
             );
         }
+        if hosts.is_empty() && record.flag("DNSRoutingEnabled")? == Some(false) {
+            return Err(record.wrong("SmartHosts is missing", "it decides where mail goes"));
+        }
         match hosts.is_empty() {
             true => keys.push(("mx".to_owned(), true.into())),
             false => keys.push(("smart_hosts".to_owned(), json!(hosts))),
@@ -104,6 +107,9 @@ pub(in crate::import) fn routes(records: &[Record], findings: &mut Findings) -> 
                     format!("TlsDomain {domain}"),
                     "the certificate must have the next hop's own name",
                 );
+            }
+            Some(domain) if tls != "verified" => {
+                findings.lose(&name, format!("TlsDomain {domain}"), "it counts only if certificates are checked");
             }
             Some(domain) => keys.push(("tls_names".to_owned(), json!([domain]))),
             None => {}
