@@ -11,7 +11,7 @@ use super::cluster::{self, Cluster};
 use super::plan::{self, Options, Plan, Step};
 use super::trial::{self, Tried, is_news};
 use super::trial_period::TrialPeriod;
-use super::{Id, called, read, secrets, show};
+use super::{Id, called, read, secrets, show, size};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
@@ -92,6 +92,7 @@ async fn compare(flags: &FileFlags, options: &Options, console: &Console) -> Res
     let files = read::read(&flags.files)?;
     let mut client = console.client().await?;
     let cluster = cluster::read(&mut client).await?;
+    size::check(&files.objects, &cluster.objects)?;
     let plan = plan::plan(&files, &cluster, options)?;
     if !console.out.format.is_json() {
         files.warnings.iter().for_each(|warning| output::note(&format!("warning  {warning}")));

@@ -13,6 +13,7 @@ mod read;
 pub(crate) mod restored;
 mod secrets;
 mod show;
+mod size;
 #[cfg(test)]
 mod tests;
 mod trial;

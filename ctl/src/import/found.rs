@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use posthouse_policy::state::CONNECTORS_MAX;
+
 use super::versions::Version;
 use crate::config_files::imported::Imported;
+use crate::error::{Exit, Failure, code};
 
 /// What an importer found.
 #[derive(Debug, Default)]
@@ -32,4 +35,21 @@ pub(super) fn slug(original: &str, server: &str) -> String {
     let name = if short.is_empty() { all.join("-") } else { short };
     let name: String = name.chars().take(CHARS_MAX).collect();
     if name.is_empty() { "connector".to_owned() } else { name }
+}
+
+/// Stops an import of more connectors than a cluster can have.
+///
+/// # Errors
+/// When there are so many.
+pub(super) fn check_connector_count(count: usize) -> Result<(), Failure> {
+    if count <= CONNECTORS_MAX {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Exit::Invalid,
+        code::IMPORT,
+        format!("the export has {count} connectors"),
+        format!("the limit is {CONNECTORS_MAX}"),
+        "leave out those that are not used, or give connectors with the same settings one list of ranges",
+    ))
 }

@@ -158,3 +158,14 @@ fn no_route_is_written_that_apply_would_refuse() {
         assert!(ran.code == 8 && ran.err.contains(words), "{sending}: {}", ran.err);
     }
 }
+
+#[test]
+fn more_connectors_than_the_limit_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut export = "Identity,Bindings,RemoteIPRanges,PermissionGroups,AuthMechanism\n".to_owned();
+    export.extend(
+        (0..=10_000).map(|n| format!("EX01\\C{n},0.0.0.0:25,10.0.{}.{},AnonymousUsers,Tls\n", n / 256, n % 256)),
+    );
+    let ran = import(dir.path(), &with_files(dir.path(), "exchange", &[("connectors.csv", &export)])).exits(8);
+    assert!(ran.err.contains("10001 connectors") && ran.err.contains("the limit is 10000"), "{}", ran.err);
+}

@@ -11,7 +11,7 @@ use posthouse_policy::connector::{Binding, PermissionGroup, RangeError, RemoteIp
 use serde_json::json;
 
 use super::findings::Findings;
-use super::found::{Found, slug};
+use super::found::{Found, check_connector_count, slug};
 use super::record::{self, CONNECTORS, Record, UNKNOWN_IPV6, is_list_separator};
 use super::records::{self, Content};
 use super::servers::DEFAULT;
@@ -74,6 +74,9 @@ pub(super) fn read(files: &[PathBuf], findings: &mut Findings) -> Result<Found, 
         let place = files.first().map(|file| file.display().to_string()).unwrap_or_default();
         return Err(record::wrong(&place, "there is no receive connector", "the files have other objects", CONNECTORS));
     }
+    // Servers share a connector if it has the same name without theirs.
+    let names = connectors.iter().map(|record| identity(record).map(|(server, name)| slug(&name, &server)));
+    check_connector_count(names.collect::<Result<BTreeSet<_>, _>>()?.len())?;
     let mut found = Found { objects: domains(&accepted, findings)?, ..Found::default() };
     let mut later = Vec::new();
     for record in &connectors {

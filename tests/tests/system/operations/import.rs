@@ -65,3 +65,14 @@ fn devices_keep_their_rights_after_an_import_from_exchange() {
         }
     }
 }
+
+#[test]
+fn apply_names_the_limit_of_connectors_at_once() {
+    let cluster = TestCluster::start();
+    // With the four of the cluster they are one too many.
+    let connector = |n: u32| format!("[connector.c{n}]\nfrom = \"10.0.{}.{}\"\n", n / 256, n % 256);
+    let file = cluster.path().join("many.toml");
+    std::fs::write(&file, (0..9_997).map(connector).collect::<String>()).unwrap();
+    let (code, refusal) = cluster.ctl.fails(&["apply", "-f", file.to_str().unwrap(), "--dry-run"]);
+    assert!(code == 1 && refusal.contains("10001 connectors") && refusal.contains("limit is 10000"), "{refusal}");
+}
