@@ -1,7 +1,7 @@
 //! Lists, passwords and CAs in files that Windows programs wrote.
 
 use posthouse_proto::v1::{
-    ChangeConfigurationReply, ConfigurationChangeResult, Problem, PutCredentialReply, WriteReply,
+    self, ChangeConfigurationReply, ConfigurationChangeResult, Problem, PutCredentialReply, WriteReply,
 };
 use serde_json::json;
 
@@ -77,6 +77,37 @@ fn a_long_list_is_tried_before_anything_is_added() {
     let asked = bench.fake.asked("add_allowlist_entries");
     let counts: Vec<usize> = asked.iter().map(|request| request["ranges"].as_array().unwrap().len()).collect();
     assert_eq!(counts, [2000, 2000, 1001], "as many as the history can restore");
+}
+
+#[test]
+fn the_guard_counts_a_list_of_several_trials_whole() {
+    let bench = Bench::new();
+    bench.writes(&[]);
+    let part = "open-relay guard overridden: 40256 IPv4 addresses together".to_owned();
+    let tried =
+        ConfigurationChangeResult { write: Some(WriteReply { warnings: vec![part], ..written() }), problem: None };
+    let relaying = Connector { name: "printers".into(), relay: "external".into(), ..Connector::default() };
+    let limit = v1::Setting { key: "relay_addresses_max".into(), value: "100000".into(), ..Default::default() };
+    let present = v1::AllowlistEntry { range: "10.20.31.0/24".into(), ..Default::default() };
+    bench
+        .fake
+        .says("change_configuration", Ok(ChangeConfigurationReply { results: vec![tried], ..Default::default() }))
+        .says("list_connectors", Ok(ListConnectorsReply { connectors: vec![relaying], ..Default::default() }))
+        .says("list_settings", Ok(v1::ListSettingsReply { settings: vec![limit], ..Default::default() }))
+        .says(
+            "list_allowlist_entries",
+            Ok(v1::ListAllowlistEntriesReply { entries: vec![present], ..Default::default() }),
+        );
+    let address = |index: u32| format!("{}\n", std::net::Ipv4Addr::from_bits(0x0A80_0000 + 2 * index));
+    let list: String = (0..200_000).map(address).collect();
+    let line = format!("allowlist add printers --from-file {}", bench.file("list", list));
+
+    let ran = bench.run(&format!("{line} --dry-run --accept-risk --reason moving")).exits(0);
+    let told = format!("{}{}", ran.out, ran.err);
+    assert!(told.contains("200256 IPv4 addresses") && !told.contains("40256"), "{told}");
+    let ran = bench.run(&line).exits(1);
+    assert!(ran.err.contains("200256 IPv4 addresses"), "{}", ran.err);
+    assert!(bench.fake.asked("add_allowlist_entries").is_empty());
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! `allowlist`: the address ranges of receive connectors, each with its note, owner, ticket and expiry.
 
 mod stale;
+mod whole_list;
 
 use std::path::Path;
 use std::time::Duration;
@@ -256,7 +257,7 @@ fn add_up(written: &mut WriteReply, reply: WriteReply) {
 }
 
 /// Tries the changes of a long list on a copy of the cluster's state, so that the list is added whole or not at all.
-/// Only the limits for all ranges together can still stop a list of more than [`TRIED_MAX`] changes.
+/// Only a limit for all ranges together can still stop a list of more than [`TRIED_MAX`] changes.
 ///
 /// # Errors
 /// The first refusal.
@@ -323,6 +324,11 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
                 return Err(suggest(CONNECTOR, failure, &args.connector, lookup::names(&mut client)).await);
             }
         };
+    }
+    if ranges.len() > TRIED_MAX * batch_size {
+        let sum = whole_list::guard(&mut client, &args.connector, &ranges, args.accept_risk).await?;
+        let reply = WriteReply { warnings: sum.into_iter().collect(), ..written.clone() };
+        add_up(&mut written, reply);
     }
     // The trial of a long list is its dry run.
     let is_done = args.write.dry_run && ranges.len() > batch_size;
