@@ -3,7 +3,6 @@
 use serde_json::json;
 
 use super::import::{Written, fixture, import, with_files};
-use super::*;
 
 /// The arguments that import all files of one form.
 fn form(folder: &str) -> String {
@@ -168,4 +167,10 @@ fn more_connectors_than_the_limit_are_refused() {
     );
     let ran = import(dir.path(), &with_files(dir.path(), "exchange", &[("connectors.csv", &export)])).exits(8);
     assert!(ran.err.contains("10001 connectors") && ran.err.contains("the limit is 10000"), "{}", ran.err);
+}
+
+#[test]
+fn subdomains_that_exchange_matches_are_named() {
+    let domains = "DomainName,DomainType,MatchSubDomains\ncorp.example,InternalRelay,True\n";
+    assert!(Written::of("exchange", &[CONNECTOR, ("domains.csv", domains)]).has_lost("*.corp.example"));
 }

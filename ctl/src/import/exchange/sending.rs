@@ -40,6 +40,9 @@ pub(in crate::import) fn domains(records: &[Record], findings: &mut Findings) ->
         let kind: DomainKind = kind
             .parse()
             .map_err(|_| record.wrong(format!("DomainType {kind} is unknown"), "numbers lost their names"))?;
+        if record.flag("MatchSubDomains")? == Some(true) && !name.starts_with('*') {
+            findings.lose(&name, "MatchSubDomains True", format!("to accept them, write *.{name} in domains.toml"));
+        }
         if name == "*" {
             findings.lose("accepted domain *", "every domain", "clients would relay anywhere");
             continue;
