@@ -9,6 +9,8 @@ use serde::Serialize;
 pub(super) struct Findings {
     lost: BTreeMap<(String, String), BTreeSet<String>>,
     to_do: Vec<Task>,
+    /// The same tasks, to find one among many.
+    known: BTreeSet<Task>,
     /// Connectors that Exchange makes for itself, and that were left out.
     pub(super) built_in: usize,
 }
@@ -23,7 +25,7 @@ pub(super) struct Lost {
 }
 
 /// A step that remains.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(super) struct Task {
     pub(super) what: String,
     /// The command, or the line of a file.
@@ -38,7 +40,7 @@ impl Findings {
 
     pub(super) fn leave(&mut self, what: impl Into<String>, command: impl Into<String>) {
         let task = Task { what: what.into(), command: command.into() };
-        if !self.to_do.contains(&task) {
+        if self.known.insert(task.clone()) {
             self.to_do.push(task);
         }
     }
@@ -59,6 +61,7 @@ impl Findings {
     /// Removes the tasks whose command begins with this text.
     pub(super) fn cancel(&mut self, command: &str) {
         self.to_do.retain(|task| !task.command.starts_with(command));
+        self.known.retain(|task| !task.command.starts_with(command));
     }
 
     pub(super) fn lost(&self) -> Vec<Lost> {

@@ -82,9 +82,13 @@ pub(crate) struct ExchangeArgs {
   posthousectl import postfix mx1/postconf.txt --out relay.d/
   posthousectl import postfix mx1/main.cf mx2/main.cf --prefer mx1 --out relay.d/
 
+To export the parameters, on the server:
+  postconf -nx > postconf.txt
+  postconf -x myhostname mydomain mynetworks >> postconf.txt
+
 Copy the tables that the file names, such as transport, into its directory: the text files, not .db or .lmdb.")]
 pub(crate) struct PostfixArgs {
-    /// Output of postconf -n, or main.cf; one for each server
+    /// Output of postconf -nx, or main.cf; one for each server
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Directory of the tables [default: that of the file]

@@ -8,6 +8,7 @@ use super::findings::Findings;
 use super::found::slug;
 use crate::config_files::imported::{Imported, Keys};
 use crate::error::Failure;
+use crate::output::plain;
 
 /// More than a cluster needs.
 const ROUTES_MAX: usize = 10_000;
@@ -19,6 +20,8 @@ const BASE_CHARS_MAX: usize = 58;
 pub(super) struct Routes {
     routes: Vec<Imported>,
     names: BTreeSet<String>,
+    /// Each route in words, without its name.
+    shown: BTreeSet<String>,
 }
 
 impl Routes {
@@ -36,6 +39,8 @@ impl Routes {
         let name = numbered.take(ROUTES_MAX).find(|name| is_free(name)).unwrap_or_default();
         self.routes.push(Imported::route(&name, &keys)?);
         self.names.insert(name);
+        let words = keys.iter().map(|(key, value)| format!("{key} {}", plain(value)));
+        self.shown.insert(words.collect::<Vec<_>>().join("; "));
         Ok(())
     }
 
@@ -46,6 +51,16 @@ impl Routes {
             format!("the password of {user} at the next hop of {original}; apply needs it in a file"),
             "auth_password_file = \"FILE\" in routes.toml",
         );
+    }
+
+    /// Names where the routes of another server differ from these, which are those of the file `of`.
+    pub(super) fn name_differences(&self, of: &str, others: &Self, server: &str, findings: &mut Findings) {
+        for route in others.shown.difference(&self.shown) {
+            findings.lose(server, format!("route {route}"), format!("the routes of {of} are used"));
+        }
+        for route in self.shown.difference(&others.shown) {
+            findings.lose(server, format!("no route {route}"), format!("the routes of {of} are used"));
+        }
     }
 
     pub(super) fn into_objects(self) -> Vec<Imported> {

@@ -10,6 +10,7 @@ mod fake;
 mod fronts;
 mod import;
 mod import_exports;
+mod import_postfix;
 mod lists;
 mod messages;
 #[path = "../../../tests/src/needs.rs"]

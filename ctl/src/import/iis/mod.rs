@@ -55,7 +55,9 @@ pub(super) fn read(files: &[PathBuf], findings: &mut Findings) -> Result<Found, 
             sending(&connectors, &mut routes, findings)?;
         } else {
             let used = files.first().map(|file| file.display().to_string()).unwrap_or_default();
-            findings.lose(&name, "routes", format!("those of {used} are used"));
+            let mut own = Routes::default();
+            sending(&connectors, &mut own, &mut Findings::default())?;
+            routes.name_differences(&used, &own, &name, findings);
         }
         for Domain { name, host } in domains {
             let command = format!("posthousectl domain add {}", quoted(&name));

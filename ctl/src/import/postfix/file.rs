@@ -3,15 +3,27 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use crate::error::Failure;
+use crate::import::findings::Findings;
 use crate::import::record::wrong;
 use crate::import::records::text_of;
 
 /// Parameters in parameters.
 const DEPTH_MAX: usize = 10;
+/// A value with all that it names: about half a million networks.
+const VALUE_BYTES_MAX: usize = 8 << 20;
 /// Types of tables whose text form has a key and a value on each line.
 const TEXT_TABLES: [&str; 8] = ["hash", "btree", "lmdb", "dbm", "cdb", "sdbm", "texthash", "cidr"];
+/// Parameters whose default is not in any file, because Postfix asks the machine.
+const OF_THE_MACHINE: [&str; 3] = ["myhostname", "mydomain", "mynetworks"];
+/// Adds them to the output of `postconf -n`.
+pub(super) const ADD_MACHINE: &str = "postconf -x myhostname mydomain mynetworks >> postconf.txt";
+
+/// The defaults of the other parameters, unless they are empty.
+static DEFAULTS: LazyLock<BTreeMap<&str, &str>> =
+    LazyLock::new(|| include_str!("defaults.cf").lines().filter_map(|line| line.split_once(" = ")).collect());
 
 /// A server's parameters.
 #[derive(Debug)]
@@ -66,20 +78,54 @@ impl Parameters {
                     &format!("{file}:{line}"),
                     "this is no parameter",
                     cause,
-                    "postconf -n > postconf.txt",
+                    "postconf -nx > postconf.txt",
                 ));
             };
-            values.insert(name.trim().to_owned(), (value.trim().to_owned(), line));
+            let (name, value) = (name.trim(), value.trim());
+            // The output of postconf without -n has defaults that depend on compatibility_level.
+            if value.starts_with("${{") && DEFAULTS.get(name) == Some(&value) {
+                values.remove(name);
+            } else {
+                values.insert(name.to_owned(), (value.to_owned(), line));
+            }
         }
         if values.is_empty() {
             let cause = "the file has no parameters";
-            return Err(wrong(file, "there is nothing in it", cause, "postconf -n > postconf.txt"));
+            return Err(wrong(file, "there is nothing in it", cause, "postconf -nx > postconf.txt"));
         }
         Ok(Self { file: file.to_owned(), tables, values })
     }
 
-    pub(in crate::import) fn names(&self) -> impl Iterator<Item = &str> {
-        self.values.keys().map(String::as_str)
+    /// The parameters that differ from their defaults, with their values as they are written.
+    pub(super) fn changed(&self) -> impl Iterator<Item = (&str, &str)> {
+        let all = self.values.iter().map(|(name, (value, _))| (name.as_str(), value.as_str()));
+        all.filter(|(name, value)| words(value) != words(DEFAULTS.get(name).unwrap_or(&"")))
+    }
+
+    /// The first number of `compatibility_level`.
+    pub(super) fn level(&self) -> u32 {
+        let level = self.values.get("compatibility_level").and_then(|(level, _)| level.split('.').next());
+        level.and_then(|level| level.parse().ok()).unwrap_or(0)
+    }
+
+    /// A value as it is written, or its default.
+    pub(super) fn written(&self, name: &str) -> &str {
+        match self.values.get(name) {
+            Some((value, _)) => value,
+            // COMPATIBILITY_README
+            None if name == "relay_domains" => {
+                if self.level() < 2 {
+                    "$mydestination"
+                } else {
+                    ""
+                }
+            }
+            None => DEFAULTS.get(name).unwrap_or(&""),
+        }
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.values.contains_key(name)
     }
 
     /// `postconf.txt:7`
@@ -88,26 +134,63 @@ impl Parameters {
         format!("{}:{line}", self.file)
     }
 
-    /// A value with the parameters that it names; `None` if Postfix uses its default.
+    /// A value or its default, with the values of the parameters that it names.
+    ///
+    /// # Errors
+    /// When the value has a condition, or needs a name of the machine.
+    pub(super) fn text(&self, name: &str) -> Result<String, Failure> {
+        let text = self.text_with_machine(name)?;
+        self.check_known(name, &text)?;
+        Ok(text)
+    }
+
+    /// As [`Self::text`], but `$myhostname`, `$mydomain` and `$mynetworks` stay if the file does not have them.
     ///
     /// # Errors
     /// When the value has a condition.
-    pub(in crate::import) fn text(&self, name: &str) -> Result<Option<String>, Failure> {
-        let Some((value, _)) = self.values.get(name) else { return Ok(None) };
-        self.expanded(value, &self.place(name), 0).map(Some)
+    pub(super) fn text_with_machine(&self, name: &str) -> Result<String, Failure> {
+        self.expanded(self.written(name), &self.place(name), 0)
+    }
+
+    /// Refuses a part of such a text that needs a name of the machine.
+    ///
+    /// # Errors
+    /// When it does.
+    pub(super) fn check_known(&self, name: &str, text: &str) -> Result<(), Failure> {
+        let Some(missing) = OF_THE_MACHINE.iter().find(|missing| text.contains(&format!("${missing}"))) else {
+            return Ok(());
+        };
+        let cause = format!("${missing} comes from the machine, and the file does not have it");
+        Err(wrong(
+            &self.place(name),
+            format!("{name} needs ${missing}"),
+            cause,
+            format!("on the server: {ADD_MACHINE}"),
+        ))
     }
 
     /// The words of a value.
     ///
     /// # Errors
     /// As [`Self::text`].
-    pub(in crate::import) fn words(&self, name: &str) -> Result<Option<Vec<String>>, Failure> {
-        Ok(self.text(name)?.map(|text| words(&text)))
+    pub(super) fn words(&self, name: &str) -> Result<Vec<String>, Failure> {
+        Ok(words(&self.text(name)?))
     }
 
-    /// Whether a value names another parameter that the file does not set.
-    pub(super) fn refers_to_default(&self, name: &str, other: &str) -> bool {
-        !self.values.contains_key(other) && self.values.get(name).is_some_and(|(value, _)| value.contains(other))
+    /// Whether a switch is on.
+    ///
+    /// # Errors
+    /// As [`Self::text`].
+    pub(super) fn is_on(&self, name: &str) -> Result<bool, Failure> {
+        Ok(self.text(name)?.eq_ignore_ascii_case("yes"))
+    }
+
+    /// Whether a domain in a list or table of this feature also stands for its subdomains.
+    ///
+    /// # Errors
+    /// As [`Self::text`].
+    pub(super) fn matches_subdomains(&self, feature: &str) -> Result<bool, Failure> {
+        Ok(self.words("parent_domain_matches_subdomains")?.iter().any(|name| name == feature))
     }
 
     fn expanded(&self, text: &str, place: &str, depth: usize) -> Result<String, Failure> {
@@ -131,18 +214,22 @@ impl Parameters {
                     place,
                     format!("${name} is not read"),
                     cause,
-                    "write the value that postconf -x shows",
+                    "export the values themselves: postconf -nx > postconf.txt",
                 ));
             }
-            let value = match self.values.get(name) {
-                Some((value, _)) => self.expanded(value, place, depth + 1)?,
-                None if name == "mydomain" => {
-                    let host = self.values.get("myhostname").map_or("", |(host, _)| host);
-                    host.split_once('.').map_or("", |(_, domain)| domain).to_owned()
+            let value = match name {
+                _ if self.has(name) || !OF_THE_MACHINE.contains(&name) => {
+                    self.expanded(self.written(name), place, depth + 1)?
                 }
-                // As in Postfix. The default of the others is a name of the machine.
-                None => String::new(),
+                "mydomain" if self.has("myhostname") => {
+                    let host = self.expanded(self.written("myhostname"), place, depth + 1)?;
+                    host.split_once('.').map_or("localdomain", |(_, domain)| domain).to_owned()
+                }
+                _ => format!("${name}"),
             };
+            if out.len() + value.len() > VALUE_BYTES_MAX {
+                return Err(wrong(place, format!("${name} is too long"), "parameters repeat each other", "correct it"));
+            }
             out.push_str(&value);
             rest = tail;
         }
@@ -157,11 +244,54 @@ impl Parameters {
     pub(in crate::import) fn table(&self, table: &str, parameter: &str) -> Result<Table, Failure> {
         let table = table.strip_prefix("proxy:").unwrap_or(table);
         let (kind, path) = table.split_once(':').unwrap_or(("hash", table));
+        if kind == "inline" {
+            return Ok(Table::Read(kind.to_owned(), inline(path, &self.place(parameter))));
+        }
         if !TEXT_TABLES.contains(&kind) {
             return Ok(Table::Opaque);
         }
-        let name = Path::new(path).file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        let file = self.tables.join(&name);
+        let (file, text) = self.file_of(path, table, parameter)?;
+        let entries = logical_lines(&text).into_iter().map(|(line, text)| {
+            let (key, value) = text.split_once(char::is_whitespace).unwrap_or((&text, ""));
+            Entry { key: key.to_owned(), value: value.trim().to_owned(), place: format!("{}:{line}", file.display()) }
+        });
+        let name = file.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+        Ok(Table::Read(name, entries.collect()))
+    }
+
+    /// The lines of the tables that a parameter names, with their keys in lower case.
+    ///
+    /// # Errors
+    /// When a file cannot be read.
+    pub(super) fn entries(&self, parameter: &str, findings: &mut Findings) -> Result<Vec<(String, String)>, Failure> {
+        let mut found = Vec::new();
+        for table in self.words(parameter)? {
+            match self.table(&table, parameter)? {
+                Table::Read(_, entries) => {
+                    found.extend(entries.into_iter().map(|entry| (entry.key.to_lowercase(), entry.value)));
+                }
+                Table::Opaque => {
+                    findings.lose(parameter, table, "a program or pattern decides; only text files are read")
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// The same by key. Postfix finds the first line of a key.
+    ///
+    /// # Errors
+    /// When a file cannot be read.
+    pub(super) fn map(&self, parameter: &str, findings: &mut Findings) -> Result<BTreeMap<String, String>, Failure> {
+        Ok(self.entries(parameter, findings)?.into_iter().rev().collect())
+    }
+
+    /// The copy of the server's file `path`, and its text. `parameter` names it as `table`.
+    ///
+    /// # Errors
+    /// When it cannot be read.
+    pub(super) fn file_of(&self, path: &str, table: &str, parameter: &str) -> Result<(PathBuf, String), Failure> {
+        let file = self.tables.join(Path::new(path).file_name().unwrap_or_default());
         let text = text_of(&file).map_err(|_| {
             let cause = format!("{} cannot be read", file.display());
             let fix = format!(
@@ -170,12 +300,20 @@ impl Parameters {
             );
             wrong(&self.place(parameter), format!("{parameter} needs {table}"), cause, fix)
         })?;
-        let entries = logical_lines(&text).into_iter().map(|(line, text)| {
-            let (key, value) = text.split_once(char::is_whitespace).unwrap_or((&text, ""));
-            Entry { key: key.to_owned(), value: value.trim().to_owned(), place: format!("{}:{line}", file.display()) }
-        });
-        Ok(Table::Read(name, entries.collect()))
+        Ok((file, text))
     }
+}
+
+/// The entries of `inline:{ key=value, { key = value with spaces } }`.
+fn inline(text: &str, place: &str) -> Vec<Entry> {
+    fn inside(text: &str) -> &str {
+        text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or(text)
+    }
+    let entry = |word: &String| {
+        let (key, value) = inside(word).split_once('=')?;
+        Some(Entry { key: key.trim().to_owned(), value: value.trim().to_owned(), place: place.to_owned() })
+    };
+    words(inside(text)).iter().filter_map(entry).collect()
 }
 
 /// Lines with their numbers. A line that begins with a space continues the one before; `#` begins a comment.

@@ -5,12 +5,15 @@ use std::net::IpAddr;
 
 use posthouse_policy::connector::RemoteIpRange;
 
-use super::file::{Entry, Parameters, Table, words};
+use super::file::{ADD_MACHINE, Entry, Parameters, Table, words};
+use super::lists::{Pattern, patterns};
 use crate::error::Failure;
 use crate::import::findings::Findings;
 use crate::import::record::wrong;
 
 pub(in crate::import) const EVERYONE: [RemoteIpRange; 2] = [RemoteIpRange::all_v4(), RemoteIpRange::all_v6()];
+const BY_NAME: &str = "connectors know clients by their address, not by their name";
+const NEVER_MATCHES: &str = "no address of a client has this form, so it has had no effect";
 const WITHOUT_EFFECT: &str = "Postfix never looks for it in such a table, so it has had no effect";
 
 /// What `mynetworks` has for an address.
@@ -31,40 +34,32 @@ pub(super) fn my_networks(
     server: &Parameters,
     findings: &mut Findings,
 ) -> Result<Vec<(RemoteIpRange, Membership)>, Failure> {
-    let Some(patterns) = server.words("mynetworks")? else {
+    if !server.has("mynetworks") {
         findings.lose(&server.file, "mynetworks", "its default depends on the machine's interfaces");
-        findings
-            .leave("the networks that may relay: add the line to the file and import it again", "postconf mynetworks");
+        findings.leave("the networks that may relay: add the line to the file and import it again", ADD_MACHINE);
         return Ok(Vec::new());
-    };
+    }
+    let patterns = patterns(server, "mynetworks", findings)?;
     let mut list = List { entries: Vec::new(), ends: Vec::new(), findings };
-    for word in patterns {
-        let (pattern, is_in) = negated(&word);
-        let is_type = |kind: &str| !kind.is_empty() && kind.chars().all(|c| c.is_ascii_lowercase());
-        if !pattern.starts_with('/') && !pattern.split_once(':').is_some_and(|(kind, _)| is_type(kind)) {
-            list.add_pattern(pattern, is_in, &server.place("mynetworks"))?;
+    for pattern in patterns {
+        if !pattern.is_table() {
+            list.add_pattern(&pattern)?;
             continue;
         }
-        let Table::Read(table, entries) = server.table(pattern, "mynetworks")? else {
-            list.findings.lose("mynetworks", word.as_str(), "only text files have networks");
-            if !is_in {
-                list.end(&EVERYONE, Membership::Out, format!("it comes after {word}, which may exclude it"));
-            }
+        let is_in = pattern.is_in;
+        let Table::Read(table, entries) = server.table(&pattern.text, "mynetworks")? else {
+            list.skip(&pattern, pattern.written(), "only text files have networks");
             continue;
         };
         for entry in entries {
-            if pattern.starts_with('/') {
-                // A file has more patterns, and a table has one key on a line.
-                for word in words(&format!("{} {}", entry.key, entry.value)) {
-                    let (pattern, is_listed) = negated(&word);
-                    list.add_pattern(pattern, is_in == is_listed, &entry.place)?;
-                }
-            } else if is_cidr(pattern) {
+            if is_cidr(&pattern.text) {
                 if let Some(range) = cidr_key(&table, &entry, list.findings)? {
                     list.add(range, is_in);
                 }
             } else if let Ok(address) = entry.key.parse::<IpAddr>() {
                 list.add(RemoteIpRange::single(address), is_in);
+            } else if is_name(&entry.key) {
+                list.skip(&pattern, format!("client {}", entry.key), BY_NAME);
             } else {
                 // An indexed table is asked for the client's address, and never for a network around it.
                 list.findings.lose(&table, format!("network {}", entry.key), WITHOUT_EFFECT);
@@ -90,8 +85,31 @@ impl List<'_> {
         }
     }
 
-    fn add_pattern(&mut self, pattern: &str, is_in: bool, place: &str) -> Result<(), Failure> {
-        let (range, flaw) = network(pattern).ok_or_else(|| no_network(place, pattern))?;
+    /// Names a pattern whose clients are not known. If it excludes them, they may be in any later network.
+    fn skip(&mut self, pattern: &Pattern, what: String, why: &str) {
+        self.findings.lose("mynetworks", what, why);
+        if !pattern.is_in {
+            self.end(&EVERYONE, Membership::Out, format!("it comes after {}, which may exclude it", pattern.written()));
+        }
+    }
+
+    fn add_pattern(&mut self, whole: &Pattern) -> Result<(), Failure> {
+        let Pattern { text: pattern, is_in, place } = whole;
+        let Some((range, flaw)) = network(pattern) else {
+            if is_name(pattern) {
+                self.skip(whole, format!("client {}", whole.written()), BY_NAME);
+            } else if pattern.contains([':', '/']) {
+                return Err(no_network(place, pattern));
+            } else {
+                self.findings.lose("mynetworks", format!("network {pattern}"), NEVER_MATCHES);
+            }
+            return Ok(());
+        };
+        // Postfix has the address of an IPv4 client in that form only.
+        if pattern.starts_with('[') && pattern.contains(':') && range.is_v4() && !range.first().is_loopback() {
+            self.findings.lose("mynetworks", format!("network {pattern}"), NEVER_MATCHES);
+            return Ok(());
+        }
         // Postfix compares a client with the patterns of its own family only. Without brackets, an IPv6 network is the
         // name of a table, which is asked for every client.
         let (flaw, affected) = match (flaw, pattern.contains(':')) {
@@ -99,7 +117,7 @@ impl List<'_> {
             (Some(flaw), true) => (flaw, vec![RemoteIpRange::all_v6()]),
             (Some(flaw), false) => (flaw, vec![RemoteIpRange::all_v4()]),
             (None, _) => {
-                self.add(range, is_in);
+                self.add(range, *is_in);
                 return Ok(());
             }
         };
@@ -110,14 +128,18 @@ impl List<'_> {
     }
 
     fn end(&mut self, ranges: &[RemoteIpRange], membership: Membership, why: String) {
-        self.entries.extend(ranges.iter().map(|range| (*range, membership)));
-        self.ends.extend(ranges.iter().map(|range| (*range, why.clone())));
+        for range in ranges {
+            if self.ends.iter().all(|(ended, _)| ended != range) {
+                self.entries.push((*range, membership));
+                self.ends.push((*range, why.clone()));
+            }
+        }
     }
 }
 
-/// A pattern without its `!`, and whether it had none.
-fn negated(word: &str) -> (&str, bool) {
-    word.strip_prefix('!').map_or((word, true), |rest| (rest, false))
+/// Whether Postfix compares a word with the client's host name.
+fn is_name(word: &str) -> bool {
+    !word.contains([':', '/']) && word.chars().any(char::is_alphabetic)
 }
 
 pub(super) fn is_cidr(table: &str) -> bool {
@@ -159,7 +181,7 @@ pub(super) fn indexed_key(table: &str, key: &str, findings: &mut Findings) -> Op
     let why = match key.chars().all(|c| c.is_ascii_digit() || "./[]-".contains(c)) {
         true => WITHOUT_EFFECT,
         false if key.contains(':') => "of IPv6 addresses, only whole ones are read here",
-        false => "connectors know clients by their address, not by their name",
+        false => BY_NAME,
     };
     findings.lose(table, format!("client {key}"), why);
     None
@@ -193,15 +215,15 @@ pub(in crate::import) fn unreachable(
     findings: &mut Findings,
 ) -> Result<Vec<(RemoteIpRange, &'static str)>, Failure> {
     let mut found = Vec::new();
-    if let Some(interfaces) = server.words("inet_interfaces")? {
+    if server.has("inet_interfaces") {
+        let interfaces = words(&server.text_with_machine("inet_interfaces")?);
         let is_loopback = |word: &String| {
             let address = word.trim_matches(['[', ']']).parse::<IpAddr>();
             let name = word.to_ascii_lowercase();
             matches!(name.as_str(), "loopback-only" | "localhost" | "localhost.localdomain" | "ip6-localhost")
                 || address.is_ok_and(|address| address.is_loopback())
         };
-        // If the file does not set myhostname, it is the name of the machine.
-        if interfaces.iter().all(is_loopback) && !server.refers_to_default("inet_interfaces", "myhostname") {
+        if interfaces.iter().all(is_loopback) {
             found.extend(EVERYONE.map(|range| (range, "it cannot connect, because inet_interfaces is loopback only")));
         }
         for word in interfaces.iter().filter(|word| !word.eq_ignore_ascii_case("all")) {
@@ -209,7 +231,8 @@ pub(in crate::import) fn unreachable(
             findings.lose(&server.file, format!("inet_interfaces {word}"), why);
         }
     }
-    if let Some(protocols) = server.words("inet_protocols")? {
+    if server.has("inet_protocols") {
+        let protocols = server.words("inet_protocols")?;
         let is_on = |name: &str| protocols.iter().any(|word| word.eq_ignore_ascii_case(name));
         let off = EVERYONE.into_iter().zip(["ipv4", "ipv6"]).filter(|(_, name)| !is_on(name) && !is_on("all"));
         found.extend(off.map(|(range, _)| (range, "it cannot connect, because inet_protocols has another family")));

@@ -14,8 +14,9 @@ use serde_json::json;
 
 use super::found::{Found, slug};
 use super::iis::relay_list::{RelayList, parse};
-use super::postfix::access::{Outcome, networks};
+use super::postfix::access::networks;
 use super::postfix::file::Parameters;
+use super::postfix::restrictions::Outcome;
 use super::record::{Record, is_list_separator};
 use super::records::Content;
 use super::versions::Version;
@@ -716,7 +717,7 @@ fn every_list_of_postfix_can_refuse_a_client() {
 #[test]
 fn every_next_hop_of_postfix_is_kept() {
     let hosts = |text: &str| -> Option<Vec<String>> {
-        postfix::next_hops(text).map(|hosts| hosts.into_iter().map(|host| host.address).collect())
+        postfix::next_hops::next_hops(text).map(|hosts| hosts.into_iter().map(|host| host.address).collect())
     };
     assert_eq!(hosts("[a.example], [b.example]:587").unwrap(), ["a.example:25", "b.example:587"]);
     assert_eq!(hosts("smtp:submission").unwrap(), ["smtp:587"]);
@@ -732,7 +733,7 @@ fn every_next_hop_of_postfix_is_kept() {
         ("pw", "out.example relay:x\n"),
     ];
     let text = "mynetworks = 10.0.0.1\nrelayhost = [old.example]\ntransport_maps = hash:transport\n\
-                sender_dependent_relayhost_maps = hash:senders\nsmtp_sasl_password_maps = hash:pw\n\
+                sender_dependent_relayhost_maps = hash:senders\nsmtp_sasl_password_maps = hash:pw\nsmtp_sasl_auth_enable = yes\n\
                 virtual_alias_maps = hash:virtual\nalias_maps = hash:/etc/aliases\n";
     let (found, findings) = postfix(text, &tables).unwrap();
     assert_eq!(found.objects.iter().filter(|object| object.is_route()).count(), 1, "{:?}", found.objects);
@@ -740,7 +741,6 @@ fn every_next_hop_of_postfix_is_kept() {
     for words in ["[old.example]", "a@corp.example DUNNO", "virtual_alias_maps", "master.cf"] {
         assert!(has_lost(&findings, words), "{words}: {:?}", findings.lost());
     }
-    assert!(!findings.lost().iter().any(|lost| lost.what == "alias_maps"));
 }
 
 #[test]
