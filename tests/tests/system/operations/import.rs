@@ -76,3 +76,46 @@ fn apply_names_the_limit_of_connectors_at_once() {
     let (code, refusal) = cluster.ctl.fails(&["apply", "-f", file.to_str().unwrap(), "--dry-run"]);
     assert!(code == 1 && refusal.contains("10001 connectors") && refusal.contains("limit is 10000"), "{refusal}");
 }
+
+/// Imports into `relay.d`, and returns the words of the task's command that has `part`.
+fn advice(cluster: &TestCluster, import: &[&str], part: &str) -> Vec<String> {
+    let out = cluster.path().join("relay.d");
+    let report = cluster.ctl.json(&[&["import"], import, &["--out", out.to_str().unwrap()]].concat());
+    let mut commands = report["to_do"].as_array().unwrap().iter().map(|task| task["command"].as_str().unwrap());
+    let command = commands.find(|command| command.contains(part)).unwrap_or_else(|| panic!("{report}"));
+    command.split(' ').skip(1).map(|word| word.trim_matches('\'').replace("DIR", out.to_str().unwrap())).collect()
+}
+
+#[test]
+fn the_tasks_of_an_import_work_as_printed() {
+    let cluster = TestCluster::start();
+    let follow = |words: &[String]| {
+        cluster.ctl.ok(&words.iter().map(String::as_str).chain(["--yes"]).collect::<Vec<_>>());
+    };
+    let may_send = |client: &str, recipient: &str| {
+        cluster.ctl.json(&["explain", "ip", client, "--from", "a@corp.example", "--to", recipient])["verdict"]
+            == "accept"
+    };
+    let sample = repository().join("ctl/tests/import/postfix-samples/allowed-recipients.cf");
+    let give_right = advice(&cluster, &["postfix", sample.to_str().unwrap()], "--relay");
+    cluster.ctl.ok(&["apply", "-f", cluster.path().join("relay.d").to_str().unwrap(), "--yes"]);
+    assert!(!may_send("10.20.31.7", "a@partner.example"));
+    follow(&give_right);
+    assert!(may_send("10.20.31.7", "a@partner.example") && !may_send("10.20.31.7", "a@elsewhere.example"));
+
+    let files = [
+        "Identity,Bindings,RemoteIPRanges,PermissionGroups,AuthMechanism\nEX01\\Relay,0.0.0.0:25,10.30.0.7,Custom,Tls\n",
+        "Identity,User,Deny,ExtendedRights\nEX01\\Relay,NT AUTHORITY\\X,False,ms-Exch-SMTP-Accept-Any-Recipient\n",
+        "DomainName,DomainType\n*.com,InternalRelay\n",
+    ];
+    let paths = [0, 1, 2].map(|index| {
+        let path = cluster.path().join(format!("{index}.csv"));
+        std::fs::write(&path, files[index]).unwrap();
+        path.display().to_string()
+    });
+    let import = ["exchange", &paths[0], &paths[1], &paths[2]];
+    follow(&advice(&cluster, &import, "--accept-risk"));
+    assert!(!may_send("10.30.0.7", "a@elsewhere.example"));
+    follow(&advice(&cluster, &import, "--relay"));
+    assert!(may_send("10.30.0.7", "a@elsewhere.example"));
+}
