@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Fetches servers that the tests use and that must not be installed, because they would start at once: unpacks Postfix's
-# smtp-sink, Exim and BIND's named into the directory that is named. Tests whose server is missing fail.
+# Fetches servers that the tests use and that must not be installed, because they would start at once: unpacks Postfix,
+# Exim and BIND's named into the directory that is named. Tests whose server is missing fail.
 set -euo pipefail
 into=$1
 command -v apt-get >/dev/null && command -v dpkg-deb >/dev/null || { echo "no apt-get, so no servers of others: their tests will fail"; exit 0; }
@@ -14,10 +14,10 @@ unpack() {
     for package in "$work"/*.deb; do dpkg-deb -x "$package" "$work/unpacked"; done
 }
 
-if [ ! -x "$into/usr/sbin/smtp-sink" ] && unpack postfix; then
+if [ ! -x "$into/usr/sbin/postconf" ] && unpack postfix; then
     mkdir -p "$into/usr/sbin" "$into/usr/lib"
     cp -r "$work/unpacked/usr/lib/postfix" "$into/usr/lib/"
-    cp "$work/unpacked/usr/sbin/smtp-sink" "$into/usr/sbin/"
+    cp "$work"/unpacked/usr/sbin/{smtp-sink,postmap,postconf} "$into/usr/sbin/"
 fi
 if [ ! -x "$into/exim/exim4" ] && unpack exim4-daemon-light libidn12; then
     mkdir -p "$into/exim"

@@ -5,6 +5,7 @@ pub mod http_proxy;
 pub mod mail_server;
 pub mod name_server;
 pub mod next_hop;
+pub mod postfix;
 pub mod provider;
 pub mod signed_zones;
 pub mod submission_server;

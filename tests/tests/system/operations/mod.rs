@@ -6,6 +6,7 @@ mod config_files;
 mod first_steps;
 mod foreign_text;
 mod import;
+mod import_postfix;
 mod log_session;
 mod log_tail;
 mod logs;
