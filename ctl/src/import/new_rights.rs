@@ -26,9 +26,19 @@ pub(super) fn withdraw(versions: &[Version], connectors: &mut [Connector], findi
             let Some((around, having)) = around.and_then(|around| connector.ranges.remove_entry(&around)) else {
                 continue;
             };
-            connector.ranges.extend(without(&around, &part).into_iter().map(|piece| (piece, having.clone())));
             findings.lose(&connector.name, format!("range {part}"), "it may relay on none of the servers");
             is_changed = true;
+            // A piece that equals a narrower range stays with that connector: the cluster refuses equal ranges.
+            let own_ports = ports(&connector.keys);
+            let mut pieces = without(&around, &part);
+            pieces.retain(|piece| {
+                let has =
+                    |other: &Connector| other.ranges.contains_key(piece) && !ports(&other.keys).is_disjoint(&own_ports);
+                !connectors.iter().any(has)
+            });
+            if let Some(connector) = connectors.get_mut(index) {
+                connector.ranges.extend(pieces.into_iter().map(|piece| (piece, having.clone())));
+            }
         }
     }
     is_changed

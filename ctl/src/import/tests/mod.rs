@@ -202,6 +202,17 @@ fn a_connector_of_one_server_is_a_difference() {
     assert!(!merge(&[relay("A")], &preference, &mut Findings::default()).is_decided());
 }
 
+#[test]
+fn a_withdrawn_right_leaves_no_equal_ranges() {
+    let versions = [
+        version("A", "a", &["10.0.0.0/28"], &[ANONYMOUS_RELAY]),
+        version("A", "b", &["10.0.0.8/29"], &[]),
+        version("A", "c", &["10.0.0.12/30"], &[]),
+        version("B", "b", &["10.0.0.0/29"], &[ANONYMOUS_RELAY]),
+    ];
+    assert_eq!(shown(&merged(&versions, &["all", "B"])), ["a:", "b: 10.0.0.0/29", "c: 10.0.0.12/30"]);
+}
+
 /// Blocks of 10.0.0.0/28, no two of them equal.
 fn blocks() -> impl Strategy<Value = Vec<(RemoteIpRange, usize)>> {
     let block = (0_u8..16, 28_u8..=32, 0_usize..3);
