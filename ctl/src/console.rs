@@ -122,6 +122,11 @@ impl Console {
         Client::new(vec![Target::Unix(socket)], None, self.global.timeout)
     }
 
+    /// Whether a question can and must be asked.
+    pub(crate) fn asks(&self) -> bool {
+        !self.global.yes && io::stdin().is_terminal()
+    }
+
     /// Asks before a dangerous change, unless `--yes` is given.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ use posthouse_proto::v1::{
 };
 use serde_json::Value;
 
+use super::shared::dropped;
 use super::shared::messages::recipients;
 use super::shared::noun::{Noun, suggest};
 use super::shared::usage::{note_missing, seen};
@@ -197,6 +198,12 @@ pub(crate) async fn run(command: CredentialCommand, console: &Console) -> Result
             if nothing && password == Password::Kept && args.secret.scram.is_none() {
                 let fix = format!("posthousectl credential set {} --note TEXT; see --help", args.user);
                 return Err(Failure::usage("nothing to change", "no option was given", fix));
+            }
+            if console.asks() && !args.write.dry_run {
+                let all = credentials(&mut console.client().await?).await?.credentials;
+                let now = CREDENTIAL.find(all, &args.user.trim().to_lowercase(), |credential| &credential.user)?;
+                let lines = dropped::dropped(&args.settings.settings, &now);
+                dropped::confirm(console, &format!("changing credential \"{}\"", now.user), &lines)?;
             }
             let request = request(credential, password, &args.secret, &args.write);
             put(console, request, &args.write, ("credential-set", "changed")).await

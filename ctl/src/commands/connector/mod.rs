@@ -10,16 +10,20 @@ pub(crate) mod show;
 pub(crate) mod wizard;
 mod words;
 
+use std::collections::BTreeSet;
+
 use clap::{Args, Subcommand};
+use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
 use posthouse_proto::v1::{Connector, ListConnectorsReply, NameRequest, PutConnectorRequest};
 
+use super::shared::dropped;
 use super::shared::noun::suggest;
 use super::shared::usage::note_missing;
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, confirm_gains, finish};
-use crate::output::{Format, Rows, ago, or_dash, size};
+use crate::output::{Format, Rows, ago, or_dash, quoted, size};
 use crate::parse::grouped;
 use flags::ConnectorFlags;
 use lookup::{CONNECTOR, find, names, with_usage};
@@ -196,10 +200,27 @@ async fn set(args: SetArgs, console: &Console) -> Result<Exit, Failure> {
             format!("for example: posthousectl connector set {} --max-size 50MB", args.name),
         ));
     }
+    let what = format!("changing connector \"{}\"", args.name);
+    if console.asks() && !args.write.dry_run {
+        let now = find(&mut client, &args.name).await?;
+        let mut lines = dropped::dropped::<ReceiveConnector>(&args.settings.settings.message::<Connector>()?, &now);
+        lines.extend(dropped_ranges(&connector, &now));
+        dropped::confirm(console, &what, &lines)?;
+    }
     let request = PutConnectorRequest { connector: Some(connector), create: false, options: Some(options) };
     let deed = Deed::new("connector-set", "connector", &args.name, "changed");
-    ask_first(console, &mut client, &request, &format!("changing connector \"{}\"", args.name)).await?;
+    ask_first(console, &mut client, &request, &what).await?;
     put(console, &mut client, request, &args.write, deed).await
+}
+
+/// The ranges of `now` that `--from` removes, and the command that adds.
+fn dropped_ranges(typed: &Connector, now: &Connector) -> Option<String> {
+    let typed = &typed.remote_ip_ranges.as_ref()?.values;
+    let kept: BTreeSet<String> =
+        typed.iter().filter_map(|text| Some(RemoteIpRange::parse(text).ok()?.range.to_string())).collect();
+    let gone = values(&now.remote_ip_ranges).iter().filter(|range| !kept.contains(*range)).cloned().collect();
+    let add = format!("posthousectl allowlist add {} {}", quoted(&now.name), typed.join(" "));
+    Some(format!("{}\nTo add instead: {add}", dropped::line("from", gone)?))
 }
 
 /// Changes the settings that `connector` has, and no others. `more` tells people what follows from it.
