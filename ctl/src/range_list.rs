@@ -5,6 +5,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use posthouse_policy::connector::RemoteIpRange;
 
+use crate::error::{Exit, Failure, code};
+
 /// Wrong lines that an error shows.
 const SHOWN_MAX: usize = 5;
 /// Characters of each that it shows.
@@ -47,6 +49,28 @@ pub(crate) fn parse(text: &str) -> Result<Vec<String>, String> {
         wrong.push(format!("and {more} more"));
     }
     Err(wrong.join("\n"))
+}
+
+/// The ranges of a command line, where the shell has separated a network from its netmask.
+///
+/// # Errors
+/// When a netmask belongs to no network.
+pub(crate) fn typed(arguments: &[String]) -> Result<Vec<String>, Failure> {
+    let mut ranges: Vec<String> = Vec::new();
+    for word in crate::parse::words(arguments) {
+        if !is_netmask(&word) {
+            ranges.push(word);
+            continue;
+        }
+        let read = match ranges.pop().filter(|before| is_address(before)) {
+            Some(address) => range(&format!("{address} {word}")),
+            None => Err("no client has such an address; write a network as 10.20.34.0/24".to_owned()),
+        };
+        let refused =
+            |cause| Failure::new(Exit::Invalid, code::RANGE_INVALID, format!("{word} is a netmask"), cause, "");
+        ranges.push(read.map_err(refused)?);
+    }
+    Ok(ranges)
 }
 
 /// The range of a line. Only the list that Exchange prints, in braces, has several.

@@ -289,7 +289,7 @@ async fn try_all(
 const TRIAL_TIME: Duration = Duration::from_secs(60);
 
 async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
-    let mut ranges = parse::words(&args.ranges);
+    let mut ranges = range_list::typed(&args.ranges)?;
     if let Some(path) = &args.from_file {
         ranges.extend(read_ranges(path)?);
     }

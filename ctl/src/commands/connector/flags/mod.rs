@@ -59,7 +59,12 @@ impl ConnectorFlags {
     pub(crate) fn connector(&self, name: &str, base: Option<&Connector>) -> Result<Connector, Failure> {
         let mut connector = Connector {
             name: name.to_owned(),
-            remote_ip_ranges: self.remote_ip_ranges.as_ref().and_then(|ranges| list(parse::words(ranges))),
+            remote_ip_ranges: self
+                .remote_ip_ranges
+                .as_deref()
+                .map(crate::range_list::typed)
+                .transpose()?
+                .and_then(list),
             protocol_logging_for_secs: self.protocol_logging_for.map(|time| time.as_secs()),
             ..self.settings.message()?
         };
