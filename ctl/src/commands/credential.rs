@@ -20,7 +20,7 @@ use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
-use crate::output::{self, Cell, Format, Rows, Tone, due, or_dash, short_time};
+use crate::output::{self, Cell, Format, Rows, Tone, due, or_dash, quoted, short_time};
 use crate::parse;
 use crate::secret_files::password_file::{password_in, password_of_stdin};
 use crate::setting_values::Given;
@@ -436,8 +436,12 @@ async fn put(
         Err(failure) => return Err(suggest(CREDENTIAL, failure, &user, names(&mut client)).await),
     };
     let mut deed = Deed::new(schema, CREDENTIAL.name, &user, done);
-    deed.extra.insert("user".to_owned(), Value::String(user));
+    deed.extra.insert("user".to_owned(), Value::String(user.clone()));
     if !generated_password.is_empty() && !write.dry_run {
+        if console.out.format == Format::Name {
+            let again = format!("posthousectl credential set {} --generate", quoted(&user));
+            output::note(&format!("warning  -o name does not show the password; for a new one: {again}"));
+        }
         deed.more = format!("password  {generated_password}\nIt is shown once; the cluster stores only its hash.\n");
         deed.extra.insert("password".to_owned(), Value::String(generated_password));
     }
