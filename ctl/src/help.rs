@@ -6,6 +6,8 @@ use std::fmt::Write as _;
 use clap::builder::{PossibleValue, StyledStr};
 use clap::{Arg, Command};
 
+use crate::output::wrap;
+
 /// Columns of a page.
 const WIDTH: usize = 80;
 /// Options longer than this have their text on the next line.
@@ -33,10 +35,10 @@ fn pages_below(mut command: Command, path: &str) -> Command {
 fn page(command: &Command, path: &str) -> String {
     let is_first = !path.contains(' ');
     let mut out = String::new();
-    for line in wrapped(&plain(command.get_about()), WIDTH) {
+    for line in wrap::words(&plain(command.get_about()), WIDTH) {
         let _ = writeln!(out, "{line}");
     }
-    let _ = writeln!(out, "\nUsage: {}", wrapped(&usage(command, path), WIDTH - 7).join("\n       "));
+    let _ = writeln!(out, "\nUsage: {}", wrap::words(&usage(command, path), WIDTH - 7).join("\n       "));
     let aliases: Vec<&str> = command.get_visible_aliases().collect();
     if !aliases.is_empty() {
         let _ = writeln!(out, "Aliases: {}", aliases.join(", "));
@@ -181,12 +183,12 @@ fn section(heading: &str, entries: &[Entry]) -> String {
     let column = 2 + terms.max().unwrap_or(2) + GAP;
     let mut out = format!("\n{heading}:\n");
     for Entry { term, text, values } in entries {
-        let mut lines = wrapped(text, WIDTH - column);
+        let mut lines = wrap::words(text, WIDTH - column);
         let first = if term.len() <= TERM_MAX && !lines.is_empty() { lines.remove(0) } else { String::new() };
         let _ = writeln!(out, "{}", format!("  {term:<width$}{first}", width = column - 2).trim_end());
         let longest = values.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
         for (name, meaning) in values {
-            let mut meaning = wrapped(meaning, WIDTH - column - 2 - longest - 2).into_iter();
+            let mut meaning = wrap::words(meaning, WIDTH - column - 2 - longest - 2).into_iter();
             lines.push(format!("  {name:<longest$}  {}", meaning.next().unwrap_or_default()).trim_end().to_owned());
             lines.extend(meaning.map(|line| format!("{}{line}", " ".repeat(longest + 4))));
         }
@@ -202,7 +204,7 @@ fn laid_out(paragraph: &str) -> String {
     let mut out = String::new();
     let mut prose = String::new();
     let end_of_prose = |prose: &mut String, out: &mut String| {
-        wrapped(&std::mem::take(prose), WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
+        wrap::words(&std::mem::take(prose), WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
     };
     for line in paragraph.trim_end().lines() {
         if line.starts_with("  ") {
@@ -234,20 +236,6 @@ fn continued(line: &str) -> String {
         rest = format!("      {}", rest[at..].trim_start());
     }
     format!("{out}{rest}\n")
-}
-
-/// The words of a text in lines of at most `width` columns.
-fn wrapped(text: &str, width: usize) -> Vec<String> {
-    let mut lines: Vec<String> = Vec::new();
-    for word in text.split_whitespace() {
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + 1 + word.chars().count() <= width => {
-                let _ = write!(line, " {word}");
-            }
-            _ => lines.push(word.to_owned()),
-        }
-    }
-    lines
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 mod table;
 mod terminal;
 mod words;
+pub(crate) mod wrap;
 
 use std::io;
 
@@ -164,9 +165,11 @@ impl Page {
         self.text.push_str(&rows.draw(Look { is_wide: true, ..self.look }, false, ""));
     }
 
+    /// Ends a line, and breaks it if the terminal is too narrow.
     pub(crate) fn line(&mut self, text: &str) {
-        self.push(text);
-        self.text.push('\n');
+        let begun = self.text.split_off(self.text.rfind('\n').map_or(0, |at| at + 1));
+        let width = self.look.width.filter(|_| !self.look.is_wide);
+        self.text.push_str(&wrap::fitted(&format!("{begun}{}\n", printable(text)), width));
     }
 
     /// Adds a table, indented by `indent`.
@@ -179,7 +182,8 @@ impl Page {
         let (text, command) = text.split_once("   ").unwrap_or((text, ""));
         self.paint(Tone::Warning, "!");
         self.line(&format!(" {text}"));
-        if !command.is_empty() {
+        let has_several = command.split("; ").all(|part| part.contains("posthousectl "));
+        for command in command.splitn(if has_several { usize::MAX } else { 1 }, "; ").filter(|part| !part.is_empty()) {
             self.line(&format!("    {}", command.trim_start()));
         }
     }

@@ -119,7 +119,9 @@ pub(crate) fn note(text: &str) {
 
 /// Prints a rendered failure. When standard error is closed, nothing can be done.
 pub(crate) fn complain(text: &str) {
-    let _ = io::stderr().lock().write_all(text.as_bytes());
+    let is_json = text.starts_with('{');
+    let width = terminal_size::terminal_size_of(io::stderr()).filter(|_| !is_json).map(|(width, _)| width.0.into());
+    let _ = io::stderr().lock().write_all(super::wrap::fitted(text, width).as_bytes());
 }
 
 #[cfg(test)]

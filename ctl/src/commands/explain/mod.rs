@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::console::Console;
 use crate::error::{Exit, Failure, code, nearest};
-use crate::output::{self, Cell, Format, Page, Rows, Tone, addresses, is_any, or_dash};
+use crate::output::{Cell, Format, Page, Rows, Tone, addresses, is_any, or_dash};
 use crate::parse;
 
 /// `explain …`.
@@ -191,7 +191,9 @@ fn explain_code(wanted: &str, console: &Console) -> Result<Exit, Failure> {
     if console.out.format.is_json() {
         console.out.json("explain-code", &json!({"code": code, "what": what, "why": why, "fix": fix}))?;
     } else {
-        output::text(&format!("{code}  {what}\nWhy    {why}\nFix    {fix}\n"))?;
+        let mut page = console.out.page();
+        page.line(&format!("{code}  {what}\nWhy    {why}\nFix    {fix}"));
+        page.print()?;
     }
     Ok(Exit::Done)
 }

@@ -4,7 +4,6 @@ use serde_json::json;
 
 use crate::console::Console;
 use crate::error::{Exit, Failure};
-use crate::output;
 
 /// The meaning of a reply or setting, its cause and the fix.
 #[derive(Debug, PartialEq, Eq)]
@@ -463,7 +462,9 @@ pub(crate) fn print(explanation: &Explanation, console: &Console) -> Result<Exit
     if console.out.format.is_json() {
         console.out.json("explain-words", &json!({"what": what, "why": why, "fix": fix}))?;
     } else {
-        output::text(&explanation.text())?;
+        let mut page = console.out.page();
+        page.line(explanation.text().trim_end());
+        page.print()?;
     }
     Ok(Exit::Done)
 }
