@@ -104,7 +104,7 @@ async fn list(args: ListArgs, console: &Console) -> Result<Exit, Failure> {
     let request = ListAuditRequest { limit, object, without_nodes: !all && !console.out.format.is_json() };
     let reply = client.read(async |mut admin| admin.list_audit(request.clone()).await).await?;
     console.out.list("history-list", &reply, "records", "what", || {
-        let mut rows = Rows::new(&[">REVISION", "WHEN", "WHO", "CHANGE", "REASON", "+FROM", "+TIME"]);
+        let mut rows = Rows::new(&[">REVISION", "WHEN", "WHO", "*CHANGE", "REASON", "+FROM", "+TIME"]);
         for record in &reply.records {
             rows.push([
                 record.revision.to_string(),

@@ -1,20 +1,27 @@
 //! Tables without borders that fit the terminal: extra columns appear where there is room, others are dropped where
-//! there is not, and only the last one is ever cut.
+//! there is not, and only the main column is ever cut.
 
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use super::terminal::{Look, Tone, printable};
+use super::wrap;
 
 /// Spaces between columns.
 const GAP: usize = 2;
-/// The last column is cut to this width before another column is dropped.
-const LAST_WIDTH_MIN: usize = 24;
+/// The main column is cut to this width before another column is dropped.
+const MAIN_WIDTH_MIN: usize = 24;
+/// The marks of headings.
+const MARKS: [char; 5] = ['+', '>', '*', '!', '~'];
 /// Terminals up to this width have no extra columns, because few columns are easier to read.
 const PLAIN_WIDTH_MAX: usize = 80;
 
-/// A table. The marks in front of a heading: `+` shows the column only with `-o wide` or in a wide terminal, `>` aligns
-/// it to the right, as numbers are. The other columns are always shown, except in a narrow terminal: there the first
-/// and the last one stay, and those between them are dropped from right to left.
+/// A table. The marks in front of a heading:
+/// - `+` shows the column only with `-o wide` or in a wide terminal
+/// - `>` aligns it to the right, as numbers are
+/// - `*` makes it the main column, which is otherwise the last without `+`
+/// - `~` continues the last column on further lines instead of cutting it
+/// - `!` keeps it in a narrow terminal, like the first and the main column. Others are dropped there: those that have
+///   only `-`, then from right to left
 #[derive(Debug, Default)]
 pub(crate) struct Rows {
     columns: Vec<Column>,
@@ -26,6 +33,9 @@ struct Column {
     heading: &'static str,
     is_extra: bool,
     is_number: bool,
+    is_main: bool,
+    is_kept: bool,
+    is_wrapped: bool,
 }
 
 /// A table cell.
@@ -79,12 +89,21 @@ struct Fit {
 impl Rows {
     /// A table with these headings.
     pub(crate) fn new(headings: &[&'static str]) -> Self {
-        let column = |marked: &&'static str| Column {
-            heading: marked.trim_start_matches(['+', '>']),
-            is_extra: marked.starts_with('+'),
-            is_number: marked.trim_start_matches('+').starts_with('>'),
+        let column = |marked: &&'static str| {
+            let heading = marked.trim_start_matches(MARKS);
+            let [is_extra, is_number, is_main, is_kept, is_wrapped] =
+                MARKS.map(|mark| marked[..marked.len() - heading.len()].contains(mark));
+            Column { heading, is_extra, is_number, is_main, is_kept, is_wrapped }
         };
         Self { columns: headings.iter().map(column).collect(), rows: Vec::new() }
+    }
+
+    /// Makes a column the main one, because the command asked for its text.
+    pub(crate) fn feature(&mut self, heading: &str) {
+        for column in &mut self.columns {
+            column.is_main = column.heading == heading;
+            column.is_extra &= !column.is_main;
+        }
     }
 
     /// Adds a row: a cell for each heading.
@@ -128,7 +147,20 @@ impl Rows {
             line(&|index| (self.columns.get(index).map_or("", |column| column.heading).to_owned(), None));
         }
         for row in &self.rows {
-            line(&|index| row.get(index).map(|cell| (cell.text(is_short), cell.tone)).unwrap_or_default());
+            let cell = |index: usize| row.get(index).map(|cell| (cell.text(is_short), cell.tone)).unwrap_or_default();
+            let is_wrapped = |index: usize| self.columns.get(index).is_some_and(|column| column.is_wrapped);
+            let wrapped = columns.last().filter(|(index, width)| is_wrapped(*index) && cell(*index).0.width() > *width);
+            let Some((long, width)) = wrapped else {
+                line(&cell);
+                continue;
+            };
+            for (number, part) in wrap::words(&cell(*long).0, *width).iter().enumerate() {
+                line(&|index| match (index == *long, number) {
+                    (true, _) => (part.clone(), None),
+                    (false, 0) => cell(index),
+                    (false, _) => Default::default(),
+                });
+            }
         }
         text
     }
@@ -167,15 +199,26 @@ impl Rows {
         }
         let mut shown = columns(true);
         shown.retain(|(index, _)| !is_extra(*index));
+        let marked = self.columns.iter().position(|column| column.is_main);
+        let main = marked.or_else(|| shown.last().map(|(index, _)| *index));
+        let may_go = |index: usize| index > 0 && Some(index) != main && !self.columns[index].is_kept;
+        let is_blank = |index: usize| self.rows.iter().filter_map(|row| row.get(index)).all(|cell| cell.text == "-");
+        if taken(&shown) > limit {
+            shown.retain(|(index, _)| !(may_go(*index) && is_blank(*index)));
+        }
+        // Beside columns that are kept, a short main column is better than a line that the terminal breaks.
+        let least = if self.columns.iter().any(|column| column.is_kept) { MAIN_WIDTH_MIN / 2 } else { MAIN_WIDTH_MIN };
         loop {
             let excess = taken(&shown).saturating_sub(limit);
-            let count = shown.len();
-            let Some((_, last)) = shown.last_mut() else { break };
-            if excess == 0 || last.saturating_sub(excess) >= LAST_WIDTH_MIN || count <= 2 {
-                *last = last.saturating_sub(excess).max(LAST_WIDTH_MIN.min(*last));
-                break;
+            let next = shown.iter().rposition(|(index, _)| may_go(*index));
+            let Some((_, width)) = shown.iter_mut().find(|(index, _)| Some(*index) == main) else { break };
+            match next.filter(|_| excess > 0 && width.saturating_sub(excess) < MAIN_WIDTH_MIN) {
+                Some(place) => _ = shown.remove(place),
+                None => {
+                    *width = width.saturating_sub(excess).max(least.min(*width));
+                    break;
+                }
             }
-            shown.remove(count - 2);
         }
         Fit { columns: shown, is_short: true }
     }
@@ -269,6 +312,28 @@ default  any                         7  disabled               41
         assert_eq!(at(60), "06EHP6V6Q4R5Y  a@partner.example  connection refused by mx1…\n");
         assert_eq!(at(50), "06EHP6V6Q4R5Y  connection refused by mx1.partner.…\n");
         assert_eq!(at(10), "06EHP6V6Q4R5Y  connection refused by m…\n");
+    }
+
+    #[test]
+    fn the_main_column_stays_and_empty_columns_go_first() {
+        let mut rows = Rows::new(&["ID", "REASON", "!STATE", "WHO", "*CHANGE", "WHEN", "+NOTE"]);
+        rows.push(["7", "-", "done", "admin", "added 10.20.31.70 to connector printers", "2m ago", "the third floor"]);
+        let at = |rows: &Rows, width| rows.draw(Look { width: Some(width), ..Look::default() }, false, "");
+        assert_eq!(at(&rows, 60), "7  done  admin  added 10.20.31.70 to connector prin…  2m ago\n");
+        assert_eq!(at(&rows, 34), "7  done  added 10.20.31.70 to con…\n");
+        rows.feature("NOTE");
+        assert_eq!(at(&rows, 34), "7  done  admin  the third floor\n");
+        assert!(rows.render(false, "").ends_with("the third floor\n"));
+    }
+
+    #[test]
+    fn a_wrapped_column_is_whole() {
+        let mut rows = Rows::new(&["REPLY", "~CAUSE"]);
+        rows.push(["550", "the domain is not accepted and anonymous clients may not relay"]);
+        assert_eq!(
+            rows.draw(Look { width: Some(40), ..Look::default() }, false, ""),
+            "550  the domain is not accepted and\n     anonymous clients may not relay\n"
+        );
     }
 
     #[test]

@@ -103,8 +103,8 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
         None if is_named || is_kept => EVER_SECS,
         None => 24 * 3600,
     };
-    let found = pages::newest(&mut client, messages, since_secs, args.until, args.limit).await?;
-    console.out.list("message-trace", &found, "messages", "id", || table(&found.messages))?;
+    let found = pages::newest(&mut client, messages.clone(), since_secs, args.until, args.limit).await?;
+    console.out.list("message-trace", &found, "messages", "id", || table(&found.messages, &messages))?;
     if found.messages.is_empty() && args.since.is_none() && !is_named && !is_kept {
         output::note("no message of the last day matches; --since looks further back");
     }
@@ -170,13 +170,13 @@ async fn show(args: ShowArgs, console: &Console) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-fn table(messages: &[TracedMessage]) -> Rows {
+fn table(messages: &[TracedMessage], filter: &LetterFilter) -> Rows {
     let mut rows = Rows::new(&[
         "ID",
         "RECEIVED",
         "FROM",
         "TO",
-        "STATUS",
+        "!STATUS",
         "+CLIENT",
         "+CONNECTOR",
         "+SUBJECT",
@@ -186,7 +186,13 @@ fn table(messages: &[TracedMessage]) -> Rows {
         "+USER",
         "+SESSION",
         "+MESSAGE-ID",
+        "+LAST REPLY",
     ]);
+    if !filter.subject.is_empty() {
+        rows.feature("SUBJECT");
+    } else if !filter.error.is_empty() {
+        rows.feature("LAST REPLY");
+    }
     for message in messages {
         rows.push([
             message.id.as_str().into(),
@@ -203,6 +209,8 @@ fn table(messages: &[TracedMessage]) -> Rows {
             or_dash(&message.user).into(),
             or_dash(&message.session_id).into(),
             or_dash(&message.message_id).into(),
+            or_dash(message.events.iter().rfind(|event| !event.reply.is_empty()).map_or("", |event| &event.reply))
+                .into(),
         ]);
     }
     rows

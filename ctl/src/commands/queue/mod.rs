@@ -247,10 +247,10 @@ async fn list(args: ListArgs, console: &Console) -> Result<Exit, Failure> {
         let mut rows = Rows::new(&[
             "ID",
             "AGE",
-            "TO",
+            "!FROM",
+            "!TO",
             "NEXT",
             "LAST ERROR",
-            "+FROM",
             "+NODE",
             "+>ATTEMPTS",
             "+>SIZE",
@@ -292,13 +292,18 @@ fn row(message: &QueuedMessage) -> [Cell; 12] {
         "ready" => "now".into(),
         _ => due(&message.next_attempt_at).into(),
     };
+    // In a narrow terminal the reason is worth more than the next hop before it.
+    let error = or_dash(&short_error(&message.last_error));
+    let reason =
+        error.split_once(": ").filter(|(hop, _)| !hop.contains(' ')).map_or(error.as_str(), |(_, reason)| reason);
+    let error = Cell::with_short(&error, reason);
     [
         message.id.as_str().into(),
         ago(&message.received_at).trim_end_matches(" ago").into(),
+        sender(&message.sender).into(),
         recipients(&message.recipients).into(),
         next,
-        or_dash(&short_error(&message.last_error)).into(),
-        sender(&message.sender).into(),
+        error,
         message.node.as_str().into(),
         message.attempts.to_string().into(),
         size(message.size).into(),

@@ -97,8 +97,8 @@ fn rows(refusals: &[Refusal]) -> Rows {
     let mut rows = Rows::new(&[
         "TIME",
         "CLIENT",
-        "REPLY",
-        "CAUSE",
+        "!REPLY",
+        "~CAUSE",
         "+CONNECTOR",
         "+FROM",
         "+TO",
@@ -107,16 +107,23 @@ fn rows(refusals: &[Refusal]) -> Rows {
         "+NODE",
         "+FRONT",
         "+SESSION",
+        "+TEXT",
     ]);
     for refusal in refusals {
         let left_out = match refusal.left_out {
             0 => String::new(),
             more => format!(" (and {more} more before)"),
         };
+        let code: Vec<&str> = refusal
+            .reply
+            .split(' ')
+            .take_while(|word| word.starts_with(|c: char| c.is_ascii_digit()))
+            .take(2)
+            .collect();
         rows.push([
             ago(&refusal.time),
             refusal.client_ip.clone(),
-            if refusal.reply.is_empty() { refusal.kind.clone() } else { refusal.reply.clone() },
+            if refusal.reply.is_empty() { refusal.kind.clone() } else { code.join(" ") },
             or_dash(&format!("{}{left_out}", refusal.cause)).to_owned(),
             or_dash(&refusal.connector).to_owned(),
             or_dash(&refusal.sender).to_owned(),
@@ -126,6 +133,7 @@ fn rows(refusals: &[Refusal]) -> Rows {
             refusal.node.clone(),
             or_dash(&refusal.front).to_owned(),
             refusal.session_id.clone(),
+            or_dash(&refusal.reply),
         ]);
     }
     rows
