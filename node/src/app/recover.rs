@@ -149,6 +149,7 @@ fn refusing_connectors(state: &ClusterState) -> String {
 
 fn record(position: LogPosition, what: String) -> AuditRecord {
     AuditRecord {
+        accepted_risk: false,
         revision: position.index,
         at_ms: now_ms(),
         who: "local".to_owned(),

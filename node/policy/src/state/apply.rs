@@ -86,6 +86,7 @@ pub fn apply(state: &mut ClusterState, command: &Command, revision: u64) -> Appl
 
 /// Adds the audit record and deletes the oldest ones over the limit.
 fn record(state: &mut ClusterState, command: &Command, revision: u64, what: String) -> Vec<ObjectKey> {
+    let accepted_risk = command.accept_risk && state.level() >= 3;
     let audit = Arc::make_mut(&mut state.audit);
     let record = AuditRecord {
         revision,
@@ -94,6 +95,7 @@ fn record(state: &mut ClusterState, command: &Command, revision: u64, what: Stri
         from: command.from.clone(),
         what,
         reason: command.reason.clone(),
+        accepted_risk,
     };
     audit.insert(revision, Arc::new(record));
     let mut touched = vec![ObjectKey::Audit(revision)];

@@ -402,4 +402,7 @@ pub struct AuditRecord {
     /// The administrator's `--reason`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
+    /// The change was made with `--accept-risk`. Feature level 3.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accepted_risk: bool,
 }

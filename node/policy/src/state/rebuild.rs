@@ -52,6 +52,7 @@ mod tests {
         let mut survivor = state.members[&1].value.clone();
         survivor.id = 7;
         let record = AuditRecord {
+            accepted_risk: false,
             revision: 1_000_002,
             at_ms: 1,
             who: "local".to_owned(),

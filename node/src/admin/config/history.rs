@@ -35,19 +35,53 @@ pub(in crate::admin) fn list(state: &ClusterState, request: &v1::ListAuditReques
     let records = state.audit.values().rev();
     let is_wanted = |who: &str| !request.without_nodes || !who.starts_with("node:");
     let records = records.filter(|record| is_wanted(&record.who) && (object.is_empty() || touches(record.revision)));
-    let records = records.take(limit);
-    let records = records.map(|record| v1::AuditRecord {
+    let records: Vec<_> = records.take(limit).collect();
+    let mut settings = changed_settings(state, records.last().map_or(u64::MAX, |oldest| oldest.revision));
+    let records = records.into_iter().map(|record| v1::AuditRecord {
         revision: record.revision,
         time: rfc3339(record.at_ms),
         who: record.who.clone(),
         from: record.from.clone(),
-        what: record.what.clone(),
+        what: in_todays_words(&record.what),
+        settings: settings.remove(&record.revision).unwrap_or_default(),
+        accepted_risk: record.accepted_risk,
         reason: record.reason.clone(),
         objects: state.history.get(&record.revision).map_or_else(Vec::new, |history| {
             history.replaced.iter().take(OBJECTS_SHOWN).map(|(key, _)| name_of(key)).collect()
         }),
     });
     v1::ListAuditReply { records: records.collect() }
+}
+
+/// The state has the texts of version 0.1.0.
+fn in_todays_words(what: &str) -> String {
+    let is_of_rule = what.starts_with("made queue rule") || what.starts_with("ended queue rule");
+    if is_of_rule { what.replacen(" letter", " message", 1) } else { what.to_owned() }
+}
+
+/// For each revision from `oldest` on, the settings that it changed of connectors and routes.
+fn changed_settings(state: &ClusterState, oldest: u64) -> BTreeMap<u64, Vec<String>> {
+    let mut found: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+    // Each object as the next newer change found it.
+    let mut newer: BTreeMap<&ObjectKey, &Option<String>> = BTreeMap::new();
+    for record in state.history.range(oldest..).rev().map(|(_, record)| record) {
+        let is_set = state.audit.get(&record.revision).is_some_and(|audit| audit.what.starts_with("changed "));
+        let mut names = BTreeSet::new();
+        for (key, before) in &record.replaced {
+            match key {
+                ObjectKey::AllowlistEntry(..) if is_set => _ = names.insert("remote_ip_ranges".to_owned()),
+                ObjectKey::Connector(_) | ObjectKey::Route(_) => {
+                    let after = newer.insert(key, before);
+                    let after = || after.cloned().unwrap_or_else(|| state.object_json(key));
+                    let changed = is_set.then(|| difference(key, before.clone(), after())).flatten();
+                    names.extend(changed.into_iter().flat_map(|changed| changed.fields).map(|field| field.field));
+                }
+                _ => {}
+            }
+        }
+        found.insert(record.revision, names.into_iter().collect());
+    }
+    found
 }
 
 /// Compares objects at two revisions.
@@ -236,7 +270,15 @@ mod tests {
 
     fn no_one() -> AuditRecord {
         let none = String::new;
-        AuditRecord { revision: 0, at_ms: 0, who: none(), from: none(), what: none(), reason: none() }
+        AuditRecord {
+            accepted_risk: false,
+            revision: 0,
+            at_ms: 0,
+            who: none(),
+            from: none(),
+            what: none(),
+            reason: none(),
+        }
     }
 
     #[test]

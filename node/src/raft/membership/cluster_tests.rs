@@ -111,6 +111,7 @@ fn a_survivor_goes_on_alone_and_the_others_are_shut_out() {
     assert!(salvaged.last.index >= last);
     let position = salvaged.last.after_rebuild();
     let record = AuditRecord {
+        accepted_risk: false,
         revision: position.index,
         at_ms: 0,
         who: String::new(),

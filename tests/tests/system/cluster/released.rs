@@ -150,7 +150,13 @@ impl Released {
         if name == "history_list" {
             // Nodes have announced their new version since the release.
             let now = self.ctl.json(&["history", "list", "--limit", "1000"]);
-            assert!(now["records"].as_array().unwrap().ends_with(then["records"].as_array().unwrap()), "{now:#}");
+            let (now, old) = (now["records"].as_array().unwrap(), then["records"].as_array().unwrap());
+            for (now, then) in now[now.len() - old.len()..].iter().zip(old) {
+                for (name, value) in then.as_object().unwrap() {
+                    // The state keeps this word of 0.1.0, and answers have the present one.
+                    assert_eq!(now[name].to_string(), value.to_string().replace(" letters", " messages"), "{now:#}");
+                }
+            }
             return;
         }
         let words: Vec<&str> = name.split('_').map(|word| if word == "1h" { "30000d" } else { word }).collect();
