@@ -82,6 +82,10 @@ fn print(out: Out, reply: &ClusterStatusReply) -> Result<(), Failure> {
                 page.line("");
                 page.table(&front::table(&reply.fronts), "");
             }
+            if let Some((newest, older)) = reply.queue_rules.split_first() {
+                let more = if older.is_empty() { String::new() } else { format!(", and {} more", older.len()) };
+                page.line(&format!("\nqueue rules: {newest}{more}   posthousectl queue rules list"));
+            }
             certificates(&mut page, out.format == Format::Wide, &reply.certificates);
             warnings(&mut page, reply);
             page.print()?;

@@ -75,6 +75,16 @@ pub(crate) fn size(bytes: u64) -> String {
     }
 }
 
+/// A length of time as options take it: `1d`, `1h 30m`.
+pub(crate) fn span(time: std::time::Duration) -> String {
+    let (days, rest) = (time.as_secs() / 86_400, std::time::Duration::from_secs(time.as_secs() % 86_400));
+    match (days, rest.is_zero()) {
+        (0, _) => humantime::format_duration(rest).to_string(),
+        (_, true) => format!("{days}d"),
+        (_, false) => format!("{days}d {}", humantime::format_duration(rest)),
+    }
+}
+
 /// A limit. The cluster writes 0 for no limit.
 pub(crate) fn limit(number: u64) -> String {
     if number == 0 { "unlimited".to_owned() } else { grouped(number) }

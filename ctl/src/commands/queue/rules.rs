@@ -11,7 +11,7 @@ use crate::commands::shared::nodes::complete;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};
-use crate::output::{Rows, due, or_dash};
+use crate::output::{self, Rows, due, or_dash};
 use crate::parse::{self, grouped};
 
 /// `queue rules …`.
@@ -45,6 +45,7 @@ enum Action {
   posthousectl queue rules add hold --domain partner.example --for 2h --reason 'they move their servers'
   posthousectl queue rules add redirect --domain partner.example --to backup.corp.example:25 --for 1d
   posthousectl queue rules add bounce --sender @erp.corp.example --for 30m --reason 'sends everything twice' --dry-run
+  posthousectl queue rules add reject --client-ip 10.20.31.66 --for 30d --reason 'block this device'
 
 A rule applies to queued and new messages on every node until its time is over. It has no --recipient, because the queue \
 keeps only the recipients' domains in memory. For queued messages only, use queue hold, redirect or bounce.")]
@@ -127,14 +128,20 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
     };
     let mut client = console.client().await?;
     // Count before the rule exists, because it may return the messages at once.
-    let waiting = pages::summary(&mut client, &filter, Duration::MAX).await?;
+    let waiting = match action {
+        Action::Reject => Default::default(),
+        _ => pages::summary(&mut client, &filter, Duration::MAX).await?,
+    };
     let reply = client.write(async |mut admin| admin.add_queue_rule(request.clone()).await).await?;
     let name = if reply.dry_run { "new".to_owned() } else { reply.revision.to_string() };
     let mut deed = Deed::new("queue-rules-add", "queue rule", &name, "added");
     deed.extra.insert("waiting".to_owned(), waiting.messages.into());
-    let lasts = humantime::format_duration(lasts);
+    let lasts = output::span(lasts);
     let messages = if waiting.messages == 1 { "message" } else { "messages" };
-    deed.more = format!("it applies to {} queued {messages} and lasts {lasts}\n", grouped(waiting.messages));
+    deed.more = match action {
+        Action::Reject => format!("it applies to new messages and lasts {lasts}\n"),
+        _ => format!("it applies to {} queued {messages} and lasts {lasts}\n", grouped(waiting.messages)),
+    };
     let exit = finish(console, &mut client, &write, reply, deed).await?;
     complete(&waiting.unreachable, "its messages are not counted, but the rule applies there too")?;
     Ok(exit)

@@ -243,6 +243,7 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
         ca_pem: facts.map(|facts| facts.ca_pem.clone()).unwrap_or_default(),
         certificates: expiry::expiries_out(&endings),
         mail_risks: Vec::new(),
+        queue_rules: super::messages::queue_rules::list(view).rules.into_iter().map(|rule| rule.what).collect(),
         has_checked_mail: false,
     };
     (status, answers)

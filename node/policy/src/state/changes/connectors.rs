@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use crate::connector::{
-    self, AuthMechanism, Binding, RangeConflict, ReceiveConnector, Relation, RemoteIpRange, ShadowPolicy,
+    self, AuthMechanism, Binding, RangeConflict, ReceiveConnector, Relation, RemoteIpRange, ShadowPolicy, quoted,
 };
 use crate::credential::Credential;
 use crate::route::SendConnector;
@@ -625,8 +625,16 @@ pub(in crate::state) fn remove_allowlist_entries(
     let mut touched = Vec::new();
     for range in removed {
         if entries.remove(range).is_none() {
+            if let Some(around) = entries.around(range) {
+                return Err(inside_a_range(name, range, &around.value.range));
+            }
             let noun = format!("range of connector \"{name}\"");
-            return Err(not_found("PH-ALLOW-001", &noun, &range.to_string(), &format!("allowlist list {name}")));
+            return Err(not_found(
+                "PH-ALLOW-001",
+                &noun,
+                &range.to_string(),
+                &format!("allowlist list {}", quoted(name)),
+            ));
         }
         touched.push(ObjectKey::AllowlistEntry(name.to_owned(), *range));
     }
@@ -644,6 +652,20 @@ pub(in crate::state) fn remove_allowlist_entries(
     let gained = pass_gains(state, command, gained, &mut warnings)?;
     let what = format!("removed {} from connector {name}", list(removed.iter().copied()));
     Ok(Done { touched, warnings, gains: gained, what, assigned: None })
+}
+
+/// Refuses to remove a part of a range, and says how to block it.
+fn inside_a_range(connector: &str, part: &RemoteIpRange, whole: &RemoteIpRange) -> Refusal {
+    let noun = format!("range of connector \"{connector}\"");
+    Refusal {
+        cause: format!("it is a part of {whole}, and a range is removed whole"),
+        fix: format!(
+            "to block it for a time: posthousectl queue rules add reject --client-ip {part} --for 30d\nfor good: \
+             posthousectl connector create blocked --like {} --from {part} --relay none --auth none",
+            quoted(connector)
+        ),
+        ..not_found("PH-ALLOW-001", &noun, &part.to_string(), "")
+    }
 }
 
 /// The first ranges as text, because an import of a million must not create an audit record of megabytes.
