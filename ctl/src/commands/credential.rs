@@ -196,7 +196,7 @@ pub(crate) async fn run(command: CredentialCommand, console: &Console) -> Result
             let password = args.password.read(false)?;
             let nothing = credential == (Credential { user: args.user.clone(), ..Credential::default() });
             if nothing && password == Password::Kept && args.secret.scram.is_none() {
-                let fix = format!("posthousectl credential set {} --note TEXT; see --help", args.user);
+                let fix = format!("posthousectl credential set {} --note TEXT; see --help", quoted(&args.user));
                 return Err(Failure::usage("nothing to change", "no option was given", fix));
             }
             if console.asks() && !args.write.dry_run {
@@ -217,7 +217,7 @@ pub(crate) async fn run(command: CredentialCommand, console: &Console) -> Result
             let done = if args.finish { "finished its rotation" } else { "rotated" };
             let exit = put(console, request, &args.write, ("credential-rotate", done)).await?;
             if !args.finish && !args.write.dry_run && args.keep_old != Some(0) && !console.out.format.is_json() {
-                let user = &args.user;
+                let user = quoted(&args.user);
                 output::note(&format!(
                     "The old password still works. To see until when: posthousectl credential show {user}\nTo end it now: \
                      posthousectl credential rotate {user} --finish"

@@ -294,7 +294,7 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
         ranges.extend(read_ranges(path)?);
     }
     if ranges.is_empty() {
-        let fix = format!("posthousectl allowlist add {} 10.20.31.70", args.connector);
+        let fix = format!("posthousectl allowlist add {} 10.20.31.70", output::quoted(&args.connector));
         return Err(Failure::usage("no range was given", "there is nothing to add", fix));
     }
     let options = args.write.options_at_risk(args.accept_risk)?;

@@ -133,7 +133,11 @@ fn unneeded(
         let is_idle = |leniency: &str| matters(leniency) && !is_needed(leniency) && !is_new(leniency);
         for leniency in forgiven.iter().filter(|leniency| is_idle(leniency)) {
             let rest: Vec<&str> = forgiven.iter().filter(|other| !is_idle(other)).map(String::as_str).collect();
-            let fix = format!("posthousectl connector set {} --leniencies '{}'", connector.name, rest.join(","));
+            let fix = format!(
+                "posthousectl connector set {} --leniencies '{}'",
+                output::quoted(&connector.name),
+                rest.join(",")
+            );
             found.push(Unneeded { connector: connector.name.clone(), leniency: leniency.clone(), fix });
         }
     }

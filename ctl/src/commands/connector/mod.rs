@@ -147,7 +147,7 @@ async fn create(mut args: CreateArgs, console: &Console) -> Result<Exit, Failure
     let mut wizard = args.wizard.then(Wizard::here);
     if wizard.is_some() && names(&mut client).await?.contains(&args.name) {
         let message = format!("connector \"{}\" exists", args.name);
-        let fix = format!("choose another name, or change it: posthousectl connector set {}", args.name);
+        let fix = format!("choose another name, or change it: posthousectl connector set {}", quoted(&args.name));
         return Err(Failure::new(Exit::Conflict, "PH-CONN-002", message, "names are unique", fix));
     }
     let answered = wizard.as_mut().map(|wizard| wizard.complete(&mut args.settings)).transpose()?;
@@ -169,7 +169,7 @@ async fn create(mut args: CreateArgs, console: &Console) -> Result<Exit, Failure
     drop(wizard);
     let mut deed = Deed::new("connector-create", "connector", &args.name, "created");
     if matches!(args.settings.template, Some(Template::Authenticated)) && !args.write.dry_run {
-        let name = &args.name;
+        let name = quoted(&args.name);
         deed.more = format!("Next   posthousectl credential create USER --own-domain --generate --connector {name}\n");
     }
     put(console, &mut client, request, &args.write, deed).await
@@ -197,7 +197,7 @@ async fn set(args: SetArgs, console: &Console) -> Result<Exit, Failure> {
         return Err(Failure::usage(
             "nothing to change",
             "no setting was given",
-            format!("for example: posthousectl connector set {} --max-size 50MB", args.name),
+            format!("for example: posthousectl connector set {} --max-size 50MB", quoted(&args.name)),
         ));
     }
     let what = format!("changing connector \"{}\"", args.name);

@@ -88,7 +88,7 @@ fn ranges(connector: &Connector) -> String {
     let shown = ranges.iter().take(RANGES_SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
     match connector.range_count.max(ranges.len() as u64).saturating_sub(RANGES_SHOWN as u64) {
         0 => output::or_dash(&shown),
-        more => format!("{shown} +{} (posthousectl allowlist list {})", grouped(more), connector.name),
+        more => format!("{shown} +{} (posthousectl allowlist list {})", grouped(more), output::quoted(&connector.name)),
     }
 }
 

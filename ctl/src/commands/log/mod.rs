@@ -92,7 +92,7 @@ async fn protocol(args: ProtocolArgs, console: &Console) -> Result<Exit, Failure
             return Err(Failure::usage(
                 "--for works with verbose only",
                 "the other levels stay until they are changed",
-                format!("posthousectl log protocol {name} verbose --for 15m"),
+                format!("posthousectl log protocol {} verbose --for 15m", output::quoted(&name)),
             ));
         }
         (ProtocolLevel::Off, None) => (Some("none"), 0),

@@ -93,8 +93,9 @@ pub(in crate::state) fn put_connector(
     };
     if !gone.is_empty() {
         warnings.push(format!(
-            "removed {}: --remote-ip-ranges replaces all ranges; to add some: posthousectl allowlist add {name}",
-            list(gone.iter().copied())
+            "removed {}: --remote-ip-ranges replaces all ranges; to add some: posthousectl allowlist add {}",
+            list(gone.iter().copied()),
+            quoted(name)
         ));
     }
     if connector.shadow == ShadowPolicy::Require
@@ -445,8 +446,9 @@ pub(in crate::state) fn refuse_addresses_that_relay(
             format!("{who} connects from an address that may relay"),
             refused,
             format!(
-                "take the address out of connector \"{connector}\" (posthousectl allowlist list {connector}), or dial \
-                 from another: front.dial_from in the front file"
+                "take the address out of connector \"{connector}\" (posthousectl allowlist list {}), or dial \
+                 from another: front.dial_from in the front file",
+                quoted(connector)
             ),
         )),
     }
@@ -479,8 +481,9 @@ pub(in crate::state) fn pass_virtual_addresses(
             "an address that fronts hold may relay",
             refused,
             format!(
-                "take it out of connector \"{connector}\" (posthousectl allowlist list {connector}), or accept it on \
-                 record: --accept-risk --reason TEXT"
+                "take it out of connector \"{connector}\" (posthousectl allowlist list {}), or accept it on \
+                 record: --accept-risk --reason TEXT",
+                quoted(connector)
             ),
         )),
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::connector::{Binding, ReceiveConnector, RemoteIpRange};
+use crate::connector::{Binding, ReceiveConnector, RemoteIpRange, quoted};
 use crate::state::changes::connectors::{balancers, own_addresses};
 use crate::state::{AllowlistEntry, ClusterState, Entries};
 
@@ -94,7 +94,7 @@ pub fn allowlist(state: &ClusterState, only: Option<&str>, now_ms: i64) -> Vec<F
             let mut note = |problem: Problem, detail: String, fix: String| {
                 findings.push(Finding { connector: name.clone(), range: entry.range, problem, detail, fix });
             };
-            let remove = || format!("posthousectl allowlist remove {} {}", shell(name), entry.range);
+            let remove = || format!("posthousectl allowlist remove {} {}", quoted(name), entry.range);
             let wide = if entry.range.is_v4() { WIDE } else { WIDE_V6 };
             if relays && entry.range.size() > wide {
                 let detail = format!("anonymous clients at {} addresses may relay to any domain", entry.range.size());
@@ -129,7 +129,7 @@ pub fn allowlist(state: &ClusterState, only: Option<&str>, now_ms: i64) -> Vec<F
                 }
                 Some(at) if at <= now_ms.saturating_add(SOON_MS) => {
                     let days = (at - now_ms) / 86_400_000;
-                    let fix = format!("posthousectl allowlist add {} {} --expires 90d", shell(name), entry.range);
+                    let fix = format!("posthousectl allowlist add {} {} --expires 90d", quoted(name), entry.range);
                     note(Problem::Expiring, format!("it expires in {days} days"), fix);
                 }
                 _ => {}
@@ -213,14 +213,5 @@ fn effect(inner: &ReceiveConnector, outer: &ReceiveConnector) -> String {
     match (inner.relays_anonymously(), outer.relays_anonymously()) {
         (inner, outer) if inner == outer => format!("anonymous clients {} through either", words(inner)),
         (inner, outer) => format!("anonymous clients {} here and {} around it", words(inner), words(outer)),
-    }
-}
-
-/// Quotes a name for the shell.
-fn shell(name: &str) -> String {
-    if name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) && !name.starts_with('-') {
-        name.to_owned()
-    } else {
-        format!("'{}'", name.replace('\'', r"'\''"))
     }
 }
