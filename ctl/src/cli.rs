@@ -13,6 +13,7 @@ use crate::commands::{
 use crate::config_files::{apply, export};
 use crate::console::{Console, Global};
 use crate::error::{Exit, Failure};
+use crate::invalid_setting::as_options;
 use crate::{backup, import, output, parser_error};
 
 /// Manage a Posthouse cluster
@@ -91,7 +92,7 @@ pub(crate) enum Command {
     /// The message queue
     #[command(subcommand)]
     Queue(queue::QueueCommand),
-    /// Open SMTP sessions
+    /// Open and refused SMTP sessions
     #[command(subcommand)]
     Session(session::SessionCommand),
     /// Logs and SMTP dialogues
@@ -215,6 +216,7 @@ pub(crate) fn refuse_empty(command: &clap::Command, given: &ArgMatches) -> Resul
 /// # Errors
 /// The error to print.
 pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure> {
+    let sets_options = matches!(typed, Command::Connector(_) | Command::Route(_) | Command::Credential(_));
     let exit = match typed {
         // Its caller may choose the exit code.
         Command::Apply(args) => return apply::run(args, &console).await,
@@ -246,7 +248,8 @@ pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure>
         Command::Completion(args) => completion::run(&args, command()),
         Command::Version => version(&console),
     };
-    exit.map(|exit| exit as u8)
+    let words: Vec<String> = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
+    exit.map(|exit| exit as u8).map_err(|failure| if sets_options { as_options(failure, &words) } else { failure })
 }
 
 fn version(console: &Console) -> Result<Exit, Failure> {

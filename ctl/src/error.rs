@@ -78,6 +78,18 @@ impl Failure {
         &self.0.code
     }
 
+    /// Why it failed.
+    pub(crate) fn cause(&self) -> &str {
+        &self.0.cause
+    }
+
+    /// Replaces the cause.
+    #[must_use]
+    pub(crate) fn with_cause(mut self, cause: String) -> Self {
+        self.0.cause = cause;
+        self
+    }
+
     /// Whether the node does not know the call: it may be an older one.
     pub(crate) fn is_unknown_call(&self) -> bool {
         self.0.fix == OF_THIS_VERSION

@@ -10,6 +10,7 @@ mod context;
 mod error;
 mod help;
 pub(crate) mod import;
+mod invalid_setting;
 #[cfg(test)]
 mod manual_tests;
 mod mutation;

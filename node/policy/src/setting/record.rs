@@ -137,6 +137,7 @@ impl fmt::Display for OutOfBounds {
         match setting.kind {
             Kind::List | Kind::Patterns | Kind::Bindings => write!(f, "{key} must have {length} entries, not {found}")?,
             Kind::Text => write!(f, "{key} must have {length} characters, not {found}")?,
+            Kind::Size => write!(f, "{key} must be from {} to {}, not {}", size(min), size(max), size(*found))?,
             _ => write!(f, "{key} must be from {min} to {max}, not {found}")?,
         }
         match setting.kind {
@@ -146,6 +147,18 @@ impl fmt::Display for OutOfBounds {
             _ if setting.advice.is_empty() => Ok(()),
             _ => write!(f, ": {}", setting.advice),
         }
+    }
+}
+
+/// `64 KB`, or the bytes where no unit fits.
+fn size(bytes: u64) -> String {
+    // The largest sizes are one byte less than a round number.
+    let fits =
+        |(shift, _): &(u32, &str)| bytes >> shift > 0 && bytes.trailing_zeros().max(bytes.trailing_ones()) >= *shift;
+    match [(30, "GB"), (20, "MB"), (10, "KB")].into_iter().find(fits) {
+        Some((shift, unit)) if bytes.is_multiple_of(2) => format!("{} {unit}", bytes >> shift),
+        Some((shift, unit)) => format!("less than {} {unit}", (bytes >> shift) + 1),
+        None => format!("{bytes} bytes"),
     }
 }
 
