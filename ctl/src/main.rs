@@ -8,6 +8,7 @@ pub(crate) mod config_files;
 mod console;
 mod context;
 mod error;
+mod exchange_words;
 mod help;
 pub(crate) mod import;
 mod invalid_setting;

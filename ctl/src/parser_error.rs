@@ -7,8 +7,8 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, ValueEnum};
 
 use crate::error::Failure;
-use crate::help;
 use crate::output::Format;
+use crate::{exchange_words, help};
 
 /// The parser's error as a [`Failure`]. `args` are the words that were typed, the program's name first. `command`
 /// is a tree that has not parsed them: parsing adds the global options to each command, and so to its usage line.
@@ -23,10 +23,17 @@ pub(crate) fn refused(error: &clap::Error, command: &Command, args: &[OsString])
         ContextValue::Strings(names) => names.last().cloned(),
         name => Some(name.to_string()),
     });
-    let fix = match near {
+    let typed = [value.clone(), text(ContextKind::InvalidSubcommand), arg.clone()];
+    let typed = typed.iter().find(|word| !word.is_empty()).map_or("", String::as_str);
+    let fix = match near.filter(|name| is_related(typed, name)) {
         Some(name) => format!("did you mean {name}? See {help}"),
         None => help.clone(),
     };
+    if matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand)
+        && let Some(failure) = exchange_words::explain(command, &path, args)
+    {
+        return failure;
+    }
     match error.kind() {
         ErrorKind::UnknownArgument if arg.starts_with('-') => {
             Failure::usage(format!("unknown option {arg}"), format!("posthousectl{path} has no such option"), fix)
@@ -79,6 +86,15 @@ pub(crate) fn refused(error: &clap::Error, command: &Command, args: &[OsString])
             Failure::usage(first.trim_start_matches("error: "), "", help)
         }
     }
+}
+
+/// Whether `typed` can be a slip of the fingers for `name`, or a part of it. The parser also proposes names that only
+/// have some letters in common.
+fn is_related(typed: &str, name: &str) -> bool {
+    // It may name the command that has the option, too.
+    let name = name.trim_matches('\'').rsplit(' ').next().unwrap_or_default();
+    let [typed, name] = [typed, name].map(|word| word.trim_start_matches('-').to_lowercase());
+    name.contains(&typed) || strsim::damerau_levenshtein(&typed, &name) <= (typed.len().max(name.len()) / 4).max(1)
 }
 
 /// Arguments as people write them: `--to` for the parser's `--to <HOST:PORT>`, `NAME` for `<NAME>`.
