@@ -68,15 +68,16 @@ pub(crate) enum ClientCaCommand {
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl tls import smtp-2026 --cert fullchain.pem --key privkey.pem
-  posthousectl tls import smtp-2026 --cert smtp.pfx
+  posthousectl tls import smtp-2026.pfx
   posthousectl connector set submission --tls-certificate-name smtp-2026
 
 Open sessions keep the old certificate.")]
 pub(crate) struct ImportArgs {
+    /// Name of the certificate; without --cert its file, after which it is named
     name: String,
     /// PEM file with the server's certificate first, then its CAs; or a .pfx file, which has the key, too
     #[arg(long, value_name = "FILE")]
-    cert: PathBuf,
+    cert: Option<PathBuf>,
     /// PEM file with the private key, without a password; the cluster stores it encrypted [default: the file of --cert]
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
@@ -213,8 +214,8 @@ async fn names(client: &mut Client) -> Result<Vec<String>, Failure> {
 }
 
 /// The chain and the private key of the files, as PEM.
-fn chain_and_key(args: &ImportArgs) -> Result<(String, String), Failure> {
-    let ImportArgs { cert, key, password_file, .. } = args;
+fn chain_and_key(cert: &PathBuf, args: &ImportArgs) -> Result<(String, String), Failure> {
+    let ImportArgs { key, password_file, .. } = args;
     let bytes = crate::secret_files::pem_file::read(cert)?;
     match key.as_ref().filter(|key| *key != cert) {
         None if crate::secret_files::pem_file::is_pkcs12(&bytes) => {
@@ -235,8 +236,20 @@ fn chain_and_key(args: &ImportArgs) -> Result<(String, String), Failure> {
 }
 
 async fn import(args: ImportArgs, console: &Console) -> Result<Exit, Failure> {
-    let (chain_pem, key_pem) = chain_and_key(&args)?;
-    let ImportArgs { name, write, .. } = args;
+    let (name, cert) = match (&args.cert, PathBuf::from(&args.name)) {
+        (Some(cert), _) => (args.name.clone(), cert.clone()),
+        // The name of a certificate has no dot.
+        (None, file) if file.extension().is_some() => {
+            let stem = file.file_stem().unwrap_or_default().to_string_lossy();
+            (stem.replace(|c: char| !c.is_ascii_alphanumeric(), "-").trim_matches('-').to_owned(), file)
+        }
+        (None, _) => {
+            let fix = format!("posthousectl tls import {} --cert FILE", output::quoted(&args.name));
+            return Err(Failure::usage("missing: --cert", "no file was named", fix));
+        }
+    };
+    let (chain_pem, key_pem) = chain_and_key(&cert, &args)?;
+    let write = args.write;
     let mut client = console.client().await?;
     let request =
         ImportCertificateRequest { name: name.clone(), chain_pem, key_pem, options: Some(write.options(false)) };

@@ -41,7 +41,11 @@ pub(in crate::admin) async fn import(
         return Err(bad(&"the file is too large"));
     }
     let checked = check_certificate(&chain_pem, &key_pem, now_ms()).map_err(|error| bad(&error))?;
-    certified_key(&chain_pem, checked.key_der.clone()).map_err(|error| bad(&error))?;
+    certified_key(&chain_pem, checked.key_der.clone()).map_err(|error| {
+        let fix = "give --key the file that was made with this certificate's request; for the right pair, openssl pkey \
+                   -pubout -in KEY and openssl x509 -noout -pubkey -in CERT print the same";
+        invalid("PH-TLS-003", format!("certificate \"{name}\" cannot be used"), error, fix)
+    })?;
     check_revision(&context.view().state, &name, options.as_ref())?;
     let sealed_key = context
         .data_key
