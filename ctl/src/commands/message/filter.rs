@@ -11,10 +11,10 @@ pub(super) struct MessageFlags {
     /// Client address, range or network
     #[arg(long, alias = "client", value_name = "RANGE", default_value = "", hide_default_value = true)]
     pub(super) client_ip: String,
-    /// Sender address; @corp.example matches the whole domain
+    /// Sender address; @corp.example matches the whole domain, * any characters
     #[arg(long, alias = "from", value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     pub(super) sender: String,
-    /// Recipient address; @corp.example matches the whole domain
+    /// Recipient address; @corp.example matches the whole domain, * any characters
     #[arg(long, aliases = ["to", "rcpt"], value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     pub(super) recipient: String,
     /// Receive connector that accepted the message

@@ -10,6 +10,8 @@ pub struct AddressFilter {
     /// In the form in which paths are stored; a domain begins with `@`.
     text: String,
     domain: Option<Domain>,
+    /// `*` in `text`, which is in lower case, stands for any characters.
+    is_pattern: bool,
 }
 
 impl AddressFilter {
@@ -29,25 +31,35 @@ impl AddressFilter {
         Self::parse(text, "postmaster")
     }
 
+    /// Reads a pattern such as `scan*` or `@*.corp.example`; `None` if `text` has no `*`.
+    #[must_use]
+    pub fn pattern(text: &str) -> Option<Self> {
+        let text = text.trim().to_lowercase();
+        let text = if text.starts_with('@') { format!("*{text}") } else { text };
+        let is_domain = text.strip_prefix("*@").is_some_and(|domain| !domain.contains('*'));
+        (text.contains('*') && !is_domain).then_some(Self { text, domain: None, is_pattern: true })
+    }
+
     /// `bare` is the path without a domain that is allowed here.
     fn parse(text: &str, bare: &str) -> Result<Self, AddressError> {
         let text = text.trim();
         if text.eq_ignore_ascii_case(bare) {
-            return Ok(Self { text: bare.to_owned(), domain: None });
+            return Ok(Self { text: bare.to_owned(), domain: None, is_pattern: false });
         }
         // Routes and credentials accept the same two forms.
         if let Some(domain) = text.strip_prefix('@').or_else(|| text.strip_prefix("*@")) {
             let domain = Domain::parse_utf8(domain)?;
-            return Ok(Self { text: format!("@{domain}"), domain: Some(domain) });
+            return Ok(Self { text: format!("@{domain}"), domain: Some(domain), is_pattern: false });
         }
         let mailbox = Mailbox::parse_utf8(text)?;
-        Ok(Self { text: mailbox.text(), domain: Some(mailbox.domain().clone()) })
+        Ok(Self { text: mailbox.text(), domain: Some(mailbox.domain().clone()), is_pattern: false })
     }
 
     /// Whether the filter matches `address`, in its stored form.
     #[must_use]
     pub fn means(&self, address: &str) -> bool {
         match self.text.strip_prefix('@') {
+            _ if self.is_pattern => fits(&self.text, &address.to_lowercase()).is_some(),
             // A quoted local part may contain `@`, a domain may not.
             Some(wanted) => address.rsplit_once('@').is_some_and(|(_, domain)| domain.eq_ignore_ascii_case(wanted)),
             None => address.eq_ignore_ascii_case(&self.text),
@@ -71,6 +83,13 @@ impl AddressFilter {
     pub fn domain(&self) -> Option<&Domain> {
         self.domain.as_ref()
     }
+}
+
+/// `Some` if `text` fits a pattern that has at least one `*`.
+fn fits(pattern: &str, text: &str) -> Option<()> {
+    let mut parts = pattern.split('*');
+    let middle = text.strip_prefix(parts.next()?)?.strip_suffix(parts.next_back()?)?;
+    parts.try_fold(middle, |rest, part| Some(rest.split_once(part)?.1)).map(drop)
 }
 
 /// Whether a subject contains `part`, ignoring case, either as written or with its encoded words (RFC 2047) decoded.
@@ -127,5 +146,18 @@ mod tests {
         ] {
             assert_eq!(subject_has(subject, part), found, "{part} in {subject}");
         }
+    }
+
+    #[test]
+    fn an_asterisk_stands_for_any_characters() {
+        let means =
+            |pattern: &str| AddressFilter::pattern(pattern).map(|filter| filter.means("Scan7@floor.corp.example"));
+        for pattern in ["scan*", "SCAN*@*.example", "@*.corp.example", "*7*", "*"] {
+            assert_eq!(means(pattern), Some(true), "{pattern}");
+        }
+        for pattern in ["can*", "*corp", "scan*7@floor.corp.example*e", "*example*floor*"] {
+            assert_eq!(means(pattern), Some(false), "{pattern}");
+        }
+        assert_eq!([means("@corp.example"), means("*@corp.example"), means("a@corp.example")], [None; 3]);
     }
 }

@@ -9,6 +9,7 @@ use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::tracking::merge;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_smtp::mail::AddressFilter;
 use posthouse_storage::spool::{
     MessageId, SpoolError, TrackingEventKind, TrackingFilter, TrackingRecord, TrackingStatus,
 };
@@ -117,8 +118,10 @@ pub(in crate::admin) fn messages(asked: Option<&v1::LetterFilter>) -> Result<Tra
     Ok(TrackingFilter {
         id: one(&asked.id)?,
         message_id: some(&asked.message_id),
-        sender: senders(&asked.sender)?,
-        recipient: recipients(&asked.recipient)?,
+        sender: AddressFilter::pattern(&asked.sender)
+            .map_or_else(|| senders(&asked.sender), |found| Ok(Some(found)))?,
+        recipient: AddressFilter::pattern(&asked.recipient)
+            .map_or_else(|| recipients(&asked.recipient), |found| Ok(Some(found)))?,
         client: client(&asked.client_ip)?,
         connector: some(&asked.connector),
         user: some(&asked.credential),
