@@ -67,7 +67,7 @@ pub(crate) async fn run(args: StatusArgs, console: &Console) -> Result<Exit, Fai
 fn print(out: Out, reply: &ClusterStatusReply) -> Result<(), Failure> {
     match out.format {
         Format::Json | Format::Jsonl => out.json("status", reply)?,
-        Format::Name => out.list("status", reply, "members", "name", Rows::default)?,
+        Format::Name | Format::Csv => out.list("status", reply, "members", "name", Rows::default)?,
         Format::Table | Format::Wide => {
             let mut page = out.page();
             headline(&mut page, reply);

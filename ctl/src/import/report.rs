@@ -97,7 +97,7 @@ impl Report {
             Format::Name => {
                 output::text(&self.connectors.iter().map(|row| format!("{}\n", row.name)).collect::<String>())?
             }
-            Format::Table | Format::Wide => {
+            Format::Table | Format::Wide | Format::Csv => {
                 let mut page = console.out.page();
                 self.summary(&mut page, console.out.format == Format::Wide);
                 page.print()?;

@@ -1,6 +1,7 @@
 //! Prints answers: tables that fit the terminal for people, versioned JSON for scripts. Text from outside, such as a
 //! remote server's reply or a header field, is made printable before it reaches a terminal.
 
+pub(crate) mod csv;
 mod table;
 mod terminal;
 mod words;
@@ -32,6 +33,8 @@ pub(crate) enum Format {
     Jsonl,
     /// Names only, one per line
     Name,
+    /// Lists for spreadsheets, with the fields of JSON
+    Csv,
 }
 
 impl Format {
@@ -78,6 +81,11 @@ impl Out {
                 });
                 text(&names.map(|name| format!("{name}\n")).collect::<String>())
             }
+            Format::Csv => {
+                let value = flattened(reply);
+                let items = value.get(list).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
+                raw(&csv::of_items(items, name, self.headers)?)
+            }
             Format::Table | Format::Wide => {
                 let rows = table();
                 let mut page = self.page();
@@ -93,7 +101,12 @@ impl Out {
 
     /// An answer for people, to be filled and printed.
     pub(crate) fn page(&self) -> Page {
-        Page { look: Look::of_stdout(self.format == Format::Wide), headers: self.headers, text: String::new() }
+        Page {
+            look: Look::of_stdout(self.format == Format::Wide),
+            headers: self.headers,
+            text: String::new(),
+            cells: (self.format == Format::Csv).then(Vec::new),
+        }
     }
 
     /// Prints one object: its fields at the top level of the JSON, or one per line with the name first.
@@ -105,6 +118,9 @@ impl Out {
             return self.json(schema, object);
         }
         let value = flattened(object);
+        if self.format == Format::Csv {
+            return raw(&csv::of_items(&[value], name, self.headers)?);
+        }
         let title = value.get(name).and_then(Value::as_str).unwrap_or_default();
         if self.format == Format::Name {
             return text(&format!("{title}\n"));
@@ -140,6 +156,8 @@ pub(crate) struct Page {
     look: Look,
     headers: bool,
     text: String,
+    /// With `-o csv`, the first table. It is printed instead of the text.
+    cells: Option<Vec<Vec<String>>>,
 }
 
 impl Page {
@@ -174,6 +192,9 @@ impl Page {
 
     /// Adds a table, indented by `indent`.
     pub(crate) fn table(&mut self, rows: &Rows, indent: &str) {
+        if let Some(cells) = self.cells.as_mut().filter(|cells| cells.is_empty()) {
+            *cells = rows.cells(self.headers);
+        }
         self.text.push_str(&rows.draw(self.look, self.headers, indent));
     }
 
@@ -191,7 +212,10 @@ impl Page {
     /// # Errors
     /// When standard output cannot be written.
     pub(crate) fn print(self) -> io::Result<()> {
-        raw(&self.text)
+        match self.cells.filter(|cells| !cells.is_empty()) {
+            Some(cells) => raw(&csv::of_rows(cells.into_iter())?),
+            None => raw(&self.text),
+        }
     }
 }
 

@@ -122,6 +122,13 @@ impl Rows {
         self.draw(Look::default(), headers, indent)
     }
 
+    /// The whole texts of all columns, without the dashes that stand for nothing.
+    pub(super) fn cells(&self, headers: bool) -> Vec<Vec<String>> {
+        let heading = headers.then(|| self.columns.iter().map(|column| column.heading.to_owned()).collect());
+        let text = |cell: &Cell| if cell.text == "-" { String::new() } else { cell.text.clone() };
+        heading.into_iter().chain(self.rows.iter().map(|row| row.iter().map(text).collect())).collect()
+    }
+
     /// The table, fitted to `look`.
     pub(super) fn draw(&self, look: Look, headers: bool, indent: &str) -> String {
         let Fit { columns, is_short } = self.fit(look, headers, indent.width());

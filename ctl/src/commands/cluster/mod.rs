@@ -236,7 +236,7 @@ async fn status(args: StatusArgs, console: &Console) -> Result<Exit, Failure> {
 fn print_status(out: Out, reply: &ClusterStatusReply) -> Result<(), Failure> {
     match out.format {
         Format::Json | Format::Jsonl => out.json("cluster-status", reply)?,
-        Format::Name => out.list("cluster-status", reply, "members", "name", Rows::default)?,
+        Format::Name | Format::Csv => out.list("cluster-status", reply, "members", "name", Rows::default)?,
         Format::Table | Format::Wide => {
             let mut page = out.page();
             headline(&mut page, reply);

@@ -92,7 +92,9 @@ pub(in crate::commands) async fn forget(
             console.out.json("route-forget", &object)?;
         }
         Format::Name => output::text(&format!("{route}\n"))?,
-        Format::Table | Format::Wide => output::text(&format!("{} refusals forgotten\n", grouped(reply.forgotten)))?,
+        Format::Table | Format::Wide | Format::Csv => {
+            output::text(&format!("{} refusals forgotten\n", grouped(reply.forgotten)))?
+        }
     }
     complete(&reply.unreachable, "its clients may still be refused")
 }

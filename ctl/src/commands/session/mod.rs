@@ -182,10 +182,12 @@ async fn kill(args: KillArgs, console: &Console) -> Result<Exit, Failure> {
             console.out.json("session-kill", &object)?;
         }
         Format::Name => output::text(&reply.ids.iter().map(|id| format!("{id}\n")).collect::<String>())?,
-        Format::Table | Format::Wide if dry_run => {
+        Format::Table | Format::Wide | Format::Csv if dry_run => {
             output::text(&format!("{} sessions would end; nothing was changed\n", grouped(reply.killed)))?;
         }
-        Format::Table | Format::Wide => output::text(&format!("{} sessions ended\n", grouped(reply.killed)))?,
+        Format::Table | Format::Wide | Format::Csv => {
+            output::text(&format!("{} sessions ended\n", grouped(reply.killed)))?
+        }
     }
     complete(&reply.unreachable, "its sessions may have been ended")?;
     Ok(if reply.ids.is_empty() && !ids.is_empty() { Exit::NotFound } else { Exit::Done })
