@@ -4,6 +4,7 @@ mod export;
 mod filter;
 mod pages;
 mod resend;
+mod totals;
 
 use std::fmt::Write as _;
 
@@ -48,6 +49,7 @@ pub(crate) enum MessageCommand {
   posthousectl message trace --client-ip 10.20.31.7 --since 1h
   posthousectl message trace --recipient @partner.example --status failed --since 7d
   posthousectl message trace --subject 'scan from mfp-3' --since yesterday
+  posthousectl message trace --by sender --since today
 
 Without a filter, these are the newest 100 messages of the last day. For the events of a message: message show ID.")]
 pub(crate) struct TraceArgs {
@@ -62,6 +64,9 @@ pub(crate) struct TraceArgs {
     /// Show at most this many, the newest
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
+    /// Count the messages instead of listing them, the largest number first
+    #[arg(long, value_enum)]
+    by: Option<totals::By>,
 }
 
 /// Options of `message show`.
@@ -86,7 +91,6 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
         MessageCommand::Resend(args) => return resend::resend(args, console).await,
         MessageCommand::Purge(args) => return resend::purge(args, console).await,
     };
-    let mut client = console.client().await?;
     let is_kept = args.messages.is_kept();
     let messages = args.messages.request();
     let refused = ListRefusalsRequest {
@@ -103,6 +107,10 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
         None if is_named || is_kept => EVER_SECS,
         None => 24 * 3600,
     };
+    if let Some(by) = args.by {
+        return totals::run(by, messages, (since_secs, args.until), args.limit as usize, console).await;
+    }
+    let mut client = console.client().await?;
     let found = pages::newest(&mut client, messages.clone(), since_secs, args.until, args.limit).await?;
     console.out.list("message-trace", &found, "messages", "id", || table(&found.messages, &messages))?;
     if found.messages.is_empty() && args.since.is_none() && !is_named && !is_kept {

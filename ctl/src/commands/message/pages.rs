@@ -35,52 +35,81 @@ pub(in crate::commands) async fn newest(
     until: Option<Timestamp>,
     limit: u32,
 ) -> Result<Found, Failure> {
-    let limit = limit.min(ROWS_MAX);
-    let mut request = MessageTraceRequest {
-        letters: Some(messages),
-        since_secs: since_secs.max(1),
-        limit,
-        in_pages: true,
-        ..MessageTraceRequest::default()
-    };
+    let mut pages = Pages::new(messages, since_secs, until, limit);
+    let limit = pages.request.limit as usize;
     // Keyed by id, because ids have the same length and sort by time. A 0.1 node starts again with each page, so ids
     // also remove duplicates.
     let mut found: BTreeMap<String, TracedMessage> = BTreeMap::new();
-    let (mut unreachable, mut arriving) = (Vec::new(), Vec::new());
-    let (mut progress, began) = (Progress::new(), Instant::now());
-    loop {
-        let mut reply = client.read(async |mut admin| admin.message_trace(request.clone()).await).await?;
-        unreachable.extend(reply.unreachable);
-        add_names(&mut arriving, reply.arriving);
-        let is_before = |message: &TracedMessage| match (until, message.received_at.parse::<Timestamp>()) {
-            (Some(until), Ok(received)) => received < until,
-            _ => true,
-        };
-        let wanted = reply.messages.into_iter().filter(is_before);
-        for message in wanted {
+    while let Some(page) = pages.next(client, found.len()).await? {
+        for message in page {
             // After a takeover two nodes have a part, which may come in different pages.
             let parts = found.remove(&message.id).into_iter().chain([message]).collect();
             found.extend(merge(parts).into_iter().map(|whole| (whole.id.clone(), whole)));
         }
-        while found.len() > limit as usize {
+        while found.len() > limit {
             found.pop_first();
         }
         // A node that has searched beyond the oldest of them has no newer one left.
-        if found.len() == limit as usize
-            && let Some(oldest) = found.keys().next()
-        {
-            reply.more.retain(|_, place| *place > *oldest);
+        if let Some(oldest) = found.keys().next().filter(|_| found.len() == limit) {
+            pages.request.after.retain(|_, place| *place > *oldest);
         }
-        if reply.more.is_empty() {
-            break;
-        }
-        request.after = reply.more;
-        // The period must not move on during the search.
-        request.since_secs = since_secs.saturating_add(began.elapsed().as_secs()).saturating_add(1);
-        let messages = found.len() as u64;
-        progress.say_that(|| format!("{} messages so far, back to {}", grouped(messages), short_time(&reply.back_to)));
     }
     let mut messages: Vec<TracedMessage> = found.into_values().collect();
     messages.sort_by(|a, b| a.received_at.cmp(&b.received_at));
-    Ok(Found { messages, unreachable, arriving })
+    Ok(Found { messages, unreachable: pages.unreachable, arriving: pages.arriving })
+}
+
+/// A search that is under way.
+pub(super) struct Pages {
+    request: MessageTraceRequest,
+    since_secs: u64,
+    until: Option<Timestamp>,
+    began: Instant,
+    progress: Progress,
+    /// How far back every node has searched; `None` before the first page.
+    back_to: Option<String>,
+    pub(super) unreachable: Vec<String>,
+    arriving: Vec<String>,
+}
+
+impl Pages {
+    /// A page has at most `limit` messages of each node.
+    pub(super) fn new(messages: LetterFilter, since_secs: u64, until: Option<Timestamp>, limit: u32) -> Self {
+        let request = MessageTraceRequest {
+            letters: Some(messages),
+            since_secs: since_secs.max(1),
+            limit: limit.min(ROWS_MAX),
+            in_pages: true,
+            ..MessageTraceRequest::default()
+        };
+        let (began, progress) = (Instant::now(), Progress::new());
+        Self { request, since_secs, until, began, progress, back_to: None, unreachable: vec![], arriving: vec![] }
+    }
+
+    /// The next page, if a node has more. `found` is the number for the report of progress.
+    pub(super) async fn next(
+        &mut self,
+        client: &mut Client,
+        found: usize,
+    ) -> Result<Option<Vec<TracedMessage>>, Failure> {
+        if let Some(back_to) = &self.back_to {
+            if self.request.after.is_empty() {
+                return Ok(None);
+            }
+            // The period must not move on during the search.
+            self.request.since_secs = self.since_secs.saturating_add(self.began.elapsed().as_secs()).saturating_add(1);
+            self.progress
+                .say_that(|| format!("{} messages so far, back to {}", grouped(found as u64), short_time(back_to)));
+        }
+        let request = &self.request;
+        let mut reply = client.read(async |mut admin| admin.message_trace(request.clone()).await).await?;
+        (self.request.after, self.back_to) = (reply.more, Some(reply.back_to));
+        self.unreachable.extend(reply.unreachable);
+        add_names(&mut self.arriving, reply.arriving);
+        reply.messages.retain(|message| match (self.until, message.received_at.parse::<Timestamp>()) {
+            (Some(until), Ok(received)) => received < until,
+            _ => true,
+        });
+        Ok(Some(reply.messages))
+    }
 }
