@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::FalseyValueParser;
+use jiff::tz::TimeZone;
+use posthouse_proto::v1::ListRequest;
 
 use crate::client::{Client, Target, nowhere_to_go};
 use crate::context::ContextStore;
 use crate::error::{Exit, Failure, code};
 use crate::output::{Format, Out};
-use crate::parse;
+use crate::{parse, time_zone};
 
 /// Default socket of a node for local calls.
 pub(crate) const NODE_SOCKET: &str = "/run/posthouse/node.sock";
@@ -48,6 +50,27 @@ impl Console {
             Some(node) => client.narrow_to(node).await,
             None => Ok(client),
         }
+    }
+
+    /// As [`Self::client`], for a command that shows times of day.
+    ///
+    /// # Errors
+    /// Also when the cluster does not answer, or this machine does not know its zone.
+    pub(crate) async fn client_in_zone(&self) -> Result<Client, Failure> {
+        let mut client = self.client().await?;
+        if time_zone::is_known() {
+            return Ok(client);
+        }
+        let settings = match client.read(async |mut admin| admin.list_settings(ListRequest::default()).await).await {
+            Err(failure) if failure.is_unknown_call() => Vec::new(),
+            reply => reply?.settings,
+        };
+        // An older cluster has no such setting.
+        let name = settings.iter().find(|setting| setting.key == "time_zone").map_or("UTC", |setting| &setting.value);
+        time_zone::set(TimeZone::get(name.trim()).map_err(|error| {
+            Failure::usage("the cluster's time zone is unknown here", error.to_string(), "update the package tzdata")
+        })?);
+        Ok(client)
     }
 
     fn any_member(&self) -> Result<Client, Failure> {

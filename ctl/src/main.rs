@@ -28,6 +28,7 @@ mod secret_files;
 mod setting_values;
 #[cfg(test)]
 mod settings_tests;
+mod time_zone;
 pub(crate) mod watch;
 
 use std::ffi::OsString;
@@ -45,7 +46,7 @@ fn main() -> ExitCode {
     let mut command = cli::command();
     let parsed = cli::parse(&mut command, &args).and_then(|given| Ok((Cli::from_arg_matches(&given)?, given)));
     let (format, done) = match parsed {
-        Ok((cli, given)) => (cli.global.output, refuse_empty(&command, &given).and_then(|()| run(cli))),
+        Ok((cli, given)) => (cli.global.output, refuse_empty(&command, &given).and_then(|()| run(cli, &args))),
         Err(error) => match error.kind() {
             ErrorKind::DisplayVersion => error.exit(),
             ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
@@ -64,10 +65,19 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(cli: Cli) -> Result<u8, Failure> {
+fn run(cli: Cli, args: &[OsString]) -> Result<u8, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| {
         Failure::new(Exit::Other, code::FILE, "the program cannot start", error.to_string(), "free memory or files")
     })?;
-    runtime.block_on(cli::run(cli.command, Console::new(cli.global)))
+    runtime.block_on(async {
+        let (mut command, console) = (cli.command, Console::new(cli.global));
+        // The command line has a time without a zone, and is read again in that of the cluster.
+        if time_zone::was_assumed() {
+            console.client_in_zone().await?;
+            let again = cli::parse(&mut cli::command(), args).and_then(|given| Cli::from_arg_matches(&given));
+            command = again.map_err(|error| parser_error::refused(&error, &cli::command(), args))?.command;
+        }
+        cli::run(command, console).await
+    })
 }

@@ -7,8 +7,9 @@ use std::time::Duration;
 use clap::ValueEnum;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
-use jiff::tz::TimeZone;
 use posthouse_policy::connector::Binding;
+
+use crate::time_zone;
 
 /// When something ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +70,7 @@ pub(crate) fn patience(text: &str) -> Result<Duration, String> {
     text.trim().parse().map(Duration::from_secs).or_else(|_| duration(text))
 }
 
-/// A time in the past: how long ago, a date or an RFC 3339 time (UTC unless it has a zone), `today` or `yesterday`.
+/// A time in the past: how long ago, a date or an RFC 3339 time (in [`time_zone`] unless it has a zone), `today` or `yesterday`.
 pub(crate) fn past(text: &str) -> Result<Timestamp, String> {
     past_of(text, Timestamp::now())
 }
@@ -82,8 +83,8 @@ fn past_of(text: &str, now: Timestamp) -> Result<Timestamp, String> {
         _ => None,
     };
     if let Some(days) = days_ago {
-        let midnight = now.as_second().div_euclid(86_400).saturating_sub(days) * 86_400;
-        return Timestamp::from_second(midnight).map_err(|error| error.to_string());
+        let day = now.to_zoned(time_zone::get()).checked_sub(jiff::Span::new().days(days));
+        return day.and_then(|day| day.start_of_day()).map(|day| day.timestamp()).map_err(|error| error.to_string());
     }
     match expiry(text) {
         Ok(Expiry::At(at)) => Ok(at),
@@ -92,7 +93,7 @@ fn past_of(text: &str, now: Timestamp) -> Result<Timestamp, String> {
     }
 }
 
-/// When something ends: a time from now, a date or an RFC 3339 time (UTC unless it has a zone), or never.
+/// When something ends: a time from now, a date or an RFC 3339 time (in [`time_zone`] unless it has a zone), or never.
 pub(crate) fn expiry(text: &str) -> Result<Expiry, String> {
     let text = text.trim();
     if text.eq_ignore_ascii_case("never") {
@@ -100,8 +101,8 @@ pub(crate) fn expiry(text: &str) -> Result<Expiry, String> {
     }
     // Only the hyphens of a date distinguish it from a number.
     if text.contains('-') {
-        let in_utc = |at: DateTime| TimeZone::UTC.to_timestamp(at);
-        let at = text.parse::<Timestamp>().or_else(|_| text.parse().and_then(in_utc));
+        let in_zone = |at: DateTime| time_zone::get().to_timestamp(at);
+        let at = text.parse::<Timestamp>().or_else(|_| text.parse().and_then(in_zone));
         return at.map(Expiry::At).map_err(|_| "write a date such as 2027-01-01 or 2027-01-01T08:00:00Z".to_owned());
     }
     duration(text).map(Expiry::After).map_err(|error| format!("{error}; or a date such as 2027-01-01, or never"))

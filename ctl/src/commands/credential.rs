@@ -183,7 +183,7 @@ pub(crate) async fn run(command: CredentialCommand, console: &Console) -> Result
     match command {
         CredentialCommand::List => list(console, &with_usage(&mut console.client().await?).await?),
         CredentialCommand::Show { user } => {
-            let reply = with_usage(&mut console.client().await?).await?;
+            let reply = with_usage(&mut console.client_in_zone().await?).await?;
             let user = user.trim().to_lowercase();
             let found = CREDENTIAL.find(reply.credentials, &user, |credential| &credential.user)?;
             show(console, &found)?;

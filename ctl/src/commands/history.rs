@@ -103,7 +103,7 @@ pub(crate) async fn run(command: HistoryCommand, console: &Console) -> Result<Ex
 }
 
 async fn list(args: ListArgs, console: &Console) -> Result<Exit, Failure> {
-    let mut client = console.client().await?;
+    let mut client = console.client_in_zone().await?;
     let ListArgs { limit, object, all } = args;
     let request = ListAuditRequest { limit, object, without_nodes: !all && !console.out.format.is_json() };
     let reply = client.read(async |mut admin| admin.list_audit(request.clone()).await).await?;

@@ -17,7 +17,7 @@ use self::terminal::Look;
 
 pub(crate) use self::table::{Cell, Rows};
 pub(crate) use self::terminal::{Tone, complain, escaped, note, printable, raw, reader_is_gone, text};
-pub(crate) use self::words::{addresses, ago, due, is_any, limit, or_dash, quoted, short_time, size, span};
+pub(crate) use self::words::{addresses, ago, clock, due, is_any, limit, or_dash, quoted, short_time, size, span};
 
 /// `-o`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

@@ -10,13 +10,23 @@ pub(crate) fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
 
-/// `2026-08-02T10:11:12.123Z` as `2026-08-02 10:11:12Z`, which options accept. Any text that is not a time in UTC is
-/// unchanged.
+/// `2026-08-02T10:11:12.123Z` as `2026-08-02 10:11:12Z` or `2026-08-02 12:11:12+02:00`, which options accept. Any text
+/// that is not a time in UTC is unchanged.
 pub(crate) fn short_time(time: &str) -> String {
-    match (time.get(..10), time.get(10..11), time.get(11..19)) {
-        (Some(day), Some("T"), Some(clock)) if time.ends_with('Z') => format!("{day} {clock}Z"),
-        _ => or_dash(time),
+    match in_zone(time) {
+        Some(local) if local.offset().is_zero() => local.strftime("%F %TZ").to_string(),
+        Some(local) => local.strftime("%F %T%:z").to_string(),
+        None => or_dash(time),
     }
+}
+
+/// The time of day in a log: `10:11:12.123`.
+pub(crate) fn clock(time: &str) -> String {
+    in_zone(time).map_or_else(|| time.to_owned(), |local| local.strftime("%T%.3f").to_string())
+}
+
+fn in_zone(time: &str) -> Option<jiff::Zoned> {
+    Some(time.parse::<Timestamp>().ok().filter(|_| time.ends_with('Z'))?.to_zoned(crate::time_zone::get()))
 }
 
 /// When something happened: `2m ago`; `never` without a time. A clock that is ahead of ours makes it `0s ago`.

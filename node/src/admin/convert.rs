@@ -166,10 +166,15 @@ pub(super) fn settings_out(settings: &Settings) -> v1::ListSettingsReply {
     v1::ListSettingsReply { settings: all.collect(), revision: settings.revision }
 }
 
-/// Refuses a postmaster address that is one of the cluster's own postmaster addresses.
-pub(super) fn check_postmaster(view: &StateView, values: &[v1::SettingValue]) -> Result<(), Status> {
-    let named = values.iter().filter(|one| one.key == "postmaster").filter_map(|one| one.value.as_ref());
-    for text in named {
+/// Refuses an unknown time zone, and a postmaster address that is one of the cluster's own.
+pub(super) fn check_settings(view: &StateView, values: &[v1::SettingValue]) -> Result<(), Status> {
+    let named = |key| values.iter().filter(move |one| one.key == key).filter_map(|one| one.value.as_ref());
+    if let Some(zone) = named("time_zone").find(|zone| jiff::tz::TimeZone::get(zone.trim()).is_err()) {
+        let (cause, fix) =
+            (format!("there is no zone \"{zone}\""), "write a name such as Europe/Berlin, as timedatectl does");
+        return Err(invalid(code::SETTING_INVALID, "setting \"time_zone\" is not valid", cause, fix));
+    }
+    for text in named("postmaster") {
         if text.parse::<Mailbox>().is_ok_and(|reader| is_our_postmaster(&reader, view)) {
             let cause = format!(
                 "{text} is a postmaster address of the cluster itself; mail to it would come back to the cluster"

@@ -485,7 +485,7 @@ impl Admin for AdminService {
     async fn set_settings(&self, request: Request<v1::SetSettingsRequest>) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
         let v1::SetSettingsRequest { values, options } = request.into_inner();
-        convert::check_postmaster(&context.view(), &values)?;
+        convert::check_settings(&context.view(), &values)?;
         let warnings = super::status::address_names::change_warnings(&context.view().state, &values);
         let values = values.into_iter().map(|one| (one.key, one.value)).collect();
         let change = Change::SetSettings { values };

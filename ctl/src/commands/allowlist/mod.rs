@@ -298,7 +298,7 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
         return Err(Failure::usage("no range was given", "there is nothing to add", fix));
     }
     let options = args.write.options_at_risk(args.accept_risk)?;
-    let mut client = console.client().await?;
+    let mut client = if args.expires.is_some() { console.client_in_zone().await? } else { console.client().await? };
     let end = args.expires.map(|expires| end(expires, Timestamp::now())).transpose()?;
     let request = |batch: &[String], first: bool| AddAllowlistEntriesRequest {
         connector: args.connector.clone(),

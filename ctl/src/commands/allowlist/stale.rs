@@ -69,7 +69,7 @@ struct Found {
 /// When the command fails, or a node did not answer.
 pub(crate) async fn run(args: StaleArgs, console: &Console) -> Result<Exit, Failure> {
     let options = args.write.options_at_risk(args.accept_risk)?;
-    let mut client = console.client().await?;
+    let mut client = console.client_in_zone().await?;
     let found = find(&mut client, &args).await?;
     let gap = format!(
         "{} has recorded the use of ranges only since {}: earlier use is unknown",

@@ -125,7 +125,7 @@ pub(crate) async fn run(command: LogCommand, console: &Console) -> Result<Exit, 
 async fn session(args: SessionArgs, console: &Console) -> Result<Exit, Failure> {
     let request =
         LogSessionRequest { source: args.client_ip.clone(), node: args.on_node.clone(), ..Default::default() };
-    let mut client = console.client().await?;
+    let mut client = console.client_in_zone().await?;
     let mut lines = client.read(async |mut admin| admin.log_session(request.clone()).await).await?;
     let mut one = OnlyOne { wanted: args.only_one, session: None };
     loop {
@@ -223,7 +223,7 @@ fn text(line: &SessionLine, terse: bool) -> String {
         (true, "*") => String::new(),
         (true, _) => format!("{}\n", format!("{event} {words}").trim_end()),
         (false, _) => {
-            let clock = time.get(11..23).unwrap_or(time);
+            let clock = output::clock(time);
             format!("{}\n", format!("{clock}  {node}  {session_id}  {remote}  {event} {words}").trim_end())
         }
     }

@@ -86,7 +86,7 @@ pub(crate) async fn run(args: TailArgs, console: &Console) -> Result<Exit, Failu
         limit: args.lines,
         ..ReadLogRequest::default()
     };
-    let mut client = console.client().await?;
+    let mut client = console.client_in_zone().await?;
     let is_json = console.out.format.is_json();
     let mut away: Vec<String> = Vec::new();
     loop {
@@ -143,7 +143,7 @@ fn text(line: &LogLine) -> String {
         return format!("! {} lines of {node} are missing: they were dropped before they were read\n", grouped(*lost));
     }
     // The date is in the JSON.
-    let clock = time.get(11..23).unwrap_or(time);
+    let clock = output::clock(time);
     let mut out = format!("{clock}  {node}  {:<5}  {message}", level.to_uppercase());
     for field in fields.iter().filter(|field| !field.value.is_empty()) {
         let quote = if field.value.contains(' ') { "\"" } else { "" };

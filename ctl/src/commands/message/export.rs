@@ -80,7 +80,7 @@ pub(crate) struct ExportArgs {
     /// All messages; needed when there is no filter
     #[arg(long)]
     all: bool,
-    /// Events since: how long ago, or a time such as 2026-12-21
+    /// Events since: how long ago, or a time in the cluster's time_zone such as '2026-12-21 08:00'
     #[arg(long, value_name = "TIME", default_value = "1d", value_parser = parse::past)]
     since: Timestamp,
     /// Events before [default: now]

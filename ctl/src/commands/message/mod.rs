@@ -15,7 +15,7 @@ use posthouse_proto::v1::{
 };
 
 use super::session::refused;
-use super::shared::messages::{note_arriving, recipients, sender, short_error};
+use super::shared::messages::{note_arriving, note_period, recipients, sender, short_error};
 use super::shared::nodes::complete;
 use super::shared::paging::ROWS_MAX;
 use crate::client::Client;
@@ -55,7 +55,7 @@ Without a filter, these are the newest 100 messages of the last day. For the eve
 pub(crate) struct TraceArgs {
     #[command(flatten)]
     messages: TracedFlags,
-    /// Accepted since: how long ago, or a time such as 2026-12-21 [default: 1d; with --id or --status kept: any time]
+    /// Accepted since: how long ago, or a time in the cluster's time_zone such as '2026-12-21 08:00' [default: 1d; with --id or --status kept: any time]
     #[arg(long, value_name = "TIME", value_parser = parse::past)]
     since: Option<Timestamp>,
     /// Accepted before [default: now]
@@ -107,14 +107,23 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
         None if is_named || is_kept => EVER_SECS,
         None => 24 * 3600,
     };
-    if let Some(by) = args.by {
-        return totals::run(by, messages, (since_secs, args.until), args.limit as usize, console).await;
+    if args.since.zip(args.until).is_some_and(|(since, until)| until <= since) {
+        let (what, why) = ("--until must be later than --since", "there is no time between them");
+        return Err(Failure::usage(what, why, "for example: --since 2d --until 1d"));
     }
-    let mut client = console.client().await?;
-    let found = pages::newest(&mut client, messages.clone(), since_secs, args.until, args.limit).await?;
+    // The nodes search at least the last second, also for a time that is still to come.
+    let until = if args.since.is_some_and(|since| since > now) { Some(Timestamp::MIN) } else { args.until };
+    if let Some(by) = args.by {
+        return totals::run(by, messages, (since_secs, until), args.limit as usize, console).await;
+    }
+    let mut client = console.client_in_zone().await?;
+    let found = pages::newest(&mut client, messages.clone(), since_secs, until, args.limit).await?;
     console.out.list("message-trace", &found, "messages", "id", || table(&found.messages, &messages))?;
     if found.messages.is_empty() && args.since.is_none() && !is_named && !is_kept {
         output::note("no message of the last day matches; --since looks further back");
+    }
+    if let Some(since) = args.since.filter(|_| found.messages.is_empty()) {
+        note_period(since, args.until);
     }
     if found.messages.is_empty() && !(refused.client_ip.is_empty() && refused.session_id.is_empty()) {
         hint_at_refusals(&mut client, refused).await;
@@ -149,7 +158,7 @@ async fn one(id: &str, console: &Console) -> Result<MessageTraceReply, Failure> 
     let messages = Some(LetterFilter { id: id.to_owned(), ..LetterFilter::default() });
     let since_secs = EVER_SECS;
     let request = MessageTraceRequest { letters: messages, since_secs, limit: 1, ..MessageTraceRequest::default() };
-    let mut client = console.client().await?;
+    let mut client = console.client_in_zone().await?;
     client.read(async |mut admin| admin.message_trace(request.clone()).await).await
 }
 
@@ -249,6 +258,7 @@ fn details(message: &TracedMessage) -> String {
     fact("subject", &message.subject);
     fact("message-id", &message.message_id);
     fact("received", &format!("{} ({})", short_time(&message.received_at), ago(&message.received_at)));
+    fact("time zone", &crate::time_zone::name());
     fact("size", &size(message.size));
     let mut client = message.client_ip.clone();
     for (word, value) in
@@ -269,16 +279,15 @@ fn details(message: &TracedMessage) -> String {
 /// The events of a message, one per line.
 pub(super) fn story(events: &[TraceEvent]) -> String {
     let mut story = Rows::new(&["TIME", "NODE", "EVENT", "DETAILS"]);
-    let first_day = events.first().and_then(|event| event.time.get(..10));
+    let first_time = events.first().map(|event| short_time(&event.time)).unwrap_or_default();
     let mut recipients = events.iter().map(|event| &event.recipient).filter(|recipient| !recipient.is_empty());
     let first = recipients.next();
     let has_several = recipients.any(|recipient| Some(recipient) != first);
     for event in events {
         // The day is shown where it is another one.
-        let time = match event.time.get(11..19) {
-            Some(clock) if event.time.get(..10) == first_day => clock.to_owned(),
-            _ => short_time(&event.time),
-        };
+        let time = short_time(&event.time);
+        let is_same_day = time.get(..10) == first_time.get(..10) && time.get(19..) == first_time.get(19..);
+        let time = time.get(11..19).filter(|_| is_same_day).unwrap_or(&time).to_owned();
         story.push([time, event.node.clone(), event.event.clone(), facts(event, has_several)]);
     }
     story.render(false, "")
@@ -287,6 +296,7 @@ pub(super) fn story(events: &[TraceEvent]) -> String {
 /// `mx1.partner.example:25: 451 4.7.1 greylisted`, with the recipient if there are several.
 fn facts(event: &TraceEvent, has_several: bool) -> String {
     let reply = short_error(&event.reply);
+    let reply = reply.strip_prefix(&format!("{}: ", event.next_hop)).unwrap_or(&reply).to_owned();
     let words = [&event.next_hop, &reply, &event.detail];
     let mut text = words.into_iter().filter(|word| !word.is_empty()).cloned().collect::<Vec<_>>().join(": ");
     if has_several && !event.recipient.is_empty() {

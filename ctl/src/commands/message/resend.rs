@@ -72,7 +72,7 @@ struct Selection {
     /// All messages; needed when there is no filter
     #[arg(long)]
     all: bool,
-    /// Delivered or failed since: how long ago, or a time such as 2026-12-21 [default: any time]
+    /// Delivered or failed since: how long ago, or a time in the cluster's time_zone such as '2026-12-21 08:00' [default: any time]
     #[arg(long, value_name = "TIME", value_parser = parse::past)]
     since: Option<Timestamp>,
     /// Delivered or failed before [default: now]

@@ -63,7 +63,7 @@ pub(super) async fn run(
     limit: usize,
     console: &Console,
 ) -> Result<Exit, Failure> {
-    let mut client = console.client().await?;
+    let mut client = console.client_in_zone().await?;
     let mut pages = Pages::new(filter, since_secs, until, u32::MAX);
     let (mut totals, mut counted) = (BTreeMap::<String, Total>::new(), HashSet::new());
     while let Some(page) = pages.next(&mut client, counted.len()).await? {

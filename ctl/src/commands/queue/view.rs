@@ -125,7 +125,7 @@ fn table(reply: &QueueShapeReply, by: &str) -> Rows {
 /// Also when the message is not in the queue.
 pub(crate) async fn show(args: ShowArgs, console: &Console) -> Result<Exit, Failure> {
     let request = QueueShowRequest { id: args.id.clone(), header: args.headers, this_node_only: false };
-    let mut client = console.client().await?;
+    let mut client = console.client_in_zone().await?;
     let mut reply = client.read(async |mut admin| admin.queue_show(request.clone()).await).await?;
     if !reply.found {
         complete(&reply.unreachable, &reads_first("the message may be there"))?;

@@ -8,6 +8,7 @@ use posthouse_proto::v1::{ListRefusalsReply, ListRefusalsRequest, Refusal};
 
 use crate::client::Client;
 use crate::commands::explain::words;
+use crate::commands::shared::messages::note_period;
 use crate::commands::shared::nodes::complete;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
@@ -39,7 +40,7 @@ pub(crate) struct RefusedArgs {
     /// Receive connector
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     connector: String,
-    /// Refused since: how long ago, or a time such as 2026-12-21 [default: 1d; with --id: any time]
+    /// Refused since: how long ago, or a time in the cluster's time_zone such as '2026-12-21 08:00' [default: 1d; with --id: any time]
     #[arg(long, value_name = "TIME", value_parser = parse::past)]
     since: Option<Timestamp>,
     /// Refused before [default: now]
@@ -67,8 +68,11 @@ pub(in crate::commands) async fn run(args: RefusedArgs, console: &Console) -> Re
         limit,
         ..ListRefusalsRequest::default()
     };
-    let reply = find(&mut console.client().await?, request).await?;
+    let reply = find(&mut console.client_in_zone().await?, request).await?;
     print(&reply, console)?;
+    if let Some(since) = since.filter(|_| reply.refusals.is_empty()) {
+        note_period(since, until);
+    }
     complete(&reply.unreachable, "its refusals are not shown")
 }
 

@@ -67,6 +67,13 @@ pub(crate) fn messages(count: u64) -> String {
     if count == 1 { "1 message".to_owned() } else { format!("{} messages", grouped(count)) }
 }
 
+/// Says where a search has found nothing, because a time may have been meant in another zone.
+pub(crate) fn note_period(since: jiff::Timestamp, until: Option<jiff::Timestamp>) {
+    let [since, until] = [Some(since), until].map(|at| at.map(|at| output::short_time(&at.to_string())));
+    let (since, until) = (since.unwrap_or_default(), until.unwrap_or_else(|| "now".to_owned()));
+    output::note(&format!("searched from {since} to {until}; the setting time_zone is {}", crate::time_zone::name()));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -73,6 +73,9 @@ settings! {
         keep_failed_hours: u64 = KEEP_FAILED_HOURS_DEFAULT => row(19, Number, General).bounds(0, 90 * 24).level(3);
         /// most MiB of failed messages that each node keeps, at most a tenth of its disk; the oldest are deleted first
         keep_failed_mib: u64 = 1024 => row(20, Number, General).bounds(1, 1 << 20).level(3);
+        // Not checked here: machines know different zones, and all must apply a change alike.
+        /// zone of the times that are typed into posthousectl and shown by it, such as Europe/Berlin; files and JSON have UTC
+        time_zone: String = "UTC".to_owned() => row(21, Text, General).bounds(1, 64).level(3);
     }
     parts {
         /// per cent used of the spool's disk, as four thresholds: to medium/to high/back to medium/back to low
@@ -289,7 +292,8 @@ mod tests {
             let mut settings = Settings::default();
             key.set(&mut settings, &key.default_value()).unwrap();
             assert_eq!(settings, Settings::default(), "{}", key.name);
-            assert!(key.set(&mut settings, "nonsense").is_err(), "{} takes anything", key.name);
+            let wrong = if key.name == "time_zone" { "" } else { "nonsense" };
+            assert!(key.set(&mut settings, wrong).is_err(), "{} takes anything", key.name);
             let same = Settings::fields().iter().filter(|other| other.name == key.name).count();
             assert_eq!(same, 1, "{} is named twice", key.name);
         }
@@ -309,6 +313,7 @@ mod tests {
                 "keep_failed_hours" | "keep_failed_mib" => "48",
                 "shadow_placement" => "same_site",
                 "on_quorum_loss" => "authenticated_only",
+                "time_zone" => "Europe/Berlin",
                 "dane" => "off",
                 "tls_report_sender" => "tls@corp.example",
                 _ => "11/13/12/10",

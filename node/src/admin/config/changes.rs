@@ -92,7 +92,7 @@ async fn one(context: &Arc<Context>, actor: &Actor, change: Option<Requested>) -
         Some(Requested::DeleteCertificate(request)) => delete(request, |name| Change::DeleteCertificate { name }).await,
         Some(Requested::PutClientAuthorities(request)) => tls::put_client_authorities(context, actor, request).await,
         Some(Requested::SetSettings(request)) => {
-            convert::check_postmaster(&actor.view(context), &request.values)?;
+            convert::check_settings(&actor.view(context), &request.values)?;
             let values = request.values.into_iter().map(|one| (one.key, one.value)).collect();
             write(context, actor, request.options, Change::SetSettings { values }, vec![]).await
         }
