@@ -263,6 +263,7 @@ service!(Admin {
     queue_hold(QueueRequest) -> QueueChangeReply,
     queue_release(QueueRequest) -> QueueChangeReply,
     queue_delete(QueueRequest) -> QueueChangeReply,
+    read_sessions(ReadSessionsRequest) -> ReadSessionsReply,
     read_log(ReadLogRequest) -> ReadLogReply,
     read_usage(ReadUsageRequest) -> ReadUsageReply,
     list_leniencies(ListLenienciesRequest) -> ListLenienciesReply,

@@ -216,6 +216,7 @@ impl Member {
             identities: Arc::new(SeenIdentities::default()),
             failed_handshakes: Arc::new(FailedHandshakes::default()),
             live: LiveLog::default(),
+            protocol_log: Default::default(),
             scope: scope.clone(),
             usages: UsageTracker::start(dir.join("usage"), |_| true, &scope).await,
             sessions: Sessions::default(),

@@ -35,6 +35,8 @@ pub struct Context {
     pub failed_handshakes: Arc<FailedHandshakes>,
     /// Live views of SMTP dialogues.
     pub live: LiveLog,
+    /// The directory of those that were written.
+    pub protocol_log: std::path::PathBuf,
     /// Ends when the node stops.
     pub scope: Scope,
     /// Usage of ranges and credentials that this node has seen.

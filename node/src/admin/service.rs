@@ -646,6 +646,14 @@ impl Admin for AdminService {
         super::records::dialogue::listen(&context, request.into_inner()).map(Response::new)
     }
 
+    async fn read_sessions(
+        &self,
+        request: Request<v1::ReadSessionsRequest>,
+    ) -> Result<Response<v1::ReadSessionsReply>, Status> {
+        let (context, _) = self.open(&request, Right::Operate)?;
+        super::records::dialogue::read(&context, request.into_inner()).await.map(Response::new)
+    }
+
     async fn session_list(
         &self,
         request: Request<v1::SessionRequest>,

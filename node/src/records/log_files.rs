@@ -45,7 +45,7 @@ struct OpenFile {
 pub struct LogFile {
     /// Day and number.
     position: (String, u64),
-    modified: SystemTime,
+    pub modified: SystemTime,
     pub path: PathBuf,
     pub bytes: u64,
 }

@@ -5,8 +5,12 @@ mod tail;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
-use posthouse_proto::v1::{Connector, LogSessionRequest, SessionLine};
+use jiff::Timestamp;
+use posthouse_proto::v1::{Connector, LogSessionRequest, ReadSessionsRequest, SessionLine};
 
+use super::shared::messages::note_period;
+use super::shared::nodes::complete;
+use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::WriteFlags;
@@ -17,7 +21,7 @@ use crate::{output, parse};
 pub(crate) enum LogCommand {
     /// Show the newest log lines of all nodes
     Tail(tail::TailArgs),
-    /// Show a client's SMTP dialogue live
+    /// Show a client's SMTP dialogue, live or from the protocol log
     Session(SessionArgs),
     /// Set how much of a connector's sessions is logged
     Protocol(ProtocolArgs),
@@ -27,6 +31,7 @@ pub(crate) enum LogCommand {
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl log session --client-ip 10.20.31.7
+  posthousectl log session --client-ip 10.20.31.7 --since 1h
   posthousectl log session --client-ip 10.20.31.0/24 --only-one --terse
   posthousectl log session --client-ip 10.20.31.7 -o json | jq .data
 
@@ -35,12 +40,18 @@ Each line has a mark:
   -  the session ends      >  from the node
   *  information
 
-Passwords are masked, and messages are not shown. With -o json each line is an object. This works whatever the \
-connector's protocol logging is.")]
+Passwords are masked, and messages are not shown. With -o json each line is an object. The live view works whatever \
+the connector logs; --since shows what it has logged (log protocol).")]
 pub(crate) struct SessionArgs {
     /// Client address, range or network
     #[arg(long, alias = "source", value_name = "RANGE")]
     client_ip: String,
+    /// Show the past instead of waiting: how long ago, or a time in the cluster's time_zone such as '2026-12-21 08:00'
+    #[arg(long, value_name = "TIME", value_parser = parse::past)]
+    since: Option<Timestamp>,
+    /// End of that time [default: now]
+    #[arg(long, value_name = "TIME", value_parser = parse::past, requires = "since")]
+    until: Option<Timestamp>,
     /// Show the first session only, and exit when it ends
     #[arg(long)]
     only_one: bool,
@@ -59,7 +70,8 @@ pub(crate) struct SessionArgs {
   posthousectl log protocol printers errors
   posthousectl log protocol printers off
 
-The dialogues are written to protocol-log in the data directory of the node that has the session.")]
+The dialogues are written to protocol-log in the data directory of the node that has the session. To read those of all \
+nodes: posthousectl log session --client-ip ADDRESS --since 1h")]
 pub(crate) struct ProtocolArgs {
     /// Receive connector
     name: String,
@@ -126,6 +138,9 @@ async fn session(args: SessionArgs, console: &Console) -> Result<Exit, Failure> 
     let request =
         LogSessionRequest { source: args.client_ip.clone(), node: args.on_node.clone(), ..Default::default() };
     let mut client = console.client_in_zone().await?;
+    if let Some(since) = args.since {
+        return stored(&mut client, request, since, &args, console).await;
+    }
     let mut lines = client.read(async |mut admin| admin.log_session(request.clone()).await).await?;
     let mut one = OnlyOne { wanted: args.only_one, session: None };
     loop {
@@ -142,20 +157,54 @@ async fn session(args: SessionArgs, console: &Console) -> Result<Exit, Failure> 
             }
             Err(status) => return Err(Failure::from_status(&status)),
         };
-        match one.judge(&line) {
-            Judged::Another => continue,
-            Judged::Shown | Judged::Last if console.out.format.is_json() => {
-                output::raw(&output::escaped(&format!("{}\n", output::flattened(&line))))?;
-            }
-            Judged::Shown | Judged::Last => match note(&line) {
-                Some(said) => output::note(&said),
-                None => output::text(&text(&line, args.terse))?,
-            },
+        if one.judge(&line) == Judged::Another {
+            continue;
         }
+        print(&line, args.terse, console)?;
         if one.is_over(&line) || output::reader_is_gone() {
             return Ok(Exit::Done);
         }
     }
+}
+
+/// Prints the dialogues that the protocol logs of all nodes have.
+async fn stored(
+    client: &mut Client,
+    sessions: LogSessionRequest,
+    since: Timestamp,
+    args: &SessionArgs,
+    console: &Console,
+) -> Result<Exit, Failure> {
+    let (since_ms, until_ms) = (since.as_millisecond(), args.until.map(Timestamp::as_millisecond));
+    let request = ReadSessionsRequest { sessions: Some(sessions), since_ms, until_ms };
+    let reply = client.read(async |mut admin| admin.read_sessions(request.clone()).await).await?;
+    let mut one = OnlyOne { wanted: args.only_one, session: None };
+    let mut day = String::new();
+    for line in reply.lines.iter().filter(|line| one.judge(line) != Judged::Another) {
+        let time = output::short_time(&line.time);
+        if let Some(other) = time.get(..10).filter(|this| *this != day && !args.terse && !console.out.format.is_json())
+        {
+            other.clone_into(&mut day);
+            output::text(&format!("{day}, {}\n", crate::time_zone::name()))?;
+        }
+        print(line, args.terse, console)?;
+    }
+    if reply.lines.is_empty() {
+        note_period(since, args.until);
+        output::note("nothing was logged; to log from now on: posthousectl log protocol CONNECTOR verbose --for 1d");
+    } else if reply.is_cut {
+        output::note("only the newest lines are shown; for older ones, add --until");
+    }
+    complete(&reply.unreachable, "its sessions are not shown")
+}
+
+fn print(line: &SessionLine, terse: bool, console: &Console) -> Result<(), Failure> {
+    match note(line) {
+        _ if console.out.format.is_json() => output::raw(&output::escaped(&format!("{}\n", output::flattened(line))))?,
+        Some(said) => output::note(&said),
+        None => output::text(&text(line, terse))?,
+    }
+    Ok(())
 }
 
 /// Whether a line is to be shown.

@@ -1,20 +1,23 @@
-//! Streams SMTP dialogues live, from all nodes at once.
+//! SMTP dialogues of all nodes at once: live, or from the protocol log.
 
+use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt};
+use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::v1::{self, admin_client::AdminClient};
 use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_runtime::shutdown::run_blocking;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
 use super::sessions::source;
 use crate::admin::context::Context;
-use crate::admin::peers::{includes_us, others, unknown_node};
-use crate::admin::problem::reject;
-use crate::records::protocol_log::{LiveLine, LiveListener};
+use crate::admin::peers::{ask, includes_us, others, unknown_node};
+use crate::admin::problem::{internal, reject};
+use crate::records::protocol_log::{LiveLine, LiveListener, search};
 
 /// Interval of heartbeats between nodes while no device sends anything.
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -22,21 +25,64 @@ const HEARTBEAT: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(5);
 /// Pause between attempts to reach a node.
 const RETRY: Duration = Duration::from_secs(2);
+/// Lines of the protocol log that a node answers with: about 500 sessions.
+const STORED_LINES_MAX: usize = 10_000;
 
 pub(in crate::admin) type Lines = Pin<Box<dyn Stream<Item = Result<v1::SessionLine, Status>> + Send>>;
 
-/// Streams this node's dialogues, and those of all others unless the request is for this node only.
-pub(in crate::admin) fn listen(context: &Arc<Context>, request: v1::LogSessionRequest) -> Result<Lines, Status> {
-    let Some(range) = source(&request.source)? else {
-        return Err(reject(
-            "PH-SESS-003",
-            "no client address was given",
-            "without one, every line of every session would be sent",
-        ));
-    };
+/// The clients that a request is about.
+fn clients(context: &Context, request: &v1::LogSessionRequest) -> Result<RemoteIpRange, Status> {
     if !request.node.is_empty() {
         unknown_node(context, &request.node)?;
     }
+    source(&request.source)?.ok_or_else(|| {
+        reject("PH-SESS-003", "no client address was given", "without one, every line of every session would be sent")
+    })
+}
+
+/// Reads stored dialogues, here and on the other nodes.
+pub(in crate::admin) async fn read(
+    context: &Arc<Context>,
+    request: v1::ReadSessionsRequest,
+) -> Result<v1::ReadSessionsReply, Status> {
+    let sessions = request.sessions.clone().unwrap_or_default();
+    let clients = clients(context, &sessions)?;
+    let here = async {
+        if !includes_us(context, &sessions.node) {
+            return Ok(Vec::new());
+        }
+        let (directory, period) =
+            (context.protocol_log.clone(), request.since_ms..request.until_ms.unwrap_or(i64::MAX));
+        run_blocking(move || search(&directory, clients, &period, STORED_LINES_MAX)).await
+    };
+    let there = async {
+        if sessions.this_node_only {
+            return (Vec::new(), Vec::new());
+        }
+        let own = v1::LogSessionRequest { this_node_only: true, node: String::new(), ..sessions.clone() };
+        let asked = v1::ReadSessionsRequest { sessions: Some(own), ..request.clone() };
+        ask(context, &sessions.node, |mut client| {
+            let asked = asked.clone();
+            async move { client.read_sessions(Request::new(asked)).await }
+        })
+        .await
+    };
+    let (here, (came, unreachable)) = tokio::join!(here, there);
+    let here = here.map_err(|error| internal("the protocol log cannot be read", error))?;
+    let is_cut = here.len() >= STORED_LINES_MAX || came.iter().any(|other| other.is_cut);
+    let here = here.into_iter().map(|record| line_out(&context.node_name, LiveLine::Record(record)));
+    let mut lines: Vec<_> = here.chain(came.into_iter().flat_map(|other| other.lines)).collect();
+    let mut began = HashMap::new();
+    for line in &lines {
+        began.entry(line.session_id.clone()).or_insert_with(|| line.time.clone());
+    }
+    lines.sort_by_cached_key(|line| (began.get(&line.session_id).cloned(), line.session_id.clone(), line.sequence));
+    Ok(v1::ReadSessionsReply { lines, unreachable, is_cut })
+}
+
+/// Streams this node's dialogues, and those of all others unless the request is for this node only.
+pub(in crate::admin) fn listen(context: &Arc<Context>, request: v1::LogSessionRequest) -> Result<Lines, Status> {
+    let range = clients(context, &request)?;
     let mut all: Vec<Lines> = Vec::new();
     if includes_us(context, &request.node) {
         let listener = context.live.listen(move |source| range.contains(source)).ok_or_else(|| {

@@ -246,6 +246,7 @@ impl Node {
             identities,
             failed_handshakes: Arc::new(FailedHandshakes::default()),
             live: protocol_log.live(),
+            protocol_log: protocol_log_settings(&self.config, dir).directory,
             refusals,
             scope: scope.clone(),
             usages,

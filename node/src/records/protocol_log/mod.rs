@@ -4,6 +4,7 @@
 
 mod live;
 mod record;
+mod search;
 mod transcript;
 mod writer;
 
@@ -16,6 +17,7 @@ use posthouse_runtime::shutdown::{Scope, run_blocking};
 
 pub use live::{LiveLine, LiveListener, LiveLog};
 pub use record::{Event, Format, Record};
+pub use search::search;
 pub use transcript::{Transcript, TranscriptLevel};
 
 /// Records that may wait for the writer: some seconds of a busy node, a few megabytes.

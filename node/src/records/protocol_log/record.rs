@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use posthouse_runtime::clock::rfc3339;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// The format of log files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,7 +16,7 @@ pub enum Format {
 }
 
 /// What happened (Exchange, "Protocol logging").
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     #[serde(rename = "+")]
     Connect,

@@ -11,6 +11,8 @@ use super::record::{Format, Record, header};
 use super::{ProtocolLogSettings, RECORDS};
 use crate::records::log_files::{LogFileSettings, LogFiles};
 
+/// Beginning of the files' names, as in Exchange.
+pub(super) const PREFIX: &str = "RECV";
 /// How long a record may stay in memory.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -44,7 +46,7 @@ impl Writer {
         let ProtocolLogSettings { format, directory, max_file_bytes, max_directory_bytes, max_age } = settings;
         let files = LogFiles::new(LogFileSettings {
             directory,
-            prefix: "RECV",
+            prefix: PREFIX,
             suffix: match format {
                 Format::Exchange => "log",
                 Format::Json => "jsonl",
