@@ -228,7 +228,7 @@ fn report(out: Out, reply: &WriteReply, deed: &Deed, waited: Option<&AwaitRevisi
     if !reply.gains.is_empty() {
         output::note(&format!("gained relay:\n{}", gains_table(&reply.gains)));
     }
-    if out.format == Format::Name {
+    if out.format == Format::Name && deed.extra.contains_key("name") {
         let name = deed.extra.get("name").and_then(Value::as_str).unwrap_or_default();
         output::text(&format!("{name}\n"))?;
         return Ok(());

@@ -41,6 +41,13 @@ impl<R: Record> Given<R> {
         Ok(())
     }
 
+    /// Takes the settings of `other` that were not given here.
+    pub(crate) fn complete(&mut self, other: &Self) {
+        for (name, value) in &other.values {
+            self.values.entry(name).or_insert_with(|| value.clone());
+        }
+    }
+
     fn put(&mut self, setting: &Setting, value: Value) {
         let mut value = match (self.values.remove(setting.name), value) {
             (Some(Value::Array(earlier)), Value::Array(more)) => [earlier, more].concat().into(),

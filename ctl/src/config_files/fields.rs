@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::{Fields, Kind};
 use crate::commands::connector::flags::ConnectorFlags;
-use crate::commands::credential::CredentialFlags;
+use crate::commands::credential::flags::CredentialFlags;
 use crate::commands::route::authorities_in;
 use crate::error::Failure;
 use crate::output::flattened;

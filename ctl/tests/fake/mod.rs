@@ -230,6 +230,7 @@ service!(Admin {
     delete_dkim_key(DeleteDkimKeyRequest) -> WriteReply,
     list_dkim_keys(ListRequest) -> ListDkimKeysReply,
     check_dkim_keys(CheckDkimKeysRequest) -> CheckDkimKeysReply,
+    create_credentials(CreateCredentialsRequest) -> CreateCredentialsReply,
     put_credential(PutCredentialRequest) -> PutCredentialReply,
     test_credential(TestCredentialRequest) -> TestCredentialReply,
     delete_credential(NameRequest) -> WriteReply,

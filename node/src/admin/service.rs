@@ -357,6 +357,14 @@ impl Admin for AdminService {
         super::config::credential::put(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
+    async fn create_credentials(
+        &self,
+        request: Request<v1::CreateCredentialsRequest>,
+    ) -> Result<Response<v1::CreateCredentialsReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::credential::create_all(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
     async fn test_credential(
         &self,
         request: Request<v1::TestCredentialRequest>,

@@ -139,6 +139,7 @@ impl Change {
                 let done = one(ObjectKey::Route(name.clone()), format!("deleted route {name}"));
                 Ok(Done { warnings: warn_of_lost_routes(&before, state), ..done })
             }
+            Self::CreateCredentials { credentials } => create_credentials(state, command, revision, credentials),
             Self::PutCredential { create, credential } => put_credential(state, command, revision, *create, credential),
             Self::DeleteCredential { user } => {
                 delete(&mut state.credentials, command, user, "credential", "PH-CRED-001", "credential list")?;
@@ -427,6 +428,22 @@ fn put_route(
     let done = one(ObjectKey::Route(name.clone()), format!("{verb} route {name}"));
     let warnings = [warn_of_lost_routes(&before, state), warn_of_missing_certificates(&before, state)].concat();
     Ok(Done { warnings, ..done })
+}
+
+fn create_credentials(
+    state: &mut ClusterState,
+    command: &Command,
+    revision: u64,
+    credentials: &[crate::credential::Credential],
+) -> Result<Done, Refusal> {
+    let first = credentials.first().map_or("", |credential| &credential.user);
+    let mut all = Done { what: format!("created {} credentials, {first} first", credentials.len()), ..Done::default() };
+    for credential in credentials {
+        let done = put_credential(state, command, revision, true, credential)?;
+        all.touched.extend(done.touched);
+        all.warnings.extend(done.warnings);
+    }
+    Ok(all)
 }
 
 fn put_credential(

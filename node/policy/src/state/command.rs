@@ -129,6 +129,10 @@ pub enum Change {
         /// The credential, its secrets hashed.
         credential: Credential,
     },
+    /// Creates all of them, or none.
+    CreateCredentials {
+        credentials: Vec<Credential>,
+    },
     /// Deletes a credential.
     DeleteCredential {
         user: String,

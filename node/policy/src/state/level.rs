@@ -107,6 +107,7 @@ impl Change {
             | Self::CompleteShadow { .. }
             | Self::StartTakeover { .. }
             | Self::FinishTakeover { .. } => 2,
+Self::CreateCredentials { .. } => 3,
         }
     }
 }

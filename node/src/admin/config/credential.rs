@@ -1,6 +1,7 @@
 //! Credentials in the Admin API. Passwords are hashed, and generated if requested, on this node, so that no password in
 //! clear text enters the Raft log.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use posthouse_policy::connector::{Domains, quoted};
@@ -18,12 +19,14 @@ use tonic::Status;
 use super::password_advice;
 use crate::admin::context::Context;
 use crate::admin::convert;
-use crate::admin::problem::{invalid, reject};
-use crate::admin::write::{Actor, merged_write};
+use crate::admin::problem::{carried, invalid, reject, status};
+use crate::admin::write::{Actor, merged_write, write};
 
 /// How long the old password works during a rotation, unless the request says otherwise. A week leaves time to update
 /// every device, and no second command is needed.
 const KEEP_OLD_SECS: u64 = 7 * 24 * 3600;
+/// Credentials of one change. Hashing their passwords takes 20 seconds.
+const CREATED_MAX: usize = 1000;
 
 /// What a request does with a credential's secrets.
 enum Secrets {
@@ -58,6 +61,69 @@ pub(in crate::admin) async fn put(
     actor: &Actor,
     request: v1::PutCredentialRequest,
 ) -> Result<v1::PutCredentialReply, Status> {
+    let Prepared { user, from, secrets, generated, warnings } = prepare(context, actor, &request).await?;
+    let (create, options) = (request.create, request.options);
+    let written = merged_write!(context, actor, options, |view| {
+        let found = view.state.credentials.get(&user);
+        let base = match found {
+            Some(found) if !create => (*found.value).clone(),
+            _ => Credential::new(user.clone()),
+        };
+        let mut credential = convert::merge_credential(base, &from)?;
+        if request.scram == Some(false) {
+            credential.forget_scram();
+        }
+        change_secrets(&mut credential, &secrets, now_ms())?;
+        let revision = found.filter(|_| !create).map(|found| found.revision);
+        (Change::PutCredential { create, credential }, revision, warnings.clone())
+    });
+    Ok(v1::PutCredentialReply { write: Some(written?), generated_password: generated })
+}
+
+/// Creates all credentials, or none.
+pub(in crate::admin) async fn create_all(
+    context: &Arc<Context>,
+    actor: &Actor,
+    request: v1::CreateCredentialsRequest,
+) -> Result<v1::CreateCredentialsReply, Status> {
+    if request.credentials.len() > CREATED_MAX {
+        let cause = format!("one change creates at most {CREATED_MAX}");
+        return Err(invalid("PH-CRED-003", "these are too many credentials", cause, "split the list"));
+    }
+    let (mut credentials, mut generated_passwords, mut warnings) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for one in request.credentials {
+        let user = one.credential.as_ref().map(|credential| credential.user.clone()).unwrap_or_default();
+        let made = async {
+            let prepared =
+                prepare(context, actor, &v1::PutCredentialRequest { create: true, rotate: false, ..one }).await?;
+            let mut credential = convert::merge_credential(Credential::new(prepared.user.clone()), &prepared.from)?;
+            change_secrets(&mut credential, &prepared.secrets, now_ms())?;
+            Ok((credential, prepared))
+        };
+        let (credential, prepared) = made.await.map_err(|refusal: Status| match carried(&refusal) {
+            Some(problem) => status(v1::Problem { message: format!("{user}: {}", problem.message), ..problem }),
+            None => refusal,
+        })?;
+        credentials.push(credential);
+        generated_passwords.push(prepared.generated);
+        warnings.extend(prepared.warnings);
+    }
+    let change = Change::CreateCredentials { credentials };
+    let written = write(context, actor, request.options, change, warnings.into_iter().collect()).await?;
+    Ok(v1::CreateCredentialsReply { write: Some(written), generated_passwords })
+}
+
+/// A request that was checked, with its password hashed.
+struct Prepared {
+    user: String,
+    from: v1::Credential,
+    secrets: Secrets,
+    /// The password, if it was generated.
+    generated: String,
+    warnings: Vec<String>,
+}
+
+async fn prepare(context: &Context, actor: &Actor, request: &v1::PutCredentialRequest) -> Result<Prepared, Status> {
     let from = request.credential.clone().unwrap_or_default();
     let (create, user) = (request.create, from.user.trim().to_lowercase());
     if create && from.senders.as_ref().is_none_or(|senders| senders.values.is_empty()) {
@@ -87,7 +153,7 @@ pub(in crate::admin) async fn put(
         warnings.extend(password_advice::warnings(&user, password));
     }
     let generated = if request.generate {
-        let recipe = recipe(&request)?;
+        let recipe = recipe(request)?;
         warnings.extend(recipe.warning());
         Some(recipe.generate(&crate::pki::random()))
     } else {
@@ -100,7 +166,7 @@ pub(in crate::admin) async fn put(
     }
     let secrets = match generated.clone().or_else(|| request.password.clone()) {
         Some(password) => {
-            let secret = hash(&request, found.as_ref(), password, now_ms).await?;
+            let secret = hash(request, found.as_ref(), password, now_ms).await?;
             match request.rotate {
                 false => Secrets::Set(secret),
                 true => Secrets::Rotate(secret, kept_until(request.keep_old_secs, now_ms)),
@@ -120,22 +186,7 @@ pub(in crate::admin) async fn put(
         }
         None => Secrets::Kept,
     };
-    let options = request.options.clone();
-    let written = merged_write!(context, actor, options, |view| {
-        let found = view.state.credentials.get(&user);
-        let base = match found {
-            Some(found) if !create => (*found.value).clone(),
-            _ => Credential::new(user.clone()),
-        };
-        let mut credential = convert::merge_credential(base, &from)?;
-        if request.scram == Some(false) {
-            credential.forget_scram();
-        }
-        change_secrets(&mut credential, &secrets, now_ms)?;
-        let revision = found.filter(|_| !create).map(|found| found.revision);
-        (Change::PutCredential { create, credential }, revision, warnings.clone())
-    });
-    Ok(v1::PutCredentialReply { write: Some(written?), generated_password: generated.unwrap_or_default() })
+    Ok(Prepared { user, from, secrets, generated: generated.unwrap_or_default(), warnings })
 }
 
 /// Warns of a domain that is not the cluster's: some devices append the server's name to their user name.

@@ -1,7 +1,9 @@
 //! `credential`: logins of devices and applications. A password comes from standard input, a file or a prompt, or the
 //! cluster makes it. It is never a flag's value, because other users and the shell's history would see it.
 
-use std::io::{self, IsTerminal};
+pub(crate) mod flags;
+mod spreadsheet;
+
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -22,8 +24,7 @@ use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Cell, Format, Rows, Tone, due, or_dash, quoted, short_time};
 use crate::parse;
-use crate::secret_files::password_file::{password_in, password_of_stdin};
-use crate::setting_values::Given;
+use flags::{CreateArgs, CredentialFlags, Password, PasswordFlags, SecretFlags, request};
 
 /// `credential …`.
 #[derive(Debug, Subcommand)]
@@ -48,65 +49,6 @@ pub(crate) enum CredentialCommand {
     /// Delete a login
     #[command(visible_alias = "remove")]
     Delete(NamedArgs),
-}
-
-/// The source of a password.
-#[derive(Debug, Default, Args)]
-#[group(multiple = false)]
-pub(crate) struct PasswordFlags {
-    /// Let the cluster make a password and print it once
-    #[arg(long)]
-    generate: bool,
-    /// Read the password from the first line of standard input
-    #[arg(long)]
-    password_stdin: bool,
-    /// Read the password from the first line of a file
-    #[arg(long, value_name = "FILE")]
-    password_file: Option<PathBuf>,
-}
-
-/// How a password is made and stored.
-#[derive(Clone, Debug, Default, Args)]
-pub(crate) struct SecretFlags {
-    /// Length of the generated password, 8 to 64 [default: enough for 80 bits]
-    #[arg(long, value_name = "N", requires = "generate")]
-    length: Option<u32>,
-    /// Characters of the generated password: readable, letters, digits, mixed or hex [default: readable]
-    #[arg(long, value_name = "WORD", requires = "generate")]
-    alphabet: Option<String>,
-    /// Also store SCRAM-SHA-256 keys, which needs the password; --scram=no deletes them
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
-          value_parser = parse::boolean)]
-    scram: Option<bool>,
-}
-
-/// Settings of a login.
-#[derive(Debug, Default, Args)]
-pub(crate) struct CredentialFlags {
-    #[command(flatten)]
-    pub(crate) settings: Given<StoredCredential>,
-    /// Allow every sender address in the domain of the user name
-    #[arg(long, conflicts_with = "senders")]
-    pub(crate) own_domain: bool,
-}
-
-/// Options of `credential create`.
-#[derive(Debug, Args)]
-#[command(before_help = "Examples:
-  posthousectl credential create scanner@corp.example --own-domain --generate
-  posthousectl credential create erp --sender erp@corp.example --password-file secret
-  posthousectl credential create fax --sender fax@corp.example --generate --alphabet digits --length 12
-  posthousectl credential create gateway --sender '*' --source-ranges 10.30.4.11 --generate")]
-pub(crate) struct CreateArgs {
-    user: String,
-    #[command(flatten)]
-    settings: CredentialFlags,
-    #[command(flatten)]
-    password: PasswordFlags,
-    #[command(flatten)]
-    secret: SecretFlags,
-    #[command(flatten)]
-    write: WriteFlags,
 }
 
 /// Options of `credential set`.
@@ -232,26 +174,10 @@ pub(crate) async fn run(command: CredentialCommand, console: &Console) -> Result
     }
 }
 
-impl CreateArgs {
-    /// The new login.
-    ///
-    /// # Errors
-    /// When it may not send as anything.
-    pub(crate) fn credential(&self) -> Result<Credential, Failure> {
-        let mut credential = self.settings.credential(&self.user)?;
-        if credential.senders.as_ref().is_none_or(|list| list.values.is_empty()) {
-            return Err(Failure::usage(
-                "no sender address is allowed",
-                "a login needs the addresses that it may send as",
-                "name the allowed sender addresses with --sender; '*' allows any",
-            ));
-        }
-        credential.enabled = credential.enabled.or(Some(true));
-        Ok(credential)
-    }
-}
-
 async fn create(args: CreateArgs, console: &Console) -> Result<Exit, Failure> {
+    if let Some(path) = &args.from_file {
+        return spreadsheet::create(path, &args, console).await;
+    }
     let credential = args.credential()?;
     // A certificate alone may prove who it is.
     let needed = credential.certificates.as_ref().is_none_or(|list| list.values.is_empty());
@@ -270,27 +196,6 @@ fn keep_old(text: &str) -> Result<u64, String> {
         return Ok(0);
     }
     parse::duration(text).map(|time| time.as_secs())
-}
-
-fn request(
-    credential: Credential,
-    password: Password,
-    secret: &SecretFlags,
-    write: &WriteFlags,
-) -> PutCredentialRequest {
-    PutCredentialRequest {
-        credential: Some(credential),
-        generate: password == Password::Generated,
-        password: match password {
-            Password::Given(text) => Some(text),
-            Password::Kept | Password::Generated => None,
-        },
-        options: Some(write.options(false)),
-        generate_length: secret.length.unwrap_or_default(),
-        generate_alphabet: secret.alphabet.clone().unwrap_or_default(),
-        scram: secret.scram,
-        ..PutCredentialRequest::default()
-    }
 }
 
 async fn test(args: TestArgs, console: &Console) -> Result<Exit, Failure> {
@@ -314,99 +219,6 @@ async fn test(args: TestArgs, console: &Console) -> Result<Exit, Failure> {
         output::text(&words)?;
     }
     Ok(if reply.ok { Exit::Done } else { Exit::No })
-}
-
-/// What a change does with the password.
-#[derive(Debug, PartialEq, Eq)]
-enum Password {
-    Kept,
-    Given(String),
-    Generated,
-}
-
-impl PasswordFlags {
-    /// Reads the password from its source. Without one, prompts on a terminal if a password is `needed`.
-    fn read(&self, needed: bool) -> Result<Password, Failure> {
-        self.read_with(needed, prompt)
-    }
-
-    /// Like [`Self::read`], but a prompt asks only once, because a wrong password does no harm here.
-    fn read_once(&self) -> Result<Password, Failure> {
-        self.read_with(true, || rpassword::prompt_password("Password: "))
-    }
-
-    fn read_with(&self, needed: bool, prompt: impl FnOnce() -> io::Result<String>) -> Result<Password, Failure> {
-        let unreadable = |what: String, error: &io::Error| {
-            Failure::new(
-                Exit::Invalid,
-                code::FILE,
-                what,
-                error.to_string(),
-                "correct it, or let the cluster make a password: --generate",
-            )
-        };
-        if self.generate {
-            return Ok(Password::Generated);
-        }
-        let text = if self.password_stdin {
-            password_of_stdin()
-                .map_err(|error| unreadable("the password cannot be read from standard input".to_owned(), &error))?
-        } else if let Some(path) = &self.password_file {
-            password_in(path).map_err(|error| unreadable(format!("{} cannot be read", path.display()), &error))?
-        } else if !needed {
-            return Ok(Password::Kept);
-        } else if io::stdin().is_terminal() {
-            prompt().map_err(|error| unreadable("the password cannot be read".to_owned(), &error))?
-        } else {
-            return Err(Failure::usage(
-                "a password is needed",
-                "none was given, and there is no terminal to ask for it",
-                "add --generate, --password-stdin or --password-file FILE",
-            ));
-        };
-        if text.is_empty() {
-            return Err(Failure::usage(
-                "the password is empty",
-                "anyone could log in",
-                "let the cluster make one: --generate",
-            ));
-        }
-        Ok(Password::Given(text))
-    }
-}
-
-fn prompt() -> io::Result<String> {
-    let first = rpassword::prompt_password("Password: ")?;
-    if rpassword::prompt_password("Again: ")? == first {
-        Ok(first)
-    } else {
-        Err(io::Error::other("the two are not the same"))
-    }
-}
-
-impl CredentialFlags {
-    /// The settings that the flags name.
-    ///
-    /// # Errors
-    /// When `--own-domain` is given for a user name without a domain.
-    pub(crate) fn credential(&self, user: &str) -> Result<Credential, Failure> {
-        let mut credential = Credential { user: user.to_owned(), ..self.settings.message()? };
-        if self.own_domain {
-            credential.senders = Some(own_domain(user)?);
-        }
-        Ok(credential)
-    }
-}
-
-fn own_domain(user: &str) -> Result<StringList, Failure> {
-    match user.rsplit_once('@') {
-        Some((_, domain)) if !domain.is_empty() => Ok(StringList { values: vec![format!("@{domain}")] }),
-        _ => Err(Failure::usage(
-            format!("the user name \"{user}\" has no domain"),
-            "--own-domain needs a user name such as scanner@corp.example",
-            "name the allowed sender addresses with --sender; '*' allows any",
-        )),
-    }
 }
 
 async fn credentials(client: &mut Client) -> Result<ListCredentialsReply, Failure> {
@@ -537,19 +349,5 @@ fn words(list: &Option<StringList>, none: &str) -> Cell {
     match list.as_ref().map(|list| list.values.as_slice()) {
         None | Some([]) => none.into(),
         Some(values) => Cell::with_short(values.join(", "), recipients(values)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn the_own_domain_comes_from_the_user_name() {
-        assert_eq!(own_domain("scanner@corp.example").unwrap().values, ["@corp.example"]);
-        for user in ["scanner", "scanner@"] {
-            assert_eq!(own_domain(user).unwrap_err().exit_code(), 2, "{user}");
-        }
     }
 }
