@@ -36,7 +36,7 @@ pub struct Context {
     /// Live views of SMTP dialogues.
     pub live: LiveLog,
     /// The directory of those that were written.
-    pub protocol_log: std::path::PathBuf,
+    pub protocol_log: PathBuf,
     /// Ends when the node stops.
     pub scope: Scope,
     /// Usage of ranges and credentials that this node has seen.

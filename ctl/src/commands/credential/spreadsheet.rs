@@ -122,7 +122,11 @@ fn login(cells: &[(&str, &str)], args: &CreateArgs) -> Result<PutCredentialReque
             "user" => user = Some(cell.trim()),
             "password" => password = Some(Password::Given((*cell).to_owned())),
             "" => {
-                return Err(Failure::usage("a cell has no heading", "a text with the separator in it needs quotes", ""));
+                return Err(Failure::usage(
+                    "a cell has no heading",
+                    "a text with the separator in it needs quotes",
+                    "",
+                ));
             }
             // `-o csv` writes an apostrophe before `@corp.example`, and so do people, because Excel takes it for a formula.
             key => flags.settings.add(

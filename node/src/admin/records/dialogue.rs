@@ -31,7 +31,7 @@ const STORED_LINES_MAX: usize = 10_000;
 pub(in crate::admin) type Lines = Pin<Box<dyn Stream<Item = Result<v1::SessionLine, Status>> + Send>>;
 
 /// The clients that a request is about.
-fn clients(context: &Context, request: &v1::LogSessionRequest) -> Result<RemoteIpRange, Status> {
+fn clients(context: &Arc<Context>, request: &v1::LogSessionRequest) -> Result<RemoteIpRange, Status> {
     if !request.node.is_empty() {
         unknown_node(context, &request.node)?;
     }
