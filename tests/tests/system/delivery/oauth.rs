@@ -168,10 +168,7 @@ fn refusals_of_the_provider_are_explained() {
             Manners { refusal: Some("535 5.7.3 Authentication unsuccessful"), ..Manners::default() },
             "Enterprise applications",
         ),
-        (
-            Manners { refusal: Some("535 5.7.139 Authentication unsuccessful"), ..Manners::default() },
-            "security defaults",
-        ),
+        (Manners { refusal: Some("535 5.7.139 Authentication unsuccessful"), ..Manners::default() }, "sign-in log"),
         (Manners { refusal: Some("535 5.7.8 no - gsmtp"), explains: true, ..Manners::default() }, "Google"),
         (Manners { mechanisms: "PLAIN LOGIN", ..Manners::default() }, "no OAuth2 login"),
     ] {
