@@ -71,15 +71,24 @@ struct Refusal {
 }
 
 /// What an administrator must do, by a part of the provider's explanation.
-const BY_DESCRIPTION: [(&str, &str); 7] = [
+const BY_DESCRIPTION: &[(&str, &str)] = &[
+    ("AADSTS53003", "Conditional Access blocks the application: the sign-in log of Entra names the policy"),
+    (
+        "AADSTS50076",
+        "the tenant requires multi-factor authentication: let the user sign in again, and store the new file",
+    ),
+    ("AADSTS7000112", "the application is disabled: enable it under Enterprise applications"),
+    ("AADSTS700024", WRONG_CLOCK),
+    ("AADSTS900023", "the tenant is no domain or ID: correct it in the token URL"),
     ("AADSTS7000215", "the client secret is wrong: use the secret's value, not its ID, or create a new one"),
     ("AADSTS7000222", "the client secret has expired: create a new one in the app registration"),
     ("AADSTS700016", "the tenant does not have this application: correct the client ID or the tenant"),
     ("AADSTS90002", "the tenant does not exist: correct it in the token URL"),
     ("AADSTS700027", "the certificate does not belong to the application: upload it to the app registration"),
     ("Invalid email", "Google does not know the mailbox: correct --auth-user"),
-    ("Check your iat", "the clock of this node is wrong: set it by NTP"),
+    ("Check your iat", WRONG_CLOCK),
 ];
+const WRONG_CLOCK: &str = "the clock of this node is wrong: set it by NTP";
 
 /// The same by the error code of RFC 6749 §5.2. `None` stands for all grants.
 const BY_CODE: [(&str, Option<OAuthGrant>, &str); 6] = [
@@ -141,7 +150,10 @@ fn refusal(answer: &Answer, host: &str, grant: OAuthGrant) -> TokenError {
     if is_busy {
         return TokenError { text: said, retry: answer.retry_after.map_or(Retry::Soon, Retry::After) };
     }
-    let by_description = BY_DESCRIPTION.iter().find(|(part, _)| error_description.contains(*part)).map(|(_, fix)| *fix);
+    // One code of Entra may be the start of another.
+    let has =
+        |part: &str| error_description.split(part).skip(1).any(|rest| !rest.starts_with(|c: char| c.is_ascii_digit()));
+    let by_description = BY_DESCRIPTION.iter().find(|(part, _)| has(part)).map(|(_, fix)| *fix);
     let by_code = BY_CODE.iter().find(|(code, of, _)| error == *code && of.is_none_or(|of| of == grant));
     let text = match by_description.or_else(|| by_code.map(|(_, _, fix)| *fix)) {
         Some(fix) => format!("{fix} ({said})"),
@@ -203,6 +215,21 @@ mod tests {
             assert!(error.text.contains(expected) && error.text.contains("login.example answered 401"), "{error:?}");
             assert!(!error.text.contains("Trace ID"), "{error:?}");
             assert_eq!(error.retry == Retry::AfterFix, !body.contains("invalid_request"), "{error:?}");
+        }
+    }
+
+    #[test]
+    fn sound_secrets_are_not_blamed() {
+        for (error, number, expected) in [
+            ("invalid_grant", "AADSTS53003", "Conditional Access blocks"),
+            ("invalid_grant", "AADSTS50076", "multi-factor"),
+            ("invalid_client", "AADSTS700024", "the clock of this node"),
+            ("unauthorized_client", "AADSTS7000112", "is disabled"),
+            ("invalid_request", "AADSTS900023", "no domain or ID"),
+        ] {
+            let body = format!(r#"{{"error":"{error}","error_description":"{number}: Some words."}}"#);
+            let text = refused(&answer(400, &body), OAuthGrant::Certificate).text;
+            assert!(text.contains(expected) && !text.contains("secret"), "{text}");
         }
     }
 
