@@ -1,9 +1,10 @@
 //! An HTTP proxy inside the test that opens tunnels (RFC 9110 §9.3.6), and records their targets.
 
-use std::io::{Result, copy};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::io::Result;
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use crate::servers::scripted_host::join;
 use crate::servers::tls_server::Talk as _;
 
 /// Runs until the process ends.
@@ -56,13 +57,6 @@ impl HttpProxy {
         if !status.contains(" 200 ") {
             return Ok(());
         }
-        let mut server = TcpStream::connect(target)?;
-        let (mut from_client, mut to_server) = (client.try_clone()?, server.try_clone()?);
-        std::thread::spawn(move || {
-            let _ = copy(&mut from_client, &mut to_server);
-            let _ = to_server.shutdown(Shutdown::Write);
-        });
-        copy(&mut server, &mut client)?;
-        client.shutdown(Shutdown::Write)
+        join(client, TcpStream::connect(target)?)
     }
 }

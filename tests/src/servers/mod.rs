@@ -7,6 +7,7 @@ pub mod name_server;
 pub mod next_hop;
 pub mod postfix;
 pub mod provider;
+pub mod scripted_host;
 pub mod signed_zones;
 pub mod submission_server;
 pub mod tls_server;

@@ -145,6 +145,7 @@ impl Outbound {
         // No alternative was left: give the slow next hop the full timeout. Only one message waits for it at a time.
         if let Some(hop) = search.slow.take().filter(|_| !search.busy && deferred_by.is_empty())
             && !self.health.is_connecting(&route.name, hop.addr)
+            && self.refused_login(route, &hop).is_none()
             && let Ok(connection) = self.open_hop(route, &hop, false, &mut search).await
         {
             return Ok(connection);
@@ -205,11 +206,21 @@ impl Outbound {
                         }
                     }
                 }
-                let is_skipped = self.health.is_skipped(&route.name, hop.addr, Instant::now());
+                let is_skipped = self.is_skipped(route, &hop);
                 probe.hops.push((hop, group.preference, is_skipped));
             }
         }
         probe
+    }
+
+    /// Whether `hop` is skipped now, because it failed or its host refused the password.
+    #[must_use]
+    pub fn is_skipped(&self, route: &SendConnector, hop: &NextHop) -> bool {
+        self.health.is_skipped(&route.name, hop.addr, Instant::now()) || self.refused_login(route, hop).is_some()
+    }
+
+    fn refused_login(&self, route: &SendConnector, hop: &NextHop) -> Option<Reply> {
+        self.health.logins.of(route, hop)?.refusal(Instant::now())
     }
 
     /// The addresses of a group that can be used; the others are added to `errors`.
@@ -248,7 +259,15 @@ impl Outbound {
         has_alternative: bool,
         search: &mut Search,
     ) -> Option<Connection> {
-        let reply = match self.health.check(&route.name, hop.addr, Instant::now()) {
+        let _turn = match self.health.logins.of(route, hop) {
+            Some(login) => login.take_turn().await,
+            None => None,
+        };
+        let verdict = match self.refused_login(route, hop) {
+            Some(reply) => HopVerdict::Skip(reply),
+            None => self.health.check(&route.name, hop.addr, Instant::now()),
+        };
+        let reply = match verdict {
             HopVerdict::Skip(reply) => reply,
             HopVerdict::Try => match self.open_hop(route, hop, has_alternative, search).await {
                 Ok(connection) => return Some(connection),
@@ -270,8 +289,12 @@ impl Outbound {
         search: &mut Search,
     ) -> Result<Connection, Reply> {
         let mut ticket = self.health.begin_connection(&route.name, hop.addr, Instant::now());
+        let login = self.health.logins.of(route, hop);
         let error = match self.open(route, hop, has_alternative, &search.tls).await {
             Ok(mut connection) => {
+                if let Some(login) = &login {
+                    login.accepted();
+                }
                 self.health.succeeded(&mut ticket);
                 connection.keep(ticket);
                 metrics::counter!(CONNECTIONS_TOTAL).increment(1);
@@ -293,6 +316,9 @@ impl Outbound {
         if is_wrong_login && let Some(auth) = &route.auth {
             let advice = login_advice(&reply.text(), auth.oauth.is_some());
             reply = reply.with_suffix(&format!("- {advice}"));
+            if let Some(login) = &login {
+                login.refused(&reply, Instant::now());
+            }
         }
         if reply.code.0 == 421 && ticket.is_over_limit(Instant::now()) {
             search.busy = true;

@@ -10,6 +10,7 @@ use posthouse_smtp::mail::Reply;
 use tokio::time::Instant;
 
 use super::counts::{ConnectionCounts, ConnectionTicket, HopKey};
+use super::logins::Logins;
 
 /// How long a next hop is skipped after its first failure. Doubled with each further one.
 const SKIP_FIRST: Duration = Duration::from_secs(5);
@@ -23,6 +24,7 @@ const REMEMBERED_MAX: usize = 10_000;
 pub struct NextHopHealth {
     failures: Mutex<HashMap<HopKey, Failure>>,
     connections: ConnectionCounts,
+    pub(super) logins: Logins,
     skip_first: Duration,
     skip_max: Duration,
 }
@@ -53,7 +55,13 @@ impl NextHopHealth {
     /// Skips a next hop for `skip_first` after its first failure, doubled with each further one up to `skip_max`.
     #[must_use]
     pub fn new(skip_first: Duration, skip_max: Duration) -> Self {
-        Self { failures: Mutex::default(), connections: ConnectionCounts::default(), skip_first, skip_max }
+        Self {
+            failures: Mutex::default(),
+            connections: ConnectionCounts::default(),
+            logins: Logins::default(),
+            skip_first,
+            skip_max,
+        }
     }
 
     /// Decides whether to try `addr`. After a failure only one caller at a time is told to try it again.
@@ -117,11 +125,13 @@ impl NextHopHealth {
     /// Forgets the failures of one route.
     pub(crate) fn forget_route(&self, route: &str) {
         self.lock().retain(|(of, _), _| of != route);
+        self.logins.forget_route(route);
     }
 
     /// Forgets all failures, so that every next hop is tried again.
     pub fn forget(&self) {
         self.lock().clear();
+        self.logins.forget();
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<HopKey, Failure>> {

@@ -5,6 +5,7 @@ pub(super) mod connection;
 mod counts;
 pub(super) mod deadlines;
 pub(super) mod health;
+mod logins;
 pub(super) mod open;
 mod stream;
 pub(super) mod tls;

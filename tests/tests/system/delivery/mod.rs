@@ -9,4 +9,5 @@ mod queue;
 mod queue_rules;
 mod reports;
 mod routes;
+mod smart_hosts;
 mod tls_policies;

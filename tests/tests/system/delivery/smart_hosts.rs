@@ -1,0 +1,77 @@
+//! What well-known smart hosts need, and what administrators read when one refuses. The cluster's name server is in the
+//! test, and has the providers' names with addresses on loopback.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use posthouse_tests::servers::name_server::{self, Fact};
+use posthouse_tests::servers::scripted_host::ScriptedHost;
+use posthouse_tests::{Device, Outcome, TestCluster, claims, free_port, until};
+
+const SOON: Duration = Duration::from_secs(30);
+
+const NAMES: &[(&str, Fact)] = &[
+    ("three.example", Fact::Address(Ipv4Addr::new(127, 0, 61, 1))),
+    ("three.example", Fact::Address(Ipv4Addr::new(127, 0, 61, 2))),
+    ("three.example", Fact::Address(Ipv4Addr::new(127, 0, 61, 3))),
+];
+
+#[test]
+fn smart_hosts_on_one_cluster() {
+    let dns = local();
+    name_server::start(dns, NAMES);
+    let mut cluster = TestCluster::start_with(&format!("[dns]\nservers = [\"{dns}\"]\n"));
+    claims! {
+        cluster;
+        a_refused_password_is_tried_once,
+    }
+}
+
+fn local() -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], free_port()))
+}
+
+/// Sends a message through the first node.
+fn send(cluster: &TestCluster, id: &str, recipient: &str) {
+    let outcome = Device::new("127.0.31.7", cluster.nodes[0].smtp).send(id, recipient);
+    assert!(matches!(outcome, Outcome::Promised(_)), "{id}: {outcome:?}");
+}
+
+/// The output of `route test --connect` on the first node.
+fn test_route(cluster: &TestCluster, recipient: &str) -> String {
+    String::from_utf8(cluster.own_ctl(0).run(&["route", "test", recipient, "--connect"]).stdout).unwrap()
+}
+
+fn a_refused_password_is_tried_once(cluster: &mut TestCluster) {
+    let port = free_port();
+    let hosts = [1, 2, 3].map(|last| {
+        ScriptedHost::start(([127, 0, 61, last], port).into(), |command| match command.get(..4) {
+            Some("EHLO") => Some("250-provider.example\r\n250 AUTH SCRAM-SHA-256"),
+            Some("AUTH") => {
+                // Other connections begin meanwhile.
+                std::thread::sleep(Duration::from_millis(500));
+                Some("535 5.7.139 Authentication unsuccessful, the user credentials were incorrect.")
+            }
+            _ => None,
+        })
+    });
+    let logins = || hosts.iter().map(|host| host.count("AUTH")).sum::<usize>();
+    let (to, file) = (format!("three.example:{port}"), cluster.path().join("password"));
+    std::fs::write(&file, "wrong\n").unwrap();
+    let login = ["--auth-user", "scan", "--auth-password-file", file.to_str().unwrap()];
+    let retries = ["--glitch-retry-interval", "1s", "--transient-failure-retry-interval", "1s"];
+    cluster.ctl.ok(&[&["route", "add", "login.example", "--to", &to][..], &login, &retries].concat());
+    (0..5).for_each(|index| send(cluster, &format!("login-{index}"), "a@login.example"));
+    // An address that failed otherwise is tried again after five seconds.
+    let waiting = until(SOON, "the messages were tried for seven seconds", || {
+        let first = cluster.ctl.json(&["queue", "list", "--domain", "login.example"])["messages"][0].take();
+        (first["attempts"].as_u64()? >= 8).then_some(first)
+    });
+    assert_eq!(logins(), 1);
+    assert!(waiting["last_error"].as_str().unwrap().contains("correct --auth-user or the password"), "{waiting}");
+    assert!(test_route(cluster, "a@login.example").contains("credentials were incorrect"));
+    assert_eq!(logins(), 2, "a test logs in again");
+    cluster.ctl.ok(&[&["route", "set", "login.example"][..], &login].concat());
+    until(SOON, "a new password is tried at once", || (logins() >= 3).then_some(()));
+}
