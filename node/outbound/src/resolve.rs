@@ -193,8 +193,18 @@ impl Outbound {
         if hops.iter().any(has_source) {
             hops.retain(has_source);
         }
+        if knows_us_by_address(route, host) {
+            hops.sort_by_key(|hop| hop.addr.is_ipv6());
+        }
         Ok((hops, unusable))
     }
+}
+
+/// Whether `host` is a smart host of a provider that relays by the client's address. The administrator has listed the
+/// IPv4 address there. Over IPv6 such a host accepts the connection, and refuses each message.
+fn knows_us_by_address(route: &SendConnector, host: &str) -> bool {
+    let mut named = route.smart_hosts.iter().filter(|one| one.host == host);
+    route.auth.is_none() && named.any(|one| one.is_microsoft_connector() || one.is_google_relay())
 }
 
 fn literal(domain: &Domain) -> Option<IpAddr> {

@@ -1,11 +1,12 @@
 //! A DNS server inside the test. It answers over UDP with only the records that the test defines.
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 const A: u16 = 1;
 const SOA: u16 = 6;
 const MX: u16 = 15;
 const TXT: u16 = 16;
+const AAAA: u16 = 28;
 
 /// A DNS record.
 #[derive(Clone, Copy)]
@@ -13,6 +14,7 @@ pub enum Fact {
     /// A mail server with this preference.
     Mx(u16, &'static str),
     Address(Ipv4Addr),
+    Address6(Ipv6Addr),
     /// A text, sent in strings of 255 octets.
     Text(&'static str),
 }
@@ -44,6 +46,7 @@ fn answer(asked: &[u8], facts: &[(&str, Fact)]) -> Option<Vec<u8>> {
     let found = known.iter().filter_map(|fact| match (fact, kind) {
         (Fact::Mx(preference, host), MX) => Some([preference.to_be_bytes().to_vec(), wire(host)].concat()),
         (Fact::Address(address), A) => Some(address.octets().to_vec()),
+        (Fact::Address6(address), AAAA) => Some(address.octets().to_vec()),
         (Fact::Text(text), TXT) => Some(strings(text)),
         _ => None,
     });

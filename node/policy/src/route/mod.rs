@@ -4,6 +4,7 @@
 mod oauth;
 mod oauth_secret;
 mod preset;
+mod provider;
 mod queue_rule;
 mod send;
 mod settings;

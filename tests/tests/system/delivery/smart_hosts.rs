@@ -2,7 +2,7 @@
 //! test, and has the providers' names with addresses on loopback.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use posthouse_tests::servers::name_server::{self, Fact};
@@ -15,6 +15,12 @@ const NAMES: &[(&str, Fact)] = &[
     ("three.example", Fact::Address(Ipv4Addr::new(127, 0, 61, 1))),
     ("three.example", Fact::Address(Ipv4Addr::new(127, 0, 61, 2))),
     ("three.example", Fact::Address(Ipv4Addr::new(127, 0, 61, 3))),
+    ("corp-example.mail.protection.outlook.com", Fact::Address(Ipv4Addr::LOCALHOST)),
+    ("corp-example.mail.protection.outlook.com", Fact::Address6(Ipv6Addr::LOCALHOST)),
+    ("new-example.x-v1.mx.microsoft", Fact::Address(Ipv4Addr::LOCALHOST)),
+    ("new-example.x-v1.mx.microsoft", Fact::Address6(Ipv6Addr::LOCALHOST)),
+    ("smtp-relay.gmail.com", Fact::Address(Ipv4Addr::LOCALHOST)),
+    ("smtp-relay.gmail.com", Fact::Address6(Ipv6Addr::LOCALHOST)),
 ];
 
 #[test]
@@ -25,6 +31,7 @@ fn smart_hosts_on_one_cluster() {
     claims! {
         cluster;
         a_refused_password_is_tried_once,
+        hosts_that_relay_by_address_get_ipv4,
     }
 }
 
@@ -74,4 +81,22 @@ fn a_refused_password_is_tried_once(cluster: &mut TestCluster) {
     assert_eq!(logins(), 2, "a test logs in again");
     cluster.ctl.ok(&[&["route", "set", "login.example"][..], &login].concat());
     until(SOON, "a new password is tried at once", || (logins() >= 3).then_some(()));
+}
+
+fn hosts_that_relay_by_address_get_ipv4(cluster: &mut TestCluster) {
+    let four = ScriptedHost::start(local(), |_| None);
+    let six = ScriptedHost::start((Ipv6Addr::LOCALHOST, four.addr.port()).into(), |command| {
+        command.starts_with("RCPT").then_some("550 5.7.64 TenantAttribution; Relay Access Denied")
+    });
+    let hosts = ["corp-example.mail.protection.outlook.com", "new-example.x-v1.mx.microsoft", "smtp-relay.gmail.com"];
+    for (index, host) in hosts.into_iter().enumerate() {
+        let domain = format!("listed{index}.example");
+        cluster.ctl.ok(&["route", "add", &domain, "--to", &format!("{host}:{}", four.addr.port())]);
+        send(cluster, host, &format!("a@{domain}"));
+        until(SOON, host, || (four.count(".") + six.count("RCPT") > index).then_some(()));
+        assert_eq!(six.count("RCPT"), 0, "{host}");
+    }
+    // For a provider that lists the IPv6 address.
+    cluster.ctl.ok(&["route", "set", "listed2.example", "--source-addresses", "::1"]);
+    assert!(test_route(cluster, "a@listed2.example").contains("[::1]"));
 }
