@@ -159,7 +159,8 @@ impl Planner<'_> {
                 let route = fields::route(name, &wanted.fields).map_err(failed)?;
                 let (auth_password, oauth_secret) = self.route_secrets(id, wanted, None)?;
                 let route = Some(route);
-                let request = PutRouteRequest { route, create: true, options, auth_password, oauth_secret };
+                let request =
+                    PutRouteRequest { route, create: true, options, auth_password, oauth_secret, ..Default::default() };
                 self.step(id, Phase::Route, Change::PutRoute(request));
             }
             Kind::Credential => {
@@ -296,7 +297,14 @@ impl Planner<'_> {
                 let route = fields::route(name, &changed).map_err(failed)?;
                 let (auth_password, oauth_secret) = self.route_secrets(id, wanted, Some(found))?;
                 let route = Some(route);
-                let request = PutRouteRequest { route, create: false, options, auth_password, oauth_secret };
+                let request = PutRouteRequest {
+                    route,
+                    create: false,
+                    options,
+                    auth_password,
+                    oauth_secret,
+                    ..Default::default()
+                };
                 self.step(id, Phase::Route, Change::PutRoute(request));
             }
             Kind::Credential => {

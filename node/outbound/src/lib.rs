@@ -31,7 +31,7 @@ pub use connections::connection::{BodySource, Connection, NextTransaction, Sent}
 pub use connections::deadlines::Deadlines;
 pub use connections::health::NextHopHealth;
 pub use connections::tls::TlsConfigs;
-pub use dns::{Dns, DnsFailure, DnsSettings, LOOKUP_DEADLINE};
+pub use dns::{Dns, DnsFailure, DnsSettings, LOOKUP_DEADLINE, MailServers};
 pub use forbidden::ClusterAddresses;
 pub use learned::{Learned, LearnedRefusal};
 pub use oauth::{KeptToken, RefreshTokens, Tokens};

@@ -59,7 +59,7 @@ impl QueueHandle {
         &self.shared.deps.node.name
     }
 
-    pub(super) fn outbound(&self) -> &Outbound {
+    pub(crate) fn outbound(&self) -> &Outbound {
         &self.shared.deps.outbound
     }
 

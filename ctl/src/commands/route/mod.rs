@@ -182,8 +182,10 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
                 mx: Some(args.mx),
                 ..from_flags(&args.flags)?
             };
+            let microsoft_domain = args.provider.microsoft_domain(&route);
             args.provider.complete(&mut route, &secrets)?;
-            put(console, &mut client, route, secrets, true, &args.write).await
+            let request = PutRouteRequest { create: true, microsoft_domain, ..PutRouteRequest::default() };
+            put(console, &mut client, route, secrets, request, &args.write).await
         }
         RouteCommand::Set(args) => {
             let secrets = args.flags.login.secrets()?;
@@ -196,8 +198,10 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
                 smart_hosts: smart_hosts.map(|values| StringList { values }),
                 ..from_flags(&args.flags)?
             };
+            let microsoft_domain = args.provider.microsoft_domain(&route);
             args.provider.replace(&mut route, &secrets)?;
-            put(console, &mut client, route, secrets, false, &args.write).await
+            let request = PutRouteRequest { create: false, microsoft_domain, ..PutRouteRequest::default() };
+            put(console, &mut client, route, secrets, request, &args.write).await
         }
         RouteCommand::Remove(args) => remove(console, &mut client, &args).await,
         RouteCommand::Test(args) => test(console, &mut client, args).await,
@@ -313,16 +317,16 @@ async fn put(
     client: &mut Client,
     route: Route,
     secrets: Secrets,
-    create: bool,
+    request: PutRouteRequest,
     write: &WriteFlags,
 ) -> Result<Exit, Failure> {
-    let name = route.name.clone();
+    let (name, create) = (route.name.clone(), request.create);
     let request = PutRouteRequest {
         route: Some(route),
-        create,
         options: Some(write.options(false)),
         auth_password: secrets.password,
         oauth_secret: secrets.oauth,
+        ..request
     };
     match client.write(async |mut admin| admin.put_route(request.clone()).await).await {
         Ok(reply) => {

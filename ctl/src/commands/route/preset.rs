@@ -29,6 +29,13 @@ pub(crate) struct PresetFlags {
 }
 
 impl PresetFlags {
+    /// The domain whose MX records show the smart host. Empty if the preset, or `route` as it was typed, has the host.
+    pub(super) fn microsoft_domain(&self, route: &Route) -> String {
+        let preset = self.preset.as_deref().and_then(Preset::find);
+        let depends_on_it = preset.is_some_and(|preset| preset.smart_host.contains("DOMAIN"));
+        if depends_on_it && !has_host(route) { self.tenant.clone() } else { String::new() }
+    }
+
     /// Completes a new route.
     ///
     /// # Errors
@@ -90,8 +97,13 @@ impl PresetFlags {
             let cause = "the settings of this provider do not depend on it";
             return Err(Failure::usage(format!("--preset {name} has no {option}"), cause, "leave out the option"));
         }
-        if route.smart_hosts.as_ref().is_none_or(|hosts| hosts.values.is_empty()) {
-            route.smart_hosts = Some(StringList { values: vec![fill(preset.smart_host)?] });
+        if !has_host(route) {
+            let values = match Preset::fill(preset.smart_host, &self.tenant, &self.region) {
+                // The node finds the host.
+                Err(PresetError::Hyphen) => Vec::new(),
+                _ => vec![fill(preset.smart_host)?],
+            };
+            route.smart_hosts = Some(StringList { values });
         }
         if secrets.is_some() && route.auth_user.is_none() && !preset.auth_user.is_empty() {
             route.auth_user = Some(preset.auth_user.to_owned());
@@ -128,10 +140,9 @@ impl PresetFlags {
                 None => "--auth-password-file FILE",
             });
         }
-        let has_host = route.smart_hosts.as_ref().is_some_and(|hosts| !hosts.values.is_empty());
         let asks_for_token = route.oauth_token_url.is_none() && secrets.password.is_none();
         let oauth = preset.oauth.filter(|_| asks_for_token && (needs_login || secrets.oauth.is_some()));
-        let texts = [if has_host { "" } else { preset.smart_host }, oauth.map_or("", |oauth| oauth.token_url)];
+        let texts = [if has_host(route) { "" } else { preset.smart_host }, oauth.map_or("", |oauth| oauth.token_url)];
         let uses = |word: &str| texts.iter().any(|text| text.contains(word));
         let mut missing = Vec::new();
         if self.tenant.is_empty() && (uses("TENANT") || uses("DOMAIN")) {
@@ -143,6 +154,10 @@ impl PresetFlags {
         missing.extend(login);
         missing
     }
+}
+
+fn has_host(route: &Route) -> bool {
+    route.smart_hosts.as_ref().is_some_and(|hosts| !hosts.values.is_empty())
 }
 
 /// Whether all smart hosts have ports on which every provider offers TLS.

@@ -48,9 +48,7 @@ pub enum PresetError {
     Tenant,
     #[error("the preset needs the domain that Microsoft 365 has accepted: --tenant corp.example, not an ID")]
     Domain,
-    #[error(
-        "Microsoft 365 chooses another host for a domain with a hyphen: --to HOST:25, with the host in the domain's MX record"
-    )]
+    #[error("only the MX record shows the host of a domain with a hyphen")]
     Hyphen,
     #[error("the preset needs the region of the account: --region eu-west-1")]
     Region,

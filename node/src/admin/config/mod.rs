@@ -14,5 +14,6 @@ mod password_advice;
 pub(super) mod public_suffix;
 mod restore;
 pub(super) mod route;
+mod route_host;
 mod route_login;
 pub(super) mod tls;

@@ -23,9 +23,13 @@ pub(in crate::admin) async fn put(
     actor: &Actor,
     request: v1::PutRouteRequest,
 ) -> Result<v1::WriteReply, Status> {
-    let v1::PutRouteRequest { route, create, options, auth_password, oauth_secret } = request;
+    let v1::PutRouteRequest { route, create, options, auth_password, oauth_secret, microsoft_domain } = request;
     let secrets = Secrets { password: auth_password.as_deref(), oauth: oauth_secret.as_deref() };
-    let from = route.unwrap_or_default();
+    let mut from = route.unwrap_or_default();
+    let guessed = match microsoft_domain.as_str() {
+        "" => None,
+        domain => super::route_host::complete(&context.queue.outbound().dns, domain, &mut from).await?,
+    };
     merged_write!(context, actor, options, |view| {
         let found = view.state.routes.get(&from.name);
         let base = match found {
@@ -37,7 +41,7 @@ pub(in crate::admin) async fn put(
             route.tls_certificate_name = Some(super::tls::certificate_name(&view.state, wanted)?);
         }
         let revision = found.filter(|_| !create).map(|found| found.revision);
-        let warnings = warnings(&route, view.state.level());
+        let warnings = warnings(&route, view.state.level()).into_iter().chain(guessed.clone()).collect();
         (Change::PutRoute { create, route: Box::new(route) }, revision, warnings)
     })
 }

@@ -19,6 +19,11 @@ const NAMES: &[(&str, Fact)] = &[
     ("corp-example.mail.protection.outlook.com", Fact::Address6(Ipv6Addr::LOCALHOST)),
     ("new-example.x-v1.mx.microsoft", Fact::Address(Ipv4Addr::LOCALHOST)),
     ("new-example.x-v1.mx.microsoft", Fact::Address6(Ipv6Addr::LOCALHOST)),
+    ("corp.example", Fact::Mx(10, "filter.example")),
+    ("filtered.example", Fact::Mx(10, "filter.example")),
+    ("new.example", Fact::Mx(10, "new-example.x-v1.mx.microsoft")),
+    ("my-corp.example", Fact::Mx(0, "filter.example")),
+    ("my-corp.example", Fact::Mx(10, "mycorp-example0i.mail.protection.outlook.com")),
     ("smtp-relay.gmail.com", Fact::Address(Ipv4Addr::LOCALHOST)),
     ("smtp-relay.gmail.com", Fact::Address6(Ipv6Addr::LOCALHOST)),
 ];
@@ -32,6 +37,7 @@ fn smart_hosts_on_one_cluster() {
         cluster;
         a_refused_password_is_tried_once,
         hosts_that_relay_by_address_get_ipv4,
+        a_connector_gets_the_host_of_its_domain,
     }
 }
 
@@ -99,4 +105,20 @@ fn hosts_that_relay_by_address_get_ipv4(cluster: &mut TestCluster) {
     // For a provider that lists the IPv6 address.
     cluster.ctl.ok(&["route", "set", "listed2.example", "--source-addresses", "::1"]);
     assert!(test_route(cluster, "a@listed2.example").contains("[::1]"));
+}
+
+fn a_connector_gets_the_host_of_its_domain(cluster: &mut TestCluster) {
+    let add = |tenant| ["route", "add", "tenant.example", "--preset", "microsoft365-connector", "--tenant", tenant];
+    for (tenant, host) in [
+        ("new.example", "new-example.x-v1.mx.microsoft:25"),
+        ("my-corp.example", "mycorp-example0i.mail.protection.outlook.com:25"),
+        ("corp.example", "corp-example.mail.protection.outlook.com:25"),
+    ] {
+        cluster.ctl.ok(&add(tenant));
+        assert_eq!(cluster.ctl.json(&["route", "show", "tenant.example"])["smart_hosts"][0], host);
+        cluster.ctl.ok(&["route", "remove", "tenant.example"]);
+    }
+    let (code, said) = cluster.ctl.fails(&add("filtered.example"));
+    assert!(code != 0 && said.contains("--to HOST:25"), "{said}");
+    cluster.ctl.ok(&[&add("filtered.example")[..], &["--to", "new-example.x-v1.mx.microsoft:25"]].concat());
 }
