@@ -22,4 +22,10 @@ impl SmartHost {
     pub fn is_google_relay(&self) -> bool {
         self.host == "smtp-relay.gmail.com"
     }
+
+    /// Whether it is an endpoint of Amazon SES, in any region.
+    #[must_use]
+    pub fn is_amazon_ses(&self) -> bool {
+        self.host.starts_with("email-smtp") && [".amazonaws.com", ".api.aws"].iter().any(|end| self.host.ends_with(end))
+    }
 }

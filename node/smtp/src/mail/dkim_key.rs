@@ -151,7 +151,8 @@ impl SigningKey {
         &self.selector
     }
 
-    pub(super) fn algorithm(&self) -> DkimAlgorithm {
+    #[must_use]
+    pub fn algorithm(&self) -> DkimAlgorithm {
         match self.pair {
             Pair::Rsa(_) => DkimAlgorithm::Rsa,
             Pair::Ed25519(_) => DkimAlgorithm::Ed25519,

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use posthouse_outbound::{BodySource, Downgrade, Extensions, Transaction, WireForm};
-use posthouse_policy::route::SendConnector;
+use posthouse_policy::route::{SendConnector, SmartHost};
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::dkim::Signer;
+use posthouse_smtp::mail::header_fields::values_of;
 use posthouse_smtp::mail::rewrite::{author_addresses, rewrite_from};
 use posthouse_smtp::mail::{BodyType, Domain, Mailbox, Reply};
 use posthouse_storage::spool::{MessageRecord, SpoolError};
@@ -97,19 +98,33 @@ async fn change_header(
         transaction.size = (transaction.size + rewritten.len() as u64).saturating_sub(header.len() as u64);
         header = rewritten;
     }
-    if is_signed && let Some(author) = author_addresses(&header).first() {
+    // Amazon SES refuses a second signature for good: "Duplicate header 'DKIM-Signature'".
+    let takes_one = route.smart_hosts.iter().any(SmartHost::is_amazon_ses);
+    let has_room = !takes_one || values_of(&header, "dkim-signature").next().is_none();
+    if is_signed
+        && has_room
+        && let Some(author) = author_addresses(&header).first()
+    {
         copy.header = body.header.clone();
         copy.downgrade = body.downgrade.as_ref().map(|_| Downgrade::default());
-        body.header.signatures = signatures(shared, author.domain(), copy).await?;
+        body.header.signatures = signatures(shared, author.domain(), takes_one, copy).await?;
         transaction.size += body.header.signatures.len() as u64;
     }
     Ok(())
 }
 
-/// Signs a message for the domain of its author; empty if there are no keys.
-async fn signatures(shared: &QueueShared, domain: &Domain, mut message: MessageBody) -> Result<String, SpoolError> {
+/// Signs a message for the domain of its author; empty if there are no keys. With `takes_one`, RSA comes first.
+async fn signatures(
+    shared: &QueueShared,
+    domain: &Domain,
+    takes_one: bool,
+    mut message: MessageBody,
+) -> Result<String, SpoolError> {
     let view = Arc::clone(&shared.deps.view.borrow());
-    let keys = shared.deps.dkim_keys.of(&view.state, domain);
+    let mut keys = shared.deps.dkim_keys.of(&view.state, domain);
+    if takes_one {
+        keys = keys.into_iter().min_by_key(|key| key.algorithm()).into_iter().collect();
+    }
     if keys.is_empty() {
         return Ok(String::new());
     }

@@ -5,6 +5,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::servers::name_server::{self, Fact};
 use posthouse_tests::servers::scripted_host::ScriptedHost;
 use posthouse_tests::{Device, Outcome, TestCluster, claims, free_port, until};
@@ -19,6 +20,7 @@ const NAMES: &[(&str, Fact)] = &[
     ("corp-example.mail.protection.outlook.com", Fact::Address6(Ipv6Addr::LOCALHOST)),
     ("new-example.x-v1.mx.microsoft", Fact::Address(Ipv4Addr::LOCALHOST)),
     ("new-example.x-v1.mx.microsoft", Fact::Address6(Ipv6Addr::LOCALHOST)),
+    ("email-smtp.eu-west-1.amazonaws.com", Fact::Address(Ipv4Addr::LOCALHOST)),
     ("corp.example", Fact::Mx(10, "filter.example")),
     ("filtered.example", Fact::Mx(10, "filter.example")),
     ("new.example", Fact::Mx(10, "new-example.x-v1.mx.microsoft")),
@@ -38,6 +40,7 @@ fn smart_hosts_on_one_cluster() {
         a_refused_password_is_tried_once,
         hosts_that_relay_by_address_get_ipv4,
         a_connector_gets_the_host_of_its_domain,
+        amazon_ses_gets_one_signature,
     }
 }
 
@@ -121,4 +124,28 @@ fn a_connector_gets_the_host_of_its_domain(cluster: &mut TestCluster) {
     let (code, said) = cluster.ctl.fails(&add("filtered.example"));
     assert!(code != 0 && said.contains("--to HOST:25"), "{said}");
     cluster.ctl.ok(&[&add("filtered.example")[..], &["--to", "new-example.x-v1.mx.microsoft:25"]].concat());
+}
+
+fn amazon_ses_gets_one_signature(cluster: &mut TestCluster) {
+    let to = format!("email-smtp.eu-west-1.amazonaws.com:{}", cluster.sink_addr.port());
+    cluster.ctl.ok(&["route", "add", "ses.example", "--to", &to]);
+    for algorithm in ["ed25519", "rsa"] {
+        cluster.ctl.ok(&["dkim", "add", "corp.example", "--algorithm", algorithm]);
+    }
+    let signatures = |id: &str| {
+        let message = cluster.message_with(&format!("message {id}"));
+        message.lines().filter(|line| line.starts_with("DKIM-Signature:")).map(str::to_owned).collect::<Vec<_>>()
+    };
+    send(cluster, "by-ses", "a@ses.example");
+    send(cluster, "elsewhere", "a@partner.example");
+    assert!(matches!(&signatures("by-ses")[..], [one] if one.contains("a=rsa-sha256")), "{:?}", signatures("by-ses"));
+    assert_eq!(signatures("elsewhere").len(), 2);
+
+    let mut dialog = Dialog::connect("127.0.31.7".parse().unwrap(), cluster.nodes[0].smtp).unwrap();
+    dialog.reply().unwrap();
+    let signed = "DKIM-Signature: v=1; s=erp\r\nFrom: <erp@corp.example>\r\n\r\nmessage signed\r\n.";
+    for line in ["EHLO erp.example", "MAIL FROM:<erp@corp.example>", "RCPT TO:<a@ses.example>", "DATA", signed] {
+        assert!(dialog.command(line).unwrap().starts_with(['2', '3']), "{line}");
+    }
+    assert_eq!(signatures("signed"), ["DKIM-Signature: v=1; s=erp"]);
 }
