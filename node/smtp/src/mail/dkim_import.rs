@@ -1,6 +1,7 @@
 //! Reads DKIM keys that other programs have made: PEM, as OpenSSL, OpenDKIM and rspamd write it, and the XML of .NET,
 //! in which the DKIM agent for Exchange keeps its keys.
 
+use aws_lc_rs::error::KeyRejected;
 use aws_lc_rs::rsa::{self, KeyPairComponents, PublicKeyComponents};
 use aws_lc_rs::signature::Ed25519KeyPair;
 use base64::Engine;
@@ -17,6 +18,15 @@ pub enum DkimImportError {
     Encrypted,
     #[error("it is damaged, or neither an RSA key of 2048 to 8192 bits nor an Ed25519 key")]
     Key,
+    /// RFC 8301 §3.2.
+    #[error("it is too short: an RSA key needs at least 2048 bits")]
+    Short,
+}
+
+impl From<KeyRejected> for DkimImportError {
+    fn from(rejected: KeyRejected) -> Self {
+        if rejected.description_() == "TooSmall" { Self::Short } else { Self::Key }
+    }
 }
 
 impl NewDkimKey {
@@ -25,8 +35,8 @@ impl NewDkimKey {
     /// # Errors
     /// When there is none, or one that is too short or of another kind.
     pub fn import(text: &str) -> Result<(DkimAlgorithm, Self), DkimImportError> {
-        let pair = if text.contains("<RSAKeyValue>") { xml(text) } else { pem(text)? };
-        let read = match pair.ok_or(DkimImportError::Key)? {
+        let pair = if text.contains("<RSAKeyValue>") { xml(text)? } else { pem(text)? };
+        let read = match pair {
             Pair::Rsa(pair) => Self::of_rsa(&pair).map(|key| (DkimAlgorithm::Rsa, key)),
             Pair::Ed25519(pair) => Self::of_ed25519(&pair).map(|key| (DkimAlgorithm::Ed25519, key)),
         };
@@ -39,8 +49,8 @@ enum Pair {
     Ed25519(Ed25519KeyPair),
 }
 
-/// The first private key of a PEM text (RFC 7468); `None` if it cannot be used.
-fn pem(text: &str) -> Result<Option<Pair>, DkimImportError> {
+/// The first private key of a PEM text (RFC 7468).
+fn pem(text: &str) -> Result<Pair, DkimImportError> {
     let mut blocks = text.split("-----BEGIN ").skip(1).filter_map(|block| block.split_once("-----"));
     let Some((label, rest)) = blocks.find(|(label, _)| label.ends_with("PRIVATE KEY")) else {
         return Err(DkimImportError::Format);
@@ -50,25 +60,27 @@ fn pem(text: &str) -> Result<Option<Pair>, DkimImportError> {
     if label.starts_with("ENCRYPTED") || body.contains("ENCRYPTED") {
         return Err(DkimImportError::Encrypted);
     }
-    let Some(der) = decoded(body) else { return Ok(None) };
-    Ok(match label {
-        "RSA PRIVATE KEY" => rsa::KeyPair::from_der(&der).ok().map(Pair::Rsa),
-        "PRIVATE KEY" => {
-            let curve = || Ed25519KeyPair::from_pkcs8(&der).ok().map(Pair::Ed25519);
-            rsa::KeyPair::from_pkcs8(&der).ok().map(Pair::Rsa).or_else(curve)
-        }
-        _ => None,
-    })
+    let der = decoded(body).ok_or(DkimImportError::Key)?;
+    match label {
+        "RSA PRIVATE KEY" => Ok(Pair::Rsa(rsa::KeyPair::from_der(&der)?)),
+        "PRIVATE KEY" => match Ed25519KeyPair::from_pkcs8(&der) {
+            Ok(pair) => Ok(Pair::Ed25519(pair)),
+            Err(_) => Ok(Pair::Rsa(rsa::KeyPair::from_pkcs8(&der)?)),
+        },
+        _ => Err(DkimImportError::Key),
+    }
 }
 
 /// An RSA key as `RSA.ToXmlString` of .NET writes it.
-fn xml(text: &str) -> Option<Pair> {
-    let value = |name: &str| {
+fn xml(text: &str) -> Result<Pair, DkimImportError> {
+    let find = |name: &str| {
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
         decoded(rest.split_once(&format!("</{name}>"))?.0)
     };
+    let value = |name: &str| find(name).ok_or(DkimImportError::Key);
     // The library accepts no leading zeros in the public part.
-    let public = |name: &str| Some(value(name)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
+    let public =
+        |name: &str| value(name).map(|bytes| bytes.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
     let components = KeyPairComponents {
         public_key: PublicKeyComponents { n: public("Modulus")?, e: public("Exponent")? },
         d: value("D")?,
@@ -78,7 +90,7 @@ fn xml(text: &str) -> Option<Pair> {
         dQ: value("DQ")?,
         qInv: value("InverseQ")?,
     };
-    rsa::KeyPair::from_components(&components).ok().map(Pair::Rsa)
+    Ok(Pair::Rsa(rsa::KeyPair::from_components(&components)?))
 }
 
 /// Base64 with line breaks.

@@ -5,7 +5,7 @@ pub mod address;
 pub mod address_list;
 pub mod display_name;
 pub mod dkim;
-mod dkim_import;
+pub mod dkim_import;
 pub mod dkim_key;
 pub mod dsn;
 pub mod dsn_parameters;

@@ -8,6 +8,7 @@ use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::shutdown::run_blocking;
+use posthouse_smtp::mail::dkim_import::DkimImportError;
 use posthouse_smtp::mail::dkim_key::{
     DkimAlgorithm, FoundRecord, NewDkimKey, quoted_strings, record_name, record_text,
 };
@@ -16,7 +17,7 @@ use tonic::{Request, Status};
 use crate::admin::context::Context;
 use crate::admin::convert::bare;
 use crate::admin::peers::ask;
-use crate::admin::problem::{internal, not_found, reject};
+use crate::admin::problem::{internal, invalid, not_found, reject};
 use crate::admin::write::{Actor, merged_write, write};
 use crate::pki::dkim_key_context;
 
@@ -60,7 +61,7 @@ pub(in crate::admin) async fn add(
         (kind, made.map_err(|error| internal("the DKIM key cannot be made", error))?)
     } else {
         let read = run_blocking(move || NewDkimKey::import(&private_key)).await;
-        read.map_err(|error| reject("PH-DKIM-003", "the private key cannot be used", error))?
+        read.map_err(|error| unusable_key(error, &domain, rotate))?
     };
     let mut added;
     let written = merged_write!(context, actor, options, |view| {
@@ -97,6 +98,17 @@ pub(in crate::admin) async fn add(
     })?;
     let key = v1::DkimKey { revision: written.revision, ..added };
     Ok(v1::AddDkimKeyReply { write: Some(written), key: Some(key) })
+}
+
+fn unusable_key(error: DkimImportError, domain: &str, rotate: bool) -> Status {
+    let what = "the private key cannot be used";
+    if error != DkimImportError::Short {
+        return reject("PH-DKIM-003", what, error);
+    }
+    let verb = if rotate { "rotate" } else { "add" };
+    let fix =
+        format!("make a new key, and publish its DNS record beside the old one: posthousectl dkim {verb} {domain}");
+    invalid("PH-DKIM-003", what, error, &fix)
 }
 
 fn empty(domain: &str) -> DkimDomain {

@@ -192,3 +192,19 @@ fn rotation_waits_for_the_record(cluster: &TestCluster, records: &mut Records) {
     send(cluster, "a@partner.example", "imported");
     assert_eq!(verify(cluster.path(), &in_sink(cluster, "imported"), &vec![own]), "1 signatures, 1 good");
 }
+
+#[test]
+fn a_short_key_is_refused_with_the_way_out() {
+    needs!("openssl");
+    let cluster = TestCluster::start();
+    let file = cluster.path().join("mail.private");
+    for (domain, form) in [("pkcs1.example", &["-traditional"][..]), ("pkcs8.example", &[])] {
+        let made = Command::new("openssl").arg("genrsa").args(form).arg("-out").arg(&file).arg("1024").output();
+        assert!(made.is_ok_and(|made| made.status.success()));
+        let add = ["dkim", "add", domain, "--selector", "mail", "--key", file.to_str().unwrap(), "-o", "json"];
+        let problem: Value = serde_json::from_str(&cluster.ctl.fails(&add).1).unwrap();
+        assert!(problem["cause"].as_str().unwrap().contains("too short"), "{problem}");
+        let (_, command) = problem["fix"].as_str().unwrap().split_once("posthousectl ").unwrap();
+        cluster.ctl.ok(&command.split(' ').collect::<Vec<_>>());
+    }
+}
