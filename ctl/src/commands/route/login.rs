@@ -1,8 +1,8 @@
 //! The login of a route at its smart hosts: the flags, and the secrets that they name. A secret is never a flag's
 //! value, because other users could see it.
 
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 
 use clap::Args;
 use posthouse_policy::route::OAUTH_SECRET_BYTES_MAX;
@@ -10,7 +10,8 @@ use posthouse_policy::setting::Group;
 use posthouse_runtime::text_file::{self, Foreign};
 
 use crate::error::Failure;
-use crate::secret_files::password_file;
+use crate::output::quoted;
+use crate::secret_files::{password_file, pem_file, pfx_file};
 
 /// Where the secret of the login is.
 #[derive(Debug, Args)]
@@ -21,7 +22,7 @@ pub(crate) struct LoginFlags {
     /// Read the password of --auth-user from the first line of standard input
     #[arg(help_heading = Group::Security.title(), long)]
     auth_password_stdin: bool,
-    /// Log in with OAuth2. The file has the client secret, a certificate with its key (PEM), or a key of Google (JSON)
+    /// Log in with OAuth2. The file has the client secret, a certificate with its key (PEM, .pfx), or a key of Google (JSON)
     #[arg(help_heading = Group::Security.title(), long, value_name = "FILE", conflicts_with_all = ["auth_password_file", "auth_password_stdin"])]
     oauth_secret_file: Option<PathBuf>,
 }
@@ -66,15 +67,49 @@ impl LoginFlags {
     }
 }
 
-/// The secret of an application, which may have several lines.
+/// The secret of an application, which may have several lines. A PKCS#12 file becomes PEM.
 ///
 /// # Errors
 /// When it cannot be read, or is too long.
 pub(crate) fn oauth_secret_in(path: &Path) -> io::Result<String> {
-    let text = text_file::read(path, OAUTH_SECRET_BYTES_MAX as u64, Foreign::Refused)?;
-    Ok(text.trim().to_owned())
+    let bytes = text_file::read_bytes(path, OAUTH_SECRET_BYTES_MAX as u64)?;
+    if pem_file::is_pkcs12(&bytes) {
+        let (chain, key) = pfx_file::unpack(path, &bytes, None).map_err(|_| io::Error::other(ClosedPfx::at(path)))?;
+        return Ok(chain + &key);
+    }
+    Ok(text_file::decode(&bytes, Foreign::Refused).map_err(io::Error::other)?.trim().to_owned())
+}
+
+/// A PKCS#12 file that cannot be opened. Its password is asked for only in a terminal.
+#[derive(Debug)]
+struct ClosedPfx {
+    fix: String,
+}
+
+impl fmt::Display for ClosedPfx {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{CLOSED_PFX}; {}", self.fix)
+    }
+}
+
+impl std::error::Error for ClosedPfx {}
+
+const CLOSED_PFX: &str = "it is a PKCS#12 file whose password is missing or wrong, or that has no private key";
+
+impl ClosedPfx {
+    fn at(path: &Path) -> Self {
+        let mut target = path.with_extension("pem");
+        if target == path {
+            target = path.with_extension("new.pem");
+        }
+        let [from, to] = [path, &target].map(|path| quoted(&path.display().to_string()));
+        Self { fix: format!("convert it, and name {to} instead: openssl pkcs12 -nodes -clcerts -in {from} -out {to}") }
+    }
 }
 
 fn unreadable(what: &str, error: &io::Error) -> Failure {
-    Failure::usage(what, error.to_string(), "use a file that you may read")
+    match error.get_ref().and_then(|cause| cause.downcast_ref::<ClosedPfx>()) {
+        Some(closed) => Failure::usage(what, CLOSED_PFX, closed.fix.as_str()),
+        None => Failure::usage(what, error.to_string(), "use a file that you may read"),
+    }
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use posthouse_tests::cluster::START;
+use posthouse_tests::faults::netns::run;
 use posthouse_tests::servers::http_proxy::HttpProxy;
 use posthouse_tests::servers::submission_server::{Manners, SubmissionServer};
 use posthouse_tests::servers::tls_server::TlsServer;
@@ -323,4 +324,31 @@ fn tls_begins_by_port_or_by_setting() {
     let shown = cloud.cluster.ctl.json(&["route", "show", "relay.example"]);
     assert_eq!(shown["smart_hosts"], json!(["smtp-relay.gmail.com:587"]));
     assert_eq!((&shown["tls"], &shown["max_connections_total"]), (&json!("verified"), &json!(2)));
+}
+
+#[test]
+fn a_pfx_file_is_a_secret() {
+    needs!("openssl");
+    let cloud = Cloud::start();
+    let file = cloud.cluster.path().join("app.pfx").display().to_string();
+    let export = |password: &str| {
+        let [certificate, key] = [&cloud.tls.certificate, &cloud.tls.key].map(|file| file.to_str().unwrap());
+        run("openssl", &["pkcs12", "-export", "-in", certificate, "-inkey", key, "-out", &file, "-passout", password]);
+    };
+    let logs_in = |file: &str| {
+        cloud.set(&["--oauth-secret-file", file]);
+        assert_eq!(cloud.test()["deliverable"], true);
+        assert!(cloud.endpoint.requests().pop().unwrap().contains_key("client_assertion"));
+    };
+    export("pass:");
+    logs_in(&file);
+    // Without a terminal, the password cannot be asked for.
+    export("pass:secret");
+    let (_, said) =
+        cloud.cluster.ctl.fails(&["route", "set", "cloud.example", "--oauth-secret-file", &file, "-o", "json"]);
+    let problem: Value = serde_json::from_str(&said).unwrap();
+    let (_, command) = problem["fix"].as_str().unwrap().split_once("openssl ").expect(&said);
+    let words: Vec<&str> = command.split(' ').collect();
+    run("openssl", &[&words[..], &["-passin", "pass:secret"]].concat());
+    logs_in(words.last().unwrap());
 }
