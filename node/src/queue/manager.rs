@@ -101,7 +101,7 @@ impl Dispatcher {
         if has_new_postmaster || !Arc::ptr_eq(&newest.routes, &self.view.routes) {
             // A next hop may have failed because of the old settings, a wrong password for one.
             self.shared.deps.outbound.health.forget();
-            self.shared.deps.outbound.learned.forget();
+            self.shared.deps.outbound.learned.forget_moved(&self.view.state, &newest.state);
             self.shared.idle.clear();
             index.change_routes(now, &|message| route(&self.view, message), &|message| route(&newest, message));
             self.retry_wait_max_ms = retry_wait_max_ms(&self.shared.deps.settings, &newest);

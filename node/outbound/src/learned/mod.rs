@@ -6,12 +6,13 @@
 
 mod list;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use posthouse_policy::route::SendConnector;
+use posthouse_policy::route::{SendConnector, SmartHost};
+use posthouse_policy::state::ClusterState;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_smtp::mail::{EnhancedCode, Mailbox, Reply};
 use tokio::time::Instant;
@@ -165,9 +166,15 @@ impl Learned {
         (largest > 0).then(|| too_large(largest))
     }
 
-    /// Forgets everything, after a change of routes.
-    pub fn forget(&self) {
-        self.lock().clear();
+    /// After a change of routes, forgets those that are gone, or have other smart hosts or another user: a size limit
+    /// may depend on the account.
+    pub fn forget_moved(&self, before: &ClusterState, after: &ClusterState) {
+        let target = |state: &ClusterState, name: &str| {
+            let route = &state.routes.get(name)?.value;
+            let hosts: BTreeSet<String> = route.smart_hosts.iter().map(SmartHost::address).collect();
+            Some((hosts, route.auth.as_ref().map(|auth| auth.user.clone())))
+        };
+        self.lock().retain(|name, _| target(after, name).is_some_and(|now| target(before, name) == Some(now)));
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, RouteFacts>> {
@@ -352,7 +359,7 @@ mod tests {
         let by_mx = SendConnector { mx: true, ..route.clone() };
         offer("b.example:25 [192.0.2.3]", Some(10), now);
         assert_eq!(learned.refusal(&by_mx, &to, Some(5000), now), None, "each domain has its own next hops");
-        learned.forget();
+        learned.forget_moved(&ClusterState::default(), &ClusterState::default());
         assert_eq!(refusal(Some(5000), now), None);
     }
 

@@ -8,6 +8,7 @@ mod providers;
 mod queue;
 mod queue_rules;
 mod reports;
+mod route_commands;
 mod routes;
 mod smart_hosts;
 mod tls_policies;
