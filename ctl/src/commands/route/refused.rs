@@ -1,6 +1,8 @@
 //! `route refused` and `route forget`: what smart hosts refuse, as deliveries have shown. Clients are refused at once
 //! then.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use posthouse_proto::v1::{ForgetLearnedRefusalsRequest, LearnedRefusal, ListLearnedRefusalsRequest};
 use serde_json::json;
@@ -59,7 +61,7 @@ pub(in crate::commands) async fn list(
 
 fn rows(refusals: &[LearnedRefusal]) -> Rows {
     let mut rows = Rows::new(&["ROUTE", "REFUSED", "ENDS", "REASON", "+NODE"]);
-    for refusal in refusals {
+    for refusal in merged(refusals) {
         rows.push([
             refusal.route.clone(),
             match refusal.recipient.as_str() {
@@ -72,6 +74,19 @@ fn rows(refusals: &[LearnedRefusal]) -> Rows {
         ]);
     }
     rows
+}
+
+/// One refusal for what several nodes have learned alike, with their names and the latest end.
+fn merged(refusals: &[LearnedRefusal]) -> Vec<LearnedRefusal> {
+    let mut alike = BTreeMap::<_, Vec<&LearnedRefusal>>::new();
+    for one in refusals {
+        alike.entry((&one.route, &one.recipient, one.size_max, one.until.is_empty())).or_default().push(one);
+    }
+    let merge = |group: Vec<&LearnedRefusal>| {
+        let node = group.iter().map(|one| one.node.as_str()).collect::<Vec<_>>().join(", ");
+        Some(LearnedRefusal { node, ..group.into_iter().max_by_key(|one| &one.until)?.clone() })
+    };
+    alike.into_values().filter_map(merge).collect()
 }
 
 pub(in crate::commands) async fn forget(

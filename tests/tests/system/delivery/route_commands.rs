@@ -15,6 +15,7 @@ fn route_commands_on_one_cluster() {
     claims! {
         cluster;
         only_a_moved_route_forgets_its_limits,
+        a_refusal_of_all_nodes_is_one_row,
     }
 }
 
@@ -45,4 +46,10 @@ fn only_a_moved_route_forgets_its_limits(cluster: &mut TestCluster) {
     cluster.ctl.ok(&["route", "set", "moved.example", "--to", &cluster.sink_addr.to_string()]);
     until(SOON, "the moved route is forgotten", || (limits(cluster, "moved.example") == 0).then_some(()));
     assert_eq!(limits(cluster, "kept.example"), 3);
+}
+
+fn a_refusal_of_all_nodes_is_one_row(cluster: &mut TestCluster) {
+    learn_a_limit(cluster, "once.example");
+    let shown = cluster.ctl.ok(&["route", "refused", "once.example", "--no-headers", "-o", "wide"]);
+    assert!(shown.lines().count() == 1 && shown.contains("n1, n2, n3"), "{shown}");
 }
