@@ -4,6 +4,7 @@ pub(crate) mod login;
 pub(crate) mod lookup;
 mod preset;
 mod refused;
+mod show;
 
 use std::path::{Path, PathBuf};
 
@@ -34,7 +35,7 @@ use refused::{ForgetArgs, RefusedArgs};
 pub(crate) enum RouteCommand {
     /// List routes
     List,
-    /// Show one route
+    /// Show one route; -o wide has all settings
     Show {
         /// Name; * is default, and *.corp.example is corp.example
         route: String,
@@ -169,8 +170,7 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
         RouteCommand::Show { route } => {
             let all = routes(&mut client).await?.routes;
             let found = ROUTE.find(all, &named(&route), |route| &route.name)?;
-            console.out.show("route-show", &found, "name")?;
-            Ok(Exit::Done)
+            show::show(console, &found)
         }
         RouteCommand::Add(args) => {
             let first = args.patterns.first().map(String::as_str).unwrap_or_default();

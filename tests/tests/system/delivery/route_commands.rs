@@ -5,17 +5,20 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use posthouse_tests::servers::scripted_host::ScriptedHost;
-use posthouse_tests::{Device, Outcome, TestCluster, claims, free_port, until};
+use posthouse_tests::servers::tls_server::TestAuthority;
+use posthouse_tests::{Device, Outcome, TestCluster, claims, free_port, needs, until};
 
 const SOON: Duration = Duration::from_secs(30);
 
 #[test]
 fn route_commands_on_one_cluster() {
+    needs!("openssl");
     let mut cluster = TestCluster::start();
     claims! {
         cluster;
         only_a_moved_route_forgets_its_limits,
         a_refusal_of_all_nodes_is_one_row,
+        show_has_a_summary_and_the_changes,
     }
 }
 
@@ -52,4 +55,20 @@ fn a_refusal_of_all_nodes_is_one_row(cluster: &mut TestCluster) {
     learn_a_limit(cluster, "once.example");
     let shown = cluster.ctl.ok(&["route", "refused", "once.example", "--no-headers", "-o", "wide"]);
     assert!(shown.lines().count() == 1 && shown.contains("n1, n2, n3"), "{shown}");
+}
+
+fn show_has_a_summary_and_the_changes(cluster: &mut TestCluster) {
+    let (ca, to) = (TestAuthority::new(cluster.path()).certificate, local().to_string());
+    let tls = ["--tls", "verified", "--tls-ca-file", ca.to_str().unwrap()];
+    cluster.ctl.ok(&[&["route", "add", "shown.example", "--to", &to, "--expire", "2d"][..], &tls].concat());
+    let lines = |more: &[&str]| -> Vec<String> {
+        let shown = cluster.ctl.ok(&[&["route", "show", "shown.example"], more].concat());
+        shown.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
+    };
+    let (shown, next_hop) = (lines(&[]), format!("next hop {to}"));
+    let summary = ["shown.example enabled", "for shown.example", &next_hop, "TLS verified", "login none", ""];
+    assert_eq!(shown[..6], summary);
+    assert!(shown[7].starts_with("tls-ca CN=Test authority, ends 20"), "{shown:?}");
+    assert_eq!(shown[8..], ["message-expiration-timeout 2d"]);
+    assert!(lines(&["-o", "wide"]).contains(&"rate-per-minute unlimited".to_owned()));
 }
