@@ -1,22 +1,24 @@
 //! The login of a route at its smart hosts: the flags, and the secrets that they name. A secret is never a flag's
 //! value, because other users could see it.
 
+use std::fmt;
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
-use std::{fmt, io};
 
 use clap::Args;
 use posthouse_policy::route::OAUTH_SECRET_BYTES_MAX;
 use posthouse_policy::setting::Group;
+use posthouse_proto::v1::Route;
 use posthouse_runtime::text_file::{self, Foreign};
 
 use crate::error::Failure;
-use crate::output::quoted;
+use crate::output::{printable, quoted};
 use crate::secret_files::{password_file, pem_file, pfx_file};
 
 /// Where the secret of the login is.
 #[derive(Debug, Args)]
 pub(crate) struct LoginFlags {
-    /// Read the password of --auth-user from the first line of a file
+    /// Read the password of --auth-user from the first line of a file; without it, a terminal asks
     #[arg(help_heading = Group::Security.title(), long, value_name = "FILE", conflicts_with = "auth_password_stdin")]
     auth_password_file: Option<PathBuf>,
     /// Read the password of --auth-user from the first line of standard input
@@ -37,6 +39,22 @@ pub(in crate::commands) struct Secrets {
 impl Secrets {
     pub(in crate::commands) fn is_some(&self) -> bool {
         self.password.is_some() || self.oauth.is_some()
+    }
+
+    /// Whether `route`, as it was typed, has a user without a password, and there is a terminal to ask at.
+    pub(super) fn may_ask(&self, route: &Route) -> bool {
+        let is_set = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
+        !self.is_some() && is_set(&route.auth_user) && !is_set(&route.oauth_client_id) && io::stdin().is_terminal()
+    }
+
+    /// Asks for the password once: the smart host checks it.
+    pub(super) fn ask(&mut self, route: &Route) -> Result<(), Failure> {
+        let user = printable(route.auth_user.as_deref().unwrap_or_default());
+        let typed = rpassword::prompt_password(format!("Password of {user}: ")).map_err(|error| {
+            Failure::usage("the password cannot be read", error.to_string(), "add --auth-password-file FILE")
+        })?;
+        self.password = Some(typed);
+        Ok(())
     }
 }
 

@@ -89,7 +89,7 @@ pub(crate) struct AddArgs {
         long,
         required_unless_present_any = ["mx", "preset"],
         value_name = "HOST:PORT",
-        alias = "smart-hosts",
+        aliases = ["smart-hosts", "smart-host"],
         value_delimiter = ','
     )]
     to: Vec<String>,
@@ -119,7 +119,7 @@ pub(crate) struct SetArgs {
     /// Name; * is default, and *.corp.example is corp.example
     route: String,
     /// Replace the smart hosts
-    #[arg(long, value_name = "HOST:PORT", alias = "smart-hosts", value_delimiter = ',')]
+    #[arg(long, value_name = "HOST:PORT", aliases = ["smart-hosts", "smart-host"], value_delimiter = ',')]
     to: Option<Vec<String>>,
     /// Deliver to the mail servers of the recipient's domain (MX records)
     #[arg(long, conflicts_with_all = ["to", "preset"])]
@@ -174,7 +174,7 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
         }
         RouteCommand::Add(args) => {
             let first = args.patterns.first().map(String::as_str).unwrap_or_default();
-            let secrets = args.flags.login.secrets()?;
+            let mut secrets = args.flags.login.secrets()?;
             let mut route = Route {
                 name: args.name.clone().unwrap_or_else(|| named(first)),
                 address_spaces: Some(StringList { values: args.patterns }),
@@ -182,13 +182,16 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
                 mx: Some(args.mx),
                 ..from_flags(&args.flags)?
             };
+            if !args.provider.has_oauth() && secrets.may_ask(&route) {
+                secrets.ask(&route)?;
+            }
             let microsoft_domain = args.provider.microsoft_domain(&route);
             args.provider.complete(&mut route, &secrets)?;
             let request = PutRouteRequest { create: true, microsoft_domain, ..PutRouteRequest::default() };
             put(console, &mut client, route, secrets, request, &args.write).await
         }
         RouteCommand::Set(args) => {
-            let secrets = args.flags.login.secrets()?;
+            let mut secrets = args.flags.login.secrets()?;
             // --to and --mx replace each other.
             let smart_hosts = if args.mx { Some(Vec::new()) } else { args.to };
             let mut route = Route {
@@ -198,6 +201,13 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
                 smart_hosts: smart_hosts.map(|values| StringList { values }),
                 ..from_flags(&args.flags)?
             };
+            if !args.provider.has_oauth() && secrets.may_ask(&route) {
+                let known = ROUTE.find(routes(&mut client).await?.routes, &route.name, |route| &route.name)?;
+                // The same user keeps its password, and the secret of an application serves any mailbox.
+                if known.oauth_grant.is_empty() && known.auth_user != route.auth_user {
+                    secrets.ask(&route)?;
+                }
+            }
             let microsoft_domain = args.provider.microsoft_domain(&route);
             args.provider.replace(&mut route, &secrets)?;
             let request = PutRouteRequest { create: false, microsoft_domain, ..PutRouteRequest::default() };

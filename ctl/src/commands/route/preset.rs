@@ -29,6 +29,11 @@ pub(crate) struct PresetFlags {
 }
 
 impl PresetFlags {
+    /// Whether the provider expects OAuth2 rather than a password.
+    pub(super) fn has_oauth(&self) -> bool {
+        self.preset.as_deref().and_then(Preset::find).is_some_and(|preset| preset.oauth.is_some())
+    }
+
     /// The domain whose MX records show the smart host. Empty if the preset, or `route` as it was typed, has the host.
     pub(super) fn microsoft_domain(&self, route: &Route) -> String {
         let preset = self.preset.as_deref().and_then(Preset::find);

@@ -1,7 +1,9 @@
 //! What the `route` commands print, and what they keep.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use std::io::Write;
 use std::net::SocketAddr;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use posthouse_tests::servers::scripted_host::ScriptedHost;
@@ -12,13 +14,14 @@ const SOON: Duration = Duration::from_secs(30);
 
 #[test]
 fn route_commands_on_one_cluster() {
-    needs!("openssl");
+    needs!("openssl", "script");
     let mut cluster = TestCluster::start();
     claims! {
         cluster;
         only_a_moved_route_forgets_its_limits,
         a_refusal_of_all_nodes_is_one_row,
         show_has_a_summary_and_the_changes,
+        a_terminal_is_asked_for_the_password,
     }
 }
 
@@ -71,4 +74,27 @@ fn show_has_a_summary_and_the_changes(cluster: &mut TestCluster) {
     assert!(shown[7].starts_with("tls-ca CN=Test authority, ends 20"), "{shown:?}");
     assert_eq!(shown[8..], ["message-expiration-timeout 2d"]);
     assert!(lines(&["-o", "wide"]).contains(&"rate-per-minute unlimited".to_owned()));
+}
+
+fn a_terminal_is_asked_for_the_password(cluster: &mut TestCluster) {
+    let is_asked = |args: &[&str]| {
+        let command = cluster.ctl.command(args);
+        let words = [command.get_program()].into_iter().chain(command.get_args());
+        let line = words.map(|word| format!("'{}'", word.to_str().unwrap())).collect::<Vec<_>>().join(" ");
+        let mut script = Command::new("script");
+        script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
+        let mut script = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        // At the end of its input, script would type Ctrl-D.
+        let mut input = script.stdin.take().unwrap();
+        input.write_all(b"horse battery\n").unwrap();
+        let output = script.wait_with_output().unwrap();
+        let said = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success(), "{args:?}: {said}");
+        said.contains("Password of ")
+    };
+    let to = local().to_string();
+    assert!(is_asked(&["route", "add", "asked.example", "--smart-host", &to, "--auth-user", "relayuser"]));
+    assert!(!is_asked(&["route", "set", "asked.example", "--auth-user", "relayuser"]));
+    assert!(is_asked(&["route", "set", "asked.example", "--auth-user", "other"]));
+    assert_eq!(cluster.ctl.json(&["route", "show", "asked.example"])["auth_user"], "other");
 }
