@@ -27,7 +27,7 @@ use posthouse_policy::route::SendConnector;
 use rustls::sign::CertifiedKey;
 
 pub use connections::connect::{NoConnection, Probe};
-pub use connections::connection::{BodySource, Connection, NextTransaction, Sent};
+pub use connections::connection::{BodySource, Connection, NextTransaction, Sent, TlsFindings};
 pub use connections::deadlines::Deadlines;
 pub use connections::health::NextHopHealth;
 pub use connections::tls::TlsConfigs;

@@ -73,10 +73,7 @@ pub(super) fn outbound(
         open_secret,
         tokens: Tokens::new(Arc::new(refresh_tokens)),
         find_certificate,
-        tls: TlsConfigs::new(
-            tls::opportunistic_client_config().map_err(TlsError::from)?,
-            tls::next_hop_roots(identity)?,
-        ),
+        tls: tls_configs(identity)?,
         policies,
         dns,
         mx: MxRules::default(),
@@ -84,6 +81,14 @@ pub(super) fn outbound(
         learned: Learned::default(),
         deadlines: Deadlines::default(),
     })
+}
+
+fn tls_configs(identity: &Identity) -> Result<TlsConfigs, AppError> {
+    let (roots, (_, _, own)) = (tls::next_hop_roots(identity)?, identity.tls_parts().map_err(TlsError::from)?);
+    let lacks_authorities = roots.len() <= own.len();
+    let mut configs = TlsConfigs::new(tls::opportunistic_client_config().map_err(TlsError::from)?, roots);
+    configs.lacks_authorities = lacks_authorities;
+    Ok(configs)
 }
 
 /// Finds the client certificate of a route in the newest state, so that a renewed one is used from the next connection

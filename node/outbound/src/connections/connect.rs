@@ -364,10 +364,13 @@ impl Outbound {
                 tracing::debug!(next_hop = hop.label(), %reply, "falling back to clear text");
                 let opened = self.log_in(route, hop, TlsUse::Off, deadlines, &plan).await;
                 // Many servers offer no login in clear text. The cause is the handshake, so the reply names both.
-                opened.map_err(|error| match error {
+                let opened = opened.map_err(|error| match error {
                     OpenError::Other(why) => OpenError::Other(join_replies(&reply, &why)),
                     other => other,
-                })
+                });
+                let mut connection = self.finish_plan(hop, context, &plan, opened).await?;
+                connection.tls_findings.shown = reply.reason();
+                return Ok(connection);
             }
             opened => opened,
         };

@@ -75,8 +75,16 @@ pub struct Connection {
     login_ends: Option<Instant>,
     /// The demand of the messages for which it was made.
     tls_demand: Option<TlsDemand>,
-    /// For administrators who test a route: what TLS had to prove, and what it did.
-    tls_in_words: String,
+    pub(crate) tls_findings: TlsFindings,
+}
+
+/// For administrators who test a route: what TLS had to prove, and what it did.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TlsFindings {
+    /// What was needed, and who demands it.
+    pub rule: String,
+    /// What the server's certificate is like, or why there is no TLS; empty if there is nothing to say.
+    pub shown: String,
 }
 
 impl std::fmt::Debug for Connection {
@@ -112,12 +120,12 @@ impl Connection {
             ticket: None,
             login_ends: None,
             tls_demand: None,
-            tls_in_words: String::new(),
+            tls_findings: TlsFindings::default(),
         }
     }
 
-    pub(crate) fn note_tls(&mut self, demand: Option<TlsDemand>, in_words: String) {
-        (self.tls_demand, self.tls_in_words) = (demand, in_words);
+    pub(crate) fn note_tls(&mut self, demand: Option<TlsDemand>, findings: TlsFindings) {
+        (self.tls_demand, self.tls_findings) = (demand, findings);
     }
 
     /// The demand of the messages for which it was made.
@@ -126,11 +134,10 @@ impl Connection {
         self.tls_demand
     }
 
-    /// What TLS had to prove, and what it did. Only on connections by MX of
-    /// [`Outbound::connect_again`](crate::Outbound).
+    /// Only on connections of [`Outbound::connect_again`](crate::Outbound).
     #[must_use]
-    pub fn tls_in_words(&self) -> &str {
-        &self.tls_in_words
+    pub fn tls_findings(&self) -> &TlsFindings {
+        &self.tls_findings
     }
 
     /// Sends no more messages after `end`.

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::connection::{Connection, Event};
+use super::handshake::handshake_fault;
 use super::stream::Stream;
 use crate::Deadlines;
 use crate::resolve::NextHop;
@@ -135,7 +136,7 @@ impl Connection {
                 let text = "the next hop greeted in clear text: its port needs --tls-on-connect no".to_owned();
                 return Err(OpenError::ClearGreeting(Reply::new(451, Some(EnhancedCode::new(4, 7, 5)), text)));
             }
-            Ok(Err(error)) => return Err(failed(format!("TLS handshake failed: {error}"))),
+            Ok(Err(error)) => return Err(failed(format!("{HANDSHAKE_FAILED}: {}", handshake_fault(&error)))),
             Err(_) if is_first => return Err(OpenError::NoGreeting(network_error(2, TIMED_OUT.to_owned()))),
             Err(_) => return Err(failed(TIMED_OUT.to_owned())),
         }
@@ -144,6 +145,7 @@ impl Connection {
     }
 }
 
+pub(crate) const HANDSHAKE_FAILED: &str = "TLS handshake failed";
 const TIMED_OUT: &str = "TLS handshake timed out";
 
 /// Whether the peer sent something that is not TLS, such as `220 mx.example`.

@@ -12,6 +12,11 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 
+use super::handshake::UNTRUSTED;
+use super::open::HANDSHAKE_FAILED;
+
+const NO_AUTHORITIES: &str =
+    "the trust store of the node's machine is empty: install the package ca-certificates, and restart the node";
 /// Configurations kept at most. Then all are dropped and built again when needed.
 const KEPT_MAX: usize = 64;
 
@@ -33,13 +38,27 @@ pub struct TlsConfigs {
     /// The authorities for routes that set none.
     roots: Arc<RootCertStore>,
     built: Mutex<HashMap<ConfigKey, Arc<ClientConfig>>>,
+    /// The machine's trust store is empty: `roots` has only the cluster's own CA.
+    pub lacks_authorities: bool,
 }
 
 impl TlsConfigs {
     /// `unverified` accepts any certificate; `roots` are the authorities for routes that set none.
     #[must_use]
     pub fn new(unverified: Arc<ClientConfig>, roots: RootCertStore) -> Self {
-        Self { unverified, roots: Arc::new(roots), built: Mutex::new(HashMap::new()) }
+        Self { unverified, roots: Arc::new(roots), built: Mutex::new(HashMap::new()), lacks_authorities: false }
+    }
+
+    /// What to do if `error`, the reason why `route` has no connection, is a smart host's unknown authority.
+    #[must_use]
+    pub fn advice(&self, route: &SendConnector, error: &str) -> Option<&'static str> {
+        let is_untrusted = error.contains(&format!("{HANDSHAKE_FAILED}: {UNTRUSTED}"));
+        is_untrusted.then(|| self.trust_advice(route, "if a firewall inspects TLS, name its CA with --tls-ca-file"))
+    }
+
+    /// The advice for a server with an unknown authority: `usual`, unless the machine knows no authority at all.
+    pub(crate) fn trust_advice(&self, route: &SendConnector, usual: &'static str) -> &'static str {
+        if self.lacks_authorities && route.tls_ca_pem.is_empty() { NO_AUTHORITIES } else { usual }
     }
 
     /// The authorities for routes that set none.

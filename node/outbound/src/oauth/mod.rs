@@ -24,6 +24,7 @@ use self::request::Moment;
 pub(super) use self::schedule::Token;
 use self::schedule::{Need, TokenState};
 use super::{Dns, Outbound, TOKEN_REQUESTS_TOTAL};
+use crate::connections::handshake::{UNTRUSTED, handshake_fault};
 use crate::https::{self, HttpsError, Method};
 
 /// The time for a request, and for a connection that waits for the request of another one. Less than posthousectl
@@ -32,6 +33,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long a node that stops waits until new refresh tokens are stored.
 const STORED_WITHIN: Duration = Duration::from_secs(5);
+
+const FIREWALL: &str = "if a firewall inspects TLS, add its CA to those of each node's machine, or name it and the smart \
+                        host's CA with --tls-ca-file";
 
 /// The access tokens of this node, by route.
 #[derive(Default)]
@@ -167,7 +171,8 @@ impl Outbound {
         let secret = OAuthSecret::parse(&(self.open_secret)(route)?)
             .map_err(|error| format!("the OAuth2 secret of route {} cannot be used: {error}", route.name))?;
         let (mailbox, tls) = (auth.user.clone(), self.tls.https(route)?);
-        Ok(TokenRequest { client: client.clone(), secret, mailbox, tls, dns: self.dns.clone() })
+        let trust_advice = self.tls.trust_advice(route, FIREWALL);
+        Ok(TokenRequest { client: client.clone(), secret, mailbox, tls, trust_advice, dns: self.dns.clone() })
     }
 }
 
@@ -208,6 +213,8 @@ struct TokenRequest {
     secret: OAuthSecret,
     mailbox: String,
     tls: Arc<ClientConfig>,
+    /// What to do if the endpoint's authority is unknown.
+    trust_advice: &'static str,
     dns: Dns,
 }
 
@@ -229,7 +236,7 @@ impl TokenRequest {
     }
 
     async fn exchange(self) -> Result<Granted, TokenError> {
-        let Self { client, secret, mailbox, tls, dns } = self;
+        let Self { client, secret, mailbox, tls, trust_advice, dns } = self;
         let moment = Moment { now_ms: now_ms(), random: rand::random() };
         // Has the secret, or its signature.
         let form = request::form(&client, &secret, &mailbox, moment).map_err(TokenError::after_fix)?;
@@ -242,7 +249,7 @@ impl TokenRequest {
             let found = dns.smart_host(host, port).await.map_err(|error| format!("{host}: {error}"))?;
             let addresses: Vec<SocketAddr> = found.into_iter().map(|ip| SocketAddr::new(ip, port)).collect();
             let answer = https::request(url, &addresses, client.proxy.is_some(), tls, Method::PostForm(form)).await;
-            answer.map_err(|error| no_answer(&url.host, error))
+            answer.map_err(|error| no_answer(&url.host, error, trust_advice))
         };
         match timeout(REQUEST_TIMEOUT, answer).await {
             Ok(Ok(answer)) => answer::read(&answer, &url.host, client.grant),
@@ -252,13 +259,13 @@ impl TokenRequest {
     }
 }
 
-fn no_answer(host: &str, error: HttpsError) -> String {
+fn no_answer(host: &str, error: HttpsError, trust_advice: &str) -> String {
     match error {
         HttpsError::Connect(why) => why,
-        HttpsError::Handshake(error) => format!(
-            "the TLS handshake with {host} failed: {error}; if a firewall inspects TLS, add its CA to those of each node's \
-             machine, or name it and the smart host's CA with --tls-ca-file"
-        ),
+        HttpsError::Handshake(error) => match handshake_fault(&error) {
+            fault if fault == UNTRUSTED => format!("the TLS handshake with {host} failed: {fault}; {trust_advice}"),
+            fault => format!("the TLS handshake with {host} failed: {fault}"),
+        },
         HttpsError::Answer(why) => format!("{host} gave no valid answer: {why}"),
     }
 }

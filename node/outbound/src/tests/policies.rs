@@ -14,6 +14,7 @@ use std::time::Duration;
 use posthouse_policy::route::{AddressSpace, SendConnector, SendTls};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_smtp::mail::{Domain, TlsDemand};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -287,7 +288,7 @@ async fn mta_sts_policies_are_enforced_and_survive_a_restart() {
     hop.replies.lock().unwrap().tls = Some(server_tls(&["mx.good.example"]).0);
     let restarted = start();
     let found = outcome(&restarted, &by_mx(), "good.example", None).await;
-    assert!(found.contains("MTA-STS: its certificate is not from a trusted authority"), "{found}");
+    assert!(found.contains("MTA-STS: its certificate is self-signed"), "{found}");
     *hop.replies.lock().unwrap() = FakeReplies::default();
     let found = outcome(&restarted, &by_mx(), "good.example", None).await;
     assert!(found.contains("MTA-STS: the next hop does not offer TLS"), "{found}");
@@ -346,5 +347,27 @@ async fn policy_host_on_this_machine_is_never_asked() {
     let probe = outbound.probe(&by_mx(), Some(&Domain::parse("guarded.example").unwrap())).await;
     assert!(probe.tls[0].contains("no MTA-STS policy") && probe.tls[0].contains("no request of ours"), "{probe:?}");
     assert_eq!(policy_host.connections.load(Ordering::SeqCst), 0);
+    scope.end();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn self_signed_certificates_are_called_so() {
+    let (scope, dir) = (Scope::new(), tempfile::tempdir().unwrap());
+    let (stub, id) = sts_names(&scope, [127, 0, 0, 1]).await;
+    *id.lock().unwrap() = None;
+    // `openssl req -x509` marks its certificate as a CA.
+    for is_ca in [IsCa::Ca(BasicConstraints::Unconstrained), IsCa::NoCa] {
+        let (mut params, key) =
+            (CertificateParams::new(["mx.own.example".to_owned()]).unwrap(), KeyPair::generate().unwrap());
+        params.is_ca = is_ca;
+        let chain = vec![params.self_signed(&key).unwrap().der().clone()];
+        let (_, other) = server_tls(&["other.example"]);
+        let tls = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key.into()).unwrap();
+        let replies = FakeReplies { ehlo: EHLO_TLS, tls: Some(Arc::new(tls)), ..FakeReplies::default() };
+        let port = FakeNextHop::start(&scope, replies).await.addr.port();
+        let outbound = node(stub.addr, port, Some(other), keeping(dir.path(), port));
+        let connection = outbound.connect_again(&by_mx(), Some(&Domain::parse("own.example").unwrap())).await.unwrap();
+        assert_eq!(connection.tls_findings().shown, "its certificate is self-signed; not checked on this route");
+    }
     scope.end();
 }

@@ -8,10 +8,12 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig};
+use x509_parser::parse_x509_certificate;
 
 use super::dane::TlsaSet;
 use super::tally::Failure;
 use super::tlsa::TlsaUsage;
+use crate::connections::handshake::certificate_fault;
 
 /// What proves that a server is the right one.
 #[derive(Debug)]
@@ -89,7 +91,7 @@ impl Evidence {
 impl CertificateRule for CertificateCheck {
     fn check(&self, shown: &ServerChain<'_>) -> Result<(), rustls::Error> {
         let Err(error) = self.evidence.check(shown) else { return Ok(()) };
-        let _ = self.fault.set(in_words(&error));
+        let _ = self.fault.set(in_words(&error, shown.end_entity));
         if self.is_needed { Err(error) } else { Ok(()) }
     }
 
@@ -99,23 +101,26 @@ impl CertificateRule for CertificateCheck {
 }
 
 /// The result type of RFC 8460 §4.3 for a wrong certificate, and what is wrong in short.
-fn in_words(error: &rustls::Error) -> (Failure, String) {
+fn in_words(error: &rustls::Error, certificate: &CertificateDer<'_>) -> (Failure, String) {
     let error = match error {
         rustls::Error::InvalidCertificate(error) => error,
         rustls::Error::General(why) => return (Failure::Validation, format!("its certificate is not accepted: {why}")),
         other => return (Failure::Validation, format!("its certificate is not accepted: {other}")),
     };
-    match error {
-        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            (Failure::CertificateExpired, "its certificate has expired".to_owned())
-        }
+    let failure = match error {
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => Failure::CertificateExpired,
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            (Failure::CertificateHostMismatch, "its certificate is for other names".to_owned())
+            Failure::CertificateHostMismatch
         }
-        // The signature is wrong if the issuer only has the name of a trusted authority.
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            (Failure::CertificateNotTrusted, "its certificate is not from a trusted authority".to_owned())
+        _ if is_self_signed(certificate) => {
+            return (Failure::CertificateNotTrusted, "its certificate is self-signed".to_owned());
         }
-        other => (Failure::Validation, format!("its certificate is not accepted: {other}")),
-    }
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => Failure::CertificateNotTrusted,
+        _ => Failure::Validation,
+    };
+    (failure, certificate_fault(error))
+}
+
+fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {
+    parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.issuer().as_raw() == parsed.subject().as_raw())
 }

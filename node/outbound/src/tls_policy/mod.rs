@@ -34,7 +34,7 @@ use self::secure_dns::{SecureAnswer, SecureDns};
 use self::sts::{FoundSts, StsPolicies};
 use self::sts_policy::StsMode;
 use self::tally::{CountedPolicy, FailedSession, Failure, PolicyKind, Tally};
-use super::connections::connection::Connection;
+use super::connections::connection::{Connection, TlsFindings};
 use super::connections::open::OpenError;
 use super::dns::absolute;
 use super::resolve::NextHop;
@@ -153,15 +153,15 @@ impl TlsPlan {
     }
 
     /// For administrators: what was needed, and what the server showed.
-    fn in_words(&self, is_secure: bool) -> String {
+    fn findings(&self, is_secure: bool) -> TlsFindings {
         let shown = match self.check.as_ref().map(|check| check.fault()) {
-            _ if !is_secure => "no TLS".to_owned(),
-            Some(Some((_, why))) => why.clone(),
+            _ if !is_secure && self.tls() != SendTls::Off => "the next hop does not offer TLS".to_owned(),
+            // With a certificate that had to be right, there would be no connection.
+            Some(Some((_, why))) => format!("{why}; not checked on this route"),
             Some(None) => "its certificate is valid".to_owned(),
             None => String::new(),
         };
-        let needed = self.requirement.in_words();
-        if shown.is_empty() { format!("needs {needed}") } else { format!("{shown}; needs {needed}") }
+        TlsFindings { rule: self.requirement.in_words(), shown }
     }
 }
 
@@ -318,8 +318,8 @@ impl Outbound {
             connection.quit().await;
             return Err(OpenError::Policy(demanded(30, "the next hop does not offer it".to_owned()).reply));
         }
-        let words = if context.is_test { plan.in_words(connection.is_secure()) } else { String::new() };
-        connection.note_tls(context.demand, words);
+        let findings = if context.is_test { plan.findings(connection.is_secure()) } else { TlsFindings::default() };
+        connection.note_tls(context.demand, findings);
         Ok(connection)
     }
 

@@ -14,6 +14,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::Outbound;
+use super::super::connections::handshake::handshake_fault;
 use super::super::dns::DnsFailure;
 use super::super::forbidden::forbidden;
 use super::super::https::{self, HttpsError, Method};
@@ -268,7 +269,7 @@ impl Outbound {
             https::request(&url, &addresses, false, tls, Method::GetText).await.map_err(|error| match error {
                 HttpsError::Connect(why) => failed(format!("{host}: {why}")),
                 HttpsError::Handshake(error) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) => {
-                    (Failure::StsWebpkiInvalid, format!("{host}: {error}"))
+                    (Failure::StsWebpkiInvalid, format!("{host}: {}", handshake_fault(&error)))
                 }
                 HttpsError::Handshake(error) => failed(format!("{host}: {error}")),
                 HttpsError::Answer(why) => failed(format!("{host} gave no valid answer: {why}")),

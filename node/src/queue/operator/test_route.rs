@@ -40,16 +40,16 @@ impl QueueHandle {
                     let how = if connection.is_secure() { "with TLS" } else { "in clear text" };
                     let login = route.auth.as_ref().map(|auth| format!(", logged in as {}", auth.user));
                     tested.connected = format!("{} {how}{}", connection.next_hop(), login.unwrap_or_default());
-                    if !connection.tls_in_words().is_empty() {
-                        tested.connected += &format!(": {}", connection.tls_in_words());
+                    if !connection.tls_findings().shown.is_empty() {
+                        tested.connected += &format!(": {}", connection.tls_findings().shown);
                     }
                     connection.quit().await;
                 }
                 Err(none) => {
                     tested.deliverable = false;
                     let mut why = none.reply.reason();
-                    if why.contains("UnknownIssuer") {
-                        why.push_str("; if a firewall inspects TLS, name its CA with --tls-ca-file");
+                    if let Some(advice) = outbound.tls.advice(route, &why) {
+                        why = format!("{why}; {advice}");
                     }
                     tested.verdict = format!("would wait: {why}");
                 }

@@ -352,3 +352,26 @@ fn a_pfx_file_is_a_secret() {
     run("openssl", &[&words[..], &["-passin", "pass:secret"]].concat());
     logs_in(words.last().unwrap());
 }
+
+#[test]
+fn an_empty_trust_store_is_named() {
+    needs!("openssl");
+    let mut cloud = Cloud::start();
+    cloud.set(&["--tls-ca-file", ""]);
+    cloud.cluster.ctl.ok(&["route", "add", "plain.example", "--to", &cloud.server.addr(), "--tls", "verified"]);
+    let empty = cloud.cluster.path().join("no-certificates");
+    std::fs::create_dir(&empty).unwrap();
+    cloud.cluster.kill_node(0);
+    let variables = ["-u".to_owned(), "SSL_CERT_FILE".to_owned(), format!("SSL_CERT_DIR={}", empty.display())];
+    cloud.cluster.nodes[0].under = [&["env".to_owned()][..], &variables].concat();
+    cloud.cluster.restart_node(0);
+    cloud.cluster.wait_healthy();
+    // The token endpoint, then the smart host.
+    for recipient in ["a@cloud.example", "a@plain.example"] {
+        for (node, expected) in [(0, [1, 0]), (1, [0, 1])] {
+            let tested = cloud.cluster.own_ctl(node).json(&["route", "test", recipient, "--connect"]);
+            let count = |advice| tested["verdict"].as_str().unwrap().matches(advice).count();
+            assert_eq!(["install the package ca-certificates", "if a firewall"].map(count), expected, "{tested}");
+        }
+    }
+}

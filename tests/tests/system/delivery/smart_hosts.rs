@@ -2,13 +2,14 @@
 //! test, and has the providers' names with addresses on loopback.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::servers::name_server::{self, Fact};
 use posthouse_tests::servers::scripted_host::ScriptedHost;
-use posthouse_tests::{Device, Outcome, TestCluster, claims, free_port, until};
+use posthouse_tests::servers::tls_server::TlsServer;
+use posthouse_tests::{Device, Outcome, Proc, TestCluster, claims, free_port, needs, until};
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -32,6 +33,7 @@ const NAMES: &[(&str, Fact)] = &[
 
 #[test]
 fn smart_hosts_on_one_cluster() {
+    needs!("openssl");
     let dns = local();
     name_server::start(dns, NAMES);
     let mut cluster = TestCluster::start_with(&format!("[dns]\nservers = [\"{dns}\"]\n"));
@@ -41,6 +43,7 @@ fn smart_hosts_on_one_cluster() {
         hosts_that_relay_by_address_get_ipv4,
         a_connector_gets_the_host_of_its_domain,
         amazon_ses_gets_one_signature,
+        old_tls_is_named_with_what_is_needed,
     }
 }
 
@@ -148,4 +151,27 @@ fn amazon_ses_gets_one_signature(cluster: &mut TestCluster) {
         assert!(dialog.command(line).unwrap().starts_with(['2', '3']), "{line}");
     }
     assert_eq!(signatures("signed"), ["DKIM-Signature: v=1; s=erp"]);
+}
+
+fn old_tls_is_named_with_what_is_needed(cluster: &mut TestCluster) {
+    let TlsServer { certificate, key, .. } = TlsServer::new(cluster.path());
+    for (name, offer) in
+        [("cbc", "-tls1_2 -cipher ECDHE-RSA-AES256-SHA384"), ("tls10", "-tls1 -cipher ALL:@SECLEVEL=0")]
+    {
+        let (addr, domain) = (local(), format!("{name}.example"));
+        let line =
+            format!("s_server -www -accept {addr} -cert {} -key {} {offer}", certificate.display(), key.display());
+        let args: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        let _openssl = Proc::start(name, cluster.path(), "openssl".as_ref(), &args);
+        until(SOON, "openssl listens", || TcpStream::connect(addr).ok());
+        let script = |command: &str| command.starts_with("EHLO").then_some("250-old.example\r\n250 STARTTLS");
+        let host = ScriptedHost::start_with_tls(local(), script, Some(addr));
+        cluster.ctl.ok(&["route", "add", &domain, "--to", &host.addr.to_string()]);
+        for tls in ["opportunistic", "required"] {
+            cluster.ctl.ok(&["route", "set", &domain, "--tls", tls]);
+            let said = test_route(cluster, &format!("a@{domain}"));
+            assert!(said.contains("TLS handshake failed") && said.contains("TLS 1.2 with ECDHE and AES-GCM"), "{said}");
+            assert_eq!(said.contains("in clear text"), tls == "opportunistic", "{said}");
+        }
+    }
 }
