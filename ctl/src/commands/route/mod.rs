@@ -5,6 +5,7 @@ pub(crate) mod lookup;
 mod preset;
 mod refused;
 mod show;
+mod test;
 
 use std::path::{Path, PathBuf};
 
@@ -12,9 +13,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use posthouse_policy::route::SendConnector;
 use posthouse_policy::setting::Group;
-use posthouse_proto::v1::{
-    ListRoutesReply, NameRequest, PutRouteRequest, Route, StringList, TestRouteReply, TestRouteRequest,
-};
+use posthouse_proto::v1::{ListRoutesReply, NameRequest, PutRouteRequest, Route, StringList};
 
 use super::shared::messages::recipients;
 use super::shared::noun::suggest;
@@ -22,13 +21,14 @@ use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};
-use crate::output::{self, Cell, Rows, Tone, or_dash};
+use crate::output::{Cell, Rows, Tone, or_dash};
 use crate::secret_files::pem_file;
 use crate::setting_values::Given;
 use login::{LoginFlags, Secrets};
 use lookup::{ROUTE, named, names, routes};
 use preset::PresetFlags;
 use refused::{ForgetArgs, RefusedArgs};
+use test::TestArgs;
 
 /// `route …`.
 #[derive(Debug, Subcommand)]
@@ -144,25 +144,6 @@ pub(crate) struct RemoveArgs {
     write: WriteFlags,
 }
 
-/// Options of `route test`.
-#[derive(Debug, Args)]
-#[command(before_help = "Examples:
-  posthousectl route test a@partner.example
-  posthousectl route test a@partner.example --sender scan@corp.example --connect")]
-pub(crate) struct TestArgs {
-    /// Recipient address
-    address: String,
-    /// Sender address
-    #[arg(long, alias = "from", value_name = "ADDRESS", default_value = "", hide_default_value = true)]
-    sender: String,
-    /// Receive connector that would accept the message
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
-    connector: String,
-    /// Also connect to the first next hop, with TLS and login
-    #[arg(long)]
-    connect: bool,
-}
-
 pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
     match command {
@@ -214,7 +195,7 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
             put(console, &mut client, route, secrets, request, &args.write).await
         }
         RouteCommand::Remove(args) => remove(console, &mut client, &args).await,
-        RouteCommand::Test(args) => test(console, &mut client, args).await,
+        RouteCommand::Test(args) => test::test(console, &mut client, args).await,
         RouteCommand::Refused(args) => refused::list(console, &mut client, args).await,
         RouteCommand::Forget(args) => refused::forget(console, &mut client, args).await,
     }
@@ -232,52 +213,6 @@ fn from_flags(flags: &RouteFlags) -> Result<Route, Failure> {
 /// When the file cannot be used.
 pub(crate) fn authorities_in(path: &Path) -> Result<String, Failure> {
     if path.as_os_str().is_empty() { Ok(String::new()) } else { pem_file::certificates(path) }
-}
-
-async fn test(console: &Console, client: &mut Client, args: TestArgs) -> Result<Exit, Failure> {
-    let request = TestRouteRequest {
-        recipient: args.address,
-        sender: args.sender,
-        connector: args.connector,
-        connect: args.connect,
-    };
-    let reply = client.read(async |mut admin| admin.test_route(request.clone()).await).await?;
-    if console.out.format.is_json() {
-        console.out.json("route-test", &reply)?;
-    } else {
-        output::text(&describe(&reply, console.out.headers))?;
-    }
-    Ok(if reply.deliverable { Exit::Done } else { Exit::No })
-}
-
-fn describe(reply: &TestRouteReply, headers: bool) -> String {
-    let mut text = format!("{}\nchecked by {}; nothing was sent\n", reply.verdict, reply.node);
-    if !reply.connected.is_empty() {
-        text.push_str(&format!("connected to {}\n", reply.connected));
-    }
-    if !reply.hops.is_empty() {
-        let mut rows = Rows::new(&["NEXT HOP", "ADDRESS", ">PREFERENCE", "STATE"]);
-        for hop in &reply.hops {
-            rows.push(vec![
-                hop.host.clone(),
-                hop.address.clone(),
-                hop.preference.map_or_else(|| "-".to_owned(), |preference| preference.to_string()),
-                if hop.passed_over { "failed recently, skipped" } else { "usable" }.to_owned(),
-            ]);
-        }
-        text.push_str(&format!("\n{}", rows.render(headers, "")));
-    }
-    for hop in reply.hops.iter().filter(|hop| !hop.tls.is_empty()) {
-        text.push_str(&format!("\n{} needs {}\n", hop.host, hop.tls));
-    }
-    if !reply.unusable.is_empty() {
-        let mut rows = Rows::new(&["UNUSABLE", "REASON"]);
-        for hop in &reply.unusable {
-            rows.push(vec![hop.host.clone(), hop.reply.clone()]);
-        }
-        text.push_str(&format!("\n{}", rows.render(headers, "")));
-    }
-    text
 }
 
 fn list(console: &Console, reply: &ListRoutesReply) -> Result<Exit, Failure> {

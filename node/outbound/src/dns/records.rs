@@ -18,6 +18,12 @@ impl Dns {
         answering.into_iter().chain(silent).map(|server| server.addr).collect()
     }
 
+    /// The addresses of the name servers, for administrators.
+    #[must_use]
+    pub fn server_list(&self) -> String {
+        self.servers().iter().map(|server| server.addr.to_string()).collect::<Vec<_>>().join(", ")
+    }
+
     /// The TXT records of a name, each with its strings joined.
     ///
     /// # Errors

@@ -1,5 +1,7 @@
 //! Routes (send connectors) in the Admin API: create, change, and test where a message would go without sending it.
 
+use std::time::Duration;
+
 use posthouse_policy::route::{MessageFacts, SendConnector, SendTls, SmartHost};
 use posthouse_policy::setting::Record;
 use posthouse_policy::state::{Change, Versioned};
@@ -16,6 +18,8 @@ use crate::admin::write::{Actor, merged_write};
 pub(super) const ROUTE: &str = "PH-ROUTE-003";
 /// Ports on which servers greet before TLS.
 const STARTTLS_PORTS: [u16; 3] = [25, 587, 2587];
+/// The longest test of a route. A next hop has five minutes for its greeting.
+const TEST_PATIENCE_MAX: Duration = Duration::from_secs(600);
 
 /// Creates a route, or changes the fields that the request names.
 pub(in crate::admin) async fn put(
@@ -146,8 +150,12 @@ pub(in crate::admin) async fn test(
         return Ok(reply);
     };
     reply.route.clone_from(&route.name);
-    let tested = context.queue.test_route(route, domain, request.connect).await;
+    let patience = Some(Duration::from_millis(request.timeout_ms)).filter(|time| !time.is_zero());
+    let patience = patience.map_or(TEST_PATIENCE_MAX, |time| time.min(TEST_PATIENCE_MAX));
+    let tested = context.queue.test_route(route, domain, request.connect, patience).await;
     reply.deliverable = tested.deliverable;
+    reply.is_returned = tested.is_returned;
+    reply.tls_rule = tested.tls_rule;
     reply.verdict = tested.verdict;
     reply.connected = tested.connected;
     let mut tls = tested.probe.tls.into_iter();
@@ -161,6 +169,7 @@ pub(in crate::admin) async fn test(
             address: hop.addr.to_string(),
             preference: preference.map(u32::from),
             passed_over,
+            is_connected: tested.connected_to == Some(hop.addr),
             reply: String::new(),
         })
         .collect();

@@ -1,8 +1,12 @@
 //! Finds out what would happen to a message on a route, without sending one: for `posthousectl route test`.
 
-use posthouse_outbound::Probe;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use posthouse_outbound::{Connection, Outbound, Probe, TlsFindings};
 use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::Domain;
+use tokio::time::{Instant, timeout_at};
 
 use crate::queue::handle::QueueHandle;
 
@@ -11,51 +15,93 @@ use crate::queue::handle::QueueHandle;
 pub struct RouteTest {
     /// Whether a next hop would be tried; with a connection test, whether one accepted the connection.
     pub deliverable: bool,
+    /// The message would return to its sender at once.
+    pub is_returned: bool,
     /// What would happen, as text.
     pub verdict: String,
     /// The next hop that accepted the connection, whether with TLS, and the user of the login; else empty.
     pub connected: String,
+    pub connected_to: Option<SocketAddr>,
+    /// What TLS had to prove on that connection.
+    pub tls_rule: String,
     pub probe: Probe,
 }
 
 impl QueueHandle {
-    /// Finds the next hops of `route` for `domain`. With `connect` also connects to the first that can be used.
-    pub async fn test_route(&self, route: &SendConnector, domain: &Domain, connect: bool) -> RouteTest {
-        let outbound = self.outbound();
-        let mx_domain = route.mx.then_some(domain);
-        let probe = outbound.probe(route, mx_domain).await;
-        let mut tested = RouteTest { deliverable: !probe.hops.is_empty(), ..RouteTest::default() };
-        tested.verdict = match (probe.hops.first(), probe.unusable.first()) {
-            (Some((hop, ..)), _) => format!("would be sent to {} via route \"{}\"", hop.label(), route.name),
-            (None, _) if !probe.unusable.is_empty() && probe.unusable.iter().all(|one| one.lasting) => {
+    /// Finds the next hops of `route` for `domain`. With `connect` also connects to the first that can be used. After
+    /// `patience` the result names what has not answered.
+    pub async fn test_route(
+        &self,
+        route: &SendConnector,
+        domain: &Domain,
+        connect: bool,
+        patience: Duration,
+    ) -> RouteTest {
+        let (outbound, mx_domain, until) = (self.outbound(), route.mx.then_some(domain), Instant::now() + patience);
+        let late = |what: String| {
+            let secs = patience.as_secs_f32();
+            format!("would wait: {what} did not answer within {secs}s; to wait longer, add --timeout 6m")
+        };
+        let Ok(probe) = timeout_at(until, outbound.probe(route, mx_domain)).await else {
+            let verdict = late(format!("the name servers ({})", outbound.dns.server_list()));
+            return RouteTest { verdict, ..RouteTest::default() };
+        };
+        let mut tested = RouteTest::of(route, probe);
+        if !(connect && tested.deliverable) {
+            return tested;
+        }
+        match timeout_at(until, outbound.connect_again(route, mx_domain)).await {
+            Ok(Ok(connection)) => {
+                tested.note_connection(route, &connection);
+                let _ = timeout_at(until, connection.quit()).await;
+            }
+            Ok(Err(none)) => {
+                let why = none.reply.reason();
+                let advice = outbound.tls.advice(route, &why).map(|advice| format!("; {advice}")).unwrap_or_default();
+                (tested.deliverable, tested.verdict) = (false, format!("would wait: {why}{advice}"));
+            }
+            Err(_) => (tested.deliverable, tested.verdict) = (false, late("the next hops".to_owned())),
+        }
+        tested.note_failures(outbound, route);
+        tested
+    }
+}
+
+impl RouteTest {
+    fn of(route: &SendConnector, probe: Probe) -> Self {
+        let deliverable = !probe.hops.is_empty();
+        let is_returned = !deliverable && !probe.unusable.is_empty() && probe.unusable.iter().all(|one| one.lasting);
+        let verdict = match (probe.hops.first(), probe.unusable.first()) {
+            (Some((hop, ..)), _) => would_be_sent(&hop.label(), route),
+            _ if is_returned => {
                 let why = probe.unusable.iter().map(|one| one.reply.to_string()).collect::<Vec<_>>();
                 format!("would be returned to its sender at once: {}", why.join("; "))
             }
             (None, Some(first)) => format!("would wait: {}", first.reply.reason()),
             (None, None) => format!("would wait: route \"{}\" has no next hop", route.name),
         };
-        if connect && tested.deliverable {
-            match outbound.connect_again(route, mx_domain).await {
-                Ok(connection) => {
-                    let how = if connection.is_secure() { "with TLS" } else { "in clear text" };
-                    let login = route.auth.as_ref().map(|auth| format!(", logged in as {}", auth.user));
-                    tested.connected = format!("{} {how}{}", connection.next_hop(), login.unwrap_or_default());
-                    if !connection.tls_findings().shown.is_empty() {
-                        tested.connected += &format!(": {}", connection.tls_findings().shown);
-                    }
-                    connection.quit().await;
-                }
-                Err(none) => {
-                    tested.deliverable = false;
-                    let mut why = none.reply.reason();
-                    if let Some(advice) = outbound.tls.advice(route, &why) {
-                        why = format!("{why}; {advice}");
-                    }
-                    tested.verdict = format!("would wait: {why}");
-                }
-            }
-        }
-        tested.probe = probe;
-        tested
+        Self { deliverable, is_returned, verdict, probe, ..Self::default() }
     }
+
+    fn note_connection(&mut self, route: &SendConnector, connection: &Connection) {
+        let how = if connection.is_secure() { "with TLS" } else { "in clear text" };
+        let login = route.auth.as_ref().map(|auth| format!(", logged in as {}", auth.user)).unwrap_or_default();
+        let TlsFindings { rule, shown } = connection.tls_findings();
+        let shown = if shown.is_empty() { String::new() } else { format!(": {shown}") };
+        // It may not be the first next hop.
+        self.verdict = would_be_sent(connection.next_hop(), route);
+        self.connected = format!("{} {how}{login}{shown}", connection.next_hop());
+        (self.connected_to, self.tls_rule) = (Some(connection.addr()), rule.clone());
+    }
+
+    /// Marks the next hops that failed in this test, in place of those that had failed before it.
+    fn note_failures(&mut self, outbound: &Outbound, route: &SendConnector) {
+        for (hop, _, has_failed) in &mut self.probe.hops {
+            *has_failed = outbound.is_skipped(route, hop);
+        }
+    }
+}
+
+fn would_be_sent(next_hop: &str, route: &SendConnector) -> String {
+    format!("would be sent to {next_hop} via route \"{}\"", route.name)
 }

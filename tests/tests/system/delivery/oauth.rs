@@ -150,6 +150,9 @@ fn refusals_of_the_provider_are_explained() {
         cloud.endpoint.refuse(error, description);
         demand(&[expected, error]);
     }
+    let said = cloud.cluster.ctl.run(&["route", "test", "a@cloud.example", "--connect"]).stdout;
+    let said = String::from_utf8(said).unwrap();
+    assert!(said.starts_with("WAITS") && said.contains("not connected") && !said.contains("usable"), "{said}");
     let other = |status, header, body: &str| Answers::Other { status, header, body: body.to_owned() };
     for (answers, expected) in [
         (other(429, "Retry-After: 600", "{}"), "answered 429"),

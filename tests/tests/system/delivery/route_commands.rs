@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::io::Write;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ fn route_commands_on_one_cluster() {
         a_refusal_of_all_nodes_is_one_row,
         show_has_a_summary_and_the_changes,
         a_terminal_is_asked_for_the_password,
+        a_test_begins_with_its_result,
     }
 }
 
@@ -97,4 +98,22 @@ fn a_terminal_is_asked_for_the_password(cluster: &mut TestCluster) {
     assert!(!is_asked(&["route", "set", "asked.example", "--auth-user", "relayuser"]));
     assert!(is_asked(&["route", "set", "asked.example", "--auth-user", "other"]));
     assert_eq!(cluster.ctl.json(&["route", "show", "asked.example"])["auth_user"], "other");
+}
+
+fn a_test_begins_with_its_result(cluster: &mut TestCluster) {
+    let (dead, sink) = (local().to_string(), cluster.sink_addr.to_string());
+    cluster.ctl.ok(&["route", "add", "tested.example", "--to", &dead, "--to", &sink]);
+    let said = cluster.ctl.ok(&["route", "test", "a@tested.example", "--connect"]);
+    assert!(said.starts_with(&format!("OK  would be sent to {sink}")), "{said}");
+    assert!(said.lines().any(|line| line == "TLS rule: TLS if it is offered (route)"), "{said}");
+    let has_state = |address: &str, state| said.lines().any(|line| line.contains(address) && line.ends_with(state));
+    assert!(has_state(&dead, " failed") && has_state(&sink, " connected"), "{said}");
+
+    // The system accepts its connections, and no program answers.
+    let silent = TcpListener::bind(local()).unwrap();
+    cluster.ctl.ok(&["route", "set", "tested.example", "--to", &silent.local_addr().unwrap().to_string()]);
+    let output = cluster.ctl.run(&["route", "test", "a@tested.example", "--connect", "--timeout", "4s"]);
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(said.starts_with("WAITS  would wait: the next hops did not answer within 3s"), "{output:?}");
+    assert!(!said.contains("usable") && output.status.code() == Some(1), "{said}");
 }
