@@ -111,6 +111,12 @@ const ROWS: &[Row] = &[
         sender("the relay service does not allow this address or sender"),
     ),
     row(GOOGLE, 550, "mail relay denied", sender("the relay service does not allow this address or sender")),
+    row(
+        GOOGLE,
+        421,
+        "closing connection. (ehlo)",
+        slow_down("it replies 421 4.7.0 Try again later to EHLO: set a name in your domain with route set --fqdn"),
+    ),
     row(GOOGLE, 421, "try again later, closing connection", slow_down("it refuses connections for now")),
     // Amazon SES.
     row(ANY, 454, "maximum sending rate exceeded", FEWER_MESSAGES),

@@ -324,6 +324,15 @@ impl SendConnector {
         self.tls_on_connect.unwrap_or(by_port)
     }
 
+    /// The start of the command that changes this route, for advice.
+    #[must_use]
+    pub fn set_command(&self) -> String {
+        match self.name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) {
+            true => format!("posthousectl route set {}", self.name),
+            false => format!("posthousectl route set '{}'", self.name.replace('\'', r"'\''")),
+        }
+    }
+
     /// The local address for connections to `ip`.
     #[must_use]
     pub fn source_for(&self, ip: IpAddr) -> Option<IpAddr> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use posthouse_policy::route::{MessageFacts, SendConnector, SendTls, SmartHost};
 use posthouse_policy::setting::Record;
-use posthouse_policy::state::{Change, Versioned};
+use posthouse_policy::state::{Change, ClusterState, Versioned};
 use posthouse_proto::v1;
 use posthouse_smtp::mail::{Mailbox, ReversePath};
 use tonic::Status;
@@ -156,6 +156,7 @@ pub(in crate::admin) async fn test(
     reply.deliverable = tested.deliverable;
     reply.is_returned = tested.is_returned;
     reply.tls_rule = tested.tls_rule;
+    reply.warnings.extend(ehlo_warning(&view.state, route, &context.queue.outbound().fqdn, &tested.verdict));
     reply.verdict = tested.verdict;
     reply.connected = tested.connected;
     let mut tls = tested.probe.tls.into_iter();
@@ -180,4 +181,25 @@ pub(in crate::admin) async fn test(
         .map(|one| v1::TestedHop { host: one.label, reply: one.reply.to_string(), ..Default::default() })
         .collect();
     Ok(reply)
+}
+
+/// Google's relay service recognises the customer of a message without a sender, such as a report, by the name in
+/// `EHLO`. To some names, such as `localhost`, it answers 421.
+fn ehlo_warning(state: &ClusterState, route: &SendConnector, own_name: &str, verdict: &str) -> Option<String> {
+    if !route.smart_hosts.iter().any(SmartHost::is_google_relay) {
+        return None;
+    }
+    let name = route.fqdn.as_deref().unwrap_or(own_name).to_ascii_lowercase();
+    let mut domains = state.domains.keys().filter(|domain| !domain.ends_with(".local")).peekable();
+    let example = domains.peek().map_or("DOMAIN", |domain| domain.as_str());
+    let is_ours = domains.any(|domain| name == *domain || name.ends_with(&format!(".{domain}")));
+    // A login names the customer, too.
+    let is_doubtful = verdict.contains("(EHLO)") || !(is_ours || route.auth.is_some());
+    let command = route.set_command();
+    is_doubtful.then(|| {
+        format!(
+            "the name in EHLO is {name}: Google needs one in a domain of your Workspace, or it refuses reports or the \
+             connection   {command} --fqdn relay.{example}"
+        )
+    })
 }

@@ -44,6 +44,7 @@ fn smart_hosts_on_one_cluster() {
         a_connector_gets_the_host_of_its_domain,
         amazon_ses_gets_one_signature,
         old_tls_is_named_with_what_is_needed,
+        google_gets_a_name_of_the_customer,
     }
 }
 
@@ -174,4 +175,28 @@ fn old_tls_is_named_with_what_is_needed(cluster: &mut TestCluster) {
             assert_eq!(said.contains("in clear text"), tls == "opportunistic", "{said}");
         }
     }
+}
+
+fn google_gets_a_name_of_the_customer(cluster: &mut TestCluster) {
+    let google = ScriptedHost::start(local(), |command| {
+        (command == "EHLO localhost").then_some("421 4.7.0 Try again later, closing connection. (EHLO)")
+    });
+    let to = format!("smtp-relay.gmail.com:{}", google.addr.port());
+    cluster.ctl.ok(&["route", "add", "google.example", "--to", &to, "--fqdn", "n1.corp.local"]);
+    let said = test_route(cluster, "a@google.example");
+    assert!(said.contains("EHLO is n1.corp.local") && said.contains("--fqdn"), "{said}");
+
+    cluster.ctl.ok(&["route", "set", "google.example", "--fqdn", "localhost"]);
+    send(cluster, "to-google", "a@google.example");
+    until(SOON, "the queue has the reply and the remedy", || {
+        let listed = cluster.ctl.json(&["queue", "list", "--domain", "google.example"]);
+        let error = listed["messages"][0]["last_error"].as_str()?;
+        (error.contains("421 4.7.0 Try again later") && error.contains("--fqdn")).then_some(())
+    });
+    let said = test_route(cluster, "a@google.example");
+    assert!(said.contains("421 4.7.0 Try again later"), "{said}");
+    let command = said.lines().find_map(|line| line.trim().strip_prefix("posthousectl ")).expect(&said);
+    cluster.ctl.ok(&command.split(' ').collect::<Vec<_>>());
+    until(SOON, "the message leaves", || (google.count(".") == 1).then_some(()));
+    assert!(!test_route(cluster, "a@google.example").contains("--fqdn"));
 }
