@@ -1,7 +1,7 @@
 //! BIND's `named` as the name server of a test network. It has all zones from the root on, and passes signatures on.
 
 use std::fmt::Write as _;
-use std::net::Ipv4Addr;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Stdio};
 
@@ -13,12 +13,21 @@ use crate::tools::third_party;
 pub struct Bind(Child);
 
 impl Bind {
-    /// Serves the zones that [`crate::servers::signed_zones::sign`] has made in `dir`, on port 53 of an address in a namespace.
-    pub fn start(netns: Option<&str>, dir: &Path, address: Ipv4Addr, zones: &[(&str, Signed, &str)]) -> Self {
+    /// Serves the zones that [`crate::servers::signed_zones::sign`] has made in `dir`. `more` is added to its
+    /// settings.
+    pub fn start(
+        netns: Option<&str>,
+        dir: &Path,
+        addr: SocketAddr,
+        zones: &[(&str, Signed, &str)],
+        more: &str,
+    ) -> Self {
+        let (address, port) = (addr.ip(), addr.port());
         let program = third_party("usr/sbin/named");
         let mut text = format!(
-            "options {{ directory \"{}\"; listen-on port 53 {{ {address}; }}; listen-on-v6 {{ none; }}; recursion yes;\n\
-             allow-recursion {{ any; }}; dnssec-validation no; pid-file none; session-keyfile none; }};\ncontrols {{ }};\n",
+            "options {{ directory \"{}\"; listen-on port {port} {{ {address}; }}; listen-on-v6 {{ none; }}; recursion yes;\n\
+             allow-recursion {{ any; }}; dnssec-validation no; notify no; pid-file none; session-keyfile none; }};\n\
+             controls {{ }};\n{more}\n",
             dir.display()
         );
         for (index, (name, signed, _)) in zones.iter().enumerate() {

@@ -22,6 +22,10 @@ pub const TLSA: u16 = 52;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Signed {
     Yes,
+    /// With hashed names (NSEC3). Only BIND serves such a zone.
+    Hashed,
+    /// The same, and unsigned zones below it have no NSEC3 record (opt-out).
+    OptOut,
     /// The zone above has no key for it.
     No,
     /// Since yesterday.
@@ -112,12 +116,14 @@ pub fn sign(dir: &Path, zones: &[(&str, Signed, &str)]) -> PathBuf {
         let own = "$TTL 60\n@ SOA ns.example. root.example. 1 3600 900 86400 60\n@ NS ns.example.\n";
         let [plain, made] = ["zone", "signed"].map(|end| format!("{index}.{end}"));
         std::fs::write(dir.join(&plain), format!("{own}{text}\n")).unwrap();
-        let dates: &[&str] = match signed {
+        let more: &[&str] = match signed {
+            Signed::Hashed => &["-3", "-"],
+            Signed::OptOut => &["-3", "-", "-A"],
             Signed::Expired => &["-s", "now-10d", "-e", "now-1d"],
             Signed::Yes | Signed::No => &[],
         };
         let sign = ["-q", "-S", "-z", "-P", "-g", "-K", ".", "-d", ".", "-O", "raw", "-f", &made, "-o", name];
-        run(dir, "dnssec-signzone", &[&sign[..], dates, &[&plain]].concat());
+        run(dir, "dnssec-signzone", &[&sign[..], more, &[&plain]].concat());
         if *signed == Signed::No {
             std::fs::remove_file(dir.join(format!("dsset-{name}."))).unwrap();
         }

@@ -10,15 +10,13 @@ use hickory_resolver::proto::rr::{Name, RData, Record, RecordType};
 use tokio::time::Instant;
 
 use super::super::dns::{Dns, absolute};
-use super::secure_dns::{SecureAnswer, SecureDns};
+use super::secure_dns::{ALIASES_MAX, SecureAnswer, SecureDns};
 use super::tlsa::TlsaRecord;
 
 /// How long a server without TLSA records is not looked up again. `Dns` keeps negative answers as long.
 const WITHOUT_FOR: Duration = Duration::from_secs(300);
 /// Servers without TLSA records that are remembered at most.
 const WITHOUT_MAX: usize = 10_000;
-/// Aliases that are followed.
-const ALIASES_MAX: usize = 8;
 
 /// The TLSA records of a server.
 #[derive(Debug, PartialEq, Eq)]
@@ -128,8 +126,7 @@ impl DaneLookup {
             SecureAnswer::Nothing | SecureAnswer::Blind => Vec::new(),
             // Internal names are often not signed where the public domain is. No host outside has a private address.
             SecureAnswer::Failed(_) if is_private(ip) => Vec::new(),
-            // The resolver refuses some valid answers, such as the address of a wildcard. In a signed domain, the TLSA
-            // records decide, or the proof that there are none.
+            // In a signed domain, the TLSA records decide, or the proof that there are none.
             SecureAnswer::Failed(_) => match self.is_signed(dns, host).await {
                 true => vec![host.clone()],
                 false => Vec::new(),

@@ -3,6 +3,7 @@
 
 mod certificate;
 mod dane;
+mod dnssec_proofs;
 mod report;
 mod requirement;
 mod secure_dns;

@@ -7,16 +7,21 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolveHosts, ResolverConfig};
 use hickory_resolver::lookup::Lookup;
+use hickory_resolver::net::dnssec::DnssecDnsHandle;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::net::{DnsError, NetError};
+use hickory_resolver::net::xfer::FirstAnswer;
+use hickory_resolver::net::{DnsError, DnsHandle, NetError};
 use hickory_resolver::proto::dnssec::{Proof, TrustAnchors};
-use hickory_resolver::proto::rr::{Name, Record, RecordType};
+use hickory_resolver::proto::op::{DnsRequestOptions, DnsResponse, Query};
+use hickory_resolver::proto::rr::rdata::CNAME;
+use hickory_resolver::proto::rr::{Name, RData, Record, RecordType};
+use hickory_resolver::{NameServerPool, PoolContext, TlsConfig, TokioResolver};
 use tokio::time::{Instant, timeout};
 
 use super::super::dns::Dns;
+use super::dnssec_proofs::{Proved, proved};
 
 /// The time for one query to one name server. A look-up needs several.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,6 +31,9 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
 const BLIND_FOR: Duration = Duration::from_secs(300);
 /// How long answers are kept at most, as in `Dns`.
 const ANSWER_MAX: Duration = Duration::from_secs(3600);
+/// Aliases that are followed.
+pub(super) const ALIASES_MAX: usize = 8;
+const NOT_VALID: &str = "the DNSSEC signatures are not valid";
 
 /// What the signatures say about an answer.
 #[derive(Debug)]
@@ -57,7 +65,7 @@ struct Sight {
 pub(super) struct SecureDns {
     anchors: Arc<TrustAnchors>,
     /// By name server. Created when needed.
-    resolvers: Mutex<HashMap<SocketAddr, TokioResolver>>,
+    resolvers: Mutex<HashMap<SocketAddr, Validator>>,
     sight: Mutex<Sight>,
 }
 
@@ -124,7 +132,7 @@ impl SecureDns {
             let mut last = SecureAnswer::Failed("there is no name server".to_owned());
             for server in &servers {
                 last = match self.resolver(*server, &servers) {
-                    Ok(resolver) => classify(resolver.lookup(name.clone(), kind).await, kind),
+                    Ok(resolver) => resolver.lookup(name, kind).await,
                     Err(why) => SecureAnswer::Failed(why),
                 };
                 if !matches!(last, SecureAnswer::Failed(_)) {
@@ -137,24 +145,80 @@ impl SecureDns {
         timeout(LOOKUP_TIMEOUT, answers).await.unwrap_or_else(|_| late())
     }
 
-    fn resolver(&self, server: SocketAddr, servers: &[SocketAddr]) -> Result<TokioResolver, String> {
+    fn resolver(&self, server: SocketAddr, servers: &[SocketAddr]) -> Result<Validator, String> {
         let mut resolvers = self.resolvers.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = resolvers.get(&server) {
             return Ok(known.clone());
         }
-        let mut config = NameServerConfig::udp_and_tcp(server.ip());
-        config.connections.iter_mut().for_each(|connection: &mut ConnectionConfig| connection.port = server.port());
-        let config = ResolverConfig::from_parts(None, Vec::new(), vec![config]);
+        let mut name_server = NameServerConfig::udp_and_tcp(server.ip());
+        name_server
+            .connections
+            .iter_mut()
+            .for_each(|connection: &mut ConnectionConfig| connection.port = server.port());
+        let config = ResolverConfig::from_parts(None, Vec::new(), vec![name_server.clone()]);
         let mut builder = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
             .with_trust_anchor(Arc::clone(&self.anchors));
         let options = builder.options_mut();
         (options.timeout, options.attempts, options.try_tcp_on_error) = (QUERY_TIMEOUT, 0, true);
         (options.use_hosts_file, options.positive_max_ttl) = (ResolveHosts::Never, Some(ANSWER_MAX));
-        let resolver = builder.build().map_err(|error| format!("the resolver cannot be created: {error}"))?;
+        let failed = |error: NetError| format!("the resolver cannot be created: {error}");
+        let context = PoolContext::new(options.clone(), TlsConfig::new().map_err(failed)?);
+        let pool = NameServerPool::from_config([name_server], Arc::new(context), TokioRuntimeProvider::default());
+        let records = DnssecDnsHandle::with_trust_anchor(pool, Arc::clone(&self.anchors));
+        let resolver = Validator { answers: builder.build().map_err(failed)?, records };
         // The name servers of the machine may change.
         resolvers.retain(|known, _| servers.contains(known));
         resolvers.insert(server, resolver.clone());
         Ok(resolver)
+    }
+}
+
+/// Checks the answers of one name server.
+#[derive(Clone)]
+struct Validator {
+    /// Judges whole answers, and caches them.
+    answers: TokioResolver,
+    /// Judges each record.
+    records: DnssecDnsHandle<NameServerPool<TokioRuntimeProvider>>,
+}
+
+impl Validator {
+    /// hickory refuses some valid answers. Then the records of the answer are read one alias at a time.
+    async fn lookup(&self, name: &Name, kind: RecordType) -> SecureAnswer {
+        let (mut name, mut aliases) = (name.clone(), Vec::new());
+        loop {
+            let answer = classify(self.answers.lookup(name.clone(), kind).await, kind);
+            let found = match answer {
+                SecureAnswer::Secure(records) => return SecureAnswer::Secure([aliases, records].concat()),
+                SecureAnswer::Insecure(records) => return SecureAnswer::Insecure([aliases, records].concat()),
+                SecureAnswer::Failed(ref why) if why == NOT_VALID && aliases.len() < ALIASES_MAX => {
+                    let response = self.response(&name, kind).await;
+                    response.and_then(|response| proved(&name, kind, &response.answers, &response.authorities))
+                }
+                _ => None,
+            };
+            match found {
+                Some(Proved::Records(records)) => return SecureAnswer::Secure([aliases, records].concat()),
+                Some(Proved::Alias(target)) => {
+                    let mut alias = Record::from_rdata(name, 0, RData::CNAME(CNAME(target.clone())));
+                    alias.proof = Proof::Secure;
+                    aliases.push(alias);
+                    name = target;
+                }
+                None => return answer,
+            }
+        }
+    }
+
+    /// The answer with the result of the check in each record, valid as a whole or not.
+    async fn response(&self, name: &Name, kind: RecordType) -> Option<DnsResponse> {
+        let mut options = DnsRequestOptions::default();
+        (options.use_edns, options.edns_set_dnssec_ok) = (true, true);
+        match self.records.lookup(Query::query(name.clone(), kind), options).first_answer().await {
+            Ok(response) => Some(response),
+            Err(NetError::Dns(DnsError::Nsec { response, .. })) => Some(*response),
+            Err(_) => None,
+        }
     }
 }
 
@@ -180,7 +244,7 @@ fn classify(answer: Result<Lookup, NetError>, kind: RecordType) -> SecureAnswer 
         // RFC 9276 §3.2: too many iterations of NSEC3.
         Err(NetError::Dns(DnsError::Nsec { proof: Proof::Insecure, .. })) => SecureAnswer::Insecure(Vec::new()),
         Err(NetError::Dns(DnsError::DnssecBogus | DnsError::Nsec { .. } | DnsError::NoRecordsFound(_))) => {
-            SecureAnswer::Failed("the DNSSEC signatures are not valid".to_owned())
+            SecureAnswer::Failed(NOT_VALID.to_owned())
         }
         Err(other) => SecureAnswer::Failed(format!("the name servers gave no answer: {other}")),
     }

@@ -3,8 +3,14 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::net::{SocketAddr, UdpSocket};
+use std::time::Duration;
 
-use posthouse_tests::{TestCluster, free_port};
+use posthouse_tests::servers::bind::Bind;
+use posthouse_tests::servers::signed_zones::{Signed, sign};
+use posthouse_tests::tools::third_party;
+use posthouse_tests::{TestCluster, claims, free_port, needs, until};
+
+const SOON: Duration = Duration::from_secs(30);
 
 fn local() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], free_port()))
@@ -20,4 +26,68 @@ fn a_dead_name_server_is_named_in_time() {
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(said.contains(&format!("the name servers ({dns}) did not answer")), "{output:?}");
     assert_eq!(output.status.code(), Some(1));
+}
+
+/// Records of each signed zone. `KEY` stands for the data of a TLSA record.
+const RECORDS: &str = "
+dane TLSA KEY
+wild MX 10 mx.wild
+mx.wild A 192.0.2.9
+*._tcp.mx.wild TLSA KEY
+wildalias MX 10 mx.wildalias
+mx.wildalias A 192.0.2.9
+*._tcp.mx.wildalias CNAME dane
+renamed MX 10 mx.renamed
+mx.renamed A 192.0.2.9
+_tcp.mx.renamed DNAME _tcp.other
+_25._tcp.other TLSA KEY
+emptied MX 10 mx.emptied
+mx.emptied A 192.0.2.9
+_tcp.mx.emptied DNAME _tcp.empty
+*.any MX 10 mx.wild
+implicit A 192.0.2.9
+";
+/// The three ways in which a signed zone proves that a name does not exist.
+const SIGNED: [(&str, Signed); 3] =
+    [("nsec.example", Signed::Yes), ("hashed.example", Signed::Hashed), ("optout.example", Signed::OptOut)];
+
+#[test]
+fn dane_behind_bind() {
+    needs!(third_party("usr/sbin/named"), "dnssec-keygen", "dnssec-signzone");
+    let (dir, dns) = (tempfile::tempdir().unwrap(), local());
+    let records = RECORDS.replace("KEY", &format!("3 1 1 {}", "00".repeat(32)));
+    let mut zones: Vec<_> = SIGNED.iter().map(|(name, signed)| (*name, *signed, records.as_str())).collect();
+    zones.extend([
+        ("open.example", Signed::No, "@ MX 10 mx\nmx A 192.0.2.9\n"),
+        ("example", Signed::Yes, "ns A 127.0.0.1\nnsec NS ns\nhashed NS ns\noptout NS ns\nopen NS ns\n"),
+        (".", Signed::Yes, "example. NS ns.example.\nns.example. A 127.0.0.1\n"),
+    ]);
+    let anchor = sign(dir.path(), &zones);
+    let _bind = Bind::start(None, dir.path(), dns, &zones, "");
+    let log = dir.path().join("named.log");
+    until(SOON, "BIND runs", || std::fs::read_to_string(&log).ok()?.contains("all zones loaded").then_some(()));
+    let lines = format!("[dns]\nservers = [\"{dns}\"]\ntrust_anchor_file = \"{}\"\n", anchor.display());
+    let mut cluster = TestCluster::start_with(&lines);
+    cluster.ctl.ok(&["route", "add", "*.example", "--mx", "--name", "world"]);
+    claims! {
+        cluster;
+        wildcards_and_dname_lead_to_their_records,
+    }
+}
+
+/// What the mail server of `domain` must prove, or why it must not be used.
+fn rule(cluster: &TestCluster, domain: &str) -> String {
+    let tested = cluster.ctl.json(&["route", "test", &format!("a@{domain}")]);
+    tested["hops"][0]["tls"].as_str().or_else(|| tested["verdict"].as_str()).unwrap().to_owned()
+}
+
+fn wildcards_and_dname_lead_to_their_records(cluster: &mut TestCluster) {
+    // With opt-out, nothing proves that a wildcard applies (RFC 5155 §9.2).
+    for (zone, _) in &SIGNED[..2] {
+        for name in ["wild", "wildalias", "renamed", "x.any"] {
+            let found = rule(cluster, &format!("{name}.{zone}"));
+            assert!(found.ends_with("name (DANE)"), "{name}.{zone}: {found}");
+        }
+        assert_eq!(rule(cluster, &format!("emptied.{zone}")), "TLS if it is offered (route)", "{zone}");
+    }
 }

@@ -185,7 +185,7 @@ fn mail_leaves_as_domains_demand() {
     let addresses: Vec<Ipv4Addr> = [WORLD, FRONT].into_iter().chain(domains.iter().map(Domain::address)).collect();
     lab.host("world", &addresses);
     lab.owns("world", "10.98.31.0/24");
-    let _bind = Bind::start(Some(&lab.netns("world")), dir.path(), WORLD, &zones);
+    let _bind = Bind::start(Some(&lab.netns("world")), dir.path(), (WORLD, 53).into(), &zones, "");
     let place = |name: &str, _: &Path| {
         let (host, address) = match name {
             "sink" => ("world", WORLD),
