@@ -89,3 +89,19 @@ fn wire(name: &str) -> Vec<u8> {
     out.push(0);
     out
 }
+
+/// Serves as the name server of a load balancer does: `address` for every name, and `SERVFAIL` for all other types.
+pub fn start_for_addresses(addr: SocketAddr, address: Ipv4Addr) {
+    let socket = UdpSocket::bind(addr).unwrap();
+    std::thread::spawn(move || {
+        let mut buffer = [0; 1500];
+        while let Ok((length, from)) = socket.recv_from(&mut buffer) {
+            let Some(name) = buffer[12..length].iter().position(|byte| *byte == 0) else { continue };
+            let question = &buffer[12..12 + name + 5];
+            let is_address = question[name + 1..name + 3] == A.to_be_bytes();
+            let (code, found) = if is_address { (0x80, record(A, &address.octets())) } else { (0x82, Vec::new()) };
+            let header = [0x81, code, 0, 1, 0, u8::from(is_address), 0, 0, 0, 0];
+            let _ = socket.send_to(&[&buffer[..2], &header, question, &found].concat(), from);
+        }
+    });
+}

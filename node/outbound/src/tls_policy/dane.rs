@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use hickory_resolver::proto::dnssec::Proof;
 use hickory_resolver::proto::rr::{Name, RData, Record, RecordType};
 use tokio::time::Instant;
@@ -17,6 +18,8 @@ use super::tlsa::TlsaRecord;
 const WITHOUT_FOR: Duration = Duration::from_secs(300);
 /// Servers without TLSA records that are remembered at most.
 const WITHOUT_MAX: usize = 10_000;
+/// Names between a domain and its host that are asked whether an unsigned zone begins there.
+const ZONES_MAX: usize = 6;
 
 /// The TLSA records of a server.
 #[derive(Debug, PartialEq, Eq)]
@@ -135,11 +138,17 @@ impl DaneLookup {
     }
 
     /// Whether the zone above proves that the domain of `host` is signed. If it does not, a failure is most likely that
-    /// of name servers which drop signatures, and must not delay mail.
+    /// of name servers which drop signatures, and must not delay mail. Nor must one in an unsigned zone below the domain:
+    /// the name servers of load balancers often answer only for addresses (RFC 7672 §2.2.2).
     async fn is_signed(&self, dns: &Dns, host: &Name) -> bool {
         let text = host.to_ascii().trim_end_matches('.').to_ascii_lowercase();
         let Some(domain) = psl::domain_str(&text).and_then(|domain| absolute(domain).ok()) else { return false };
-        matches!(self.secure_dns.lookup(dns, &domain, RecordType::DS).await, SecureAnswer::Secure(_))
+        if !matches!(self.secure_dns.lookup(dns, &domain, RecordType::DS).await, SecureAnswer::Secure(_)) {
+            return false;
+        }
+        let labels = (domain.num_labels() + 1..=host.num_labels()).take(ZONES_MAX);
+        let below: Vec<Name> = labels.map(|labels| host.trim_to(labels.into())).collect();
+        !join_all(below.iter().map(|name| self.secure_dns.is_unsigned_zone(dns, name, &domain))).await.contains(&true)
     }
 }
 

@@ -1,8 +1,9 @@
 //! Conclusions from records whose signatures hickory has checked, where it refuses the answer as a whole: wildcards in
-//! zones with NSEC (RFC 4035 §5.3.4), and DNAME (RFC 6672 §5.3.1). Pure.
+//! zones with NSEC (RFC 4035 §5.3.4), DNAME (RFC 6672 §5.3.1), and the start of an unsigned zone (RFC 4035 §5.2).
+//! Pure.
 
 use hickory_resolver::proto::dnssec::Proof;
-use hickory_resolver::proto::dnssec::rdata::{DNSSECRData, NSEC};
+use hickory_resolver::proto::dnssec::rdata::{DNSSECRData, NSEC, NSEC3};
 use hickory_resolver::proto::rr::rdata::CNAME;
 use hickory_resolver::proto::rr::{Name, RData, Record, RecordType};
 use hickory_resolver::proto::serialize::binary::BinDecodable;
@@ -85,6 +86,46 @@ fn covers(owner: &Name, nsec: &NSEC, name: &Name) -> bool {
     is_between && !name.zone_of(next) && !(ends_zone && owner.zone_of(name))
 }
 
+/// Whether records of `domain`, or of a zone below it, prove that an unsigned zone begins at `name`. With opt-out it
+/// may begin there, which counts the same (RFC 5155 §8.6).
+pub(super) fn begins_unsigned_zone(name: &Name, domain: &Name, authorities: &[Record]) -> bool {
+    let mut valid = authorities.iter().filter(|record| is_literal(record, authorities));
+    valid.any(|record| {
+        let Some((_, zone)) = signature(record, authorities) else { return false };
+        let is_above = domain.zone_of(zone) && zone.zone_of(name) && zone != name;
+        is_above
+            && match &record.data {
+                RData::DNSSEC(DNSSECRData::NSEC(nsec)) => {
+                    record.name == *name && nsec.is_ancestor_delegation() && !nsec.type_set().contains(RecordType::DS)
+                }
+                RData::DNSSEC(DNSSECRData::NSEC3(nsec3)) => is_unsigned_by_hash(name, &record.name, nsec3),
+                _ => false,
+            }
+    })
+}
+
+fn is_unsigned_by_hash(name: &Name, owner: &Name, nsec3: &NSEC3) -> bool {
+    // RFC 9276 §3.2: a zone with many more iterations counts as unsigned anyway.
+    let hash = nsec3.hash_algorithm().hash(nsec3.salt(), name, nsec3.iterations().min(ITERATIONS_MAX));
+    let (Ok(hash), Some(own)) = (hash, owner.iter().next()) else { return false };
+    let (hash, own, next) =
+        (base32hex(hash.as_ref()), own.to_ascii_lowercase(), base32hex(nsec3.next_hashed_owner_name()));
+    if hash == own {
+        return nsec3.is_ancestor_delegation() && !nsec3.type_set().contains(RecordType::DS);
+    }
+    nsec3.opt_out() && if own < next { own < hash && hash < next } else { own < hash || hash < next }
+}
+
+/// hickory's limit for NSEC3.
+const ITERATIONS_MAX: u16 = 500;
+
+/// RFC 4648 §7, in lower case. The texts sort as their bytes do. SHA-1 needs no padding.
+fn base32hex(bytes: &[u8]) -> Vec<u8> {
+    let groups = bytes.chunks(5).map(|group| group.iter().fold(0_u64, |bits, byte| bits << 8 | u64::from(*byte)));
+    let digit = |bits: u64, index: u32| b"0123456789abcdefghijklmnopqrstuv"[(bits >> (5 * index) & 31) as usize];
+    groups.flat_map(|bits| (0..8).rev().map(move |index| digit(bits, index))).collect()
+}
+
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
@@ -119,6 +160,18 @@ mod tests {
 
     fn nsec(next: &str, kind: RecordType) -> RData {
         RData::DNSSEC(DNSSECRData::NSEC(NSEC::new(name(next), [kind])))
+    }
+
+    #[test]
+    fn only_a_delegation_without_a_key_is_unsigned() {
+        use RecordType::{DS, NS, TXT};
+        let at = |owner, kinds: &[RecordType], zone| {
+            let data = RData::DNSSEC(DNSSECRData::NSEC(NSEC::new(name("x.d.z"), kinds.iter().copied())));
+            begins_unsigned_zone(&name("lb.d.z"), &name("d.z"), &signed(owner, data, 3, zone))
+        };
+        assert!(at("lb.d.z", &[NS], "d.z"));
+        assert!(!at("lb.d.z", &[NS, DS], "d.z") && !at("lb.d.z", &[TXT], "d.z"));
+        assert!(!at("other.d.z", &[NS], "d.z") && !at("lb.d.z", &[NS], "z"));
     }
 
     #[test]

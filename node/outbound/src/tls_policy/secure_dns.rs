@@ -21,7 +21,7 @@ use hickory_resolver::{NameServerPool, PoolContext, TlsConfig, TokioResolver};
 use tokio::time::{Instant, timeout};
 
 use super::super::dns::Dns;
-use super::dnssec_proofs::{Proved, proved};
+use super::dnssec_proofs::{Proved, begins_unsigned_zone, proved};
 
 /// The time for one query to one name server. A look-up needs several.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -123,6 +123,21 @@ impl SecureDns {
             tracing::info!("the name servers pass no DNSSEC signatures on: DANE is not used");
         }
         SecureAnswer::Blind
+    }
+
+    /// Whether the signed `domain` proves that an unsigned zone begins at `name`. Asks for nothing that the servers of
+    /// that zone would have to answer.
+    pub(super) async fn is_unsigned_zone(&self, dns: &Dns, name: &Name, domain: &Name) -> bool {
+        let servers = dns.server_addresses();
+        let asked = async {
+            for resolver in servers.iter().filter_map(|server| self.resolver(*server, &servers).ok()) {
+                if let Some(response) = resolver.response(name, RecordType::DS).await {
+                    return begins_unsigned_zone(name, domain, &response.authorities);
+                }
+            }
+            false
+        };
+        timeout(LOOKUP_TIMEOUT, asked).await.unwrap_or(false)
     }
 
     /// Asks the name servers of `dns` one after another, until one gives an answer with valid signatures.

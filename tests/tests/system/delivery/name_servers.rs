@@ -2,10 +2,11 @@
 //! documentation, and no test connects to them.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use posthouse_tests::servers::bind::Bind;
+use posthouse_tests::servers::name_server;
 use posthouse_tests::servers::signed_zones::{Signed, sign};
 use posthouse_tests::tools::third_party;
 use posthouse_tests::{TestCluster, claims, free_port, needs, until};
@@ -46,6 +47,8 @@ mx.emptied A 192.0.2.9
 _tcp.mx.emptied DNAME _tcp.empty
 *.any MX 10 mx.wild
 implicit A 192.0.2.9
+balanced MX 10 mx.lb
+lb NS ns.example.
 ";
 /// The three ways in which a signed zone proves that a name does not exist.
 const SIGNED: [(&str, Signed); 3] =
@@ -63,7 +66,11 @@ fn dane_behind_bind() {
         (".", Signed::Yes, "example. NS ns.example.\nns.example. A 127.0.0.1\n"),
     ]);
     let anchor = sign(dir.path(), &zones);
-    let _bind = Bind::start(None, dir.path(), dns, &zones, "");
+    let balancer = local();
+    name_server::start_for_addresses(balancer, Ipv4Addr::new(192, 0, 2, 9));
+    let forward = format!("{{ type forward; forward only; forwarders {{ 127.0.0.1 port {}; }}; }};", balancer.port());
+    let forwarded = SIGNED.map(|(zone, _)| format!("zone \"lb.{zone}\" {forward}")).join("\n");
+    let _bind = Bind::start(None, dir.path(), dns, &zones, &forwarded);
     let log = dir.path().join("named.log");
     until(SOON, "BIND runs", || std::fs::read_to_string(&log).ok()?.contains("all zones loaded").then_some(()));
     let lines = format!("[dns]\nservers = [\"{dns}\"]\ntrust_anchor_file = \"{}\"\n", anchor.display());
@@ -72,6 +79,7 @@ fn dane_behind_bind() {
     claims! {
         cluster;
         wildcards_and_dname_lead_to_their_records,
+        an_unsigned_sub_zone_needs_no_dane,
     }
 }
 
@@ -89,5 +97,11 @@ fn wildcards_and_dname_lead_to_their_records(cluster: &mut TestCluster) {
             assert!(found.ends_with("name (DANE)"), "{name}.{zone}: {found}");
         }
         assert_eq!(rule(cluster, &format!("emptied.{zone}")), "TLS if it is offered (route)", "{zone}");
+    }
+}
+
+fn an_unsigned_sub_zone_needs_no_dane(cluster: &mut TestCluster) {
+    for (zone, _) in SIGNED {
+        assert_eq!(rule(cluster, &format!("balanced.{zone}")), "TLS if it is offered (route)", "{zone}");
     }
 }
