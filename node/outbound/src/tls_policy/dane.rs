@@ -18,6 +18,8 @@ use super::tlsa::TlsaRecord;
 const WITHOUT_FOR: Duration = Duration::from_secs(300);
 /// Servers without TLSA records that are remembered at most.
 const WITHOUT_MAX: usize = 10_000;
+/// In place of a port: the entry is about a domain whose MX records are not signed.
+const UNSIGNED_MX: u16 = 0;
 /// Names between a domain and its host that are asked whether an unsigned zone begins there.
 const ZONES_MAX: usize = 6;
 
@@ -56,27 +58,57 @@ impl DaneLookup {
 
     /// What is proved about `host`, which has the address `addr`.
     pub(super) async fn find(&self, dns: &Dns, host: &str, addr: SocketAddr) -> Dane {
-        let server = (host.to_owned(), addr.port());
-        if self
-            .without
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&server)
-            .is_some_and(|end| Instant::now() < *end)
-        {
+        if self.is_without(host, addr.port()) {
             return Dane::None;
         }
         let found = self.look_up(dns, host, addr).await;
         if found == Dane::None {
-            let (mut without, now) = (self.without.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-            if without.len() >= WITHOUT_MAX {
-                without.retain(|_, end| now < *end);
-            }
-            if without.len() < WITHOUT_MAX {
-                without.insert(server, now + WITHOUT_FOR);
-            }
+            self.note_without(host, addr.port());
         }
         found
+    }
+
+    /// Why `host` must not count as a mail server of `domain` (RFC 7672 §2.1.2, §2.2.1). It comes from an answer that
+    /// was not checked, and a forged one would lead to a server without TLSA records.
+    pub(super) async fn doubt(&self, dns: &Dns, domain: &str, host: &str, ip: IpAddr) -> Option<String> {
+        // As for addresses: internal name servers have their own records for a signed domain.
+        if is_private(ip) || self.is_without(domain, UNSIGNED_MX) {
+            return None;
+        }
+        let (name, host) = (absolute(domain).ok()?, absolute(host).ok()?);
+        let not_named = || format!("the signed MX records of {domain} do not name this server");
+        let why = match self.secure_dns.lookup(dns, &name, RecordType::MX).await {
+            SecureAnswer::Secure(records) => {
+                let is_named =
+                    records.iter().any(|record| matches!(&record.data, RData::MX(mx) if mx.exchange == host));
+                return (!is_named).then(not_named);
+            }
+            // RFC 5321 §5.1: without MX records, the domain itself is the host.
+            SecureAnswer::Nothing if host == name => return None,
+            SecureAnswer::Nothing => Some(not_named()),
+            SecureAnswer::Failed(why) => Some(format!("{why} (MX records of {domain})")),
+            SecureAnswer::Insecure(_) | SecureAnswer::Blind => None,
+        };
+        if why.is_some() && self.is_signed(dns, &name).await {
+            return why;
+        }
+        self.note_without(domain, UNSIGNED_MX);
+        None
+    }
+
+    fn is_without(&self, name: &str, port: u16) -> bool {
+        let without = self.without.lock().unwrap_or_else(PoisonError::into_inner);
+        without.get(&(name.to_owned(), port)).is_some_and(|end| Instant::now() < *end)
+    }
+
+    fn note_without(&self, name: &str, port: u16) {
+        let (mut without, now) = (self.without.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        if without.len() >= WITHOUT_MAX {
+            without.retain(|_, end| now < *end);
+        }
+        if without.len() < WITHOUT_MAX {
+            without.insert((name.to_owned(), port), now + WITHOUT_FOR);
+        }
     }
 
     async fn look_up(&self, dns: &Dns, host: &str, addr: SocketAddr) -> Dane {

@@ -206,16 +206,26 @@ impl Outbound {
         TlsContext { domain: Some(domain.as_str().to_owned()), sts, is_mx_secure, demand, is_test }
     }
 
+    fn uses_dane(&self, route: &SendConnector) -> bool {
+        route.uses_dane((self.policies.settings)().dane)
+    }
+
     async fn requirement(
         &self,
         route: &SendConnector,
         hop: &NextHop,
         context: &TlsContext,
     ) -> Result<Requirement, Refused> {
-        let uses_dane = context.domain.is_some() && route.dane.unwrap_or_else(|| (self.policies.settings)().dane);
-        let dane = match uses_dane {
-            true => self.policies.dane.find(&self.dns, &hop.host, hop.addr).await,
-            false => Dane::None,
+        let dane = match context.domain.as_deref().filter(|_| self.uses_dane(route)) {
+            Some(domain) => {
+                let (dane, dns) = (&self.policies.dane, &self.dns);
+                let (doubt, found) = tokio::join!(
+                    dane.doubt(dns, domain, &hop.host, hop.addr.ip()),
+                    dane.find(dns, &hop.host, hop.addr)
+                );
+                doubt.map_or(found, Dane::Unknown)
+            }
+            None => Dane::None,
         };
         let (sts, host) = (context.sts.policy.as_deref(), hop.host.as_str());
         decide(&Facts { route, host, dane: &dane, sts, demand: context.demand, is_mx_secure: context.is_mx_secure })

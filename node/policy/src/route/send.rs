@@ -324,6 +324,12 @@ impl SendConnector {
         self.tls_on_connect.unwrap_or(by_port)
     }
 
+    /// Whether the route looks for TLSA records. `by_default` is the cluster's setting.
+    #[must_use]
+    pub fn uses_dane(&self, by_default: bool) -> bool {
+        self.mx && self.tls != SendTls::Off && self.dane.unwrap_or(by_default)
+    }
+
     /// The start of the command that changes this route, for advice.
     #[must_use]
     pub fn set_command(&self) -> String {

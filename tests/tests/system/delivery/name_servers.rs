@@ -29,7 +29,8 @@ fn a_dead_name_server_is_named_in_time() {
     assert_eq!(output.status.code(), Some(1));
 }
 
-/// Records of each signed zone. `KEY` stands for the data of a TLSA record.
+/// Records of each signed zone. `KEY` stands for the data of a TLSA record, and `shut` becomes `open` after
+/// signing.
 const RECORDS: &str = "
 dane TLSA KEY
 wild MX 10 mx.wild
@@ -49,6 +50,7 @@ _tcp.mx.emptied DNAME _tcp.empty
 implicit A 192.0.2.9
 balanced MX 10 mx.lb
 lb NS ns.example.
+forged MX 10 mx.shut.example.
 ";
 /// The three ways in which a signed zone proves that a name does not exist.
 const SIGNED: [(&str, Signed); 3] =
@@ -66,6 +68,13 @@ fn dane_behind_bind() {
         (".", Signed::Yes, "example. NS ns.example.\nns.example. A 127.0.0.1\n"),
     ]);
     let anchor = sign(dir.path(), &zones);
+    for index in 0..SIGNED.len() {
+        let file = dir.path().join(format!("{index}.signed"));
+        let mut zone = std::fs::read(&file).unwrap();
+        let at = memchr::memmem::find(&zone, b"\x04shut").unwrap();
+        zone[at + 1..at + 5].copy_from_slice(b"open");
+        std::fs::write(&file, zone).unwrap();
+    }
     let balancer = local();
     name_server::start_for_addresses(balancer, Ipv4Addr::new(192, 0, 2, 9));
     let forward = format!("{{ type forward; forward only; forwarders {{ 127.0.0.1 port {}; }}; }};", balancer.port());
@@ -80,6 +89,7 @@ fn dane_behind_bind() {
         cluster;
         wildcards_and_dname_lead_to_their_records,
         an_unsigned_sub_zone_needs_no_dane,
+        a_changed_mx_record_makes_mail_wait,
     }
 }
 
@@ -104,4 +114,18 @@ fn an_unsigned_sub_zone_needs_no_dane(cluster: &mut TestCluster) {
     for (zone, _) in SIGNED {
         assert_eq!(rule(cluster, &format!("balanced.{zone}")), "TLS if it is offered (route)", "{zone}");
     }
+}
+
+fn a_changed_mx_record_makes_mail_wait(cluster: &mut TestCluster) {
+    let without_dane = "TLS if it is offered (route)";
+    for (zone, _) in SIGNED {
+        let found = rule(cluster, &format!("forged.{zone}"));
+        assert!(found.starts_with("would wait") && found.contains("signatures are not valid (MX records"), "{found}");
+    }
+    for domain in ["open.example", "implicit.nsec.example", "implicit.hashed.example", "implicit.optout.example"] {
+        assert_eq!(rule(cluster, domain), without_dane, "{domain}");
+    }
+    assert!(!rule(cluster, "x.any.optout.example").starts_with("would wait"));
+    cluster.ctl.ok(&["route", "add", "forged.nsec.example", "--mx", "--dane", "no"]);
+    assert_eq!(rule(cluster, "forged.nsec.example"), without_dane);
 }
