@@ -6,9 +6,16 @@ use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme, SupportedProtocolVersion};
+use rustls::crypto::{
+    CryptoProvider, verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key,
+};
+use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme, SupportedProtocolVersion,
+};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::parse_x509_certificate;
 
 /// What a server shows in a handshake.
 pub struct ServerChain<'a> {
@@ -54,6 +61,21 @@ impl ServerChain<'_> {
             .map_err(|error| rustls::Error::General(error.to_string()))?;
         self.verify(&verifier, name)
     }
+
+    /// Whether `authority` itself has signed the server's certificate, and that is valid now. For certificates of
+    /// X.509 version 1, which have no extensions to check.
+    #[must_use]
+    pub fn is_issued_by(&self, authority: &CertificateDer<'_>) -> bool {
+        let (Ok((_, own)), Ok((_, signer))) =
+            (parse_x509_certificate(self.end_entity), parse_x509_certificate(authority))
+        else {
+            return false;
+        };
+        let (validity, now) = (own.validity(), i64::try_from(self.now.as_secs()).unwrap_or(i64::MAX));
+        let algorithms = provider().signature_verification_algorithms.all.iter();
+        (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&now)
+            && has_signed(&signer, algorithms, own.tbs_certificate.as_ref(), &own.signature_value.data)
+    }
 }
 
 /// TLS for a client that accepts the certificates that `rule` accepts, without a certificate of its own.
@@ -75,6 +97,23 @@ pub fn client_config(
 #[must_use]
 pub fn verifier(rule: Arc<dyn CertificateRule>) -> Arc<dyn ServerCertVerifier> {
     Arc::new(RuleVerifier { rule, provider: provider() })
+}
+
+/// A certificate that webpki cannot read, such as one of X.509 version 1. Only a rule that knows its key accepts it.
+fn unreadable_for_webpki<'a>(certificate: &'a CertificateDer<'a>) -> Option<X509Certificate<'a>> {
+    ParsedCertificate::try_from(certificate).err()?;
+    parse_x509_certificate(certificate).ok().map(|(_, parsed)| parsed)
+}
+
+/// Whether the key of `signer` has made `signature`, by one of `algorithms`.
+fn has_signed<'a>(
+    signer: &X509Certificate<'_>,
+    mut algorithms: impl Iterator<Item = &'a &'static dyn SignatureVerificationAlgorithm>,
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    let key = &signer.public_key().subject_public_key.data;
+    algorithms.any(|algorithm| algorithm.verify_signature(key, message, signature).is_ok())
 }
 
 fn provider() -> Arc<CryptoProvider> {
@@ -109,7 +148,16 @@ impl ServerCertVerifier for RuleVerifier {
         if !self.rule.needs_proof() {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        verify_tls12_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        let Some(parsed) = unreadable_for_webpki(cert) else {
+            return verify_tls12_signature(message, cert, dss, algorithms);
+        };
+        // rustls has this check with a key alone only for TLS 1.3.
+        let of_scheme = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == dss.scheme).flat_map(|(_, all)| *all);
+        match has_signed(&parsed, of_scheme, message, dss.signature()) {
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => Err(CertificateError::BadSignature.into()),
+        }
     }
 
     fn verify_tls13_signature(
@@ -121,7 +169,13 @@ impl ServerCertVerifier for RuleVerifier {
         if !self.rule.needs_proof() {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        verify_tls13_signature(message, cert, dss, &self.provider.signature_verification_algorithms)
+        let algorithms = &self.provider.signature_verification_algorithms;
+        match unreadable_for_webpki(cert) {
+            Some(parsed) => {
+                verify_tls13_signature_with_raw_key(message, &parsed.public_key().raw.into(), dss, algorithms)
+            }
+            None => verify_tls13_signature(message, cert, dss, algorithms),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
