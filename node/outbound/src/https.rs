@@ -11,7 +11,7 @@ use futures_util::future::{Either, select};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
-use hyper::header::{ACCEPT, CONTENT_TYPE, HOST, RETRY_AFTER};
+use hyper::header::{ACCEPT, CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use posthouse_policy::route::HttpsUrl;
@@ -31,6 +31,8 @@ const BODY_BYTES_MAX: usize = 64 * 1024;
 const PROXY_BYTES_MAX: usize = 8 * 1024;
 /// For each address of the endpoint or proxy, so that one dead address leaves time for the others.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Web application firewalls refuse requests without `User-Agent`.
+const PRODUCT: &str = concat!("Posthouse/", env!("CARGO_PKG_VERSION"));
 
 /// What a request asks for.
 pub(crate) enum Method {
@@ -99,7 +101,7 @@ async fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, String> {
 async fn open_tunnel(stream: &mut TcpStream, url: &HttpsUrl) -> Result<(), String> {
     let target = url.authority();
     let failed = |error: io::Error| format!("the proxy did not answer: {}", describe(&error));
-    let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n\r\n");
+    let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: {PRODUCT}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.map_err(failed)?;
     // Nothing follows the header, because the endpoint waits for our handshake.
     let mut header = Vec::new();
@@ -118,6 +120,7 @@ async fn open_tunnel(stream: &mut TcpStream, url: &HttpsUrl) -> Result<(), Strin
 
 async fn exchange(url: &HttpsUrl, stream: TlsStream<TcpStream>, method: Method) -> Result<Answer, String> {
     let head = Request::builder().uri(url.path.as_str()).header(HOST, url.authority().trim_end_matches(":443"));
+    let head = head.header(USER_AGENT, PRODUCT);
     let (head, body) = match method {
         Method::GetText => (head.method("GET").header(ACCEPT, "text/plain"), Bytes::new()),
         Method::PostForm(form) => {

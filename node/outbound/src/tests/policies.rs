@@ -203,7 +203,10 @@ impl PolicyHost {
                     && stream.read_buf(&mut request).await.is_ok_and(|count| count > 0)
                 {}
                 assert!(request.starts_with(b"GET /.well-known/mta-sts.txt HTTP/1.1\r\n"));
+                // As the common rules of AWS WAF.
+                let has_agent = String::from_utf8_lossy(&request).to_ascii_lowercase().contains("\r\nuser-agent: p");
                 let (status, media_type, text) = running.answer.lock().unwrap().clone();
+                let status = if has_agent { status } else { "403 Forbidden" };
                 let length = text.len();
                 let head =
                     format!("HTTP/1.1 {status}\r\nContent-Type: {media_type}\r\nContent-Length: {length}\r\n\r\n");
