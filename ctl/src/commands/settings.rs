@@ -1,5 +1,7 @@
 //! `settings`: cluster-wide settings.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 use posthouse_proto::v1::{ListRequest, ListSettingsReply, SetSettingsRequest, SettingValue};
 
@@ -9,6 +11,7 @@ use crate::console::Console;
 use crate::error::{Exit, Failure, code, nearest};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{Rows, or_dash};
+use crate::secret_files::password_file::password_in;
 
 /// `settings …`.
 #[derive(Debug, Subcommand)]
@@ -36,6 +39,9 @@ connections from the fronts; at high, it also refuses messages with 452.")]
 pub(crate) struct SetArgs {
     #[arg(required = true, value_name = "KEY=VALUE", value_parser = key_and_value)]
     values: Vec<(String, String)>,
+    /// Read the password of the user in https_proxy from the first line of a file
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
     /// Override the open-relay guard; needs --reason
     #[arg(long)]
     accept_risk: bool,
@@ -70,15 +76,18 @@ pub(crate) async fn run(command: SettingsCommand, console: &Console) -> Result<E
             console.out.show("settings-show", &found, "key")?;
             Ok(Exit::Done)
         }
-        SettingsCommand::Set(SetArgs { values, accept_risk, write }) => {
+        SettingsCommand::Set(SetArgs { values, password_file, accept_risk, write }) => {
             let options = write.options_at_risk(accept_risk)?;
             let values = values.into_iter().map(|(key, value)| SettingValue { key, value: Some(value) }).collect();
-            let request = SetSettingsRequest { values, options: Some(options) };
+            let proxy_password = password_file.as_deref().map(password_in).transpose().map_err(|error| {
+                Failure::usage("the password cannot be read", error.to_string(), "use a file that you may read")
+            })?;
+            let request = SetSettingsRequest { values, options: Some(options), proxy_password };
             put(console, &mut client, request, &write, "settings-set", "set").await
         }
         SettingsCommand::Reset(ResetArgs { keys, write }) => {
             let values = keys.into_iter().map(|key| SettingValue { key, value: None }).collect();
-            let request = SetSettingsRequest { values, options: Some(write.options(false)) };
+            let request = SetSettingsRequest { values, options: Some(write.options(false)), proxy_password: None };
             put(console, &mut client, request, &write, "settings-reset", "reset").await
         }
     }

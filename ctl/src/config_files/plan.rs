@@ -418,7 +418,7 @@ impl Planner<'_> {
             }
         }
         if !values.is_empty() {
-            let request = SetSettingsRequest { values, options: self.options(None) };
+            let request = SetSettingsRequest { values, options: self.options(None), proxy_password: None };
             self.step(id, Phase::Settings, Change::SetSettings(request));
             self.planned(id, "changed", &wanted.place, differences);
         }

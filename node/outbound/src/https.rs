@@ -17,22 +17,20 @@ use hyper_util::rt::TokioIo;
 use posthouse_policy::route::HttpsUrl;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::connections::open::describe;
+use crate::proxy::Proxy;
 
 /// Tokens are at most some kilobytes long. RFC 8461 §3.3 suggests this limit for a policy.
 const BODY_BYTES_MAX: usize = 64 * 1024;
-/// The header of a proxy's answer.
-const PROXY_BYTES_MAX: usize = 8 * 1024;
 /// For each address of the endpoint or proxy, so that one dead address leaves time for the others.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Web application firewalls refuse requests without `User-Agent`.
-const PRODUCT: &str = concat!("Posthouse/", env!("CARGO_PKG_VERSION"));
+pub(crate) const PRODUCT: &str = concat!("Posthouse/", env!("CARGO_PKG_VERSION"));
 
 /// What a request asks for.
 pub(crate) enum Method {
@@ -56,6 +54,8 @@ pub(crate) struct Answer {
 pub(crate) enum HttpsError {
     /// No connection to the endpoint, directly or through the proxy.
     Connect(String),
+    /// The proxy needs a login, or another one.
+    ProxyLogin(String),
     /// Contains a [`rustls::Error`] if TLS failed, and not the connection below it.
     Handshake(io::Error),
     /// The answer is not HTTP, incomplete or too long.
@@ -70,15 +70,16 @@ pub(crate) enum HttpsError {
 pub(crate) async fn request(
     url: &HttpsUrl,
     addresses: &[SocketAddr],
-    is_proxy: bool,
+    proxy: Option<&Proxy>,
     tls: Arc<ClientConfig>,
     method: Method,
 ) -> Result<Answer, HttpsError> {
     let host = &url.host;
     let name = ServerName::try_from(host.clone()).map_err(|error| HttpsError::Connect(format!("{host}: {error}")))?;
-    let mut stream = connect(addresses).await.map_err(HttpsError::Connect)?;
-    if is_proxy {
-        open_tunnel(&mut stream, url).await.map_err(HttpsError::Connect)?;
+    let whose = if proxy.is_some() { "the proxy " } else { "" };
+    let mut stream = connect(addresses).await.map_err(|why| HttpsError::Connect(format!("{whose}{why}")))?;
+    if let Some(proxy) = proxy {
+        proxy.open_tunnel(&mut stream, url).await?;
     }
     let stream = TlsConnector::from(tls).connect(name, stream).await.map_err(HttpsError::Handshake)?;
     exchange(url, stream, method).await.map_err(HttpsError::Answer)
@@ -95,27 +96,6 @@ async fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, String> {
         };
     }
     Err(last)
-}
-
-/// Asks an HTTP proxy for a connection to the endpoint (RFC 9110 §9.3.6).
-async fn open_tunnel(stream: &mut TcpStream, url: &HttpsUrl) -> Result<(), String> {
-    let target = url.authority();
-    let failed = |error: io::Error| format!("the proxy did not answer: {}", describe(&error));
-    let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\nUser-Agent: {PRODUCT}\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.map_err(failed)?;
-    // Nothing follows the header, because the endpoint waits for our handshake.
-    let mut header = Vec::new();
-    while !header.ends_with(b"\r\n\r\n") {
-        if header.len() >= PROXY_BYTES_MAX || stream.read_buf(&mut header).await.map_err(failed)? == 0 {
-            return Err("the proxy did not answer with HTTP".to_owned());
-        }
-    }
-    let header = String::from_utf8_lossy(&header);
-    let status = header.lines().next().unwrap_or_default();
-    match status.split(' ').nth(1) {
-        Some("200") => Ok(()),
-        _ => Err(format!("the proxy refused a connection to {target}: {}", status.replace(char::is_control, " "))),
-    }
 }
 
 async fn exchange(url: &HttpsUrl, stream: TlsStream<TcpStream>, method: Method) -> Result<Answer, String> {

@@ -14,6 +14,7 @@ mod login_advice;
 #[path = "../../../tests/src/needs.rs"]
 mod needs;
 mod oauth;
+mod proxy;
 mod reply_class;
 mod resolve;
 #[cfg(test)]
@@ -35,6 +36,7 @@ pub use dns::{Dns, DnsFailure, DnsSettings, LOOKUP_DEADLINE, MailServers};
 pub use forbidden::ClusterAddresses;
 pub use learned::{Learned, LearnedRefusal};
 pub use oauth::{KeptToken, RefreshTokens, Tokens};
+pub use proxy::{FindProxy, Proxy};
 pub use reply_class::{ReplyClass, ReplyMeaning, host_of, names_only_recipients, reply_meaning};
 pub use resolve::{NextHop, Unreachable, no_route};
 pub use tls_policy::{DueReport, FindPolicySettings, PolicySettings, ReportAuthor, TlsPolicies, check_trust_anchors};
@@ -108,6 +110,7 @@ pub struct Outbound {
     pub open_secret: OpenSecret,
     pub tokens: Tokens,
     pub find_certificate: FindCertificate,
+    pub find_proxy: FindProxy,
     pub tls: TlsConfigs,
     pub policies: TlsPolicies,
     pub dns: Dns,

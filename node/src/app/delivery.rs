@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_outbound::{
-    ClusterAddresses, Deadlines, Dns, DnsSettings, FindCertificate, LOOKUP_DEADLINE, Learned, MxRules, NextHopHealth,
-    Outbound, PolicySettings, TlsConfigs, TlsPolicies, Tokens,
+    ClusterAddresses, Deadlines, Dns, DnsSettings, FindCertificate, FindProxy, LOOKUP_DEADLINE, Learned, MxRules,
+    NextHopHealth, Outbound, PolicySettings, Proxy, TlsConfigs, TlsPolicies, Tokens,
 };
-use posthouse_policy::route::SendConnector;
+use posthouse_policy::route::{HttpProxy, SendConnector};
 use posthouse_policy::state::{ClusterState, SealedSecret, StateView};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_storage::spool::{RetentionLimits, Spool};
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::AppError;
 use super::refresh_tokens::ClusterRefreshTokens;
 use crate::config::NodeConfig;
-use crate::pki::{DataKey, Identity, dkim_key_context, route_password_context};
+use crate::pki::{DataKey, Identity, PROXY_PASSWORD_CONTEXT, dkim_key_context, route_password_context};
 use crate::queue::{DkimKeys, QueueHandle};
 use crate::raft::RaftHandle;
 use crate::shadow::Shadows;
@@ -58,6 +58,7 @@ pub(super) fn outbound(
     scope.spawn_until_ended(dns.clone().follow_machine());
     let find_certificate = find_certificate(view.clone(), DeviceTls::new(data_key.clone()));
     let policies = tls_policies(config, view.clone())?;
+    let find_proxy = find_proxy(view.clone(), data_key.clone());
     let refresh_tokens = ClusterRefreshTokens { raft: raft.clone(), data_key: data_key.clone(), scope: scope.child() };
     let open_secret = Arc::new(move |route: &SendConnector| {
         let Some(auth) = &route.auth else { return Err(format!("route {} has no credential", route.name)) };
@@ -73,6 +74,7 @@ pub(super) fn outbound(
         open_secret,
         tokens: Tokens::new(Arc::new(refresh_tokens)),
         find_certificate,
+        find_proxy,
         tls: tls_configs(identity)?,
         policies,
         dns,
@@ -103,6 +105,33 @@ fn find_certificate(views: watch::Receiver<Arc<StateView>>, certificates: Device
             Err(error) => Err(error.to_string()),
         }
     })
+}
+
+fn find_proxy(views: watch::Receiver<Arc<StateView>>, data_key: DataKey) -> FindProxy {
+    Arc::new(move || {
+        let settings = Arc::clone(&views.borrow().state.settings);
+        let Some(HttpProxy { address, user }) = settings.https_proxy.clone() else { return Ok(None) };
+        if settings.sealed_proxy_password.is_empty() {
+            return Ok(Some(Proxy { address, login: None }));
+        }
+        let opened = data_key.open(PROXY_PASSWORD_CONTEXT, &SealedSecret(settings.sealed_proxy_password.clone()));
+        let password = opened.map_err(|error| format!("the password of https_proxy: {error}"))?;
+        Ok(Some(Proxy { address, login: Some((user, String::from_utf8_lossy(&password).into_owned())) }))
+    })
+}
+
+/// Lets mail go on at once when an administrator has corrected the proxy.
+pub(super) async fn follow_proxy(outbound: Arc<Outbound>, mut views: watch::Receiver<Arc<StateView>>) {
+    let proxy_of =
+        |view: &StateView| (view.state.settings.https_proxy.clone(), view.state.settings.sealed_proxy_password.clone());
+    let mut known = proxy_of(&views.borrow_and_update());
+    while views.changed().await.is_ok() {
+        let newest = proxy_of(&views.borrow_and_update());
+        if newest != known {
+            outbound.proxy_changed();
+            known = newest;
+        }
+    }
 }
 
 /// The keys that sign messages.

@@ -11,6 +11,8 @@ use posthouse_policy::state::SealedSecret;
 
 /// Context of the authority's private key.
 pub const CA_KEY_CONTEXT: &str = "ca-key";
+/// Context of the password of `https_proxy`.
+pub const PROXY_PASSWORD_CONTEXT: &str = "proxy-password";
 
 /// Context of a front's signing key.
 #[must_use]

@@ -23,7 +23,7 @@ use self::refresh::{TURN_MAX, TokenChain};
 use self::request::Moment;
 pub(super) use self::schedule::Token;
 use self::schedule::{Need, TokenState};
-use super::{Dns, Outbound, TOKEN_REQUESTS_TOTAL};
+use super::{Dns, Outbound, Proxy, TOKEN_REQUESTS_TOTAL};
 use crate::connections::handshake::{UNTRUSTED, handshake_fault};
 use crate::https::{self, HttpsError, Method};
 
@@ -90,6 +90,11 @@ impl Tokens {
         if let Some(slot) = self.slots().get(route) {
             slot.state().retry_now();
         }
+    }
+
+    /// The same for all routes.
+    pub(super) fn retry_all(&self) {
+        self.slots().values().for_each(|slot| slot.state().retry_now());
     }
 
     /// Waits until new refresh tokens are stored, before the node stops. The provider may accept no other ones.
@@ -171,8 +176,8 @@ impl Outbound {
         let secret = OAuthSecret::parse(&(self.open_secret)(route)?)
             .map_err(|error| format!("the OAuth2 secret of route {} cannot be used: {error}", route.name))?;
         let (mailbox, tls) = (auth.user.clone(), self.tls.https(route)?);
-        let trust_advice = self.tls.trust_advice(route, FIREWALL);
-        Ok(TokenRequest { client: client.clone(), secret, mailbox, tls, trust_advice, dns: self.dns.clone() })
+        let (trust_advice, proxy) = (self.tls.trust_advice(route, FIREWALL), self.proxy(client.proxy.as_ref())?);
+        Ok(TokenRequest { client: client.clone(), secret, mailbox, tls, trust_advice, proxy, dns: self.dns.clone() })
     }
 }
 
@@ -215,6 +220,7 @@ struct TokenRequest {
     tls: Arc<ClientConfig>,
     /// What to do if the endpoint's authority is unknown.
     trust_advice: &'static str,
+    proxy: Option<Proxy>,
     dns: Dns,
 }
 
@@ -236,24 +242,29 @@ impl TokenRequest {
     }
 
     async fn exchange(self) -> Result<Granted, TokenError> {
-        let Self { client, secret, mailbox, tls, trust_advice, dns } = self;
+        let Self { client, secret, mailbox, tls, trust_advice, proxy, dns } = self;
         let moment = Moment { now_ms: now_ms(), random: rand::random() };
         // Has the secret, or its signature.
         let form = request::form(&client, &secret, &mailbox, moment).map_err(TokenError::after_fix)?;
         let url = &client.token_url;
         let answer = async {
-            let (host, port) = match &client.proxy {
-                Some(proxy) => (&proxy.host, proxy.port),
-                None => (&url.host, url.port),
+            let addresses = match &proxy {
+                Some(proxy) => proxy.addresses(&dns).await.map_err(HttpsError::Connect)?,
+                None => {
+                    let found = dns.smart_host(&url.host, url.port).await;
+                    let found = found.map_err(|error| HttpsError::Connect(format!("{}: {error}", url.host)))?;
+                    found.into_iter().map(|ip| SocketAddr::new(ip, url.port)).collect()
+                }
             };
-            let found = dns.smart_host(host, port).await.map_err(|error| format!("{host}: {error}"))?;
-            let addresses: Vec<SocketAddr> = found.into_iter().map(|ip| SocketAddr::new(ip, port)).collect();
-            let answer = https::request(url, &addresses, client.proxy.is_some(), tls, Method::PostForm(form)).await;
-            answer.map_err(|error| no_answer(&url.host, error, trust_advice))
+            https::request(url, &addresses, proxy.as_ref(), tls, Method::PostForm(form)).await
         };
         match timeout(REQUEST_TIMEOUT, answer).await {
             Ok(Ok(answer)) => answer::read(&answer, &url.host, client.grant),
-            Ok(Err(why)) => Err(TokenError::soon(format!("no access token: {why}"))),
+            // Quick repetitions of a wrong password would lock the account.
+            Ok(Err(HttpsError::ProxyLogin(why))) => Err(TokenError::after_fix(format!("no access token: {why}"))),
+            Ok(Err(error)) => {
+                Err(TokenError::soon(format!("no access token: {}", no_answer(&url.host, error, trust_advice))))
+            }
             Err(_) => Err(TokenError::soon(format!("no access token: {} did not answer in time", url.host))),
         }
     }
@@ -261,7 +272,7 @@ impl TokenRequest {
 
 fn no_answer(host: &str, error: HttpsError, trust_advice: &str) -> String {
     match error {
-        HttpsError::Connect(why) => why,
+        HttpsError::Connect(why) | HttpsError::ProxyLogin(why) => why,
         HttpsError::Handshake(error) => match handshake_fault(&error) {
             fault if fault == UNTRUSTED => format!("the TLS handshake with {host} failed: {fault}; {trust_advice}"),
             fault => format!("the TLS handshake with {host} failed: {fault}"),

@@ -162,6 +162,13 @@ impl StsPolicies {
         }
     }
 
+    /// Has the next delivery to each domain whose policy could not be read try that again.
+    pub(crate) fn forget_faults(&self) {
+        for mut state in self.slots().values().map(|slot| slot.state()).filter(|state| state.fault.is_some()) {
+            state.checked_at = None;
+        }
+    }
+
     async fn keep(&self, known: KnownPolicy) {
         let Some(file) = self.file.clone() else { return };
         let kept =
@@ -265,15 +272,25 @@ impl Outbound {
             return Err(failed(format!("the DNS names an address for {host} where no request of ours goes")));
         }
         let tls = self.tls.https(&SendConnector::default()).map_err(failed)?;
+        // The proxy looks the host up again. The check above is all that this node can do about its answer.
+        let proxy = self.proxy(None).map_err(failed)?;
+        let addresses = match &proxy {
+            Some(proxy) => proxy.addresses(&self.dns).await.map_err(failed)?,
+            None => addresses,
+        };
         let answer =
-            https::request(&url, &addresses, false, tls, Method::GetText).await.map_err(|error| match error {
-                HttpsError::Connect(why) => failed(format!("{host}: {why}")),
-                HttpsError::Handshake(error) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) => {
-                    (Failure::StsWebpkiInvalid, format!("{host}: {}", handshake_fault(&error)))
-                }
-                HttpsError::Handshake(error) => failed(format!("{host}: {error}")),
-                HttpsError::Answer(why) => failed(format!("{host} gave no valid answer: {why}")),
-            })?;
+            https::request(&url, &addresses, proxy.as_ref(), tls, Method::GetText).await.map_err(
+                |error| match error {
+                    HttpsError::Connect(why) | HttpsError::ProxyLogin(why) => failed(format!("{host}: {why}")),
+                    HttpsError::Handshake(error)
+                        if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) =>
+                    {
+                        (Failure::StsWebpkiInvalid, format!("{host}: {}", handshake_fault(&error)))
+                    }
+                    HttpsError::Handshake(error) => failed(format!("{host}: {error}")),
+                    HttpsError::Answer(why) => failed(format!("{host} gave no valid answer: {why}")),
+                },
+            )?;
         if answer.status != 200 {
             return Err(failed(format!("{host} answered {}", answer.status)));
         }

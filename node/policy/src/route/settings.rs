@@ -126,7 +126,7 @@ settings! {
         /// Scope of the access token
         oauth_scope: |route| route.oauth().map(|client| client.scope.clone())
             => row(14, Text, Security).value_name("SCOPE").level(2);
-        /// HTTP proxy to the token endpoint; empty: none
+        /// HTTP proxy to the token endpoint; empty: that of the setting https_proxy
         oauth_proxy: |route| route.oauth().and_then(|client| client.proxy.clone())
             => row(15, Text, Security).value_name("HOST:PORT").level(2);
         /// Date on which the OAuth2 secret expires, for a warning 30 days before; empty: unknown

@@ -48,7 +48,9 @@ pub use objects::{
     FrontMember, FrontSigningKey, JoinRole, JoinToken, MEMBER_WEIGHT_DEFAULT, Member, MemberRole, MemberService,
     MemberState, NEVER_MS, SealedSecret, Versioned,
 };
-pub use settings::{OnQuorumLoss, RELAY_ADDRESSES_MAX_DEFAULT, SettingKey, Settings, ShadowPlacement};
+pub use settings::{
+    OnQuorumLoss, PROXY_PASSWORD_KEY, RELAY_ADDRESSES_MAX_DEFAULT, SettingKey, Settings, ShadowPlacement,
+};
 pub use snapshot::{ObjectKey, SnapshotError, StateDigest};
 pub use view::{StateAge, StateView};
 pub use warnings::lint;

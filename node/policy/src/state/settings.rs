@@ -16,12 +16,15 @@ use super::refusals::{invalid, not_found, revision_moved};
 use super::{ClusterState, Command, ObjectKey, Refusal};
 use crate::connector::RemoteIpRange;
 use crate::health::{PressureSettings, Thresholds};
+use crate::route::HttpProxy;
 use crate::setting::Group::{Addresses, Availability, BackPressure, General, Security};
 use crate::setting::Kind::{self, Address, List, Number, Switch, Text};
 use crate::setting::{Field, Record, Word, parsed, row, settings};
 
 /// Enough for the printers of a site in several /24 networks. A /16 is more often a mistake than intended.
 pub const RELAY_ADDRESSES_MAX_DEFAULT: u64 = 4096;
+/// The key under which a change has the sealed password of `https_proxy`. Administrators cannot name it.
+pub const PROXY_PASSWORD_KEY: &str = "sealed_proxy_password";
 
 /// A week, so that failed messages outlast a long weekend and the search for the cause.
 const KEEP_FAILED_HOURS_DEFAULT: u64 = 7 * 24;
@@ -76,6 +79,10 @@ settings! {
         // Not checked here: machines know different zones, and all must apply a change alike.
         /// zone of the times that are typed into posthousectl and shown by it, such as Europe/Berlin; files and JSON have UTC
         time_zone: String = "UTC".to_owned() => row(21, Text, General).bounds(1, 64).level(3);
+        /// HTTP proxy for OAuth2 tokens and MTA-STS policies: HOST:PORT, or USER@HOST:PORT with --password-file
+        https_proxy: Option<HttpProxy> = None => row(30, Text, General).level(3);
+        /// The password of its user, encrypted with the cluster's data key; empty: none.
+        sealed_proxy_password: String = String::new(), sparse;
     }
     parts {
         /// per cent used of the spool's disk, as four thresholds: to medium/to high/back to medium/back to low
@@ -177,7 +184,8 @@ pub(super) fn set(
     check_revision(state, command)?;
     let mut settings = Settings::clone(&state.settings);
     let mut words = Vec::new();
-    for (name, value) in values {
+    let password = values.iter().find(|(name, _)| name == PROXY_PASSWORD_KEY);
+    for (name, value) in values.iter().filter(|(name, _)| name != PROXY_PASSWORD_KEY) {
         let Some(key) = SettingKey::find(name) else {
             return Err(not_found("PH-SET-001", "setting", name, "settings list"));
         };
@@ -189,6 +197,15 @@ pub(super) fn set(
             value if value.is_empty() => format!("{name} to nothing"),
             value => format!("{name} = {value}"),
         });
+    }
+    match password {
+        Some((_, sealed)) => {
+            settings.sealed_proxy_password = sealed.clone().unwrap_or_default();
+            words.push("its password".to_owned());
+        }
+        // A password is never sent to another proxy.
+        None if settings.https_proxy != state.settings.https_proxy => settings.sealed_proxy_password.clear(),
+        None => {}
     }
     if settings == *state.settings {
         return Ok(Done::default());
@@ -315,6 +332,7 @@ mod tests {
                 "on_quorum_loss" => "authenticated_only",
                 "time_zone" => "Europe/Berlin",
                 "dane" => "off",
+                "https_proxy" => "relay@proxy.corp.example:3128",
                 "tls_report_sender" => "tls@corp.example",
                 _ => "11/13/12/10",
             };

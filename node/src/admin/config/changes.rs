@@ -91,10 +91,13 @@ async fn one(context: &Arc<Context>, actor: &Actor, change: Option<Requested>) -
         Some(Requested::ImportCertificate(request)) => tls::import(context, actor, request).await,
         Some(Requested::DeleteCertificate(request)) => delete(request, |name| Change::DeleteCertificate { name }).await,
         Some(Requested::PutClientAuthorities(request)) => tls::put_client_authorities(context, actor, request).await,
-        Some(Requested::SetSettings(request)) => {
+        Some(Requested::SetSettings(mut request)) => {
             convert::check_settings(&actor.view(context), &request.values)?;
+            let (before, password) = (&actor.view(context).state.settings, request.proxy_password.as_deref());
+            let warnings =
+                Vec::from_iter(super::https_proxy::complete(context, before, &mut request.values, password)?);
             let values = request.values.into_iter().map(|one| (one.key, one.value)).collect();
-            write(context, actor, request.options, Change::SetSettings { values }, vec![]).await
+            write(context, actor, request.options, Change::SetSettings { values }, warnings).await
         }
         Some(Requested::RestoreObject(request)) => super::restore::restore(context, actor, request).await,
         None => Err(reject(

@@ -10,6 +10,7 @@ pub(super) mod domain;
 pub(super) mod explain;
 mod explain_session;
 pub(super) mod history;
+pub(super) mod https_proxy;
 mod password_advice;
 pub(super) mod public_suffix;
 mod restore;

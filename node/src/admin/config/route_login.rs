@@ -1,10 +1,13 @@
 //! The login of a route in the Admin API: a password, or OAuth2 with the secret of an application. Secrets are
 //! encrypted here, before they are proposed.
 
-use posthouse_policy::route::{HttpsUrl, OAuthClient, OAuthSecret, RouteAuth, SendConnector, SmartHost};
+use posthouse_policy::route::{
+    HttpProxy, HttpsUrl, OAuthClient, OAuthSecret, ProxyError, RouteAuth, SendConnector, SmartHost,
+};
 use posthouse_proto::v1;
 use tonic::Status;
 
+use super::https_proxy::WITH_LOGIN;
 use super::route::ROUTE;
 use crate::admin::context::Context;
 use crate::admin::convert::bad;
@@ -103,7 +106,7 @@ fn client(
     let proxy = match from.oauth_proxy.as_deref() {
         None => known.and_then(|known| known.proxy.clone()),
         Some("") => None,
-        Some(proxy) => Some(proxy.parse::<SmartHost>().map_err(|error| bad(ROUTE, "oauth_proxy", error))?),
+        Some(proxy) => Some(proxy_address(proxy)?),
     };
     let secret_expires_at_ms = match from.oauth_secret_expires_at.as_deref() {
         None => secret.map_or_else(|| known.and_then(|known| known.secret_expires_at_ms), OAuthSecret::expires_at_ms),
@@ -124,4 +127,16 @@ fn client(
         proxy,
         secret_expires_at_ms,
     })
+}
+
+/// The proxy of one route. Only that of the cluster has a login.
+fn proxy_address(text: &str) -> Result<SmartHost, Status> {
+    match text.parse::<HttpProxy>() {
+        Ok(proxy) if proxy.user.is_empty() => Ok(proxy.address),
+        Ok(_) | Err(ProxyError::Password) => {
+            let fix = format!("leave out --oauth-proxy, and run: {WITH_LOGIN}");
+            Err(invalid(ROUTE, "oauth_proxy is not valid", "the login at a proxy is a setting of the cluster", &fix))
+        }
+        Err(error) => Err(bad(ROUTE, "oauth_proxy", error)),
+    }
 }

@@ -378,3 +378,49 @@ fn an_empty_trust_store_is_named() {
         }
     }
 }
+
+#[test]
+fn a_proxy_gets_its_login() {
+    needs!("openssl");
+    let (cloud, proxy, password) = (Cloud::start(), HttpProxy::start(), "p@ss: w0rd/of-the-proxy");
+    let (ctl, file) = (&cloud.cluster.ctl, cloud.cluster.path().join("proxy-password"));
+    proxy.require(r"CORP\relay", password);
+    std::fs::write(&file, format!("{password}\n")).unwrap();
+    let verdict = || cloud.test()["verdict"].as_str().unwrap().to_owned();
+
+    // The advice works for a route that names the proxy itself.
+    cloud.set(&["--oauth-proxy", &format!("http://{}/", proxy.addr()), "--glitch-retry-interval", "2s"]);
+    cloud.send(1, "before the login");
+    let said = verdict();
+    let (_, command) = said.split_once("it needs a login: posthousectl ").expect(&said);
+    let command = command.replace("USER", r"CORP\relay").replace("FILE", file.to_str().unwrap());
+    ctl.ok(&command.split(' ').collect::<Vec<_>>());
+    cloud.arrives("before the login");
+
+    // Other routes use it too, also with a new data key. Another client ID needs a new token.
+    ctl.ok(&["tls", "ca", "rotate", "--yes"]);
+    let tunnels = proxy.targets().len();
+    cloud.set(&["--oauth-proxy", "", "--oauth-client-id", "second"]);
+    assert!(verdict().starts_with("would be sent") && proxy.targets().len() > tunnels, "{}", verdict());
+
+    let with_password = format!("http://relay:{password}@{}", proxy.addr());
+    let setting = format!("https_proxy={with_password}");
+    for args in
+        [&["settings", "set", &setting][..], &["route", "set", "cloud.example", "--oauth-proxy", &with_password]]
+    {
+        let (code, said) = ctl.fails(args);
+        assert!(code == 8 && said.contains("--password-file") && !said.contains("w0rd"), "{said}");
+    }
+    let mut found = Vec::new();
+    files_with(cloud.cluster.path(), &[password.as_bytes()], &mut found);
+    assert_eq!(found, [file], "it is encrypted");
+
+    // Another proxy does not get the password.
+    let other = HttpProxy::start();
+    other.require(r"CORP\relay", password);
+    ctl.ok(&["settings", "set", &format!(r"https_proxy=CORP\relay@{}", other.addr())]);
+    cloud.set(&["--oauth-client-id", "third"]);
+    assert!(verdict().contains("it needs a login"), "{}", verdict());
+    other.refuse("HTTP/1.1 407 Proxy Authentication Required\r\nProxy-Authenticate: NTLM");
+    assert!(verdict().contains("it offers no Basic login"), "{}", verdict());
+}

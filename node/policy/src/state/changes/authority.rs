@@ -40,6 +40,8 @@ pub enum Resealed {
     RoutePassword { route: String, password: String },
     /// A DKIM key.
     DkimKey { domain: String, selector: String, key: SealedSecret },
+    /// The password of `https_proxy`, which exists from level 3 on.
+    ProxyPassword { password: String },
 }
 
 pub(in crate::state) fn put_authority(
@@ -71,7 +73,8 @@ fn check_unchanged(state: &ClusterState, base: u64) -> Result<(), Refusal> {
     let fronts = state.fronts.values().map(|found| found.revision);
     let routes = state.routes.values().map(|found| found.revision);
     let dkim = state.dkim.values().map(|found| found.revision);
-    match certificates.chain(fronts).chain(routes).chain(dkim).max() {
+    let proxy = (!state.settings.sealed_proxy_password.is_empty()).then_some(state.settings.revision);
+    match certificates.chain(fronts).chain(routes).chain(dkim).chain(proxy).max() {
         Some(newest) if newest > base => Err(denied(
             "PH-TLS-010",
             "a certificate, front, route or DKIM key was changed in the meantime",
@@ -108,6 +111,12 @@ fn replace(state: &mut ClusterState, revision: u64, secret: &Resealed) -> Option
             changed.keys.iter_mut().find(|known| known.selector == *selector)?.sealed_key.clone_from(key);
             put(&mut state.dkim, revision, domain.clone(), changed);
             Some(ObjectKey::Dkim(domain.clone()))
+        }
+        Resealed::ProxyPassword { .. } if state.settings.sealed_proxy_password.is_empty() => None,
+        Resealed::ProxyPassword { password } => {
+            let settings = Arc::make_mut(&mut state.settings);
+            (settings.sealed_proxy_password, settings.revision) = (password.clone(), revision);
+            Some(ObjectKey::Settings)
         }
     }
 }
