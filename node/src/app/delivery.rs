@@ -35,6 +35,8 @@ const LEADER_PATIENCE: Duration = Duration::from_secs(6);
 const NEWS_PATIENCE: Duration = Duration::from_secs(60);
 /// How often the host names of nodes and fronts are looked up.
 const OWN_HOSTS_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the name servers are checked for DNSSEC.
+const NAME_SERVERS_INTERVAL: Duration = Duration::from_secs(60);
 /// The port of mail between servers (RFC 5321 §2.3.4). Fronts accept mail there, whatever ports nodes use.
 const SMTP_PORT: u16 = 25;
 
@@ -131,6 +133,18 @@ pub(super) async fn follow_proxy(outbound: Arc<Outbound>, mut views: watch::Rece
             outbound.proxy_changed();
             known = newest;
         }
+    }
+}
+
+/// While a route uses DANE, finds out whether the name servers allow that, for `posthousectl status`.
+pub(super) async fn check_name_servers(outbound: Arc<Outbound>, mut views: watch::Receiver<Arc<StateView>>) {
+    while views
+        .wait_for(|view| view.state.routes.values().any(|found| found.value.uses_dane(view.state.settings.dane)))
+        .await
+        .is_ok()
+    {
+        outbound.check_name_servers().await;
+        tokio::time::sleep(NAME_SERVERS_INTERVAL).await;
     }
 }
 

@@ -206,6 +206,23 @@ impl Outbound {
         TlsContext { domain: Some(domain.as_str().to_owned()), sts, is_mx_secure, demand, is_test }
     }
 
+    /// Checks whether the name servers pass DNSSEC signatures on.
+    pub async fn check_name_servers(&self) {
+        self.policies.dane.secure_dns.check_sight(&self.dns).await;
+    }
+
+    /// The name servers, if DANE is off because they pass no signatures on.
+    #[must_use]
+    pub fn without_dnssec(&self) -> Option<String> {
+        self.policies.dane.secure_dns.is_blind().then(|| self.dns.server_list())
+    }
+
+    /// Why the last MTA-STS policy could not be read, if its host gave no answer: port 443 may be closed.
+    #[must_use]
+    pub fn unread_policy(&self) -> Option<String> {
+        self.policies.sts.unread()
+    }
+
     fn uses_dane(&self, route: &SendConnector) -> bool {
         route.uses_dane((self.policies.settings)().dane)
     }

@@ -20,7 +20,7 @@ use hickory_resolver::proto::rr::{Name, RData, Record, RecordType};
 use hickory_resolver::{NameServerPool, PoolContext, TlsConfig, TokioResolver};
 use tokio::time::{Instant, timeout};
 
-use super::super::dns::Dns;
+use super::super::dns::{Dns, DnsFailure};
 use super::dnssec_proofs::{Proved, begins_unsigned_zone, proved};
 
 /// The time for one query to one name server. A look-up needs several.
@@ -123,6 +123,20 @@ impl SecureDns {
             tracing::info!("the name servers pass no DNSSEC signatures on: DANE is not used");
         }
         SecureAnswer::Blind
+    }
+
+    /// Whether the last check found that the name servers pass no signatures on.
+    pub(super) fn is_blind(&self) -> bool {
+        let sight = self.sight();
+        !sight.is_proved && sight.blind_until.is_some()
+    }
+
+    /// Finds that out before the first message needs it.
+    pub(super) async fn check_sight(&self, dns: &Dns) {
+        // Name servers that do not answer at all, as while the machine starts, must not switch DANE off.
+        if !matches!(dns.query(Name::root(), RecordType::NS).await, Err(DnsFailure::Passing(_))) {
+            self.lookup(dns, &Name::root(), RecordType::NS).await;
+        }
     }
 
     /// Whether the signed `domain` proves that an unsigned zone begins at `name`. Asks for nothing that the servers of

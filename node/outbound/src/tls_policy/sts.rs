@@ -36,6 +36,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 const REFRESH_AFTER_MS: i64 = 24 * 3600 * 1000;
 /// A policy counts as in use for this long after the last delivery.
 const USED_FOR_MS: i64 = 30 * 24 * 3600 * 1000;
+/// How long administrators are warned of a request without an answer, unless a later one gets an answer.
+const UNREAD_SHOWN_FOR: Duration = Duration::from_secs(24 * 3600);
 /// Domains that are remembered, with a policy or without one.
 const POLICY_DOMAINS_MAX: usize = 10_000;
 
@@ -56,6 +58,8 @@ pub(crate) struct StsPolicies {
     pub(crate) port: u16,
     /// The time for a policy file.
     pub(crate) fetch_timeout: Duration,
+    /// When and why the last request got no answer; `None` if it got one.
+    unanswered: Mutex<Option<(Instant, String)>>,
 }
 
 struct Slot {
@@ -127,7 +131,7 @@ impl StsPolicies {
         };
         let slots = known.into_iter().map(|known| (known.domain.clone(), Arc::new(Slot::new(Some(known)))));
         let slots = Mutex::new(slots.take(POLICY_DOMAINS_MAX).collect());
-        Self { slots, file, port: 443, fetch_timeout: FETCH_TIMEOUT }
+        Self { slots, file, port: 443, fetch_timeout: FETCH_TIMEOUT, unanswered: Mutex::default() }
     }
 
     fn slots(&self) -> MutexGuard<'_, HashMap<String, Arc<Slot>>> {
@@ -164,9 +168,21 @@ impl StsPolicies {
 
     /// Has the next delivery to each domain whose policy could not be read try that again.
     pub(crate) fn forget_faults(&self) {
+        self.note_request(None);
         for mut state in self.slots().values().map(|slot| slot.state()).filter(|state| state.fault.is_some()) {
             state.checked_at = None;
         }
+    }
+
+    /// Why the last request for a policy got no answer, if that was lately.
+    pub(super) fn unread(&self) -> Option<String> {
+        let unanswered = self.unanswered.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        unanswered.filter(|(at, _)| at.elapsed() < UNREAD_SHOWN_FOR).map(|(_, why)| why)
+    }
+
+    fn note_request(&self, unanswered: Option<&str>) {
+        let unanswered = unanswered.map(|why| (Instant::now(), why.to_owned()));
+        *self.unanswered.lock().unwrap_or_else(PoisonError::into_inner) = unanswered;
     }
 
     async fn keep(&self, known: KnownPolicy) {
@@ -248,7 +264,10 @@ impl Outbound {
                     self.policies.sts.keep(known).await;
                 }
                 Ok(Err(why)) => fault = Some(why),
-                Err(_) => fault = Some((Failure::StsPolicyFetchError, "its host did not answer in time".to_owned())),
+                Err(_) => {
+                    self.policies.sts.note_request(Some(&format!("mta-sts.{domain} did not answer in time")));
+                    fault = Some((Failure::StsPolicyFetchError, "its host did not answer in time".to_owned()));
+                }
             }
         }
         if let Some((_, why)) = &fault {
@@ -279,18 +298,16 @@ impl Outbound {
             None => addresses,
         };
         let answer =
-            https::request(&url, &addresses, proxy.as_ref(), tls, Method::GetText).await.map_err(
-                |error| match error {
-                    HttpsError::Connect(why) | HttpsError::ProxyLogin(why) => failed(format!("{host}: {why}")),
-                    HttpsError::Handshake(error)
-                        if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) =>
-                    {
-                        (Failure::StsWebpkiInvalid, format!("{host}: {}", handshake_fault(&error)))
-                    }
-                    HttpsError::Handshake(error) => failed(format!("{host}: {error}")),
-                    HttpsError::Answer(why) => failed(format!("{host} gave no valid answer: {why}")),
-                },
-            )?;
+            https::request(&url, &addresses, proxy.as_ref(), tls, Method::GetText).await.map_err(|error| match error {
+                HttpsError::Connect(why) | HttpsError::ProxyLogin(why) => failed(format!("{host}: {why}")),
+                HttpsError::Handshake(error) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) => {
+                    (Failure::StsWebpkiInvalid, format!("{host}: {}", handshake_fault(&error)))
+                }
+                HttpsError::Handshake(error) => failed(format!("{host}: {error}")),
+                HttpsError::Answer(why) => failed(format!("{host} gave no valid answer: {why}")),
+            });
+        self.policies.sts.note_request(answer.as_ref().err().map(|(_, why)| why.as_str()));
+        let answer = answer?;
         if answer.status != 200 {
             return Err(failed(format!("{host} answered {}", answer.status)));
         }

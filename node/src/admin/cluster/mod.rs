@@ -202,6 +202,7 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
     warnings.extend(view.state.unencrypted_logins());
     warnings.extend(super::status::address_names::status_warnings(&view.state));
     warnings.extend(view.state.postmaster_warning());
+    warnings.extend(super::status::sending::warnings(&view.state, &answers));
     warnings.extend(shared_warnings(&merged(&answers)));
     warnings.extend(view.state.own_addresses_that_relay(now_ms()));
     let fronts = fronts::list(view, &context.fronts);

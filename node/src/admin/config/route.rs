@@ -13,6 +13,7 @@ use super::route_login::{Secrets, login};
 use crate::admin::context::Context;
 use crate::admin::convert::{bad, merge_settings};
 use crate::admin::problem::reject;
+use crate::admin::status::sending::dane_is_off;
 use crate::admin::write::{Actor, merged_write};
 
 pub(super) const ROUTE: &str = "PH-ROUTE-003";
@@ -156,7 +157,10 @@ pub(in crate::admin) async fn test(
     reply.deliverable = tested.deliverable;
     reply.is_returned = tested.is_returned;
     reply.tls_rule = tested.tls_rule;
-    reply.warnings.extend(ehlo_warning(&view.state, route, &context.queue.outbound().fqdn, &tested.verdict));
+    let outbound = context.queue.outbound();
+    let without_dnssec = outbound.without_dnssec().filter(|_| route.uses_dane(view.state.settings.dane));
+    reply.warnings.extend(without_dnssec.map(|servers| dane_is_off(&context.node_name, &servers)));
+    reply.warnings.extend(ehlo_warning(&view.state, route, &outbound.fqdn, &tested.verdict));
     reply.verdict = tested.verdict;
     reply.connected = tested.connected;
     let mut tls = tested.probe.tls.into_iter();

@@ -10,4 +10,5 @@ mod machines;
 mod pickup;
 pub(super) mod quorum;
 pub(super) mod risks;
+pub(super) mod sending;
 pub(super) mod waiting;

@@ -187,6 +187,7 @@ impl Node {
         tls::describe_metrics();
         let (outbound, counts) = (Arc::new(outbound), Counts::new());
         scope.spawn_until_ended(Arc::clone(&outbound).refresh_policies());
+        scope.spawn_until_ended(delivery::check_name_servers(Arc::clone(&outbound), raft.view()));
         scope.spawn_until_ended(delivery::follow_proxy(Arc::clone(&outbound), raft.view()));
         let lease = Lease::default();
         let deps = QueueDeps {

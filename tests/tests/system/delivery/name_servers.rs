@@ -2,12 +2,15 @@
 //! documentation, and no test connects to them.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::io::Write;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 
 use posthouse_tests::servers::bind::Bind;
-use posthouse_tests::servers::name_server;
+use posthouse_tests::servers::http_proxy::HttpProxy;
+use posthouse_tests::servers::name_server::{self, Fact};
 use posthouse_tests::servers::signed_zones::{Signed, sign};
+use posthouse_tests::servers::tls_server::{Talk, TestAuthority, TlsServer};
 use posthouse_tests::tools::third_party;
 use posthouse_tests::{TestCluster, claims, free_port, needs, until};
 
@@ -27,6 +30,78 @@ fn a_dead_name_server_is_named_in_time() {
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(said.contains(&format!("the name servers ({dns}) did not answer")), "{output:?}");
     assert_eq!(output.status.code(), Some(1));
+}
+
+/// The warnings of `status` that have these words.
+fn warnings(cluster: &TestCluster, words: &str) -> Vec<String> {
+    let all: Vec<String> = serde_json::from_value(cluster.ctl.json(&["status"])["warnings"].take()).unwrap();
+    all.into_iter().filter(|warning| warning.contains(words)).collect()
+}
+
+const UNSIGNED: &[(&str, Fact)] = &[
+    ("plain.example", Fact::Mx(10, "mx.partner.example")),
+    ("partner.example", Fact::Mx(10, "mx.partner.example")),
+    ("mx.partner.example", Fact::Address(Ipv4Addr::new(192, 0, 2, 9))),
+    ("_mta-sts.partner.example", Fact::Text("v=STSv1; id=1;")),
+    ("mta-sts.partner.example", Fact::Address(Ipv4Addr::new(192, 0, 2, 9))),
+];
+
+#[test]
+fn policies_behind_a_plain_name_server() {
+    needs!("openssl");
+    let dns = local();
+    name_server::start(dns, UNSIGNED);
+    let mut cluster = TestCluster::start_with(&format!("[dns]\nservers = [\"{dns}\"]\n"));
+    cluster.ctl.ok(&["route", "add", "plain.example", "partner.example", "--mx"]);
+    claims! {
+        cluster;
+        status_and_test_say_that_dane_is_off,
+        policies_come_through_the_proxy,
+    }
+}
+
+fn status_and_test_say_that_dane_is_off(cluster: &mut TestCluster) {
+    // No message was sent.
+    let warning = until(SOON, "status warns", || warnings(cluster, "DANE is off on n1, n2, n3").pop());
+    assert!(warning.contains("pass no DNSSEC signatures on") && warning.contains("[dns] servers"), "{warning}");
+    let is_named = || cluster.ctl.ok(&["route", "test", "a@plain.example"]).contains("DANE is off");
+    assert!(is_named());
+    let (_, command) = warning.rsplit_once("posthousectl ").unwrap();
+    cluster.ctl.ok(&command.split(' ').collect::<Vec<_>>());
+    assert!(!is_named() && warnings(cluster, "DANE").is_empty());
+}
+
+fn policies_come_through_the_proxy(cluster: &mut TestCluster) {
+    let authority = TestAuthority::new(cluster.path());
+    let tls = TlsServer::named(cluster.path(), &["mta-sts.partner.example"], Some(&authority));
+    let (host, proxy) = (TcpListener::bind(local()).unwrap(), HttpProxy::start());
+    proxy.lead_to(host.local_addr().unwrap());
+    proxy.require("relay", "horse");
+    std::thread::spawn(move || {
+        for mut stream in host.incoming().flatten().map(|stream| tls.accept(stream)) {
+            while stream.line().is_ok_and(|line| !line.is_empty()) {}
+            let policy = "version: STSv1\nmode: enforce\nmx: mx.partner.example\nmax_age: 86400\n";
+            let _ = write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{policy}", policy.len());
+            let _ = stream.flush();
+        }
+    });
+    let setting = format!("https_proxy=relay@{}", proxy.addr());
+    cluster.ctl.ok(&["settings", "set", &setting]);
+    cluster.kill_node(0);
+    cluster.nodes[0].under = vec!["env".to_owned(), format!("SSL_CERT_FILE={}", authority.certificate.display())];
+    cluster.restart_node(0);
+    cluster.wait_healthy();
+    let rule = || cluster.own_ctl(0).json(&["route", "test", "a@partner.example"])["hops"][0]["tls"].to_string();
+
+    assert!(rule().contains("no MTA-STS policy"), "{}", rule());
+    let unread = warnings(cluster, "n1 could not read an MTA-STS policy");
+    assert!(unread.len() == 1 && unread[0].contains("it needs a login"), "{unread:?}");
+    let file = cluster.path().join("password");
+    std::fs::write(&file, "horse\n").unwrap();
+    cluster.ctl.ok(&["settings", "set", &setting, "--password-file", file.to_str().unwrap()]);
+    until(SOON, "the policy applies", || rule().contains("valid certificate (MTA-STS)").then_some(()));
+    assert_eq!(proxy.targets().last().unwrap(), "mta-sts.partner.example:443");
+    assert!(warnings(cluster, "MTA-STS").is_empty());
 }
 
 /// Records of each signed zone. `KEY` stands for the data of a TLSA record, and `shut` becomes `open` after
@@ -91,6 +166,7 @@ fn dane_behind_bind() {
         an_unsigned_sub_zone_needs_no_dane,
         a_changed_mx_record_makes_mail_wait,
     }
+    assert!(warnings(&cluster, "DANE").is_empty());
 }
 
 /// What the mail server of `domain` must prove, or why it must not be used.

@@ -377,6 +377,8 @@ fn an_empty_trust_store_is_named() {
             assert_eq!(["install the package ca-certificates", "if a firewall"].map(count), expected, "{tested}");
         }
     }
+    let warnings = cloud.cluster.ctl.json(&["status"])["warnings"].to_string();
+    assert!(warnings.contains("\"n1 cannot verify public certificates: the trust store is empty"), "{warnings}");
 }
 
 #[test]
