@@ -258,6 +258,7 @@ impl Site {
             "cd /usr/share/doc/posthouse/examples
              ls node.toml front.toml monitoring/{alerts.yml,prometheus.yml,grafana-dashboard.json}
              ls /usr/share/{bash-completion/completions/,zsh/vendor-completions/_}posthouse{,ctl}
+             ls /etc/needrestart/conf.d/posthouse.conf
              man --where posthouse posthousectl posthousectl-connector-create",
         );
     }
@@ -442,4 +443,18 @@ fn a_release_build_has_its_commit_and_warns_of_missing_flags() {
     assert!(ours.contains(&version(&commit)), "{ours}");
     let other = says("debug", "fxsr,sse,sse2");
     assert!(other.contains("cargo::warning=built without SSE4.2") && other.contains(&version("")), "{other}");
+}
+
+/// needrestart reads the file as Perl, and takes the first pattern that matches the name of a unit.
+#[test]
+fn needrestart_leaves_node_and_front_alone() {
+    needs!("perl");
+    let list = std::fs::read_to_string(repository().join("deploy/debian/posthouse.install")).unwrap();
+    let file =
+        list.lines().find_map(|line| line.strip_suffix(" etc/needrestart/conf.d")).expect("it is in the package");
+    let script = r#"our %nrconf; do shift // die "$@$!"; my $rules = $nrconf{override_rc};
+        for my $unit (@ARGV) { print "$unit " if grep { $unit =~ /$_/ && !$rules->{$_} } keys %$rules }"#;
+    let file = repository().join("deploy").join(file).display().to_string();
+    let kept = run("perl", &["-e", script, &file, "posthouse-node.service", "ssh.service", "posthouse-front.service"]);
+    assert_eq!(kept.trim(), "posthouse-node.service posthouse-front.service");
 }
