@@ -8,6 +8,7 @@ Release:    %{revision}
 Summary:    Highly available SMTP relay for printers, scanners and applications
 License:    Apache-2.0
 Requires(pre): shadow-utils
+Requires:   ca-certificates
 Recommends: posthousectl
 Suggests:   keepalived
 

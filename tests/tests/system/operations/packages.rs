@@ -82,6 +82,11 @@ fn build(dir: &Path) -> Vec<PathBuf> {
     let packages = String::from_utf8(output.stdout).unwrap();
     let packages: Vec<_> = packages.lines().filter(|line| line.ends_with(".deb")).map(PathBuf::from).collect();
     assert_eq!(packages.len(), 2, "{packages:?}");
+    for (query, ending) in [("dpkg-deb --field \"$0\" Depends", "_*.deb"), ("rpm -qp --requires \"$0\"", "-[0-9]*.rpm")]
+    {
+        let file = run("find", &[out.to_str().unwrap(), "-name", &format!("posthouse{ending}")]);
+        assert!(run("sh", &["-c", query, file.trim()]).contains("ca-certificates"), "{file}");
+    }
     packages
 }
 
