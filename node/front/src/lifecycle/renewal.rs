@@ -34,7 +34,7 @@ pub fn tell_serving() {
     let Some(path) = std::env::var_os(NOTIFY_SOCKET) else { return };
     let message = format!("MAINPID={}\nREADY=1", std::process::id());
     if let Err(error) = tell(&path, message.as_bytes()) {
-        warn!(path = %path.display(), %error, "the service manager cannot be told that this front serves");
+        warn!(path = %path.display(), %error, "the service manager cannot be told that this process serves");
     }
 }
 

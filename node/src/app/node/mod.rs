@@ -5,6 +5,7 @@ mod clone;
 mod local_facts;
 mod member;
 mod readiness;
+mod service_manager;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +17,7 @@ use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, admin_server::AdminServer, local_server::LocalServer};
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_runtime::system::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tonic::Status;
 use tonic::transport::Server;
 
@@ -169,6 +170,8 @@ async fn run_once(
         health::agent::serve(listener, Arc::new(move || asked.agent_state()), node.has_many_clients(), &edges);
     }
     node.watch_readiness();
+    let (started, has_started) = oneshot::channel();
+    scope.spawn_until_ended(service_manager::report_start(has_started, node.readiness.subscribe()));
 
     let dir = node.config.node.data_dir.clone();
     match run_blocking(move || Identity::load(&dir)).await? {
@@ -184,6 +187,7 @@ async fn run_once(
             "this node belongs to no cluster yet"
         ),
     }
+    let _ = started.send(node.running.get().is_some());
     let outranked_by = tokio::select! {
         biased;
         () = scope.ended() => None,

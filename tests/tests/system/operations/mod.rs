@@ -17,6 +17,7 @@ mod packages;
 mod protocol_log;
 mod refusals;
 mod scripts;
+mod service_manager;
 mod sessions;
 mod status;
 mod usage;
