@@ -162,17 +162,27 @@ fn monitoring_on_one_cluster() {
 fn panels() -> Vec<(String, String)> {
     let dashboard: Value = serde_json::from_str(&file("grafana-dashboard.json")).unwrap();
     let variables = dashboard["templating"]["list"].as_array().unwrap();
-    assert_eq!((variables.len(), &variables[0]["type"]), (1, &Value::from("datasource")));
+    assert_eq!((&variables[0]["type"], &variables[1]["name"]), (&"datasource".into(), &"job".into()));
     let (mut found, mut ids) = (Vec::new(), BTreeSet::new());
     for panel in dashboard["panels"].as_array().unwrap() {
         assert!(ids.insert(panel["id"].as_u64()), "two panels have the id {}", panel["id"]);
         for target in panel["targets"].as_array().into_iter().flatten() {
             assert_eq!(target["datasource"]["uid"], "${datasource}", "{panel}");
-            let expression = target["expr"].as_str().unwrap().replace("$__rate_interval", "1m");
+            let expression =
+                target["expr"].as_str().unwrap().replace("$__rate_interval", "1m").replace("$job", "posthouse");
             found.push((panel["title"].as_str().unwrap().to_owned(), expression));
         }
     }
     found
+}
+
+#[test]
+fn every_query_selects_one_cluster() {
+    let metric = Regex::new(r#"\b(?:posthouse_\w+|up\b)(\{job="posthouse"[,}])?"#).unwrap();
+    for (title, expression) in panels() {
+        let selected: Vec<bool> = metric.captures_iter(&expression).map(|found| found.get(1).is_some()).collect();
+        assert!(!selected.is_empty() && !selected.contains(&false), "{title}: {expression}");
+    }
 }
 
 fn every_panel_has_data(watched: &mut Watched) {
