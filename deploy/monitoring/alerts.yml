@@ -92,6 +92,50 @@ groups:
           summary: "Messages on {{ $labels.instance }} wait more than an hour for route {{ $labels.route }}"
           description: "`posthousectl queue shape --by error` has the errors. Without a route, add one: `posthousectl route add partner.example --mx`."
 
+      - alert: PosthouseRouteBlocked
+        expr: posthouse_queue_route_blocked == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The smart host of route {{ $labels.route }} refuses the messages of {{ $labels.instance }}"
+          description: "They wait. `posthousectl status` has its reply."
+
+      - alert: PosthouseRouteFails
+        expr: posthouse_queue_route_recent_failures > 10
+        labels: { severity: critical }
+        annotations:
+          summary: "Most of the last messages of route {{ $labels.route }} failed on {{ $labels.instance }}"
+          description: "`posthousectl status` has the reply, and `posthousectl message resend --status kept` sends them again."
+
+      - alert: PosthouseMessagesFailed
+        expr: posthouse_queue_kept_messages - posthouse_queue_kept_messages offset 30m >= 10
+        labels: { severity: warning }
+        annotations:
+          summary: "Within half an hour, {{ $value }} messages failed on {{ $labels.instance }}"
+          description: "They are kept. `posthousectl message trace --status kept -o wide` says why they failed."
+
+      - alert: PosthouseFailedMessagesDropped
+        expr: increase(posthouse_queue_kept_evicted_total[30m]) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} deletes failed messages to make room"
+          description: "They cannot be sent again. `posthousectl status` says how to keep more."
+
+      - alert: PosthousePickupFails
+        expr: posthouse_pickup_failing == 1 or posthouse_pickup_staying_files > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "Files stay in the pickup folder {{ $labels.folder }} of {{ $labels.instance }}"
+          description: "`posthousectl status` says why."
+
+      - alert: PosthousePickupRefused
+        expr: posthouse_pickup_bad_files > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has refused files in the pickup folder {{ $labels.folder }}"
+          description: "They are in its directory bad, each with the reason. `posthousectl status` has the command that shows them."
+
       - alert: PosthouseQuarantine
         expr: increase(posthouse_spool_quarantined_total[1h]) > 0
         labels: { severity: warning }

@@ -28,6 +28,12 @@ tests:
       - { series: 'posthouse_queue_route_oldest_message_age_seconds{job="posthouse", instance="n1", route="partner"}', values: "7200x40" }
       - { series: 'posthouse_outbound_attempts_total{job="posthouse", instance="n1", outcome="unreachable"}', values: "0+1x40" }
       - { series: 'posthouse_outbound_attempts_total{job="posthouse", instance="n1", outcome="delivered"}', values: "9x40" }
+      - { series: 'posthouse_queue_route_blocked{job="posthouse", instance="n1", route="partner"}', values: "1x40" }
+      - { series: 'posthouse_queue_route_recent_failures{job="posthouse", instance="n1", route="partner"}', values: "20x40" }
+      - { series: 'posthouse_queue_kept_messages{job="posthouse", instance="n1"}', values: "0+1x40" }
+      - { series: 'posthouse_queue_kept_evicted_total{job="posthouse", instance="n1"}', values: "0x20 1x20" }
+      - { series: 'posthouse_pickup_failing{job="posthouse", instance="n1", folder="/srv/pickup"}', values: "1x40" }
+      - { series: 'posthouse_pickup_bad_files{job="posthouse", instance="n1", folder="/srv/pickup"}', values: "1x40" }
       - { series: 'posthouse_outbound_token_requests_total{job="posthouse", instance="n1", outcome="refused"}', values: "0+1x40" }
       - { series: 'posthouse_inbound_auth_total{job="posthouse", instance="n1", result="refused"}', values: "0+20x40" }
       - { series: 'posthouse_proxy_headers_total{job="posthouse", instance="n1", result="unlisted"}', values: "0+1x40" }
@@ -43,12 +49,14 @@ tests:
         exp_samples:
           - { labels: '{alertname="PosthouseCertificateExpires"}', value: 1 }
           - { labels: '{alertname="PosthouseDown"}', value: 1 }
+          - { labels: '{alertname="PosthouseFailedMessagesDropped"}', value: 1 }
           - { labels: '{alertname="PosthouseFrontPanic"}', value: 1 }
           - { labels: '{alertname="PosthouseFrontStale"}', value: 1 }
           - { labels: '{alertname="PosthouseIdentityExpires"}', value: 1 }
           - { labels: '{alertname="PosthouseLeaderChanges"}', value: 1 }
           - { labels: '{alertname="PosthouseLogLost"}', value: 1 }
           - { labels: '{alertname="PosthouseLoginsRefused"}', value: 1 }
+          - { labels: '{alertname="PosthouseMessagesFailed"}', value: 1 }
           - { labels: '{alertname="PosthouseMessagesRefused"}', value: 1 }
           - { labels: '{alertname="PosthouseMessagesWait"}', value: 1 }
           - { labels: '{alertname="PosthouseNextHopsUnreachable"}', value: 1 }
@@ -56,9 +64,13 @@ tests:
           - { labels: '{alertname="PosthouseNoLeader"}', value: 1 }
           - { labels: '{alertname="PosthouseNoNodeMayFail"}', value: 1 }
           - { labels: '{alertname="PosthouseNotReady"}', value: 1 }
+          - { labels: '{alertname="PosthousePickupFails"}', value: 1 }
+          - { labels: '{alertname="PosthousePickupRefused"}', value: 1 }
           - { labels: '{alertname="PosthousePressure"}', value: 1 }
           - { labels: '{alertname="PosthouseProxyHeaderRefused"}', value: 1 }
           - { labels: '{alertname="PosthouseQuarantine"}', value: 1 }
+          - { labels: '{alertname="PosthouseRouteBlocked"}', value: 1 }
+          - { labels: '{alertname="PosthouseRouteFails"}', value: 1 }
           - { labels: '{alertname="PosthouseSingleCopies"}', value: 1 }
           - { labels: '{alertname="PosthouseSlowDisk"}', value: 1 }
           - { labels: '{alertname="PosthouseSpoolFailing"}', value: 1 }
@@ -106,6 +118,10 @@ tests:
       # A takeover ends after a long start, and one node does not learn of it.
       - { series: 'posthouse_shadow_takeovers{job="posthouse", instance="n1"}', values: "1x20 0x20" }
       - { series: 'posthouse_shadow_takeovers{job="posthouse", instance="n2"}', values: "1x40" }
+      # A few recipients were mistyped, and a program was slow to close its file.
+      - { series: 'posthouse_queue_kept_messages{job="posthouse", instance="n1"}', values: "40x10 43x30" }
+      - { series: 'posthouse_queue_route_recent_failures{job="posthouse", instance="n1", route="partner"}', values: "3x40" }
+      - { series: 'posthouse_pickup_staying_files{job="posthouse", instance="n1", folder="/srv/pickup"}', values: "0x10 1x5 0x25" }
       # A cluster of one node.
       - { series: 'posthouse_shadow_complete{job="posthouse-lab", instance="lab"}', values: "0x40" }
       - { series: 'posthouse_shadow_single_copy_total{job="posthouse-lab", instance="lab"}', values: "0x40" }

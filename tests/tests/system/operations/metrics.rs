@@ -17,7 +17,9 @@ fn families(text: &str) -> BTreeSet<String> {
 #[test]
 fn metrics_on_one_cluster() {
     needs!("promtool");
-    let mut cluster = TestCluster::start();
+    let folder = tempfile::tempdir().unwrap();
+    let pickup = format!("[[pickup]]\ndirectory = \"{}\"\nconnector = \"printers\"\n", folder.path().display());
+    let mut cluster = TestCluster::start_with(&pickup);
     claims! {
         cluster;
         documented_metrics_and_health_pages_exist,
@@ -34,6 +36,9 @@ fn documented_metrics_and_health_pages_exist(cluster: &TestCluster) {
     let refused = Device::new("127.0.9.9", cluster.nodes[0].smtp).send("refused", "x@partner.example");
     assert!(matches!(refused, Outcome::Refused(_)), "{refused:?}");
 
+    until(Duration::from_secs(30), "the pickup folder was read", || {
+        cluster.node_page(0, "/metrics").1.contains("posthouse_pickup_failing{").then_some(())
+    });
     let documented: BTreeSet<String> = std::fs::read_to_string(repository().join("docs/metrics.md"))
         .unwrap()
         .lines()

@@ -145,7 +145,9 @@ struct Watched {
 #[ignore = "extended: needs a large server"]
 fn monitoring_on_one_cluster() {
     needs!("/usr/bin/prometheus");
-    let cluster = TestCluster::start();
+    let folder = tempfile::tempdir().unwrap();
+    let pickup = format!("[[pickup]]\ndirectory = \"{}\"\nconnector = \"printers\"\n", folder.path().display());
+    let cluster = TestCluster::start_with(&pickup);
     cluster.wait_healthy();
     let mut watched = Watched { prometheus: Prometheus::start(&cluster), cluster };
     claims! {
