@@ -8,6 +8,7 @@ tools=$1
 
 install_packages bind9-utils curl git swaks msmtp s-nail python3 python3-venv procps openssl python3-aiosmtpd \
     strace eatmydata iproute2 nftables util-linux e2fsprogs keepalived haproxy nginx libnginx-mod-stream systemd \
+    libnginx-mod-mail stunnel4 \
     libnet-ssleay-perl libio-socket-ssl-perl libauthen-sasl-perl libsasl2-modules fail2ban shellcheck zstd prometheus rsyslog
 tests/third_party.sh "$tools/third-party"
 

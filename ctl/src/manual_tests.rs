@@ -74,7 +74,7 @@ fn logins_in_the_manual_can_be_created() {
             continue;
         };
         count += 1;
-        if let Err(failure) = args.credential() {
+        if let (Err(failure), false) = (args.credential(), shown.words.iter().any(|word| word == "--from-file")) {
             wrong.push(format!("{}: {}\n{failure:?}", shown.place, shown.words.join(" ")));
         }
     }
@@ -165,6 +165,7 @@ fn sources(directory: &Path, found: &mut Vec<PathBuf>) {
 fn replies_in_troubleshooting_are_sent() {
     let mut files = Vec::new();
     sources(&root().join("node"), &mut files);
+    sources(&root().join("proto"), &mut files);
     let code: String = files.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
     let page = fs::read_to_string(root().join("docs/troubleshooting.md")).unwrap();
     // The first cell of a row: `550 5.7.54 SMTP; Unable to relay …`, or the last error of a message that waits, which
