@@ -13,6 +13,7 @@ pub mod filed;
 pub mod ledger;
 pub mod machine;
 pub mod needs;
+mod said;
 pub mod servers;
 pub mod stalls;
 pub mod strict_log;

@@ -2,10 +2,15 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::fs;
+use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use posthouse_tests::{TestCluster, until};
+use posthouse_tests::{Filed, TestCluster, claims, repository, until};
+use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(60);
 const FILES: usize = 60;
@@ -53,4 +58,88 @@ fn files_are_sent_once_although_the_node_is_killed() {
     assert_eq!(names, all);
     let reason = fs::read_to_string(folder.path().join("bad/bad.eml.txt")).unwrap();
     assert!(reason.contains("not a mail address"), "{reason}");
+}
+
+/// A cluster whose nodes share a folder.
+struct Shared {
+    cluster: TestCluster,
+    folder: tempfile::TempDir,
+}
+
+impl Shared {
+    fn until_filed(&self, subject: &str) -> Filed {
+        until(SOON, subject, || self.cluster.filed_by_subject().remove(subject)?.pop())
+    }
+}
+
+#[test]
+fn programs_of_windows_fill_a_folder() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o3770)).unwrap();
+    let directory = folder.path().display();
+    let lines =
+        format!("[[pickup]]\ndirectory = \"{directory}\"\nconnector = \"printers\"\nendings = [\"eml\", \"txt\"]\n");
+    let mut shared = Shared { cluster: TestCluster::start_with(&lines), folder };
+    claims! {
+        shared;
+        the_files_of_dotnet_are_sent,
+        an_open_file_is_not_sent,
+        other_names_are_taken,
+        status_names_refused_files,
+    }
+}
+
+/// `tests/pickup/write.ps1` has written them.
+fn the_files_of_dotnet_are_sent(shared: &Shared) {
+    let files = fs::read_dir(repository().join("tests/pickup")).unwrap().map(|entry| entry.unwrap().path());
+    let files: Vec<_> = files.filter(|path| path.extension().is_some_and(|ending| ending == "eml")).collect();
+    assert_eq!(files.len(), 7);
+    for file in &files {
+        fs::copy(file, shared.folder.path().join(file.file_name().unwrap())).unwrap();
+    }
+    for name in files.iter().map(|file| file.file_stem().unwrap().to_str().unwrap()) {
+        let header = shared.until_filed(name).header();
+        assert!(!header.contains("X-Receiver") && !header.contains("Hidden"), "{header}");
+        let traced = &shared.cluster.ctl.json(&["message", "trace", "--subject", name])["messages"][0];
+        assert_eq!(
+            (&traced["sender"], &traced["recipients"]),
+            (&json!("erp@corp.example"), &json!(["a@partner.example"]))
+        );
+    }
+    assert!(String::from_utf8_lossy(shared.until_filed("utf-16").body()).contains("Grüße"));
+    assert!(String::from_utf8_lossy(shared.until_filed("dot-at-line-start").body()).contains("\n.corp.example/x"));
+}
+
+fn an_open_file_is_not_sent(shared: &Shared) {
+    let mut slow = fs::File::create(shared.folder.path().join("slow.eml")).unwrap();
+    let mut late = fs::File::create(shared.folder.path().join("late.eml")).unwrap();
+    slow.write_all(b"From: erp@corp.example\r\nTo: a@partner.example\r\nSubject: slow\r\n\r\nfirst half\r\n").unwrap();
+    std::thread::sleep(Duration::from_secs(5));
+    slow.write_all(b"second half\r\n").unwrap();
+    late.write_all(b"From: erp@corp.example\r\nTo: a@partner.example\r\nSubject: late\r\n\r\nwhole\r\n").unwrap();
+    drop((slow, late));
+    assert!(String::from_utf8_lossy(shared.until_filed("slow").body()).contains("second half"));
+    shared.until_filed("late");
+}
+
+fn other_names_are_taken(shared: &Shared) {
+    for (name, subject) in [(&b"email.txt"[..], "text"), (b"R\xfcckfrage.eml", "latin")] {
+        let text =
+            format!("From: erp@corp.example\nTo: a@partner.example\nX-Sender: ERP 4.2\nSubject: {subject}\n\nhi\n");
+        fs::write(shared.folder.path().join(OsStr::from_bytes(name)), text).unwrap();
+        shared.until_filed(subject);
+    }
+}
+
+fn status_names_refused_files(shared: &Shared) {
+    let Shared { cluster, folder } = shared;
+    fs::write(folder.path().join("wrong.eml"), "X-Sender: <erp@corp.example>\nX-Receiver: <no one>\n\nhi\n").unwrap();
+    let status = cluster.ctl.until_it_says("status", "has refused 1 file");
+    assert!(status.lines().next().unwrap().contains("MAIL WAITS"), "{status}");
+    let gauge = format!("posthouse_pickup_bad_files{{folder=\"{}\"}} 1", folder.path().display());
+    until(SOON, "the metric counts it", || cluster.node_page(0, "/metrics").1.contains(&gauge).then_some(()));
+    for name in ["wrong.eml", "wrong.eml.txt"] {
+        fs::remove_file(folder.path().join("bad").join(name)).unwrap();
+    }
+    until(SOON, "status forgets it", || (!cluster.ctl.status().contains("pickup")).then_some(()));
 }
