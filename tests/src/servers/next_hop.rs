@@ -37,6 +37,7 @@ struct Shared {
     greeted: Mutex<BTreeSet<(IpAddr, String)>>,
     is_open: Mutex<bool>,
     opened: Condvar,
+    refusal: Mutex<Option<&'static str>>,
     at_the_end: Box<AtTheEnd>,
 }
 
@@ -55,6 +56,7 @@ impl NextHop {
             greeted: Mutex::default(),
             is_open: Mutex::new(true),
             opened: Condvar::new(),
+            refusal: Mutex::default(),
             at_the_end: Box::new(at_the_end),
         });
         let hop = Self(Arc::clone(&shared));
@@ -74,6 +76,11 @@ impl NextHop {
     pub fn greets(&self, greets: bool) {
         *lock(&self.0.is_open) = greets;
         self.0.opened.notify_all();
+    }
+
+    /// Sets the reply with which it refuses every message at the end of the mail data.
+    pub fn refuses(&self, reply: Option<&'static str>) {
+        *lock(&self.0.refusal) = reply;
     }
 
     /// The messages that the node `name`, killed between these moments, may send again: the last ones of each of its
@@ -139,6 +146,10 @@ fn converse(shared: &Shared, stream: &TcpStream) -> Result<()> {
                 wait_until_open();
                 writer.write_all(b"354 go on\r\n")?;
                 let message = mail_data(&mut reader)?;
+                if let Some(reply) = *lock(&shared.refusal) {
+                    writer.write_all(format!("{reply}\r\n").as_bytes())?;
+                    continue;
+                }
                 let (id, sum) = known_by(&message);
                 let mut promised = false;
                 (shared.at_the_end)(&id, &mut || {
@@ -178,7 +189,9 @@ fn mail_data(reader: &mut impl BufRead) -> Result<Vec<u8>> {
 /// The id of a message, and the digest of what the device wrote: from its first field to the end.
 fn known_by(message: &[u8]) -> (String, Digest) {
     let start = message.windows(FIRST_FIELD.len()).position(|part| part == FIRST_FIELD.as_bytes()).unwrap_or(0);
-    let own = &message[start..];
+    // A report quotes the header of its message, and is no arrival of it.
+    let is_report = memchr::memmem::find(&message[..start], b"report-type=delivery-status").is_some();
+    let own = &message[if is_report { 0 } else { start }..];
     let first = own.split(|byte| *byte == b'\r').next().unwrap_or_default();
     let id = String::from_utf8_lossy(&first[FIRST_FIELD.len().min(first.len())..]).trim().to_owned();
     (id, digest(own))

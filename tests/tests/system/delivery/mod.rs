@@ -1,6 +1,7 @@
 //! What next hops meet: routes, providers, signatures, reports and the queue.
 
 mod dkim;
+mod failed_messages;
 mod name_servers;
 mod next_hops;
 mod oauth;
