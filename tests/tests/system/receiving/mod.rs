@@ -9,6 +9,7 @@ mod headers;
 mod limits;
 mod many_ranges;
 mod memory;
+mod old_devices;
 mod orders;
 mod pickup;
 mod pressure;

@@ -1,0 +1,204 @@
+//! Every sound device gets through, or its record says what to change; and the advice works as it is printed.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use posthouse_tests::{Device, Outcome, Proc, TestCluster, Wire, claims, free_port, needs, repository, until};
+
+const RSA_ONLY: [&str; 3] = ["-tls1_2", "-cipher", "ECDHE-RSA-AES128-GCM-SHA256"];
+const TLS_1_0: [&str; 3] = ["-tls1", "-cipher", "AES128-SHA:@SECLEVEL=0"];
+const NGINX_MAIL: &str = "/usr/lib/nginx/modules/ngx_mail_module.so";
+
+/// Sends a message with Python's smtplib and TLS 1.0, and prints how it ended.
+const OLD_DEVICE: &str = "
+import smtplib, ssl, sys
+source, port, mode = sys.argv[1:]
+tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+tls.minimum_version = tls.maximum_version = ssl.TLSVersion.TLSv1
+tls.set_ciphers('AES128-SHA:@SECLEVEL=0')
+if mode == 'implicit':
+    smtp = smtplib.SMTP_SSL('127.0.7.2', int(port), context=tls, source_address=(source, 0))
+else:
+    smtp = smtplib.SMTP('127.0.7.2', int(port), source_address=(source, 0))
+    smtp.starttls(context=tls)
+print(smtp.sock.version(), smtp.sendmail('scan@corp.example', 'a@partner.example', 'Subject: ' + mode + '\\r\\n\\r\\nhi'), 'sent')
+";
+
+#[test]
+fn old_devices_are_served_or_told_why_not() {
+    needs!("openssl");
+    let mut cluster = TestCluster::start();
+    claims! {
+        cluster;
+        a_client_that_knows_only_rsa_is_served,
+        the_key_that_a_client_needs_is_named,
+        a_client_without_tls_keeps_its_rights,
+        a_narrower_connector_names_lost_rights,
+        refused_logins_say_what_to_change,
+        malformed_commands_have_a_cause,
+    }
+}
+
+/// Whether OpenSSL completes a handshake after `STARTTLS`.
+fn shakes_hands(source: &str, target: SocketAddr, offer: &[&str]) -> bool {
+    let mut client = Command::new("openssl");
+    client.args(["s_client", "-starttls", "smtp", "-bind", &format!("{source}:0"), "-connect", &target.to_string()]);
+    client.args(offer).stdin(Stdio::null()).output().unwrap().status.success()
+}
+
+fn relays(cluster: &TestCluster, source: &str) -> bool {
+    matches!(Device::new(source, cluster.smtp).send("old", "a@partner.example"), Outcome::Promised(_))
+}
+
+fn a_client_that_knows_only_rsa_is_served(cluster: &TestCluster) {
+    assert!(shakes_hands("127.0.31.40", cluster.submission, &RSA_ONLY));
+}
+
+fn the_key_that_a_client_needs_is_named(cluster: &TestCluster) {
+    let ecdsa_only = ["-tls1_2", "-cipher", "ECDHE-RSA-AES256-SHA384:ECDHE-ECDSA-AES256-GCM-SHA384"];
+    for (source, offer, key) in [("127.0.31.41", ecdsa_only, "ECDSA"), ("127.0.31.42", RSA_ONLY, "RSA")] {
+        assert!(!shakes_hands(source, cluster.submission, &offer));
+        let advice = cluster.ctl.until_it_says("tls check --failed", &format!("the client needs an {key} certificate"));
+        assert!(!advice.contains("--tls off"), "{advice}");
+        cluster.ctl.follow(&advice, &format!("--key-type {}", key.to_lowercase()));
+        assert!(shakes_hands(source, cluster.submission, &offer));
+    }
+}
+
+fn a_client_without_tls_keeps_its_rights(cluster: &TestCluster) {
+    let ctl = &cluster.ctl;
+    ctl.ok(&["allowlist", "add", "printers", "127.0.32.1"]);
+    ctl.ok(&["connector", "create", "Anon Relay", "--from", "127.0.33.1", "--relay", "external"]);
+    let offers_tls = |source: &str, target| {
+        Wire::greeted(source, target).unwrap().command("EHLO device.example").unwrap().contains("STARTTLS")
+    };
+    // Inside a range, listed by itself beside others, and alone in its connector.
+    for (source, part) in [("127.0.31.43", "127.0.31.43"), ("127.0.32.1", "127.0.32.1"), ("127.0.33.1", "Anon Relay")] {
+        assert!(!shakes_hands(source, cluster.smtp, &TLS_1_0));
+        ctl.follow(&ctl.until_it_says("tls check --failed", &format!("{source} is too old")), part);
+        assert!(!offers_tls(source, cluster.smtp) && relays(cluster, source), "{source}");
+    }
+    assert!(offers_tls("127.0.31.44", cluster.smtp));
+    assert!(!shakes_hands("127.0.34.1", cluster.submission, &TLS_1_0));
+    ctl.follow(&ctl.until_it_says("tls check --failed", "127.0.34.1 is too old"), "127.0.34.1");
+    let mut wire = Wire::greeted("127.0.34.1", cluster.submission).unwrap();
+    wire.expect_to("EHLO device.example", "250").unwrap();
+    assert!(wire.auth_plain(&cluster.user, &cluster.password).unwrap().starts_with("235"));
+    assert!(ctl.status().contains("accepts passwords without encryption"));
+    ctl.says("connector show submission-no-tls", 0, &["passwords can be read on the network"]);
+    ctl.says("explain ip 127.0.31.43 --tls --to a@partner.example", 1, &["REFUSED", "TLS is not offered"]);
+}
+
+fn a_narrower_connector_names_lost_rights(cluster: &TestCluster) {
+    let lost = "127.0.31.45 leaves connector \"printers\", and these rights: to send without a login, to relay without";
+    cluster.ctl.says("connector create old --from 127.0.31.45 --tls off --dry-run", 0, &[lost, "--like printers"]);
+}
+
+/// Requires the cause of the refusal that follows `talk`.
+#[track_caller]
+fn demand_cause(cluster: &TestCluster, source: &str, port: u16, talk: impl Fn(&mut Wire), cause: &str) {
+    let mut wire = Wire::greeted(source, if port == 25 { cluster.smtp } else { cluster.submission }).unwrap();
+    wire.expect_to("EHLO device.example", "250").unwrap();
+    if port != 25 {
+        wire = wire.starttls(&cluster.trust()).unwrap();
+        wire.expect_to("EHLO device.example", "250").unwrap();
+    }
+    talk(&mut wire);
+    let found = cluster.ctl.until_it_says(&format!("session refused --client-ip {source}"), source);
+    assert!(found.contains(cause), "no {cause:?} in:\n{found}");
+}
+
+fn refused_logins_say_what_to_change(cluster: &TestCluster) {
+    let say = |line: &'static str| move |wire: &mut Wire| drop(wire.command(line));
+    demand_cause(cluster, "127.0.31.50", 587, say("AUTH CRAM-MD5"), "by CRAM-MD5; offered are LOGIN, PLAIN: choose");
+    demand_cause(cluster, "127.0.31.51", 587, say("auth ntlm"), "by NTLM; offered are");
+    demand_cause(cluster, "127.0.31.52", 587, say("AUTH c2VjcmV0"), "by an unknown mechanism;");
+    demand_cause(cluster, "127.0.31.53", 25, say("AUTH LOGIN"), "may send without a login: clear it in the device");
+    cluster.ctl.ok(&["connector", "set", "submission", "--auth-tarpit-interval", "0s", "--tarpit-interval", "0s"]);
+    let erp = cluster.ctl.json(&["credential", "create", "erp", "--sender", "erp@corp.example", "--generate"]);
+    let password = erp["password"].as_str().unwrap();
+    let login = |user: &'static str, password| move |wire: &mut Wire| drop(wire.auth_plain(user, password));
+    demand_cause(cluster, "127.0.31.54", 587, login("CORP\\erp", password), "user \"CORP\\erp\"; there is \"erp\"");
+    demand_cause(cluster, "127.0.31.55", 587, login("erp", "old"), "wrong password for \"erp\"");
+    let as_another = |wire: &mut Wire| {
+        login("erp", password)(wire);
+        wire.expect_to("MAIL FROM:<boss@corp.example>", "550 5.7.60").unwrap();
+    };
+    demand_cause(cluster, "127.0.31.56", 587, as_another, "login \"erp\" may send only as erp@corp.example");
+    cluster.ctl.ok(&["credential", "disable", "erp"]);
+    demand_cause(cluster, "127.0.31.57", 587, login("erp", password), "is right, but the credential is disabled");
+}
+
+fn malformed_commands_have_a_cause(cluster: &TestCluster) {
+    cluster.ctl.ok(&["connector", "set", "printers", "--strict-syntax", "true"]);
+    for (source, bytes, cause) in [
+        ("127.0.31.60", "MAIL FROM:<a@corp.example>\n", "MAIL: Lines must end with CRLF"),
+        ("127.0.31.61", "MAIL FROM:<a@corp.example> SIZE=x\r\n", "MAIL: malformed arguments"),
+        ("127.0.31.62", "c2VjcmV0\r\n", "a line that is no SMTP command"),
+    ] {
+        demand_cause(cluster, source, 25, |wire| drop(wire.send(bytes).and_then(|()| wire.reply())), cause);
+    }
+}
+
+#[test]
+fn the_recipes_for_old_tls_keep_the_address_of_a_device() {
+    needs!("stunnel4", "/usr/sbin/nginx", NGINX_MAIL, "openssl", "python3");
+    // nginx cannot choose the address that it connects from.
+    let cluster = TestCluster::start_with("[proxy_protocol]\ntrusted = [\"127.0.7.2\", \"127.0.0.1\"]\n");
+    let (dir, [implicit, starttls, auth]) = (cluster.path(), [free_port(), free_port(), free_port()]);
+    let pem = dir.join("old.pem").display().to_string();
+    let mut request = Command::new("openssl");
+    request.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=old", "-keyout", "-", "-out", "-"]);
+    std::fs::write(&pem, request.output().unwrap().stdout).unwrap();
+    let page = std::fs::read_to_string(repository().join("docs/logins-and-tls.md")).unwrap();
+    let [first, second] = [0, 1].map(|index| cluster.nodes[index].smtp);
+    let recipe = |language: &str, before: String| {
+        let text = page.split_once(&format!("```{language}\n")).unwrap().1.split_once("```").unwrap().0;
+        let here = [
+            ("10.20.0.30:465", format!("127.0.7.2:{implicit}")),
+            ("10.20.0.30:25", format!("127.0.7.2:{starttls}")),
+            ("10.20.0.30", "127.0.7.2".to_owned()),
+            ("10.20.0.11:25", first.to_string()),
+            ("10.20.0.12:25", second.to_string()),
+            ("10.20.0.11", first.ip().to_string()),
+            ("Auth-Port 25", format!("Auth-Port {}", first.port())),
+            (":9025", format!(":{auth}")),
+            ("/etc/ssl/private/old-devices.pem", pem.clone()),
+            // Without root, nginx cannot write to its usual directories.
+            ("http {", format!("http {{ access_log off; {}", temporary_paths(dir))),
+        ];
+        let path = dir.join(language);
+        std::fs::write(&path, before + &here.iter().fold(text.to_owned(), |text, (old, new)| text.replace(old, new)))
+            .unwrap();
+        path.display().to_string()
+    };
+    let _stunnel =
+        Proc::start("stunnel", dir, Path::new("stunnel4"), &[recipe("ini", "foreground = yes\n".to_owned())]);
+    let pid = dir.join("nginx.pid");
+    let before =
+        format!("load_module {NGINX_MAIL};\ndaemon off;\nmaster_process off;\npid {};\nevents {{}}\n", pid.display());
+    let args = ["-e", "stderr", "-c", &recipe("nginx", before)].map(str::to_owned);
+    let _nginx = Proc::start("nginx", dir, Path::new("/usr/sbin/nginx"), &args);
+    for (port, mode) in [(implicit, "implicit"), (starttls, "starttls")] {
+        until(Duration::from_secs(30), "it listens", || TcpStream::connect(("127.0.7.2", port)).ok());
+        let send = |source: &str| {
+            let output =
+                Command::new("python3").args(["-c", OLD_DEVICE, source, &port.to_string(), mode]).output().unwrap();
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+        };
+        let (listed, stranger) = (send("127.0.31.7"), send("127.0.99.7"));
+        assert!(listed.contains("TLSv1 {} sent"), "{mode}: {listed}");
+        assert!(stranger.contains("5.7.54"), "{mode}: {stranger}");
+        assert!(cluster.message_with(&format!("Subject: {mode}")).contains("[127.0.31.7]"));
+    }
+}
+
+fn temporary_paths(dir: &Path) -> String {
+    ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("{kind}_temp_path {};", dir.join(kind).display()))
+        .concat()
+}
