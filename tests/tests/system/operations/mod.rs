@@ -3,6 +3,7 @@
 mod admin;
 mod config;
 mod config_files;
+mod daily_questions;
 mod first_steps;
 mod foreign_text;
 mod import;
