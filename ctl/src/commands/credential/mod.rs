@@ -144,7 +144,7 @@ pub(crate) async fn run(command: CredentialCommand, console: &Console) -> Result
             if console.asks() && !args.write.dry_run {
                 let all = credentials(&mut console.client().await?).await?.credentials;
                 let now = CREDENTIAL.find(all, &args.user.trim().to_lowercase(), |credential| &credential.user)?;
-                let lines = dropped::dropped(&args.settings.settings, &now);
+                let lines = dropped::dropped::<StoredCredential>(&credential, &now);
                 dropped::confirm(console, &format!("changing credential \"{}\"", now.user), &lines)?;
             }
             let request = request(credential, password, &args.secret, &args.write);

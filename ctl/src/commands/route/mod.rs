@@ -15,6 +15,7 @@ use posthouse_policy::route::SendConnector;
 use posthouse_policy::setting::Group;
 use posthouse_proto::v1::{ListRoutesReply, NameRequest, PutRouteRequest, Route, StringList};
 
+use super::shared::dropped;
 use super::shared::messages::recipients;
 use super::shared::noun::suggest;
 use crate::client::Client;
@@ -182,6 +183,11 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
                 smart_hosts: smart_hosts.map(|values| StringList { values }),
                 ..from_flags(&args.flags)?
             };
+            if console.asks() && !args.write.dry_run {
+                let now = ROUTE.find(routes(&mut client).await?.routes, &route.name, |route| &route.name)?;
+                let lines = dropped::dropped::<SendConnector>(&route, &now);
+                dropped::confirm(console, &format!("changing route \"{}\"", now.name), &lines)?;
+            }
             if !args.provider.has_oauth() && secrets.may_ask(&route) {
                 let known = ROUTE.find(routes(&mut client).await?.routes, &route.name, |route| &route.name)?;
                 // The same user keeps its password, and the secret of an application serves any mailbox.
