@@ -224,6 +224,8 @@ impl Monitor {
 fn until_ready(cluster: &TestCluster) {
     cluster.wait_healthy();
     until(Duration::from_secs(20), "the front is ready", || {
+        // A front that has just been started may not listen yet.
+        std::net::TcpStream::connect(cluster.front_http).ok()?;
         (http_get(cluster.front_http, "/readyz").0 == 200).then_some(())
     });
 }
