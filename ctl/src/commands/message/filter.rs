@@ -34,7 +34,7 @@ pub(super) struct MessageFlags {
     pub(super) session_id: String,
     /// A next hop's refusal contains this text (case-insensitive)
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
-    error: String,
+    pub(super) error: String,
 }
 
 impl MessageFlags {

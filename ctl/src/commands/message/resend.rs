@@ -33,17 +33,16 @@ Without it, delivered messages go to their recipients. They are stored only if t
 settings set keep_sent_hours=24. If you repeat the command, they are sent once more. If a node did not answer, repeat \
 it with --on-node for that node.")]
 pub(crate) struct ResendArgs {
-    /// Which messages
-    #[arg(long, value_enum, default_value_t)]
-    status: Stored,
+    /// Which messages [default: delivered; with --error: kept]
+    #[arg(long, value_enum)]
+    status: Option<Stored>,
     #[command(flatten)]
     selection: Selection,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Stored {
     /// to some or all recipients
-    #[default]
     Delivered,
     /// failed or expired for some or all recipients
     #[value(alias = "failed")]
@@ -104,7 +103,8 @@ impl Work {
 /// # Errors
 /// When the command fails, or a node did not answer, after what is known was printed.
 pub(crate) async fn resend(args: ResendArgs, console: &Console) -> Result<Exit, Failure> {
-    let work = if args.status == Stored::Kept { Work::ResendFailed } else { Work::ResendDelivered };
+    let is_kept = args.status.map_or(!args.selection.messages.error.is_empty(), |status| status == Stored::Kept);
+    let work = if is_kept { Work::ResendFailed } else { Work::ResendDelivered };
     run(work, args.selection, console).await
 }
 

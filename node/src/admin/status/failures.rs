@@ -59,7 +59,7 @@ pub(in crate::admin) fn warnings(state: &ClusterState, answers: &[Option<v1::Mem
         let (verb, minutes) =
             (if kept == 1 { "is" } else { "are" }, now_ms().saturating_sub(newest_ms).max(0) / 60_000);
         let ago = match minutes {
-            ..120 => format!("{minutes}m"),
+            ..120 => format!("{}m", minutes.max(1)),
             120..2880 => format!("{}h", minutes / 60),
             _ => format!("{}d", minutes / 1440),
         };
