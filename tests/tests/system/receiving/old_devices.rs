@@ -39,6 +39,7 @@ fn old_devices_are_served_or_told_why_not() {
         a_client_without_tls_keeps_its_rights,
         a_narrower_connector_names_lost_rights,
         refused_logins_say_what_to_change,
+        a_provider_gets_one_author_and_a_sender,
         malformed_commands_have_a_cause,
     }
 }
@@ -131,6 +132,20 @@ fn refused_logins_say_what_to_change(cluster: &TestCluster) {
     demand_cause(cluster, "127.0.31.56", 587, as_another, "login \"erp\" may send only as erp@corp.example");
     cluster.ctl.ok(&["credential", "disable", "erp"]);
     demand_cause(cluster, "127.0.31.57", 587, login("erp", password), "is right, but the credential is disabled");
+}
+
+fn a_provider_gets_one_author_and_a_sender(cluster: &TestCluster) {
+    cluster.ctl.ok(&["route", "set", "default", "--rewrite-from", "relay@corp.example"]);
+    let mut wire = Wire::greeted("127.0.31.58", cluster.smtp).unwrap();
+    for line in ["EHLO device.example", "MAIL FROM:<>", "RCPT TO:<a@partner.example>"] {
+        wire.expect_to(line, "250").unwrap();
+    }
+    wire.expect_to("DATA", "354").unwrap();
+    wire.expect_to("From: Doe, Jane <scan@corp.example>\r\nSubject: no sender\r\n\r\nhi\r\n.", "250").unwrap();
+    let message = cluster.message_with("Subject: no sender");
+    for line in ["X-Envelope-From: <relay@corp.example>", "From: \"Doe, Jane\" <relay@corp.example>"] {
+        assert!(message.lines().any(|found| found == line), "no {line} in:\n{message}");
+    }
 }
 
 fn malformed_commands_have_a_cause(cluster: &TestCluster) {

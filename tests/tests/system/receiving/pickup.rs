@@ -6,10 +6,10 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::time::Duration;
 
-use posthouse_tests::{Filed, TestCluster, claims, repository, until};
+use posthouse_tests::{Ability, Filed, TestCluster, claims, needs, repository, until};
 use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(60);
@@ -87,6 +87,36 @@ fn programs_of_windows_fill_a_folder() {
         other_names_are_taken,
         status_names_refused_files,
     }
+}
+
+#[test]
+fn a_file_that_cannot_be_moved_holds_up_no_other() {
+    needs!(Ability::Root, "chattr");
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name);
+    // The group of the programs, as in the manual.
+    std::os::unix::fs::chown(folder.path(), None, Some(4711)).unwrap();
+    fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o3770)).unwrap();
+    let directory = folder.path().display();
+    let cluster =
+        TestCluster::start_with(&format!("[[pickup]]\ndirectory = \"{directory}\"\nconnector = \"printers\"\n"));
+    let write = |name: &str| fs::write(path(name), "From: erp@corp.example\nTo: a@partner.example\n\nhi\n").unwrap();
+    let chattr =
+        |change: &str| std::process::Command::new("chattr").arg(change).arg(path("00.eml")).status().unwrap().success();
+    write("00.eml");
+    if !chattr("+i") {
+        return posthouse_tests::needs::skip("the file system has no immutable files");
+    }
+    (1..FILES).for_each(|index| write(&format!("{index:02}.eml")));
+    fs::write(path("wrong.eml"), "From: erp@corp.example\n\nhi\n").unwrap();
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        // With a pause after each try of that file, they took 50 s.
+        until(Duration::from_secs(25), "the others are sent", || (cluster.messages().len() == FILES - 1).then_some(()));
+        cluster.ctl.until_it_says("status", "00.eml");
+    }));
+    assert!(chattr("-i") && result.is_ok());
+    let reason = until(SOON, "the reason is written", || fs::metadata(path("bad/wrong.eml.txt")).ok());
+    assert_eq!((reason.gid(), reason.mode() & 0o040), (4711, 0o040), "the programs' group can read it");
 }
 
 /// `tests/pickup/write.ps1` has written them.
