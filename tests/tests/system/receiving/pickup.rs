@@ -105,7 +105,7 @@ fn a_file_that_cannot_be_moved_holds_up_no_other() {
         |change: &str| std::process::Command::new("chattr").arg(change).arg(path("00.eml")).status().unwrap().success();
     write("00.eml");
     if !chattr("+i") {
-        return posthouse_tests::needs::skip("the file system has no immutable files");
+        return needs::skip("the file system has no immutable files");
     }
     (1..FILES).for_each(|index| write(&format!("{index:02}.eml")));
     fs::write(path("wrong.eml"), "From: erp@corp.example\n\nhi\n").unwrap();
