@@ -189,12 +189,10 @@ fn mail_data(reader: &mut impl BufRead) -> Result<Vec<u8>> {
 /// The id of a message, and the digest of what the device wrote: from its first field to the end.
 fn known_by(message: &[u8]) -> (String, Digest) {
     let start = message.windows(FIRST_FIELD.len()).position(|part| part == FIRST_FIELD.as_bytes()).unwrap_or(0);
-    // A report quotes the header of its message, and is no arrival of it.
-    if memchr::memmem::find(&message[..start], b"report-type=delivery-status").is_some() {
-        return (format!("report {:x?}", digest(message)), digest(message));
-    }
     let own = &message[start..];
     let first = own.split(|byte| *byte == b'\r').next().unwrap_or_default();
     let id = String::from_utf8_lossy(&first[FIRST_FIELD.len().min(first.len())..]).trim().to_owned();
-    (id, digest(own))
+    // A report quotes the header of its message, and is no arrival of it.
+    let is_report = memchr::memmem::find(&message[..start], b"report-type=delivery-status").is_some();
+    (if is_report { format!("report of {id}") } else { id }, digest(own))
 }

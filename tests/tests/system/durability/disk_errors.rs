@@ -386,7 +386,7 @@ impl Scene {
             (ctl.json(&["queue", "bounce", "--domain", AWAY, "--yes"])["changed"] == 1).then_some(())
         });
         until(2 * SOON, "the queue is empty", || (ctl.json(&["queue", "summary"])["messages"] == 0).then_some(()));
-        assert_eq!(self.hop.arrivals(STAYS), 1, "reports of one return");
+        assert_eq!(self.hop.arrivals(&format!("report of {STAYS}")), 1, "reports of one return");
     }
 
     fn run_for(&self, load: &Load<'_>, lasts: Duration) {
