@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_policy::connector::ShadowPolicy;
+use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 
 use super::retained::{PAGE_BYTES, PAGE_SCANNED_MAX};
@@ -19,6 +20,8 @@ use crate::spool::{
 
 /// Messages that end with one write.
 const ENDED_PER_WRITE: usize = 500;
+/// A period that ended less long ago ends now: a command with many pages takes its time.
+const UNTIL_NOW_MS: i64 = 600_000;
 
 /// The messages that have failed and are kept. See [`Spool::failed`].
 #[derive(Clone, Copy)]
@@ -51,7 +54,8 @@ impl Failed<'_> {
     }
 
     /// One page of the messages that match `filter` and failed in `period` (from its first millisecond to before its
-    /// last): at most `messages_max` of those after `after`, and a few megabytes.
+    /// last): at most `messages_max` of those after `after`, and a few megabytes. A period that ends about now also has
+    /// the messages that failed by a clock that was ahead.
     ///
     /// # Errors
     /// When the disk fails.
@@ -67,8 +71,12 @@ impl Failed<'_> {
             let (mut page, mut bytes) = (RetainedPage::default(), 0_u64);
             let mut last = after.unwrap_or((since_ms, MessageId(0)));
             for _ in 0..PAGE_SCANNED_MAX {
-                let next = store.failed().after(last);
-                let Some((at_ms, id)) = next.filter(|(at_ms, _)| *at_ms < until_ms) else { return Ok(page) };
+                let in_period = store.failed().after(last).filter(|(at_ms, _)| *at_ms < until_ms);
+                // What has failed between the end of the period and now may be a message that was just sent again.
+                let now = (now_ms(), MessageId(u64::MAX));
+                let is_until_now = now.0.saturating_sub(until_ms) < UNTIL_NOW_MS;
+                let next = in_period.or_else(|| store.failed().after(last.max(now)).filter(|_| is_until_now));
+                let Some((at_ms, id)) = next else { return Ok(page) };
                 last = (at_ms, id);
                 let record = match store.record(id) {
                     _ if filter.id.is_some_and(|wanted| wanted != id) => None,

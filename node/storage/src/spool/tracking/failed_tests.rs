@@ -109,3 +109,18 @@ async fn a_damaged_failed_message_is_not_taken_for_ended() {
     assert!(spool.quarantine().fail(MessageUpdate::new(id, NOW)).await.unwrap());
     assert_eq!(spool.copies().fates(vec![id]).await.unwrap(), [MessageFate::Finished]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_failed_by_a_clock_that_was_ahead_is_found() {
+    const HOUR: i64 = 3_600_000;
+    let dir = tempfile::tempdir().unwrap();
+    let (spool, _) = open(dir.path()).await;
+    let now = posthouse_runtime::clock::now_ms();
+    let old = fail(&spool, b"old", now - 2 * HOUR).await;
+    fail(&spool, b"failed again during the command", now - 1).await;
+    let ahead = fail(&spool, b"ahead", now + 200 * HOUR).await;
+    for (until_ms, expected) in [(now - 1000, vec![old, ahead]), (now - HOUR, vec![old])] {
+        let page = spool.failed().page(TrackingFilter::default(), (0, until_ms), None, 100).await.unwrap();
+        assert_eq!(page.messages, expected);
+    }
+}
