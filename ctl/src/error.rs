@@ -18,6 +18,12 @@ pub(crate) struct Failure(Box<Problem>);
 /// The fix for a call that the node does not know.
 const OF_THIS_VERSION: &str = "is this a node's endpoint or socket, of this version? posthousectl version";
 
+impl From<posthouse_client::InputError> for Failure {
+    fn from(error: posthouse_client::InputError) -> Self {
+        Self(error.0)
+    }
+}
+
 impl Failure {
     /// An error with its cause and fix.
     pub(crate) fn new(

@@ -19,16 +19,13 @@ mod mutation;
 #[path = "../../tests/src/needs.rs"]
 mod needs;
 mod output;
-mod parse;
 mod parser_error;
-mod range_list;
 #[cfg(test)]
 mod released_tests;
 mod secret_files;
 mod setting_values;
 #[cfg(test)]
 mod settings_tests;
-mod time_zone;
 pub(crate) mod watch;
 
 use std::ffi::OsString;
@@ -36,6 +33,7 @@ use std::process::ExitCode;
 
 use clap::FromArgMatches;
 use clap::error::ErrorKind;
+use posthouse_client::{parse, range_list, time_zone};
 
 use crate::cli::{Cli, refuse_empty};
 use crate::console::Console;

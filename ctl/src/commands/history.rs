@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
-use posthouse_policy::connector::ReceiveConnector;
-use posthouse_policy::route::SendConnector;
-use posthouse_policy::setting::Record;
+use posthouse_client::history::{change, value};
 use posthouse_proto::v1::{AuditRecord, HistoryDiffReply, HistoryDiffRequest, ListAuditRequest, RollbackRequest};
 
 use super::shared::noun::{Noun, suggest};
@@ -15,7 +13,6 @@ use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, confirm_gains, finish};
 use crate::output::{self, Rows, ago, or_dash, short_time};
-use crate::setting_values::written;
 
 /// `history …`.
 #[derive(Debug, Subcommand)]
@@ -123,28 +120,6 @@ async fn list(args: ListArgs, console: &Console) -> Result<Exit, Failure> {
         rows
     })?;
     Ok(Exit::Done)
-}
-
-/// `changed connector printers: banner`.
-fn change(record: &AuditRecord) -> String {
-    let settings = if record.settings.is_empty() { String::new() } else { format!(": {}", record.settings.join(", ")) };
-    let risk = if record.accepted_risk { " (guard overridden: --accept-risk)" } else { "" };
-    format!("{}{}{risk}", record.what, settings.replace('_', "-"))
-}
-
-/// A value of a field as people write it: `50 MB`.
-fn value(object: &str, field: &str, stored: &str) -> String {
-    let setting = match object.split('/').next() {
-        Some("connector") => ReceiveConnector::settings().find(|setting| setting.name == field),
-        Some("route") => SendConnector::settings().find(|setting| setting.name == field),
-        _ => None,
-    };
-    let (Some(setting), Ok(number)) = (setting, stored.parse::<u64>()) else { return or_dash(stored) };
-    let text = output::plain(&written(setting, &number.into()));
-    match text.find(['K', 'M', 'G']) {
-        Some(unit) => format!("{} {}", &text[..unit], &text[unit..]),
-        None => text,
-    }
 }
 
 async fn diff(console: &Console, request: HistoryDiffRequest) -> Result<HistoryDiffReply, Failure> {

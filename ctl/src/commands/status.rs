@@ -1,7 +1,8 @@
 //! `status`: the cluster on one screen, or the next step on a machine that belongs to no cluster yet.
 
 use clap::Args;
-use posthouse_proto::v1::{CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member, Takeover};
+use posthouse_client::status::{copies, front_trouble, is_repeated, node_state, taking_over};
+use posthouse_proto::v1::{CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member};
 
 use super::front;
 use super::shared::{local, risks};
@@ -123,8 +124,8 @@ pub(super) fn headline(page: &mut Page, reply: &ClusterStatusReply) {
 pub(super) fn warnings(page: &mut Page, reply: &ClusterStatusReply) {
     let nodes = reply.members.iter().filter(|member| member.reachable && !member.ready && !member.reason.is_empty());
     let mut all: Vec<String> = nodes.map(not_ready).collect();
-    all.extend(reply.fronts.iter().filter_map(front::trouble));
-    all.extend(reply.warnings.iter().filter(|warning| !risks::is_repeated(warning, &reply.mail_risks)).cloned());
+    all.extend(reply.fronts.iter().filter_map(front_trouble));
+    all.extend(reply.warnings.iter().filter(|warning| !is_repeated(warning, &reply.mail_risks)).cloned());
     if !all.is_empty() {
         page.line("");
     }
@@ -204,36 +205,9 @@ pub(super) fn nodes(members: &[Member]) -> Rows {
 /// The place of the column with the node that has the copies.
 const COPIES_AT: usize = 4;
 
-/// The node that has the copies of this one's messages, and whether it has all of them.
-pub(super) fn copies(member: &Member) -> (String, bool) {
-    if member.single_copies_cause.is_empty() {
-        return (or_dash(&member.shadow), true);
-    }
-    let missing =
-        if member.single_copies == 0 { "not all".to_owned() } else { format!("{} not", grouped(member.single_copies)) };
-    (format!("{} ({missing})", or_dash(&member.shadow)), false)
-}
-
-/// `n3 takes over the messages of n2; n2 may have more and does not answer`.
-fn taking_over(takeover: &Takeover) -> String {
-    let Takeover { node, successor, waits_for, .. } = takeover;
-    let rest = match waits_for.as_slice() {
-        [] => String::new(),
-        [one] => format!("; {one} may have more and does not answer"),
-        several => format!("; {} may have more and do not answer", several.join(" and ")),
-    };
-    format!("{successor} takes over the messages of {node}{rest}")
-}
-
-/// Whether a node accepts messages.
 pub(super) fn serving(member: &Member) -> Cell {
-    match (member.reachable, member.state.as_str(), member.ready) {
-        (false, ..) => Cell::toned(Tone::Bad, "unreachable"),
-        (true, "active", true) if !member.refused_fronts.is_empty() => Cell::toned(Tone::Bad, "unusable"),
-        (true, "active", true) => Cell::toned(Tone::Good, "serving"),
-        (true, "active", false) => Cell::toned(Tone::Bad, "not ready"),
-        (true, state, _) => Cell::toned(Tone::Warning, state),
-    }
+    let (tone, word) = node_state(member);
+    Cell::toned(tone, word)
 }
 
 #[cfg(test)]

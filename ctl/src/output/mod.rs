@@ -4,7 +4,6 @@
 pub(crate) mod csv;
 mod table;
 mod terminal;
-mod words;
 pub(crate) mod wrap;
 
 use std::io;
@@ -17,7 +16,9 @@ use self::terminal::Look;
 
 pub(crate) use self::table::{Cell, Rows};
 pub(crate) use self::terminal::{Tone, complain, escaped, note, printable, raw, reader_is_gone, text};
-pub(crate) use self::words::{addresses, ago, clock, due, is_any, limit, or_dash, quoted, short_time, size, span};
+pub(crate) use posthouse_client::words::{
+    addresses, ago, clock, due, is_any, limit, or_dash, plain, quoted, short_time, size, span,
+};
 
 /// `-o`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -233,20 +234,6 @@ fn with_schema(schema: &str, value: Value) -> Value {
 pub(crate) fn flattened(object: &impl Serialize) -> Value {
     // A generated message has only string keys and finite numbers, so it always serialises.
     serde_json::to_value(object).unwrap_or(Value::Null)
-}
-
-/// A JSON value as a person writes it.
-pub(crate) fn plain(value: &Value) -> String {
-    match value {
-        Value::Null => "-".to_owned(),
-        Value::String(text) if text.is_empty() => "-".to_owned(),
-        Value::String(text) => text.clone(),
-        Value::Bool(yes) => if *yes { "yes" } else { "no" }.to_owned(),
-        Value::Number(number) => number.to_string(),
-        Value::Array(items) if items.is_empty() => "-".to_owned(),
-        Value::Array(items) => items.iter().map(plain).collect::<Vec<_>>().join(", "),
-        Value::Object(_) => value.to_string(),
-    }
 }
 
 #[cfg(test)]

@@ -5,17 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anstream::{AutoStream, ColorChoice};
 use anstyle::{AnsiColor, Style};
-
-/// The meaning of a text, shown as a colour on terminals that have colours.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Tone {
-    /// Healthy, accepted: green.
-    Good,
-    /// Works, but needs attention: yellow.
-    Warning,
-    /// Refused, broken: red.
-    Bad,
-}
+use posthouse_client::words::is_unsafe;
+pub(crate) use posthouse_client::words::{Tone, printable};
 
 /// Width and colours of the output. The default is for a pipe.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,17 +42,6 @@ impl Look {
     }
 }
 
-/// Replaces characters that could control a terminal or reverse the order of a line. Line ends stay.
-pub(crate) fn printable(text: &str) -> String {
-    let safe = |c: char| match c {
-        '\n' => c,
-        '\t' => ' ',
-        _ if is_unsafe(c) => '\u{fffd}',
-        _ => c,
-    };
-    text.chars().map(safe).collect()
-}
-
 /// JSON with those characters escaped (RFC 8259 §7), so that programs read the text unchanged.
 pub(crate) fn escaped(json: &str) -> String {
     let mut out = String::with_capacity(json.len());
@@ -74,12 +54,6 @@ pub(crate) fn escaped(json: &str) -> String {
         }
     }
     out
-}
-
-/// Control characters, Unicode's directional formatting characters (UAX #9) and separators of lines.
-fn is_unsafe(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Prints text for people.

@@ -5,7 +5,6 @@ mod hits;
 mod leniencies;
 mod look;
 pub(crate) mod lookup;
-mod shortcuts;
 pub(crate) mod show;
 pub(crate) mod wizard;
 mod words;
@@ -27,7 +26,7 @@ use crate::output::{Format, Rows, ago, or_dash, quoted, size};
 use crate::parse::grouped;
 use flags::ConnectorFlags;
 use lookup::{CONNECTOR, find, names, with_usage};
-use shortcuts::Template;
+use posthouse_client::shortcuts::Template;
 use wizard::Wizard;
 use words::{auth_word, bind_words, range_words, rate_words, relay_word, state_word, tls_word, values};
 

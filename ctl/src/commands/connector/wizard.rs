@@ -7,10 +7,10 @@ use clap::ValueEnum;
 use posthouse_policy::connector::RemoteIpRange;
 
 use super::flags::ConnectorFlags;
-use super::shortcuts::Template;
 use crate::error::{Exit, Failure, code};
 use crate::output::quoted;
 use crate::parse;
+use posthouse_client::shortcuts::Template;
 
 /// Tries per question, so that a script with wrong answers ends.
 const TRIES_MAX: usize = 5;

@@ -1,7 +1,7 @@
 //! `explain`: which connector a client gets and what it may send, without sending anything; and what an error code
 //! means.
 
-pub(crate) mod words;
+mod words;
 
 use std::net::IpAddr;
 

@@ -7,6 +7,7 @@ mod word;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use posthouse_client::status::{front_state, front_trouble};
 use posthouse_proto::v1::{
     Front, FrontBackendStatus, JoinClusterRequest, ListFrontsReply, ListNodesReply, ListRequest, NameRequest,
     RotateFrontKeyRequest, SetFrontStateRequest,
@@ -184,7 +185,7 @@ async fn list(console: &Console) -> Result<Exit, Failure> {
     console.out.list("front-list", &reply, "fronts", "name", || table(&reply.fronts))?;
     if matches!(console.out.format, Format::Table | Format::Wide) {
         let mut page = console.out.page();
-        reply.fronts.iter().filter_map(trouble).for_each(|trouble| page.warning(&trouble));
+        reply.fronts.iter().filter_map(front_trouble).for_each(|trouble| page.warning(&trouble));
         page.print()?;
     }
     Ok(Exit::Done)
@@ -233,31 +234,14 @@ fn show(console: &Console, front: &Front) -> Result<Exit, Failure> {
     facts.push(("signing key", or_dash(&front.key_id)));
     facts.push(("last report", ago(&front.reported_at)));
     page.facts(&facts);
-    trouble(front).iter().for_each(|trouble| page.warning(trouble));
+    front_trouble(front).iter().for_each(|trouble| page.warning(trouble));
     page.print()?;
     Ok(Exit::Done)
 }
 
 fn serving(front: &Front) -> Cell {
-    match &front.report {
-        _ if !front.shut_out.is_empty() => Cell::toned(Tone::Bad, "refused by nodes"),
-        _ if front.state != "active" => Cell::toned(Tone::Warning, front.state.as_str()),
-        None => Cell::toned(Tone::Bad, "no report"),
-        Some(report) if report.ready => Cell::toned(Tone::Good, "ready"),
-        Some(_) => Cell::toned(Tone::Bad, "not ready"),
-    }
-}
-
-/// Why nodes refuse a front, or why it is not ready, if a reason is known.
-pub(super) fn trouble(front: &Front) -> Option<String> {
-    let Front { name, shut_out, report, .. } = front;
-    match report {
-        _ if !shut_out.is_empty() => Some(format!("nodes refuse {name}: {shut_out}")),
-        Some(report) if !report.ready && !report.reasons.is_empty() => {
-            Some(format!("{name} is not ready: {}", report.reasons.join("; ")))
-        }
-        _ => None,
-    }
+    let (tone, word) = front_state(front);
+    Cell::toned(tone, word)
 }
 
 async fn backends(args: BackendsArgs, console: &Console) -> Result<Exit, Failure> {

@@ -277,7 +277,7 @@ fn show(console: &Console, member: &Member) -> Result<Exit, Failure> {
         facts.push(("quarantined", parse::grouped(member.quarantined)));
     }
     if !member.shadow.is_empty() {
-        facts.push(("copies on", status::copies(member).0));
+        facts.push(("copies on", posthouse_client::status::copies(member).0));
     }
     facts.push(("weight", member.weight.to_string()));
     let mut labels: Vec<String> = member.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use posthouse_client::status::Left;
 use posthouse_policy::state::Member as StoredMember;
-use posthouse_proto::v1::{ClusterStatusReply, Member};
+use posthouse_proto::v1::Member;
 use tokio::time::Instant;
 
 use super::state::NODE;
@@ -16,46 +17,6 @@ use crate::parse::grouped;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long an empty node may take to note that in the state. Versions before 0.3.0 never do.
 const NOTED_WITHIN: Duration = Duration::from_secs(3);
-
-/// What the machine is still needed for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Left {
-    queued: u64,
-    sessions: u64,
-    /// Another node may still read messages from it.
-    is_read: bool,
-    /// Another node has not moved its copies away yet.
-    has_copies: bool,
-}
-
-impl Left {
-    fn of(member: &Member, status: &ClusterStatusReply) -> Self {
-        let is_read = status.takeovers.iter().any(|takeover| takeover.holders.contains(&member.name));
-        Self {
-            queued: member.queued + member.kept,
-            sessions: member.sessions,
-            is_read,
-            has_copies: !member.copies_to_move.is_empty(),
-        }
-    }
-
-    /// `n2: 12 messages queued, 1 session open`.
-    fn words(self, name: &str) -> String {
-        let some = |number: u64, one: &str| match number {
-            0 => None,
-            1 => Some(format!("1 {one}")),
-            more => Some(format!("{} {one}s", grouped(more))),
-        };
-        let mut parts: Vec<String> = Vec::new();
-        parts.extend(some(self.queued, "message").map(|messages| format!("{messages} queued")));
-        parts.extend(some(self.sessions, "session").map(|sessions| format!("{sessions} open")));
-        parts.extend(self.has_copies.then(|| "its copies of other nodes' messages are moving".to_owned()));
-        if parts.is_empty() {
-            parts.push("another node is taking over the last messages".to_owned());
-        }
-        format!("{name}: {}", parts.join(", "))
-    }
-}
 
 /// Prints what is left, a line for each change, until the machine can be switched off.
 ///
@@ -114,18 +75,5 @@ pub(super) async fn until_moved(client: &mut Client, name: &str, patience: Durat
             ));
         }
         tokio::time::sleep(INTERVAL).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn progress_names_what_is_left() {
-        let words = |queued, sessions, is_read| Left { queued, sessions, is_read, has_copies: false }.words("n2");
-        assert_eq!(words(1200, 1, true), "n2: 1,200 messages queued, 1 session open");
-        assert_eq!(words(1, 0, false), "n2: 1 message queued");
-        assert_eq!(words(0, 0, true), "n2: another node is taking over the last messages");
     }
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use jiff::Timestamp;
+use posthouse_client::replies;
 use posthouse_proto::v1::{ListRefusalsReply, ListRefusalsRequest, Refusal};
 
 use crate::client::Client;
-use crate::commands::explain::words;
 use crate::commands::shared::messages::note_period;
 use crate::commands::shared::nodes::complete;
 use crate::console::Console;
@@ -89,7 +89,7 @@ pub(in crate::commands) fn print(reply: &ListRefusalsReply, console: &Console) -
     if !console.out.format.is_json() {
         let replies: BTreeSet<&str> = reply.refusals.iter().map(|refusal| refusal.reply.as_str()).collect();
         for text in replies.into_iter().filter(|text| !text.is_empty()).take(EXPLAINED_MAX) {
-            if let Some(explanation) = words::reply(text) {
+            if let Some(explanation) = replies::reply(text) {
                 output::note(&format!("\n{text}\n{}", explanation.text()));
             }
         }

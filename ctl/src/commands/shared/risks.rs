@@ -45,11 +45,6 @@ pub(crate) fn merge(known: &mut Vec<MailRisk>, more: Vec<MailRisk>) {
     known.extend(more);
 }
 
-/// Whether a warning repeats one of the risks, as it does for older clients.
-pub(crate) fn is_repeated(warning: &str, risks: &[MailRisk]) -> bool {
-    risks.iter().any(|risk| warning.strip_prefix(&risk.summary).is_some_and(|rest| rest.starts_with(':')))
-}
-
 fn line(Remedy { condition, command }: &Remedy) -> String {
     if condition.is_empty() { format!("    {command}") } else { format!("    {condition}: {command}") }
 }

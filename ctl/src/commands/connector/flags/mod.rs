@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use posthouse_policy::connector::{Binding, ReceiveConnector};
+use posthouse_client::shortcuts::{Auth, Policy, Relay, Shortcuts, Template, Tls};
+use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::setting::{Group, Reach, Record, Setting};
 use posthouse_proto::v1::{Connector, StringList};
 use serde_json::Value;
 
-use super::shortcuts::{Auth, Policy, Relay, Shortcuts, Template, Tls};
 use crate::error::Failure;
 use crate::output::flattened;
 use crate::parse;
@@ -69,8 +69,8 @@ impl ConnectorFlags {
             ..self.settings.message()?
         };
         let shortcuts = self.shortcuts(connector.require_tls);
-        if connector.bindings.is_none() && matches!(self.template, Some(Template::Authenticated)) {
-            connector.bindings = list(Binding::everywhere(587).iter().map(ToString::to_string).collect());
+        if connector.bindings.is_none() {
+            connector.bindings = self.template.and_then(Template::bindings);
         }
         if shortcuts.relay.is_none() && shortcuts.auth.is_none() && shortcuts.tls.is_none() {
             return Ok(connector);
@@ -85,12 +85,7 @@ impl ConnectorFlags {
         policy.check_typed(&connector, || self.origin("--auth", self.auth))?;
         policy.apply_relay(shortcuts)?;
         policy.check_typed(&connector, || self.origin("--relay", self.relay))?;
-        let Policy { auth_mechanism, permission_groups, rights } = policy;
-        connector.auth_mechanism =
-            list(if auth_mechanism.is_empty() { vec!["none".to_owned()] } else { auth_mechanism });
-        connector.permission_groups = list(permission_groups);
-        connector.rights = list(rights);
-        connector.require_tls = shortcuts.tls.map(|tls| tls == Tls::Required).or(connector.require_tls);
+        policy.store(shortcuts, &mut connector);
         Ok(connector)
     }
 
@@ -113,13 +108,7 @@ impl ConnectorFlags {
     }
 
     fn shortcuts(&self, require_tls: Option<bool>) -> Shortcuts {
-        let (relay, auth, tls) = match self.template {
-            None => (None, None, None),
-            Some(Template::AnonymousRelay) => (Some(Relay::External), Some(Auth::None), Some(Tls::Opportunistic)),
-            Some(Template::InternalOnly) => (Some(Relay::Internal), Some(Auth::None), Some(Tls::Opportunistic)),
-            Some(Template::Authenticated) => (None, Some(Auth::Required), Some(Tls::Required)),
-            Some(Template::App) => (Some(Relay::External), Some(Auth::None), Some(Tls::Required)),
-        };
+        let Shortcuts { relay, auth, tls } = self.template.map(Template::shortcuts).unwrap_or_default();
         // `--require-tls` overrides the template.
         let tls = match require_tls {
             Some(true) => Some(Tls::Required),

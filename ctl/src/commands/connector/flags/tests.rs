@@ -4,7 +4,7 @@
 use clap::Parser;
 
 use super::*;
-use crate::commands::connector::shortcuts::{ANONYMOUS_RELAY, has};
+use posthouse_client::shortcuts::{ANONYMOUS_RELAY, has};
 
 #[derive(Debug, Parser)]
 struct Line {

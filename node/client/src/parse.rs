@@ -13,7 +13,7 @@ use crate::time_zone;
 
 /// When something ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Expiry {
+pub enum Expiry {
     /// It does not end.
     Never,
     /// This long from now.
@@ -24,7 +24,7 @@ pub(crate) enum Expiry {
 
 impl Expiry {
     /// The time of the end; `None` for never. It is at most the last time of the calendar.
-    pub(crate) fn at(self, now: Timestamp) -> Option<Timestamp> {
+    pub fn at(self, now: Timestamp) -> Option<Timestamp> {
         match self {
             Self::Never => None,
             Self::After(ahead) => Some(now.checked_add(ahead).unwrap_or(Timestamp::MAX)),
@@ -34,7 +34,7 @@ impl Expiry {
 }
 
 /// A size: bytes, or with a unit. As in Exchange a KB is 1024 bytes, and so is a KiB.
-pub(crate) fn size(text: &str) -> Result<u64, String> {
+pub fn size(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
@@ -51,7 +51,7 @@ pub(crate) fn size(text: &str) -> Result<u64, String> {
 
 /// A length of time: `30s`, `10m`, `1h 30m`, Exchange's `00:10:00` or `1.00:00:00`. A number other than 0
 /// needs a unit, because people mean seconds as well as days.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+pub fn duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return match text.trim_start_matches('0') {
@@ -66,12 +66,12 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// A timeout: a length of time, or a number of seconds.
-pub(crate) fn patience(text: &str) -> Result<Duration, String> {
+pub fn patience(text: &str) -> Result<Duration, String> {
     text.trim().parse().map(Duration::from_secs).or_else(|_| duration(text))
 }
 
 /// A time in the past: how long ago, a date or an RFC 3339 time (in [`time_zone`] unless it has a zone), `today` or `yesterday`.
-pub(crate) fn past(text: &str) -> Result<Timestamp, String> {
+pub fn past(text: &str) -> Result<Timestamp, String> {
     past_of(text, Timestamp::now())
 }
 
@@ -94,7 +94,7 @@ fn past_of(text: &str, now: Timestamp) -> Result<Timestamp, String> {
 }
 
 /// When something ends: a time from now, a date or an RFC 3339 time (in [`time_zone`] unless it has a zone), or never.
-pub(crate) fn expiry(text: &str) -> Result<Expiry, String> {
+pub fn expiry(text: &str) -> Result<Expiry, String> {
     let text = text.trim();
     if text.eq_ignore_ascii_case("never") {
         return Ok(Expiry::Never);
@@ -123,7 +123,7 @@ fn exchange_time_span(text: &str) -> Option<Duration> {
 }
 
 /// A number, or `unlimited`, which the cluster writes as 0.
-pub(crate) fn limit(text: &str) -> Result<u32, String> {
+pub fn limit(text: &str) -> Result<u32, String> {
     if text.trim().eq_ignore_ascii_case("unlimited") {
         return Ok(0);
     }
@@ -131,14 +131,14 @@ pub(crate) fn limit(text: &str) -> Result<u32, String> {
 }
 
 /// Messages per minute: `60`, `60/min` or `unlimited`.
-pub(crate) fn rate(text: &str) -> Result<u32, String> {
+pub fn rate(text: &str) -> Result<u32, String> {
     let text = text.trim();
     let number = ["/min", "/minute", "/m"].iter().find_map(|unit| text.strip_suffix(unit)).unwrap_or(text);
     limit(number).map_err(|_| "write messages a minute, such as 60 or 60/min, or unlimited".to_owned())
 }
 
 /// `true` as people write it: Exchange's `$true`, `yes`, `on`.
-pub(crate) fn boolean(text: &str) -> Result<bool, String> {
+pub fn boolean(text: &str) -> Result<bool, String> {
     match text.trim().trim_start_matches('$').to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" => Ok(true),
         "false" | "no" | "off" => Ok(false),
@@ -147,7 +147,7 @@ pub(crate) fn boolean(text: &str) -> Result<bool, String> {
 }
 
 /// Bindings: `ADDR:PORT`, or a port alone for all addresses of both families.
-pub(crate) fn binding(text: &str) -> Result<Vec<String>, String> {
+pub fn binding(text: &str) -> Result<Vec<String>, String> {
     let text = text.trim();
     let port = text.strip_prefix(':').unwrap_or(text);
     if let Ok(port) = port.parse::<u16>() {
@@ -160,18 +160,18 @@ pub(crate) fn binding(text: &str) -> Result<Vec<String>, String> {
 }
 
 /// Splits a comma list and trims its words; an empty list is a list without words.
-pub(crate) fn words(lists: &[String]) -> Vec<String> {
+pub fn words(lists: &[String]) -> Vec<String> {
     let words = lists.iter().flat_map(|list| list.split(','));
     words.map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
 }
 
 /// The word that is typed for `value`.
-pub(crate) fn word(value: &impl ValueEnum) -> String {
+pub fn word(value: &impl ValueEnum) -> String {
     value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
 }
 
 /// `1234567` as `1,234,567`.
-pub(crate) fn grouped(number: u64) -> String {
+pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);
     for (index, digit) in digits.chars().enumerate() {
@@ -184,7 +184,7 @@ pub(crate) fn grouped(number: u64) -> String {
 }
 
 /// Seconds as `41s`, `7m`, `3h` or `2d`.
-pub(crate) fn age(seconds: u64) -> String {
+pub fn age(seconds: u64) -> String {
     match seconds {
         0..60 => format!("{seconds}s"),
         60..3600 => format!("{}m", seconds / 60),

@@ -1,18 +1,19 @@
-//! Times, sizes and limits in words. Exact values are in the JSON.
+//! Times, sizes and limits in words, and text from outside made printable. Exact values are in the JSON.
 
 use jiff::Timestamp;
-pub(crate) use posthouse_proto::words::quoted;
+pub use posthouse_proto::words::quoted;
+use serde_json::Value;
 
 use crate::parse::{age, grouped};
 
 /// The text, or `-` if it is empty.
-pub(crate) fn or_dash(text: &str) -> String {
+pub fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
 
 /// `2026-08-02T10:11:12.123Z` as `2026-08-02 10:11:12Z` or `2026-08-02 12:11:12+02:00`, which options accept. Any text
 /// that is not a time in UTC is unchanged.
-pub(crate) fn short_time(time: &str) -> String {
+pub fn short_time(time: &str) -> String {
     match in_zone(time) {
         Some(local) if local.offset().is_zero() => local.strftime("%F %TZ").to_string(),
         Some(local) => local.strftime("%F %T%:z").to_string(),
@@ -21,7 +22,7 @@ pub(crate) fn short_time(time: &str) -> String {
 }
 
 /// The time of day in a log: `10:11:12.123`.
-pub(crate) fn clock(time: &str) -> String {
+pub fn clock(time: &str) -> String {
     in_zone(time).map_or_else(|| time.to_owned(), |local| local.strftime("%T%.3f").to_string())
 }
 
@@ -30,12 +31,12 @@ fn in_zone(time: &str) -> Option<jiff::Zoned> {
 }
 
 /// When something happened: `2m ago`; `never` without a time. A clock that is ahead of ours makes it `0s ago`.
-pub(crate) fn ago(time: &str) -> String {
+pub fn ago(time: &str) -> String {
     since(time, Timestamp::now())
 }
 
 /// When something is due: `in 12m`, or `12m ago` if the time has passed; `never` without a time.
-pub(crate) fn due(time: &str) -> String {
+pub fn due(time: &str) -> String {
     until(time, Timestamp::now())
 }
 
@@ -74,7 +75,7 @@ fn seconds(time: &str, now: Timestamp) -> Result<i64, String> {
 }
 
 /// `36 MB`. As in Exchange, 1 MB is 1024 KB.
-pub(crate) fn size(bytes: u64) -> String {
+pub fn size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KB", "MB", "GB", "TB"];
     let steps = (bytes.max(1).ilog2() / 10).min(4);
     let unit = UNITS.get(steps as usize).unwrap_or(&"B");
@@ -86,7 +87,7 @@ pub(crate) fn size(bytes: u64) -> String {
 }
 
 /// A length of time as options take it: `1d`, `1h 30m`.
-pub(crate) fn span(time: std::time::Duration) -> String {
+pub fn span(time: std::time::Duration) -> String {
     let (days, rest) = (time.as_secs() / 86_400, std::time::Duration::from_secs(time.as_secs() % 86_400));
     match (days, rest.is_zero()) {
         (0, _) => humantime::format_duration(rest).to_string(),
@@ -96,17 +97,17 @@ pub(crate) fn span(time: std::time::Duration) -> String {
 }
 
 /// A limit. The cluster writes 0 for no limit.
-pub(crate) fn limit(number: u64) -> String {
+pub fn limit(number: u64) -> String {
     if number == 0 { "unlimited".to_owned() } else { grouped(number) }
 }
 
 /// Whether a range contains every address of its family.
-pub(crate) fn is_any(range: &str) -> bool {
+pub fn is_any(range: &str) -> bool {
     matches!(range, "0.0.0.0/0" | "0.0.0.0-255.255.255.255" | "::/0")
 }
 
 /// The number of addresses in a range: `any`, `65,536`, or a power of two for IPv6 networks.
-pub(crate) fn addresses(range: &str, count: &str) -> String {
+pub fn addresses(range: &str, count: &str) -> String {
     /// The largest count that is written as a number.
     const NUMBER_MAX: u128 = 999_999_999;
     match count.parse::<u128>() {
@@ -114,6 +115,48 @@ pub(crate) fn addresses(range: &str, count: &str) -> String {
         Ok(count) if count > NUMBER_MAX => format!("2^{}", count.ilog2()),
         Ok(count) => grouped(count as u64),
         Err(_) => or_dash(count),
+    }
+}
+
+/// The meaning of a text, shown as a colour.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tone {
+    /// Healthy, accepted: green.
+    Good,
+    /// Works, but needs attention: yellow.
+    Warning,
+    /// Refused, broken: red.
+    Bad,
+}
+
+/// Replaces characters that could control a terminal or reverse the order of a line. Line ends stay.
+pub fn printable(text: &str) -> String {
+    let safe = |c: char| match c {
+        '\n' => c,
+        '\t' => ' ',
+        _ if is_unsafe(c) => '\u{fffd}',
+        _ => c,
+    };
+    text.chars().map(safe).collect()
+}
+
+/// Control characters, Unicode's directional formatting characters (UAX #9) and separators of lines.
+pub fn is_unsafe(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// A JSON value as a person writes it.
+pub fn plain(value: &Value) -> String {
+    match value {
+        Value::Null => "-".to_owned(),
+        Value::String(text) if text.is_empty() => "-".to_owned(),
+        Value::String(text) => text.clone(),
+        Value::Bool(yes) => if *yes { "yes" } else { "no" }.to_owned(),
+        Value::Number(number) => number.to_string(),
+        Value::Array(items) if items.is_empty() => "-".to_owned(),
+        Value::Array(items) => items.iter().map(plain).collect::<Vec<_>>().join(", "),
+        Value::Object(_) => value.to_string(),
     }
 }
 

@@ -4,8 +4,9 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use posthouse_policy::connector::RemoteIpRange;
+use posthouse_proto::problem::{Exit, code};
 
-use crate::error::{Exit, Failure, code};
+use crate::InputError;
 
 /// Wrong lines that an error shows.
 const SHOWN_MAX: usize = 5;
@@ -20,7 +21,7 @@ const LOST: &str = "\u{fffd}";
 ///
 /// # Errors
 /// The wrong lines, each with its number, its text and what is wrong.
-pub(crate) fn parse(text: &str) -> Result<Vec<String>, String> {
+pub fn parse(text: &str) -> Result<Vec<String>, String> {
     let (mut ranges, mut wrong) = (Vec::new(), Vec::new());
     let mut lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim()).enumerate();
     while let Some((index, line)) = lines.next() {
@@ -55,7 +56,7 @@ pub(crate) fn parse(text: &str) -> Result<Vec<String>, String> {
 ///
 /// # Errors
 /// When a netmask belongs to no network.
-pub(crate) fn typed(arguments: &[String]) -> Result<Vec<String>, Failure> {
+pub fn typed(arguments: &[String]) -> Result<Vec<String>, InputError> {
     let mut ranges: Vec<String> = Vec::new();
     for word in crate::parse::words(arguments) {
         if !is_netmask(&word) {
@@ -67,7 +68,7 @@ pub(crate) fn typed(arguments: &[String]) -> Result<Vec<String>, Failure> {
             None => Err("no client has such an address; write a network as 10.20.34.0/24".to_owned()),
         };
         let refused =
-            |cause| Failure::new(Exit::Invalid, code::RANGE_INVALID, format!("{word} is a netmask"), cause, "");
+            |cause| InputError::new(Exit::Invalid, code::RANGE_INVALID, format!("{word} is a netmask"), cause, "");
         ranges.push(read.map_err(refused)?);
     }
     Ok(ranges)

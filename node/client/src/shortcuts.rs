@@ -2,14 +2,14 @@
 //! groups and rights that they stand for.
 
 use clap::ValueEnum;
-use posthouse_policy::connector::{AuthMechanism, PermissionGroup};
+use posthouse_policy::connector::{AuthMechanism, Binding, PermissionGroup};
 use posthouse_proto::v1::{Connector, StringList};
 
-use crate::error::Failure;
+use crate::InputError;
 
 /// A connector for a common case. The other shortcuts override their part of it.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum Template {
+pub enum Template {
     /// printers and scanners: no login, may send anywhere
     AnonymousRelay,
     /// no login, accepted domains only
@@ -20,9 +20,27 @@ pub(crate) enum Template {
     App,
 }
 
+impl Template {
+    pub fn shortcuts(self) -> Shortcuts {
+        let (relay, auth, tls) = match self {
+            Self::AnonymousRelay => (Some(Relay::External), Auth::None, Tls::Opportunistic),
+            Self::InternalOnly => (Some(Relay::Internal), Auth::None, Tls::Opportunistic),
+            Self::Authenticated => (None, Auth::Required, Tls::Required),
+            Self::App => (Some(Relay::External), Auth::None, Tls::Required),
+        };
+        Shortcuts { relay, auth: Some(auth), tls: Some(tls) }
+    }
+
+    /// Its bindings, if they are not the default ones.
+    pub fn bindings(self) -> Option<StringList> {
+        let values = Binding::everywhere(587).iter().map(ToString::to_string).collect();
+        matches!(self, Self::Authenticated).then_some(StringList { values })
+    }
+}
+
 /// Where anonymous clients may send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Relay {
+pub enum Relay {
     /// anywhere
     External,
     /// to accepted domains
@@ -33,7 +51,7 @@ pub(crate) enum Relay {
 
 /// Whether clients log in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Auth {
+pub enum Auth {
     /// logins are not offered
     None,
     /// clients may log in
@@ -44,7 +62,7 @@ pub(crate) enum Auth {
 
 /// Whether clients use TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Tls {
+pub enum Tls {
     /// TLS is not offered
     Off,
     /// clients may use TLS
@@ -55,23 +73,23 @@ pub(crate) enum Tls {
 
 /// The shortcuts of the template, overridden by those of the command line.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::commands) struct Shortcuts {
-    pub(in crate::commands) relay: Option<Relay>,
-    pub(in crate::commands) auth: Option<Auth>,
-    pub(in crate::commands) tls: Option<Tls>,
+pub struct Shortcuts {
+    pub relay: Option<Relay>,
+    pub auth: Option<Auth>,
+    pub tls: Option<Tls>,
 }
 
 /// The three lists that the shortcuts change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::commands) struct Policy {
-    pub(in crate::commands) auth_mechanism: Vec<String>,
-    pub(in crate::commands) permission_groups: Vec<String>,
-    pub(in crate::commands) rights: Vec<String>,
+pub struct Policy {
+    pub auth_mechanism: Vec<String>,
+    pub permission_groups: Vec<String>,
+    pub rights: Vec<String>,
 }
 
 const ANONYMOUS_USERS: &str = PermissionGroup::AnonymousUsers.as_str();
 const EXCHANGE_USERS: &str = PermissionGroup::ExchangeUsers.as_str();
-pub(in crate::commands) const ANONYMOUS_RELAY: &str = "anonymous:accept_any_recipient";
+pub const ANONYMOUS_RELAY: &str = "anonymous:accept_any_recipient";
 /// The mechanisms by which a client proves who it is.
 const LOGINS: [&str; 3] =
     [AuthMechanism::BasicAuth.as_str(), AuthMechanism::ScramSha256.as_str(), AuthMechanism::ClientCertificate.as_str()];
@@ -82,7 +100,7 @@ const LOGIN_GROUPS: [&str; 5] = [EXCHANGE_USERS, "authenticated_users", "exchang
 impl Policy {
     /// The lists of the command line, else those of the present connector, else those of a new one: TLS is offered and
     /// no client may send.
-    pub(in crate::commands) fn of(typed: &Connector, base: Option<&Connector>) -> Self {
+    pub fn of(typed: &Connector, base: Option<&Connector>) -> Self {
         let pick = |of: fn(&Connector) -> &Option<StringList>, fresh: &[&str]| {
             let given = of(typed).as_ref().or_else(|| base.and_then(|base| of(base).as_ref()));
             match (given, base) {
@@ -103,11 +121,11 @@ impl Policy {
     }
 
     /// Refuses to let anonymous clients use a connector that requires a login, unless `--auth` is given too.
-    pub(super) fn check_login(&self, Shortcuts { relay, auth, .. }: Shortcuts) -> Result<(), Failure> {
+    pub fn check_login(&self, Shortcuts { relay, auth, .. }: Shortcuts) -> Result<(), InputError> {
         if auth.is_some() || !self.requires_login() || !matches!(relay, Some(Relay::External | Relay::Internal)) {
             return Ok(());
         }
-        Err(Failure::usage(
+        Err(InputError::usage(
             "this connector requires a login",
             "--relay is for anonymous clients; --permission-groups decides where others may send",
             "to let anonymous clients in, add --auth optional or --auth none",
@@ -116,11 +134,11 @@ impl Policy {
 
     /// Refuses a shortcut that changed a list of the command line. It may add mechanisms and rights, unless the list is
     /// empty, but no groups, because these would admit more clients.
-    pub(super) fn check_typed(
+    pub fn check_typed(
         &self,
         typed: &Connector,
         shortcut: impl Fn() -> (&'static str, String),
-    ) -> Result<(), Failure> {
+    ) -> Result<(), InputError> {
         let lists = [
             ("--auth-mechanism", &typed.auth_mechanism, &self.auth_mechanism, false),
             ("--permission-groups", &typed.permission_groups, &self.permission_groups, true),
@@ -133,7 +151,7 @@ impl Policy {
             if is_shorter || is_longer && (is_complete || typed.is_empty()) {
                 let (flag, value) = shortcut();
                 let words = |list: &[String]| if list.is_empty() { "''".to_owned() } else { list.join(",") };
-                return Err(Failure::usage(
+                return Err(InputError::usage(
                     format!("{flag} {value} and {list} {} contradict each other", words(typed)),
                     format!("{flag} {value} means {list} {}", words(now)),
                     format!("leave {flag} or {list} out"),
@@ -143,7 +161,7 @@ impl Policy {
         Ok(())
     }
 
-    pub(super) fn apply_tls(&mut self, Shortcuts { tls, .. }: Shortcuts) {
+    pub fn apply_tls(&mut self, Shortcuts { tls, .. }: Shortcuts) {
         match tls {
             Some(Tls::Off) => {
                 remove(&mut self.auth_mechanism, "tls");
@@ -154,7 +172,7 @@ impl Policy {
         }
     }
 
-    pub(super) fn apply_auth(&mut self, Shortcuts { auth, .. }: Shortcuts) {
+    pub fn apply_auth(&mut self, Shortcuts { auth, .. }: Shortcuts) {
         match auth {
             Some(Auth::None) => {
                 for mechanism in LOGINS {
@@ -183,10 +201,10 @@ impl Policy {
         }
     }
 
-    pub(super) fn apply_relay(&mut self, Shortcuts { relay, auth, .. }: Shortcuts) -> Result<(), Failure> {
+    pub fn apply_relay(&mut self, Shortcuts { relay, auth, .. }: Shortcuts) -> Result<(), InputError> {
         match (relay, auth) {
             (Some(Relay::Internal), Some(Auth::Required)) => {
-                return Err(Failure::usage(
+                return Err(InputError::usage(
                     "--relay internal and --auth required contradict each other",
                     "--relay internal lets anonymous clients in, and clients that log in may send anywhere",
                     "leave --relay out; for logins that may send to accepted domains only: --permission-groups partners",
@@ -213,6 +231,17 @@ impl Policy {
         Ok(())
     }
 
+    /// Gives the lists to `connector`.
+    pub fn store(self, Shortcuts { tls, .. }: Shortcuts, connector: &mut Connector) {
+        let list = |values| Some(StringList { values });
+        let Self { auth_mechanism, permission_groups, rights } = self;
+        connector.auth_mechanism =
+            list(if auth_mechanism.is_empty() { vec!["none".to_owned()] } else { auth_mechanism });
+        connector.permission_groups = list(permission_groups);
+        connector.rights = list(rights);
+        connector.require_tls = tls.map(|tls| tls == Tls::Required).or(connector.require_tls);
+    }
+
     fn remove_anonymous(&mut self) {
         remove(&mut self.permission_groups, ANONYMOUS_USERS);
         self.rights.retain(|right| !is_anonymous(right));
@@ -234,7 +263,7 @@ fn fold(word: &str) -> String {
 }
 
 /// Whether a client can log in by any of these mechanisms.
-pub(super) fn offers_login(mechanisms: &[String]) -> bool {
+pub fn offers_login(mechanisms: &[String]) -> bool {
     has_any(mechanisms, &LOGINS)
 }
 
@@ -243,7 +272,7 @@ fn has_any(list: &[String], words: &[&str]) -> bool {
 }
 
 /// Whether `word` is in the list, in any spelling.
-pub(in crate::commands) fn has(list: &[String], word: &str) -> bool {
+pub fn has(list: &[String], word: &str) -> bool {
     list.iter().any(|found| fold(found) == fold(word))
 }
 

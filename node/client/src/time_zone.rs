@@ -10,7 +10,7 @@ static ZONE: OnceLock<TimeZone> = OnceLock::new();
 static WAS_ASSUMED: AtomicBool = AtomicBool::new(false);
 
 /// The zone as far as it is known.
-pub(crate) fn get() -> TimeZone {
+pub fn get() -> TimeZone {
     ZONE.get().cloned().unwrap_or_else(|| {
         WAS_ASSUMED.store(true, Ordering::Relaxed);
         TimeZone::UTC
@@ -18,20 +18,20 @@ pub(crate) fn get() -> TimeZone {
 }
 
 /// `Europe/Berlin`.
-pub(crate) fn name() -> String {
+pub fn name() -> String {
     get().iana_name().unwrap_or("UTC").to_owned()
 }
 
 /// Whether a time was read before the zone was known.
-pub(crate) fn was_assumed() -> bool {
+pub fn was_assumed() -> bool {
     WAS_ASSUMED.load(Ordering::Relaxed)
 }
 
 /// Whether the cluster has been asked.
-pub(crate) fn is_known() -> bool {
+pub fn is_known() -> bool {
     ZONE.get().is_some()
 }
 
-pub(crate) fn set(zone: TimeZone) {
+pub fn set(zone: TimeZone) {
     ZONE.get_or_init(|| zone);
 }

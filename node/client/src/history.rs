@@ -1,0 +1,31 @@
+//! Changes of the configuration in words.
+
+use posthouse_policy::connector::ReceiveConnector;
+use posthouse_policy::route::SendConnector;
+use posthouse_policy::setting::Record;
+use posthouse_proto::v1::AuditRecord;
+
+use crate::setting_values::written;
+use crate::words::{or_dash, plain};
+
+/// `changed connector printers: banner`.
+pub fn change(record: &AuditRecord) -> String {
+    let settings = if record.settings.is_empty() { String::new() } else { format!(": {}", record.settings.join(", ")) };
+    let risk = if record.accepted_risk { " (guard overridden: --accept-risk)" } else { "" };
+    format!("{}{}{risk}", record.what, settings.replace('_', "-"))
+}
+
+/// A value of a field as people write it: `50 MB`.
+pub fn value(object: &str, field: &str, stored: &str) -> String {
+    let setting = match object.split('/').next() {
+        Some("connector") => ReceiveConnector::settings().find(|setting| setting.name == field),
+        Some("route") => SendConnector::settings().find(|setting| setting.name == field),
+        _ => None,
+    };
+    let (Some(setting), Ok(number)) = (setting, stored.parse::<u64>()) else { return or_dash(stored) };
+    let text = plain(&written(setting, &number.into()));
+    match text.find(['K', 'M', 'G']) {
+        Some(unit) => format!("{} {}", &text[..unit], &text[unit..]),
+        None => text,
+    }
+}

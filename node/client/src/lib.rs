@@ -1,0 +1,18 @@
+//! What `posthousectl` and the web console share as clients of the admin service: values as people type them, and
+//! answers in words. It makes no call and prints nothing.
+#![forbid(unsafe_code)]
+
+pub mod connector;
+pub mod history;
+mod input_error;
+pub mod messages;
+pub mod parse;
+pub mod range_list;
+pub mod replies;
+pub mod setting_values;
+pub mod shortcuts;
+pub mod status;
+pub mod time_zone;
+pub mod words;
+
+pub use input_error::InputError;

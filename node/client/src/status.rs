@@ -1,0 +1,119 @@
+//! Verdicts on nodes, fronts and second copies.
+
+use posthouse_proto::v1::{ClusterStatusReply, Front, MailRisk, Member, Takeover};
+
+use crate::parse::grouped;
+use crate::words::{Tone, or_dash};
+
+/// Whether a node accepts messages.
+pub fn node_state(member: &Member) -> (Tone, &str) {
+    match (member.reachable, member.state.as_str(), member.ready) {
+        (false, ..) => (Tone::Bad, "unreachable"),
+        (true, "active", true) if !member.refused_fronts.is_empty() => (Tone::Bad, "unusable"),
+        (true, "active", true) => (Tone::Good, "serving"),
+        (true, "active", false) => (Tone::Bad, "not ready"),
+        (true, state, _) => (Tone::Warning, state),
+    }
+}
+
+/// The node that has the copies of this one's messages, and whether it has all of them.
+pub fn copies(member: &Member) -> (String, bool) {
+    if member.single_copies_cause.is_empty() {
+        return (or_dash(&member.shadow), true);
+    }
+    let missing =
+        if member.single_copies == 0 { "not all".to_owned() } else { format!("{} not", grouped(member.single_copies)) };
+    (format!("{} ({missing})", or_dash(&member.shadow)), false)
+}
+
+/// `n3 takes over the messages of n2; n2 may have more and does not answer`.
+pub fn taking_over(takeover: &Takeover) -> String {
+    let Takeover { node, successor, waits_for, .. } = takeover;
+    let rest = match waits_for.as_slice() {
+        [] => String::new(),
+        [one] => format!("; {one} may have more and does not answer"),
+        several => format!("; {} may have more and do not answer", several.join(" and ")),
+    };
+    format!("{successor} takes over the messages of {node}{rest}")
+}
+
+/// Whether a front passes connections on.
+pub fn front_state(front: &Front) -> (Tone, &str) {
+    match &front.report {
+        _ if !front.shut_out.is_empty() => (Tone::Bad, "refused by nodes"),
+        _ if front.state != "active" => (Tone::Warning, front.state.as_str()),
+        None => (Tone::Bad, "no report"),
+        Some(report) if report.ready => (Tone::Good, "ready"),
+        Some(_) => (Tone::Bad, "not ready"),
+    }
+}
+
+/// Why nodes refuse a front, or why it is not ready, if a reason is known.
+pub fn front_trouble(front: &Front) -> Option<String> {
+    let Front { name, shut_out, report, .. } = front;
+    match report {
+        _ if !shut_out.is_empty() => Some(format!("nodes refuse {name}: {shut_out}")),
+        Some(report) if !report.ready && !report.reasons.is_empty() => {
+            Some(format!("{name} is not ready: {}", report.reasons.join("; ")))
+        }
+        _ => None,
+    }
+}
+
+/// Whether a warning repeats one of the risks, as it does for older clients.
+pub fn is_repeated(warning: &str, risks: &[MailRisk]) -> bool {
+    risks.iter().any(|risk| warning.strip_prefix(&risk.summary).is_some_and(|rest| rest.starts_with(':')))
+}
+
+/// What the machine is still needed for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Left {
+    queued: u64,
+    sessions: u64,
+    /// Another node may still read messages from it.
+    is_read: bool,
+    /// Another node has not moved its copies away yet.
+    has_copies: bool,
+}
+
+impl Left {
+    pub fn of(member: &Member, status: &ClusterStatusReply) -> Self {
+        let is_read = status.takeovers.iter().any(|takeover| takeover.holders.contains(&member.name));
+        Self {
+            queued: member.queued + member.kept,
+            sessions: member.sessions,
+            is_read,
+            has_copies: !member.copies_to_move.is_empty(),
+        }
+    }
+
+    /// `n2: 12 messages queued, 1 session open`.
+    pub fn words(self, name: &str) -> String {
+        let some = |number: u64, one: &str| match number {
+            0 => None,
+            1 => Some(format!("1 {one}")),
+            more => Some(format!("{} {one}s", grouped(more))),
+        };
+        let mut parts: Vec<String> = Vec::new();
+        parts.extend(some(self.queued, "message").map(|messages| format!("{messages} queued")));
+        parts.extend(some(self.sessions, "session").map(|sessions| format!("{sessions} open")));
+        parts.extend(self.has_copies.then(|| "its copies of other nodes' messages are moving".to_owned()));
+        if parts.is_empty() {
+            parts.push("another node is taking over the last messages".to_owned());
+        }
+        format!("{name}: {}", parts.join(", "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_names_what_is_left() {
+        let words = |queued, sessions, is_read| Left { queued, sessions, is_read, has_copies: false }.words("n2");
+        assert_eq!(words(1200, 1, true), "n2: 1,200 messages queued, 1 session open");
+        assert_eq!(words(1, 0, false), "n2: 1 message queued");
+        assert_eq!(words(0, 0, true), "n2: another node is taking over the last messages");
+    }
+}
