@@ -1,6 +1,27 @@
 //! Words about messages: senders, recipients and errors of next hops.
 
+use posthouse_proto::v1::{LetterFilter, ListRefusalsRequest};
+
 use crate::parse::grouped;
+
+/// The refusals that a search for messages should find too. `None` if it names no client, session or address, or
+/// something that only accepted messages have.
+pub fn refusals_like(filter: &LetterFilter) -> Option<ListRefusalsRequest> {
+    let LetterFilter { client_ip, session_id, sender, recipient, credential, connector, .. } = filter.clone();
+    let is_named = [&client_ip, &session_id, &sender, &recipient].iter().any(|text| !text.is_empty());
+    let of_accepted = [&filter.id, &filter.message_id, &filter.subject, &filter.status, &filter.error];
+    (is_named && of_accepted.iter().all(|text| text.is_empty())).then(|| ListRefusalsRequest {
+        // The id of a session may be of any age.
+        since_ms: (!session_id.is_empty()).then_some(0),
+        client_ip,
+        session_id,
+        sender,
+        recipient,
+        user: credential,
+        connector,
+        ..ListRefusalsRequest::default()
+    })
+}
 
 /// The first recipient and how many more.
 pub fn recipients(list: &[String]) -> String {

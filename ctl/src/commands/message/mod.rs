@@ -10,6 +10,7 @@ use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
+use posthouse_client::messages::refusals_like;
 use posthouse_proto::v1::{
     LetterFilter, ListRefusalsRequest, MessageTraceReply, MessageTraceRequest, TraceEvent, TracedMessage,
 };
@@ -93,13 +94,13 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
     };
     let is_kept = args.messages.is_kept();
     let messages = args.messages.request();
-    let refused = ListRefusalsRequest {
-        client_ip: messages.client_ip.clone(),
-        session_id: messages.session_id.clone(),
-        since_ms: (!messages.session_id.is_empty()).then_some(0),
+    let since_ms = args.since.map(Timestamp::as_millisecond);
+    let refused = refusals_like(&messages).map(|request| ListRefusalsRequest {
+        since_ms: since_ms.or(request.since_ms),
+        until_ms: args.until.map(Timestamp::as_millisecond),
         limit: 1,
-        ..ListRefusalsRequest::default()
-    };
+        ..request
+    });
     let is_named = !messages.id.is_empty();
     let now = Timestamp::now();
     let since_secs = match args.since {
@@ -125,7 +126,7 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
     if let Some(since) = args.since.filter(|_| found.messages.is_empty()) {
         note_period(since, args.until);
     }
-    if found.messages.is_empty() && !(refused.client_ip.is_empty() && refused.session_id.is_empty()) {
+    if let Some(refused) = refused.filter(|_| found.messages.is_empty() || !console.out.format.is_json()) {
         hint_at_refusals(&mut client, refused).await;
     }
     note_arriving(&found.arriving);
@@ -140,16 +141,17 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
     complete(&found.unreachable, "its messages are not shown")
 }
 
-/// Refers to the refusals of a client that sent no message. The command succeeds without them, too.
+/// Refers to the newest refusal that matches the search. The command succeeds without it, too.
 async fn hint_at_refusals(client: &mut Client, request: ListRefusalsRequest) {
-    let (option, value) = match request.session_id.as_str() {
-        "" => ("--client-ip", request.client_ip.clone()),
-        id => ("--id", id.to_owned()),
-    };
-    let found = refused::find(client, request).await;
+    let found = refused::find(client, request.clone()).await;
     if let Some(refusal) = found.ok().and_then(|reply| reply.refusals.into_iter().next()) {
-        let time = ago(&refusal.time);
-        output::note(&format!("it was refused {time}: posthousectl session refused {option} {value}"));
+        let (time, is_its) = (ago(&refusal.time), request.sender.is_empty() && request.recipient.is_empty());
+        let who = if is_its { "it" } else { refusal.client_ip.as_str() };
+        let filter = match request.session_id.as_str() {
+            "" => format!("--client-ip {}", refusal.client_ip),
+            id => format!("--id {id}"),
+        };
+        output::note(&format!("{who} was refused {time}: posthousectl session refused {filter}"));
     }
 }
 

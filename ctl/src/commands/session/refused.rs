@@ -23,6 +23,7 @@ const EXPLAINED_MAX: usize = 3;
 #[command(before_help = "Examples:
   posthousectl session refused --client-ip 10.20.31.7
   posthousectl session refused --client-ip 10.20.31.0/24 --since yesterday
+  posthousectl session refused --recipient orders@partner.example
   posthousectl session refused --id 08DE2C41F0A31B77
 
 The id is at the end of the reply that the client got. Each refused connection, login, TLS handshake and command is kept
@@ -37,6 +38,12 @@ pub(crate) struct RefusedArgs {
     /// User name of a login
     #[arg(long, alias = "credential", value_name = "USER", default_value = "", hide_default_value = true)]
     user: String,
+    /// Sender address; @corp.example matches the whole domain, * any characters
+    #[arg(long, alias = "from", value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    sender: String,
+    /// Recipient address; @corp.example matches the whole domain, * any characters
+    #[arg(long, alias = "to", value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    recipient: String,
     /// Receive connector
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     connector: String,
@@ -56,12 +63,14 @@ pub(crate) struct RefusedArgs {
 /// # Errors
 /// When the command fails, or a node did not answer, after what is known was printed.
 pub(in crate::commands) async fn run(args: RefusedArgs, console: &Console) -> Result<Exit, Failure> {
-    let RefusedArgs { client_ip, id, user, connector, since, until, limit } = args;
+    let RefusedArgs { client_ip, id, user, sender, recipient, connector, since, until, limit } = args;
     let since_ms = since.map(Timestamp::as_millisecond).or_else(|| (!id.is_empty()).then_some(0));
     let request = ListRefusalsRequest {
         client_ip,
         session_id: id,
         user,
+        sender,
+        recipient,
         connector,
         since_ms,
         until_ms: until.map(Timestamp::as_millisecond),

@@ -115,13 +115,12 @@ pub(in crate::admin) fn messages(asked: Option<&v1::LetterFilter>) -> Result<Tra
             )
         })?),
     };
+    let (sender, recipient) = addresses(&asked.sender, &asked.recipient)?;
     Ok(TrackingFilter {
         id: one(&asked.id)?,
         message_id: some(&asked.message_id),
-        sender: AddressFilter::pattern(&asked.sender)
-            .map_or_else(|| senders(&asked.sender), |found| Ok(Some(found)))?,
-        recipient: AddressFilter::pattern(&asked.recipient)
-            .map_or_else(|| recipients(&asked.recipient), |found| Ok(Some(found)))?,
+        sender,
+        recipient,
         client: client(&asked.client_ip)?,
         connector: some(&asked.connector),
         user: some(&asked.credential),
@@ -132,6 +131,16 @@ pub(in crate::admin) fn messages(asked: Option<&v1::LetterFilter>) -> Result<Tra
         error: some(&asked.error.to_lowercase()),
         ..TrackingFilter::default()
     })
+}
+
+/// Reads the filters for sender and recipient, which may be patterns.
+pub(in crate::admin) fn addresses(
+    sender: &str,
+    recipient: &str,
+) -> Result<(Option<AddressFilter>, Option<AddressFilter>), Status> {
+    let sender = AddressFilter::pattern(sender).map_or_else(|| senders(sender), |found| Ok(Some(found)))?;
+    let recipient = AddressFilter::pattern(recipient).map_or_else(|| recipients(recipient), |found| Ok(Some(found)))?;
+    Ok((sender, recipient))
 }
 
 /// Reads a message id, if there is one.

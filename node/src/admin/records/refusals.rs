@@ -9,6 +9,7 @@ use tonic::{Request, Status};
 use super::sessions::source;
 use crate::admin::context::Context;
 use crate::admin::messages::queue::limit;
+use crate::admin::messages::tracking::addresses;
 use crate::admin::peers::ask;
 use crate::admin::problem::internal;
 use crate::records::refusals::{Refusal, RefusalFilter};
@@ -21,7 +22,10 @@ pub(in crate::admin) async fn list(
     request: v1::ListRefusalsRequest,
 ) -> Result<v1::ListRefusalsReply, Status> {
     let limit = limit(request.limit);
+    let (sender, recipient) = addresses(&request.sender, &request.recipient)?;
     let filter = RefusalFilter {
+        sender,
+        recipient,
         client: source(&request.client_ip)?.map(|range| (range.first(), range.last())),
         session_id: request.session_id.trim_matches(['[', ']']).to_owned(),
         user: request.user.clone(),
@@ -45,7 +49,13 @@ pub(in crate::admin) async fn list(
     let (here, (came, unreachable)) = tokio::join!(context.refusals.search(filter), others);
     let here = here.map_err(|error| internal("the refusals cannot be read", error))?;
     let mut refusals: Vec<_> = here.into_iter().map(|refusal| refusal_out(&context.node_name, refusal)).collect();
-    refusals.extend(came.into_iter().flat_map(|other| other.refusals));
+    // A node of version 0.2.0 does not know these filters.
+    let (sender, recipient) = addresses(&request.sender, &request.recipient)?;
+    let others = came.into_iter().flat_map(|other| other.refusals);
+    refusals.extend(others.filter(|other| {
+        sender.as_ref().is_none_or(|wanted| wanted.means(&other.sender))
+            && recipient.as_ref().is_none_or(|wanted| wanted.means(&other.recipient))
+    }));
     refusals.sort_by(|a, b| b.time.cmp(&a.time));
     refusals.truncate(limit);
     Ok(v1::ListRefusalsReply { refusals, unreachable })

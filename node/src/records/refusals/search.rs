@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use memchr::{memmem, memrchr};
+use posthouse_smtp::mail::AddressFilter;
 
 use super::{PREFIX, Refusal};
 use crate::records::log_files::files;
@@ -17,6 +18,8 @@ pub struct RefusalFilter {
     pub session_id: String,
     pub user: String,
     pub connector: String,
+    pub sender: Option<AddressFilter>,
+    pub recipient: Option<AddressFilter>,
     pub since_ms: i64,
     pub until_ms: Option<i64>,
     pub limit: usize,
@@ -25,10 +28,15 @@ pub struct RefusalFilter {
 impl RefusalFilter {
     fn matches(&self, refusal: &Refusal) -> bool {
         let is = |wanted: &str, found: &str| wanted.is_empty() || wanted.eq_ignore_ascii_case(found);
+        let names = |wanted: Option<&AddressFilter>, found: &str| {
+            wanted.is_none_or(|wanted| !found.is_empty() && wanted.means(found))
+        };
         self.client.is_none_or(|(first, last)| (first..=last).contains(&refusal.source))
             && is(&self.session_id, &refusal.session_id)
             && is(&self.user, &refusal.user)
             && is(&self.connector, &refusal.connector)
+            && names(self.sender.as_ref(), &refusal.sender)
+            && names(self.recipient.as_ref(), &refusal.recipient)
             && refusal.at_ms >= self.since_ms
             && self.until_ms.is_none_or(|until| refusal.at_ms < until)
     }
