@@ -7,7 +7,7 @@ use clap::{ArgMatches, CommandFactory, Parser, Subcommand};
 use serde_json::json;
 
 use crate::commands::{
-    allowlist, cluster, completion, connector, context, credential, dkim, domain, explain, front, history, log,
+    allowlist, cluster, completion, connector, context, credential, device, dkim, domain, explain, front, history, log,
     message, node, queue, route, session, settings, status, tls, user,
 };
 use crate::config_files::{apply, export};
@@ -77,6 +77,9 @@ pub(crate) enum Command {
     /// Logins of devices and applications
     #[command(subcommand)]
     Credential(credential::CredentialCommand),
+    /// Clients by address: refused, silent, new
+    #[command(subcommand)]
+    Device(device::DeviceCommand),
     /// Accepted domains
     #[command(subcommand)]
     Domain(domain::DomainCommand),
@@ -230,6 +233,7 @@ pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure>
         Command::Connector(command) => connector::run(*command, &console).await,
         Command::Allowlist(command) => allowlist::run(command, &console).await,
         Command::Credential(command) => credential::run(command, &console).await,
+        Command::Device(command) => device::run(command, &console).await,
         Command::Domain(command) => domain::run(command, &console).await,
         Command::Route(command) => route::run(*command, &console).await,
         Command::Dkim(command) => dkim::run(command, &console).await,

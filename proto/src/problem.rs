@@ -420,6 +420,13 @@ pub const ALL: &[ProblemCode] = &[
         "Correct the line that the error names. For an example: posthousectl export.",
     ),
     row(
+        "PH-DEVICE-001",
+        Exit::Invalid,
+        "The state of a device is not valid.",
+        "A device is refused, silent or new.",
+        "posthousectl device list --state refused",
+    ),
+    row(
         "PH-DKIM-001",
         Exit::NotFound,
         "There is no such DKIM key.",

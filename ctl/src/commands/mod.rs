@@ -7,6 +7,7 @@ pub(crate) mod completion;
 pub(crate) mod connector;
 pub(crate) mod context;
 pub(crate) mod credential;
+pub(crate) mod device;
 pub(crate) mod dkim;
 pub(crate) mod domain;
 pub(crate) mod explain;

@@ -3,6 +3,7 @@
 #![forbid(unsafe_code)]
 
 pub mod connector;
+pub mod devices;
 pub mod history;
 mod input_error;
 pub mod messages;

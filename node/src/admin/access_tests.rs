@@ -48,6 +48,7 @@ use crate::raft::fixtures::{CLUSTER, command, init_cluster};
 use crate::raft::{
     ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, HEARTBEAT, LocalFacts, LogLimits, RaftHandle, RaftOptions,
 };
+use crate::records::devices::Devices;
 use crate::records::protocol_log::LiveLog;
 use crate::records::refusals::Refusals;
 use crate::records::sessions::Sessions;
@@ -224,7 +225,8 @@ impl Member {
             node_id: 1,
             process: 1,
             data_dir: dir.to_owned(),
-            refusals: Refusals::start(dir.join("refused"), Duration::from_secs(3600), &scope),
+            refusals: Refusals::start(dir.join("refused"), Duration::from_secs(3600), Devices::default(), &scope),
+            devices: Devices::default(),
             last_backup: LastBackup::load(dir.join("last-backup")),
             fronts: FrontReports::default(),
             local_facts: Arc::new(LocalFacts::default),

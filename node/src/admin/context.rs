@@ -11,6 +11,7 @@ use super::cluster::backup::LastBackup;
 use crate::pki::DataKey;
 use crate::queue::QueueHandle;
 use crate::raft::{LocalFacts, RaftHandle};
+use crate::records::devices::Devices;
 use crate::records::protocol_log::LiveLog;
 use crate::records::refusals::Refusals;
 use crate::records::sessions::Sessions;
@@ -52,6 +53,8 @@ pub struct Context {
     pub data_dir: PathBuf,
     /// Why clients were refused here.
     pub refusals: Refusals,
+    /// The clients that this node has seen.
+    pub devices: Devices,
     /// When this node last backed up the configuration.
     pub last_backup: LastBackup,
     /// Collects this node's own status.

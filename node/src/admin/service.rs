@@ -688,6 +688,14 @@ impl Admin for AdminService {
         super::records::refusals::list(&context, request.into_inner()).await.map(Response::new)
     }
 
+    async fn list_devices(
+        &self,
+        request: Request<v1::ListDevicesRequest>,
+    ) -> Result<Response<v1::ListDevicesReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::records::devices::list(&context, request.into_inner()).await.map(Response::new)
+    }
+
     async fn message_trace(
         &self,
         request: Request<v1::MessageTraceRequest>,

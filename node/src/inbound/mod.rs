@@ -41,6 +41,7 @@ pub(crate) use opening::{configure, default_domain};
 use crate::config::{ProxyProtocolSection, SmtpSection, XclientSection};
 use crate::counts::Counts;
 use crate::pki::DataKey;
+use crate::records::devices::Devices;
 use crate::records::protocol_log::ProtocolLog;
 use crate::records::refusals::Refusals;
 use crate::records::sessions::Sessions;
@@ -95,6 +96,8 @@ pub struct InboundOptions {
     pub protocol_log: ProtocolLog,
     /// Keeps why clients were refused.
     pub refusals: Refusals,
+    /// The record of each client address.
+    pub devices: Devices,
     pub find_next_hop_refusal: FindNextHopRefusal,
     pub find_size_refusal: FindSizeRefusal,
 }

@@ -1,5 +1,6 @@
 //! Requests for what the nodes record: logs, dialogues, sessions, refusals and usage.
 
+pub(super) mod devices;
 pub(super) mod dialogue;
 pub(super) mod log;
 pub(crate) mod refusals;

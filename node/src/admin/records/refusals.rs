@@ -61,7 +61,7 @@ pub(in crate::admin) async fn list(
     Ok(v1::ListRefusalsReply { refusals, unreachable })
 }
 
-fn refusal_out(node: &str, refusal: Refusal) -> v1::Refusal {
+pub(super) fn refusal_out(node: &str, refusal: Refusal) -> v1::Refusal {
     v1::Refusal {
         time: rfc3339(refusal.at_ms),
         node: node.to_owned(),

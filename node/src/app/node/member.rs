@@ -29,6 +29,7 @@ use crate::pickup::PickupOptions;
 use crate::pki::{DataKey, Identity};
 use crate::queue::{NodeFacts, OtherClocks, QueueDeps, QueueHandle, QueueManager, QueueSettings};
 use crate::raft::{CloneProbe, LogLimits, RaftHandle, RaftOptions};
+use crate::records::devices::Devices;
 use crate::records::protocol_log::{self, ProtocolLog};
 use crate::records::refusals::Refusals;
 use crate::records::sessions::Sessions;
@@ -233,7 +234,8 @@ impl Node {
     ) -> Result<(Arc<Context>, ProtocolLog), AppError> {
         let (Starting { identity, dir, data_key, dialer, facts, scope }, Storage { raft, spool }) = (starting, storage);
         let protocol_log = ProtocolLog::start(protocol_log_settings(&self.config, dir), scope);
-        let refusals = Refusals::start(dir.join("refused"), self.config.tracking.max_age, scope);
+        let devices = Devices::start(dir.join("devices.jsonl"), zone_offset(raft.view()), scope).await;
+        let refusals = Refusals::start(dir.join("refused"), self.config.tracking.max_age, devices.clone(), scope);
         let usages = UsageTracker::start(dir.join("usage"), still_there(raft.view()), scope).await;
         let _ = facts.usages.set(usages.clone());
         let identities = Arc::new(SeenIdentities::default());
@@ -250,6 +252,7 @@ impl Node {
             live: protocol_log.live(),
             protocol_log: protocol_log_settings(&self.config, dir).directory,
             refusals,
+            devices,
             scope: scope.clone(),
             usages,
             sessions: Sessions::default(),
@@ -349,6 +352,7 @@ impl Node {
                 counts,
                 protocol_log,
                 refusals: context.refusals.clone(),
+                devices: context.devices.clone(),
                 find_size_refusal: {
                     let outbound = Arc::clone(&outbound);
                     Arc::new(move |view, size| {
@@ -460,5 +464,14 @@ fn still_there(view: watch::Receiver<Arc<StateView>>) -> impl Fn(&UsageKey) -> b
             }
             UsageKey::Credential(user) => view.state.credentials.contains_key(&**user),
         }
+    }
+}
+
+/// The seconds by which the cluster's time zone is ahead of UTC now.
+fn zone_offset(view: watch::Receiver<Arc<StateView>>) -> impl Fn() -> i32 + Send + 'static {
+    move || {
+        let name = view.borrow().state.settings.time_zone.clone();
+        let now = jiff::Timestamp::from_millisecond(now_ms()).unwrap_or_default();
+        if name == "UTC" { 0 } else { jiff::tz::TimeZone::get(&name).map_or(0, |zone| zone.to_offset(now).seconds()) }
     }
 }

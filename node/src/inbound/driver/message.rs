@@ -16,6 +16,7 @@ use super::{Driver, Message};
 use crate::inbound::author;
 use crate::inbound::metrics_names::{LOCAL_HOPS, STRIPPED, count_limit};
 use crate::inbound::policy::{self, Recheck};
+use crate::records::devices::LastMessage;
 
 /// Spare bytes behind the message. Delivery from memory appends the end of mail data and the next message's commands
 /// there without copying the message.
@@ -186,6 +187,14 @@ impl Driver<'_> {
             };
         }
         opened.taken.messages.increment(1);
+        let last = LastMessage {
+            at_ms: now_ms(),
+            helo: session.helo().unwrap_or_default().to_owned(),
+            sender: self.reverse_path.text(),
+            connector: opened.connector.name.clone(),
+            user: self.user.clone().unwrap_or_default(),
+        };
+        self.shared.options.devices.count_message(self.source, last);
         tracing::info!(
             message.id = %id,
             session.id = %self.session_id,

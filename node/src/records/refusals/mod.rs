@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 pub use search::RefusalFilter;
 
+use crate::records::devices::Devices;
 use crate::records::log_files::{LogFileSettings, LogFiles};
 use flood::Flood;
 
@@ -98,12 +99,13 @@ pub struct Refusals {
     records: SyncSender<Refusal>,
     flood: Arc<Mutex<Flood>>,
     directory: Arc<PathBuf>,
+    devices: Devices,
 }
 
 impl Refusals {
     /// Starts the writer. When `scope` ends it writes the records that wait, and stops.
     #[must_use]
-    pub fn start(directory: PathBuf, max_age: Duration, scope: &Scope) -> Self {
+    pub fn start(directory: PathBuf, max_age: Duration, devices: Devices, scope: &Scope) -> Self {
         describe_counter!(REFUSALS, "Refusals of clients, by whether they were recorded.");
         for result in ["kept", "flood", "dropped"] {
             counter!(REFUSALS, "result" => result).absolute(0);
@@ -120,11 +122,12 @@ impl Refusals {
         let (records, waiting) = sync_channel(WAITING_MAX);
         let ended = scope.clone();
         scope.spawn(async move { run_blocking(move || write(files, &waiting, || ended.is_ended())).await });
-        Self { records, flood: Arc::default(), directory: Arc::new(directory) }
+        Self { records, flood: Arc::default(), directory: Arc::new(directory), devices }
     }
 
     /// Logs and keeps a refusal, unless the client or all together cause too many.
     pub fn record(&self, refusal: Refusal) {
+        self.devices.count_refusal(refusal.clone());
         let flood = self.flood.lock().unwrap_or_else(PoisonError::into_inner).admit(refusal.source, refusal.at_ms);
         let Some(left_out) = flood else {
             counter!(REFUSALS, "result" => "flood").increment(1);
@@ -203,11 +206,11 @@ fn write(mut files: LogFiles, records: &Receiver<Refusal>, has_ended: impl Fn() 
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    pub(super) fn refusal(source: &str, session_id: &str, at_ms: i64) -> Refusal {
+    pub(in crate::records) fn refusal(source: &str, session_id: &str, at_ms: i64) -> Refusal {
         Refusal {
             at_ms,
             kind: RefusalKind::Command,
@@ -229,7 +232,8 @@ mod tests {
     #[tokio::test]
     async fn a_refusal_is_found_by_address_and_session() {
         let (dir, scope) = (tempfile::tempdir().unwrap(), Scope::new());
-        let refusals = Refusals::start(dir.path().join("refused"), Duration::from_secs(3600), &scope);
+        let refusals =
+            Refusals::start(dir.path().join("refused"), Duration::from_secs(3600), Devices::default(), &scope);
         let now_ms = now_ms();
         for number in 0..300_i64 {
             refusals.record(refusal(&format!("10.0.0.{}", number % 100), &format!("S{number}"), now_ms + number * 10));

@@ -1,0 +1,95 @@
+//! `device`: the clients that nodes have seen, by address.
+
+use clap::{Args, Subcommand, ValueEnum};
+use posthouse_client::devices::{refusal_in_words, state};
+use posthouse_proto::v1::{Device, ListDevicesRequest};
+
+use super::shared::nodes::complete;
+use super::shared::paging::note_more;
+use crate::console::Console;
+use crate::error::{Exit, Failure};
+use crate::output::{Cell, Rows, ago, or_dash};
+use crate::parse::{self, grouped};
+
+/// `device …`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum DeviceCommand {
+    /// List the clients that sent or were refused, the last seen first
+    List(ListArgs),
+}
+
+/// Options of `device list`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl device list --state refused
+  posthousectl device list --state silent
+  posthousectl device list --search 'floor 3' -o wide
+
+A device is an address. It is forgotten after 90 days without a session.")]
+pub(crate) struct ListArgs {
+    /// Only devices in this state
+    #[arg(long, value_enum)]
+    state: Option<State>,
+    /// Client address, range or network
+    #[arg(long, alias = "client", value_name = "RANGE", default_value = "", hide_default_value = true)]
+    client_ip: String,
+    /// Part of the address, EHLO name, sender, login or note
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    search: String,
+    /// Show at most this many
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum State {
+    /// within the last day, and no later message shows that this is over
+    Refused,
+    /// sent on 5 days or more, and has paused for twice its longest pause
+    Silent,
+    /// first seen within a week
+    New,
+}
+
+pub(crate) async fn run(command: DeviceCommand, console: &Console) -> Result<Exit, Failure> {
+    let DeviceCommand::List(ListArgs { state, client_ip, search, limit }) = command;
+    let state = state.as_ref().map(parse::word).unwrap_or_default();
+    let request = ListDevicesRequest { state, client_ip, text: search, limit, ..ListDevicesRequest::default() };
+    let mut client = console.client().await?;
+    let reply = client.read(async |mut admin| admin.list_devices(request.clone()).await).await?;
+    console.out.list("device-list", &reply, "devices", "address", || rows(&reply.devices))?;
+    note_more(reply.devices.len(), reply.matched, console.out.format);
+    complete(&reply.unreachable, "its devices are not shown, and no device counts as silent")
+}
+
+fn rows(devices: &[Device]) -> Rows {
+    let mut rows = Rows::new(&[
+        "ADDRESS",
+        "NAME",
+        "!STATE",
+        "LAST SENT",
+        "~NOTE OR CAUSE",
+        "+CONNECTOR",
+        "+FROM",
+        "+USER",
+        "+>SENT IN 28 DAYS",
+        "+FIRST SEEN",
+    ]);
+    for device in devices {
+        let (tone, word) = state(device);
+        let refusal = device.last_refusal.as_ref().filter(|_| device.is_refused);
+        rows.push([
+            device.address.as_str().into(),
+            or_dash(&device.helo).into(),
+            Cell::toned(tone, word),
+            ago(&device.last_sent).into(),
+            refusal.map_or_else(|| or_dash(&device.note), refusal_in_words).into(),
+            or_dash(&device.connector).into(),
+            or_dash(&device.sender).into(),
+            or_dash(&device.user).into(),
+            grouped(device.sent.iter().map(|count| u64::from(*count)).sum()).into(),
+            ago(&device.first_seen).into(),
+        ]);
+    }
+    rows
+}

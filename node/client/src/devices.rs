@@ -1,0 +1,43 @@
+//! Devices and their refusals in words that need no knowledge of SMTP.
+
+use posthouse_proto::v1::{Device, Refusal};
+
+use crate::replies;
+use crate::words::Tone;
+
+/// The gravest state of a device.
+pub fn state(device: &Device) -> (Tone, &'static str) {
+    match device {
+        Device { is_refused: true, .. } => (Tone::Bad, "refused"),
+        Device { is_silent: true, .. } => (Tone::Warning, "silent"),
+        Device { is_new: true, .. } => (Tone::Good, "new"),
+        _ if device.last_sent.is_empty() => (Tone::Warning, "never sent"),
+        _ => (Tone::Good, "known"),
+    }
+}
+
+/// `May not send to outside addresses`.
+pub fn refusal_in_words(refusal: &Refusal) -> String {
+    let Refusal { kind, reply, cause, user, .. } = refusal;
+    let is = |beginning: &str| reply.starts_with(beginning);
+    match kind.as_str() {
+        "login" => format!("Login failed for {user}"),
+        "tls" => format!("Encryption failed: {cause}"),
+        _ if is("550 5.7.54") => "May not send to outside addresses".to_owned(),
+        _ if is("530 5.7.57") => "May not send without a login".to_owned(),
+        _ if is("550 5.7.60") => "May not use this sender address".to_owned(),
+        _ if is("451 5.7.3") => "Must use encryption (TLS)".to_owned(),
+        _ if is("552 5.3.4") => "The message is too large".to_owned(),
+        _ => match replies::reply(reply) {
+            Some(known) if cause.is_empty() || kind != "connection" => known.what.trim_end_matches('.').to_owned(),
+            _ if cause.is_empty() => reply.clone(),
+            _ => format!("Refused: {cause}"),
+        },
+    }
+}
+
+/// Whether the address of the device may be the cause, and not its password, its TLS or its message.
+pub fn is_about_address(refusal: &Refusal) -> bool {
+    let replies = ["550 5.7.54", "530 5.7.57", "421 4.3.2 Service not available"];
+    refusal.user.is_empty() && replies.iter().any(|reply| refusal.reply.starts_with(reply))
+}
