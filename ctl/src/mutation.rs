@@ -219,6 +219,12 @@ fn report(out: Out, reply: &WriteReply, deed: &Deed, waited: Option<&AwaitRevisi
             ("absent".to_owned(), json!(nodes.absent)),
             ("elapsed_ms".to_owned(), json!(nodes.elapsed_ms)),
         ]);
+        if reply.dry_run {
+            object.extend([
+                ("differences".to_owned(), json!(reply.differences)),
+                ("guard".to_owned(), json!(reply.guard)),
+            ]);
+        }
         out.json(deed.schema, &object)?;
         return Ok(());
     }
@@ -227,6 +233,9 @@ fn report(out: Out, reply: &WriteReply, deed: &Deed, waited: Option<&AwaitRevisi
     }
     if !reply.gains.is_empty() {
         output::note(&format!("gained relay:\n{}", gains_table(&reply.gains)));
+    }
+    if let Some(guard) = &reply.guard {
+        output::note(&format!("open-relay guard: {}", posthouse_client::history::guard_words(guard)));
     }
     if out.format == Format::Name && deed.extra.contains_key("name") {
         let name = deed.extra.get("name").and_then(Value::as_str).unwrap_or_default();

@@ -3,8 +3,9 @@
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::route::SendConnector;
 use posthouse_policy::setting::Record;
-use posthouse_proto::v1::AuditRecord;
+use posthouse_proto::v1::{AuditRecord, GuardCount};
 
+use crate::parse::grouped;
 use crate::setting_values::written;
 use crate::words::{or_dash, plain};
 
@@ -28,4 +29,8 @@ pub fn value(object: &str, field: &str, stored: &str) -> String {
         Some(unit) => format!("{} {}", &text[..unit], &text[unit..]),
         None => text,
     }
+}
+/// `771 of at most 4,096 IPv4 addresses`.
+pub fn guard_words(GuardCount { addresses, addresses_max, unit }: &GuardCount) -> String {
+    format!("{} of at most {} {unit}", grouped(*addresses), grouped(*addresses_max))
 }

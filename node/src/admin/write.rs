@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use posthouse_policy::state::{Change, Command, Outcome, StateView, apply};
+use posthouse_policy::state::{Applied, Change, Command, Outcome, StateView, apply};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use tonic::Status;
@@ -85,6 +85,7 @@ pub(super) async fn write(
     if matches!(command.change, Change::Rollback { .. }) && !command.accept_risk {
         super::config::public_suffix::check_rollback(&context.view(), &command)?;
     }
+    let (mut differences, mut guard) = (Vec::new(), None);
     let (revision, outcome) = if let Some(trial) = &actor.trial {
         trial.apply(&command)
     } else if options.dry_run {
@@ -94,7 +95,12 @@ pub(super) async fn write(
             return Err(not_committed(&ProposeError::Level { needed, level }));
         }
         let mut state = view.state.clone();
-        (view.revision, apply(&mut state, &command, view.revision + 1).outcome)
+        let Applied { outcome, touched } = apply(&mut state, &command, view.revision + 1);
+        differences = super::config::history::differences(&view.state, &state, &touched);
+        if let Change::AddAllowlistEntries { connector, entries } = &command.change {
+            guard = super::config::allowlist::guard_count(&state, connector, entries);
+        }
+        (view.revision, outcome)
     } else {
         let committed = context.raft.propose(command).await.map_err(|error| not_committed(&error))?;
         (committed.revision, committed.outcome)
@@ -104,7 +110,7 @@ pub(super) async fn write(
             warnings.extend(more);
             let gains = gains.iter().map(convert::gain_out).collect();
             let dry_run = options.dry_run || actor.trial.is_some();
-            Ok(v1::WriteReply { revision, warnings, dry_run, changed, gains })
+            Ok(v1::WriteReply { revision, warnings, dry_run, changed, gains, differences, guard })
         }
         Outcome::Refused(refusal) => Err(refused(refusal)),
     }

@@ -92,6 +92,15 @@ pub fn check(
             return Err(GuardRefusal::BalancerAddress { connector: name(), range: *range, balancer: *balancer });
         }
     }
+    match counts(ranges).into_iter().find(|(found, _)| *found > limit) {
+        Some((found, unit)) => Err(GuardRefusal::TooWide { connector: name(), found, limit, unit }),
+        None => Ok(()),
+    }
+}
+
+/// What the limit applies to, each with its unit: IPv4 first, then IPv6.
+#[must_use]
+pub fn counts(ranges: &[RemoteIpRange]) -> [(u128, &'static str); 2] {
     let v6_bits = || ranges.iter().filter_map(RemoteIpRange::v6_bits);
     let v6 = v6_bits().map(|(first, last)| (first >> 64, last >> 64));
     // NAT64 maps all of IPv4 into one /64, so count single addresses there. Those behind a site's own translators are
@@ -103,11 +112,7 @@ pub fn check(
     };
     let v4 = ranges.iter().filter_map(RemoteIpRange::v4_bits).map(|(first, last)| (first.into(), last.into()));
     let v4 = v4.chain(behind(NAT64, 32, 0)).chain(behind(NAT64_LOCAL, 80, 1 << 32));
-    let counts = [(covered(v4.collect()), "IPv4 addresses"), (covered(v6.collect()), "IPv6 /64 networks")];
-    match counts.into_iter().find(|(found, _)| *found > limit) {
-        Some((found, unit)) => Err(GuardRefusal::TooWide { connector: name(), found, limit, unit }),
-        None => Ok(()),
-    }
+    [(covered(v4.collect()), "IPv4 addresses"), (covered(v6.collect()), "IPv6 /64 networks")]
 }
 
 /// Counts the numbers in inclusive ranges, overlaps once.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
+use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange, guard_counts};
 use posthouse_policy::state::lint;
 use posthouse_policy::state::{AllowlistEntry, Change, ClusterState, NEVER_MS, StateView};
 use posthouse_proto::problem::code;
@@ -56,6 +56,19 @@ pub(in crate::admin) async fn add(
     warnings.extend(moved(&actor.view(context).state, &request.connector, &entries));
     let change = Change::AddAllowlistEntries { connector: request.connector, entries };
     write(context, actor, request.options, change, warnings).await
+}
+
+/// What the open-relay guard counts in a `state` that has the new `entries`, for their family of addresses.
+pub(in crate::admin) fn guard_count(
+    state: &ClusterState,
+    connector: &str,
+    entries: &[AllowlistEntry],
+) -> Option<v1::GuardCount> {
+    state.connectors.get(connector).filter(|found| found.value.relays_anonymously())?;
+    let ranges: Vec<RemoteIpRange> = state.ranges_of(connector).map(|entry| entry.range).collect();
+    let (count, unit) = guard_counts(&ranges)[usize::from(entries.first()?.range.first().is_ipv6())];
+    let (addresses, addresses_max) = (u64::try_from(count).unwrap_or(u64::MAX), state.settings.relay_addresses_max);
+    Some(v1::GuardCount { addresses, addresses_max, unit: unit.to_owned() })
 }
 
 /// The connectors that new ranges take clients from: those with the closest range around one. The ranges for all other

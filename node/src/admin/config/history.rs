@@ -16,6 +16,8 @@ use crate::admin::problem::{problem, status};
 const RECORDS_DEFAULT: usize = 100;
 /// Objects listed with one record.
 const OBJECTS_SHOWN: usize = 20;
+/// Objects in the answer to a dry run.
+const DIFFERENCES_SHOWN: usize = 50;
 
 /// The newest audit records, or those of one object.
 pub(in crate::admin) fn list(state: &ClusterState, request: &v1::ListAuditRequest) -> v1::ListAuditReply {
@@ -108,6 +110,16 @@ pub(in crate::admin) fn diff(
         if request.from <= to { difference(&key, before, after) } else { difference(&key, after, before) }
     });
     Ok(v1::HistoryDiffReply { objects: objects.collect(), from: request.from, to })
+}
+
+/// What a change of these objects makes of the state `before`.
+pub(in crate::admin) fn differences(
+    before: &ClusterState,
+    after: &ClusterState,
+    keys: &[ObjectKey],
+) -> Vec<v1::ObjectDiff> {
+    let found = keys.iter().filter_map(|key| difference(key, before.object_json(key), after.object_json(key)));
+    found.take(DIFFERENCES_SHOWN).collect()
 }
 
 /// When the leniencies of a connector were switched on, as far as the history reaches.
