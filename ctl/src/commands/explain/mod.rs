@@ -64,6 +64,9 @@ pub(crate) struct IpArgs {
     /// The name that the client gives in EHLO
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     helo: String,
+    /// As if this connector had the address as a range
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    in_connector: String,
 }
 
 pub(crate) async fn run(command: ExplainCommand, tree: &clap::Command, console: &Console) -> Result<Exit, Failure> {
@@ -91,6 +94,7 @@ async fn ip(args: IpArgs, console: &Console) -> Result<Exit, Failure> {
         tls: args.tls,
         size: args.size,
         this_node_only: false,
+        in_connector: args.in_connector,
     };
     let mut client = console.client().await?;
     let reply = client.read(async |mut admin| admin.explain_ip(request.clone()).await).await?;

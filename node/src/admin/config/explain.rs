@@ -2,9 +2,11 @@
 //! SMTP sessions.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use posthouse_policy::connector::{
-    Explanation, Query, ReceiveConnector, Right, SMTP_PORT, Step, addressee, explain, quoted,
+    AllowlistRange, ConnectorTable, Explanation, Query, ReceiveConnector, RemoteIpRange, Right, SMTP_PORT, Step,
+    addressee, explain, quoted,
 };
 use posthouse_policy::credential::{Credential, Proof};
 use posthouse_policy::route::{MessageFacts, RuledMessage, SendConnector};
@@ -37,6 +39,8 @@ pub(in crate::admin) fn explain_ip(
             .map_err(|error| reject(code::EXPLAIN_ADDRESS, format!("{field} \"{text}\" is not an address"), error))
     };
     let source = address("ip", &request.ip)?;
+    let supposed = with_address(view, &request.in_connector, source)?;
+    let view = supposed.as_ref().unwrap_or(view);
     let local_ip = match request.local_address.as_str() {
         "" => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         text => address("local address", text)?,
@@ -185,6 +189,23 @@ pub(in crate::admin) fn explain_ip(
         notes,
         refused_by_next_hop,
     })
+}
+
+/// The view in which `connector` has `source` as a range, if one is named. Its table has only the ranges that contain
+/// the address, because a whole one takes long to build.
+fn with_address(view: &StateView, connector: &str, source: IpAddr) -> Result<Option<StateView>, Status> {
+    super::allowlist::check_connector(view, connector)?;
+    let Some(own) = source.to_string().parse::<RemoteIpRange>().ok().filter(|_| !connector.is_empty()) else {
+        return Ok(None);
+    };
+    let with_ranges = view.state.connectors.iter().map(|(name, found)| {
+        let around = view.state.ranges_of(name).filter(|entry| entry.range != own && entry.range.contains(source));
+        let around = around.map(|entry| AllowlistRange { range: entry.range, expires_at_ms: entry.expires_at_ms });
+        let added = (name == connector).then_some(AllowlistRange { range: own, expires_at_ms: None });
+        (Arc::clone(&found.value), around.chain(added).collect::<Vec<_>>())
+    });
+    let table = Arc::new(ConnectorTable::build(with_ranges.collect::<Vec<_>>()));
+    Ok(Some(StateView { revision: view.revision, state: view.state.clone(), table, routes: Arc::clone(&view.routes) }))
 }
 
 /// Refuses a message that is larger than the connector allows.
