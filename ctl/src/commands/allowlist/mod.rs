@@ -36,6 +36,9 @@ pub(crate) enum AllowlistCommand {
     List {
         /// Name of the connector [default: all]
         connector: Option<String>,
+        /// Part of the note, owner or ticket
+        #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+        search: String,
     },
     /// Find the ranges that contain an address
     Find {
@@ -109,7 +112,7 @@ pub(crate) struct RemoveArgs {
 
 pub(crate) async fn run(command: AllowlistCommand, console: &Console) -> Result<Exit, Failure> {
     match command {
-        AllowlistCommand::List { connector } => list(console, connector.unwrap_or_default()).await,
+        AllowlistCommand::List { connector, search } => list(console, connector.unwrap_or_default(), search).await,
         AllowlistCommand::Find { ip } => find(console, ip).await,
         AllowlistCommand::Lint { connector } => lint(console, connector.unwrap_or_default()).await,
         AllowlistCommand::Stale(args) => stale::run(args, console).await,
@@ -118,10 +121,11 @@ pub(crate) async fn run(command: AllowlistCommand, console: &Console) -> Result<
     }
 }
 
-async fn list(console: &Console, name: String) -> Result<Exit, Failure> {
+async fn list(console: &Console, name: String, text: String) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
     let request = ListAllowlistEntriesRequest {
         connector: name.clone(),
+        text,
         with_usage: true,
         ..ListAllowlistEntriesRequest::default()
     };

@@ -209,7 +209,13 @@ pub(in crate::admin) fn list(
         };
         rest.map(move |found| (name, found))
     });
+    let text = request.text.trim().to_lowercase();
+    let has_text = |entry: &AllowlistEntry| {
+        text.is_empty()
+            || [&entry.note, &entry.owner, &entry.ticket].iter().any(|found| found.to_lowercase().contains(&text))
+    };
     let mut entries = entries
+        .filter(|(_, found)| has_text(&found.value))
         .filter(|(_, found)| address.is_none_or(|address| found.value.range.contains(address)))
         .map(|(name, found)| convert::entry_out(name, found, now_ms));
     let page: Vec<v1::AllowlistEntry> = entries.by_ref().take(limit).collect();
