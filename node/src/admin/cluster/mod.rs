@@ -24,6 +24,7 @@ use tonic::{Request, Status};
 
 use super::context::Context;
 use super::problem::{internal, reject};
+use super::status::warnings::Warnings;
 use super::status::{copies, expiry, failures, risks, waiting};
 use super::write::{Actor, write};
 use crate::pki::{JoinTokenText, sha256_hex};
@@ -117,8 +118,10 @@ pub(super) async fn status_with_risks(context: &Arc<Context>) -> v1::ClusterStat
     let view = context.view();
     let ((mut status, answers), waiting) = tokio::join!(survey(context, &view), waiting::count(context));
     risks::add(&view.state, &answers, waiting.risks, &mut status);
-    status.warnings.extend(waiting.warnings);
-    status.warnings.extend(failures::warnings(&view.state, &answers));
+    let mut warnings = Warnings::default();
+    warnings.add("waiting", waiting.warnings);
+    warnings.add("failed", failures::warnings(&view.state, &answers));
+    warnings.move_to(&mut status);
     status
 }
 
@@ -133,7 +136,7 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
         .flatten()
         .find(|answer| Some(answer.id) == raft.leader)
         .map_or(raft.last_log, |answer| answer.last_log);
-    let mut warnings = Vec::new();
+    let mut warnings = Warnings::default();
     let mut out = Vec::new();
     for (member, answer) in members.iter().zip(&answers) {
         let is_leader = raft.leader == Some(member.id) && answer.is_some();
@@ -144,11 +147,16 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
             (false, false) => "learner",
         };
         let answered = answer.clone().unwrap_or_default();
+        let object = || format!("node/{}", member.name);
         if answer.is_none() {
-            warnings.push(format!("{} does not answer at {}", member.name, member.rpc_address));
+            warnings.about("node", object(), &format!("{} does not answer at {}", member.name, member.rpc_address));
         }
         if member.role == MemberRole::Voter && !voter {
-            warnings.push(format!("{} does not vote yet: it copies the configuration", member.name));
+            warnings.about(
+                "node",
+                object(),
+                &format!("{} does not vote yet: it copies the configuration", member.name),
+            );
         }
         out.push(v1::Member {
             name: member.name.clone(),
@@ -188,33 +196,33 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
     copies::describe(&view.state, &mut out, &answers);
     let digests_differ = super::status::divergence::is_divided(&out);
     if digests_differ {
-        warnings.push(super::status::divergence::advice(&out));
+        warnings.add("node", [super::status::divergence::advice(&out)]);
     }
-    warnings.extend(super::status::clocks::warnings(&answers));
-    warnings.extend(upgrade::warning(view.state.level(), &out));
-    warnings.extend(view.state.facts.as_deref().and_then(authority::warning));
+    warnings.add("clock", super::status::clocks::warnings(&answers));
+    warnings.add("upgrade", upgrade::warning(view.state.level(), &out));
+    warnings.add("certificate", view.state.facts.as_deref().and_then(authority::warning));
     let backed_up_ms = answers.iter().flatten().map(|answer| answer.backup_at_ms).max().unwrap_or_default();
     let created_at_ms = view.state.facts.as_ref().map_or(0, |facts| facts.created_at_ms);
-    warnings.extend(backup::warning(created_at_ms, backed_up_ms, now_ms()));
+    warnings.add("backup", backup::warning(created_at_ms, backed_up_ms, now_ms()));
     let endings = expiry::endings(view, &context.identities);
-    warnings.extend(expiry::warnings(&endings, now_ms()));
-    warnings.extend(view.state.missing_certificates());
-    warnings.extend(view.state.unencrypted_logins());
-    warnings.extend(super::status::address_names::status_warnings(&view.state));
-    warnings.extend(view.state.postmaster_warning());
-    warnings.extend(super::status::sending::warnings(&view.state, &answers));
-    warnings.extend(shared_warnings(&merged(&answers)));
-    warnings.extend(view.state.own_addresses_that_relay(now_ms()));
+    expiry::warn(&endings, now_ms(), &mut warnings);
+    warnings.add("certificate", view.state.missing_certificates());
+    warnings.add("connector", view.state.unencrypted_logins());
+    warnings.add("certificate", super::status::address_names::status_warnings(&view.state));
+    warnings.add("settings", view.state.postmaster_warning());
+    warnings.add("route", super::status::sending::warnings(&view.state, &answers));
+    warnings.add("shared_address", shared_warnings(&merged(&answers)));
+    warnings.add("connector", view.state.own_addresses_that_relay(now_ms()));
     let fronts = fronts::list(view, &context.fronts);
     let virtual_addresses = fronts::virtual_addresses(view, &fronts);
-    warnings.extend(fronts::address_warnings(&virtual_addresses));
+    warnings.add("front", fronts::address_warnings(&virtual_addresses));
     let voters = raft.voters.len();
     let quorum = voters / 2 + 1;
     let alive = out.iter().filter(|member| member.voter && member.reachable).count();
     let stopped = out.iter().filter(|member| member.voter && member.raft_has_stopped).count();
     let is_served = out.iter().any(|member| member.reachable && member.ready);
     if !is_served {
-        warnings.push("no node is ready for new connections".to_owned());
+        warnings.add("node", ["no node is ready for new connections".to_owned()]);
     }
     let leader = raft.leader.filter(|_| alive >= quorum);
     let leader = leader.and_then(|id| members.iter().find(|member| member.id == id)).map(|m| m.name.clone());
@@ -224,7 +232,7 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
     };
     let healthy = leader.is_some() && is_served && !digests_differ && members.iter().zip(&out).all(is_well);
     let facts = view.state.facts.as_deref();
-    let status = v1::ClusterStatusReply {
+    let mut status = v1::ClusterStatusReply {
         cluster: facts.map(|facts| facts.name.clone()).unwrap_or_default(),
         cluster_id: facts.map(|facts| facts.id.clone()).unwrap_or_default(),
         leader,
@@ -238,15 +246,14 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
         answered_by: context.node_name.clone(),
         members: out,
         fronts,
-        warnings,
         virtual_addresses,
         level: view.state.level(),
         ca_pem: facts.map(|facts| facts.ca_pem.clone()).unwrap_or_default(),
         certificates: expiry::expiries_out(&endings),
-        mail_risks: Vec::new(),
         queue_rules: super::messages::queue_rules::list(view).rules.into_iter().map(|rule| rule.what).collect(),
-        has_checked_mail: false,
+        ..v1::ClusterStatusReply::default()
     };
+    warnings.move_to(&mut status);
     (status, answers)
 }
 

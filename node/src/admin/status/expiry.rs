@@ -9,6 +9,7 @@ use posthouse_policy::state::{ClusterState, StateView};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::rfc3339;
 
+use super::warnings::Warnings;
 use crate::admin::context::Context;
 use crate::pki::{IdentityRole, PeerIdentity, PeerInfo, certificate_details, is_issued_by};
 use crate::tls::{Expiry, publish_expiry};
@@ -144,8 +145,14 @@ pub(in crate::admin) fn expiries_out(endings: &[Ending]) -> Vec<v1::CertificateE
 }
 
 /// Warns 30, 14 and 3 days before a certificate expires, more urgently each time, and a year before the CA does.
-pub(in crate::admin) fn warnings(endings: &[Ending], now_ms: i64) -> Vec<String> {
-    endings.iter().filter_map(|ending| ending.warning(now_ms)).collect()
+pub(in crate::admin) fn warn(endings: &[Ending], now_ms: i64, warnings: &mut Warnings) {
+    for ending in endings {
+        let kind = if ending.kind == Kind::Route { "route" } else { "certificate" };
+        let object = format!("{}/{}", ending.kind.role().unwrap_or("certificate"), ending.name);
+        if let Some(sentence) = ending.warning(now_ms) {
+            warnings.about(kind, object, &sentence);
+        }
+    }
 }
 
 impl Kind {
@@ -333,5 +340,9 @@ mod tests {
             ("ca", "test", "1989-12-27"),
         ];
         assert_eq!(found, expected);
+    }
+
+    fn warnings(endings: &[Ending], now_ms: i64) -> Vec<String> {
+        endings.iter().filter_map(|ending| ending.warning(now_ms)).collect()
     }
 }

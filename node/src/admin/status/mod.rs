@@ -12,3 +12,4 @@ pub(super) mod quorum;
 pub(super) mod risks;
 pub(super) mod sending;
 pub(super) mod waiting;
+pub(super) mod warnings;
