@@ -1302,6 +1302,13 @@ pub const ALL: &[ProblemCode] = &[
         "A role is viewer, operator or admin.",
         "posthousectl user set NAME --role operator",
     ),
+    row(
+        "PH-USER-005",
+        Exit::Invalid,
+        "The name of the administrator is not valid.",
+        "It stands in the history, in a certificate and in the name of a file.",
+        "Use a name such as first.last or first.last@corp.example.",
+    ),
 ];
 
 #[cfg(test)]

@@ -11,18 +11,28 @@ use tonic::Status;
 
 use super::join::authority;
 use crate::admin::context::Context;
-use crate::admin::convert::machine_name;
 use crate::admin::problem::{internal, not_found, reject};
 use crate::admin::write::{Actor, write};
 use crate::pki::{IdentityRole, chain_public_key, random, sha256_hex};
 
 /// Prefix of a token, so that it is recognised in a file that was published by mistake.
 const TOKEN_PREFIX: &str = "PHT1-";
+const NAME_CHARS_MAX: usize = 128;
 
 fn role(text: &str) -> Result<AdministratorRole, Status> {
     AdministratorRole::ALL.into_iter().find(|role| role.as_str() == text).ok_or_else(|| {
         reject("PH-USER-004", "the role is not valid", format!("\"{text}\" is not viewer, operator or admin"))
     })
+}
+
+/// Accepts the names that directories have, such as `first.last@corp.example`. A name is also that of a file.
+pub(in crate::admin) fn check_name(name: &str) -> Result<(), Status> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._@".contains(c);
+    if (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_allowed) && !name.starts_with('.') {
+        return Ok(());
+    }
+    let cause = format!("\"{name}\" is not 1 to {NAME_CHARS_MAX} letters, digits and - . _ @, or begins with a dot");
+    Err(reject("PH-USER-005", "the name is not valid", cause))
 }
 
 /// Creates or changes an administrator, with a new certificate or token if requested.
@@ -31,7 +41,7 @@ pub(in crate::admin) async fn put(
     actor: &Actor,
     request: v1::PutAdministratorRequest,
 ) -> Result<v1::PutAdministratorReply, Status> {
-    machine_name(&request.name)?;
+    check_name(&request.name)?;
     let view = context.view();
     let found = view.state.administrators.get(&request.name).map(|found| found.value.clone());
     let mut administrator = match found {
