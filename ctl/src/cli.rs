@@ -110,7 +110,7 @@ pub(crate) enum Command {
     /// Configuration changes
     #[command(subcommand)]
     History(history::HistoryCommand),
-    /// Administrators: viewer, operator or admin
+    /// Administrators: viewer, helpdesk, operator or admin
     #[command(subcommand)]
     User(user::UserCommand),
     /// Tokens for scripts that manage the cluster

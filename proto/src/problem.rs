@@ -192,7 +192,7 @@ pub const ALL: &[ProblemCode] = &[
         "PH-AUTH-004",
         Exit::NotPermitted,
         "Your role does not include this.",
-        "A viewer reads, an operator also drains nodes and changes the queue, sessions and ranges, an admin may do everything.",
+        "A viewer reads, the helpdesk also allows single devices, an operator also drains nodes and changes the queue, sessions and ranges, an admin may do everything.",
         "Ask an admin: posthousectl user set NAME --role ROLE.",
     ),
     row(

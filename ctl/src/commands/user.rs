@@ -53,20 +53,12 @@ pub(crate) enum TokenCommand {
 enum Role {
     /// read everything except the text of messages
     Viewer,
+    /// also retry one message, and add one address to the connectors in helpdesk_connectors
+    Helpdesk,
     /// also drain nodes, change the queue, sessions and ranges, and read messages
     Operator,
     /// everything
     Admin,
-}
-
-impl Role {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Viewer => "viewer",
-            Self::Operator => "operator",
-            Self::Admin => "admin",
-        }
-    }
 }
 
 /// Options of `user add`.
@@ -178,7 +170,7 @@ pub(crate) async fn run_token(command: TokenCommand, console: &Console) -> Resul
 fn request(name: &str, role: Option<Role>, expires: Option<Duration>, write: &WriteFlags) -> PutAdministratorRequest {
     PutAdministratorRequest {
         name: name.to_owned(),
-        role: role.map_or("", Role::as_str).to_owned(),
+        role: role.as_ref().map(parse::word).unwrap_or_default(),
         expires_in_secs: expires.map(|time| time.as_secs()),
         options: Some(write.options(false)),
         ..PutAdministratorRequest::default()

@@ -1,8 +1,10 @@
 //! Who may call the Admin service, and what for. The replicated state lists the administrators; a certificate alone
 //! gives no right, because a removed node still has the key of the cluster's CA.
 
-use posthouse_policy::state::{Administrator, AdministratorRole};
+use posthouse_policy::connector::RemoteIpRange;
+use posthouse_policy::state::{Administrator, AdministratorRole, ClusterState};
 use posthouse_proto::problem::code;
+use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use tonic::{Request, Status};
 
@@ -17,6 +19,8 @@ use crate::pki::{PeerIdentity, PeerInfo, sha256_hex};
 pub(super) enum Right {
     /// Read everything except the text of messages.
     View,
+    /// Retry one message, and add one address to the connectors in `helpdesk_connectors`.
+    Help,
     /// Drain nodes, change the queue, sessions and ranges, and read messages.
     Operate,
     /// Everything.
@@ -29,18 +33,43 @@ impl Right {
         if does_more { Self::Operate } else { Self::View }
     }
 
+    /// To retry these messages.
+    pub(super) fn to_retry(request: &v1::QueueRequest) -> Self {
+        if request.ids.len() == 1 { Self::Help } else { Self::Operate }
+    }
+
+    /// To add these ranges. The helpdesk adds one address with a note, and never overrides the open-relay guard.
+    pub(super) fn to_add(state: &ClusterState, request: &v1::AddAllowlistEntriesRequest) -> Self {
+        let is_plain = request.entries.is_empty()
+            && !request.note.trim().is_empty()
+            && !request.options.as_ref().is_some_and(|options| options.accept_risk);
+        match request.ranges.as_slice() {
+            [one] if is_plain => {
+                one.parse().map_or(Self::Operate, |range| Self::for_range(state, &request.connector, range))
+            }
+            _ => Self::Operate,
+        }
+    }
+
+    fn for_range(state: &ClusterState, connector: &str, range: RemoteIpRange) -> Self {
+        let is_listed = state.settings.helpdesk_connectors.iter().any(|listed| listed == connector);
+        if is_listed && range.first() == range.last() { Self::Help } else { Self::Operate }
+    }
+
     fn of(role: AdministratorRole) -> Self {
         match role {
             AdministratorRole::Viewer => Self::View,
+            AdministratorRole::Helpdesk => Self::Help,
             AdministratorRole::Operator => Self::Operate,
             AdministratorRole::Admin => Self::Administer,
         }
     }
 
     /// The role that has this right.
-    fn role(self) -> &'static str {
+    pub(super) fn role(self) -> &'static str {
         match self {
             Self::View => "viewer",
+            Self::Help => "helpdesk",
             Self::Operate => "operator",
             Self::Administer => "admin",
         }
@@ -89,12 +118,25 @@ pub(super) fn authorize<T>(context: &Context, request: &Request<T>, right: Right
         let cause = format!("{} is not an administrator of this cluster, or their access has ended", info.identity);
         return Err(reject("PH-AUTH-001", "not permitted", cause));
     };
-    if has < right {
-        tracing::info!(caller = %who, from = %info.from, needs = right.role(), "refused a caller without this right");
-        let cause = format!("{who} has the role {}, and this needs {}", has.role(), right.role());
-        return Err(reject(code::MISSING_RIGHT, "not permitted", cause));
-    }
     let is_member = matches!(info.identity, PeerIdentity::Node { .. });
     let administrator_key = matches!(info.identity, PeerIdentity::Admin { .. }).then_some(info.key);
-    Ok(Actor { who, from: info.from, is_member, administrator_key, trial: None })
+    let actor = Actor { who, right: has, from: info.from, is_member, administrator_key, trial: None };
+    actor.needs(right)?;
+    Ok(actor)
+}
+
+impl Actor {
+    /// Refuses a caller without this right.
+    pub(super) fn needs(&self, right: Right) -> Result<(), Status> {
+        let Self { who, from, right: has, .. } = self;
+        if *has >= right {
+            return Ok(());
+        }
+        tracing::info!(caller = %who, %from, needs = right.role(), "refused a caller without this right");
+        let mut cause = format!("{who} has the role {}, and this needs {}", has.role(), right.role());
+        if (*has, right) == (Right::Help, Right::Operate) {
+            cause.push_str("; the helpdesk retries one message, and adds one address with a note to the connectors in the setting helpdesk_connectors");
+        }
+        Err(reject(code::MISSING_RIGHT, "not permitted", cause))
+    }
 }

@@ -209,7 +209,8 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::AddAllowlistEntriesRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Right::Help)?;
+        actor.needs(Right::to_add(&context.view().state, request.get_ref()))?;
         super::config::allowlist::add(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -529,7 +530,7 @@ impl Admin for AdminService {
     }
 
     async fn queue_retry(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Right::to_retry(request.get_ref()))?;
         super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Retry)
             .await
             .map(Response::new)
@@ -753,7 +754,8 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ChangeConfigurationRequest>,
     ) -> Result<Response<v1::ChangeConfigurationReply>, Status> {
-        let (context, actor) = self.open(&request, super::config::changes::right_for(request.get_ref()))?;
+        let (context, actor) = self.open(&request, Right::Help)?;
+        actor.needs(super::config::changes::right_for(&context.view().state, request.get_ref()))?;
         super::config::changes::change(&context, actor, request.into_inner()).await.map(Response::new)
     }
 }

@@ -11,12 +11,14 @@ use tonic::Status;
 use super::context::Context;
 use super::convert;
 use super::problem::{invalid, not_committed, refused};
+use super::rights::Right;
 use crate::raft::ProposeError;
 
 /// Who requests a change, and from where.
 #[derive(Clone)]
 pub(super) struct Actor {
     pub(super) who: String,
+    pub(super) right: Right,
     pub(super) from: String,
     /// The caller is a member that forwards an authenticated request.
     pub(super) is_member: bool,

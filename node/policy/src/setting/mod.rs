@@ -92,6 +92,7 @@ pub enum Group {
     Protocol,
     Availability,
     BackPressure,
+    Administrators,
 }
 
 /// Where a setting can be changed.
@@ -196,6 +197,7 @@ impl Group {
             Self::Protocol => "Protocol and logging",
             Self::Availability => "Quorum and second copies",
             Self::BackPressure => "Back pressure",
+            Self::Administrators => "Administrators and the console",
         }
     }
 }

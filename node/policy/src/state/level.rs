@@ -85,6 +85,7 @@ impl Change {
                 let keys = values.iter().filter_map(|(name, _)| SettingKey::find(name));
                 keys.map(|key| key.level).max().unwrap_or(FIRST)
             }
+            Self::PutAdministrator { administrator, .. } => administrator.level(),
             Self::PutRoute { route, .. } => route.level(),
             Self::PutConnector { connector, .. } => connector.level(),
             Self::PutCredential { credential, .. } => credential.level(),
@@ -98,7 +99,6 @@ impl Change {
             | Self::SetMember { .. }
             | Self::PutIdentityKey { .. }
             | Self::PutAuthority(_)
-            | Self::PutAdministrator { .. }
             | Self::DeleteAdministrator { .. }
             | Self::PutDkim { .. }
             | Self::DeleteDkim { .. }
@@ -107,7 +107,7 @@ impl Change {
             | Self::CompleteShadow { .. }
             | Self::StartTakeover { .. }
             | Self::FinishTakeover { .. } => 2,
-Self::CreateCredentials { .. } => 3,
+            Self::CreateCredentials { .. } => 3,
         }
     }
 }

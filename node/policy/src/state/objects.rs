@@ -298,6 +298,8 @@ impl FrontMember {
 pub enum AdministratorRole {
     /// Read everything except the text of messages.
     Viewer,
+    /// Also retry one message, and add one address to the connectors in `helpdesk_connectors`. Feature level 3.
+    Helpdesk,
     /// Also drain nodes, change the queue, sessions, logs and ranges, and read messages.
     Operator,
     /// Everything.
@@ -305,13 +307,14 @@ pub enum AdministratorRole {
 }
 
 impl AdministratorRole {
-    pub const ALL: [Self; 3] = [Self::Viewer, Self::Operator, Self::Admin];
+    pub const ALL: [Self; 4] = [Self::Viewer, Self::Helpdesk, Self::Operator, Self::Admin];
 
     /// The word that people type.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
+            Self::Helpdesk => "helpdesk",
             Self::Operator => "operator",
             Self::Admin => "admin",
         }
@@ -340,6 +343,11 @@ pub struct Administrator {
 }
 
 impl Administrator {
+    /// The lowest feature level of a cluster that can store this.
+    pub(super) fn level(&self) -> u32 {
+        if self.role == AdministratorRole::Helpdesk { 3 } else { 2 }
+    }
+
     /// Whether the access is neither disabled nor expired.
     #[must_use]
     pub fn is_active(&self, now_ms: i64) -> bool {

@@ -17,7 +17,7 @@ use super::{ClusterState, Command, ObjectKey, Refusal};
 use crate::connector::RemoteIpRange;
 use crate::health::{PressureSettings, Thresholds};
 use crate::route::HttpProxy;
-use crate::setting::Group::{Addresses, Availability, BackPressure, General, Security};
+use crate::setting::Group::{Addresses, Administrators, Availability, BackPressure, General, Security};
 use crate::setting::Kind::{self, Address, List, Number, Switch, Text};
 use crate::setting::{Field, Record, Word, parsed, row, settings};
 
@@ -83,6 +83,8 @@ settings! {
         https_proxy: Option<HttpProxy> = None => row(30, Text, General).level(3);
         /// The password of its user, encrypted with the cluster's data key; empty: none.
         sealed_proxy_password: String = String::new(), sparse;
+        /// receive connectors to which the role helpdesk may add single addresses, separated by commas
+        helpdesk_connectors: Vec<String> = Vec::new() => row(40, List, Administrators).bounds(0, 100).level(3);
     }
     parts {
         /// per cent used of the spool's disk, as four thresholds: to medium/to high/back to medium/back to low

@@ -21,7 +21,7 @@ const NAME_CHARS_MAX: usize = 128;
 
 fn role(text: &str) -> Result<AdministratorRole, Status> {
     AdministratorRole::ALL.into_iter().find(|role| role.as_str() == text).ok_or_else(|| {
-        reject("PH-USER-004", "the role is not valid", format!("\"{text}\" is not viewer, operator or admin"))
+        reject("PH-USER-004", "the role is not valid", format!("\"{text}\" is not viewer, helpdesk, operator or admin"))
     })
 }
 

@@ -16,7 +16,12 @@ use crate::admin::rights::Right;
 use crate::admin::write::{Actor, Trial, write};
 
 /// The right that a request needs: to try new ranges, the same as to add them.
-pub(in crate::admin) fn right_for(request: &v1::ChangeConfigurationRequest) -> Right {
+pub(in crate::admin) fn right_for(state: &ClusterState, request: &v1::ChangeConfigurationRequest) -> Right {
+    if let (true, [v1::ConfigurationChange { change: Some(Requested::AddAllowlistEntries(add)) }]) =
+        (request.dry_run, request.changes.as_slice())
+    {
+        return Right::to_add(state, add);
+    }
     let is_of_ranges = |change: &v1::ConfigurationChange| {
         matches!(change.change, Some(Requested::AddAllowlistEntries(_) | Requested::RemoveAllowlistEntries(_)))
     };
