@@ -2,7 +2,7 @@
 //! gives no right, because a removed node still has the key of the cluster's CA.
 
 use posthouse_policy::connector::RemoteIpRange;
-use posthouse_policy::state::{Administrator, AdministratorRole, ClusterState};
+use posthouse_policy::state::{Administrator, AdministratorRole, ClusterState, SubjectsFor};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
@@ -31,6 +31,11 @@ impl Right {
     /// [`Right::Operate`] if `does_more`, else [`Right::View`].
     pub(super) fn operate_if(does_more: bool) -> Self {
         if does_more { Self::Operate } else { Self::View }
+    }
+
+    /// To see subjects and headers.
+    pub(super) fn for_subjects(state: &ClusterState) -> Self {
+        Self::operate_if(state.settings.subjects_for == SubjectsFor::Operator)
     }
 
     /// To retry these messages.

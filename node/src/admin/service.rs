@@ -545,8 +545,12 @@ impl Admin for AdminService {
     }
 
     async fn queue_show(&self, request: Request<v1::QueueShowRequest>) -> Result<Response<v1::QueueShowReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
-        super::messages::queue_view::show(&context, request.into_inner()).await.map(Response::new)
+        let (context, actor) = self.open(&request, Right::View)?;
+        let mut reply = super::messages::queue_view::show(&context, request.into_inner()).await?;
+        if actor.right < Right::for_subjects(&context.view().state) {
+            (reply.subject, reply.header) = Default::default();
+        }
+        Ok(Response::new(reply))
     }
 
     type QueueReadStream = super::messages::queue_export::Parts;
@@ -701,16 +705,16 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::MessageTraceRequest>,
     ) -> Result<Response<v1::MessageTraceReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
-        super::messages::tracking::trace(&context, request.into_inner()).await.map(Response::new)
+        let (context, actor) = self.open(&request, Right::View)?;
+        super::messages::tracking::trace(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn message_export(
         &self,
         request: Request<v1::MessageExportRequest>,
     ) -> Result<Response<v1::MessageExportReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
-        super::messages::tracking::export(&context, request.into_inner()).await.map(Response::new)
+        let (context, actor) = self.open(&request, Right::View)?;
+        super::messages::tracking::export(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn message_resend(

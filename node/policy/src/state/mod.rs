@@ -49,7 +49,7 @@ pub use objects::{
     MemberState, NEVER_MS, SealedSecret, Versioned,
 };
 pub use settings::{
-    OnQuorumLoss, PROXY_PASSWORD_KEY, RELAY_ADDRESSES_MAX_DEFAULT, SettingKey, Settings, ShadowPlacement,
+    OnQuorumLoss, PROXY_PASSWORD_KEY, RELAY_ADDRESSES_MAX_DEFAULT, SettingKey, Settings, ShadowPlacement, SubjectsFor,
 };
 pub use snapshot::{ObjectKey, SnapshotError, StateDigest};
 pub use view::{StateAge, StateView};

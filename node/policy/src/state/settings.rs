@@ -85,6 +85,8 @@ settings! {
         sealed_proxy_password: String = String::new(), sparse;
         /// receive connectors to which the role helpdesk may add single addresses, separated by commas
         helpdesk_connectors: Vec<String> = Vec::new() => row(40, List, Administrators).bounds(0, 100).level(3);
+        /// the lowest role that sees subjects and headers, and searches by subject: viewer or operator
+        subjects_for: SubjectsFor = SubjectsFor::Viewer => row(41, Kind::Word, Administrators).level(3);
     }
     parts {
         /// per cent used of the spool's disk, as four thresholds: to medium/to high/back to medium/back to low
@@ -126,6 +128,15 @@ pub enum ShadowPlacement {
     Any,
 }
 
+/// The lowest role that sees subjects and headers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SubjectsFor {
+    #[default]
+    Viewer,
+    Operator,
+}
+
 /// Spells the values of an enum. `apply` reads these words, so no version may accept more spellings than another.
 macro_rules! exact_words {
     ($type:ident, $($variant:ident => $word:literal),+) => {
@@ -150,6 +161,7 @@ macro_rules! exact_words {
 
 exact_words!(OnQuorumLoss, Relay => "relay", AuthenticatedOnly => "authenticated_only", Refuse => "refuse");
 exact_words!(ShadowPlacement, OtherSite => "other_site", SameSite => "same_site", Any => "any");
+exact_words!(SubjectsFor, Viewer => "viewer", Operator => "operator");
 parsed!(Thresholds);
 
 impl ClusterState {

@@ -19,6 +19,8 @@ use super::queue::{ids, limit, recipients, senders};
 use crate::admin::context::Context;
 use crate::admin::peers::ask_some;
 use crate::admin::problem::{internal, reject};
+use crate::admin::rights::Right;
+use crate::admin::write::Actor;
 
 /// The word for messages that have failed and are kept, in place of a status.
 const KEPT: &str = "kept";
@@ -26,8 +28,10 @@ const KEPT: &str = "kept";
 /// Lists the newest matching messages of all nodes, or the next page.
 pub(in crate::admin) async fn trace(
     context: &Arc<Context>,
+    actor: &Actor,
     request: v1::MessageTraceRequest,
 ) -> Result<v1::MessageTraceReply, Status> {
+    let shows_subjects = shows_subjects(context, actor, request.letters.as_ref())?;
     let since_secs = if request.since_secs == 0 { 24 * 3600 } else { request.since_secs };
     let limit = limit(request.limit);
     let since_ms = now_ms().saturating_sub(i64::try_from(since_secs).unwrap_or(i64::MAX).saturating_mul(1000));
@@ -70,6 +74,9 @@ pub(in crate::admin) async fn trace(
         reply.back_to = reply.back_to.max(other.back_to);
     }
     reply.messages = merge(reply.messages);
+    if !shows_subjects {
+        reply.messages.iter_mut().for_each(|message| message.subject.clear());
+    }
     reply.messages.sort_by(|a, b| a.received_at.cmp(&b.received_at).then_with(|| a.id.cmp(&b.id)));
     // Pages are not cut, because each node continues after all rows that it returned.
     if !request.in_pages {
@@ -77,6 +84,15 @@ pub(in crate::admin) async fn trace(
         reply.messages.drain(..beyond);
     }
     Ok(reply)
+}
+
+/// Whether the caller sees subjects. Otherwise a search by subject is refused, because it would reveal them.
+fn shows_subjects(context: &Context, actor: &Actor, filter: Option<&v1::LetterFilter>) -> Result<bool, Status> {
+    let right = Right::for_subjects(&context.view().state);
+    if filter.is_some_and(|filter| !filter.subject.is_empty()) {
+        actor.needs(right)?;
+    }
+    Ok(actor.right >= right)
 }
 
 fn is_waiting(status: Option<TrackingStatus>) -> bool {
@@ -163,8 +179,10 @@ fn client(text: &str) -> Result<Option<(IpAddr, IpAddr)>, Status> {
 /// Exports the next page of tracking data of all nodes, in the order in which messages were accepted.
 pub(in crate::admin) async fn export(
     context: &Arc<Context>,
+    actor: &Actor,
     request: v1::MessageExportRequest,
 ) -> Result<v1::MessageExportReply, Status> {
+    let shows_subjects = shows_subjects(context, actor, request.letters.as_ref())?;
     let filter = messages(request.letters.as_ref())?;
     let mut reply = v1::MessageExportReply::default();
     // Ids have a fixed length and so sort as text.
@@ -201,6 +219,9 @@ pub(in crate::admin) async fn export(
         reply.messages.retain(|message| message.id <= *through);
     }
     reply.messages = merge(reply.messages);
+    if !shows_subjects {
+        reply.messages.iter_mut().for_each(|message| message.subject.clear());
+    }
     reply.next = through.unwrap_or_default();
     Ok(reply)
 }
