@@ -616,6 +616,13 @@ pub const ALL: &[ProblemCode] = &[
         "posthousectl history list",
     ),
     row(
+        "PH-HIST-003",
+        Exit::No,
+        "The change cannot be undone.",
+        "Only that change is taken back, so its objects must still be as it left them. Logins, certificates and members have no kept past, because restoring them could undo a revocation.",
+        "Undo the later change first, or make the opposite change.",
+    ),
+    row(
         "PH-IMPORT-001",
         Exit::Invalid,
         "A file of another mail server cannot be imported.",

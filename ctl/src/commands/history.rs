@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use posthouse_client::history::{change, value};
-use posthouse_proto::v1::{AuditRecord, HistoryDiffReply, HistoryDiffRequest, ListAuditRequest, RollbackRequest};
+use posthouse_proto::v1::{
+    AuditRecord, HistoryDiffReply, HistoryDiffRequest, ListAuditRequest, RollbackRequest, UndoRequest,
+};
 
 use super::shared::noun::{Noun, suggest};
 use super::{connector, route};
@@ -20,9 +22,15 @@ pub(crate) enum HistoryCommand {
     /// List the newest changes: who, when, what and why
     List(ListArgs),
     /// Show what one change replaced
-    Show { revision: u64 },
+    Show {
+        /// Its revision, or last
+        #[arg(value_parser = which)]
+        revision: Which,
+    },
     /// Show the differences between two revisions; exits 1 if there are any
     Diff(DiffArgs),
+    /// Take back one change, and keep all later ones
+    Undo(UndoArgs),
     /// Restore the configuration of a revision
     Rollback(RollbackArgs),
 }
@@ -59,6 +67,53 @@ pub(crate) struct DiffArgs {
     object: String,
 }
 
+/// Options of `history undo`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl history undo 41 --reason 'wrong printer'
+  posthousectl history undo last --dry-run")]
+#[command(
+    after_help = "This needs the role that the change needed, and is refused if one of its objects has changed since. \
+                        Changes of credentials, certificates, tokens, nodes and fronts cannot be undone."
+)]
+pub(crate) struct UndoArgs {
+    /// Its revision, or last
+    #[arg(value_parser = which)]
+    revision: Which,
+    /// Override the open-relay guard; needs --reason
+    #[arg(long)]
+    accept_risk: bool,
+    #[command(flatten)]
+    write: WriteFlags,
+}
+
+/// A change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Which {
+    Revision(u64),
+    /// The newest that an administrator made.
+    Last,
+}
+
+fn which(text: &str) -> Result<Which, &'static str> {
+    if text == "last" {
+        Ok(Which::Last)
+    } else {
+        text.parse().map(Which::Revision).map_err(|_| "write a revision, or last")
+    }
+}
+
+impl Which {
+    async fn revision(self, console: &Console) -> Result<u64, Failure> {
+        if let Self::Revision(revision) = self {
+            return Ok(revision);
+        }
+        let request = ListAuditRequest { limit: 1, without_nodes: true, ..ListAuditRequest::default() };
+        let reply = console.client().await?.read(async |mut admin| admin.list_audit(request.clone()).await).await?;
+        Ok(reply.records.first().map_or(0, |record| record.revision))
+    }
+}
+
 /// Options of `history rollback`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
@@ -85,6 +140,7 @@ pub(crate) async fn run(command: HistoryCommand, console: &Console) -> Result<Ex
     match command {
         HistoryCommand::List(args) => list(args, console).await,
         HistoryCommand::Show { revision } => {
+            let revision = revision.revision(console).await?;
             let before = revision.saturating_sub(1);
             let reply = diff(console, HistoryDiffRequest { from: before, to: revision, object: String::new() }).await?;
             print(console, "history-show", &reply)?;
@@ -95,6 +151,7 @@ pub(crate) async fn run(command: HistoryCommand, console: &Console) -> Result<Ex
             print(console, "history-diff", &reply)?;
             Ok(if reply.objects.is_empty() { Exit::Done } else { Exit::No })
         }
+        HistoryCommand::Undo(args) => undo(args, console).await,
         HistoryCommand::Rollback(args) => rollback(args, console).await,
     }
 }
@@ -102,7 +159,7 @@ pub(crate) async fn run(command: HistoryCommand, console: &Console) -> Result<Ex
 async fn list(args: ListArgs, console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client_in_zone().await?;
     let ListArgs { limit, object, all } = args;
-    let request = ListAuditRequest { limit, object, without_nodes: !all && !console.out.format.is_json() };
+    let request = ListAuditRequest { limit, object, without_nodes: !all && !console.out.format.is_json(), before: 0 };
     let reply = client.read(async |mut admin| admin.list_audit(request.clone()).await).await?;
     console.out.list("history-list", &reply, "records", "what", || {
         let mut rows = Rows::new(&[">REVISION", "WHEN", "WHO", "*CHANGE", "REASON", "+FROM", "+TIME"]);
@@ -202,6 +259,24 @@ async fn objects(client: &mut Client) -> Result<Vec<String>, Failure> {
     let connectors = connector::lookup::names(client).await?.into_iter().map(|name| format!("connector/{name}"));
     let routes = route::lookup::names(client).await?.into_iter().map(|name| format!("route/{name}"));
     Ok(connectors.chain(routes).collect())
+}
+
+async fn undo(args: UndoArgs, console: &Console) -> Result<Exit, Failure> {
+    let UndoArgs { revision, accept_risk, write } = args;
+    let options = write.options_at_risk(accept_risk)?;
+    let (revision, mut client) = (revision.revision(console).await?, console.client().await?);
+    let request = UndoRequest { revision, options: Some(options) };
+    let mut trial = request.clone();
+    trial.options.get_or_insert_default().dry_run = true;
+    let mut reply = client.write(async |mut admin| admin.undo(trial.clone()).await).await?;
+    let mut deed = Deed::new("history-undo", "revision", &revision.to_string(), "undone");
+    deed.object = format!("change {revision}");
+    deed.more = describe(&HistoryDiffReply { objects: reply.differences.clone(), ..HistoryDiffReply::default() });
+    if !write.dry_run {
+        confirm_gains(console, &reply, &format!("undoing revision {revision}"))?;
+        reply = client.write(async |mut admin| admin.undo(request.clone()).await).await?;
+    }
+    finish(console, &mut client, &write, reply, deed).await
 }
 
 async fn rollback(args: RollbackArgs, console: &Console) -> Result<Exit, Failure> {

@@ -207,6 +207,7 @@ service!(Admin {
     cluster_status(ClusterStatusRequest) -> ClusterStatusReply,
     create_join_token(CreateJoinTokenRequest) -> CreateJoinTokenReply,
     list_devices(ListDevicesRequest) -> ListDevicesReply,
+    undo(UndoRequest) -> WriteReply,
     list_join_tokens(ListRequest) -> ListJoinTokensReply,
     revoke_join_token(NameRequest) -> WriteReply,
     set_node_state(SetNodeStateRequest) -> WriteReply,

@@ -2,7 +2,7 @@
 //! gives no right, because a removed node still has the key of the cluster's CA.
 
 use posthouse_policy::connector::RemoteIpRange;
-use posthouse_policy::state::{Administrator, AdministratorRole, ClusterState, SubjectsFor};
+use posthouse_policy::state::{Administrator, AdministratorRole, ClusterState, ObjectKey, SubjectsFor};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
@@ -54,6 +54,17 @@ impl Right {
             }
             _ => Self::Operate,
         }
+    }
+
+    /// To undo the change at `revision`: what it needed itself. The helpdesk undoes only changes of the helpdesk.
+    pub(super) fn to_undo(state: &ClusterState, revision: u64) -> Option<Self> {
+        let author = state.audit.get(&revision).and_then(|audit| state.administrators.get(&audit.who));
+        let is_of_helpdesk = author.is_some_and(|author| author.value.role == AdministratorRole::Helpdesk);
+        Some(match state.undoable(revision)?.replaced.as_slice() {
+            [(ObjectKey::AllowlistEntry(name, range), _)] if is_of_helpdesk => Self::for_range(state, name, *range),
+            all if all.iter().all(|(key, _)| matches!(key, ObjectKey::AllowlistEntry(..))) => Self::Operate,
+            _ => Self::Administer,
+        })
     }
 
     fn for_range(state: &ClusterState, connector: &str, range: RemoteIpRange) -> Self {

@@ -754,6 +754,11 @@ impl Admin for AdminService {
         Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
     }
 
+    async fn undo(&self, request: Request<v1::UndoRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Help)?;
+        super::config::history::undo(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
     async fn change_configuration(
         &self,
         request: Request<v1::ChangeConfigurationRequest>,

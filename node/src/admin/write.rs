@@ -84,7 +84,7 @@ pub(super) async fn write(
         accept_risk: options.accept_risk,
         change,
     };
-    if matches!(command.change, Change::Rollback { .. }) && !command.accept_risk {
+    if matches!(command.change, Change::Rollback { .. } | Change::Undo { .. }) && !command.accept_risk {
         super::config::public_suffix::check_rollback(&context.view(), &command)?;
     }
     let (mut differences, mut guard) = (Vec::new(), None);

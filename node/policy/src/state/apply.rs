@@ -125,6 +125,7 @@ impl Change {
                 remove_allowlist_entries(state, command, connector, ranges)
             }
             Self::Rollback { to, object } => history::roll_back(state, command, revision, *to, object.as_deref()),
+            Self::Undo { revision: undone } => history::undo(state, command, revision, *undone),
             Self::PutDomain { create, domain } => put_domain(state, command, revision, *create, domain),
             Self::DeleteDomain { name } => {
                 let before = state.clone();

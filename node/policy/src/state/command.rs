@@ -102,6 +102,11 @@ pub enum Change {
         /// Only this object, such as `connector/scanners`.
         object: Option<String>,
     },
+    /// Restores the objects that one change replaced.
+    Undo {
+        /// The revision of that change.
+        revision: u64,
+    },
     /// Creates or replaces an accepted domain.
     PutDomain {
         /// Whether it must not exist yet.

@@ -18,7 +18,10 @@ use super::refusals::{denied, invalid, not_found};
 use super::warnings::relay_gains::gains;
 use super::warnings::routes::warn_of_lost_routes;
 use super::{ClusterState, Command, ObjectKey, Refusal};
+use crate::connector::quoted;
 
+/// Characters of the undone change in the audit record, so that undoing an undo again and again stays short.
+const UNDONE_CHARS_MAX: usize = 200;
 /// Most changes kept.
 pub const HISTORY_RECORDS_MAX: usize = 1_000;
 /// Most objects kept in all records together.
@@ -124,6 +127,14 @@ pub fn names(object: &str, key: &ObjectKey) -> bool {
 }
 
 impl ClusterState {
+    /// What the change at `revision` replaced, if all of it is kept. The first change, which made the cluster, is not
+    /// undone.
+    #[must_use]
+    pub fn undoable(&self, revision: u64) -> Option<&Arc<HistoryRecord>> {
+        let is_first = self.audit.get(&revision).is_some_and(|audit| audit.what.starts_with("created cluster "));
+        self.history.get(&revision).filter(|record| record.is_complete() && !is_first)
+    }
+
     /// The objects changed after revision `to`, with their JSON as of `to`.
     ///
     /// The oldest revision that can be restored, if `to` is older.
@@ -177,10 +188,70 @@ pub(super) fn roll_back(
             _ => Ok(Done::default()),
         };
     }
+    let what = match object {
+        Some(object) => format!("rolled {object} back to revision {to}"),
+        None => format!("rolled back to revision {to}"),
+    };
+    Ok(Done { what, ..restore(state, command, revision, to, &then)? })
+}
+
+/// Restores the objects that the change `undone` replaced, unless one of them has changed since.
+pub(super) fn undo(state: &mut ClusterState, command: &Command, revision: u64, undone: u64) -> Result<Done, Refusal> {
+    let refuse =
+        |cause: String, fix: String| denied("PH-HIST-003", format!("revision {undone} cannot be undone"), cause, fix);
+    let Some(audit) = state.audit.get(&undone).cloned() else {
+        return Err(not_found("PH-HIST-002", "revision", &undone.to_string(), "history list"));
+    };
+    let Some(record) = state.undoable(undone).cloned() else {
+        let cause = "the history keeps the past of connectors, ranges, accepted domains, routes and settings, for the \
+                     newest changes that are not too large; never that of logins, certificates or members";
+        return Err(refuse(cause.to_owned(), "make the opposite change".to_owned()));
+    };
+    if let Some(later) = record.replaced.iter().filter_map(|(key, _)| changed_since(state, key, undone)).max() {
+        let cause = format!("revision {later} has changed the same object since");
+        return Err(refuse(
+            cause,
+            format!("posthousectl history show {later}; undo that first, or make the opposite change"),
+        ));
+    }
+    let then = record.replaced.iter().cloned().collect();
+    let done = restore(state, command, revision, undone.saturating_sub(1), &then)?;
+    if let Some(name) = state.allowlist.keys().find(|name| !state.connectors.contains_key(*name)) {
+        let cause = format!("connector \"{name}\" was deleted since, or has ranges that were added later");
+        return Err(refuse(cause, format!("posthousectl history list --object connector/{}", quoted(name))));
+    }
+    let what: String = audit.what.chars().take(UNDONE_CHARS_MAX).collect();
+    Ok(Done { what: format!("undid revision {undone}: {what}"), ..done })
+}
+
+/// The newest change after `revision` that left the object `key` different from what `revision` made of it.
+fn changed_since(state: &ClusterState, key: &ObjectKey, revision: u64) -> Option<u64> {
+    let later = || state.history.range(revision.saturating_add(1)..).map(|(_, record)| record);
+    // Of a large change the ranges are not kept. Only a range that still has its revision is known to be unchanged.
+    if let ObjectKey::AllowlistEntry(name, range) = key
+        && let Some(large) = later().rfind(|record| !record.covers(Some(&format!("connector/{name}"))))
+    {
+        let entry = state.allowlist.get(name).and_then(|entries| entries.get(range));
+        return entry.is_none_or(|entry| entry.revision != revision).then_some(large.revision);
+    }
+    let mut changes =
+        later().filter_map(|record| Some((record.revision, record.replaced.iter().find(|(other, _)| other == key)?)));
+    let (first, (_, made)) = changes.next()?;
+    (*made != state.object_json(key)).then(|| changes.next_back().map_or(first, |(last, _)| last))
+}
+
+/// Gives objects the JSON that they had at revision `to`, with the checks of any change.
+fn restore(
+    state: &mut ClusterState,
+    command: &Command,
+    revision: u64,
+    to: u64,
+    then: &BTreeMap<ObjectKey, Option<String>>,
+) -> Result<Done, Refusal> {
     let before = state.clone();
     let mut touched = Vec::new();
     let mut connectors: BTreeSet<&str> = BTreeSet::new();
-    for (key, value) in &then {
+    for (key, value) in then {
         if before.object_json(key) == *value {
             continue;
         }
@@ -230,9 +301,5 @@ pub(super) fn roll_back(
     warnings.extend(warn_of_lost_routes(&before, state));
     let gained = gains(&before, state, &connectors, command.at_ms);
     let gained = pass_gains(state, command, gained, &mut warnings)?;
-    let what = match object {
-        Some(object) => format!("rolled {object} back to revision {to}"),
-        None => format!("rolled back to revision {to}"),
-    };
-    Ok(Done { touched, warnings, gains: gained, what, assigned: None })
+    Ok(Done { touched, warnings, gains: gained, ..Done::default() })
 }

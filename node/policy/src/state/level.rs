@@ -107,7 +107,7 @@ impl Change {
             | Self::CompleteShadow { .. }
             | Self::StartTakeover { .. }
             | Self::FinishTakeover { .. } => 2,
-            Self::CreateCredentials { .. } => 3,
+            Self::CreateCredentials { .. } | Self::Undo { .. } => 3,
         }
     }
 }

@@ -1,16 +1,20 @@
 //! The audit log, and the difference between two revisions of the cluster state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use posthouse_policy::setting::Record;
-use posthouse_policy::state::{ClusterState, ObjectKey, Settings, StateView, object_named};
+use posthouse_policy::state::{Change, ClusterState, ObjectKey, Settings, StateView, object_named};
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::rfc3339;
 use serde_json::Value;
 use tonic::Status;
 
+use crate::admin::context::Context;
 use crate::admin::problem::{problem, status};
+use crate::admin::rights::Right;
+use crate::admin::write::{Actor, Trial, write};
 
 /// Audit records per answer, unless the request says otherwise.
 const RECORDS_DEFAULT: usize = 100;
@@ -34,7 +38,11 @@ pub(in crate::admin) fn list(state: &ClusterState, request: &v1::ListAuditReques
                 || large.any(|connector| object_named(object, &connector))
         })
     };
-    let records = state.audit.values().rev();
+    let records = state
+        .audit
+        .range(..if request.before == 0 { u64::MAX } else { request.before })
+        .rev()
+        .map(|(_, record)| record);
     let is_wanted = |who: &str| !request.without_nodes || !who.starts_with("node:");
     let records = records.filter(|record| is_wanted(&record.who) && (object.is_empty() || touches(record.revision)));
     let records: Vec<_> = records.take(limit).collect();
@@ -47,12 +55,30 @@ pub(in crate::admin) fn list(state: &ClusterState, request: &v1::ListAuditReques
         what: in_todays_words(&record.what),
         settings: settings.remove(&record.revision).unwrap_or_default(),
         accepted_risk: record.accepted_risk,
+        undo_role: Right::to_undo(state, record.revision).map_or("", Right::role).to_owned(),
         reason: record.reason.clone(),
         objects: state.history.get(&record.revision).map_or_else(Vec::new, |history| {
             history.replaced.iter().take(OBJECTS_SHOWN).map(|(key, _)| name_of(key)).collect()
         }),
     });
     v1::ListAuditReply { records: records.collect() }
+}
+
+/// Takes back one change.
+pub(in crate::admin) async fn undo(
+    context: &Context,
+    actor: &Actor,
+    request: v1::UndoRequest,
+) -> Result<v1::WriteReply, Status> {
+    let (v1::UndoRequest { revision, options }, view) = (request, context.view());
+    let change = Change::Undo { revision };
+    let Some(right) = Right::to_undo(&view.state, revision) else {
+        // The leader may have a change that this node has not, and whose right it cannot know. So nothing is proposed.
+        let tried = Actor { trial: Some(Arc::new(Trial::new(view))), ..actor.clone() };
+        return write(context, &tried, options, change, vec![]).await;
+    };
+    actor.needs(right.max(Right::operate_if(options.as_ref().is_some_and(|options| options.accept_risk))))?;
+    write(context, actor, options, change, vec![]).await
 }
 
 /// The state has the texts of version 0.1.0.
