@@ -148,6 +148,7 @@ pub(super) async fn init(node: &Node, request: v1::InitClusterRequest) -> Result
         disabled: false,
         created_by: "cluster init".to_owned(),
         created_at_ms: at_ms,
+        ..Administrator::default()
     };
     let command = Command {
         who: "local".to_owned(),

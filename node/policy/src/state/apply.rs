@@ -19,6 +19,7 @@ use super::changes::members::{
 use super::changes::queue_rules;
 use super::changes::refresh_token;
 use super::changes::shadow;
+use super::changes::sign_ins;
 use super::history;
 use super::refusals::{denied, exists, invalid, not_found, revision_moved, uninitialised};
 use super::settings;
@@ -73,8 +74,9 @@ pub fn apply(state: &mut ClusterState, command: &Command, revision: u64) -> Appl
         ));
     }
     let outcome = Outcome::Applied { changed: true, warnings, gains, assigned };
-    // Nodes change refresh tokens every hour. That would push the changes of administrators out of the audit log.
-    if !matches!(command.change, Change::PutRefreshToken { .. }) {
+    // Refresh tokens and sessions change all day. They would push the changes of administrators out of the audit log.
+    let is_session = matches!(command.change, Change::PutSignIn(_) | Change::EndSignIn { .. }) && what.is_empty();
+    if !is_session && !matches!(command.change, Change::PutRefreshToken { .. }) {
         touched.extend(record(state, command, revision, what));
     }
     for key in &touched {
@@ -222,6 +224,8 @@ impl Change {
                 administrators::put(state, command, revision, *create, administrator)
             }
             Self::DeleteAdministrator { name } => administrators::delete(state, command, name),
+            Self::PutSignIn(new) => sign_ins::put(state, command, revision, new),
+            Self::EndSignIn { sha256 } => Ok(sign_ins::end(state, sha256)),
             Self::PutDkim { dkim } => dkim::put(state, command, revision, dkim),
             Self::DeleteDkim { domain } => dkim::delete(state, command, domain),
             Self::PutRefreshToken { route, token } => refresh_token::put(state, command, revision, route, token),

@@ -9,6 +9,7 @@ use super::changes::authority::NewAuthority;
 use super::changes::dkim::DkimDomain;
 use super::changes::refresh_token::RefreshToken;
 use super::changes::shadow::TakeoverReason;
+use super::changes::sign_ins::NewSignIn;
 use super::level::LEVEL;
 use super::objects::{
     AcceptedDomain, Administrator, AllowlistEntry, Certificate, ClusterFacts, FrontSigningKey, JoinToken, Member,
@@ -303,6 +304,13 @@ pub enum Change {
     /// Deletes an administrator. Their certificate and token are refused from then on.
     DeleteAdministrator {
         name: String,
+    },
+    /// Opens a session of the console, or stores a link to it.
+    PutSignIn(NewSignIn),
+    /// Ends a session of the console.
+    EndSignIn {
+        /// SHA-256 of its secret, in hexadecimal.
+        sha256: String,
     },
     /// Creates or replaces the DKIM keys of a domain.
     PutDkim {

@@ -16,7 +16,10 @@ pub(super) const FIRST: u32 = 1;
 /// What each level adds, for administrators.
 const FEATURES: [(u32, &str); 2] = [
     (2, "removing, replacing and restoring nodes, administrators with roles, renewal of identities, DKIM"),
-    (3, "failed messages are kept; every node deletes a copy only on a receipt for its message"),
+    (
+        3,
+        "the console, the role helpdesk and undo; failed messages are kept; every node deletes a copy only on a receipt for its message",
+    ),
 ];
 
 /// What the levels after `level` add.
@@ -107,7 +110,7 @@ impl Change {
             | Self::CompleteShadow { .. }
             | Self::StartTakeover { .. }
             | Self::FinishTakeover { .. } => 2,
-            Self::CreateCredentials { .. } | Self::Undo { .. } => 3,
+            Self::CreateCredentials { .. } | Self::Undo { .. } | Self::PutSignIn(_) | Self::EndSignIn { .. } => 3,
         }
     }
 }

@@ -34,6 +34,7 @@ pub use changes::members::VOTERS_MAX;
 pub use changes::queue_rules::{QUEUE_RULE_LASTS_MAX_MS, QUEUE_RULES_MAX};
 pub use changes::refresh_token::RefreshToken;
 pub use changes::shadow::{FIRST_EPOCH, ShadowAssignment, Takeover, TakeoverReason};
+pub use changes::sign_ins::{NewSignIn, SignIn, SignInKind};
 pub use command::{
     COMMAND_VERSION, Change, Command, CommandDecodeError, KeyHolder, NewCluster, Outcome, Refusal, RefusalKind,
     RelayGain,
@@ -103,6 +104,8 @@ pub struct ClusterState {
     pub refresh_tokens: Objects<String, RefreshToken>,
     /// Who has the copies of a node's messages, by its id.
     pub shadows: Objects<u64, ShadowAssignment>,
+    /// Sessions of the console and links to it, by the hash of their secret; may include expired ones.
+    pub sign_ins: Objects<String, SignIn>,
     /// Hash of all objects, updated with each change, to compare nodes.
     pub digest: StateDigest,
 }

@@ -293,10 +293,11 @@ impl FrontMember {
 }
 
 /// What an administrator may do. Each role includes the ones before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AdministratorRole {
     /// Read everything except the text of messages.
+    #[default]
     Viewer,
     /// Also retry one message, and add one address to the connectors in `helpdesk_connectors`. Feature level 3.
     Helpdesk,
@@ -322,7 +323,7 @@ impl AdministratorRole {
 }
 
 /// A person or a script that manages the cluster, with a certificate, a token or both.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Administrator {
     pub name: String,
     pub role: AdministratorRole,
@@ -340,12 +341,21 @@ pub struct Administrator {
     pub created_by: String,
     /// When, in unix milliseconds.
     pub created_at_ms: i64,
+    /// The argon2id hash of the password for the console; empty: none. Feature level 3.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub password_phc: String,
 }
 
 impl Administrator {
+    /// Whether this is a script, which never signs in to the console.
+    #[must_use]
+    pub fn is_script(&self) -> bool {
+        !self.token_sha256.is_empty() && self.public_key.is_empty()
+    }
+
     /// The lowest feature level of a cluster that can store this.
     pub(super) fn level(&self) -> u32 {
-        if self.role == AdministratorRole::Helpdesk { 3 } else { 2 }
+        if self.role == AdministratorRole::Helpdesk || !self.password_phc.is_empty() { 3 } else { 2 }
     }
 
     /// Whether the access is neither disabled nor expired.

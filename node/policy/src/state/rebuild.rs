@@ -23,6 +23,8 @@ impl ClusterState {
         let others = self.members.values().map(|found| &found.value).filter(|other| other.id != member.id);
         let removed: Vec<(u64, &str)> = others.map(|other| (other.id, other.name.as_str())).collect();
         state.members = Arc::new([(member.id, Versioned { revision, value: member })].into());
+        // A backup may have sign-ins that were ended after it was made.
+        state.sign_ins = Arc::default();
         forget_removed_members(&mut state, revision, &removed);
         Arc::make_mut(&mut state.audit).insert(revision, Arc::new(record));
         state.with_new_digest()

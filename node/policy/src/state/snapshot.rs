@@ -55,6 +55,8 @@ pub enum ObjectKey {
     ShadowAssignment(u64),
     /// The refresh token of a route.
     RefreshToken(String),
+    /// A session of the console, or a link to it.
+    SignIn(String),
 }
 
 /// Why bytes cannot be decoded: the store is damaged or from a newer version.
@@ -111,6 +113,7 @@ impl ObjectKey {
             Self::Dkim(domain) => (16, domain.clone().into_bytes()),
             Self::ShadowAssignment(primary) => (17, primary.to_be_bytes().to_vec()),
             Self::RefreshToken(route) => (18, route.clone().into_bytes()),
+            Self::SignIn(hash) => (19, hash.clone().into_bytes()),
         };
         let mut bytes = vec![kind];
         bytes.extend(rest);
@@ -147,6 +150,7 @@ impl ObjectKey {
             16 => Self::Dkim(name()?),
             17 => Self::ShadowAssignment(number()?),
             18 => Self::RefreshToken(name()?),
+            19 => Self::SignIn(name()?),
             _ => return Err(SnapshotError::Key),
         })
     }
@@ -194,6 +198,7 @@ impl ClusterState {
             ObjectKey::Dkim(domain) => self.dkim.get(domain).map(|found| encode(&found)),
             ObjectKey::ShadowAssignment(primary) => self.shadows.get(primary).map(|found| encode(&found)),
             ObjectKey::RefreshToken(route) => self.refresh_tokens.get(route).map(|found| encode(&found)),
+            ObjectKey::SignIn(hash) => self.sign_ins.get(hash).map(|found| encode(&found)),
         }
     }
 
@@ -260,6 +265,9 @@ impl ClusterState {
             }
             ObjectKey::ShadowAssignment(primary) => {
                 Arc::make_mut(&mut self.shadows).insert(*primary, decode(&key, value)?);
+            }
+            ObjectKey::SignIn(hash) => {
+                Arc::make_mut(&mut self.sign_ins).insert(hash.clone(), decode(&key, value)?);
             }
             ObjectKey::RefreshToken(route) => {
                 Arc::make_mut(&mut self.refresh_tokens).insert(route.clone(), decode(&key, value)?);
@@ -368,6 +376,7 @@ impl ClusterState {
         keys.extend(self.dkim.keys().cloned().map(ObjectKey::Dkim));
         keys.extend(self.shadows.keys().copied().map(ObjectKey::ShadowAssignment));
         keys.extend(self.refresh_tokens.keys().cloned().map(ObjectKey::RefreshToken));
+        keys.extend(self.sign_ins.keys().cloned().map(ObjectKey::SignIn));
         keys
     }
 }

@@ -65,6 +65,7 @@ fn first_administrator(actor: &Actor, force: bool) -> Result<Vec<Administrator>,
             disabled: false,
             created_by: actor.who.clone(),
             created_at_ms: now_ms(),
+            ..Administrator::default()
         }]),
         None if force => Ok(Vec::new()),
         None => Err(status(problem(

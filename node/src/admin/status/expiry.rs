@@ -263,6 +263,7 @@ mod tests {
                 disabled: false,
                 created_by: String::new(),
                 created_at_ms: 0,
+                ..Administrator::default()
             }];
         }
         let mut state = ClusterState::default();

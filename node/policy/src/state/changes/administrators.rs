@@ -1,5 +1,6 @@
 //! Changes of administrators. Root on a node can always create one, so that the last one may be deleted.
 
+use super::sign_ins;
 use crate::state::apply::{Done, check_put, delete as delete_object, one, put as put_object};
 use crate::state::refusals::invalid;
 use crate::state::{Administrator, AdministratorRole, ClusterState, Command, ObjectKey, Refusal};
@@ -24,17 +25,24 @@ pub(in crate::state) fn put(
     if found.is_some_and(|found| found.value == *administrator) {
         return Ok(Done::default());
     }
+    let has_expired = found.is_some_and(|found| !found.value.is_active(command.at_ms));
     let verb = if create { "added" } else { "changed" };
     let what = format!("{verb} user {name} ({})", administrator.role.as_str());
     put_object(&mut state.administrators, revision, name.clone(), administrator.clone());
     let warnings = warn_of_no_admin(state, command.at_ms);
-    Ok(Done { warnings, ..one(ObjectKey::Administrator(name.clone()), what) })
+    let mut done = Done { warnings, ..one(ObjectKey::Administrator(name.clone()), what) };
+    if administrator.disabled || has_expired {
+        done.touched.extend(sign_ins::end_all(state, name));
+    }
+    Ok(done)
 }
 
 pub(in crate::state) fn delete(state: &mut ClusterState, command: &Command, name: &str) -> Result<Done, Refusal> {
     delete_object(&mut state.administrators, command, name, "user", "PH-USER-001", "user list")?;
     let warnings = warn_of_no_admin(state, command.at_ms);
-    Ok(Done { warnings, ..one(ObjectKey::Administrator(name.to_owned()), format!("removed user {name}")) })
+    let mut done = Done { warnings, ..one(ObjectKey::Administrator(name.to_owned()), format!("removed user {name}")) };
+    done.touched.extend(sign_ins::end_all(state, name));
+    Ok(done)
 }
 
 fn warn_of_no_admin(state: &ClusterState, now_ms: i64) -> Vec<String> {
@@ -62,6 +70,7 @@ mod tests {
             disabled: false,
             created_by: "admin".to_owned(),
             created_at_ms: 1_000,
+            ..Administrator::default()
         }
     }
 

@@ -9,3 +9,4 @@ pub(super) mod members;
 pub(super) mod queue_rules;
 pub(super) mod refresh_token;
 pub(super) mod shadow;
+pub(super) mod sign_ins;
