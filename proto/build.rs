@@ -1,9 +1,17 @@
-//! Generates `posthouse.v1` from the `.proto` files with protox, so that no `protoc` has to be installed.
+//! Generates `posthouse.v1` from the `.proto` files with protox, so that no `protoc` has to be installed. Also
+//! writes the table of the calls that the JSON API has.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+/// Calls that the JSON API leaves out: only members make the first, and the second needs the caller's certificate.
+const NOT_AS_JSON: [&str; 2] = ["AddDataKey", "RenewCertificate"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=posthouse");
     let files = [
         "posthouse/v1/admin.proto",
+        "posthouse/v1/console.proto",
         "posthouse/v1/raft.proto",
         "posthouse/v1/front.proto",
         "posthouse/v1/peer.proto",
@@ -11,13 +19,39 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     ];
     let descriptors = protox::compile(files, ["."])?;
     let mut builder = tonic_prost_build::configure();
-    // The tables of settings fill these messages by the names of their fields.
-    for message in ["Connector", "Route", "Credential", "CredentialSecret"] {
-        let path = format!(".posthouse.v1.{message}");
-        builder = builder.type_attribute(path, "#[derive(serde::Deserialize)] #[serde(default)]");
+    let services = descriptors.file.iter().flat_map(|file| &file.service);
+    let calls = services.filter(|service| service.name() == "Admin").flat_map(|service| &service.method);
+    let (mut table, mut unread) = (String::from("&[\n"), Vec::new());
+    for call in
+        calls.filter(|call| !call.server_streaming() && !call.client_streaming() && !NOT_AS_JSON.contains(&call.name()))
+    {
+        let [request, reply] =
+            [call.input_type(), call.output_type()].map(|name| name.replace(".posthouse.v1.", "crate::v1::"));
+        let name = call.name();
+        writeln!(
+            table,
+            "Self {{ name: {name:?}, path: \"/posthouse.v1.Admin/{name}\", request: from_json::<{request}>, reply: to_json::<{reply}> }},"
+        )?;
+        unread.push(call.input_type());
+    }
+    std::fs::write(std::path::Path::new(&std::env::var("OUT_DIR")?).join("json_calls.rs"), table + "]")?;
+    // Requests, and the messages in them, are read from JSON. The tables of settings fill some by the same names.
+    let mut read = BTreeSet::from([".posthouse.v1.StringList"]);
+    while let Some(path) = unread.pop() {
+        let mut messages = descriptors.file.iter().flat_map(|file| &file.message_type);
+        let found = messages.find(|message| path.strip_prefix(".posthouse.v1.") == Some(message.name()));
+        if let Some(message) = found.filter(|_| read.insert(path)) {
+            builder =
+                builder.message_attribute(path, "#[derive(serde::Deserialize)] #[serde(default, deny_unknown_fields)]");
+            unread.extend(message.field.iter().map(|field| field.type_name()));
+        }
     }
     builder
         .type_attribute(".posthouse.v1.StringList", "#[derive(serde::Deserialize)] #[serde(transparent)]")
+        .enum_attribute(
+            ".posthouse.v1.ConfigurationChange",
+            "#[derive(serde::Deserialize)] #[serde(rename_all(deserialize = \"snake_case\"))]",
+        )
         // Read answers are printed as JSON under their proto names; see posthousectl's `-o json`.
         .type_attribute(".", "#[derive(serde::Serialize)]")
         // The content of messages is not copied once more when it is read. It is never printed.

@@ -1,7 +1,8 @@
 //! The gRPC contracts of Posthouse (administrators: `admin.proto`, members: `raft.proto` and `peer.proto`, fronts:
-//! `front.proto`), and what the servers and `posthousectl` share: the table of error codes, and how message tracking of
+//! `front.proto`, the console: `console.proto`), and what the servers and `posthousectl` share: the table of error codes, and how message tracking of
 //! several nodes becomes one.
 
+pub mod json;
 pub mod problem;
 pub mod tracking;
 pub mod words;
@@ -14,3 +15,6 @@ pub mod v1 {
 
 /// Metadata key under which a failed call carries an encoded [`v1::Problem`] (`-bin`: binary, see gRPC).
 pub const PROBLEM_METADATA: &str = "posthouse-problem-bin";
+
+/// Begins a token, so that it is recognised in a file that was published by mistake.
+pub const TOKEN_PREFIX: &str = "PHT1-";
