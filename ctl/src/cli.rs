@@ -56,6 +56,8 @@ pub(crate) struct Cli {
 pub(crate) enum Command {
     /// One screen: cluster, nodes, fronts, queue, warnings
     Status(status::StatusArgs),
+    /// Print a link that signs you in to the web console
+    Console(user::ConsoleArgs),
     /// Explain a decision, an error code, an SMTP reply or a setting
     #[command(subcommand)]
     Explain(explain::ExplainCommand),
@@ -247,6 +249,7 @@ pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure>
         Command::Import(command) => import::run(command, &console),
         Command::Backup(command) => backup::run(command, &console).await,
         Command::User(command) => user::run(command, &console).await,
+        Command::Console(args) => user::run_console(args, &console).await,
         Command::ApiToken(command) => user::run_token(command, &console).await,
         Command::Context(command) => context::run(command, &console),
         Command::Completion(args) => completion::run(&args, command()),

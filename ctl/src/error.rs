@@ -2,10 +2,9 @@
 
 use std::fmt::Write as _;
 
-use posthouse_proto::PROBLEM_METADATA;
+use posthouse_proto::problem::carried;
 pub(crate) use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::Problem;
-use prost::Message;
 use serde_json::json;
 use tonic::{Code, Status};
 
@@ -51,7 +50,7 @@ impl Failure {
     /// The error of a failed call. Without a [`Problem`] (an older node, a proxy, a broken connection), the gRPC code
     /// decides the exit code.
     pub(crate) fn from_status(status: &Status) -> Self {
-        if let Some(problem) = carried_problem(status) {
+        if let Some(problem) = carried(status) {
             return Self(Box::new(problem));
         }
         let (exit, code) = match status.code() {
@@ -177,12 +176,6 @@ impl Failure {
     }
 }
 
-/// The problem in the metadata of a failed call.
-fn carried_problem(status: &Status) -> Option<Problem> {
-    let bytes = status.metadata().get_bin(PROBLEM_METADATA)?.to_bytes().ok()?;
-    Problem::decode(bytes).ok()
-}
-
 /// The innermost cause. The text of the errors around it is only "transport error".
 pub(crate) fn deepest_cause(error: &dyn std::error::Error) -> String {
     let mut deepest = error;
@@ -208,6 +201,9 @@ pub(crate) fn nearest<'a>(wanted: &str, names: impl IntoIterator<Item = &'a str>
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use posthouse_proto::PROBLEM_METADATA;
+    use prost::Message;
+
     use super::*;
     use tonic::metadata::MetadataValue;
 

@@ -26,6 +26,9 @@ pub struct NodeConfig {
     /// Trusted SMTP proxies.
     #[serde(default)]
     pub xclient: XclientSection,
+    /// The web console and the JSON API. Default: off.
+    #[serde(default)]
+    pub console: Option<ConsoleSection>,
     /// Retry schedule.
     #[serde(default)]
     pub queue: QueueSection,
@@ -164,6 +167,26 @@ pub struct XclientSection {
     /// SMTP proxies and filters, by address or network, that may name the client with `XCLIENT`, once per connection. A
     /// listed proxy can claim any address, and so every right that an address has.
     pub trusted: Vec<TrustedPeer>,
+}
+
+/// `[console]`
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ConsoleSection {
+    pub listen: SocketAddr,
+    /// Plain HTTP is possible on loopback only.
+    #[serde(default = "default_tls")]
+    pub tls: bool,
+    /// One of the cluster's certificates, by name. Default: the one that has the name that the browser asks for.
+    #[serde(default)]
+    pub certificate: Option<String>,
+    /// HTTP proxies whose `X-Forwarded-For` is believed.
+    #[serde(default)]
+    pub trusted_proxies: Vec<TrustedPeer>,
+}
+
+fn default_tls() -> bool {
+    true
 }
 
 /// An address or a network.
@@ -474,6 +497,18 @@ impl NodeConfig {
         }
         let mut sockets = vec![("node.http", self.node.http), ("cluster.listen", self.cluster.listen)];
         sockets.extend(self.node.agent.map(|address| ("node.agent", address)));
+        if let Some(console) = &self.console {
+            if !console.tls && !console.listen.ip().is_loopback() {
+                return bad(
+                    "console.tls",
+                    "may be false only if console.listen is a loopback address, such as 127.0.0.1:8443",
+                );
+            }
+            if console.listen.port() == 0 {
+                return bad("console.listen", "needs a port, such as \"0.0.0.0:8443\"");
+            }
+            sockets.push(("console.listen", console.listen));
+        }
         sockets.extend(self.smtp.iter().map(|socket| ("smtp.listen", socket.listen)));
         if let Some(cause) = same_socket(&sockets) {
             return bad("smtp.listen", &cause);
@@ -525,15 +560,25 @@ impl NodeConfig {
     /// The address that fronts connect to for one SMTP socket.
     #[must_use]
     pub fn advertise_smtp(&self, socket: &SmtpSection) -> String {
-        if let Some(address) = &socket.advertise {
-            return address.clone();
-        }
-        if !socket.listen.ip().is_unspecified() {
-            return socket.listen.to_string();
+        socket.advertise.clone().unwrap_or_else(|| self.reachable(socket.listen))
+    }
+
+    /// The address of a socket; for a wildcard, its port on the host of `cluster.advertise`.
+    fn reachable(&self, listen: SocketAddr) -> String {
+        if !listen.ip().is_unspecified() {
+            return listen.to_string();
         }
         let advertise = self.advertise();
         let host = advertise.rsplit_once(':').map_or(advertise.as_str(), |(host, _)| host);
-        format!("{host}:{}", socket.listen.port())
+        format!("{host}:{}", listen.port())
+    }
+
+    /// Where a browser reaches the console of this node.
+    #[must_use]
+    pub fn console_url(&self) -> Option<String> {
+        let console = self.console.as_ref()?;
+        let scheme = if console.tls { "https" } else { "http" };
+        Some(format!("{scheme}://{}", self.reachable(console.listen)))
     }
 
     /// The name in banners and `Received` lines, without the final dot that DNS tools write.

@@ -50,6 +50,11 @@ impl Exit {
 /// Codes that are raised or compared in several places.
 pub mod code {
     #![allow(missing_docs)]
+    pub const HTTP: &str = "PH-HTTP-001";
+    pub const NO_ADMINISTRATOR: &str = "PH-AUTH-001";
+    pub const OPEN_RELAY: &str = "PH-ALLOW-007";
+    pub const RISK_NEEDS_REASON: &str = "PH-ALLOW-008";
+    pub const TOO_MANY_SIGN_INS: &str = "PH-AUTH-006";
     pub const RANGE_INVALID: &str = "PH-ALLOW-002";
     pub const CONNECTOR_NOT_FOUND: &str = "PH-CONN-001";
     pub const NOT_RESTORED: &str = "PH-HIST-001";
@@ -94,6 +99,13 @@ pub mod code {
     pub const CERTIFICATE_NOT_FOUND: &str = "PH-TLS-001";
     pub const USER_NOT_FOUND: &str = "PH-USER-001";
     pub const CLIENT_CA_INVALID: &str = "PH-TLS-005";
+}
+
+/// The problem that a failed call carries.
+#[must_use]
+pub fn carried(status: &tonic::Status) -> Option<crate::v1::Problem> {
+    let bytes = status.metadata().get_bin(crate::PROBLEM_METADATA)?.to_bytes().ok()?;
+    prost::Message::decode(bytes).ok()
 }
 
 /// An error code and its rule.
@@ -194,6 +206,41 @@ pub const ALL: &[ProblemCode] = &[
         "Your role does not include this.",
         "A viewer reads, the helpdesk also allows single devices, an operator also drains nodes and changes the queue, sessions and ranges, an admin may do everything.",
         "Ask an admin: posthousectl user set NAME --role ROLE.",
+    ),
+    row(
+        "PH-AUTH-005",
+        Exit::NotPermitted,
+        "The sign-in failed.",
+        "The name or password is wrong, the link was used or has expired, or the person is disabled. The log of the node has the cause.",
+        "Ask an administrator for a new link: posthousectl user invite NAME.",
+    ),
+    row(
+        "PH-AUTH-006",
+        Exit::Unreachable,
+        "There were too many failed sign-ins.",
+        "An address has 10 tries in a minute for one name, and 100 for all names, in the whole cluster.",
+        "Wait a minute.",
+    ),
+    row(
+        "PH-AUTH-007",
+        Exit::Invalid,
+        "No link can be made for this user.",
+        "Links are for people with a certificate or a password, never for tokens, nodes or people who sign in by OpenID Connect.",
+        "posthousectl user list",
+    ),
+    row(
+        "PH-AUTH-008",
+        Exit::Invalid,
+        "The console has no address.",
+        "The node that answered does not serve the console, and the setting console_url is empty.",
+        "Add [console] to the node file, and restart the node; or: posthousectl settings set console_url=https://HOST:PORT.",
+    ),
+    row(
+        "PH-AUTH-009",
+        Exit::Invalid,
+        "The new password cannot be used.",
+        "A password for the console has 12 to 1024 characters.",
+        "Use a longer one, such as four random words.",
     ),
     row(
         "PH-BACKUP-001",
@@ -621,6 +668,13 @@ pub const ALL: &[ProblemCode] = &[
         "The change cannot be undone.",
         "Only that change is taken back, so its objects must still be as it left them. Logins, certificates and members have no kept past, because restoring them could undo a revocation.",
         "Undo the later change first, or make the opposite change.",
+    ),
+    row(
+        "PH-HTTP-001",
+        Exit::Invalid,
+        "The console or the JSON API refused the request before the cluster was asked.",
+        "Its address, host, origin, token, size or one of its fields is wrong, or the node is busy. The error says which.",
+        "Correct what the error names; docs/console.md and docs/api.md have the rules.",
     ),
     row(
         "PH-IMPORT-001",

@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use posthouse_client::words::logins;
 use posthouse_proto::v1::{
-    ListAdministratorsReply, ListRequest, NameRequest, PutAdministratorReply, PutAdministratorRequest, WriteReply,
+    CreateConsoleLinkRequest, ListAdministratorsReply, ListRequest, NameRequest, PutAdministratorReply,
+    PutAdministratorRequest, WriteReply,
 };
 use serde_json::json;
 
@@ -18,7 +20,7 @@ use crate::console::Console;
 use crate::context::{Context, Contexts};
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
-use crate::output::{Rows, due};
+use crate::output::{self, Rows, due, or_dash};
 use crate::parse;
 
 /// `user …`.
@@ -30,6 +32,8 @@ pub(crate) enum UserCommand {
     Show { name: String },
     /// Add an administrator, and write a file that gives them access
     Add(AddArgs),
+    /// Print a link with which a person sets a password for the console
+    Invite(InviteArgs),
     /// Change the role or the end of an administrator's access
     Set(SetArgs),
     /// Refuse an administrator until they are enabled again
@@ -83,14 +87,45 @@ pub(crate) struct AddArgs {
     write: WriteFlags,
 }
 
+/// Options of `user invite`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl user invite first.last@corp.example --role helpdesk
+  posthousectl user invite anna   # she has forgotten her password
+
+The link works once, within 24 hours. The new password ends the person's other sign-ins.")]
+pub(crate) struct InviteArgs {
+    name: String,
+    /// What they may do; needed for a new person
+    #[arg(long, value_enum)]
+    role: Option<Role>,
+    #[command(flatten)]
+    write: WriteFlags,
+}
+
+/// Options of `console`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl console
+  sudo posthousectl console --user admin   # on a node, without a context
+
+The link works once, within 5 minutes. For a person without posthousectl: posthousectl user invite")]
+pub(crate) struct ConsoleArgs {
+    /// The person to sign in as; only on the local socket of a node [default: you]
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    user: String,
+    #[command(flatten)]
+    write: WriteFlags,
+}
+
 /// Options of `api-token create`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl api-token create monitoring --expires 365d
   posthousectl context add prod --from-file monitoring.toml
 
-For gRPC clients, the token in the file belongs into the header \"authorization: Bearer TOKEN\". To revoke it: posthousectl
-user remove NAME")]
+For the JSON API and gRPC, the token in the file belongs into the header \"authorization: Bearer TOKEN\". To revoke it:
+posthousectl user remove NAME")]
 pub(crate) struct TokenArgs {
     name: String,
     /// What the script may do
@@ -146,6 +181,11 @@ pub(crate) async fn run(command: UserCommand, console: &Console) -> Result<Exit,
                 PutAdministratorRequest { new_certificate: true, ..request(&name, Some(role), expires, &write) };
             create(console, "user-add", request, out, &write).await
         }
+        UserCommand::Invite(InviteArgs { name, role, write }) => {
+            let role = role.as_ref().map(parse::word).unwrap_or_default();
+            let request = CreateConsoleLinkRequest { user: name, is_invitation: true, role, options: None };
+            link(console, "user-invite", request, &write).await
+        }
         UserCommand::Set(SetArgs { name, role, expires, write }) => {
             change(console, "user-set", request(&name, role, expires, &write), "changed", &write).await
         }
@@ -165,6 +205,34 @@ pub(crate) async fn run_token(command: TokenCommand, console: &Console) -> Resul
     let TokenCommand::Create(TokenArgs { name, role, expires, out, write }) = command;
     let request = PutAdministratorRequest { new_token: true, ..request(&name, Some(role), Some(expires), &write) };
     create(console, "api-token-create", request, out, &write).await
+}
+
+pub(crate) async fn run_console(args: ConsoleArgs, console: &Console) -> Result<Exit, Failure> {
+    link(console, "console", CreateConsoleLinkRequest { user: args.user, ..Default::default() }, &args.write).await
+}
+
+/// Prints a link to the console, alone on standard output.
+async fn link(
+    console: &Console,
+    schema: &'static str,
+    request: CreateConsoleLinkRequest,
+    write: &WriteFlags,
+) -> Result<Exit, Failure> {
+    let request = CreateConsoleLinkRequest { options: Some(write.options(false)), ..request };
+    let mut client = console.client().await?;
+    let reply = client.write(async |mut admin| admin.create_console_link(request.clone()).await).await?;
+    let mut deed = Deed::new(schema, USER.name, &reply.user, "given a link");
+    deed.extra.extend([("url".to_owned(), json!(reply.url)), ("expires_at".to_owned(), json!(reply.expires_at))]);
+    if !write.dry_run && !console.out.format.is_json() {
+        let purpose = if request.is_invitation { "sets the password of" } else { "signs in" };
+        output::note(&format!(
+            "This link {purpose} {}. It works once, and expires {}.",
+            reply.user,
+            due(&reply.expires_at)
+        ));
+        deed.instead = Some(format!("{}\n", reply.url));
+    }
+    finish(console, &mut client, write, reply.written.unwrap_or_default(), deed).await
 }
 
 fn request(name: &str, role: Option<Role>, expires: Option<Duration>, write: &WriteFlags) -> PutAdministratorRequest {
@@ -188,20 +256,16 @@ async fn with_suggestion(client: &mut Client, failure: Failure, name: &str) -> F
 
 fn list(console: &Console, reply: &ListAdministratorsReply) -> Result<Exit, Failure> {
     console.out.list("user-list", reply, "administrators", "name", || {
-        let mut rows = Rows::new(&["NAME", "ROLE", "STATE", "LOGIN", "EXPIRES", "+CREATED BY", "+>REVISION"]);
+        let mut rows =
+            Rows::new(&["NAME", "ROLE", "STATE", "LOGIN", "EXPIRES", "+>SIGN-INS", "+CREATED BY", "+>REVISION"]);
         for user in &reply.administrators {
-            let login = match (user.has_certificate, user.has_token) {
-                (true, true) => "certificate, token",
-                (true, false) => "certificate",
-                (false, true) => "token",
-                (false, false) => "-",
-            };
             rows.push([
                 user.name.clone(),
                 user.role.clone(),
                 user.state.clone(),
-                login.to_owned(),
+                or_dash(&logins(user)),
                 if user.expires_at.is_empty() { "never".to_owned() } else { due(&user.expires_at) },
+                user.sessions.len().to_string(),
                 user.created_by.clone(),
                 user.revision.to_string(),
             ]);

@@ -208,6 +208,7 @@ service!(Admin {
     create_join_token(CreateJoinTokenRequest) -> CreateJoinTokenReply,
     list_devices(ListDevicesRequest) -> ListDevicesReply,
     undo(UndoRequest) -> WriteReply,
+    create_console_link(CreateConsoleLinkRequest) -> CreateConsoleLinkReply,
     list_join_tokens(ListRequest) -> ListJoinTokensReply,
     revoke_join_token(NameRequest) -> WriteReply,
     set_node_state(SetNodeStateRequest) -> WriteReply,

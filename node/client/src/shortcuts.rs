@@ -31,6 +31,18 @@ impl Template {
         Shortcuts { relay, auth: Some(auth), tls: Some(tls) }
     }
 
+    /// A new connector that has nothing but this template.
+    pub fn connector(self) -> Result<Connector, InputError> {
+        let (shortcuts, mut connector) =
+            (self.shortcuts(), Connector { bindings: self.bindings(), ..Connector::default() });
+        let mut policy = Policy::of(&connector, None);
+        policy.apply_tls(shortcuts);
+        policy.apply_auth(shortcuts);
+        policy.apply_relay(shortcuts)?;
+        policy.store(shortcuts, &mut connector);
+        Ok(connector)
+    }
+
     /// Its bindings, if they are not the default ones.
     pub fn bindings(self) -> Option<StringList> {
         let values = Binding::everywhere(587).iter().map(ToString::to_string).collect();

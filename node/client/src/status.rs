@@ -5,6 +5,15 @@ use posthouse_proto::v1::{ClusterStatusReply, Front, MailRisk, Member, Takeover}
 use crate::parse::grouped;
 use crate::words::{Tone, or_dash};
 
+/// What a risk means for mail.
+pub fn effect_words(risk: &MailRisk) -> &'static str {
+    match risk.effect.as_str() {
+        "refused" => "mail is refused",
+        "waits" => "mail waits",
+        _ => "mail is at risk",
+    }
+}
+
 /// Whether a node accepts messages.
 pub fn node_state(member: &Member) -> (Tone, &str) {
     match (member.reachable, member.state.as_str(), member.ready) {

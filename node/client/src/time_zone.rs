@@ -1,17 +1,22 @@
 //! The zone of the times that people type and read: the cluster's setting `time_zone`. It is UTC until a command asks
 //! the cluster, so files and JSON have UTC.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{PoisonError, RwLock};
 
 use jiff::tz::TimeZone;
 
-static ZONE: OnceLock<TimeZone> = OnceLock::new();
+/// A process serves one cluster.
+static ZONE: RwLock<Option<TimeZone>> = RwLock::new(None);
 static WAS_ASSUMED: AtomicBool = AtomicBool::new(false);
+
+fn known() -> Option<TimeZone> {
+    ZONE.read().unwrap_or_else(PoisonError::into_inner).clone()
+}
 
 /// The zone as far as it is known.
 pub fn get() -> TimeZone {
-    ZONE.get().cloned().unwrap_or_else(|| {
+    known().unwrap_or_else(|| {
         WAS_ASSUMED.store(true, Ordering::Relaxed);
         TimeZone::UTC
     })
@@ -29,9 +34,9 @@ pub fn was_assumed() -> bool {
 
 /// Whether the cluster has been asked.
 pub fn is_known() -> bool {
-    ZONE.get().is_some()
+    known().is_some()
 }
 
 pub fn set(zone: TimeZone) {
-    ZONE.get_or_init(|| zone);
+    *ZONE.write().unwrap_or_else(PoisonError::into_inner) = Some(zone);
 }

@@ -118,6 +118,12 @@ pub fn addresses(range: &str, count: &str) -> String {
     }
 }
 
+/// How an administrator signs in: `certificate, password`.
+pub fn logins(user: &posthouse_proto::v1::Administrator) -> String {
+    let all = [(user.has_certificate, "certificate"), (user.has_token, "token"), (user.has_password, "password")];
+    all.iter().filter(|(has, _)| *has).map(|(_, word)| *word).collect::<Vec<_>>().join(", ")
+}
+
 /// The meaning of a text, shown as a colour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tone {

@@ -227,6 +227,8 @@ impl Member {
             data_dir: dir.to_owned(),
             refusals: Refusals::start(dir.join("refused"), Duration::from_secs(3600), Devices::default(), &scope),
             devices: Devices::default(),
+            console_url: None,
+            silent: Default::default(),
             last_backup: LastBackup::load(dir.join("last-backup")),
             fronts: FrontReports::default(),
             local_facts: Arc::new(LocalFacts::default),
@@ -277,6 +279,7 @@ impl Member {
             disabled,
             created_by: "test".to_owned(),
             created_at_ms: 0,
+            ..Administrator::default()
         };
         self.change(Change::PutAdministrator { create: true, administrator }).await;
         self.channel(issued)

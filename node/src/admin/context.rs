@@ -59,6 +59,10 @@ pub struct Context {
     pub last_backup: LastBackup,
     /// Collects this node's own status.
     pub local_facts: Arc<dyn Fn() -> LocalFacts + Send + Sync>,
+    /// Where this node serves the console, such as `https://10.20.0.11:8443`.
+    pub console_url: Option<String>,
+    /// Nodes that the pages of the console do not wait for.
+    pub silent: super::peers::SilentNodes,
     /// The user that this process runs as. It may use the local socket, as root may.
     pub own_uid: u32,
 }

@@ -166,13 +166,27 @@ pub(super) fn settings_out(settings: &Settings) -> v1::ListSettingsReply {
     v1::ListSettingsReply { settings: all.collect(), revision: settings.revision }
 }
 
-/// Refuses an unknown time zone, and a postmaster address that is one of the cluster's own.
+/// Whether a text is an origin as browsers write it, with TLS or on loopback.
+fn is_console_url(url: &str) -> bool {
+    let Some((scheme, rest)) = url.strip_suffix('/').unwrap_or(url).split_once("://") else { return false };
+    let Ok(authority) = rest.parse::<http::uri::Authority>() else { return false };
+    let is_loopback = matches!(authority.host(), "localhost" | "127.0.0.1" | "[::1]");
+    let has_port = rest.len() == authority.host().len() || authority.port_u16().is_some_and(|port| port != 443);
+    (scheme == "https" || scheme == "http" && is_loopback) && has_port && !rest.contains('@')
+}
+
+/// Refuses an unknown time zone, an address that the console cannot have, and a postmaster address that is one of the cluster's own.
 pub(super) fn check_settings(view: &StateView, values: &[v1::SettingValue]) -> Result<(), Status> {
     let named = |key| values.iter().filter(move |one| one.key == key).filter_map(|one| one.value.as_ref());
     if let Some(zone) = named("time_zone").find(|zone| jiff::tz::TimeZone::get(zone.trim()).is_err()) {
         let (cause, fix) =
             (format!("there is no zone \"{zone}\""), "write a name such as Europe/Berlin, as timedatectl does");
         return Err(invalid(code::SETTING_INVALID, "setting \"time_zone\" is not valid", cause, fix));
+    }
+    if let Some(url) = named("console_url").find(|url| !url.is_empty() && !is_console_url(url)) {
+        let cause = format!("\"{url}\" is not https://HOST or https://HOST:PORT, without a path and without :443");
+        let fix = "posthousectl settings set console_url=https://relay.corp.example:8443";
+        return Err(invalid(code::SETTING_INVALID, "setting \"console_url\" is not valid", cause, fix));
     }
     for text in named("postmaster") {
         if text.parse::<Mailbox>().is_ok_and(|reader| is_our_postmaster(&reader, view)) {

@@ -5,6 +5,7 @@
 mod access_tests;
 mod cluster;
 mod config;
+pub mod console;
 mod context;
 mod convert;
 pub mod http;

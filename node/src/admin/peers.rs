@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -29,6 +29,50 @@ const BEHIND_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The longest `--wait`.
 const AWAIT_MAX: Duration = Duration::from_secs(600);
+
+/// Time limit for another node's answer to a call that is [`hurried`]. A node searches for about a second.
+const HURRIED_TIMEOUT: Duration = Duration::from_millis(1400);
+/// A hurried call that fails after this time has met a silent node, and not a closed port.
+const SILENCE_MIN: Duration = Duration::from_millis(700);
+/// How long hurried calls then do without that node.
+const SKIPPED_FOR: Duration = Duration::from_secs(5);
+
+tokio::task_local! {
+    static HURRIED: ();
+}
+
+/// Runs a call for a page that a person waits for. It names slow and silent nodes sooner than it waits for them.
+pub(super) async fn hurried<T>(call: impl Future<Output = T>) -> T {
+    HURRIED.scope((), call).await
+}
+
+/// When nodes last kept a hurried call waiting, by id.
+#[derive(Debug, Default)]
+pub struct SilentNodes(Mutex<HashMap<u64, Instant>>);
+
+impl SilentNodes {
+    /// The result of a call to `member`; `None` if there is none within `timeout`.
+    pub(super) async fn call<T>(
+        &self,
+        member: &Member,
+        timeout: Duration,
+        call: impl Future<Output = Result<T, Status>>,
+    ) -> Option<Result<T, Status>> {
+        if HURRIED.try_with(|()| ()).is_err() {
+            return tokio::time::timeout(timeout, call).await.ok();
+        }
+        let silent = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if silent().get(&member.id).is_some_and(|since| since.elapsed() < SKIPPED_FOR) {
+            return None;
+        }
+        let began = Instant::now();
+        let answer = tokio::time::timeout(timeout.min(HURRIED_TIMEOUT), call).await.ok();
+        if !matches!(answer, Some(Ok(_))) && began.elapsed() >= SILENCE_MIN {
+            silent().insert(member.id, Instant::now());
+        }
+        answer
+    }
+}
 
 /// All members except this node.
 pub(super) fn others(context: &Context) -> Vec<Member> {
@@ -100,19 +144,19 @@ where
     let calls = members.iter().map(|member| {
         let client = AdminClient::new(context.dialer.channel(&member.rpc_address, &member.name));
         let timeout = if may_be_silent(member) { EMPTY_TIMEOUT } else { NODE_TIMEOUT };
-        tokio::time::timeout(timeout, call(client.max_decoding_message_size(64 << 20)))
+        context.silent.call(member, timeout, call(client.max_decoding_message_size(64 << 20)))
     });
     let answers = join_all(calls).await;
     let (mut came, mut unreachable, mut errors) = (Vec::new(), Vec::new(), HashMap::new());
     for (member, answer) in members.into_iter().zip(answers) {
         match answer {
-            Ok(Ok(reply)) => came.push(reply.into_inner()),
+            Some(Ok(reply)) => came.push(reply.into_inner()),
             _ if may_be_silent(&member) => {}
-            Ok(Err(status)) => {
+            Some(Err(status)) => {
                 errors.extend(said(&status).map(|words| (member.name.clone(), words)));
                 unreachable.push(member.name);
             }
-            Err(_) => unreachable.push(member.name),
+            None => unreachable.push(member.name),
         }
     }
     (came, unreachable, errors)

@@ -2,6 +2,7 @@
 
 use posthouse_policy::state::{Refusal, RefusalKind};
 use posthouse_proto::PROBLEM_METADATA;
+pub(crate) use posthouse_proto::problem::carried;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::Problem;
 use prost::Message;
@@ -54,12 +55,6 @@ pub(super) fn status(problem: Problem) -> Status {
     let mut status = Status::new(code, problem.message.clone());
     status.metadata_mut().insert_bin(PROBLEM_METADATA, MetadataValue::from_bytes(&problem.encode_to_vec()));
     status
-}
-
-/// The problem that a failed call carries.
-pub(crate) fn carried(status: &Status) -> Option<Problem> {
-    let bytes = status.metadata().get_bin(PROBLEM_METADATA)?.to_bytes().ok()?;
-    Problem::decode(bytes).ok()
 }
 
 /// The error that another node answered with; `None` if it did not answer.

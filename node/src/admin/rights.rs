@@ -2,7 +2,7 @@
 //! gives no right, because a removed node still has the key of the cluster's CA.
 
 use posthouse_policy::connector::RemoteIpRange;
-use posthouse_policy::state::{Administrator, AdministratorRole, ClusterState, ObjectKey, SubjectsFor};
+use posthouse_policy::state::{Administrator, AdministratorRole, ClusterState, ObjectKey, SignInKind, SubjectsFor};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
@@ -72,7 +72,7 @@ impl Right {
         if is_listed && range.first() == range.last() { Self::Help } else { Self::Operate }
     }
 
-    fn of(role: AdministratorRole) -> Self {
+    pub(super) fn of(role: AdministratorRole) -> Self {
         match role {
             AdministratorRole::Viewer => Self::View,
             AdministratorRole::Helpdesk => Self::Help,
@@ -93,8 +93,17 @@ impl Right {
 }
 
 /// The secret of an `authorization: Bearer …` header.
-fn bearer<T>(request: &Request<T>) -> Option<&str> {
+pub(super) fn bearer<T>(request: &Request<T>) -> Option<&str> {
     request.metadata().get("authorization")?.to_str().ok()?.strip_prefix("Bearer ").map(str::trim)
+}
+
+/// The person whose session of the console has this secret.
+pub(super) fn signed_in<'a>(state: &'a ClusterState, secret: &str) -> Option<&'a Administrator> {
+    let session = &state.sign_ins.get(&sha256_hex(secret.as_bytes()))?.value;
+    let person = &state.administrators.get(&session.user)?.value;
+    let now_ms = now_ms();
+    (session.kind == SignInKind::Session && now_ms < session.expires_at_ms && person.is_active(now_ms))
+        .then_some(person)
 }
 
 /// The caller's name in the history, and its right. `None` for strangers.
@@ -106,6 +115,9 @@ fn identify(context: &Context, info: &PeerInfo, token: Option<&str>) -> Option<(
         Some((found.name.clone(), Right::of(found.role)))
     };
     if let Some(token) = token {
+        if let Some(person) = signed_in(&view.state, token) {
+            return Some((person.name.clone(), Right::of(person.role)));
+        }
         let hash = sha256_hex(token.as_bytes());
         return listed(&|administrator| administrator.token_sha256 == hash);
     }

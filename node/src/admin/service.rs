@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use super::context::{Context, ContextSlot};
 use super::convert;
 use super::problem::{problem, reject, status};
-use super::rights::{Right, authorize};
+use super::rights::{Right, authorize, bearer};
 use super::rpc::peer;
 use super::write::{Actor, write};
 use crate::pki::{IdentityRole, PeerIdentity};
@@ -162,6 +162,15 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::PutAdministratorReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
         super::cluster::administrators::put(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn create_console_link(
+        &self,
+        request: Request<v1::CreateConsoleLinkRequest>,
+    ) -> Result<Response<v1::CreateConsoleLinkReply>, Status> {
+        let (context, actor) = self.open(&request, Right::View)?;
+        let is_local = matches!(peer(&request).identity, PeerIdentity::Local { .. }) && bearer(&request).is_none();
+        super::console::links::create(&context, &actor, is_local, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_administrator(

@@ -237,6 +237,7 @@ impl Refused<'_> {
                 reply: refusal.to_string(),
                 cause,
                 left_out: 0,
+                is_tls: false,
             });
         }
         refusal.with_suffix(&format!("[{}]", self.session_id)).write_to(&mut bytes, true);

@@ -1,19 +1,15 @@
 //! Prints mail risks: what stops mail or endangers it, why, and the commands that help.
 
+use posthouse_client::status::effect_words;
 use posthouse_proto::v1::{MailRisk, Remedy};
 
 use crate::output::{self, Page, Tone};
 
 /// `MAIL IS REFUSED, MAIL WAITS`; empty without risks, which come sorted by their effect.
 pub(crate) fn headline(risks: &[MailRisk]) -> String {
-    let words = |risk: &MailRisk| match risk.effect.as_str() {
-        "refused" => "MAIL IS REFUSED",
-        "waits" => "MAIL WAITS",
-        _ => "MAIL IS AT RISK",
-    };
-    let mut effects: Vec<&str> = risks.iter().map(words).collect();
+    let mut effects: Vec<&str> = risks.iter().map(effect_words).collect();
     effects.dedup();
-    effects.join(", ")
+    effects.join(", ").to_uppercase()
 }
 
 /// Adds each risk with its commands. A command that ends several risks is printed once.

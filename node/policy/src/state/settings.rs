@@ -87,7 +87,7 @@ settings! {
         helpdesk_connectors: Vec<String> = Vec::new() => row(40, List, Administrators).bounds(0, 100).level(3);
         /// the lowest role that sees subjects and headers, and searches by subject: viewer or operator
         subjects_for: SubjectsFor = SubjectsFor::Viewer => row(41, Kind::Word, Administrators).level(3);
-        /// the address that people open the console at, such as https://relay.corp.example:9443; if empty, that of each node
+        /// the address that people open the console at, such as https://relay.corp.example:8443; if empty, that of each node
         console_url: String = String::new() => row(42, Text, Administrators).bounds(0, 300).level(3);
         /// on or off: whether people may sign in to the console with a password
         console_passwords: bool = true => row(43, Switch, Administrators).level(3);
@@ -327,7 +327,12 @@ mod tests {
             let mut settings = Settings::default();
             key.set(&mut settings, &key.default_value()).unwrap();
             assert_eq!(settings, Settings::default(), "{}", key.name);
-            let wrong = if key.name == "time_zone" { "" } else { "nonsense" };
+            let wrong = match key.name {
+                "time_zone" => "",
+                "helpdesk_connectors" | "oidc_roles" => &"name,".repeat(101),
+                "console_url" | "oidc_issuer" | "oidc_client_id" | "oidc_role_claim" => &"x".repeat(1025),
+                _ => "nonsense",
+            };
             assert!(key.set(&mut settings, wrong).is_err(), "{} takes anything", key.name);
             let same = Settings::fields().iter().filter(|other| other.name == key.name).count();
             assert_eq!(same, 1, "{} is named twice", key.name);
@@ -349,7 +354,9 @@ mod tests {
                 "shadow_placement" => "same_site",
                 "on_quorum_loss" => "authenticated_only",
                 "time_zone" => "Europe/Berlin",
-                "dane" => "off",
+                "dane" | "console_passwords" => "off",
+                "subjects_for" => "operator",
+                "console_url" => "https://relay.corp.example:8443",
                 "https_proxy" => "relay@proxy.corp.example:3128",
                 "tls_report_sender" => "tls@corp.example",
                 _ => "11/13/12/10",

@@ -2,7 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use posthouse_policy::state::{Administrator, AdministratorRole, Change, Versioned};
+use posthouse_policy::state::{Administrator, AdministratorRole, Change, ClusterState, SignInKind, Versioned};
+use posthouse_proto::TOKEN_PREFIX;
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -15,8 +16,6 @@ use crate::admin::problem::{internal, not_found, reject};
 use crate::admin::write::{Actor, write};
 use crate::pki::{IdentityRole, chain_public_key, random, sha256_hex};
 
-/// Prefix of a token, so that it is recognised in a file that was published by mistake.
-const TOKEN_PREFIX: &str = "PHT1-";
 const NAME_CHARS_MAX: usize = 128;
 
 fn role(text: &str) -> Result<AdministratorRole, Status> {
@@ -43,19 +42,15 @@ pub(in crate::admin) async fn put(
 ) -> Result<v1::PutAdministratorReply, Status> {
     check_name(&request.name)?;
     let view = context.view();
-    let found = view.state.administrators.get(&request.name).map(|found| found.value.clone());
+    let found = view.state.administrators.get(&request.name);
     let mut administrator = match found {
-        Some(found) => found,
+        Some(found) => found.value.clone(),
         None if !request.create => return Err(not_found(code::USER_NOT_FOUND, "user", &request.name)),
         None => Administrator {
             name: request.name.clone(),
-            role: AdministratorRole::Viewer,
-            public_key: String::new(),
-            token_sha256: String::new(),
-            expires_at_ms: None,
-            disabled: false,
             created_by: actor.who.clone(),
             created_at_ms: now_ms(),
+            ..Administrator::default()
         },
     };
     if !request.role.is_empty() {
@@ -88,24 +83,38 @@ pub(in crate::admin) async fn put(
     reply.endpoints = view.state.members.values().map(|found| found.value.rpc_address.clone()).collect();
     reply.role = administrator.role.as_str().to_owned();
     let change = Change::PutAdministrator { create: request.create, administrator };
-    reply.written = Some(write(context, actor, request.options, change, vec![]).await?);
+    // The whole person is stored, so a password that was changed meanwhile would come back.
+    let mut options = request.options.unwrap_or_default();
+    options.if_revision = options.if_revision.or_else(|| found.map(|found| found.revision));
+    reply.written = Some(write(context, actor, Some(options), change, vec![]).await?);
     Ok(reply)
 }
 
 pub(in crate::admin) fn list(context: &Context) -> v1::ListAdministratorsReply {
     let view = context.view();
-    let administrators = view.state.administrators.values().map(administrator_out).collect();
+    let administrators =
+        view.state.administrators.values().map(|found| administrator_out(&view.state, found)).collect();
     v1::ListAdministratorsReply { administrators, revision: view.revision }
 }
 
-fn administrator_out(found: &Versioned<Administrator>) -> v1::Administrator {
+fn administrator_out(cluster: &ClusterState, found: &Versioned<Administrator>) -> v1::Administrator {
     let one = &found.value;
     let state = match (one.disabled, one.is_active(now_ms())) {
         (true, _) => "disabled",
         (false, true) => "active",
         (false, false) => "expired",
     };
+    let sessions = cluster.sign_ins.values().map(|found| &found.value).filter(|session| {
+        session.user == one.name && session.kind == SignInKind::Session && session.expires_at_ms > now_ms()
+    });
+    let sessions = sessions.map(|session| v1::ConsoleSession {
+        from: session.from.clone(),
+        created_at: rfc3339(session.created_at_ms),
+        expires_at: rfc3339(session.expires_at_ms),
+    });
     v1::Administrator {
+        has_password: !one.password_phc.is_empty(),
+        sessions: sessions.collect(),
         name: one.name.clone(),
         role: one.role.as_str().to_owned(),
         state: state.to_owned(),

@@ -46,10 +46,7 @@ pub(super) async fn member_status(context: &Context, member: &Member) -> Option<
     let mut client = PeerClient::new(context.dialer.channel(&member.rpc_address, &member.name));
     let call =
         client.member_status(Request::new(v1::MemberStatusRequest { from: context.node_id, ..Default::default() }));
-    match tokio::time::timeout(MEMBER_TIMEOUT, call).await {
-        Ok(Ok(reply)) => Some(reply.into_inner()),
-        Ok(Err(_)) | Err(_) => None,
-    }
+    Some(context.silent.call(member, MEMBER_TIMEOUT, call).await?.ok()?.into_inner())
 }
 
 /// Asks every member for its status; `None` for those that do not answer.

@@ -78,5 +78,6 @@ pub(super) fn refusal_out(node: &str, refusal: Refusal) -> v1::Refusal {
         reply: refusal.reply,
         cause: refusal.cause,
         left_out: refusal.left_out,
+        is_tls: refusal.is_tls,
     }
 }

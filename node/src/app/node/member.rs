@@ -19,10 +19,12 @@ use tonic::transport::Server;
 
 use super::local_facts::FactSources;
 use super::{Node, Running};
-use crate::admin::{AdminService, Context, FrontLinkService, FrontReports, JoinService, SeenIdentities, serve_tls};
+use crate::admin::{
+    AdminService, Context, FrontLinkService, FrontReports, JoinService, SeenIdentities, console, serve_tls,
+};
 use crate::app::identity_renewal::renew_node;
 use crate::app::{AppError, backup, bootstrap, delivery, renewal};
-use crate::config::{NodeConfig, ProtocolLogFormat};
+use crate::config::{ConsoleSection, NodeConfig, ProtocolLogFormat};
 use crate::counts::{Counts, CountsService};
 use crate::inbound::{Inbound, InboundOptions, Sockets};
 use crate::pickup::PickupOptions;
@@ -88,6 +90,7 @@ impl Node {
             return Err(AppError::Cloned { address: self.config.advertise() });
         }
         let (rpc, sockets) = self.bind_ports().await?;
+        let console = self.bind_console().await?;
         let (readiness, mail) = (self.readiness.subscribe(), self.mail_facts.subscribe());
         let facts = Arc::new(FactSources::load(&dir, readiness, mail, dialer.clone()).await);
         let starting = Starting { identity, dir, data_key, dialer, facts, scope: Scope::new() };
@@ -96,6 +99,9 @@ impl Node {
         let delivery = self.start_delivery(&starting, &storage, sockets.addresses()).await?;
         let (context, protocol_log) = self.start_administration(&starting, &storage, &delivery).await?;
         self.start_cluster_services(&starting, &context, &delivery, rpc)?;
+        if let Some((listener, section)) = console {
+            console::serve(listener, section, &context, console::new(&context, delivery.counts.clone()));
+        }
         let inbound = self.start_receiving(&starting, &context, delivery, protocol_log, sockets);
 
         let Starting { identity, dir, scope, .. } = starting;
@@ -121,6 +127,12 @@ impl Node {
             source,
         })?;
         Ok((rpc, sockets))
+    }
+
+    async fn bind_console(&self) -> Result<Option<(TcpListener, ConsoleSection)>, AppError> {
+        let Some(section) = self.config.console.clone() else { return Ok(None) };
+        let failed = |source| AppError::Bind { what: "console", address: section.listen.to_string(), source };
+        Ok(Some((TcpListener::bind(section.listen).await.map_err(failed)?, section)))
     }
 
     /// Opens Raft's store and the spool.
@@ -263,6 +275,8 @@ impl Node {
             last_backup: facts.last_backup.clone(),
             data_dir: dir.clone(),
             fronts: FrontReports::default(),
+            console_url: self.config.console_url(),
+            silent: Default::default(),
             own_uid: self.own_uid,
         });
         let _ = self.slot.set(Arc::clone(&context));

@@ -94,6 +94,7 @@ impl Driver<'_> {
             reply: String::new(),
             cause: String::new(),
             left_out: 0,
+            is_tls: self.tls.is_some(),
         }
     }
 

@@ -86,6 +86,9 @@ pub struct Refusal {
     /// Refusals of the same address that were not kept, since the record before.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub left_out: u32,
+    /// The session was encrypted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_tls: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
@@ -226,6 +229,7 @@ pub(super) mod tests {
             reply: "550 5.7.54 SMTP; Unable to relay recipient in non-accepted domain".to_owned(),
             cause: String::new(),
             left_out: 0,
+            is_tls: false,
         }
     }
 

@@ -1,0 +1,104 @@
+// The console's only script: copy buttons, the key "/", links that sign in, and the refresh of live regions.
+// Every task works without it.
+
+const REFRESH_MS = 5000;
+
+/** @param {string} text what a screen reader says */
+function announce(text) {
+  const status = document.getElementById("said");
+  if (status) status.textContent = text;
+}
+
+/** Shows the controls that only work with this script. */
+function showControls() {
+  for (const control of document.querySelectorAll("[data-copy], [data-print]")) control.removeAttribute("hidden");
+}
+
+/** @param {HTMLElement} button */
+async function copy(button) {
+  try {
+    await navigator.clipboard.writeText(button.dataset.copy ?? "");
+  } catch {
+    announce("The browser does not allow copying. Select the text instead.");
+    return;
+  }
+  announce("Copied");
+  const label = button.textContent;
+  if (label === "Copied") return;
+  button.textContent = "Copied";
+  setTimeout(() => (button.textContent = label), 1500);
+}
+
+/** Takes the secret of a link from the fragment, which the server never gets, into the form. */
+function takeLink() {
+  const field = document.querySelector("input[name=link]");
+  if (!(field instanceof HTMLInputElement) || !location.hash.startsWith("#PH")) return;
+  field.value = location.hash.slice(1);
+  history.replaceState(null, "", location.pathname + location.search);
+  for (const part of document.querySelectorAll("[data-without-link]")) part.setAttribute("hidden", "");
+  const form = field.form;
+  form?.closest("details")?.replaceWith(form);
+  form?.querySelector("button")?.classList.add("primary");
+  const first = form?.querySelector("input[type=password], button");
+  if (first instanceof HTMLElement) first.focus();
+}
+
+/**
+ * Replaces each live region that has changed, unless the reader works in it.
+ * @param {string} source the address of a page with the same regions
+ */
+async function refresh(source) {
+  const answer = await fetch(source, { signal: AbortSignal.timeout(2 * REFRESH_MS) });
+  if (!answer.ok || answer.redirected) throw new Error(`no page: ${answer.status}`);
+  const page = new DOMParser().parseFromString(await answer.text(), "text/html");
+  for (const region of document.querySelectorAll("[data-live]")) {
+    const fresh = page.getElementById(region.id);
+    const selection = getSelection();
+    const isSelected = selection !== null && !selection.isCollapsed && selection.containsNode(region, true);
+    if (fresh && !region.contains(document.activeElement) && !isSelected && fresh.innerHTML !== region.innerHTML) {
+      region.replaceChildren(...fresh.childNodes);
+    }
+  }
+  showControls();
+}
+
+/** Refreshes while the tab is visible and the reader has not paused it. A page that is out of date says so. */
+function keepFresh() {
+  const source = document.body.dataset.source;
+  const pause = document.getElementById("pause");
+  if (!source || !pause) return;
+  pause.hidden = false;
+  let isPaused = false;
+  pause.addEventListener("click", () => {
+    isPaused = !isPaused;
+    pause.textContent = isPaused ? "Resume updates" : "Pause updates";
+  });
+  const next = async () => {
+    if (!isPaused && !document.hidden) {
+      const isFresh = await refresh(source).then(() => true, () => false);
+      document.getElementById("stale")?.toggleAttribute("hidden", isFresh);
+    }
+    setTimeout(next, REFRESH_MS);
+  };
+  setTimeout(next, REFRESH_MS);
+}
+
+document.addEventListener("click", (event) => {
+  if (!(event.target instanceof HTMLElement)) return;
+  if ("copy" in event.target.dataset) void copy(event.target);
+  if ("print" in event.target.dataset) print();
+});
+
+document.addEventListener("keydown", (event) => {
+  const isTyping = event.target instanceof Element && event.target.matches("input, textarea, select");
+  if (event.key !== "/" || isTyping || event.ctrlKey || event.metaKey || event.altKey) return;
+  event.preventDefault();
+  document.getElementById("search")?.focus();
+});
+
+// The result of a change is the answer to a POST. Reloading it must not make the change again.
+if (document.body.dataset.address) history.replaceState(null, "", document.body.dataset.address);
+addEventListener("hashchange", takeLink);
+showControls();
+takeLink();
+keepFresh();

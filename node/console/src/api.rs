@@ -1,0 +1,120 @@
+//! The JSON API: `POST /api/v1/CALL` takes and returns the messages of the admin service. It accepts tokens only, and
+//! never a cookie, so that no web page can make a browser use it.
+
+use bytes::{Buf, BufMut, Bytes};
+use http::request::Parts;
+use http::uri::PathAndQuery;
+use http::{Method, StatusCode, header};
+use hyper::body::Incoming;
+use posthouse_proto::TOKEN_PREFIX;
+use posthouse_proto::json::JsonCall;
+use posthouse_proto::v1::{self, admin_client::AdminClient};
+use tonic::Status;
+use tonic::client::Grpc;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+
+use crate::failure::Failure;
+use crate::gate::{in_turn, read, response, set};
+use crate::visit::{ANSWER_BYTES_MAX, request};
+use crate::{Caller, Console, Response};
+
+/// As for a call by gRPC.
+const BODY_BYTES_MAX: usize = 4 << 20;
+/// Windows PowerShell reads an answer as Latin-1 unless it names its character set.
+const JSON: &str = "application/json; charset=utf-8";
+
+pub(crate) async fn answer(
+    console: &Console,
+    caller: Caller,
+    head: &Parts,
+    body: Incoming,
+) -> Result<Response, Failure> {
+    let caller = Caller { is_hurried: false, ..caller };
+    let field = head.headers.get(header::AUTHORIZATION).and_then(|field| field.to_str().ok()).unwrap_or_default();
+    let bearer = field.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    let Some(token) = bearer.map(|(_, token)| token.trim()).filter(|token| token.starts_with(TOKEN_PREFIX)) else {
+        let cause = "send \"Authorization: Bearer TOKEN\" with a token of posthousectl api-token create";
+        return Err(Failure::new(StatusCode::UNAUTHORIZED, "the request has no token", cause));
+    };
+    // The cheapest call that every role may make: no body of a stranger is read.
+    let mut admin = AdminClient::new(console.transport.clone());
+    admin.list_queue_rules(request(v1::ListRequest::default(), token, caller)).await?;
+    let name = head.uri.path().strip_prefix("/api/v1/").unwrap_or_default();
+    let Some(call) = JsonCall::find(name) else {
+        let names: Vec<&str> = JsonCall::ALL.iter().map(|call| call.name).collect();
+        return Err(Failure::new(
+            StatusCode::NOT_FOUND,
+            "there is no such call",
+            format!("after /api/v1/ comes one of: {}", names.join(", ")),
+        ));
+    };
+    // A `dry_run` in the query would be ignored, and the change would be made.
+    if head.method != Method::POST || head.uri.query().is_some() {
+        return Err(Failure::new(
+            StatusCode::METHOD_NOT_ALLOWED,
+            "the call is not made so",
+            "each call is a POST with all its fields in the body",
+        ));
+    }
+    let body = read(body, BODY_BYTES_MAX).await?;
+    let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body).trim_ascii();
+    let message = (call.request)(if json.is_empty() { b"{}" } else { json })
+        .map_err(|error| Failure::invalid(format!("the body is not a request of {name}"), error.to_string()))?;
+    let mut grpc = Grpc::new(console.transport.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
+    let work = async {
+        let _ = grpc.ready().await;
+        Ok(grpc
+            .unary(request(message, token, caller), PathAndQuery::from_static(call.path), Encoded)
+            .await?
+            .into_inner())
+    };
+    let reply = (call.reply)(&in_turn(console, work).await?).map_err(|error| {
+        Failure::new(StatusCode::INTERNAL_SERVER_ERROR, "the answer cannot be written", error.to_string())
+    })?;
+    Ok(response(StatusCode::OK, JSON, reply))
+}
+
+pub(crate) fn failure(failure: &Failure) -> Response {
+    let mut answer = response(failure.status, JSON, serde_json::to_vec(&failure.problem).unwrap_or_default());
+    if failure.status == StatusCode::UNAUTHORIZED {
+        set(&mut answer, header::WWW_AUTHENTICATE, "Bearer");
+    }
+    answer
+}
+
+/// Passes messages that are encoded already, so that all calls share one client.
+struct Encoded;
+
+impl Codec for Encoded {
+    type Encode = Vec<u8>;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for Encoded {
+    type Item = Vec<u8>;
+    type Error = Status;
+
+    fn encode(&mut self, item: Vec<u8>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&item);
+        Ok(())
+    }
+}
+
+impl Decoder for Encoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}

@@ -1,0 +1,150 @@
+//! The calls that change something. The review and the change itself make the same call, with and without `dry_run`.
+
+use std::time::Duration;
+
+use posthouse_proto::v1::{self, WriteOptions};
+use tokio::time::Instant;
+
+use crate::failure::Failure;
+use crate::visit::Visit;
+
+/// How long a review counts messages, and how long a change goes on with further pages of them.
+const COUNTS_FOR: Duration = Duration::from_secs(1);
+const CHANGES_FOR: Duration = Duration::from_secs(20);
+
+#[derive(Clone)]
+pub(super) enum Call {
+    AddRanges(v1::AddAllowlistEntriesRequest),
+    RemoveRanges(v1::RemoveAllowlistEntriesRequest),
+    PutConnector(Box<v1::PutConnectorRequest>),
+    DeleteConnector(String),
+    PutLogin(Box<v1::PutCredentialRequest>),
+    DeleteLogin(String),
+    PutRoute(Box<v1::PutRouteRequest>),
+    PutDomain(v1::PutDomainRequest),
+    DeleteDomain(String),
+    NodeState(v1::SetNodeStateRequest),
+    FrontState(v1::SetFrontStateRequest),
+    Undo(u64),
+    Settings(v1::SetSettingsRequest),
+    Invite(v1::CreateConsoleLinkRequest),
+    PutUser(v1::PutAdministratorRequest),
+    CancelRule(String),
+    Queue(Verb, Box<v1::QueueRequest>),
+    Resend(Box<v1::MessageResendRequest>),
+    Quarantine(v1::QuarantineRequest),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verb {
+    Retry,
+    Hold,
+    Release,
+    Bounce,
+    Delete,
+}
+
+pub(super) enum Outcome {
+    /// A change of the configuration, with the password or link that it made.
+    Written(v1::WriteReply, String),
+    /// `more` has the nodes that are not through.
+    Messages(v1::QueueChangeReply),
+}
+
+impl Call {
+    pub(super) async fn make(self, visit: &Visit, options: WriteOptions) -> Result<Outcome, Failure> {
+        let (mut admin, is_review) = (visit.admin(), options.dry_run);
+        let options = Some(options);
+        macro_rules! send {
+            ($method:ident, $request:expr) => {{
+                let mut request = $request;
+                request.options = options;
+                admin.$method(visit.request(request, is_review)).await?.into_inner()
+            }};
+        }
+        let named = |name| v1::NameRequest { name, options: None };
+        let write = match self {
+            Self::AddRanges(request) => send!(add_allowlist_entries, request),
+            Self::RemoveRanges(request) => send!(remove_allowlist_entries, request),
+            Self::PutConnector(request) => send!(put_connector, *request),
+            Self::DeleteConnector(name) => send!(delete_connector, named(name)),
+            Self::DeleteLogin(name) => send!(delete_credential, named(name)),
+            Self::PutRoute(request) => send!(put_route, *request),
+            Self::PutDomain(request) => send!(put_domain, request),
+            Self::DeleteDomain(name) => send!(delete_domain, named(name)),
+            Self::NodeState(request) => send!(set_node_state, request),
+            Self::FrontState(request) => send!(set_front_state, request),
+            Self::Undo(revision) => send!(undo, v1::UndoRequest { revision, options: None }),
+            Self::Settings(request) => send!(set_settings, request),
+            Self::PutUser(request) => send!(put_administrator, request).written.unwrap_or_default(),
+            Self::CancelRule(id) => send!(cancel_queue_rule, named(id)),
+            Self::PutLogin(request) => {
+                let reply = send!(put_credential, *request);
+                return Ok(Outcome::Written(reply.write.unwrap_or_default(), reply.generated_password));
+            }
+            Self::Invite(request) => {
+                let reply = send!(create_console_link, request);
+                return Ok(Outcome::Written(reply.written.unwrap_or_default(), reply.url));
+            }
+            Self::Quarantine(request) => {
+                let v1::QuarantineReply { messages, unreachable, errors, .. } = send!(queue_quarantine, request);
+                let changed = messages.len() as u64;
+                return Ok(Outcome::Messages(v1::QueueChangeReply {
+                    changed,
+                    unreachable,
+                    errors,
+                    ..Default::default()
+                }));
+            }
+            Self::Queue(..) | Self::Resend(_) => {
+                return self.in_pages(visit, options, is_review).await.map(Outcome::Messages);
+            }
+        };
+        Ok(Outcome::Written(write, String::new()))
+    }
+
+    /// Changes or counts messages page by page, for a limited time.
+    async fn in_pages(
+        self,
+        visit: &Visit,
+        options: Option<WriteOptions>,
+        is_review: bool,
+    ) -> Result<v1::QueueChangeReply, Failure> {
+        let (mut admin, mut sum) = (visit.admin(), v1::QueueChangeReply::default());
+        let until = Instant::now() + if is_review { COUNTS_FOR } else { CHANGES_FOR };
+        loop {
+            let (after, options) = (std::mem::take(&mut sum.more), options.clone());
+            let reply = match self.clone() {
+                Self::Queue(verb, request) => {
+                    let request = visit.request(v1::QueueRequest { after, options, ..*request }, is_review);
+                    match verb {
+                        Verb::Retry => admin.queue_retry(request).await,
+                        Verb::Hold => admin.queue_hold(request).await,
+                        Verb::Release => admin.queue_release(request).await,
+                        Verb::Bounce => admin.queue_bounce(request).await,
+                        Verb::Delete => admin.queue_delete(request).await,
+                    }
+                }
+                Self::Resend(request) => {
+                    admin
+                        .message_resend(
+                            visit.request(v1::MessageResendRequest { after, options, ..*request }, is_review),
+                        )
+                        .await
+                }
+                _ => return Ok(sum),
+            };
+            let reply = reply?.into_inner();
+            sum.changed += reply.changed;
+            sum.left += reply.left;
+            sum.awaiting_quorum += reply.awaiting_quorum;
+            sum.unreachable.extend(reply.unreachable);
+            sum.arriving.extend(reply.arriving);
+            sum.errors.extend(reply.errors);
+            sum.more = reply.more;
+            if sum.more.is_empty() || Instant::now() >= until {
+                return Ok(sum);
+            }
+        }
+    }
+}

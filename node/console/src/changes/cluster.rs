@@ -1,0 +1,151 @@
+//! Changes of the cluster itself: nodes, fronts, settings and administrators, and the undo of a change.
+
+use maud::html;
+use posthouse_client::history::change;
+use posthouse_client::words::Tone;
+use posthouse_policy::setting::{Record, Setting};
+use posthouse_policy::state::Settings;
+use posthouse_proto::v1;
+
+use super::call::Call;
+use super::plan::{Form, Plan, Sequel, Undo};
+use crate::failure::Failure;
+use crate::pages::history::record;
+use crate::params::url;
+use crate::ui::command::Command;
+use crate::ui::forms::{Field, control_name, grouped, hidden, setting_field};
+use crate::ui::parts::check;
+use crate::ui::text::moment;
+use crate::visit::{Visit, call};
+
+const ROLES: [(&str, &str); 4] = [
+    ("viewer", "viewer: reads"),
+    ("helpdesk", "helpdesk: also allows single devices"),
+    ("operator", "operator: also changes the queue and ranges, drains nodes"),
+    ("admin", "admin: everything"),
+];
+
+/// Whether the field `verb` is the `first` of two opposite words.
+fn is_first(visit: &Visit, first: &str, second: &str) -> Result<bool, Failure> {
+    match visit.params.text("verb") {
+        verb if verb == first || verb == second => Ok(verb == first),
+        verb => Err(Failure::invalid("the change is not known", format!("\"{verb}\" is not {first} or {second}"))),
+    }
+}
+
+/// Drains or resumes a node or a front; `call` gets its name and state.
+fn machine(visit: &Visit, noun: &str, call: impl FnOnce(String, String) -> Call) -> Result<Plan, Failure> {
+    let (name, drains) = (visit.params.needed("name")?, is_first(visit, "drain", "resume")?);
+    let (verb, label, state, opposite) =
+        if drains { ("drain", "Drain", "draining", "resume") } else { ("resume", "Resume", "active", "drain") };
+    let undo = Undo::Opposite(url(&visit.path, &[("name", &name), ("verb", opposite)]));
+    let (title, done, command) = (
+        format!("{label} {name}"),
+        format!("{name} is {state}"),
+        Command::new(&format!("{noun} {verb}")).argument(&name),
+    );
+    Ok(Plan { undo, ..Plan::new(title, done, command, call(name, state.to_owned()), "/nodes") })
+}
+
+pub(super) async fn node(visit: &Visit) -> Result<Plan, Failure> {
+    let drains = is_first(visit, "drain", "resume")?;
+    let plan = machine(visit, "node", |node, state| {
+        Call::NodeState(v1::SetNodeStateRequest { node, state, move_queue: drains, ..Default::default() })
+    })?;
+    if !drains {
+        return Ok(plan);
+    }
+    let checks =
+        check(Tone::Good, "It gets no new connections, open sessions finish, and its messages move to another node.");
+    let sequel = Sequel::Drained(visit.params.owned("name"));
+    Ok(Plan { checks, sequel, command: plan.command.clone().switch("move-queue", true), ..plan })
+}
+
+pub(super) async fn front(visit: &Visit) -> Result<Plan, Failure> {
+    machine(visit, "front", |front, state| Call::FrontState(v1::SetFrontStateRequest { front, state, options: None }))
+}
+
+pub(super) async fn undo(visit: &Visit) -> Result<Plan, Failure> {
+    let revision: u64 = visit.params.parsed("revision")?.unwrap_or_default();
+    let made = record(visit, revision).await?;
+    let checks = check(
+        Tone::Good,
+        &format!(
+            "Only this is taken back: {} ({}, {}). Later changes stay.",
+            change(&made),
+            made.who,
+            moment(&made.time)
+        ),
+    );
+    let command = Command::new("history undo").argument(&revision.to_string());
+    let (title, done) = (format!("Undo change {revision}"), format!("Change {revision} is undone"));
+    Ok(Plan { checks, ..Plan::new(title, done, command, Call::Undo(revision), "/history") })
+}
+
+fn present<'a>(all: &'a v1::ListSettingsReply, setting: &Setting) -> &'a str {
+    all.settings.iter().find(|found| found.key == setting.name).map_or("", |found| &found.value)
+}
+
+pub(super) async fn settings_form(visit: &Visit) -> Result<Form, Failure> {
+    let all = call!(visit, list_settings, v1::ListRequest::default()).await?;
+    let fields = html! {
+        (hidden(visit, "if_revision", &all.revision.to_string()))
+        (grouped(Settings::settings(), |setting| setting_field(visit, setting, present(&all, setting))))
+    };
+    Ok(Form { title: "Edit the settings".to_owned(), fields })
+}
+
+pub(super) async fn settings(visit: &Visit) -> Result<Plan, Failure> {
+    let all = call!(visit, list_settings, v1::ListRequest::default()).await?;
+    let (mut command, mut values) = (Command::new("settings set"), Vec::new());
+    for setting in Settings::settings() {
+        let sent = visit.params.exact(&control_name(setting)).map(str::trim);
+        if let Some(value) = sent.filter(|value| *value != present(&all, setting)) {
+            command = command.argument(&format!("{}={value}", setting.name));
+            values.push(v1::SettingValue { key: setting.name.to_owned(), value: Some(value.to_owned()) });
+        }
+    }
+    if values.is_empty() {
+        return Err(Failure::invalid("no setting was changed", ""));
+    }
+    let call = Call::Settings(v1::SetSettingsRequest { values, ..Default::default() });
+    Ok(Plan::new("Change the settings".to_owned(), "The settings are changed".to_owned(), command, call, "/settings"))
+}
+
+pub(super) async fn invite_form(visit: &Visit) -> Result<Form, Failure> {
+    let fields = html! {
+        p.muted { "The person gets a link from you, and chooses a password. Invite them again if they forget it." }
+        div.form {
+            (Field::new("name", "Name", "such as first.last@corp.example").needed().show(visit))
+            (Field { choices: &ROLES, value: "helpdesk", ..Field::new("role", "Role", "") }.show(visit))
+        }
+    };
+    Ok(Form { title: "Invite a person".to_owned(), fields })
+}
+
+pub(super) async fn invite(visit: &Visit) -> Result<Plan, Failure> {
+    let (user, role) = (visit.params.needed("name")?, visit.params.needed("role")?);
+    let command = Command::new("user invite").argument(&user).option("role", &role);
+    let (title, done) = (format!("Invite {user} as {role}"), format!("{user} is invited"));
+    let undo = Undo::Opposite(url("/change/user", &[("name", &user), ("verb", "disable")]));
+    let call = Call::Invite(v1::CreateConsoleLinkRequest { user, is_invitation: true, role, options: None });
+    Ok(Plan { undo, sequel: Sequel::Link, ..Plan::new(title, done, command, call, "/settings") })
+}
+
+pub(super) async fn user(visit: &Visit) -> Result<Plan, Failure> {
+    let (name, disables) = (visit.params.needed("name")?, is_first(visit, "disable", "enable")?);
+    let (verb, label, opposite) =
+        if disables { ("disable", "Disable", "enable") } else { ("enable", "Enable", "disable") };
+    let (title, done, command) = (
+        format!("{label} {name}"),
+        format!("{name} is {verb}d"),
+        Command::new(&format!("user {verb}")).argument(&name),
+    );
+    let undo = Undo::Opposite(url("/change/user", &[("name", &name), ("verb", opposite)]));
+    let checks = html! {
+        @if disables { (check(Tone::Warning, "Their sign-ins end at once, on every node.")) }
+        @if disables && name == visit.visitor.user { (check(Tone::Bad, "This is you. Only another admin can enable you again.")) }
+    };
+    let call = Call::PutUser(v1::PutAdministratorRequest { name, disabled: Some(disables), ..Default::default() });
+    Ok(Plan { checks, undo, ..Plan::new(title, done, command, call, "/settings") })
+}

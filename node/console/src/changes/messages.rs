@@ -1,0 +1,100 @@
+//! Changes of messages: those in the queue, kept and quarantined messages, and queue rules.
+
+use jiff::Timestamp;
+use posthouse_client::words::Tone;
+use posthouse_proto::v1;
+
+use super::call::{Call, Verb};
+use super::plan::{Plan, Undo};
+use crate::failure::Failure;
+use crate::pages::messages::Search;
+use crate::params::url;
+use crate::ui::command::Command;
+use crate::ui::parts::check;
+use crate::visit::Visit;
+
+const SENT: Undo = Undo::Impossible("A message that was sent cannot be called back.");
+const GONE: Undo = Undo::Impossible("This cannot be undone.");
+
+pub(super) async fn retry_one(visit: &Visit) -> Result<Plan, Failure> {
+    queue_plan(visit, "retry", visit.params.needed("id")?, String::new())
+}
+
+pub(super) async fn change(visit: &Visit) -> Result<Plan, Failure> {
+    queue_plan(visit, visit.params.text("verb"), visit.params.owned("id"), visit.params.owned("domain"))
+}
+
+/// A change of the message `id`, or of those for `domain`. The service refuses it without both.
+fn queue_plan(visit: &Visit, word: &str, id: String, domain: String) -> Result<Plan, Failure> {
+    let opposite = |verb| Undo::Opposite(url("/change/queue", &[("verb", verb), ("id", &id), ("domain", &domain)]));
+    let (verb, label, done, undo, warning) = match word {
+        "retry" => (Verb::Retry, "Retry", "will be tried now", SENT, ""),
+        "hold" => (Verb::Hold, "Hold", "held", opposite("release"), "Messages that arrive later are not held."),
+        "release" => (Verb::Release, "Release", "released", SENT, ""),
+        "bounce" => {
+            (Verb::Bounce, "Return", "returned", GONE, "Senders get a non-delivery report, which quotes your reason.")
+        }
+        "delete" => {
+            (Verb::Delete, "Delete", "deleted", GONE, "Deleted messages are not kept, and their senders are not told.")
+        }
+        _ => return Err(Failure::invalid("the change is not known", format!("it is \"{word}\""))),
+    };
+    let command = Command::new(&format!("queue {word}")).option("id", &id).option("domain", &domain);
+    let (what, back) = match id.as_str() {
+        "" => (format!("the messages for {domain}"), "/queue".to_owned()),
+        id => (format!("message {id}"), url("/messages", &[("id", id)])),
+    };
+    // What has arrived since the review was not counted in it, and must not be destroyed.
+    let reviewed_ms: Option<i64> = visit.params.parsed("reviewed_at")?;
+    let since_review = reviewed_ms
+        .map(|at_ms| u64::try_from(Timestamp::now().as_millisecond().saturating_sub(at_ms) / 1000).unwrap_or(0));
+    let older_than_secs =
+        since_review.filter(|_| id.is_empty() && !domain.is_empty() && matches!(verb, Verb::Bounce | Verb::Delete));
+    let ids = Some(id).into_iter().filter(|id| !id.is_empty()).collect();
+    let call = Call::Queue(verb, Box::new(v1::QueueRequest { ids, domain, older_than_secs, ..Default::default() }));
+    let checks = if warning.is_empty() { maud::Markup::default() } else { check(Tone::Warning, warning) };
+    Ok(Plan { checks, undo, ..Plan::new(format!("{label} {what}"), done.to_owned(), command, call, back) })
+}
+
+/// Sends one kept message again, or all that a search without a subject finds.
+pub(super) async fn resend(visit: &Visit) -> Result<Plan, Failure> {
+    let id = visit.params.owned("id");
+    let v1::LetterFilter { sender, recipient, client_ip, .. } = Search::of(visit)?.filter;
+    let command = Command::new("message resend").option("status", "kept").option("id", &id);
+    let command = command.option("sender", &sender).option("recipient", &recipient).option("client-ip", &client_ip);
+    let is_all = [&id, &sender, &recipient, &client_ip].iter().all(|filter| filter.is_empty());
+    let (title, back) = match id.as_str() {
+        "" => ("Send the failed messages again".to_owned(), url("/messages", &[("status", "kept")])),
+        id => (format!("Send message {id} again"), url("/messages", &[("id", id)])),
+    };
+    let letters =
+        Some(v1::LetterFilter { id, sender, recipient, client_ip, status: "kept".to_owned(), ..Default::default() });
+    let call = Call::Resend(Box::new(v1::MessageResendRequest { letters, until_ms: i64::MAX, ..Default::default() }));
+    let checks = check(Tone::Good, "A message goes only to the recipients for which it failed.");
+    Ok(Plan {
+        checks,
+        undo: SENT,
+        ..Plan::new(title, "sent again".to_owned(), command.switch("all", is_all), call, back)
+    })
+}
+
+pub(super) async fn cancel_rule(visit: &Visit) -> Result<Plan, Failure> {
+    let id = visit.params.needed("id")?;
+    let (title, done) = (format!("Cancel queue rule {id}"), format!("Queue rule {id} is cancelled"));
+    let checks = check(Tone::Warning, "Messages that the rule holds are delivered then.");
+    let command = Command::new("queue rules cancel").argument(&id);
+    Ok(Plan { checks, undo: SENT, ..Plan::new(title, done, command, Call::CancelRule(id), "/queue") })
+}
+
+pub(super) async fn quarantine(visit: &Visit) -> Result<Plan, Failure> {
+    let id = visit.params.needed("id")?;
+    let (verb, label, done, undo) = match visit.params.text("verb") {
+        "release" => ("release", "Release", "released", SENT),
+        "delete" => ("delete", "Delete", "deleted", GONE),
+        word => return Err(Failure::invalid("the change is not known", format!("it is \"{word}\""))),
+    };
+    let (title, command) =
+        (format!("{label} message {id}"), Command::new(&format!("queue quarantine {verb}")).argument(&id));
+    let call = Call::Quarantine(v1::QuarantineRequest { verb: verb.to_owned(), ids: vec![id], ..Default::default() });
+    Ok(Plan { undo, ..Plan::new(title, done.to_owned(), command, call, "/queue") })
+}

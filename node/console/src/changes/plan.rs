@@ -1,0 +1,61 @@
+//! What an action gives to the steps of a change.
+
+use maud::Markup;
+
+use super::call::Call;
+use crate::ui::command::Command;
+
+pub(super) struct Form {
+    pub(super) title: String,
+    pub(super) fields: Markup,
+}
+
+pub(super) struct Plan {
+    /// `Allow 10.20.44.18`: the title of the review, and its button.
+    pub(super) title: String,
+    /// `10.20.44.18 is allowed`.
+    pub(super) done: String,
+    pub(super) command: Command,
+    pub(super) call: Call,
+    /// The page of the object.
+    pub(super) back: String,
+    /// Lines for the review's list of checks.
+    pub(super) checks: Markup,
+    pub(super) undo: Undo,
+    pub(super) sequel: Sequel,
+}
+
+pub(super) enum Undo {
+    /// By `history undo`.
+    History,
+    /// By the change at this address.
+    Opposite(String),
+    /// Why not.
+    Impossible(&'static str),
+}
+
+/// What the result shows in addition.
+pub(super) enum Sequel {
+    Nothing,
+    /// The settings card of this login, with its new password.
+    Card(String),
+    /// Whether this node may be switched off.
+    Drained(String),
+    /// The link of an invitation.
+    Link,
+}
+
+impl Plan {
+    pub(super) fn new(title: String, done: String, command: Command, call: Call, back: impl Into<String>) -> Self {
+        Self {
+            title,
+            done,
+            command,
+            call,
+            back: back.into(),
+            checks: Markup::default(),
+            undo: Undo::History,
+            sequel: Sequel::Nothing,
+        }
+    }
+}

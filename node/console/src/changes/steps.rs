@@ -1,0 +1,262 @@
+//! The three steps of every change: form, review and result. Only a POST with `step=apply` changes anything.
+
+use http::StatusCode;
+use maud::{Markup, html};
+use posthouse_client::history::guard_words;
+use posthouse_client::messages::messages;
+use posthouse_client::words::Tone;
+use posthouse_proto::problem::code;
+use posthouse_proto::v1::{self, WriteOptions};
+
+use super::call::Outcome;
+use super::plan::{Form, Plan, Sequel, Undo};
+use super::{Action, action};
+use crate::failure::Failure;
+use crate::pages::{card, nodes};
+use crate::params::url;
+use crate::ui::command::Command;
+use crate::ui::forms::Field;
+use crate::ui::parts::{answer, check, differences, gap, mark, problem, shape};
+use crate::ui::text::{count, sentence, text};
+use crate::visit::{Page, Role, Visit, call};
+
+/// How long a result waits until every node uses the change, so that the next page shows it on whichever node.
+const NODES_TIMEOUT_MS: u64 = 1500;
+/// The fields that the review has controls for.
+const REVIEW_FIELDS: [&str; 3] = ["step", "reason", "accept_risk"];
+
+pub(crate) async fn steps(visit: &Visit) -> Result<Page, Failure> {
+    let action = action(&visit.path).ok_or_else(|| Failure::not_found("change", &visit.path))?;
+    let step = visit.params.text("step");
+    if action.form.is_some() && !matches!(step, "review" | "apply") {
+        return form(visit, action, None).await;
+    }
+    let plan = match (action.plan)(visit).await {
+        Ok(plan) => plan,
+        Err(failure) => return form(visit, action, Some(failure)).await,
+    };
+    let is_real = visit.is_post && step == "apply";
+    let options = WriteOptions {
+        reason: visit.params.or("reason", visit.params.text("ticket")).to_owned(),
+        if_revision: visit.params.parsed("if_revision")?,
+        dry_run: !is_real,
+        // Only an admin is offered it, and a link cannot tick the box.
+        accept_risk: visit.is_post && visit.has(Role::Admin) && !visit.params.text("accept_risk").is_empty(),
+    };
+    let command = plan.command.clone().switch("accept-risk", options.accept_risk).option("reason", &options.reason);
+    match plan.call.clone().make(visit, options.clone()).await {
+        Ok(outcome) if is_real => Ok(result(visit, plan, &command, &outcome).await),
+        Ok(outcome) => Ok(review(visit, action, &plan, &command, (&options, Ok(&outcome)))),
+        Err(failure)
+            if visit.has(Role::Admin)
+                && [code::OPEN_RELAY, code::RISK_NEEDS_REASON].contains(&failure.problem.code.as_str()) =>
+        {
+            Ok(Page { status: failure.status, ..review(visit, action, &plan, &command, (&options, Err(&failure))) })
+        }
+        Err(failure) => form(visit, action, Some(failure)).await,
+    }
+}
+
+/// The form, with what was wrong with it. Without a form, that is the whole page.
+async fn form(visit: &Visit, action: &Action, failure: Option<Failure>) -> Result<Page, Failure> {
+    let Some(make) = action.form.filter(|_| visit.has(action.role)) else {
+        let cause = || format!("you have the role {}, and this needs {}", visit.visitor.role, action.role.as_str());
+        return Err(failure.unwrap_or_else(|| Failure::new(StatusCode::FORBIDDEN, "not permitted", cause())));
+    };
+    let Form { title, fields } = make(visit).await?;
+    let content = html! {
+        h1 { (text(&title)) }
+        @if let Some(failure) = &failure { div.narrow { (problem(failure)) } }
+        form.card.detail.narrow method="post" action=(action.path) {
+            div { (fields) }
+            div { div.row {
+                button.primary name="step" value="review" { "Review" }
+                a.button href=(action.section.entry().0) { "Cancel" }
+                span.muted.small.end { "Nothing is changed before you have seen the review." }
+            } }
+        }
+    };
+    Ok(Page { status: failure.map_or(StatusCode::OK, |failure| failure.status), ..Page::new(title, content) })
+}
+
+/// `tried` has the options and the result of the dry run; an error is that of the open-relay guard.
+fn review(
+    visit: &Visit,
+    action: &Action,
+    plan: &Plan,
+    command: &Command,
+    tried: (&WriteOptions, Result<&Outcome, &Failure>),
+) -> Page {
+    let (options, tried) = tried;
+    let is_at_risk = options.accept_risk || tried.is_err();
+    let reason = Field {
+        value: &options.reason,
+        is_needed: is_at_risk,
+        ..Field::new("reason", "Reason", "kept with the change, such as the number of a ticket")
+    };
+    let content = html! {
+        h1 { "Review: " (text(&plan.title)) }
+        form.card.detail.narrow method="post" action=(action.path) {
+            div {
+                @match tried {
+                    Ok(outcome) => (effects(plan, outcome, false)),
+                    Err(failure) => (problem(failure)),
+                }
+            }
+            div {
+                @for (name, value) in visit.params.iter().filter(|(name, _)| !REVIEW_FIELDS.contains(name)) {
+                    input type="hidden" name=(name) value=(value);
+                }
+                @if visit.params.exact("reviewed_at").is_none() {
+                    input type="hidden" name="reviewed_at" value=(jiff::Timestamp::now().as_millisecond());
+                }
+                @if is_at_risk {
+                    label.choice { input type="checkbox" name="accept_risk" checked[options.accept_risk] required; span { "Override the open-relay guard. The history records it with my name." } }
+                }
+                (reason.show(visit))
+                (command)
+                div.row {
+                    @if tried.is_ok() { button.primary name="step" value="apply" { (text(&plan.title)) } }
+                    @else { button.primary name="step" value="review" { "Review with the override" } }
+                    @if action.form.is_some() { button name="step" value="form" formnovalidate { "Back to the form" } }
+                    a.button href=(plan.back) { "Cancel" }
+                    span.muted.small.end { @if let Undo::Impossible(why) = plan.undo { (why) } @else { "You can undo this." } }
+                }
+            }
+        }
+    };
+    Page::new(format!("Review: {}", plan.title), content)
+}
+
+/// What a change would do, or what it `has_done`.
+fn effects(plan: &Plan, outcome: &Outcome, has_done: bool) -> Markup {
+    let checks = match outcome {
+        Outcome::Written(write, _) => write_checks(write, has_done),
+        Outcome::Messages(reply) => message_checks(reply, has_done),
+    };
+    let own = if has_done { Markup::default() } else { plan.checks.clone() };
+    html! {
+        @match outcome {
+            _ if has_done => {},
+            Outcome::Written(write, _) if write.changed => (answer(Tone::Good, "The cluster would accept this change.", "It was tried on a copy; nothing has changed yet.")),
+            Outcome::Written(..) => (answer(Tone::Warning, "This would change nothing.", "It is so already.")),
+            Outcome::Messages(reply) => (answer(
+                if reply.changed == 0 { Tone::Warning } else { Tone::Good },
+                &format!("This concerns {}{}.", if reply.more.is_empty() { "" } else { "more than " }, messages(reply.changed)),
+                "Nothing has changed yet.",
+            )),
+        }
+        @match outcome {
+            Outcome::Written(write, _) => (differences(&write.differences)),
+            Outcome::Messages(reply) => (gap(&reply.unreachable, "Its messages are not included.")),
+        }
+        @if !(own.0.is_empty() && checks.0.is_empty()) { ul.checks { (own) (checks) } }
+    }
+}
+
+fn write_checks(write: &v1::WriteReply, has_done: bool) -> Markup {
+    let when = if has_done { "From now on" } else { "From then on" };
+    html! {
+        @if let Some(guard) = write.guard.as_ref().filter(|guard| guard.addresses <= guard.addresses_max) { (guard_check(guard)) }
+        @for gain in &write.gains {
+            (check(Tone::Warning, &format!("{when}, {} may send to anyone without a login, by connector {}.", gain.range, gain.after)))
+        }
+        @for warning in &write.warnings { (check(Tone::Warning, &sentence(&warning.replace("   ", ": ")))) }
+    }
+}
+
+pub(super) fn guard_check(guard: &v1::GuardCount) -> Markup {
+    check(Tone::Good, &format!("The open-relay guard agrees: the connector would relay for {}.", guard_words(guard)))
+}
+
+fn message_checks(reply: &v1::QueueChangeReply, has_done: bool) -> Markup {
+    let warning = |words: String| check(Tone::Warning, &words);
+    html! {
+        @if has_done && !reply.more.is_empty() { (warning("More messages are left. Repeat the change, or use the command.".to_owned())) }
+        @if reply.left > 0 { (warning(format!("{} without a sender cannot be returned, and stay.", messages(reply.left)))) }
+        @if reply.awaiting_quorum > 0 { (warning(format!("{} wait until most nodes are back.", messages(reply.awaiting_quorum)))) }
+        @if !reply.arriving.is_empty() { (warning(format!("Messages of {} are being taken over, and are not included.", reply.arriving.join(" and ")))) }
+        @for (node, error) in &reply.errors { (check(Tone::Bad, &format!("{node}: {error}"))) }
+    }
+}
+
+/// The change is made, so nothing here may fail the page.
+async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome) -> Page {
+    let (tone, title, detail, secret) = match outcome {
+        Outcome::Written(write, secret) if write.changed => {
+            let (tone, detail) = on_nodes(visit, write.revision).await;
+            (tone, plan.done.clone(), detail, secret.as_str())
+        }
+        Outcome::Written(..) => (Tone::Warning, "Nothing was changed".to_owned(), "It was so already.".to_owned(), ""),
+        Outcome::Messages(reply) => {
+            tokio::join!(visit.console.shared.queue.forget(), visit.console.shared.status.forget());
+            let is_whole = reply.changed > 0 && reply.unreachable.is_empty() && reply.more.is_empty();
+            let detail = if reply.changed == 0 { "No message matched any more." } else { "" };
+            (
+                if is_whole { Tone::Good } else { Tone::Warning },
+                format!("{} {}", messages(reply.changed), plan.done),
+                detail.to_owned(),
+                "",
+            )
+        }
+    };
+    let undo = match (&plan.undo, outcome) {
+        (_, Outcome::Written(v1::WriteReply { changed: false, .. }, _)) | (Undo::Impossible(_), _) => None,
+        (Undo::History, Outcome::Written(write, _)) => {
+            Some(url("/change/undo", &[("revision", &write.revision.to_string())]))
+        }
+        (Undo::Opposite(address), _) => Some(address.clone()),
+        (Undo::History, Outcome::Messages(_)) => None,
+    };
+    let (sequel, source) = match &plan.sequel {
+        Sequel::Nothing => (Markup::default(), None),
+        Sequel::Card(user) => {
+            (card::with_password(visit, user, secret).await, Some(url("/devices/card", &[("user", user)])))
+        }
+        Sequel::Drained(node) => (nodes::drained(visit, node).await, Some(url("/nodes", &[("node", node)]))),
+        Sequel::Link => (link(secret), None),
+    };
+    let effects = effects(&plan, outcome, true);
+    let content = html! {
+        div.verdict { (mark(Some(tone), shape(tone))) div { h1 { (text(&title)) } p.muted { (detail) } } }
+        div.stack.narrow {
+            @if !effects.0.is_empty() { div.stack.unprinted { (effects) } }
+            (sequel)
+            (command)
+            div.row {
+                a.button.primary href=(plan.back) { "Continue" }
+                @if let Some(undo) = undo { a.button href=(undo) { "Undo" } }
+            }
+        }
+    };
+    Page { source, address: Some(plan.back), ..Page::new(title, content) }
+}
+
+/// `Revision 41, on 3/3 nodes.`
+async fn on_nodes(visit: &Visit, revision: u64) -> (Tone, String) {
+    let waited =
+        call!(visit, await_revision, v1::AwaitRevisionRequest { revision, timeout_ms: NODES_TIMEOUT_MS }).await;
+    let Ok(v1::AwaitRevisionReply { confirmed, missing, absent, .. }) = waited else {
+        return (Tone::Good, format!("Revision {revision}."));
+    };
+    let others = [missing.as_slice(), &absent].concat();
+    let words = format!(
+        "Revision {revision}, on {}/{}.",
+        confirmed.len(),
+        count((confirmed.len() + others.len()) as u64, "node")
+    );
+    match others.is_empty() {
+        true => (Tone::Good, words),
+        false => (
+            Tone::Warning,
+            format!("{words} {} did not answer, and gets the change when it is back.", others.join(" and ")),
+        ),
+    }
+}
+
+fn link(address: &str) -> Markup {
+    html! {
+        p { "Send this link to the person. It works once, within 24 hours, and is not shown again." }
+        p.command { samp #link { (address) } button type="button" data-copy=(address) aria-label="Copy the link" hidden { "Copy" } }
+    }
+}

@@ -1,0 +1,202 @@
+//! What every request passes: the checks of host, origin, session and size, and the headers of the answer.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{self, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{Method, Request, StatusCode};
+use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use hyper::body::{Body, Incoming};
+use posthouse_client::time_zone;
+use posthouse_proto::v1::{self, visitors_client::VisitorsClient};
+use tokio::time::timeout;
+
+use crate::failure::Failure;
+use crate::params::{Params, url};
+use crate::routes::{self, Route};
+use crate::ui::{assets, frame};
+use crate::visit::{self, Answer, Handler, Visit};
+use crate::{Arrival, Caller, Console, Response, api, sign_in};
+
+/// Largest form of a person who is signed in: a pasted list of ranges.
+const FORM_BYTES_MAX: usize = 1 << 20;
+/// Largest form of anyone else.
+const OPEN_FORM_BYTES_MAX: usize = 16 << 10;
+/// Time limit for the body of a request.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request waits while many others are worked on.
+const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for the work on a request. The test of a route takes longest.
+const WORK_TIMEOUT: Duration = Duration::from_secs(60);
+
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+                      form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
+
+pub(crate) async fn answer(console: &Console, request: Request<Incoming>, arrival: Arrival) -> Response {
+    let (head, body) = request.into_parts();
+    let caller = Caller { address: arrival.client, is_hurried: true };
+    let is_api = head.uri.path().starts_with("/api/");
+    let answered = match arrival.origin {
+        None => {
+            let cause = "use a name of its certificate, or: posthousectl settings set console_url=https://HOST:PORT";
+            Err(Failure::new(StatusCode::MISDIRECTED_REQUEST, "the console does not have this name", cause))
+        }
+        Some(_) if is_api => api::answer(console, caller, &head, body).await,
+        Some(origin) => match assets::find(head.uri.path()) {
+            Some(asset) => Ok(asset),
+            None => page(console, caller, origin, &head, body).await,
+        },
+    };
+    let mut response = answered.unwrap_or_else(|failure| match is_api {
+        true => api::failure(&failure),
+        false => frame::alone(&frame::failure_page(&failure)),
+    });
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    // With `no-referrer`, browsers send `Origin: null`.
+    headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("same-origin"));
+    headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+    response
+}
+
+async fn page(
+    console: &Console,
+    caller: Caller,
+    origin: String,
+    head: &Parts,
+    body: Incoming,
+) -> Result<Response, Failure> {
+    let (route, handler) = route(head)?;
+    let is_post = head.method == Method::POST;
+    if is_post && !is_same_origin(head, &origin) {
+        let cause = "it was not sent by a page of the console; nothing was changed";
+        return Err(Failure::new(StatusCode::FORBIDDEN, "the form is refused", cause));
+    }
+    let cookies = head.headers.get_all(header::COOKIE).iter().map(|field| String::from_utf8_lossy(field.as_bytes()));
+    let cookies = cookies.collect::<Vec<_>>().join(";");
+    let secret = sign_in::cookie(&cookies, &origin, sign_in::SESSION).to_owned();
+    let described = visit::request(v1::DescribeRequest {}, &secret, caller);
+    let visitor = VisitorsClient::new(console.transport.clone()).describe(described).await?.into_inner();
+    let is_signed_in = !visitor.user.is_empty();
+    if route.role.is_some() && !is_signed_in {
+        let next = head.uri.path_and_query().filter(|next| !is_post && *next != "/").map_or("", |next| next.as_str());
+        return Ok(redirect(&url("/sign-in", &[("next", next)]), None));
+    }
+    let params = match is_post {
+        true => Params::parse(&read(body, if is_signed_in { FORM_BYTES_MAX } else { OPEN_FORM_BYTES_MAX }).await?),
+        false => Params::parse(head.uri.query().unwrap_or_default().as_bytes()),
+    };
+    let path = route.path.to_owned();
+    let visit = Visit { console: console.clone(), caller, secret, origin, cookies, visitor, path, params, is_post };
+    if route.role.is_none() {
+        // Strangers take none of the turns.
+        return Ok(respond(in_time(handler(&visit)).await?, frame::alone));
+    }
+    time_zone::set(jiff::tz::TimeZone::get(&visit.visitor.time_zone).unwrap_or(jiff::tz::TimeZone::UTC));
+    let work = async { Ok(tokio::join!(handler(&visit), visit.refused_devices())) };
+    let (answer, devices) = in_turn(console, work).await?;
+    let answer = answer.unwrap_or_else(|failure| Answer::Page(frame::failure_page(&failure)));
+    let refused = devices.ok().and_then(|devices| Some(devices.totals.as_ref()?.refused)).unwrap_or(0);
+    Ok(respond(answer, |page| frame::framed(&visit, route.section, refused, page)))
+}
+
+fn route(head: &Parts) -> Result<(Route, Handler<Answer>), Failure> {
+    let Some(route) = routes::all().find(|route| route.path == head.uri.path()) else {
+        return Err(Failure::new(StatusCode::NOT_FOUND, "there is no such page", "the address may be incomplete"));
+    };
+    let handler = match head.method {
+        Method::GET | Method::HEAD => route.get,
+        Method::POST => route.post,
+        _ => None,
+    };
+    let cause = || format!("it does not answer {}", head.method);
+    let refused = || Failure::new(StatusCode::METHOD_NOT_ALLOWED, "this page cannot be opened so", cause());
+    Ok((route, handler.ok_or_else(refused)?))
+}
+
+/// `same-site` is not enough: the web page of a printer is in the same site.
+fn is_same_origin(head: &Parts, origin: &str) -> bool {
+    match (head.headers.get("sec-fetch-site"), head.headers.get(header::ORIGIN)) {
+        (Some(site), _) => site == "same-origin",
+        (None, Some(sent)) => sent.as_bytes().eq_ignore_ascii_case(origin.as_bytes()),
+        (None, None) => false,
+    }
+}
+
+/// Reads a body of at most `bytes_max`. A larger one that announces its length is refused unread.
+pub(crate) async fn read(body: Incoming, bytes_max: usize) -> Result<Bytes, Failure> {
+    let too_large = || {
+        Failure::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "the request is too large",
+            format!("the limit is {} KB", bytes_max >> 10),
+        )
+    };
+    if body.size_hint().lower() > bytes_max as u64 {
+        return Err(too_large());
+    }
+    match timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await {
+        Ok(Ok(whole)) => Ok(whole.to_bytes()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
+        Ok(Err(error)) => Err(Failure::invalid("the request cannot be read", error.to_string())),
+        Err(_) => Err(Failure::new(
+            StatusCode::REQUEST_TIMEOUT,
+            "the request is too slow",
+            "its body did not arrive in 10 seconds",
+        )),
+    }
+}
+
+/// Does `work` when few enough other requests are worked on.
+pub(crate) async fn in_turn<T>(
+    console: &Console,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let busy =
+        |_| Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the console is busy", "nothing was changed; try again");
+    let _turn = timeout(TURN_TIMEOUT, console.shared.requests.acquire()).await.map_err(busy)?;
+    in_time(work).await
+}
+
+async fn in_time<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let late = |_| {
+        Failure::new(StatusCode::GATEWAY_TIMEOUT, "the cluster did not answer in time", "a change may still be made")
+    };
+    timeout(WORK_TIMEOUT, work).await.map_err(late)?
+}
+
+fn respond(answer: Answer, render: impl FnOnce(&visit::Page) -> Response) -> Response {
+    match answer {
+        Answer::Page(page) => render(&page),
+        Answer::Redirect(to, cookie) => redirect(&to, cookie.as_deref()),
+        Answer::File { name, media_type, bytes } => {
+            let mut file = response(StatusCode::OK, media_type, bytes);
+            set(&mut file, header::CONTENT_DISPOSITION, &format!("attachment; filename=\"{name}\""));
+            file
+        }
+    }
+}
+
+fn redirect(to: &str, cookie: Option<&str>) -> Response {
+    let mut answer = response(StatusCode::SEE_OTHER, "text/plain", Bytes::new());
+    set(&mut answer, header::LOCATION, to);
+    if let Some(cookie) = cookie {
+        set(&mut answer, header::SET_COOKIE, cookie);
+    }
+    answer
+}
+
+pub(crate) fn response(status: StatusCode, media_type: &str, body: impl Into<Bytes>) -> Response {
+    let mut response = Response::new(Full::new(body.into()));
+    *response.status_mut() = status;
+    set(&mut response, header::CONTENT_TYPE, media_type);
+    response
+}
+
+pub(crate) fn set(response: &mut Response, name: HeaderName, value: &str) {
+    if let Ok(value) = HeaderValue::from_str(value) {
+        response.headers_mut().insert(name, value);
+    }
+}

@@ -1,0 +1,161 @@
+//! The settings card: what to type into a device, to be printed. A password is on it only in the answer that made it.
+
+use std::net::SocketAddr;
+
+use maud::{Markup, html};
+use posthouse_client::connector::{auth_word, tls_word, values};
+use posthouse_client::words::{Tone, size};
+use posthouse_proto::v1::{self, ClusterStatusReply, Connector};
+
+use crate::failure::Failure;
+use crate::ui::command::Command;
+use crate::ui::parts::{answer, problem};
+use crate::ui::text::{moment, text};
+use crate::visit::{Answer, Page, Visit, call};
+
+pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
+    let (address, user) = (visit.params.text("address"), visit.params.text("user"));
+    if address.is_empty() {
+        visit.params.needed("user")?;
+    }
+    let command = if user.is_empty() {
+        Command::new("explain ip").argument(address)
+    } else {
+        Command::new("credential show").argument(user)
+    };
+    let content =
+        html! { h1 { "Settings card" } div.stack.narrow { (card(visit, address, user, "").await?) (command) } };
+    Ok(Page::new("Settings card", content).live(visit))
+}
+
+/// The card of a login that has just got `password`. The password is shown whatever else fails.
+pub(crate) async fn with_password(visit: &Visit, user: &str, password: &str) -> Markup {
+    card(visit, "", user, password).await.unwrap_or_else(
+        |failure| html! { (problem(&failure)) p { "The password is " strong #password { (password) } } },
+    )
+}
+
+pub(crate) async fn authority(visit: &Visit) -> Result<Answer, Failure> {
+    let pem = call!(visit, list_certificates, v1::ListRequest::default()).await?.cluster_ca_pem;
+    Ok(Answer::File { name: "posthouse-ca.pem", media_type: "application/x-pem-file", bytes: pem.into_bytes() })
+}
+
+/// The service port of a connector's first binding.
+pub(super) fn port(connector: &Connector) -> Option<u32> {
+    values(&connector.bindings).first()?.rsplit(':').next()?.parse().ok()
+}
+
+async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Result<Markup, Failure> {
+    let login = async { if user.is_empty() { Ok(None) } else { visit.login(user).await.map(Some) } };
+    let seen = v1::ListDevicesRequest { client_ip: address.to_owned(), text: user.to_owned(), ..Default::default() };
+    let (status, connectors, certificates, login, seen) = tokio::try_join!(
+        visit.status(),
+        visit.connectors(),
+        call!(visit, list_certificates, v1::ListRequest::default()),
+        login,
+        visit.scan(call!(visit, list_devices, seen)),
+    )?;
+    let is_served =
+        |connector: &&Connector| certificates.endpoints.iter().any(|endpoint| Some(endpoint.port) == port(connector));
+    let connector = match &login {
+        Some(login) => {
+            let own = values(&login.connectors);
+            let usable = connectors.iter().filter(is_served).filter(|connector| {
+                connector.enabled != Some(false)
+                    && auth_word(connector) != "-"
+                    && (own.is_empty() || own.contains(&connector.name))
+            });
+            // RFC 6409: the port for submission.
+            usable.min_by_key(|connector| port(connector) != Some(587))
+        }
+        None => {
+            let explained =
+                call!(visit, explain_ip, v1::ExplainIpRequest { ip: address.to_owned(), ..Default::default() }).await?;
+            connectors.iter().find(|connector| connector.name == explained.connector)
+        }
+    };
+    let no_connector = || {
+        Failure::new(
+            http::StatusCode::UNPROCESSABLE_ENTITY,
+            "no connector accepts this device",
+            "see the receive connectors",
+        )
+    };
+    let connector = connector.ok_or_else(no_connector)?;
+    let service = if login.is_some() { port(connector).unwrap_or(25) } else { 25 };
+    let (server, port) = server(&status, service);
+    let is_implicit = certificates.endpoints.iter().any(|endpoint| endpoint.port == service && endpoint.implicit_tls);
+    let encryption = match tls_word(connector) {
+        _ if is_implicit => "SSL/TLS",
+        "off" => "None",
+        "optional" if login.is_none() => "STARTTLS, or none",
+        _ => "STARTTLS",
+    };
+    let wanted = connector.tls_certificate_name.as_deref().filter(|name| !name.is_empty()).unwrap_or("default");
+    let certificate = certificates
+        .certificates
+        .iter()
+        .find(|found| found.name == wanted || found.connectors.contains(&connector.name));
+    let senders = login.as_ref().map(|login| values(&login.senders).join(", ")).filter(|senders| senders != "*");
+    let sent = seen
+        .devices
+        .iter()
+        .filter(|device| user.is_empty() || device.user.eq_ignore_ascii_case(user))
+        .map(|device| &device.last_sent)
+        .max();
+    Ok(html! {
+        article.card.detail {
+            div {
+                div.row { h2 { "Type this into " (text(if user.is_empty() { address } else { "the device" })) } button.end type="button" data-print hidden { "Print" } }
+                dl.sheet {
+                    dt { "SMTP server" } dd { strong #server { (server) } }
+                    dt { "Port" } dd { strong #port { (port) } }
+                    dt { "Encryption" } dd { strong { (encryption) } }
+                    @if let Some(login) = &login {
+                        dt { "User name" } dd { strong { (text(&login.user)) } }
+                        dt { "Password" }
+                        dd {
+                            @if password.is_empty() { "Shown only when it was made" }
+                            @else { strong #password { (password) } p.hint { "It is shown only now. The cluster keeps no copy." } }
+                        }
+                    } @else {
+                        dt { "Login" } dd { strong { "None" } }
+                    }
+                    dt { "Sender address" } dd { (text(senders.as_deref().unwrap_or("Any"))) }
+                    @if login.is_none() { dt { "Recipients" } dd { @if connector.relay == "external" { "Any" } @else { "Only in the accepted domains" } } }
+                    dt { "Largest message" } dd { (size(connector.max_message_size.unwrap_or_default())) ", of which attachments can be about 70 %" }
+                    @if let Some(certificate) = certificate.filter(|_| encryption != "None") {
+                        dt { "Certificate" }
+                        dd {
+                            "For " (text(&certificate.names.join(", ")))
+                            @if certificate.own_ca { p.hint { "A device that checks it needs " a href="/ca.pem" { "the certificate of the cluster's CA" } "." } }
+                        }
+                    }
+                }
+            }
+            div.unprinted #first-message data-live role="status" {
+                @match sent.filter(|sent| !sent.is_empty()) {
+                    Some(sent) => (answer(Tone::Good, &format!("Its last message came at {}.", moment(sent)), "")),
+                    None => (answer(Tone::Warning, "Waiting for its first message.", "Send a test from the device.")),
+                }
+            }
+        }
+    })
+}
+
+/// The host and port at which devices reach a service: the virtual address, or else a front, or else a node.
+fn server(status: &ClusterStatusReply, service: u32) -> (String, u16) {
+    let of_front = status.fronts.iter().find_map(|front| {
+        let listener = front.report.as_ref()?.listeners.iter().find(|listener| listener.service_port == service)?;
+        let address: SocketAddr = listener.address.parse().ok()?;
+        let own = front.source_addresses.first().filter(|_| address.ip().is_unspecified());
+        Some((own.cloned().unwrap_or_else(|| address.ip().to_string()), address.port()))
+    });
+    let of_node = || {
+        let found = status.members.iter().flat_map(|member| &member.services).find(|found| found.port == service)?;
+        let (host, port) = found.address.rsplit_once(':')?;
+        Some((host.to_owned(), port.parse().ok()?))
+    };
+    let (host, port) = of_front.or_else(of_node).unwrap_or_default();
+    (status.virtual_addresses.first().map_or(host, |held| held.address.clone()), port)
+}

@@ -1,0 +1,158 @@
+//! Receive connectors: who may send where, and one connector with its changed settings and its ranges.
+
+use maud::{Markup, html};
+use posthouse_client::connector::{auth_word, bind_words, relay_word, tls_word, values};
+use posthouse_client::words::{Tone, is_any};
+use posthouse_policy::connector::ReceiveConnector;
+use posthouse_proto::v1::{self, AllowlistEntry, Connector, LintFinding};
+
+use crate::failure::Failure;
+use crate::params::url;
+use crate::ui::command::Command;
+use crate::ui::forms::{editable, json, text_of, title};
+use crate::ui::parts::{Table, answer, badge, begin, changes, find, gap};
+use crate::ui::text::{capital, count, sentence, short, text, when};
+use crate::visit::{Page, ROWS, Visit, call};
+
+/// `Clients in 12 ranges may send to anyone without a login.`
+pub(crate) fn who_may(connector: &Connector) -> String {
+    let who = match values(&connector.remote_ip_ranges) {
+        ranges if ranges.iter().any(|range| is_any(range)) => "Clients at any address".to_owned(),
+        [one] => format!("Clients at {one}"),
+        _ => format!("Clients in {}", count(connector.range_count, "range")),
+    };
+    let what = match (relay_word(connector), auth_word(connector)) {
+        ("external", "required") => "send to anyone after a login",
+        (_, "required") => "send after a login",
+        ("external", _) => "send to anyone without a login",
+        ("internal", _) => "send to the accepted domains without a login",
+        _ => "not send",
+    };
+    let is_limited = !(values(&connector.allowed_recipient_domains).is_empty()
+        && values(&connector.denied_recipient_domains).is_empty());
+    format!("{who} may {what}{}.", if is_limited { ", within its lists of recipient domains" } else { "" })
+}
+
+/// The rows of a list that match the field `find`, from the field `skip` on, and the link to the next ones.
+pub(super) fn part<'a, T>(
+    visit: &Visit,
+    all: &'a [T],
+    texts: impl Fn(&T) -> String,
+) -> Result<(Vec<&'a T>, Option<Markup>), Failure> {
+    let (wanted, skip) = (visit.params.text("find").to_lowercase(), visit.params.parsed("skip")?.unwrap_or(0_usize));
+    let mut rest = all.iter().filter(|one| texts(one).to_lowercase().contains(&wanted)).skip(skip);
+    let rows: Vec<&T> = rest.by_ref().take(ROWS as usize).collect();
+    let next =
+        rest.next().map(|_| html! { a href=(visit.here(&[("skip", &(skip + rows.len()).to_string())])) { "Next" } });
+    Ok((rows, next))
+}
+
+pub(crate) async fn list(visit: &Visit) -> Result<Page, Failure> {
+    let reply = call!(visit, list_connectors, v1::ListRequest { with_usage: true }).await?;
+    let (shown, foot) =
+        part(visit, &reply.connectors, |connector| format!("{} {}", connector.name, connector.comment()))?;
+    let row = |connector: &&Connector| {
+        html! {
+            th scope="row" { a href=(url("/connector", &[("name", &connector.name)])) { (text(&connector.name)) } p.muted.plain { (short(connector.comment())) } }
+            td { (who_may(connector)) }
+            td { span.number { (bind_words(values(&connector.bindings)).trim_start_matches(':')) } }
+            td { (tls_word(connector)) }
+            td { (when(&connector.last_seen)) }
+            td { (state(connector)) }
+        }
+    };
+    let relaying =
+        reply.connectors.iter().filter(|connector| connector.relay == "external" && connector.enabled()).count() as u64;
+    let first = match relaying {
+        0 => "No client may send to outside addresses without a login.".to_owned(),
+        _ => format!("The clients of {} may send to outside addresses without a login.", count(relaying, "connector")),
+    };
+    let headings = ["Connector", "Who may send where", "Port", "TLS", "Last used", "State"];
+    let content = html! {
+        div.row { h1 { "Receive connectors" } div.row.end { (changes(visit, "", &[begin("New connector", "/change/new-connector", &[])])) } }
+        p.muted { (first) " A client gets the connector with the narrowest range that contains its address." }
+        (gap(&reply.usage.unwrap_or_default().unreachable, "Its part of the last use is missing."))
+        (Table { foot, control: Some(find(visit, "Name or comment", &[])), ..Table::new("Connectors", &headings, shown.iter().map(row)) })
+        (Command::new("connector list"))
+    };
+    Ok(Page::new("Receive connectors", content))
+}
+
+fn state(connector: &Connector) -> Markup {
+    match (connector.enabled(), connector.warnings.is_empty()) {
+        (false, _) => badge(Tone::Warning, "disabled"),
+        (true, false) => badge(Tone::Warning, "has a warning"),
+        (true, true) => badge(Tone::Good, "enabled"),
+    }
+}
+
+pub(crate) async fn one(visit: &Visit) -> Result<Page, Failure> {
+    let (name, wanted) = (visit.params.needed("name")?, visit.params.text("find"));
+    let is_address = wanted.parse::<std::net::IpAddr>().is_ok();
+    let (containing, text_filter) =
+        if is_address { (wanted.to_owned(), String::new()) } else { (String::new(), wanted.to_owned()) };
+    let request = v1::ListAllowlistEntriesRequest {
+        connector: name.clone(),
+        after_connector: name.clone(),
+        after_range: visit.params.owned("after"),
+        containing,
+        text: text_filter.clone(),
+        limit: ROWS,
+        with_usage: true,
+        without: Vec::new(),
+    };
+    let (connector, ranges, lint) = tokio::try_join!(
+        visit.connector(&name),
+        call!(visit, list_allowlist_entries, request),
+        visit.scan(call!(visit, lint_allowlist, v1::LintAllowlistRequest { connector: name.clone() })),
+    )?;
+    let (named, object) = ([("name", name.as_str())], json(&connector));
+    let changed = editable::<ReceiveConnector>().filter(|setting| !setting.is_default(&object[setting.name]));
+    let last = ranges.entries.last().filter(|_| ranges.more);
+    let table = Table {
+        empty: "No range of this connector has this address or text.",
+        control: Some(
+            html! { div.row { (find(visit, "Address or note", &["name"])) (changes(visit, "", &[begin("Add ranges", "/change/add-ranges", &[("connector", &name)])])) } },
+        ),
+        foot: last.map(|last| html! { a href=(visit.here(&[("after", &last.range)])) { "Next" } }),
+        ..Table::new(
+            "Ranges",
+            &["Range", "What it is", "Added", "Last used", "Ends", "_Changes"],
+            ranges.entries.iter().map(|entry| range(visit, entry, &lint.findings)),
+        )
+    };
+    let content = html! {
+        div.row {
+            h1 { "Connector " (text(&name)) } (state(&connector))
+            div.row.end {
+                a.button href=(url("/history", &[("object", &format!("connector/{name}"))])) { "Its history" }
+                (changes(visit, "", &[begin("Edit", "/change/edit-connector", &named), begin("Delete", "/change/delete-connector", &named)]))
+            }
+        }
+        (answer(if connector.enabled() { Tone::Good } else { Tone::Warning }, &who_may(&connector), if connector.enabled() { connector.comment() } else { "It is disabled, so other connectors get these clients." }))
+        @for warning in &connector.warnings { (answer(Tone::Warning, &sentence(warning), "")) }
+        @if lint.found > 0 { p.muted { (count(lint.found, "range")) " should get a second look: " code { "posthousectl allowlist lint" } } }
+        section.card.detail aria-label="Settings" { div {
+            h2.plain-size { "Settings that differ from the defaults" }
+            dl.facts { @for setting in changed { div { dt { (title(setting)) } dd { (text(&text_of(setting, &object))) } } } }
+        } }
+        (gap(&ranges.usage.clone().unwrap_or_default().unreachable, "Its part of the last use is missing."))
+        (table)
+        (Command::new("allowlist list").argument(&name).option("search", &text_filter))
+    };
+    Ok(Page::new(format!("Connector {name}"), content))
+}
+
+fn range(visit: &Visit, entry: &AllowlistEntry, findings: &[LintFinding]) -> Markup {
+    html! {
+        th scope="row" { span.number { (entry.range) } }
+        td {
+            (text(&entry.note)) @if !entry.ticket.is_empty() { span.muted { " · " (short(&entry.ticket)) } }
+            @for finding in findings.iter().filter(|finding| finding.range == entry.range) { p { (badge(Tone::Warning, &finding.problem.replace('_', " "))) " " span.muted { (text(&capital(&finding.detail))) } } }
+        }
+        td { (when(&entry.created_at)) span.muted { " · " (short(&entry.created_by)) } }
+        td { (when(&entry.last_seen)) }
+        td { (when(entry.expires_at())) }
+        td { div.row { (changes(visit, &entry.range, &[begin("Remove", "/change/remove-range", &[("connector", &entry.connector), ("range", &entry.range)])])) } }
+    }
+}

@@ -1,0 +1,305 @@
+//! One device: whether it may send, the decision as a row of steps, and the form that allows it. A refusal is the past
+//! and `explain` is the present; where they differ, the page says so.
+
+use futures_util::future::join_all;
+use maud::{Markup, html};
+use posthouse_client::devices::{is_about_address, refusal_in_words};
+use posthouse_client::replies;
+use posthouse_client::words::{Tone, is_any};
+use posthouse_proto::v1::{self, Device, ExplainIpReply, ExplainIpRequest, Refusal};
+
+use crate::changes::ranges::{allow_fields, connectors_for_devices, no_connector, preview};
+use crate::failure::Failure;
+use crate::params::url;
+use crate::ui::command::Command;
+use crate::ui::parts::{answer, begin, changes, class, mark, shape};
+use crate::ui::text::{capital, count, moment, sentence, short, text, when};
+use crate::visit::{Role, Visit, call};
+
+/// Connectors that are tried for a refused device.
+const TRIED_MAX: usize = 8;
+const STEPS: [&str; 4] = ["Connection", "Sender", "Recipient", "Delivery"];
+/// The replies that follow from the configuration alone, so that `explain` can tell whether they still hold.
+const EXPLAINED: [&str; 6] =
+    ["550 5.7.54", "530 5.7.57", "550 5.7.60", "451 5.7.3", "550 5.7.1 ", "421 4.3.2 Service not available"];
+
+/// The record of an address, and the nodes that did not answer.
+pub(crate) async fn find(visit: &Visit, address: &str) -> Result<(Option<Device>, Vec<String>), Failure> {
+    let mut reply =
+        call!(visit, list_devices, v1::ListDevicesRequest { client_ip: address.to_owned(), ..Default::default() })
+            .await?;
+    Ok((reply.devices.pop(), reply.unreachable))
+}
+
+/// The attempt that ended in `refusal`, to be tried again.
+pub(crate) fn attempt(address: &str, refusal: Option<&Refusal>) -> ExplainIpRequest {
+    let Refusal { port, sender, recipient, user, kind, is_tls, .. } = refusal.cloned().unwrap_or_default();
+    let recipients = Some(recipient).into_iter().filter(|recipient| !recipient.is_empty()).collect();
+    let user = if kind == "login" { String::new() } else { user };
+    ExplainIpRequest { ip: address.to_owned(), port, sender, recipients, user, tls: is_tls, ..Default::default() }
+}
+
+pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failure> {
+    let (found, of_session) = tokio::try_join!(find(visit, address), refusal_of_session(visit, address))?;
+    let device = found.0.as_ref();
+    let last = device
+        .filter(|device| device.is_refused || device.last_sent.is_empty())
+        .and_then(|device| device.last_refusal.clone());
+    let refusal = of_session.or(last);
+    let mut request = attempt(address, refusal.as_ref());
+    if let Some(device) = device.filter(|_| refusal.is_none()) {
+        (request.sender, request.user, request.tls) =
+            (device.sender.clone(), device.user.clone(), !device.user.is_empty());
+        request.port = port_of(visit, &device.connector).await?;
+    }
+    let explained = match call!(visit, explain_ip, request.clone()).await {
+        Ok(explained) => explained,
+        // What the device sent is no address, or its login is gone.
+        Err(_) => {
+            request = ExplainIpRequest { ip: address.to_owned(), port: request.port, ..Default::default() };
+            call!(visit, explain_ip, request.clone()).await?
+        }
+    };
+    let is_refused_now = explained.verdict != "accept";
+    let is_explained =
+        refusal.as_ref().is_none_or(|refusal| EXPLAINED.iter().any(|reply| refusal.reply.starts_with(reply)));
+    let (tone, first, more) = match (&refusal, device) {
+        (Some(refusal), _) if !is_explained => past_refusal(refusal),
+        (Some(refusal), _) if !is_refused_now => (
+            Tone::Good,
+            allowed_since(visit, address, &explained).await?,
+            format!("Its attempt at {} was refused, and has to be repeated.", moment(&refusal.time)),
+        ),
+        (None, Some(device)) if device.is_silent => (
+            Tone::Warning,
+            format!("This device has sent nothing since {}.", moment(&device.last_sent)),
+            "It sent regularly before. No attempt was refused, so look at the device or its network.".to_owned(),
+        ),
+        (None, Some(device)) if !is_refused_now && !device.last_sent.is_empty() => {
+            (Tone::Good, format!("This device sent its last message at {}.", moment(&device.last_sent)), String::new())
+        }
+        (None, None) => (
+            Tone::Warning,
+            "No message and no refusal of this address is known.".to_owned(),
+            "Check the server and the port in the device, and the firewall on the way.".to_owned(),
+        ),
+        _ => decision(&explained),
+    };
+    let may_help = is_explained && is_refused_now && refusal.as_ref().is_some_and(is_about_address);
+    let allow = if may_help { allow(visit, &request, device).await? } else { Markup::default() };
+    let failed_at =
+        refusal.as_ref().filter(|_| !is_explained).map(|refusal| (step_of(refusal), refusal_in_words(refusal)));
+    let helo =
+        refusal.as_ref().map(|refusal| &refusal.helo).filter(|helo| !helo.is_empty()).or_else(|| Some(&device?.helo));
+    let user = device.filter(|device| !device.last_sent.is_empty()).map_or("", |device| &device.user);
+    Ok(html! {
+        article.card.detail #device {
+            div {
+                div.row {
+                    h2 { (address) }
+                    @if let Some(helo) = helo.filter(|helo| !helo.is_empty()) { span.muted { "calls itself " (short(helo)) } }
+                    div.row.end {
+                        a.button href=(url("/devices/card", &[("address", address), ("user", user)])) { "Settings card" }
+                        a.button href=(url("/messages", &[("client-ip", address)])) { "Its messages" }
+                    }
+                }
+                (answer(tone, &first, &more))
+                (steps(&request, &explained, failed_at))
+                @if let Some(refusal) = refusal.as_ref().filter(|refusal| !refusal.reply.is_empty()) {
+                    p.muted.small { "At " (when(&refusal.time)) " the device got " samp { (text(&refusal.reply)) } }
+                }
+                @if let Some(device) = device { (facts(device)) }
+                @if is_refused_now && is_explained && !may_help { @for fix in &explained.fixes { p.small { (text(&capital(fix))) } } }
+                @if allow.0.is_empty() { (command(&request)) }
+            }
+            (allow)
+        }
+    })
+}
+
+/// The card of "Test an address".
+pub(super) async fn tested(visit: &Visit, request: ExplainIpRequest) -> Result<Markup, Failure> {
+    let explained = call!(visit, explain_ip, request.clone()).await?;
+    let (tone, first, more) = decision(&explained);
+    let refusal = Refusal { reply: explained.reply.clone(), user: request.user.clone(), ..Refusal::default() };
+    let may_help = explained.verdict != "accept" && is_about_address(&refusal);
+    let allow = if may_help {
+        allow(visit, &request, find(visit, &request.ip).await?.0.as_ref()).await?
+    } else {
+        Markup::default()
+    };
+    Ok(html! {
+        article.card.detail {
+            div {
+                h2 { (request.ip) }
+                (answer(tone, &first, &more))
+                (steps(&request, &explained, None))
+                p.muted.small { "The device would get " samp { (text(&explained.reply)) } }
+                @if !may_help { @for fix in &explained.fixes { p.small { (text(&capital(fix))) } } }
+                @if allow.0.is_empty() { (command(&request)) }
+            }
+            (allow)
+        }
+    })
+}
+
+/// The first refusal of the session that the page names.
+async fn refusal_of_session(visit: &Visit, address: &str) -> Result<Option<Refusal>, Failure> {
+    let session_id = visit.params.owned("session");
+    if session_id.is_empty() {
+        return Ok(None);
+    }
+    let request =
+        v1::ListRefusalsRequest { session_id, client_ip: address.to_owned(), since_ms: Some(0), ..Default::default() };
+    Ok(visit.scan(call!(visit, list_refusals, request)).await?.refusals.pop())
+}
+
+async fn port_of(visit: &Visit, connector: &str) -> Result<u32, Failure> {
+    let found = visit.connectors().await?.into_iter().find(|found| found.name == connector);
+    Ok(found.as_ref().and_then(super::card::port).unwrap_or(0))
+}
+
+async fn allowed_since(visit: &Visit, address: &str, explained: &ExplainIpReply) -> Result<String, Failure> {
+    let request = v1::ListAllowlistEntriesRequest {
+        connector: explained.connector.clone(),
+        containing: address.to_owned(),
+        ..Default::default()
+    };
+    let entries = call!(visit, list_allowlist_entries, request).await?.entries;
+    Ok(match entries.iter().find(|entry| entry.range == explained.range && !is_any(&entry.range)) {
+        Some(entry) => {
+            format!("This device is allowed since {}, by connector {}.", moment(&entry.created_at), entry.connector)
+        }
+        None => "The same attempt would be accepted now.".to_owned(),
+    })
+}
+
+fn decision(explained: &ExplainIpReply) -> (Tone, String, String) {
+    if explained.verdict == "accept" {
+        return (
+            Tone::Good,
+            "This message would be accepted.".to_owned(),
+            format!("Connector {} decides.", explained.connector),
+        );
+    }
+    let (first, more) = match &explained.reply {
+        reply if reply.starts_with("550 5.7.54") && is_any(&explained.range) => (
+            "This device may send to the accepted domains, but not to outside addresses.".to_owned(),
+            "Its address is in no range of a connector that relays.".to_owned(),
+        ),
+        reply => (
+            sentence(&refusal_in_words(&Refusal { reply: reply.clone(), ..Refusal::default() })),
+            sentence(&explained.why),
+        ),
+    };
+    (Tone::Bad, first, more)
+}
+
+/// A refusal that a test cannot repeat, such as that of a password.
+fn past_refusal(refusal: &Refusal) -> (Tone, String, String) {
+    let why = match replies::reply(&refusal.reply) {
+        Some(known) if refusal.cause.is_empty() => known.why,
+        _ if refusal.kind == "tls" => {
+            "Set the device to TLS 1.2 or newer, and let it trust the certificate.".to_owned()
+        }
+        _ => sentence(&refusal.cause),
+    };
+    (Tone::Bad, sentence(&refusal_in_words(refusal)), format!("{why} Allowing its address would not help."))
+}
+
+/// The index in [`STEPS`] at which a refusal came.
+fn step_of(refusal: &Refusal) -> usize {
+    match refusal.kind.as_str() {
+        "connection" | "tls" => 0,
+        _ if !refusal.recipient.is_empty() => 2,
+        _ if refusal.reply.starts_with("55") && !refusal.sender.is_empty() => 3,
+        _ => 1,
+    }
+}
+
+/// The steps of `explained`. `failed_at` names a step that failed in the past, with its cause.
+fn steps(request: &ExplainIpRequest, explained: &ExplainIpReply, failed_at: Option<(usize, String)>) -> Markup {
+    let index = |step: &str| match step {
+        "connect" | "STARTTLS" => 0,
+        "size" | "next hop" => 3,
+        _ if step.starts_with("RCPT") || step.starts_with("queue rule") => 2,
+        _ => 1,
+    };
+    let refused = explained.steps.iter().find(|step| step.decision != "accept").map(|step| index(&step.step));
+    let recipient = request.recipients.first().map_or("", String::as_str);
+    let why = match recipient.rsplit_once('@') {
+        Some((_, domain)) if explained.reply.starts_with("550 5.7.54") => format!("{domain} is not an accepted domain"),
+        _ => capital(&explained.why),
+    };
+    let failed = failed_at.or_else(|| Some((refused?, why)));
+    let range = if is_any(&explained.range) { "any address" } else { &explained.range };
+    let login =
+        if request.user.is_empty() { "without a login".to_owned() } else { format!("logged in as {}", request.user) };
+    let details = [
+        format!("Port {} gets connector {} ({range})", request.port.max(25), explained.connector),
+        if request.sender.is_empty() { capital(&login) } else { format!("{}, {login}", request.sender) },
+        if recipient.is_empty() { "None was tested".to_owned() } else { recipient.to_owned() },
+        explained.next_hop.replace('"', ""),
+    ];
+    html! {
+        h3.unseen { "How Posthouse decides" }
+        ol.path { @for (at, (name, detail)) in STEPS.iter().zip(&details).enumerate() {
+            @let (tone, word, detail) = match &failed {
+                Some((failed, why)) if at == *failed => (Some(Tone::Bad), "refused", why.as_str()),
+                Some((failed, _)) if at > *failed => (None, "not reached", "Not reached"),
+                _ if at >= 2 && recipient.is_empty() => (None, "not tested", if at == 2 { detail } else { "" }),
+                _ => (Some(Tone::Good), "accepted", detail.as_str()),
+            };
+            li class=[tone.map(class)] { (mark(None, tone.map_or("dash", shape))) strong { (name) span.unseen { ": " (word) } } p { (text(detail)) } }
+        } }
+    }
+}
+
+fn facts(device: &Device) -> Markup {
+    let sent: u64 = device.sent.iter().map(|count| u64::from(*count)).sum();
+    html! {
+        dl.facts {
+            @if !device.note.is_empty() { div { dt { "What it is" } dd { (text(&device.note)) } } }
+            div { dt { "First seen" } dd { (when(&device.first_seen)) } }
+            div { dt { "Last message" } dd { (when(&device.last_sent)) } }
+            @if sent > 0 { div { dt { "In its last 28 days" } dd { (count(sent, "message")) } } }
+        }
+    }
+}
+
+fn command(request: &ExplainIpRequest) -> Command {
+    let command = Command::new("explain ip").argument(&request.ip).option("from", &request.sender);
+    let port = if matches!(request.port, 0 | 25) { String::new() } else { request.port.to_string() };
+    let command = request.recipients.iter().fold(command, |command, recipient| command.option("to", recipient));
+    command.option("port", &port).option("auth", &request.user).switch("tls", request.tls)
+}
+
+/// The form that allows the device, with the connectors that would accept the attempt `request`.
+async fn allow(visit: &Visit, request: &ExplainIpRequest, device: Option<&Device>) -> Result<Markup, Failure> {
+    let address = &request.ip;
+    let only = |words: Markup| html! { div { h3 { "Allow this device" } (words) (command(request)) } };
+    if !visit.has(Role::Helpdesk) {
+        return Ok(only(html! { p.muted { "Allowing a device needs the role helpdesk." } }));
+    }
+    let tries = connectors_for_devices(visit).await?.into_iter().take(TRIED_MAX).map(|connector| async {
+        let as_if = ExplainIpRequest { in_connector: connector.name.clone(), this_node_only: true, ..request.clone() };
+        call!(visit, explain_ip, as_if).await.is_ok_and(|tried| tried.verdict == "accept").then_some(connector)
+    });
+    let connectors: Vec<v1::Connector> = join_all(tries.collect::<Vec<_>>()).await.into_iter().flatten().collect();
+    let Some(first) = connectors.first() else { return Ok(only(no_connector(visit))) };
+    let checks = preview(visit, address, device, &first.name).await?;
+    Ok(html! {
+        form method="post" action="/change/allow" {
+            h3 { "Allow this device" }
+            input type="hidden" name="address" value=(address);
+            div.fields { (allow_fields(visit, &connectors)) }
+            ul.checks { (checks) }
+            (command(request))
+            div.row {
+                button.primary name="step" value="review" { "Allow " (address) "…" }
+                @if visit.has(Role::Admin) { (changes(visit, "", &[begin("Give it a login instead", "/change/new-login", &[("set.source_ranges", address), ("set.senders", &request.sender)])])) }
+                span.muted.small.end { "A review follows, and you can undo it." }
+            }
+        }
+    })
+}

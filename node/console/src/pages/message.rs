@@ -1,0 +1,331 @@
+//! One message: what became of it in a sentence, and its timeline over all nodes.
+
+use std::collections::BTreeSet;
+
+use maud::{Markup, html};
+use posthouse_client::devices::refusal_in_words;
+use posthouse_client::messages::{hop_error, sender, short_error};
+use posthouse_client::time_zone;
+use posthouse_client::words::{Tone, size};
+use posthouse_proto::v1::{self, QueueShowReply, Refusal, TraceEvent, TracedMessage};
+
+use crate::failure::Failure;
+use crate::params::url;
+use crate::ui::command::Command;
+use crate::ui::parts::{answer, answered, begin, changes, gap, mark};
+use crate::ui::text::{capital, count, cut, distance, local, moment, sentence, subject, text, when};
+use crate::visit::{Visit, call};
+
+/// Longer than tracking is kept.
+pub(super) const EVER_SECS: u64 = 10 * 365 * 24 * 3600;
+/// Lines of a timeline. A message may have thousands of recipients.
+const LINES_MAX: usize = 200;
+
+pub(super) fn state(message: &TracedMessage) -> (Tone, &'static str) {
+    match message.status.as_str() {
+        "delivered" => (Tone::Good, "delivered"),
+        "queued" => (Tone::Warning, "queued"),
+        "deferred" => (Tone::Warning, "deferred"),
+        "deleted" => (Tone::Bad, "deleted"),
+        _ if !message.kept && message.events.iter().any(|event| event.event == "resent") => {
+            (Tone::Warning, "sent again")
+        }
+        "partial" => (Tone::Bad, "partly failed"),
+        _ => (Tone::Bad, "failed"),
+    }
+}
+
+/// The title and the card of the message `id`.
+pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Markup), Failure> {
+    let letters = Some(v1::LetterFilter { id: id.to_owned(), ..Default::default() });
+    let (traced, queued) = tokio::try_join!(
+        call!(
+            visit,
+            message_trace,
+            v1::MessageTraceRequest { letters, since_secs: EVER_SECS, limit: 1, ..Default::default() }
+        ),
+        call!(visit, queue_show, v1::QueueShowRequest { id: id.to_owned(), ..Default::default() }),
+    )?;
+    let missing =
+        gap(&traced.unreachable, "What happened to the message there is missing. It may have been delivered.");
+    let Some(message) = traced.messages.first() else {
+        let cause = format!("{} searched. Tracking is deleted after some weeks.", answered(visit, &traced.unreachable));
+        let card = html! { article.card.detail #message { div { h2 { "Message " (text(id)) } (missing) (answer(Tone::Warning, "This id was not found.", &cause)) } } };
+        return Ok((format!("Message {id}"), card));
+    };
+    let title = Some(subject(&message.subject))
+        .filter(|subject| !subject.is_empty())
+        .unwrap_or_else(|| format!("Message {}", message.id));
+    let (tone, first, more) = verdict(message, &queued);
+    let lines = timeline(message, &queued);
+    let of_id = [("id", message.id.as_str())];
+    let with_verb = |verb| [("verb", verb), ("id", message.id.as_str())];
+    let (hold, release) = (with_verb("hold"), with_verb("release"));
+    let possible = match (queued.found, queued.held_by.is_empty()) {
+        (true, true) => {
+            vec![begin("Retry now", "/change/retry-message", &of_id), begin("Hold", "/change/queue", &hold)]
+        }
+        (true, false) => vec![begin("Release", "/change/queue", &release)],
+        (false, _) if message.kept => vec![begin("Send again", "/change/resend", &of_id)],
+        (false, _) => Vec::new(),
+    };
+    let card = html! {
+        article.card.detail #message {
+            div {
+                div.row {
+                    h2 { (text(&title)) }
+                    div.row.end {
+                        button type="button" data-copy=(for_ticket(visit, message, &format!("{first} {more}"), &lines)) hidden { "Copy for the ticket" }
+                        (changes(visit, "", &possible))
+                    }
+                }
+                (missing)
+                (answer(tone, &first, &more))
+                dl.facts {
+                    div { dt { "From" } dd { (text(sender(&message.sender))) } }
+                    div { dt { "To" } dd { (text(&message.recipients.join(", "))) } }
+                    div { dt { "Device" } dd { a href=(url("/devices", &[("address", &message.client_ip)])) { (message.client_ip) } } }
+                    div { dt { "Received" } dd { (when(&message.received_at)) } }
+                    div { dt { "Size" } dd { (size(message.size)) } }
+                    div { dt { "Id" } dd { (message.id) } }
+                }
+            }
+            div {
+                h3.unseen { "Timeline" }
+                ol.timeline { @for line in lines.iter().take(LINES_MAX) { (line.render(&message.received_at)) } }
+                @if lines.len() > LINES_MAX { p.muted.small { "The command shows all " (lines.len()) " events." } }
+                (Command::new("message show").argument(&message.id))
+            }
+        }
+    };
+    Ok((title, card))
+}
+
+/// The card of a search whose newest result is a refusal.
+pub(super) fn refused(refusal: &Refusal) -> Markup {
+    let more = format!(
+        "{} It has to be sent again after that is mended.",
+        sentence(&format!("{}: {}", refusal.client_ip, refusal_in_words(refusal)))
+    );
+    html! {
+        article.card.detail #message { div {
+            div.row {
+                h2 { "Refused at " (when(&refusal.time)) }
+                a.button.end href=(url("/devices", &[("address", &refusal.client_ip), ("session", &refusal.session_id)])) { "See why" }
+            }
+            (answer(Tone::Bad, "Posthouse did not accept this message.", &more))
+            dl.facts {
+                @for (name, value) in [("From", &refusal.sender), ("To", &refusal.recipient), ("The device got", &refusal.reply)] {
+                    @if !value.is_empty() { div { dt { (name) } dd { (text(value)) } } }
+                }
+            }
+        } }
+    }
+}
+
+/// What became of a message. "Delivered" means that the next hop accepted it, so that server is named.
+fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone, String, String) {
+    let of_kind = |kinds: &'static [&'static str]| {
+        message.events.iter().filter(move |event| kinds.contains(&event.event.as_str()))
+    };
+    let delivered = of_kind(&["delivered"]).map(|event| &event.recipient).collect::<BTreeSet<_>>().len();
+    let some = match delivered {
+        0 => "Not delivered".to_owned(),
+        _ => format!("Delivered to {delivered} of {}", count(message.recipients.len() as u64, "recipient")),
+    };
+    let last = |kinds| of_kind(kinds).next_back().cloned().unwrap_or_default();
+    let (tone, word) = state(message);
+    let (first, more) = match word {
+        "delivered" => {
+            let last = last(&["delivered"]);
+            let whom = if let [one] = message.recipients.as_slice() {
+                one.clone()
+            } else {
+                format!("all {} recipients", message.recipients.len())
+            };
+            (
+                format!("Delivered to {whom}."),
+                format!(
+                    "{} accepted it at {}. If it is not in the mailbox, look in the junk folder, or ask there.",
+                    host(&last.next_hop),
+                    moment(&last.time)
+                ),
+            )
+        }
+        "queued" | "deferred" => {
+            let error =
+                queued.message.as_ref().map_or_else(|| last(&["deferred"]).reply, |message| message.last_error.clone());
+            let cause = match error.as_str() {
+                _ if !queued.held_by.is_empty() => format!("It is held: {}", sentence(&queued.held_by)),
+                "" => "It waits for its turn.".to_owned(),
+                error => format!("Posthouse tries again by itself. The last attempt ended with: {}", hop_error(error)),
+            };
+            (format!("{some}{}. There is no need to send it again.", if delivered == 0 { " yet" } else { "" }), cause)
+        }
+        "deleted" => (format!("{some}. An administrator deleted it."), last(&["deleted"]).detail),
+        "sent again" => {
+            ("It failed, and was sent again as a new message.".to_owned(), sentence(&last(&["resent"]).detail))
+        }
+        _ => {
+            let last = last(&["failed", "expired"]);
+            let kept = if message.kept { " It is kept, and can be sent again from here." } else { "" };
+            (format!("{some}.{kept}"), format!("It failed for {}: {}", last.recipient, evidence(&last)))
+        }
+    };
+    (tone, first, more)
+}
+
+/// `mail.corp.example:25 [192.0.2.7]` without port and address.
+fn host(next_hop: &str) -> &str {
+    let named = next_hop.split(" [").next().unwrap_or(next_hop);
+    if named.is_empty() { "The next hop" } else { named.strip_suffix(":25").unwrap_or(named) }
+}
+
+/// The server and its reply, or what else an event has.
+fn evidence(event: &TraceEvent) -> String {
+    match (event.reply.as_str(), event.next_hop.as_str()) {
+        ("", _) => event.detail.clone(),
+        (reply, "") => hop_error(reply),
+        (reply, hop) => format!("{}: {}", host(hop), short_error(reply).trim_start_matches(&format!("{hop}: "))),
+    }
+}
+
+/// A line of the timeline.
+#[derive(Debug, Default)]
+struct Line {
+    time: String,
+    node: String,
+    tone: Option<Tone>,
+    symbol: &'static str,
+    title: String,
+    detail: String,
+    /// The detail is what a server said.
+    is_reply: bool,
+    /// Further attempts with the same result, and the time of the last.
+    repeats: Option<(u64, String)>,
+}
+
+impl Line {
+    fn of(event: &TraceEvent, message: &TracedMessage) -> Self {
+        let whom = |word: &str| {
+            if event.recipient.is_empty() { String::new() } else { format!(" {word} {}", event.recipient) }
+        };
+        let (tone, symbol, title) = match event.event.as_str() {
+            "accepted" => (None, "in", "Accepted".to_owned()),
+            "delivered" => (Some(Tone::Good), "ok", format!("Delivered{}", whom("to"))),
+            "deferred" => (Some(Tone::Warning), "clock", format!("Deferred{}", whom("for"))),
+            "failed" | "expired" | "deleted" | "quarantined" => {
+                (Some(Tone::Bad), "no", format!("{}{}", capital(&event.event), whom("for")))
+            }
+            "taken_over" => (None, "swap", format!("Node {} took it over", event.node)),
+            "dsn" => (None, "mail", "A report was sent".to_owned()),
+            "resent" => (None, "out", "Sent again".to_owned()),
+            other => (None, "dash", capital(&other.replace('_', " "))),
+        };
+        let ways =
+            [("through", &message.front), ("by connector", &message.connector), ("with the login", &message.user)];
+        let ways = ways.iter().filter(|(_, name)| !name.is_empty()).map(|(word, name)| format!("{word} {name}"));
+        let detail =
+            if event.event == "accepted" { capital(&ways.collect::<Vec<_>>().join(", ")) } else { evidence(event) };
+        Self {
+            time: event.time.clone(),
+            node: event.node.clone(),
+            tone,
+            symbol,
+            title,
+            detail,
+            is_reply: !event.reply.is_empty(),
+            repeats: None,
+        }
+    }
+
+    fn repeats(&self) -> String {
+        self.repeats
+            .as_ref()
+            .map(|(more, last)| format!(": {} attempts, the last at {}", more + 1, moment(last)))
+            .unwrap_or_default()
+    }
+
+    fn render(&self, received_at: &str) -> Markup {
+        let is_first_day = local(&self.time, "%F") == local(received_at, "%F");
+        html! { li {
+            time datetime=(self.time) { (local(&self.time, if is_first_day { "%T" } else { "%b %-d %H:%M" })) }
+            (mark(self.tone, self.symbol))
+            div { strong { (text(&self.title)) (self.repeats()) } @if self.is_reply { samp { (text(&self.detail)) } } @else { p.small { (text(&self.detail)) } } }
+            span.badge { (self.node) }
+        } }
+    }
+}
+
+/// The events, with equal attempts of a node as one line, and the next attempt.
+fn timeline(message: &TracedMessage, queued: &QueueShowReply) -> Vec<Line> {
+    let mut lines: Vec<Line> = Vec::new();
+    for event in message.events.iter().filter(|event| event.event != "attempt") {
+        let line = Line::of(event, message);
+        let before = lines
+            .iter_mut()
+            .rev()
+            .take(LINES_MAX)
+            .find(|before| event.event == "deferred" && before.title == line.title);
+        match before.filter(|before| (&before.node, &before.detail) == (&line.node, &line.detail)) {
+            Some(same) => same.repeats = Some((same.repeats.as_ref().map_or(1, |(more, _)| more + 1), line.time)),
+            None => lines.push(line),
+        }
+    }
+    if let Some(next) = queued.message.as_ref().filter(|next| next.state == "retry") {
+        let (time, node, title) = (
+            next.next_attempt_at.clone(),
+            next.node.clone(),
+            format!("Next attempt, in {}", distance(&next.next_attempt_at)),
+        );
+        lines.push(Line { time, node, symbol: "dash", title, ..Line::default() });
+    }
+    lines
+}
+
+fn for_ticket(visit: &Visit, message: &TracedMessage, verdict: &str, lines: &[Line]) -> String {
+    let mut all = vec![
+        format!("Message {} from {} to {}", message.id, sender(&message.sender), message.recipients.join(", ")),
+        verdict.to_owned(),
+        format!("Times in {}:", time_zone::name()),
+    ];
+    all.extend(
+        lines
+            .iter()
+            .take(LINES_MAX)
+            .map(|line| format!("{}  {}{}  {}", local(&line.time, "%F %T"), line.title, line.repeats(), line.detail)),
+    );
+    all.push(format!("{}{}", visit.origin, url("/messages", &[("id", &message.id)])));
+    all.iter().map(|line| cut(line.trim_end(), 600)).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_attempts_of_a_node_are_one_line() {
+        let events = [
+            ("deferred", "n1", "a", "451 x"),
+            ("attempt", "n1", "", ""),
+            ("deferred", "n1", "b", "451 x"),
+            ("deferred", "n1", "a", "451 x"),
+            ("deferred", "n1", "a", "451 x"),
+            ("deferred", "n1", "a", "452 y"),
+            ("taken_over", "n2", "", ""),
+            ("deferred", "n2", "a", "452 y"),
+        ];
+        let events = events.map(|(event, node, recipient, reply)| TraceEvent {
+            event: event.to_owned(),
+            node: node.to_owned(),
+            recipient: recipient.to_owned(),
+            reply: reply.to_owned(),
+            ..TraceEvent::default()
+        });
+        let lines =
+            timeline(&TracedMessage { events: events.to_vec(), ..Default::default() }, &QueueShowReply::default());
+        let attempts: Vec<u64> =
+            lines.iter().map(|line| line.repeats.as_ref().map_or(1, |(more, _)| more + 1)).collect();
+        assert_eq!(attempts, [3, 1, 1, 1, 1], "{lines:?}");
+    }
+}

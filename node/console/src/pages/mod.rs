@@ -1,0 +1,18 @@
+//! The pages that show something. Each begins with its answer, names what it could not find out, and ends with its
+//! `posthousectl` command.
+
+pub(crate) mod card;
+pub(crate) mod connectors;
+pub(crate) mod device;
+pub(crate) mod devices;
+pub(crate) mod history;
+pub(crate) mod logins;
+mod message;
+pub(crate) mod messages;
+pub(crate) mod nodes;
+pub(crate) mod overview;
+pub(crate) mod queue;
+pub(crate) mod roles;
+pub(crate) mod routes;
+pub(crate) mod search;
+pub(crate) mod settings;

@@ -1,0 +1,116 @@
+//! Nodes, fronts and certificates, and when a drained node may be switched off.
+
+use maud::{Markup, html};
+use posthouse_client::parse::grouped;
+use posthouse_client::status::{Left, copies, front_state, front_trouble, node_state, taking_over};
+use posthouse_client::words::Tone;
+use posthouse_policy::state::Member as StoredMember;
+use posthouse_proto::v1::{self, ClusterStatusReply, Front, Member};
+
+use super::overview::verdict;
+use crate::failure::Failure;
+use crate::params::url;
+use crate::ui::command::Command;
+use crate::ui::parts::{Table, answer, badge, begin, changes, problem};
+use crate::ui::text::{capital, count, local, sentence, text};
+use crate::visit::{Page, Visit, call};
+
+pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
+    let status = visit.status().await?;
+    let (tone, first, more) = verdict(&status);
+    let certificate = |one: &v1::CertificateExpiry| {
+        let of = match one.kind.as_str() {
+            "server" => "SMTP and the console",
+            "ca" => "The cluster's CA",
+            "route" => "Secret of a route",
+            other => other,
+        };
+        html! { th scope="row" { (text(&one.name)) } td { (capital(of)) } td { time datetime=(one.expires_at) { (local(&one.expires_at, "%F")) } } }
+    };
+    let watched = visit.params.text("node");
+    let content = html! {
+        h1 { "Nodes and fronts" }
+        @if !watched.is_empty() { (region(switch_off(&status, watched))) }
+        div.stack #nodes data-live {
+            (answer(tone, &sentence(&first), &more))
+            @for member in status.members.iter().filter(|member| member.state == "draining" && member.name != watched) { (switch_off(&status, &member.name)) }
+            @for takeover in &status.takeovers { (answer(Tone::Warning, &sentence(&taking_over(takeover)), "")) }
+            (Table::new("Nodes", &["Node", "State", "Sessions", "Queue", "Copies on", "Role", "Version", "_Changes"], status.members.iter().map(|member| node(visit, member))))
+            (Table { empty: "There is no front: devices connect to the nodes.", ..Table::new("Fronts", &["Front", "State", "Sessions", "Has the address", "Version", "_Changes"], status.fronts.iter().map(|one| front(visit, one))) })
+            (Table::new("Certificates", &["Name", "For", "Ends"], status.certificates.iter().map(certificate)))
+        }
+        (Command::new("status").option("output", "wide"))
+    };
+    Ok(Page::new("Nodes and fronts", content).live(visit))
+}
+
+/// For the result of a drain.
+pub(crate) async fn drained(visit: &Visit, name: &str) -> Markup {
+    let status = call!(visit, cluster_status, v1::ClusterStatusRequest::default()).await;
+    html! {
+        (region(status.map_or_else(|failure| problem(&failure), |status| switch_off(&status, name))))
+        p.muted.small { a href=(url("/nodes", &[("node", name)])) { "Look again" } }
+    }
+}
+
+fn region(content: Markup) -> Markup {
+    html! { div #switch-off data-live role="status" { (content) } }
+}
+
+fn switch_off(status: &ClusterStatusReply, name: &str) -> Markup {
+    let Some(member) = status.members.iter().find(|member| member.name == name) else { return Markup::default() };
+    let not_yet = |why: &str| answer(Tone::Warning, &format!("Do not switch {name} off yet."), why);
+    let (left, label) = (Left::of(member, status), member.labels.get(StoredMember::MOVE_QUEUE).map(String::as_str));
+    // A takeover that the node has applied may be unknown to the node that answers.
+    let is_empty =
+        left == Left::default() && status.revision >= member.applied && label != Some(StoredMember::QUEUE_MOVES);
+    match member {
+        _ if member.state != "draining" => not_yet("It is not drained."),
+        _ if !member.reachable && label == Some(StoredMember::QUEUE_MOVED) => answer(
+            Tone::Good,
+            &format!("{name} is drained and does not answer."),
+            "It had no messages left. Resume it when it is back.",
+        ),
+        _ if !member.reachable => {
+            answer(Tone::Bad, &format!("{name} does not answer."), "It is not known whether it still has messages.")
+        }
+        _ if !is_empty => not_yet(&sentence(&left.words(name))),
+        _ if member.voter && status.may_lose == 0 => answer(
+            Tone::Warning,
+            &format!("{name} has no messages left, but the cluster needs its vote."),
+            "Without it, no change can be made until it is back.",
+        ),
+        _ if member.quarantined > 0 => answer(
+            Tone::Good,
+            &format!("{name} can be switched off."),
+            &format!("It keeps {} in quarantine.", count(member.quarantined, "message")),
+        ),
+        _ => answer(Tone::Good, &format!("{name} can be switched off."), "It has no sessions and no messages left."),
+    }
+}
+
+fn drain_or_resume(visit: &Visit, path: &str, name: &str, state: &str) -> Markup {
+    let (label, verb) = if state == "active" { ("Drain", "drain") } else { ("Resume", "resume") };
+    html! { td { div.row { (changes(visit, name, &[begin(label, path, &[("name", name), ("verb", verb)])])) } } }
+}
+
+fn node(visit: &Visit, member: &Member) -> Markup {
+    let (tone, state) = node_state(member);
+    let known = |number: u64| if member.reachable { grouped(number) } else { "-".to_owned() };
+    html! {
+        th scope="row" { (member.name) p.muted.plain { (member.address) } }
+        td { (badge(tone, state)) @if !member.ready && member.state == "active" { p.muted { (text(&member.reason)) } } }
+        td { (known(member.sessions)) } td { (known(member.queued)) } td { (copies(member).0) } td { (member.role) } td { (text(&member.version)) }
+        (drain_or_resume(visit, "/change/node", &member.name, &member.state))
+    }
+}
+
+fn front(visit: &Visit, front: &Front) -> Markup {
+    let ((tone, state), report) = (front_state(front), front.report.clone().unwrap_or_default());
+    html! {
+        th scope="row" { (front.name) }
+        td { (badge(tone, state)) @if let Some(trouble) = front_trouble(front) { p.muted { (text(&trouble)) } } }
+        td { (grouped(report.sessions)) } td { (report.virtual_addresses.join(", ")) } td { (text(&report.version)) }
+        (drain_or_resume(visit, "/change/front", &front.name, &front.state))
+    }
+}

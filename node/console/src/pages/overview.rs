@@ -1,0 +1,244 @@
+//! The overview: whether mail flows, the figures of the day, what needs attention, and the path of a message.
+
+use maud::{Markup, html};
+use posthouse_client::devices::refusal_in_words;
+use posthouse_client::history::change;
+use posthouse_client::messages::{hop_error, messages};
+use posthouse_client::parse::grouped;
+use posthouse_client::status::{copies, effect_words, front_state, front_trouble, node_state};
+use posthouse_client::words::Tone;
+use posthouse_proto::v1::{self, ClusterStatusReply, DeviceTotals, ListDevicesReply, QueueShapeReply};
+
+use crate::failure::Failure;
+use crate::params::url;
+use crate::ui::command::Command;
+use crate::ui::parts::{class, gap, icon, mark, shape};
+use crate::ui::text::{capital, count, distance, sentence, short, text, when};
+use crate::visit::{Page, Visit, call};
+
+/// Days in a row of bars.
+const BARS: usize = 14;
+/// Entries of each short list.
+const FEW: usize = 4;
+
+pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
+    let (status, devices, queue, oldest, changes) = tokio::try_join!(
+        visit.status(),
+        visit.refused_devices(),
+        visit.queue(),
+        call!(visit, queue_list, v1::QueueRequest { limit: 1, in_pages: true, ..Default::default() }),
+        call!(visit, list_audit, v1::ListAuditRequest { limit: FEW as u32, without_nodes: true, ..Default::default() }),
+    )?;
+    let totals = devices.totals.clone().unwrap_or_default();
+    let (tone, title, detail) = verdict(&status);
+    let attention = attention(&status, &devices, &queue);
+    let content = html! {
+        div.stack #overview data-live {
+            div.verdict { (mark(Some(tone), shape(tone))) div { h1 { (title) } p.muted { (text(&detail)) } } }
+            (gap(&[devices.unreachable.as_slice(), &queue.unreachable].concat(), "Its messages and devices are missing from these figures."))
+            (figures(&status, &totals, oldest.messages.first()))
+            div.columns {
+                section.card {
+                    header { h2 { "Needs attention" } }
+                    @if attention.is_empty() { p.muted { "Nothing. No device is refused, and no message waits." } }
+                    @else { ul.items { @for item in &attention { (item) } } }
+                }
+                section.card {
+                    header { h2 { "Latest changes" } a href="/history" { "History" } }
+                    ul.items { @for record in &changes.records {
+                        li {
+                            div { strong { (short(&capital(&change(record)))) } p.muted.small { (text(&record.who)) @if !record.reason.is_empty() { " · " (short(&record.reason)) } } }
+                            span.muted.small { (when(&record.time)) }
+                        }
+                    } }
+                }
+            }
+            (path(&status, &totals, &queue))
+        }
+        (Command::new("status"))
+    };
+    Ok(Page::new("Overview", content).live(visit))
+}
+
+pub(super) fn verdict(status: &ClusterStatusReply) -> (Tone, String, String) {
+    if let Some(risk) = status.mail_risks.first() {
+        let tone = if risk.effect == "refused" { Tone::Bad } else { Tone::Warning };
+        return (tone, capital(effect_words(risk)), sentence(&format!("{}: {}", risk.summary, risk.cause)));
+    }
+    let (all, serving) =
+        (status.members.len(), status.members.iter().filter(|member| node_state(member).0 == Tone::Good).count());
+    let nodes = match (serving, all) {
+        (1, 1) => "The only node is serving".to_owned(),
+        _ if serving == all => format!("All {all} nodes are serving"),
+        _ => format!("{serving} of {all} nodes {} serving", if serving == 1 { "is" } else { "are" }),
+    };
+    let may_fail = match status.may_lose {
+        0 => "none may fail".to_owned(),
+        1 => "one may fail".to_owned(),
+        more => format!("{more} may fail"),
+    };
+    let mut answering = status.members.iter().filter(|member| member.reachable && member.state == "active");
+    let has_copies = all > 1 && answering.all(|member| !member.shadow.is_empty() && copies(member).1);
+    let detail = format!(
+        "{nodes}, and {may_fail}.{}",
+        if has_copies { " Each keeps copies of its messages on another node." } else { "" }
+    );
+    match status.healthy {
+        true => (Tone::Good, "Mail is flowing".to_owned(), detail),
+        false => (Tone::Warning, "The cluster needs attention".to_owned(), detail),
+    }
+}
+
+fn figures(status: &ClusterStatusReply, totals: &DeviceTotals, oldest: Option<&v1::QueuedMessage>) -> Markup {
+    let figure = |address: &str, title: &str, number: u64, days: &[u64], detail: String| {
+        html! { li { a href=(address) { span.muted.small { (title) } span.number { (grouped(number)) (bars(days)) } span.muted.small { (detail) } } } }
+    };
+    let day = |days: &[u64], ago: usize| days.get(ago).copied().unwrap_or(0);
+    let DeviceTotals { messages_by_day: accepted, devices_by_day: devices, refusals_by_day: refusals, .. } = totals;
+    let oldest = oldest.map_or_else(
+        || "nothing waits".to_owned(),
+        |message| format!("the oldest for {}", distance(&message.received_at)),
+    );
+    html! {
+        ul.card.figures {
+            (figure("/messages", "Accepted today", day(accepted, 0), accepted, format!("{} yesterday", grouped(day(accepted, 1)))))
+            (figure("/devices?state=all", "Devices today", day(devices, 0), devices, format!("{} new this week", grouped(totals.new))))
+            (figure("/devices?state=refused", "Refused today", day(refusals, 0), refusals, format!("{} refused now", count(totals.refused, "device"))))
+            (figure("/queue", "In the queue", status.members.iter().map(|member| member.queued).sum(), &[], oldest))
+        }
+    }
+}
+
+/// The counts of the last days, which begin with today, as bars that end with today.
+pub(super) fn bars(days: &[u64]) -> Markup {
+    let most = days.iter().take(BARS).max().copied().unwrap_or(0).max(1);
+    let bar = |ago: usize| {
+        format!("M{} 26v-{}h5V26z", (BARS - 1 - ago) * 7, 1 + days.get(ago).unwrap_or(&0).saturating_mul(23) / most)
+    };
+    html! {
+        @if !days.is_empty() {
+            svg.bars width="96" height="26" role="img" aria-label="The last 14 days" {
+                path d=((1..BARS).map(bar).collect::<String>()) {}
+                path.now d=(bar(0)) {}
+            }
+        }
+    }
+}
+
+/// A line of "Needs attention". `link` has the label and the address of its button.
+fn item(tone: Tone, symbol: &str, title: &str, detail: Markup, link: Option<(&str, &str)>) -> Markup {
+    html! {
+        li {
+            (mark(Some(tone), symbol))
+            div { strong { (text(&capital(title))) } p.muted.small { (detail) } }
+            @if let Some((label, address)) = link { a.button href=(address) { (label) } }
+        }
+    }
+}
+
+fn attention(status: &ClusterStatusReply, devices: &ListDevicesReply, queue: &QueueShapeReply) -> Vec<Markup> {
+    let (mut all, totals) = (Vec::new(), devices.totals.clone().unwrap_or_default());
+    let verb = |number: u64, one: &'static str, many: &'static str| if number == 1 { one } else { many };
+    // The rows of the queue say the same as the risks and warnings about waiting messages.
+    for risk in status.mail_risks.iter().filter(|risk| risk.kind != "waits_for_next_hop") {
+        let link = if risk.kind == "route_fails" { ("Open routes", "/routes") } else { ("Open nodes", "/nodes") };
+        let detail = html! { (text(&capital(&risk.cause))) @for remedy in &risk.remedies { code { @if !remedy.condition.is_empty() { (text(&remedy.condition)) ": " } (text(&remedy.command)) } } };
+        all.push(item(Tone::Bad, "no", &risk.summary, detail, Some(link)));
+    }
+    if let Some((device, refusal)) =
+        devices.devices.first().and_then(|device| Some((device, device.last_refusal.as_ref()?)))
+    {
+        let title = format!("{} {} refused", count(totals.refused, "device"), verb(totals.refused, "is", "are"));
+        let detail = html! { "Latest: " (device.address) " · " (short(&refusal_in_words(refusal))) };
+        all.push(item(Tone::Bad, "no", &title, detail, Some(("See why", "/devices?state=refused"))));
+    }
+    for row in queue.rows.iter().filter(|row| !row.last_error.is_empty()).take(FEW) {
+        let more = if queue.more.is_empty() { "" } else { "more than " };
+        let title = format!("{more}{} {} for {}", messages(row.total), verb(row.total, "waits", "wait"), row.key);
+        all.push(item(
+            Tone::Warning,
+            "clock",
+            &title,
+            short(&hop_error(&row.last_error)),
+            Some(("Open queue", "/queue")),
+        ));
+    }
+    let kept: u64 = status.members.iter().map(|member| member.kept).sum();
+    if kept > 0 {
+        let title = format!("{} failed, and {} kept", messages(kept), verb(kept, "is", "are"));
+        all.push(item(
+            Tone::Warning,
+            "mail",
+            &title,
+            text("What is kept can be sent again when the cause is mended"),
+            Some(("See messages", "/messages?status=kept")),
+        ));
+    }
+    if totals.silent > 0 {
+        let title = format!("{} {} gone silent", count(totals.silent, "device"), verb(totals.silent, "has", "have"));
+        all.push(item(
+            Tone::Warning,
+            "dash",
+            &title,
+            text("No message for twice the longest pause before"),
+            Some(("See devices", "/devices?state=silent")),
+        ));
+    }
+    let nodes = status.members.iter().filter(|member| member.reachable && !member.ready);
+    let troubles = nodes.map(|member| format!("{} is not ready: {}", member.name, member.reason));
+    for trouble in troubles.chain(status.fronts.iter().filter_map(front_trouble)) {
+        all.push(item(Tone::Warning, "warn", &trouble, Markup::default(), Some(("Open nodes", "/nodes"))));
+    }
+    for warning in
+        status.warning_details.iter().filter(|warning| !matches!(warning.kind.as_str(), "waiting" | "failed"))
+    {
+        let link = match warning.kind.as_str() {
+            "node" | "front" | "clock" | "certificate" => Some(("Open nodes", "/nodes")),
+            "route" => Some(("Open routes", "/routes")),
+            "connector" | "shared_address" => Some(("Open connectors", "/connectors")),
+            "settings" => Some(("Open settings", "/settings")),
+            _ => None,
+        };
+        all.push(item(Tone::Warning, "warn", &warning.text, html! { code { (text(&warning.command)) } }, link));
+    }
+    all
+}
+
+fn path(status: &ClusterStatusReply, totals: &DeviceTotals, queue: &QueueShapeReply) -> Markup {
+    let stop = |address: &str, tone: Option<Tone>, symbol: &str, name: &str, detail: &str| {
+        html! { li { a class=[tone.map(class)] href=(address) { (icon(symbol)) (short(name)) span { (detail) } } } }
+    };
+    let mut connectors: Vec<(&String, &u64)> = totals.today_by_connector.iter().collect();
+    connectors.sort_by_key(|(name, devices)| (std::cmp::Reverse(**devices), *name));
+    html! {
+        section.card {
+            header { h2 { "Path of a message" } a href="/nodes" { "Nodes and fronts" } }
+            ol.flow {
+                li { h3 { "Devices, by connector" } ul {
+                    @for (name, devices) in connectors.iter().take(FEW) { (stop(&url("/connector", &[("name", name)]), None, "device", name, &format!("{} today", grouped(**devices)))) }
+                    @if connectors.is_empty() { (stop("/devices", None, "dash", "None has sent today", "")) }
+                } }
+                li { h3 { "Fronts" } ul {
+                    @for front in &status.fronts {
+                        @let (tone, word) = front_state(front);
+                        @let held = status.virtual_addresses.iter().find(|held| tone == Tone::Good && held.fronts.contains(&front.name));
+                        (stop("/nodes", Some(tone), shape(tone), &front.name, &held.map_or_else(|| word.to_owned(), |held| format!("has {}", held.address))))
+                    }
+                    @if status.fronts.is_empty() { (stop("/nodes", None, "dash", "No front", "")) }
+                } }
+                li { h3 { "Nodes" } ul { @for member in &status.members {
+                    @let (tone, word) = node_state(member);
+                    @let detail = if tone == Tone::Good && !member.shadow.is_empty() { format!("copies on {}", copies(member).0) } else { word.to_owned() };
+                    (stop("/nodes", Some(tone), shape(tone), &member.name, &detail))
+                } } }
+                li { h3 { "Queue, by domain" } ul {
+                    @for row in queue.rows.iter().take(FEW) {
+                        @let (tone, symbol, word) = if row.last_error.is_empty() { (Tone::Good, "ok", "queued") } else { (Tone::Warning, "clock", "deferred") };
+                        (stop(&url("/queue", &[("domain", &row.key)]), Some(tone), symbol, &row.key, &format!("{} {word}", grouped(row.total))))
+                    }
+                    @if queue.rows.is_empty() { (stop("/queue", Some(Tone::Good), "ok", "Empty", "")) }
+                } }
+            }
+        }
+    }
+}

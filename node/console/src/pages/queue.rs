@@ -1,0 +1,145 @@
+//! The queue: what waits by domain and why, then the messages, the rules and the quarantine.
+
+use maud::{Markup, html};
+use posthouse_client::messages::{hop_error, messages, recipients, sender};
+use posthouse_client::parse::grouped;
+use posthouse_client::words::Tone;
+use posthouse_proto::v1::{self, QueueShapeReply, QueueShapeRow, QueuedMessage};
+
+use crate::failure::Failure;
+use crate::params::url;
+use crate::ui::command::Command;
+use crate::ui::parts::{Table, answer, badge, begin, changes, gap};
+use crate::ui::text::{count, short, text, when};
+use crate::visit::{Page, ROWS, Visit, call};
+
+/// The columns of `by_age`.
+const AGES: [&str; 7] =
+    ["under 5 min", "5 to 10 min", "10 to 20 min", "20 to 40 min", "40 to 80 min", "80 to 160 min", "over 160 min"];
+/// Begins the name of the field that has the position of a node.
+const AFTER: &str = "after.";
+
+pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
+    let domain = visit.params.text("domain");
+    let after =
+        visit.params.iter().filter_map(|(name, place)| Some((name.strip_prefix(AFTER)?.to_owned(), place.to_owned())));
+    // Each node answers with its own rows.
+    let limit = ROWS.div_ceil(visit.visitor.nodes.len().max(1) as u32);
+    let request = v1::QueueRequest {
+        domain: domain.to_owned(),
+        after: after.collect(),
+        limit,
+        in_pages: true,
+        ..Default::default()
+    };
+    let (shape, listed, rules, quarantine, nodes) = tokio::try_join!(
+        visit.queue(),
+        visit.scan(call!(visit, queue_list, request)),
+        call!(visit, list_queue_rules, v1::ListRequest::default()),
+        call!(visit, queue_quarantine, v1::QuarantineRequest::default()),
+        call!(visit, list_nodes, v1::ListRequest::default()),
+    )?;
+    let queued = nodes.nodes.iter().map(|node| node.queued).sum::<u64>().max(shape.letters);
+    let kept: u64 = nodes.nodes.iter().map(|node| node.kept).sum();
+    let places: Vec<(String, &String)> =
+        listed.more.iter().map(|(node, place)| (format!("{AFTER}{node}"), place)).collect();
+    let next: Vec<(&str, &str)> =
+        places.iter().map(|(name, place)| (name.as_str(), place.as_str())).chain([("domain", domain)]).collect();
+    let title =
+        if domain.is_empty() { "Messages, the oldest first".to_owned() } else { format!("Messages for {domain}") };
+    let content = html! {
+        div.row { h1 { "Queue" } @if kept > 0 { a.button.end href="/messages?status=kept" { (count(kept, "failed message")) " kept" } } }
+        div.stack #queue data-live {
+            (verdict(&shape, queued))
+            (gap(&[shape.unreachable.as_slice(), &listed.unreachable].concat(), "Its messages are not shown. Another node takes them over if it stays away."))
+            @if !shape.arriving.is_empty() { (answer(Tone::Warning, &format!("Messages of {} may be missing.", shape.arriving.join(" and ")), "Another node is taking them over.")) }
+            @if !shape.rows.is_empty() { (domains(visit, &shape)) }
+            @if !listed.messages.is_empty() || !domain.is_empty() || !places.is_empty() {
+                (Table {
+                    empty: if places.is_empty() { "No further message waits." } else { "None in this part of the queue." },
+                    control: (!domain.is_empty()).then(|| domain_changes(visit, domain)),
+                    foot: (!places.is_empty()).then(|| html! { a href=(url("/queue", &next)) { "Next" } }),
+                    ..Table::new(&title, &["Received", "From", "To", "State", "Next attempt", "Last error"], listed.messages.iter().map(message))
+                })
+            }
+            @if !rules.rules.is_empty() { (Table::new("Rules", &["Rule", "By", "Reason", "Ends", "_Changes"], rules.rules.iter().map(|one| rule(visit, one)))) }
+            @if !quarantine.messages.is_empty() {
+                (Table::new("Quarantine", &["Message", "From", "To", "Why", "_Changes"], quarantine.messages.iter().take(ROWS as usize).map(|one| quarantined(visit, one))))
+            }
+        }
+        (Command::new(if domain.is_empty() { "queue shape" } else { "queue list" }).option("domain", domain))
+    };
+    Ok(Page::new("Queue", content).live(visit))
+}
+
+fn verdict(shape: &QueueShapeReply, queued: u64) -> Markup {
+    let verb = |number: u64| if number == 1 { "waits" } else { "wait" };
+    match shape.rows.iter().find(|row| !row.last_error.is_empty()) {
+        Some(row) => answer(
+            Tone::Warning,
+            &format!("{} {}, most for {}.", messages(queued), verb(queued), row.key),
+            &hop_error(&row.last_error),
+        ),
+        None if queued == 0 && !shape.unreachable.is_empty() => Markup::default(),
+        None if queued == 0 => answer(Tone::Good, "Nothing waits.", "The queue of every node is empty."),
+        None => answer(
+            Tone::Good,
+            &format!("{} {} in the queue.", messages(queued), verb(queued)),
+            "No next hop has reported an error.",
+        ),
+    }
+}
+
+fn domains(visit: &Visit, shape: &QueueShapeReply) -> Markup {
+    let row = |row: &QueueShapeRow| {
+        let oldest = row.by_age.iter().rposition(|count| *count > 0).and_then(|at| AGES.get(at)).unwrap_or(&"");
+        html! {
+            th scope="row" { a href=(url("/queue", &[("domain", &row.key)])) { (short(&row.key)) } }
+            td { span.number { @if !shape.more.is_empty() { "more than " } (grouped(row.total)) } }
+            td { span.number { (oldest) } }
+            td { (text(&hop_error(&row.last_error))) }
+            td { div.row { (changes(visit, &row.key, &[begin("Retry", "/change/queue", &[("verb", "retry"), ("domain", &row.key)])])) } }
+        }
+    };
+    let is_part = !shape.more.is_empty() || shape.rows.len() > ROWS as usize;
+    let foot = is_part.then(
+        || html! { "The largest domains among the oldest " (messages(shape.letters)) ". The command counts all." },
+    );
+    html! { (Table { foot, ..Table::new("By domain", &["Domain", "Messages", "Oldest", "Last error", "_Changes"], shape.rows.iter().take(ROWS as usize).map(row)) }) }
+}
+
+fn domain_changes(visit: &Visit, domain: &str) -> Markup {
+    let verbs = [("Hold", "hold"), ("Release", "release"), ("Return to senders", "bounce"), ("Delete", "delete")];
+    let fields = verbs.map(|(_, verb)| [("verb", verb), ("domain", domain)]);
+    let all: Vec<_> =
+        verbs.iter().zip(&fields).map(|((label, _), fields)| begin(label, "/change/queue", fields)).collect();
+    html! { div.row { (changes(visit, domain, &all)) } }
+}
+
+fn message(message: &QueuedMessage) -> Markup {
+    let tone = if matches!(message.state.as_str(), "retry" | "held") { Tone::Warning } else { Tone::Good };
+    html! {
+        th scope="row" { a href=(url("/messages", &[("id", &message.id)])) { (when(&message.received_at)) span.unseen { ", message " (message.id) } } }
+        td { (short(sender(&message.sender))) }
+        td { (short(&recipients(&message.recipients))) }
+        td { (badge(tone, if message.state == "retry" { "deferred" } else { &message.state })) }
+        td { @if message.state == "retry" { (when(&message.next_attempt_at)) } }
+        td { (short(&hop_error(&message.last_error))) }
+    }
+}
+
+fn rule(visit: &Visit, rule: &v1::QueueRule) -> Markup {
+    html! {
+        th scope="row" { (text(&rule.what)) } td { (short(&rule.made_by)) } td { (short(&rule.reason)) } td { (when(&rule.expires_at)) }
+        td { div.row { (changes(visit, &format!("rule {}", rule.id), &[begin("Cancel", "/change/cancel-rule", &[("id", &rule.id.to_string())])])) } }
+    }
+}
+
+fn quarantined(visit: &Visit, message: &v1::QuarantinedMessage) -> Markup {
+    let (release, delete) = ([("verb", "release"), ("id", &message.id)], [("verb", "delete"), ("id", &message.id)]);
+    html! {
+        th scope="row" { a href=(url("/messages", &[("id", &message.id)])) { (message.id) } }
+        td { (short(&message.sender)) } td { (short(&recipients(&message.recipients))) } td { (text(&message.reason)) }
+        td { div.row { (changes(visit, &message.id, &[begin("Release", "/change/quarantine", &release), begin("Delete", "/change/quarantine", &delete)])) } }
+    }
+}

@@ -1,0 +1,88 @@
+//! The table of all addresses. The router and the page `/roles` read it.
+
+use crate::changes::{self, Action};
+use crate::pages::{
+    card, connectors, devices, history, logins, messages, nodes, overview, queue, roles, routes, search, settings,
+};
+use crate::sign_in;
+use crate::ui::frame::Section;
+use crate::visit::{Answer, Handler, Role};
+
+pub(crate) struct Route {
+    pub(crate) path: &'static str,
+    pub(crate) title: &'static str,
+    pub(crate) section: Option<Section>,
+    /// The role that the service asks for; `None`: no sign-in is needed.
+    pub(crate) role: Option<Role>,
+    pub(crate) get: Option<Handler<Answer>>,
+    pub(crate) post: Option<Handler<Answer>>,
+}
+
+/// A handler from an `async fn`.
+macro_rules! handler {
+    ($function:path) => {
+        |visit| Box::pin($function(visit))
+    };
+}
+pub(crate) use handler;
+
+/// A handler from an `async fn` that makes a page.
+macro_rules! page {
+    ($function:path) => {
+        |visit| Box::pin(async { $function(visit).await.map(Answer::Page) })
+    };
+}
+
+const fn view(path: &'static str, title: &'static str, section: Section, get: Handler<Answer>) -> Route {
+    Route { path, title, section: Some(section), role: Some(Role::Viewer), get: Some(get), post: None }
+}
+
+const fn open(
+    path: &'static str,
+    title: &'static str,
+    get: Option<Handler<Answer>>,
+    post: Option<Handler<Answer>>,
+) -> Route {
+    Route { path, title, section: None, role: None, get, post }
+}
+
+const PAGES: &[Route] = &[
+    open("/sign-in", "Sign in", Some(page!(sign_in::page)), Some(handler!(sign_in::sign_in))),
+    open("/invitation", "Accept an invitation", Some(page!(sign_in::page)), Some(handler!(sign_in::sign_in))),
+    open("/sign-out", "Sign out", None, Some(handler!(sign_in::sign_out))),
+    view("/", "Overview", Section::Overview, page!(overview::page)),
+    view("/search", "Search", Section::Messages, handler!(search::redirect)),
+    view("/messages", "Messages", Section::Messages, page!(messages::page)),
+    view("/messages.csv", "Messages as CSV", Section::Messages, handler!(messages::csv)),
+    view("/devices", "Devices", Section::Devices, page!(devices::page)),
+    view("/devices/test", "Test an address", Section::Devices, page!(devices::test)),
+    view("/devices/card", "Settings card", Section::Devices, page!(card::page)),
+    view("/ca.pem", "The certificate of the cluster's CA", Section::Devices, handler!(card::authority)),
+    view("/queue", "Queue", Section::Queue, page!(queue::page)),
+    view("/connectors", "Receive connectors", Section::Connectors, page!(connectors::list)),
+    view("/connector", "One connector with its ranges", Section::Connectors, page!(connectors::one)),
+    view("/logins", "Logins", Section::Logins, page!(logins::page)),
+    view("/routes", "Routes", Section::Routes, page!(routes::page)),
+    // A POST, because it logs in at the next hop.
+    Route {
+        path: "/routes/test",
+        title: "Test a route",
+        section: Some(Section::Routes),
+        role: Some(Role::Operator),
+        get: None,
+        post: Some(page!(routes::test)),
+    },
+    view("/nodes", "Nodes and fronts", Section::Nodes, page!(nodes::page)),
+    view("/history", "History", Section::History, page!(history::page)),
+    view("/settings", "Settings", Section::Settings, page!(settings::page)),
+    view("/roles", "What each role may do", Section::Settings, page!(roles::page)),
+];
+
+/// Every address that answers with a page or for one.
+pub(crate) fn all() -> impl Iterator<Item = Route> {
+    let of_action = |&Action { path, title, section, role, .. }: &Action| {
+        let steps: Handler<Answer> = page!(changes::steps);
+        Route { path, title, section: Some(section), role: Some(role), get: Some(steps), post: Some(steps) }
+    };
+    PAGES.iter().map(|route| Route { ..*route }).chain(changes::ACTIONS.iter().map(of_action))
+}

@@ -1,0 +1,73 @@
+//! What all visitors of a node share: the results of calls that scan queues or devices, and the limits on work.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use posthouse_proto::v1;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::Instant;
+
+use crate::failure::Failure;
+
+/// Requests that are worked on at once. Others wait, so that pages leave the processors to mail.
+const REQUESTS_MAX: usize = 16;
+/// Searches of tracking, queues and devices at once.
+const SCANS_MAX: usize = 2;
+/// A result is used again for so many times the time that it took, so that a small cluster always shows the present.
+const KEPT_TIMES: u32 = 10;
+const KEPT_MAX: Duration = Duration::from_secs(5);
+
+pub(crate) struct Shared {
+    pub(crate) requests: Semaphore,
+    pub(crate) scans: Semaphore,
+    pub(crate) status: SharedResult<v1::ClusterStatusReply>,
+    pub(crate) queue: SharedResult<v1::QueueShapeReply>,
+    pub(crate) refused_devices: SharedResult<v1::ListDevicesReply>,
+}
+
+impl Default for Shared {
+    fn default() -> Self {
+        Self {
+            requests: Semaphore::new(REQUESTS_MAX),
+            scans: Semaphore::new(SCANS_MAX),
+            status: SharedResult::default(),
+            queue: SharedResult::default(),
+            refused_devices: SharedResult::default(),
+        }
+    }
+}
+
+/// The result of a call that every role may make.
+#[derive(Default)]
+pub(crate) struct SharedResult<T>(Mutex<Option<Kept<T>>>);
+
+struct Kept<T> {
+    result: Arc<T>,
+    revision: u64,
+    until: Instant,
+}
+
+impl<T> SharedResult<T> {
+    /// The kept result if it is recent and not older than `revision`; otherwise that of `call`.
+    pub(crate) async fn get(
+        &self,
+        revision: u64,
+        call: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<Arc<T>, Failure> {
+        let asked = Instant::now();
+        let mut kept = self.0.lock().await;
+        if let Some(kept) = kept.as_ref().filter(|kept| kept.revision >= revision && asked < kept.until) {
+            return Ok(Arc::clone(&kept.result));
+        }
+        let began = Instant::now();
+        let result = Arc::new(call.await?);
+        let until = Instant::now() + (began.elapsed() * KEPT_TIMES).min(KEPT_MAX);
+        *kept = Some(Kept { result: Arc::clone(&result), revision, until });
+        Ok(result)
+    }
+
+    /// After a change that has no revision.
+    pub(crate) async fn forget(&self) {
+        *self.0.lock().await = None;
+    }
+}

@@ -1,0 +1,132 @@
+//! The pages that sign in and out, and the cookie of a session.
+
+use maud::{Markup, html};
+use posthouse_proto::v1::{self, visitors_client::VisitorsClient};
+
+use crate::Transport;
+use crate::failure::Failure;
+use crate::ui::parts::problem;
+use crate::visit::{Answer, Page, Visit};
+
+/// The name of the session's cookie.
+pub(crate) const SESSION: &str = "posthouse";
+
+/// Browsers keep `__Host-` cookies to one host and to TLS. Without TLS, which is on loopback only, they have none.
+fn cookie_name(origin: &str, name: &str) -> String {
+    if origin.starts_with("https:") { format!("__Host-{name}") } else { name.to_owned() }
+}
+
+/// The value of a cookie; empty if it is absent.
+pub(crate) fn cookie<'a>(cookies: &'a str, origin: &str, name: &str) -> &'a str {
+    let name = cookie_name(origin, name);
+    let mut all = cookies.split(';').filter_map(|cookie| cookie.trim().split_once('='));
+    all.find(|(own, _)| *own == name).map_or("", |(_, value)| value)
+}
+
+/// A cookie until the browser closes; an empty value deletes it. With `SameSite=Strict`, a link in a ticket would arrive
+/// signed out.
+fn set_cookie(visit: &Visit, name: &str, value: &str) -> String {
+    let secure = if visit.origin.starts_with("https:") { "; Secure" } else { "" };
+    let end = if value.is_empty() { "; Max-Age=0" } else { "" };
+    format!("{}={value}; Path=/; HttpOnly; SameSite=Lax{secure}{end}", cookie_name(&visit.origin, name))
+}
+
+/// Where to go after signing in: a path of the console. Browsers read `//host` and `/\host` as another host.
+fn own_path(next: &str) -> &str {
+    let is_plain = next.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
+    if is_plain && next.starts_with('/') && !next.starts_with("//") { next } else { "/" }
+}
+
+fn visitors(visit: &Visit) -> VisitorsClient<Transport> {
+    VisitorsClient::new(visit.console.transport.clone())
+}
+
+pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
+    Ok(form(visit, None))
+}
+
+fn form(visit: &Visit, failure: Option<&Failure>) -> Page {
+    let is_invitation = visit.path == "/invitation";
+    let title = if is_invitation { "Choose your password" } else { "Sign in" };
+    let content = html! {
+        h1 { (title) }
+        @if let Some(failure) = failure { (problem(failure)) }
+        @if is_invitation { (invitation(visit)) } @else { (ways(visit)) }
+    };
+    Page { status: failure.map_or(http::StatusCode::OK, |failure| failure.status), ..Page::new(title, content) }
+}
+
+fn ways(visit: &Visit) -> Markup {
+    let next = visit.params.text("next");
+    html! {
+        @if visit.visitor.has_passwords {
+            form method="post" action="/sign-in" data-without-link {
+                input type="hidden" name="next" value=(next);
+                label { "Name" input name="user" value=(visit.params.text("user")) autocomplete="username" autocapitalize="none" required; }
+                label { "Password" input type="password" name="password" autocomplete="current-password" required; }
+                button.primary { "Sign in" }
+            }
+        }
+        details open[!visit.visitor.has_passwords] {
+            summary { "Sign in with a link" }
+            form method="post" action="/sign-in" {
+                input type="hidden" name="next" value=(next);
+                label data-without-link { "The link that posthousectl console printed" input name="link" autocomplete="off" required; }
+                button { "Open the console" }
+            }
+        }
+    }
+}
+
+fn invitation(visit: &Visit) -> Markup {
+    let link = if visit.is_post { visit.params.text("link") } else { "" };
+    html! {
+        form method="post" action="/invitation" {
+            label data-without-link hidden[!link.is_empty()] { "The link of your invitation" input name="link" value=(link) autocomplete="off" required; }
+            label { "New password, at least 12 characters" input type="password" name="password" autocomplete="new-password" minlength="12" required; }
+            label { "The same again" input type="password" name="again" autocomplete="new-password" required; }
+            button.primary { "Set the password and sign in" }
+        }
+    }
+}
+
+pub(crate) async fn sign_in(visit: &Visit) -> Result<Answer, Failure> {
+    let params = &visit.params;
+    let password = params.exact("password").unwrap_or_default();
+    if params.exact("again").is_some_and(|again| again != password) {
+        return Ok(Answer::Page(form(visit, Some(&Failure::invalid("the two passwords differ", "type them again")))));
+    }
+    // Without script, people paste the whole link.
+    let link = params.text("link").rsplit('#').next().unwrap_or_default().to_owned();
+    let request =
+        v1::SignInRequest { link, user: params.owned("user"), password: password.to_owned(), ..Default::default() };
+    Ok(open_session(visit, request, params.text("next")).await)
+}
+
+async fn open_session(visit: &Visit, request: v1::SignInRequest, next: &str) -> Answer {
+    match visitors(visit).sign_in(visit.request(request, false)).await {
+        Ok(reply) => {
+            Answer::Redirect(own_path(next).to_owned(), Some(set_cookie(visit, SESSION, &reply.get_ref().secret)))
+        }
+        Err(status) => Answer::Page(form(visit, Some(&status.into()))),
+    }
+}
+
+/// The browser forgets the session also if the cluster, without a leader, cannot end it.
+pub(crate) async fn sign_out(visit: &Visit) -> Result<Answer, Failure> {
+    let _ = visitors(visit).sign_out(visit.request(v1::SignOutRequest {}, false)).await;
+    Ok(Answer::Redirect("/sign-in".to_owned(), Some(set_cookie(visit, SESSION, ""))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sign_in_leads_to_no_other_host() {
+        for next in ["//evil.example", "/\\evil.example", "/\t/evil.example", "https://evil.example", "", "queue"] {
+            assert_eq!(own_path(next), "/", "{next:?}");
+        }
+        assert_eq!(own_path("/messages?id=1"), "/messages?id=1");
+    }
+}

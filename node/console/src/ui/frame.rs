@@ -1,0 +1,135 @@
+//! What is around every page: the navigation, the search field and who is signed in.
+
+use maud::{DOCTYPE, Markup, html};
+use posthouse_client::time_zone;
+use posthouse_client::words::{Tone, printable};
+
+use super::assets::{self, ICON, ICONS, SCRIPT, STYLE};
+use super::parts::{answer, icon, problem};
+use super::text::{capital, cut, text};
+use crate::Response;
+use crate::failure::Failure;
+use crate::gate::response;
+use crate::visit::{Page, Visit};
+
+/// An entry of the navigation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Section {
+    Overview,
+    Messages,
+    Devices,
+    Queue,
+    Connectors,
+    Logins,
+    Routes,
+    Nodes,
+    History,
+    Settings,
+}
+
+const NAVIGATION: [(&str, &[Section]); 3] = [
+    ("", &[Section::Overview, Section::Messages, Section::Devices, Section::Queue]),
+    ("Mail flow", &[Section::Connectors, Section::Logins, Section::Routes]),
+    ("Cluster", &[Section::Nodes, Section::History, Section::Settings]),
+];
+
+impl Section {
+    /// Its address, title and icon.
+    pub(crate) fn entry(self) -> (&'static str, &'static str, &'static str) {
+        match self {
+            Self::Overview => ("/", "Overview", "home"),
+            Self::Messages => ("/messages", "Messages", "mail"),
+            Self::Devices => ("/devices", "Devices", "device"),
+            Self::Queue => ("/queue", "Queue", "queue"),
+            Self::Connectors => ("/connectors", "Receive connectors", "in"),
+            Self::Logins => ("/logins", "Logins", "key"),
+            Self::Routes => ("/routes", "Routes", "out"),
+            Self::Nodes => ("/nodes", "Nodes and fronts", "nodes"),
+            Self::History => ("/history", "History", "undo"),
+            Self::Settings => ("/settings", "Settings", "set"),
+        }
+    }
+}
+
+pub(crate) fn failure_page(failure: &Failure) -> Page {
+    let content = html! { h1 { "That did not work" } (problem(failure)) p { a href="/" { "To the overview" } } };
+    Page { status: failure.status, ..Page::new(capital(&failure.problem.message), content) }
+}
+
+/// A page for a person who is signed in. `refused` is the number of refused devices.
+pub(crate) fn framed(visit: &Visit, section: Option<Section>, refused: u64, page: &Page) -> Response {
+    let visitor = &visit.visitor;
+    let body = html! {
+        body data-source=[&page.source] data-address=[&page.address] {
+            a.skip href="#main" { "Skip to the content" }
+            nav.side aria-label="Pages" {
+                (brand(&visitor.cluster))
+                @for (group, sections) in NAVIGATION {
+                    @if !group.is_empty() { p.group { (group) } }
+                    ul { @for own in sections { li { (entry(*own, section == Some(*own), refused)) } } }
+                }
+                p.foot { "Answered by " (visitor.node) br; "Times in " (time_zone::name()) }
+            }
+            header.top {
+                search {
+                    form action="/search" {
+                        (icon("find"))
+                        input #search name="q" aria-label="Search" placeholder="Mail address, subject, IP address or the id in an error" required;
+                        kbd aria-hidden="true" { "/" }
+                    }
+                }
+                @if page.source.is_some() { button.link.small #pause type="button" hidden { "Pause updates" } }
+                span.muted.small { (text(&visitor.user)) " · " (visitor.role) }
+                form method="post" action="/sign-out" { button { "Sign out" } }
+            }
+            main #main {
+                div #stale hidden { (answer(Tone::Warning, "This page is out of date.", "The node does not answer, or your session has ended. Load the page again.")) }
+                @if !visitor.has_leader {
+                    (answer(Tone::Warning, &format!("{} reaches no leader.", visitor.node), "You can read, but what you see may be old. Changes and new sign-ins wait until most nodes are back."))
+                }
+                (page.content)
+                p.unseen #said role="status" {}
+            }
+            (ICONS)
+        }
+    };
+    document(page, &body)
+}
+
+/// A page for anyone.
+pub(crate) fn alone(page: &Page) -> Response {
+    document(page, &html! { body.alone { main.card { (brand("")) (page.content) } (ICONS) } })
+}
+
+fn document(page: &Page, body: &Markup) -> Response {
+    let whole = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (cut(&page.title, 80)) " · Posthouse" }
+                link rel="icon" href=(assets::address(ICON));
+                link rel="stylesheet" href=(assets::address(STYLE));
+                script type="module" src=(assets::address(SCRIPT)) {}
+            }
+            (body)
+        }
+    };
+    // Here, so that no page can forget it.
+    response(page.status, "text/html; charset=utf-8", printable(&whole.into_string()))
+}
+
+fn brand(cluster: &str) -> Markup {
+    html! { div.brand { (icon("logo")) span { strong { "Posthouse" } span { (text(cluster)) } } } }
+}
+
+fn entry(section: Section, is_current: bool, refused: u64) -> Markup {
+    let (address, title, symbol) = section.entry();
+    html! {
+        a href=(address) aria-current=[is_current.then_some("page")] {
+            (icon(symbol)) (title)
+            @if section == Section::Devices && refused > 0 { span.badge.bad { (refused) span.unseen { " refused" } } }
+        }
+    }
+}

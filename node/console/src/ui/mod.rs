@@ -1,0 +1,8 @@
+//! The parts that pages are made of.
+
+pub(crate) mod assets;
+pub(crate) mod command;
+pub(crate) mod forms;
+pub(crate) mod frame;
+pub(crate) mod parts;
+pub(crate) mod text;

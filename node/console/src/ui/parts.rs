@@ -1,0 +1,185 @@
+//! Small parts of pages: answers, badges, tables, gaps and the links that begin a change.
+
+use maud::{Markup, html};
+use posthouse_client::history::value;
+use posthouse_client::words::Tone;
+use posthouse_proto::v1::ObjectDiff;
+
+use super::text::{capital, count, sentence, text};
+use crate::changes;
+use crate::failure::Failure;
+use crate::params::url;
+use crate::visit::Visit;
+
+pub(crate) fn class(tone: Tone) -> &'static str {
+    match tone {
+        Tone::Good => "good",
+        Tone::Warning => "warn",
+        Tone::Bad => "bad",
+    }
+}
+
+/// The shape that says the same as the colour.
+pub(crate) fn shape(tone: Tone) -> &'static str {
+    match tone {
+        Tone::Good => "ok",
+        Tone::Warning => "warn",
+        Tone::Bad => "no",
+    }
+}
+
+pub(crate) fn icon(name: &str) -> Markup {
+    html! { svg.icon aria-hidden="true" { use href={ "#icon-" (name) } {} } }
+}
+
+/// An icon in a circle.
+pub(crate) fn mark(tone: Option<Tone>, name: &str) -> Markup {
+    html! { span class={ "mark " (tone.map_or("", class)) } { (icon(name)) } }
+}
+
+pub(crate) fn badge(tone: Tone, word: &str) -> Markup {
+    html! { span class={ "badge " (class(tone)) } { (capital(word)) } }
+}
+
+/// The answer in one sentence, then its evidence.
+pub(crate) fn answer(tone: Tone, first: &str, more: &str) -> Markup {
+    html! { p class={ "answer " (class(tone)) } { strong { (text(first)) } " " (text(more)) } }
+}
+
+pub(crate) fn problem(failure: &Failure) -> Markup {
+    let problem = &failure.problem;
+    html! {
+        p.answer.bad role="alert" {
+            strong { (text(&sentence(&problem.message))) } " "
+            @for line in problem.cause.lines() { (text(&sentence(line))) " " }
+            (text(&sentence(&problem.fix))) " " span.small { "(" (problem.code) ")" }
+        }
+    }
+}
+
+/// A line of a list of checks.
+pub(crate) fn check(tone: Tone, words: &str) -> Markup {
+    html! { li class=(class(tone)) { (icon(shape(tone))) span { (text(words)) } } }
+}
+
+/// Names the nodes that did not answer, and what is `missing` without them.
+pub(crate) fn gap(unreachable: &[String], missing: &str) -> Markup {
+    let mut names = unreachable.to_vec();
+    names.sort();
+    names.dedup();
+    html! { @if !names.is_empty() { (answer(Tone::Warning, &format!("{} did not answer.", names.join(" and ")), missing)) } }
+}
+
+/// `All 3 nodes`, or `2 of 3 nodes`.
+pub(crate) fn answered(visit: &Visit, unreachable: &[String]) -> String {
+    let nodes = &visit.visitor.nodes;
+    match (nodes.iter().filter(|node| !unreachable.contains(node)).count(), nodes.len()) {
+        (1, 1) => "The node".to_owned(),
+        (some, all) if some == all => format!("All {all} nodes"),
+        (some, all) => format!("{some} of {}", count(all as u64, "node")),
+    }
+}
+
+/// A table in a card. `control` stands beside the title, `empty` instead of no rows, and `foot` below. A heading that
+/// begins with `_` is for screen readers only.
+pub(crate) struct Table<'a> {
+    pub(crate) title: &'a str,
+    pub(crate) headings: &'a [&'a str],
+    pub(crate) rows: Vec<Markup>,
+    pub(crate) empty: &'a str,
+    pub(crate) control: Option<Markup>,
+    pub(crate) foot: Option<Markup>,
+}
+
+impl<'a> Table<'a> {
+    pub(crate) fn new(title: &'a str, headings: &'a [&'a str], rows: impl IntoIterator<Item = Markup>) -> Self {
+        Self { title, headings, rows: rows.into_iter().collect(), empty: "There are none.", control: None, foot: None }
+    }
+}
+
+impl maud::Render for Table<'_> {
+    fn render(&self) -> Markup {
+        html! {
+            div.card {
+                header { h2 { (text(self.title)) } @if let Some(control) = &self.control { (control) } }
+                @if self.rows.is_empty() {
+                    p.muted { (text(self.empty)) }
+                } @else {
+                    // It scrolls on a narrow screen, so the keyboard must reach it.
+                    div.scrolls role="group" aria-label=(self.title) tabindex="0" {
+                        table {
+                            thead { tr { @for heading in self.headings {
+                                th scope="col" { @if let Some(hidden) = heading.strip_prefix('_') { span.unseen { (hidden) } } @else { (heading) } }
+                            } } }
+                            tbody { @for row in &self.rows { tr { (row) } } }
+                        }
+                    }
+                }
+                @if let Some(foot) = &self.foot { p.muted.small { (foot) } }
+            }
+        }
+    }
+}
+
+/// A field that narrows a list.
+pub(crate) fn find(visit: &Visit, label: &str, kept: &[&str]) -> Markup {
+    html! {
+        form.row action=(visit.path) {
+            @for name in kept { input type="hidden" name=(name) value=(visit.params.text(name)); }
+            input name="find" value=(visit.params.text("find")) aria-label=(label) placeholder=(label);
+            button { "Find" }
+        }
+    }
+}
+
+/// A button that begins a change of `object`.
+pub(crate) struct Begin<'a> {
+    pub(crate) label: &'a str,
+    pub(crate) path: &'a str,
+    pub(crate) fields: &'a [(&'a str, &'a str)],
+}
+
+pub(crate) fn begin<'a>(label: &'a str, path: &'a str, fields: &'a [(&'a str, &'a str)]) -> Begin<'a> {
+    Begin { label, path, fields }
+}
+
+/// Buttons for the changes that the visitor's role includes; the others are one text that names the role. Screen readers
+/// get `object` with each label.
+pub(crate) fn changes(visit: &Visit, object: &str, all: &[Begin<'_>]) -> Markup {
+    let role = |change: &Begin<'_>| changes::action(change.path).map(|action| action.role);
+    let (own, above): (Vec<&Begin<'_>>, Vec<_>) =
+        all.iter().partition(|change| role(change).is_some_and(|role| visit.has(role)));
+    html! {
+        @for change in own {
+            a.button href=(url(change.path, change.fields)) { (change.label) @if !object.is_empty() { span.unseen { " " (text(object)) } } }
+        }
+        @if let Some((first, role)) = above.first().and_then(|first| Some((first, role(first)?))) {
+            span.muted.small { (first.label) " needs the role " (role.as_str()) }
+        }
+    }
+}
+
+/// What a change makes of each object.
+pub(crate) fn differences(objects: &[ObjectDiff]) -> Markup {
+    let name = |object: &str| match object.split('/').collect::<Vec<_>>().as_slice() {
+        ["allowlist", connector, range @ ..] => format!("{} in connector {connector}", range.join("/")),
+        _ => capital(&object.replacen('/', " ", 1)),
+    };
+    html! {
+        @if !objects.is_empty() {
+            ul.checks aria-label="Differences" {
+                @for object in objects {
+                    li { (icon("swap")) span {
+                        strong { (text(&name(&object.object))) } " is "
+                        @match object.change.as_str() { "created" => "added", "deleted" => "removed", _ => "changed" }
+                        @for field in object.fields.iter().filter(|_| object.change == "changed") {
+                            br;
+                            (field.field.replace('_', " ")) ": " (text(&value(&object.object, &field.field, &field.before)))
+                            " → " (text(&value(&object.object, &field.field, &field.after)))
+                        }
+                    } }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Text from outside, times and numbers.
+
+use jiff::Timestamp;
+use maud::{Markup, html};
+use posthouse_client::parse::grouped;
+use posthouse_client::time_zone;
+use posthouse_smtp::mail::decoded_words;
+
+/// Characters of one text. An SMTP reply has at most 512.
+const CHARS_MAX: usize = 400;
+
+/// A text that a device, a next hop or another person may have chosen. It is escaped and cut, and its direction does not
+/// reach the words around it. The frame replaces control and direction characters in the whole page.
+pub(crate) fn text(text: &str) -> Markup {
+    html! { bdi { (cut(text, CHARS_MAX)) } }
+}
+
+/// The same for a cell of a table.
+pub(crate) fn short(text: &str) -> Markup {
+    html! { bdi { (cut(text, CHARS_MAX / 4)) } }
+}
+
+pub(crate) fn cut(text: &str, chars_max: usize) -> String {
+    match text.char_indices().nth(chars_max) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
+}
+
+/// Tracking keeps subjects as encoded words (RFC 2047).
+pub(crate) fn subject(stored: &str) -> String {
+    if stored.contains("=?") { decoded_words(stored) } else { stored.to_owned() }
+}
+
+/// A phrase of the service as a sentence.
+pub(crate) fn sentence(phrase: &str) -> String {
+    let stop = if phrase.is_empty() || phrase.ends_with(['.', '?']) { "" } else { "." };
+    format!("{}{stop}", capital(phrase))
+}
+
+/// Names, such as `n2` and `corp.example`, and commands keep their spelling.
+pub(crate) fn capital(phrase: &str) -> String {
+    let first = phrase.split(' ').next().unwrap_or_default().trim_end_matches([':', ',']);
+    let mut phrase = phrase.to_owned();
+    if !first.is_empty() && first.bytes().all(|byte| byte.is_ascii_lowercase()) && first != "posthousectl" {
+        phrase[..1].make_ascii_uppercase();
+    }
+    phrase
+}
+
+/// `1 device`, `1,204 devices`.
+pub(crate) fn count(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", grouped(number), if number == 1 { "" } else { "s" })
+}
+
+/// `09:14` today, `Monday 16:48` within a week, and otherwise the date; `never` without a time.
+pub(crate) fn moment(time: &str) -> String {
+    let Ok(at) = time.parse::<Timestamp>() else { return "never".to_owned() };
+    let (at, now) = (at.to_zoned(time_zone::get()), Timestamp::now().to_zoned(time_zone::get()));
+    let format = match (now.date() - at.date()).get_days() {
+        0 => "%H:%M",
+        1..=6 => "%A %H:%M",
+        _ => "%F %H:%M",
+    };
+    at.strftime(format).to_string()
+}
+
+pub(crate) fn when(time: &str) -> Markup {
+    html! { @if time.is_empty() { span.muted { "never" } } @else { time datetime=(time) { (moment(time)) } } }
+}
+
+/// A time in the cluster's zone, by a format of `strftime`.
+pub(crate) fn local(time: &str, format: &str) -> String {
+    time.parse::<Timestamp>().map(|at| at.to_zoned(time_zone::get()).strftime(format).to_string()).unwrap_or_default()
+}
+
+/// `24 minutes`: between now and a time before or after it.
+pub(crate) fn distance(time: &str) -> String {
+    let secs = time.parse::<Timestamp>().map_or(0, |at| (at.as_second() - Timestamp::now().as_second()).unsigned_abs());
+    match secs {
+        0..60 => count(secs, "second"),
+        60..7200 => count(secs / 60, "minute"),
+        7200..172_800 => count(secs / 3600, "hour"),
+        _ => count(secs / 86_400, "day"),
+    }
+}

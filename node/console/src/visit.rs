@@ -1,0 +1,161 @@
+//! One request of a person: who they are, what they sent, and calls to the service in their name.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use http::StatusCode;
+use maud::Markup;
+use posthouse_policy::state::AdministratorRole;
+use posthouse_proto::v1::{self, admin_client::AdminClient};
+
+use crate::failure::Failure;
+use crate::params::Params;
+use crate::{Caller, Console, Transport};
+
+pub(crate) type Role = AdministratorRole;
+/// A function that makes a `T` for a visit.
+pub(crate) type Handler<T> = for<'a> fn(&'a Visit) -> BoxFuture<'a, Result<T, Failure>>;
+
+/// Rows of a list. More come behind a link.
+pub(crate) const ROWS: u32 = 50;
+/// The largest answer of the service: a thousand ranges of each of many connectors.
+pub(crate) const ANSWER_BYTES_MAX: usize = 256 << 20;
+
+pub(crate) struct Visit {
+    pub(crate) console: Console,
+    pub(crate) caller: Caller,
+    /// Of the session; empty without one.
+    pub(crate) secret: String,
+    pub(crate) origin: String,
+    pub(crate) cookies: String,
+    pub(crate) visitor: v1::Visitor,
+    pub(crate) path: String,
+    /// Of the query, or of the form in a POST.
+    pub(crate) params: Params,
+    pub(crate) is_post: bool,
+}
+
+/// What a route answers.
+pub(crate) enum Answer {
+    Page(Page),
+    /// With the value of `Set-Cookie`, if any.
+    Redirect(String, Option<String>),
+    File {
+        name: &'static str,
+        media_type: &'static str,
+        bytes: Vec<u8>,
+    },
+}
+
+/// What differs between pages.
+pub(crate) struct Page {
+    pub(crate) title: String,
+    pub(crate) content: Markup,
+    pub(crate) status: StatusCode,
+    /// The address from which its live regions are refreshed.
+    pub(crate) source: Option<String>,
+    /// The address that the browser shows instead of that of a POST.
+    pub(crate) address: Option<String>,
+}
+
+impl Page {
+    pub(crate) fn new(title: impl Into<String>, content: Markup) -> Self {
+        Self { title: title.into(), content, status: StatusCode::OK, source: None, address: None }
+    }
+
+    /// Refreshes the live regions from the page's own address.
+    pub(crate) fn live(self, visit: &Visit) -> Self {
+        Self { source: Some(visit.here(&[])), ..self }
+    }
+}
+
+/// Calls the admin service as the visitor, for a page that they wait for.
+macro_rules! call {
+    ($visit:expr, $method:ident, $request:expr) => {
+        async {
+            let (mut admin, request) = ($visit.admin(), $visit.request($request, true));
+            Ok::<_, $crate::failure::Failure>(admin.$method(request).await?.into_inner())
+        }
+    };
+}
+pub(crate) use call;
+
+/// A request with a bearer.
+pub(crate) fn request<T>(message: T, secret: &str, caller: Caller) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    if let Ok(bearer) = format!("Bearer {secret}").parse() {
+        request.metadata_mut().insert("authorization", bearer);
+    }
+    request.extensions_mut().insert(caller);
+    request
+}
+
+pub(crate) fn role(name: &str) -> Option<Role> {
+    Role::ALL.into_iter().find(|role| role.as_str() == name)
+}
+
+impl Visit {
+    pub(crate) fn admin(&self) -> AdminClient<Transport> {
+        AdminClient::new(self.console.transport.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
+    }
+
+    pub(crate) fn request<T>(&self, message: T, is_hurried: bool) -> tonic::Request<T> {
+        request(message, &self.secret, Caller { is_hurried, ..self.caller })
+    }
+
+    /// Whether a control for this role is worth showing. The service decides whether it works.
+    pub(crate) fn has(&self, needed: Role) -> bool {
+        role(&self.visitor.role).is_some_and(|own| own >= needed)
+    }
+
+    /// The address of this page, with some fields changed.
+    pub(crate) fn here(&self, changed: &[(&str, &str)]) -> String {
+        self.params.with(&self.path, changed)
+    }
+
+    /// Runs a search when few others do.
+    pub(crate) async fn scan<T>(&self, search: impl Future<Output = T>) -> T {
+        let _turn = self.console.shared.scans.acquire().await;
+        search.await
+    }
+
+    pub(crate) async fn status(&self) -> Result<Arc<v1::ClusterStatusReply>, Failure> {
+        let call = call!(self, cluster_status, v1::ClusterStatusRequest::default());
+        self.console.shared.status.get(self.visitor.revision, call).await
+    }
+
+    /// The queue by domain, as far as the nodes count it in a second.
+    pub(crate) async fn queue(&self) -> Result<Arc<v1::QueueShapeReply>, Failure> {
+        let filter = Some(v1::QueueRequest { in_pages: true, ..Default::default() });
+        let call =
+            call!(self, queue_shape, v1::QueueShapeRequest { filter, by: "domain".to_owned(), counts_once: false });
+        self.console.shared.queue.get(self.visitor.revision, call).await
+    }
+
+    /// The first refused devices, and the totals of all devices.
+    pub(crate) async fn refused_devices(&self) -> Result<Arc<v1::ListDevicesReply>, Failure> {
+        let request = v1::ListDevicesRequest { state: "refused".to_owned(), limit: ROWS, ..Default::default() };
+        self.console.shared.refused_devices.get(0, call!(self, list_devices, request)).await
+    }
+
+    pub(crate) async fn connectors(&self) -> Result<Vec<v1::Connector>, Failure> {
+        Ok(call!(self, list_connectors, v1::ListRequest::default()).await?.connectors)
+    }
+
+    pub(crate) async fn connector(&self, name: &str) -> Result<v1::Connector, Failure> {
+        let found = self.connectors().await?.into_iter().find(|connector| connector.name == name);
+        found.ok_or_else(|| Failure::not_found("connector", name))
+    }
+
+    pub(crate) async fn login(&self, user: &str) -> Result<v1::Credential, Failure> {
+        let all = call!(self, list_credentials, v1::ListRequest::default()).await?.credentials;
+        all.into_iter()
+            .find(|login| login.user.eq_ignore_ascii_case(user))
+            .ok_or_else(|| Failure::not_found("login", user))
+    }
+
+    pub(crate) async fn route(&self, name: &str) -> Result<v1::Route, Failure> {
+        let all = call!(self, list_routes, v1::ListRequest::default()).await?.routes;
+        all.into_iter().find(|route| route.name == name).ok_or_else(|| Failure::not_found("route", name))
+    }
+}
