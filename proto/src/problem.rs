@@ -243,6 +243,13 @@ pub const ALL: &[ProblemCode] = &[
         "Use a longer one, such as four random words.",
     ),
     row(
+        "PH-AUTH-010",
+        Exit::Unreachable,
+        "The OpenID provider cannot be used.",
+        "Each node must reach it by HTTPS and trust its certificate, and oidc_issuer must be exactly its issuer.",
+        "Check the settings oidc_issuer and https_proxy. Until then: posthousectl console.",
+    ),
+    row(
         "PH-BACKUP-001",
         Exit::Invalid,
         "The passphrase of the backup is not valid.",

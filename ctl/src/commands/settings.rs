@@ -42,6 +42,9 @@ pub(crate) struct SetArgs {
     /// Read the password of the user in https_proxy from the first line of a file
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
+    /// Read the client secret of oidc_client_id from the first line of a file
+    #[arg(long, value_name = "FILE")]
+    oidc_secret_file: Option<PathBuf>,
     /// Override the open-relay guard; needs --reason
     #[arg(long)]
     accept_risk: bool,
@@ -76,18 +79,26 @@ pub(crate) async fn run(command: SettingsCommand, console: &Console) -> Result<E
             console.out.show("settings-show", &found, "key")?;
             Ok(Exit::Done)
         }
-        SettingsCommand::Set(SetArgs { values, password_file, accept_risk, write }) => {
+        SettingsCommand::Set(SetArgs { values, password_file, oidc_secret_file, accept_risk, write }) => {
             let options = write.options_at_risk(accept_risk)?;
             let values = values.into_iter().map(|(key, value)| SettingValue { key, value: Some(value) }).collect();
-            let proxy_password = password_file.as_deref().map(password_in).transpose().map_err(|error| {
-                Failure::usage("the password cannot be read", error.to_string(), "use a file that you may read")
-            })?;
-            let request = SetSettingsRequest { values, options: Some(options), proxy_password };
+            let read = |file: Option<PathBuf>| {
+                file.as_deref().map(password_in).transpose().map_err(|error| {
+                    Failure::usage("the password cannot be read", error.to_string(), "use a file that you may read")
+                })
+            };
+            let (proxy_password, oidc_secret) = (read(password_file)?, read(oidc_secret_file)?);
+            let request = SetSettingsRequest { values, options: Some(options), proxy_password, oidc_secret };
             put(console, &mut client, request, &write, "settings-set", "set").await
         }
         SettingsCommand::Reset(ResetArgs { keys, write }) => {
             let values = keys.into_iter().map(|key| SettingValue { key, value: None }).collect();
-            let request = SetSettingsRequest { values, options: Some(write.options(false)), proxy_password: None };
+            let request = SetSettingsRequest {
+                values,
+                options: Some(write.options(false)),
+                proxy_password: None,
+                oidc_secret: None,
+            };
             put(console, &mut client, request, &write, "settings-reset", "reset").await
         }
     }

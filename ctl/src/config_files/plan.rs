@@ -418,7 +418,8 @@ impl Planner<'_> {
             }
         }
         if !values.is_empty() {
-            let request = SetSettingsRequest { values, options: self.options(None), proxy_password: None };
+            let request =
+                SetSettingsRequest { values, options: self.options(None), proxy_password: None, oidc_secret: None };
             self.step(id, Phase::Settings, Change::SetSettings(request));
             self.planned(id, "changed", &wanted.place, differences);
         }

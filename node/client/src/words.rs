@@ -120,7 +120,12 @@ pub fn addresses(range: &str, count: &str) -> String {
 
 /// How an administrator signs in: `certificate, password`.
 pub fn logins(user: &posthouse_proto::v1::Administrator) -> String {
-    let all = [(user.has_certificate, "certificate"), (user.has_token, "token"), (user.has_password, "password")];
+    let all = [
+        (user.has_certificate, "certificate"),
+        (user.has_token, "token"),
+        (user.has_password, "password"),
+        (user.has_oidc, "OpenID Connect"),
+    ];
     all.iter().filter(|(has, _)| *has).map(|(_, word)| *word).collect::<Vec<_>>().join(", ")
 }
 

@@ -49,6 +49,8 @@ const fn open(
 const PAGES: &[Route] = &[
     open("/sign-in", "Sign in", Some(page!(sign_in::page)), Some(handler!(sign_in::sign_in))),
     open("/invitation", "Accept an invitation", Some(page!(sign_in::page)), Some(handler!(sign_in::sign_in))),
+    open("/sign-in/oidc", "Sign in by OpenID Connect", Some(handler!(sign_in::begin_oidc)), None),
+    open("/sign-in/oidc/return", "Return from the OpenID provider", Some(handler!(sign_in::finish_oidc)), None),
     open("/sign-out", "Sign out", None, Some(handler!(sign_in::sign_out))),
     view("/", "Overview", Section::Overview, page!(overview::page)),
     view("/search", "Search", Section::Messages, handler!(search::redirect)),

@@ -5,11 +5,14 @@ use posthouse_proto::v1::{self, visitors_client::VisitorsClient};
 
 use crate::Transport;
 use crate::failure::Failure;
+use crate::params::{Params, url};
 use crate::ui::parts::problem;
 use crate::visit::{Answer, Page, Visit};
 
 /// The name of the session's cookie.
 pub(crate) const SESSION: &str = "posthouse";
+/// The name of the cookie that has the secret of a sign-in at the provider, and where to go after it.
+const FLOW: &str = "posthouse-flow";
 
 /// Browsers keep `__Host-` cookies to one host and to TLS. Without TLS, which is on loopback only, they have none.
 fn cookie_name(origin: &str, name: &str) -> String {
@@ -59,15 +62,19 @@ fn form(visit: &Visit, failure: Option<&Failure>) -> Page {
 fn ways(visit: &Visit) -> Markup {
     let next = visit.params.text("next");
     html! {
+        // A link, because `form-action` would stop the redirect of a form to the provider.
+        @if !visit.visitor.oidc_url.is_empty() {
+            a.button.primary href=(url(&visit.visitor.oidc_url, &[("next", next)])) data-without-link { "Sign in with your organization's account" }
+        }
         @if visit.visitor.has_passwords {
             form method="post" action="/sign-in" data-without-link {
                 input type="hidden" name="next" value=(next);
                 label { "Name" input name="user" value=(visit.params.text("user")) autocomplete="username" autocapitalize="none" required; }
                 label { "Password" input type="password" name="password" autocomplete="current-password" required; }
-                button.primary { "Sign in" }
+                button.primary[visit.visitor.oidc_url.is_empty()] { "Sign in" }
             }
         }
-        details open[!visit.visitor.has_passwords] {
+        details open[!visit.visitor.has_passwords && visit.visitor.oidc_url.is_empty()] {
             summary { "Sign in with a link" }
             form method="post" action="/sign-in" {
                 input type="hidden" name="next" value=(next);
@@ -101,6 +108,35 @@ pub(crate) async fn sign_in(visit: &Visit) -> Result<Answer, Failure> {
     let request =
         v1::SignInRequest { link, user: params.owned("user"), password: password.to_owned(), ..Default::default() };
     Ok(open_session(visit, request, params.text("next")).await)
+}
+
+pub(crate) async fn begin_oidc(visit: &Visit) -> Result<Answer, Failure> {
+    let begun = match visitors(visit).begin_oidc(visit.request(v1::BeginOidcRequest {}, false)).await {
+        Ok(begun) => begun.into_inner(),
+        Err(status) => return Ok(Answer::Page(form(visit, Some(&status.into())))),
+    };
+    let fields = [("flow", begun.flow.as_str()), ("next", own_path(visit.params.text("next")))];
+    let kept = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+    Ok(Answer::Redirect(begun.url, Some(format!("{}; Max-Age=600", set_cookie(visit, FLOW, &kept)))))
+}
+
+/// The only GET that changes something. The cookie shows that this browser began the sign-in.
+pub(crate) async fn finish_oidc(visit: &Visit) -> Result<Answer, Failure> {
+    let (params, kept) = (&visit.params, Params::parse(cookie(&visit.cookies, &visit.origin, FLOW).as_bytes()));
+    if params.text("code").is_empty() {
+        // Anyone can write such a link, so the text of the provider is not shown.
+        let error: String =
+            params.text("error").chars().take_while(|c| c.is_ascii_lowercase() || *c == '_').take(40).collect();
+        let failure = Failure::new(
+            http::StatusCode::FORBIDDEN,
+            "the provider did not sign you in",
+            format!("its log has the cause of \"{error}\""),
+        );
+        return Ok(Answer::Page(form(visit, Some(&failure))));
+    }
+    let oidc =
+        Some(v1::OidcReturn { flow: kept.owned("flow"), state: params.owned("state"), code: params.owned("code") });
+    Ok(open_session(visit, v1::SignInRequest { oidc, ..Default::default() }, kept.text("next")).await)
 }
 
 async fn open_session(visit: &Visit, request: v1::SignInRequest, next: &str) -> Answer {

@@ -1,4 +1,4 @@
-//! The HTTPS client, for token endpoints and MTA-STS policies: one connection per request, no redirects, and answers of
+//! The HTTPS client, for token endpoints, OpenID providers and MTA-STS policies: one connection per request, no redirects, and answers of
 //! limited size. It resolves no name, so it connects only to addresses that its caller has checked.
 
 use std::io;
@@ -36,6 +36,8 @@ pub(crate) const PRODUCT: &str = concat!("Posthouse/", env!("CARGO_PKG_VERSION")
 pub(crate) enum Method {
     /// `GET` of plain text.
     GetText,
+    /// `GET` of JSON.
+    GetJson,
     /// `POST` of this URL-encoded form, for an answer in JSON.
     PostForm(String),
 }
@@ -103,6 +105,7 @@ async fn exchange(url: &HttpsUrl, stream: TlsStream<TcpStream>, method: Method) 
     let head = head.header(USER_AGENT, PRODUCT);
     let (head, body) = match method {
         Method::GetText => (head.method("GET").header(ACCEPT, "text/plain"), Bytes::new()),
+        Method::GetJson => (head.method("GET").header(ACCEPT, "application/json"), Bytes::new()),
         Method::PostForm(form) => {
             let head = head.method("POST").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
             (head.header(ACCEPT, "application/json"), Bytes::from(form))

@@ -20,6 +20,7 @@ mod resolve;
 #[cfg(test)]
 mod tests;
 mod tls_policy;
+mod web;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -502,14 +502,8 @@ impl Admin for AdminService {
 
     async fn set_settings(&self, request: Request<v1::SetSettingsRequest>) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
-        let v1::SetSettingsRequest { mut values, options, proxy_password } = request.into_inner();
-        convert::check_settings(&context.view(), &values)?;
-        let mut warnings = super::status::address_names::change_warnings(&context.view().state, &values);
-        let (before, password) = (&context.view().state.settings, proxy_password.as_deref());
-        warnings.extend(super::config::https_proxy::complete(&context, before, &mut values, password)?);
-        let values = values.into_iter().map(|one| (one.key, one.value)).collect();
-        let change = Change::SetSettings { values };
-        Ok(Response::new(write(&context, &actor, options, change, warnings).await?))
+        let warnings = super::status::address_names::change_warnings(&context.view().state, &request.get_ref().values);
+        super::config::settings::set(&context, &actor, request.into_inner(), warnings).await.map(Response::new)
     }
 
     async fn await_revision(

@@ -13,6 +13,8 @@ use posthouse_policy::state::SealedSecret;
 pub const CA_KEY_CONTEXT: &str = "ca-key";
 /// Context of the password of `https_proxy`.
 pub const PROXY_PASSWORD_CONTEXT: &str = "proxy-password";
+/// Context of the client secret of `oidc_client_id`.
+pub const OIDC_SECRET_CONTEXT: &str = "oidc-secret";
 
 /// Context of a front's signing key.
 #[must_use]

@@ -7,7 +7,6 @@ mod request;
 mod schedule;
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -248,14 +247,7 @@ impl TokenRequest {
         let form = request::form(&client, &secret, &mailbox, moment).map_err(TokenError::after_fix)?;
         let url = &client.token_url;
         let answer = async {
-            let addresses = match &proxy {
-                Some(proxy) => proxy.addresses(&dns).await.map_err(HttpsError::Connect)?,
-                None => {
-                    let found = dns.smart_host(&url.host, url.port).await;
-                    let found = found.map_err(|error| HttpsError::Connect(format!("{}: {error}", url.host)))?;
-                    found.into_iter().map(|ip| SocketAddr::new(ip, url.port)).collect()
-                }
-            };
+            let addresses = crate::web::addresses(url, proxy.as_ref(), &dns).await?;
             https::request(url, &addresses, proxy.as_ref(), tls, Method::PostForm(form)).await
         };
         match timeout(REQUEST_TIMEOUT, answer).await {

@@ -50,7 +50,8 @@ pub use objects::{
     MemberState, NEVER_MS, SealedSecret, Versioned,
 };
 pub use settings::{
-    OnQuorumLoss, PROXY_PASSWORD_KEY, RELAY_ADDRESSES_MAX_DEFAULT, SettingKey, Settings, ShadowPlacement, SubjectsFor,
+    OIDC_SECRET_KEY, OnQuorumLoss, PROXY_PASSWORD_KEY, RELAY_ADDRESSES_MAX_DEFAULT, SettingKey, Settings,
+    ShadowPlacement, SubjectsFor,
 };
 pub use snapshot::{ObjectKey, SnapshotError, StateDigest};
 pub use view::{StateAge, StateView};

@@ -344,6 +344,10 @@ pub struct Administrator {
     /// The argon2id hash of the password for the console; empty: none. Feature level 3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub password_phc: String,
+    /// Issuer and subject at the OpenID provider, separated by a space; empty: the person is not from there. Feature
+    /// level 3.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub oidc_subject: String,
 }
 
 impl Administrator {
@@ -355,7 +359,11 @@ impl Administrator {
 
     /// The lowest feature level of a cluster that can store this.
     pub(super) fn level(&self) -> u32 {
-        if self.role == AdministratorRole::Helpdesk || !self.password_phc.is_empty() { 3 } else { 2 }
+        if self.role == AdministratorRole::Helpdesk || !self.password_phc.is_empty() || !self.oidc_subject.is_empty() {
+            3
+        } else {
+            2
+        }
     }
 
     /// Whether the access is neither disabled nor expired.

@@ -25,6 +25,8 @@ use crate::setting::{Field, Record, Word, parsed, row, settings};
 pub const RELAY_ADDRESSES_MAX_DEFAULT: u64 = 4096;
 /// The key under which a change has the sealed password of `https_proxy`. Administrators cannot name it.
 pub const PROXY_PASSWORD_KEY: &str = "sealed_proxy_password";
+/// The same for the client secret of `oidc_client_id`.
+pub const OIDC_SECRET_KEY: &str = "sealed_oidc_secret";
 
 /// A week, so that failed messages outlast a long weekend and the search for the cause.
 const KEEP_FAILED_HOURS_DEFAULT: u64 = 7 * 24;
@@ -79,7 +81,7 @@ settings! {
         // Not checked here: machines know different zones, and all must apply a change alike.
         /// zone of the times that are typed into posthousectl and shown by it, such as Europe/Berlin; files and JSON have UTC
         time_zone: String = "UTC".to_owned() => row(21, Text, General).bounds(1, 64).level(3);
-        /// HTTP proxy for OAuth2 tokens and MTA-STS policies: HOST:PORT, or USER@HOST:PORT with --password-file
+        /// HTTP proxy for OAuth2 tokens, OpenID Connect and MTA-STS policies: HOST:PORT, or USER@HOST:PORT with --password-file
         https_proxy: Option<HttpProxy> = None => row(30, Text, General).level(3);
         /// The password of its user, encrypted with the cluster's data key; empty: none.
         sealed_proxy_password: String = String::new(), sparse;
@@ -91,6 +93,16 @@ settings! {
         console_url: String = String::new() => row(42, Text, Administrators).bounds(0, 300).level(3);
         /// on or off: whether people may sign in to the console with a password
         console_passwords: bool = true => row(43, Switch, Administrators).level(3);
+        /// issuer of the OpenID Connect provider that people sign in to the console with; if empty, there is none
+        oidc_issuer: String = String::new() => row(44, Text, Administrators).bounds(0, 300).level(3);
+        /// client id of the console at that provider; its secret comes with --oidc-secret-file
+        oidc_client_id: String = String::new() => row(45, Text, Administrators).bounds(0, 300).level(3);
+        /// claim of the ID token that decides the role
+        oidc_role_claim: String = "roles".to_owned() => row(46, Text, Administrators).bounds(1, 300).level(3);
+        /// values of that claim with their roles, separated by commas, such as Relay.Helpdesk=helpdesk; others may not sign in
+        oidc_roles: Vec<String> = Vec::new() => row(47, List, Administrators).bounds(0, 100).level(3);
+        /// The client secret, encrypted with the cluster's data key; empty: none.
+        sealed_oidc_secret: String = String::new(), sparse;
     }
     parts {
         /// per cent used of the spool's disk, as four thresholds: to medium/to high/back to medium/back to low
@@ -203,7 +215,7 @@ pub(super) fn set(
     let mut settings = Settings::clone(&state.settings);
     let mut words = Vec::new();
     let password = values.iter().find(|(name, _)| name == PROXY_PASSWORD_KEY);
-    for (name, value) in values.iter().filter(|(name, _)| name != PROXY_PASSWORD_KEY) {
+    for (name, value) in values.iter().filter(|(name, _)| name != PROXY_PASSWORD_KEY && name != OIDC_SECRET_KEY) {
         let Some(key) = SettingKey::find(name) else {
             return Err(not_found("PH-SET-001", "setting", name, "settings list"));
         };
@@ -223,6 +235,15 @@ pub(super) fn set(
         }
         // A password is never sent to another proxy.
         None if settings.https_proxy != state.settings.https_proxy => settings.sealed_proxy_password.clear(),
+        None => {}
+    }
+    match values.iter().find(|(name, _)| name == OIDC_SECRET_KEY) {
+        Some((_, sealed)) => {
+            settings.sealed_oidc_secret = sealed.clone().unwrap_or_default();
+            words.push("the client secret".to_owned());
+        }
+        // A secret is never sent to another provider.
+        None if settings.oidc_issuer != state.settings.oidc_issuer => settings.sealed_oidc_secret.clear(),
         None => {}
     }
     if settings == *state.settings {

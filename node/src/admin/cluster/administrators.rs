@@ -114,6 +114,7 @@ fn administrator_out(cluster: &ClusterState, found: &Versioned<Administrator>) -
     });
     v1::Administrator {
         has_password: !one.password_phc.is_empty(),
+        has_oidc: !one.oidc_subject.is_empty(),
         sessions: sessions.collect(),
         name: one.name.clone(),
         role: one.role.as_str().to_owned(),

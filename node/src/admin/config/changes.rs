@@ -10,7 +10,6 @@ use tonic::Status;
 
 use super::{allowlist, connector, credential, domain, route, tls};
 use crate::admin::context::Context;
-use crate::admin::convert;
 use crate::admin::problem::{carried, reject};
 use crate::admin::rights::Right;
 use crate::admin::write::{Actor, Trial, write};
@@ -96,14 +95,7 @@ async fn one(context: &Arc<Context>, actor: &Actor, change: Option<Requested>) -
         Some(Requested::ImportCertificate(request)) => tls::import(context, actor, request).await,
         Some(Requested::DeleteCertificate(request)) => delete(request, |name| Change::DeleteCertificate { name }).await,
         Some(Requested::PutClientAuthorities(request)) => tls::put_client_authorities(context, actor, request).await,
-        Some(Requested::SetSettings(mut request)) => {
-            convert::check_settings(&actor.view(context), &request.values)?;
-            let (before, password) = (&actor.view(context).state.settings, request.proxy_password.as_deref());
-            let warnings =
-                Vec::from_iter(super::https_proxy::complete(context, before, &mut request.values, password)?);
-            let values = request.values.into_iter().map(|one| (one.key, one.value)).collect();
-            write(context, actor, request.options, Change::SetSettings { values }, warnings).await
-        }
+        Some(Requested::SetSettings(request)) => super::settings::set(context, actor, request, Vec::new()).await,
         Some(Requested::RestoreObject(request)) => super::restore::restore(context, actor, request).await,
         None => Err(reject(
             posthouse_proto::problem::code::INTERNAL,

@@ -17,4 +17,5 @@ mod restore;
 pub(super) mod route;
 mod route_host;
 mod route_login;
+pub(super) mod settings;
 pub(super) mod tls;

@@ -77,6 +77,10 @@ pub(in crate::admin) async fn create(
         Some(found) if found.is_script() => {
             return Err(refuse(&format!("{user} is a token"), "tokens are for scripts; invite a person"));
         }
+        // A password would outlast their removal at the provider.
+        Some(found) if !found.oidc_subject.is_empty() => {
+            return Err(refuse(&format!("{user} signs in by OpenID Connect"), "use the button on the sign-in page"));
+        }
         Some(found) if !found.is_active(now_ms()) => {
             let fix =
                 if found.disabled { format!("user enable {user}") } else { format!("user set {user} --expires 0") };

@@ -1,13 +1,17 @@
 //! The node's side of the web console: its socket, links and sign-ins. The pages are the crate `posthouse-console`,
 //! which reaches this node only through gRPC in the process, as a caller without an identity.
 
+mod id_token;
 pub(super) mod links;
 mod listener;
+mod oidc;
+pub(super) mod oidc_settings;
 mod visitors;
 
 use std::sync::Arc;
 
 use posthouse_console::{Caller, Console, Transport};
+use posthouse_outbound::Outbound;
 use posthouse_proto::v1::{admin_server::AdminServer, visitors_server::VisitorsServer};
 use tonic::service::Routes;
 use tower::ServiceExt;
@@ -22,9 +26,13 @@ use visitors::VisitorsService;
 
 /// The console of this member.
 #[must_use]
-pub fn new(context: &Arc<Context>, counts: Counts) -> Console {
+pub fn new(context: &Arc<Context>, counts: Counts, outbound: Arc<Outbound>) -> Console {
     let admin = AdminServer::new(AdminService::new(ContextSlot::new(Arc::clone(context).into())));
-    let routes = Routes::new(admin).add_service(VisitorsServer::new(VisitorsService::new(Arc::clone(context), counts)));
+    let routes = Routes::new(admin).add_service(VisitorsServer::new(VisitorsService::new(
+        Arc::clone(context),
+        counts,
+        outbound,
+    )));
     let routes = routes.prepare();
     Console::new(Transport::new(tower::service_fn(move |mut request: http::Request<tonic::body::Body>| {
         let caller = request.extensions().get::<Caller>().copied();

@@ -4,8 +4,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_outbound::Outbound;
 use posthouse_policy::credential::{hash, verify_any};
-use posthouse_policy::state::{Change, NewSignIn, SignInKind};
+use posthouse_policy::state::{Administrator, Change, NewSignIn, SignInKind};
 use posthouse_proto::v1::{self, visitors_server::Visitors};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
@@ -13,6 +14,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Request, Response, Status};
 
 use super::links::new_sign_in;
+use super::oidc::{Person, Provider};
+use super::oidc_settings::missing;
+use crate::admin::cluster::administrators::check_name;
 use crate::admin::context::Context;
 use crate::admin::peers::await_revision;
 use crate::admin::problem::{carried, reject};
@@ -32,6 +36,7 @@ const NODES_TIMEOUT_MS: u64 = 1000;
 pub(super) struct VisitorsService {
     context: Arc<Context>,
     counts: Counts,
+    provider: Provider,
     /// One hash at a time, so that guesses sent together are counted one by one, and use one processor at most.
     hashing: Arc<Semaphore>,
 }
@@ -48,8 +53,8 @@ struct Proof {
 }
 
 impl VisitorsService {
-    pub(super) fn new(context: Arc<Context>, counts: Counts) -> Self {
-        Self { context, counts, hashing: Arc::new(Semaphore::new(1)) }
+    pub(super) fn new(context: Arc<Context>, counts: Counts, outbound: Arc<Outbound>) -> Self {
+        Self { context, counts, provider: Provider::new(outbound), hashing: Arc::new(Semaphore::new(1)) }
     }
 
     /// Refuses an address that has failed too often. The names are never those of SMTP logins.
@@ -128,6 +133,50 @@ impl VisitorsService {
         Ok(proof)
     }
 
+    /// The first sign-in creates the administrator, and each one sets the role.
+    async fn by_provider(&self, source: IpAddr, back: &v1::OidcReturn) -> Result<Proof, Status> {
+        self.check_tries(source, "")?;
+        let settings = Arc::clone(&self.context.view().state.settings);
+        let finished = self.provider.finish(&settings, &self.context.data_key, back).await;
+        let Person { subject, name, role } = finished.map_err(|cause| self.fail(source, "", &cause, &cause))?;
+        let refuse = |cause: &str| refused(source, &name, cause, cause);
+        let role = role.ok_or_else(|| {
+            refuse(&format!("the claim {} has no value of the setting oidc_roles", settings.oidc_role_claim))
+        })?;
+        let view = self.context.view();
+        let found = view.state.administrators.values().find(|found| found.value.oidc_subject == subject);
+        let administrator = match found {
+            Some(found) if !found.value.is_active(now_ms()) => {
+                return Err(refuse("you are disabled here, or your access has ended"));
+            }
+            Some(found) => Administrator { role, ..found.value.clone() },
+            // People can choose their name at some providers. It must not make them another administrator.
+            None if view.state.administrators.keys().any(|other| other.eq_ignore_ascii_case(&name)) => {
+                return Err(refuse(&format!(
+                    "another administrator has the name {name}; an admin can remove that user"
+                )));
+            }
+            None => {
+                check_name(&name)?;
+                let (created_by, created_at_ms) = ("oidc".to_owned(), now_ms());
+                Administrator {
+                    name,
+                    role,
+                    oidc_subject: subject,
+                    created_by,
+                    created_at_ms,
+                    ..Administrator::default()
+                }
+            }
+        };
+        let user = administrator.name.clone();
+        if found.is_none_or(|found| found.value != administrator) {
+            let change = Change::PutAdministrator { create: found.is_none(), administrator };
+            self.change("oidc", &source.to_string(), found.map(|found| found.revision), change).await?;
+        }
+        Ok(Proof { user, method: "oidc", revision: None, spends: None, password_phc: None })
+    }
+
     /// Makes a change in the name of `user`, and waits for the other nodes.
     async fn change(&self, user: &str, from: &str, if_revision: Option<u64>, change: Change) -> Result<(), Status> {
         let (who, from) = (user.to_owned(), from.to_owned());
@@ -144,7 +193,10 @@ impl Visitors for VisitorsService {
     async fn describe(&self, request: Request<v1::DescribeRequest>) -> Result<Response<v1::Visitor>, Status> {
         let (view, raft) = (self.context.view(), self.context.raft.status());
         let (state, settings) = (&view.state, &view.state.settings);
-        let stranger = v1::Visitor { has_passwords: settings.console_passwords, ..v1::Visitor::default() };
+        // The provider sends the browser back to `console_url`, so the cookie of the sign-in must be set there.
+        let oidc_url = missing(settings)
+            .map_or_else(|| format!("{}/sign-in/oidc", settings.console_url.trim_end_matches('/')), |_| String::new());
+        let stranger = v1::Visitor { has_passwords: settings.console_passwords, oidc_url, ..v1::Visitor::default() };
         let person = bearer(&request).and_then(|secret| signed_in(state, secret));
         let Some(person) = person.filter(|_| !self.context.is_removed()) else { return Ok(Response::new(stranger)) };
         Ok(Response::new(v1::Visitor {
@@ -166,7 +218,9 @@ impl Visitors for VisitorsService {
         let from = peer(&request).from;
         let source = from.parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
         let request = request.into_inner();
-        let proof = if request.link.is_empty() {
+        let proof = if let Some(back) = &request.oidc {
+            self.by_provider(source, back).await?
+        } else if request.link.is_empty() {
             self.by_password(source, request.user.trim(), request.password).await?
         } else {
             self.by_link(source, &request.link, request.password).await?
@@ -183,6 +237,12 @@ impl Visitors for VisitorsService {
             }
         }
         opened.map(|()| Response::new(v1::SignInReply { secret }))
+    }
+
+    async fn begin_oidc(&self, _: Request<v1::BeginOidcRequest>) -> Result<Response<v1::BeginOidcReply>, Status> {
+        let settings = Arc::clone(&self.context.view().state.settings);
+        let failed = |cause| reject("PH-AUTH-010", "the OpenID provider cannot be used", cause);
+        self.provider.begin(&settings).await.map(Response::new).map_err(failed)
     }
 
     async fn sign_out(&self, request: Request<v1::SignOutRequest>) -> Result<Response<v1::SignOutReply>, Status> {

@@ -100,7 +100,12 @@ impl Node {
         let (context, protocol_log) = self.start_administration(&starting, &storage, &delivery).await?;
         self.start_cluster_services(&starting, &context, &delivery, rpc)?;
         if let Some((listener, section)) = console {
-            console::serve(listener, section, &context, console::new(&context, delivery.counts.clone()));
+            console::serve(
+                listener,
+                section,
+                &context,
+                console::new(&context, delivery.counts.clone(), Arc::clone(&delivery.outbound)),
+            );
         }
         let inbound = self.start_receiving(&starting, &context, delivery, protocol_log, sockets);
 

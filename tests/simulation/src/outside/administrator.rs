@@ -154,7 +154,7 @@ pub(crate) async fn init(world: &'static World, host: &Host) -> Result<(), Error
     local!(world, host, init_cluster, v1::InitClusterRequest::default())?;
     if !world.plan.keeps_failed {
         let values = vec![v1::SettingValue { key: "keep_failed_hours".to_owned(), value: Some("0".to_owned()) }];
-        admin!(world, host, set_settings, v1::SetSettingsRequest { values, options: options(), proxy_password: None })?;
+        admin!(world, host, set_settings, v1::SetSettingsRequest { values, options: options(), ..Default::default() })?;
     }
     let route = v1::Route {
         name: "all".to_owned(),

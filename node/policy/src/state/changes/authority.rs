@@ -42,6 +42,8 @@ pub enum Resealed {
     DkimKey { domain: String, selector: String, key: SealedSecret },
     /// The password of `https_proxy`, which exists from level 3 on.
     ProxyPassword { password: String },
+    /// The client secret of `oidc_client_id`, which exists from level 3 on.
+    OidcSecret { secret: String },
 }
 
 pub(in crate::state) fn put_authority(
@@ -73,8 +75,9 @@ fn check_unchanged(state: &ClusterState, base: u64) -> Result<(), Refusal> {
     let fronts = state.fronts.values().map(|found| found.revision);
     let routes = state.routes.values().map(|found| found.revision);
     let dkim = state.dkim.values().map(|found| found.revision);
-    let proxy = (!state.settings.sealed_proxy_password.is_empty()).then_some(state.settings.revision);
-    match certificates.chain(fronts).chain(routes).chain(dkim).chain(proxy).max() {
+    let in_settings = [&state.settings.sealed_proxy_password, &state.settings.sealed_oidc_secret];
+    let settings = in_settings.iter().any(|sealed| !sealed.is_empty()).then_some(state.settings.revision);
+    match certificates.chain(fronts).chain(routes).chain(dkim).chain(settings).max() {
         Some(newest) if newest > base => Err(denied(
             "PH-TLS-010",
             "a certificate, front, route or DKIM key was changed in the meantime",
@@ -111,6 +114,12 @@ fn replace(state: &mut ClusterState, revision: u64, secret: &Resealed) -> Option
             changed.keys.iter_mut().find(|known| known.selector == *selector)?.sealed_key.clone_from(key);
             put(&mut state.dkim, revision, domain.clone(), changed);
             Some(ObjectKey::Dkim(domain.clone()))
+        }
+        Resealed::OidcSecret { .. } if state.settings.sealed_oidc_secret.is_empty() => None,
+        Resealed::OidcSecret { secret } => {
+            let settings = Arc::make_mut(&mut state.settings);
+            (settings.sealed_oidc_secret, settings.revision) = (secret.clone(), revision);
+            Some(ObjectKey::Settings)
         }
         Resealed::ProxyPassword { .. } if state.settings.sealed_proxy_password.is_empty() => None,
         Resealed::ProxyPassword { password } => {

@@ -1,0 +1,42 @@
+//! Requests to web services that have no route, such as an OpenID provider: through the cluster's proxy, with the
+//! authorities of the machine.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use posthouse_policy::route::{HttpsUrl, SendConnector};
+
+use crate::https::{self, HttpsError, Method};
+use crate::{Dns, Outbound, Proxy};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
+
+impl Outbound {
+    /// Gets JSON from `url`, or posts a URL-encoded `form` to it. Returns the status and the body of the answer.
+    ///
+    /// # Errors
+    /// Why there is no answer.
+    pub async fn request_json(&self, url: &HttpsUrl, form: Option<String>) -> Result<(u16, Vec<u8>), String> {
+        let (tls, proxy) = (self.tls.https(&SendConnector::default())?, self.proxy(None)?);
+        let request = async {
+            let addresses = addresses(url, proxy.as_ref(), &self.dns).await?;
+            https::request(url, &addresses, proxy.as_ref(), tls, form.map_or(Method::GetJson, Method::PostForm)).await
+        };
+        match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+            Ok(Ok(answer)) => Ok((answer.status, answer.body)),
+            Ok(Err(HttpsError::Connect(why) | HttpsError::ProxyLogin(why) | HttpsError::Answer(why))) => Err(why),
+            Ok(Err(HttpsError::Handshake(error))) => Err(format!("TLS with {} failed: {error}", url.host)),
+            Err(_) => Err(format!("{} did not answer in time", url.host)),
+        }
+    }
+}
+
+/// Where to connect for `url`: to the proxy, if there is one.
+pub(crate) async fn addresses(url: &HttpsUrl, proxy: Option<&Proxy>, dns: &Dns) -> Result<Vec<SocketAddr>, HttpsError> {
+    if let Some(proxy) = proxy {
+        return proxy.addresses(dns).await.map_err(HttpsError::Connect);
+    }
+    let found = dns.smart_host(&url.host, url.port).await;
+    let found = found.map_err(|error| HttpsError::Connect(format!("{}: {error}", url.host)))?;
+    Ok(found.into_iter().map(|ip| SocketAddr::new(ip, url.port)).collect())
+}
