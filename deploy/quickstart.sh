@@ -7,7 +7,8 @@ usage() {
 Usage: deploy/quickstart.sh [--once] [--dir DIR] [--port-offset N]
 
 Builds Posthouse, starts a cluster of three nodes and a front on loopback, sends a message through the front and
-shows its delivery. Runs in the foreground until Ctrl-C, then stops everything it started.
+shows its delivery. Prints a link to the web console.
+Runs in the foreground until Ctrl-C, then stops everything it started.
 
   --once            stop after the message; exit 0 only if it arrived
   --dir DIR         directory of the cluster's data (default ~/.local/state/posthouse-quickstart). An existing
@@ -62,11 +63,13 @@ front_http=127.0.0.1:$(port 9100) sink=127.0.0.1:$(port 2526)
 front_source=127.0.0.2
 rpc() { echo "127.0.0.1:$(port $(( 7100 + $1 )))"; }
 http() { echo "127.0.0.1:$(port $(( 9100 + $1 )))"; }
+console() { echo "127.0.0.1:$(port $(( 8440 + $1 )))"; }
 smtp() { echo "127.0.0.1:$(port $(( 2525 + 1000 * $1 )))"; }
 submission() { echo "127.0.0.1:$(port $(( 2587 + 1000 * $1 )))"; }
 submissions() { echo "127.0.0.1:$(port $(( 2465 + 1000 * $1 )))"; }
 listening() { (exec 3<>"/dev/tcp/${1%:*}/${1##*:}") 2>/dev/null; }
-for address in "$front_smtp" "$front_submission" "$front_submissions" "$sink" "$(rpc 1)" "$(rpc 2)" "$(rpc 3)"; do
+for address in "$front_smtp" "$front_submission" "$front_submissions" "$sink" "$(rpc 1)" "$(rpc 2)" "$(rpc 3)" \
+    "$(console 1)" "$(console 2)" "$(console 3)"; do
     if listening "$address"; then
         die "$address is in use, perhaps by another quickstart. Stop it, or use --port-offset 100 --dir OTHER"
     fi
@@ -130,6 +133,11 @@ listen = "$(rpc $n)"
 heartbeat = "250ms"
 election_timeout_min = "800ms"
 election_timeout_max = "1200ms"
+
+[console]
+listen = "$(console $n)"
+# Allowed on loopback only. With TLS, a browser would first warn of the cluster's own CA.
+tls = false
 
 [[smtp]]
 listen = "$(smtp $n)"
@@ -233,6 +241,12 @@ if $once; then
     exit 0
 fi
 
+# Something for the console to show: a printer that nobody has allowed.
+curl -s --interface 127.0.44.18 --url "smtp://$front_smtp/mfp-reception" --mail-from scan@corp.example \
+    --mail-rcpt somebody@partner.example --upload-file "$dir/message.eml" || true
+# A cluster that an older release made has no sign-ins before its upgrade is finished.
+link=$("$PH_CTL" console 2>"$dir/console.out") || link=$(cat "$dir/console.out")
+
 # ---- cluster.env: scripts wait for this file, so it appears last and complete -------------------------------------
 {
     echo "PH_SMTP=$front_smtp"
@@ -249,6 +263,7 @@ fi
     echo "PH_FRONT_PID=${pid[front]}"
     for n in 1 2 3; do echo "PH_NODE_n${n}_HTTP=$(http $n)"; done
     echo "PH_FRONT_HTTP=$front_http"
+    echo "PH_CONSOLE=http://$(console 1)"
     for n in 1 2 3; do echo "PH_NODE_n${n}_SMTP=$(smtp $n)"; done
     for n in 1 2 3; do printf 'PH_NODE_n%s_CMD="%s node --config %s"\n' $n "$posthouse" "$dir/n$n/node.toml"; done
 } > "$dir/cluster.env.new"
@@ -256,8 +271,11 @@ cp "$dir/n1/data/ca.crt" "$dir/ca.pem"
 chmod 600 "$dir/cluster.env.new"
 mv "$dir/cluster.env.new" "$dir/cluster.env"
 
-say "The cluster runs. In another terminal:  source $dir/cluster.env   and then try"
+say "The cluster runs. This link opens its console, once and within five minutes:"
+printf '  %s\n' "$link"
+say "In another terminal:  source $dir/cluster.env   and then try"
 cat <<'END'
+  $PH_CTL console      # a new link
   $PH_CTL status
   $PH_CTL explain ip 127.0.31.7 --from scan@corp.example --to somebody@partner.example
   $PH_CTL explain ip 127.0.9.9 --from scan@corp.example --to somebody@partner.example

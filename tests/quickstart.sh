@@ -39,12 +39,18 @@ for _ in $(seq 600); do [ -e "$dir/state/cluster.env" ] && break; sleep 0.1; don
 for name in PH_SMTP PH_SUBMISSION PH_SUBMISSIONS PH_CTL PH_CA PH_USER PH_PASSWORD PH_RELAY_SOURCE PH_DOMAIN \
     PH_SINK_MAILDIR PH_NODE_n1_PID PH_NODE_n2_PID PH_NODE_n3_PID PH_FRONT_PID PH_NODE_n1_HTTP PH_NODE_n2_HTTP \
     PH_NODE_n3_HTTP PH_FRONT_HTTP PH_NODE_n1_SMTP PH_NODE_n2_SMTP PH_NODE_n3_SMTP PH_NODE_n1_CMD PH_NODE_n2_CMD \
-    PH_NODE_n3_CMD; do
+    PH_NODE_n3_CMD PH_CONSOLE; do
     [ -n "${!name:-}" ] || fail "cluster.env does not set $name"
 done
 for pid in $PH_NODE_n1_PID $PH_NODE_n2_PID $PH_NODE_n3_PID $PH_FRONT_PID; do
     grep -q posthouse "/proc/$pid/cmdline" || fail "process $pid is not posthouse itself"
 done
+
+# The printed link opens the console, which shows the refused printer.
+for _ in $(seq 50); do grep -q Ctrl-C "$dir/run.out" && break; sleep 0.1; done
+link=$(grep -o 'http://[^ ]*/sign-in#[^ ]*' "$dir/run.out") || fail "no link to the console was printed"
+curl -fsSL --cookie "" -H "Origin: ${link%/sign-in*}" --data-urlencode "link=$link" "${link%#*}" >"$dir/overview.html"
+grep -q '1 device is refused' "$dir/overview.html" || fail "the link does not lead to the overview"
 
 # The commands of the README that use $PH_CTL, in order.
 mapfile -t commands < <(awk '/^```sh/{code=1;next} /^```/{code=0} code && /^\$PH_CTL/' "$root/README.md")
