@@ -55,6 +55,7 @@ fn the_manual_leads_from_packages_to_a_printer_that_relays() {
     assert!(done >= 9, "only {done} blocks of commands were found");
     step("docs/install.md was followed");
     site.a_printer_relays();
+    site.the_console_shows_the_printer();
     site.examples_and_pages_are_there();
     site.services_are_confined();
     site.a_reload_logs_no_problem();
@@ -258,6 +259,15 @@ impl Site {
     }
 
     /// The files that the manual names are in the packages.
+    fn the_console_shows_the_printer(&self) {
+        let page = self.machine(0).run(&format!(
+            r#"link=$(sudo posthousectl console --user anna)
+               sudo curl -fsSL --cacert /var/lib/posthouse/ca.crt --cookie '' -H 'Origin: https://{SHARED}:8443' \
+                   --data-urlencode "link=$link" -d next=/devices "${{link%#*}}""#
+        ));
+        assert!(page.contains(PRINTER), "{page}");
+    }
+
     fn examples_and_pages_are_there(&self) {
         self.machine(0).run(
             "cd /usr/share/doc/posthouse/examples
