@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the clients, servers and linters that the tests need. What is not a Debian package goes into the directory
-# that is named.
+# that is named. With --extended after it, also what only the extended tests need.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . deploy/lib.sh
@@ -32,8 +32,20 @@ if ! PYTHONPATH="$tools/scram" "$tools/venv/bin/python3" -c 'import scramp' 2>/d
     "$tools/venv/bin/python3" -m pip install --quiet --upgrade --target "$tools/scram" 'scramp>=1.4,<2'
 fi
 command -v npm >/dev/null || install_packages nodejs npm
-if ! NODE_PATH="$tools/node_modules" node -e 'require("nodemailer")' 2>/dev/null; then
-    echo "installing nodemailer"
-    # 7 runs on the Node of every supported Debian and Ubuntu; later ones ask for more.
-    npm install --silent --no-audit --no-fund --prefix "$tools" nodemailer@7
+# These versions run on the Node of every supported Debian and Ubuntu; later ones ask for more.
+modules=(nodemailer@7 eslint@9 @eslint/js@9 globals@16 typescript@5)
+if [ "${2:-}" = --extended ]; then
+    install_packages chromium fonts-inter
+    # playwright-core downloads no browser.
+    modules+=(playwright-core@1 axe-core@4)
+    if ! command -v pwsh >/dev/null && command -v micromamba >/dev/null && [ ! -e "$tools/powershell/bin/pwsh" ]; then
+        echo "installing PowerShell"
+        micromamba create --quiet --yes --prefix "$tools/powershell" --channel conda-forge powershell
+    fi
 fi
+for module in "${modules[@]}"; do
+    if [ ! -d "$tools/node_modules/${module%@*}" ]; then
+        echo "installing ${module%@*}"
+        npm install --silent --no-audit --no-fund --prefix "$tools" "$module"
+    fi
+done

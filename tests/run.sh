@@ -10,8 +10,8 @@ Usage: tests/run.sh [--extended]
 
 Checks format and lints, and runs the quick tests and the simulation. Without root it names the tests that it skipped.
 
-  --extended   run the rest instead, as root: booted machines, older releases, large servers, measured times, long
-               runs under load, documentation, licences and the quickstart
+  --extended   run the rest instead, as root: booted machines, older releases, large servers, a browser, measured
+               times, long runs under load, documentation, licences and the quickstart
   -h, --help   print this help
 END
 }
@@ -26,10 +26,11 @@ export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$cache/posthouse-target}"
 # Ignored tests that not even --extended runs; docs/internals/testing.md has their commands.
 by_hand=(for_five_minutes for_ten_minutes of_six_thousand a_million_entries every_mistake shadow::model_tests)
 
+# prepare [--extended]
 prepare() {
     step "tools"
     install_build_tools
-    tests/install.sh "$tools"
+    tests/install.sh "$tools" "$@"
     # Cargo would keep the crates of each clone apart if the compiler's path differed.
     install -p tests/clippy.sh "$tools/"
     step "RocksDB"
@@ -71,6 +72,10 @@ quick() {
     cargo fmt --all --check
     shellcheck --external-sources --severity=warning .ci/run deploy/*.sh tests/*.sh tests/*/*.sh
     "$tools/venv/bin/ruff" check --quiet tests
+    NODE_PATH=$tools/node_modules "$tools/node_modules/.bin/eslint" --config tests/browser/eslint.cjs \
+        node/console/assets tests/browser
+    "$tools/node_modules/.bin/tsc" --noEmit --allowJs --checkJs --strict --target es2022 \
+        node/console/assets/console.js
     build
     # These tests wait half of their time.
     run_tests $(($(nproc) * 2))
@@ -92,7 +97,7 @@ check_licences() {
 
 extended() {
     [ "$(id -u)" = 0 ] || { echo 'error  the extended tests need root: sudo -E env "PATH=$PATH" tests/run.sh --extended' >&2; exit 2; }
-    prepare
+    prepare --extended
     install_packages debhelper lintian mmdebstrap podman rpm runc systemd-container
 
     step "older releases"

@@ -301,6 +301,8 @@ pub struct NodeAddresses {
     pub smtp: SocketAddr,
     pub submission: SocketAddr,
     pub submissions: SocketAddr,
+    /// Stands for `{console}` in the stage's lines.
+    pub console: SocketAddr,
     /// Network namespace of the node; `None` for the test's own.
     pub netns: Option<String>,
     /// Prefix for the node's command line from its next start on, such as a tracer or `env` with a preloaded library.
@@ -393,6 +395,8 @@ pub struct TestCluster {
     pub front_netns: Option<String>,
     /// The front's program from its next start on.
     pub front_program: PathBuf,
+    /// As [`NodeAddresses::under`].
+    pub front_under: Vec<String>,
     devices: String,
     /// The last field, so that it is dropped last: in a failed test the processes print their logs first.
     pub dir: TempDir,
@@ -456,6 +460,7 @@ impl TestCluster {
             netns: at_sink.netns,
             front_netns: at_front.netns,
             front_program: stage.program(),
+            front_under: Vec::new(),
             devices: stage.devices.to_owned(),
         };
         cluster.start_front();
@@ -485,9 +490,8 @@ impl TestCluster {
 
     pub fn start_front(&mut self) {
         let config = self.path().join("front/front.toml");
-        let args = ["front".to_owned(), "--config".to_owned(), config.display().to_string()];
-        let netns = self.front_netns.clone();
-        self.front = Some(Proc::start_in(netns.as_deref(), "front", self.path(), &self.front_program, &args));
+        let (program, args) = command_line(&self.front_under, &self.front_program, "front", &config);
+        self.front = Some(Proc::start_in(self.front_netns.as_deref(), "front", self.path(), &program, &args));
     }
 
     /// posthousectl on a local socket.
@@ -730,11 +734,12 @@ fn node_files(root: &Path, name: &str, place: Place, stage: &Stage<'_>) -> NodeA
         smtp: at(free_port()),
         submission: at(free_port()),
         submissions: at(free_port()),
+        console: at(free_port()),
         netns: place.netns,
         under: Vec::new(),
         program: stage.program(),
     };
-    let (cluster, extra) = (stage.cluster_lines, stage.node_lines);
+    let (cluster, extra) = (stage.cluster_lines, stage.node_lines.replace("{console}", &node.console.to_string()));
     let agent = stage.agent_port.map_or_else(String::new, |port| format!("agent = \"{}\"\n", at(port)));
     let text = format!(
         "[node]\nname = \"{name}\"\ndata_dir = \"{d}/data\"\nfqdn = \"{name}.posthouse.example\"\n\
@@ -779,12 +784,13 @@ pub fn front_files(
 }
 
 fn start_node(root: &Path, node: &NodeAddresses) -> Proc {
-    let config = node.dir.join("node.toml");
-    let args = ["node".to_owned(), "--config".to_owned(), config.display().to_string()];
-    let (program, netns) = (&node.program, node.netns.as_deref());
-    let Some((first, rest)) = node.under.split_first() else {
-        return Proc::start_in(netns, &node.name, root, program, &args);
-    };
-    let args: Vec<String> = rest.iter().cloned().chain([program.display().to_string()]).chain(args).collect();
-    Proc::start_in(netns, &node.name, root, Path::new(first), &args)
+    let (program, args) = command_line(&node.under, &node.program, "node", &node.dir.join("node.toml"));
+    Proc::start_in(node.netns.as_deref(), &node.name, root, &program, &args)
+}
+
+/// The program and the arguments that start a node or a front behind the words `under`.
+fn command_line(under: &[String], program: &Path, kind: &str, config: &Path) -> (PathBuf, Vec<String>) {
+    let own = [program.display().to_string(), kind.to_owned(), "--config".to_owned(), config.display().to_string()];
+    let mut words = [under, &own].concat();
+    (words.remove(0).into(), words)
 }

@@ -9,5 +9,6 @@ pub mod kernel;
 pub mod load;
 pub mod never_retry;
 pub mod tls_dialog;
+pub mod visitor;
 pub mod visits;
 pub mod wire;

@@ -5,6 +5,7 @@ pub mod http_proxy;
 pub mod mail_server;
 pub mod name_server;
 pub mod next_hop;
+pub mod openid_provider;
 pub mod postfix;
 pub mod provider;
 pub mod scripted_host;

@@ -112,21 +112,8 @@ impl TokenEndpoint {
     }
 
     fn serve(&self, stream: &mut impl Talk) -> Result<()> {
-        let request = stream.line()?;
-        let mut length = 0;
-        loop {
-            let line = stream.line()?.to_ascii_lowercase();
-            if line.is_empty() {
-                break;
-            }
-            if let Some(digits) = line.strip_prefix("content-length:") {
-                length = digits.trim().parse().unwrap();
-            }
-        }
-        let mut body = vec![0; length];
-        stream.read_exact(&mut body)?;
+        let (request, form) = request(stream)?;
         assert!(request.starts_with("POST /") && request.ends_with("/token HTTP/1.1"), "{request}");
-        let form = form(&String::from_utf8(body).unwrap());
         let answers = {
             let mut shared = self.lock();
             shared.requests.push(form.clone());
@@ -162,7 +149,25 @@ impl TokenEndpoint {
     }
 }
 
-fn reply(stream: &mut impl Talk, status: u16, header: &str, body: &str) -> Result<()> {
+/// The first line of a request, and the form in its body.
+pub(super) fn request(stream: &mut impl Talk) -> Result<(String, Form)> {
+    let request = stream.line()?;
+    let mut length = 0;
+    loop {
+        let line = stream.line()?.to_ascii_lowercase();
+        if line.is_empty() {
+            break;
+        }
+        if let Some(digits) = line.strip_prefix("content-length:") {
+            length = digits.trim().parse().unwrap();
+        }
+    }
+    let mut body = vec![0; length];
+    stream.read_exact(&mut body)?;
+    Ok((request, form(&String::from_utf8(body).unwrap())))
+}
+
+pub(super) fn reply(stream: &mut impl Talk, status: u16, header: &str, body: &str) -> Result<()> {
     stream.say(&format!("HTTP/1.1 {status} Answer\r\nContent-Length: {}", body.len()))?;
     if !header.is_empty() {
         stream.say(header)?;
@@ -173,8 +178,8 @@ fn reply(stream: &mut impl Talk, status: u16, header: &str, body: &str) -> Resul
 }
 
 /// Decodes `application/x-www-form-urlencoded`.
-fn form(text: &str) -> Form {
-    let fields = text.split('&').map(|field| field.split_once('=').expect("name=value"));
+pub(super) fn form(text: &str) -> Form {
+    let fields = text.split_terminator('&').map(|field| field.split_once('=').expect("name=value"));
     fields.map(|(name, value)| (decoded(name), decoded(value))).collect()
 }
 

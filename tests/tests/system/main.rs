@@ -1,6 +1,7 @@
 //! The system tests, one module per subject. They are one program, because that links faster than fifty programs.
 
 mod cluster;
+mod console;
 mod delivery;
 mod durability;
 mod front;

@@ -1,0 +1,159 @@
+//! A person at the console, with curl as a browser without script.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::Command;
+
+use regex::Regex;
+
+use crate::TestCluster;
+
+/// Lines of a node file that switch the console on.
+pub const CONSOLE: &str = "[console]\nlisten = \"{console}\"\n";
+
+#[derive(Clone)]
+pub struct Visitor {
+    /// `https://localhost:PORT`.
+    pub origin: String,
+    /// The address that requests come from.
+    source: String,
+    pub cookies: BTreeMap<String, String>,
+    authority: PathBuf,
+}
+
+/// The answer to one request.
+#[derive(Debug)]
+pub struct Page {
+    pub status: u16,
+    pub head: String,
+    pub body: String,
+}
+
+impl TestCluster {
+    /// Somebody who is not signed in, at one node.
+    pub fn stranger(&self, node: usize) -> Visitor {
+        Visitor::new(self.nodes[node].console.port(), self.authority())
+    }
+
+    /// The secret of the link that a command prints.
+    #[track_caller]
+    pub fn link(&self, line: &str) -> String {
+        let said = self.own_ctl(0).says(line, 0, &["#PH"]);
+        said.split_once('#').unwrap().1.split_whitespace().next().unwrap().to_owned()
+    }
+
+    /// A new person who has accepted an invitation at the first node, with the password [`password`].
+    pub fn invited(&self, name: &str, role: &str) -> Visitor {
+        let (link, mut visitor) = (self.link(&format!("user invite {name} --role {role}")), self.stranger(0));
+        let chosen = password(name);
+        visitor.submit("/invitation", &[("link", &link), ("password", &chosen), ("again", &chosen)]).has(303, &[]);
+        visitor
+    }
+}
+
+pub fn password(name: &str) -> String {
+    format!("{name} has a long password")
+}
+
+impl Visitor {
+    /// `authority` has signed the certificate of the console.
+    pub fn new(port: u16, authority: PathBuf) -> Self {
+        Self {
+            origin: format!("https://localhost:{port}"),
+            source: "127.0.0.1".to_owned(),
+            cookies: BTreeMap::new(),
+            authority,
+        }
+    }
+
+    /// The same browser at another node. Cookies do not depend on the port.
+    #[must_use]
+    pub fn at(&self, cluster: &TestCluster, node: usize) -> Self {
+        Self { origin: cluster.stranger(node).origin, ..self.clone() }
+    }
+
+    #[must_use]
+    pub fn coming_from(self, source: &str) -> Self {
+        Self { source: source.to_owned(), ..self }
+    }
+
+    pub fn get(&self, path: &str) -> Page {
+        self.request(path, &[])
+    }
+
+    /// Sends a form as a page of the console does.
+    pub fn post(&self, path: &str, fields: &[(&str, &str)]) -> Page {
+        self.post_with(path, fields, &["-H", "Sec-Fetch-Site: same-origin"])
+    }
+
+    /// Sends a form with these options of curl.
+    pub fn post_with(&self, path: &str, fields: &[(&str, &str)], options: &[&str]) -> Page {
+        let fields: Vec<String> = fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let data = fields.iter().flat_map(|field| ["--data-urlencode", field]);
+        self.request(path, &data.chain(["-X", "POST"]).chain(options.iter().copied()).collect::<Vec<_>>())
+    }
+
+    /// Like [`Self::post`], and keeps the cookie of the answer.
+    pub fn submit(&mut self, path: &str, fields: &[(&str, &str)]) -> Page {
+        let page = self.post(path, fields);
+        self.keep(&page);
+        page
+    }
+
+    pub fn keep(&mut self, page: &Page) {
+        if let Some((name, value)) = page.header("set-cookie").split(';').next().unwrap().split_once('=') {
+            self.cookies.insert(name.to_owned(), value.to_owned());
+        }
+    }
+
+    /// A request with these options of curl.
+    pub fn request(&self, path: &str, options: &[&str]) -> Page {
+        let cookies: Vec<String> = self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let mut curl = Command::new("curl");
+        curl.args(["-sSig4", "--noproxy", "*", "--max-time", "70", "--interface", &self.source, "-H", "Expect:"]);
+        curl.arg("--cacert").arg(&self.authority).args(["-H", &format!("Cookie: {}", cookies.join("; "))]);
+        let output = curl.args(options).arg(format!("{}{path}", self.origin)).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        let Some((head, body)) = text.split_once("\r\n\r\n") else {
+            panic!("{path}: {}", String::from_utf8_lossy(&output.stderr))
+        };
+        Page { status: head[9..12].parse().unwrap(), head: head.to_owned(), body: body.to_owned() }
+    }
+}
+
+fn unescaped(html: &str) -> String {
+    html.replace("&quot;", "\"").replace("&lt;", "<").replace("&gt;", ">").replace("&amp;", "&")
+}
+
+impl Page {
+    /// The value of a header field; empty if it is absent.
+    pub fn header(&self, name: &str) -> &str {
+        let mut fields = self.head.lines().filter_map(|line| line.split_once(": "));
+        fields.find(|(own, _)| own.eq_ignore_ascii_case(name)).map_or("", |(_, value)| value)
+    }
+
+    /// What a person reads.
+    pub fn text(&self) -> String {
+        let inline = Regex::new("</?(bdi|strong|span|time)\\b[^>]*>").unwrap().replace_all(&self.body, "");
+        unescaped(&Regex::new("(<[^>]*>)+").unwrap().replace_all(&inline, "\n"))
+    }
+
+    /// Checks the status, and parts that the text must have.
+    #[track_caller]
+    pub fn has(&self, status: u16, parts: &[&str]) -> &Self {
+        let text = self.text();
+        assert_eq!(self.status, status, "{}\n{text}", self.head);
+        parts.iter().for_each(|part| assert!(text.contains(part), "no {part:?} in:\n{text}"));
+        self
+    }
+
+    /// The first group of each match in the HTML.
+    pub fn all(&self, pattern: &str) -> Vec<String> {
+        Regex::new(pattern).unwrap().captures_iter(&self.body).map(|found| unescaped(&found[1])).collect()
+    }
+
+    /// The commands that it offers to copy, without `posthousectl`.
+    pub fn commands(&self) -> Vec<String> {
+        self.all("data-copy=\"posthousectl ([^\"]*)\"")
+    }
+}

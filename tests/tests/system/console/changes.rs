@@ -1,0 +1,244 @@
+//! A change in the console is the change of the command that it shows, and an undo takes back only that change.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use posthouse_tests::clients::visitor::{CONSOLE, Page, Visitor};
+use posthouse_tests::{TestCluster, claims, needs};
+use serde_json::json;
+
+use super::site::{MARKUP, last_change, refusing_route, send};
+
+struct Site {
+    cluster: TestCluster,
+    admin: Visitor,
+}
+
+impl Site {
+    /// Each request goes to the next node.
+    fn step(&self, step: &str, change: &str, fields: &[(&str, &str)]) -> Page {
+        let node = ["form", "review", "apply"].iter().position(|own| *own == step).unwrap();
+        self.admin.at(&self.cluster, node).post(&format!("/change/{change}"), &[fields, &[("step", step)]].concat())
+    }
+
+    fn export(&self) -> String {
+        let lines = self.cluster.ctl.ok(&["export"]);
+        lines.lines().filter(|line| !line.starts_with('#') && !line.contains("revision")).collect::<Vec<_>>().join("\n")
+    }
+}
+
+#[test]
+fn the_console_and_its_commands_agree() {
+    needs!("curl");
+    let cluster = TestCluster::start_with(CONSOLE);
+    let admin = cluster.invited("anna", "admin");
+    let mut site = Site { cluster, admin };
+    claims! {
+        site;
+        a_change_of_the_configuration_is_its_command,
+        a_form_that_is_sent_as_it_came_changes_nothing,
+        an_edit_does_not_overwrite_that_of_another,
+        an_undo_takes_back_one_change,
+        the_other_changes_have_commands_that_run,
+        every_page_has_commands_that_run,
+    }
+}
+
+fn a_change_of_the_configuration_is_its_command(site: &Site) {
+    let ctl = &site.cluster.ctl;
+    let note = format!("-3rd floor {MARKUP}");
+    let all: [(&str, &[(&str, &str)]); 11] = [
+        ("allow", &[("address", "127.0.44.1"), ("connector", "printers"), ("note", &note), ("ticket", "T 1")]),
+        ("add-ranges", &[("connector", "printers"), ("ranges", "127.0.45.0/28\r\n127.0.46.1-127.0.46.9 # hall\r\n")]),
+        (
+            "new-connector",
+            &[("name", "erp"), ("template", "app"), ("ranges", "127.0.47.1\n127.0.47.3"), ("comment", &note)],
+        ),
+        (
+            "edit-connector",
+            &[
+                ("name", "printers"),
+                ("set.max_message_size", "5MB"),
+                ("set.enabled", "false"),
+                ("set.allowed_recipient_domains", "a.example, b.example"),
+            ],
+        ),
+        ("delete-connector", &[("name", "printers")]),
+        ("remove-range", &[("connector", "printers"), ("range", "127.0.32.1")]),
+        (
+            "new-route",
+            &[
+                ("name", "other"),
+                ("domains", "a.example, *.b.example"),
+                ("hosts", "localhost:1,localhost:2"),
+                ("tls", "required"),
+            ],
+        ),
+        ("edit-route", &[("name", "default"), ("hosts", "localhost:1"), ("set.enabled", "false")]),
+        ("add-domain", &[("name", "*.new.example"), ("type", "internal_relay")]),
+        ("remove-domain", &[("name", "corp.example")]),
+        ("settings", &[("set.time_zone", "Europe/Berlin"), ("set.helpdesk_connectors", "printers")]),
+    ];
+    ctl.ok(&["allowlist", "add", "printers", "127.0.32.1"]);
+    let before = site.export();
+    for (change, fields) in all {
+        let fields = [fields, &[("reason", "Ben's wish")]].concat();
+        let commands = site.step("review", change, &fields).has(200, &["would accept"]).commands();
+        assert_eq!(site.export(), before, "the review of {change}");
+        let result = site.step("apply", change, &fields);
+        assert_eq!(result.has(200, &["on 3/3 nodes"]).commands(), commands);
+        let by_console = site.export();
+        assert_ne!(by_console, before, "{change}");
+        let revision = &result.all("/change/undo\\?revision=(\\d+)")[0];
+        ctl.says("history list --limit 1", 0, &[revision, "anna", "Ben's wish"]);
+        site.step("apply", "undo", &[("revision", revision)]).has(200, &["is undone"]);
+        assert_eq!(site.export(), before, "the undo of {change}");
+
+        ctl.says(&format!("{} --yes", commands[0]), 0, &[]);
+        assert_eq!(site.export(), by_console, "{}", commands[0]);
+        ctl.ok(&["history", "undo", "last", "--yes"]);
+    }
+}
+
+/// The fields that a browser sends with a form in which nothing was touched.
+fn untouched(page: &Page) -> Vec<(String, String)> {
+    let controls = page.all("(?s)(<input [^>]*name=\"[^>]*>|<select .*?</select>|<textarea .*?</textarea>)");
+    let field = |control: &String| {
+        let part = |from: &str, to: &str| Some(control.split_once(from)?.1.split_once(to)?.0.to_owned());
+        let value = match &control[1..6] {
+            "input" => part(" value=\"", "\""),
+            "texta" => part(">", "</textarea>"),
+            _ => match control.split_once("\" selected") {
+                Some((before, _)) => before.rsplit('"').next().map(str::to_owned),
+                None => part("<option value=\"", "\""),
+            },
+        };
+        (part(" name=\"", "\"").unwrap(), value.unwrap_or_default())
+    };
+    controls.iter().map(field).filter(|(name, _)| name != "q").collect()
+}
+
+fn borrowed(fields: &[(String, String)]) -> Vec<(&str, &str)> {
+    fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
+}
+
+fn a_form_that_is_sent_as_it_came_changes_nothing(site: &Site) {
+    let connectors = site.cluster.ctl.json(&["connector", "list"])["connectors"].as_array().unwrap().clone();
+    let connectors = connectors.iter().map(|one| ("edit-connector", "name", one["name"].as_str().unwrap()));
+    for (change, key, name) in
+        connectors.chain([("edit-route", "name", "default"), ("edit-login", "user", "scanner@corp.example")])
+    {
+        let fields = untouched(&site.step("form", change, &[(key, name)]));
+        assert!(fields.len() > 8, "{fields:?}");
+        let commands = site.step("review", change, &borrowed(&fields)).has(200, &["would change nothing"]).commands();
+        assert!(!commands[0].contains("--"), "{commands:?}");
+    }
+    let fields = untouched(&site.step("form", "settings", &[]));
+    site.step("review", "settings", &borrowed(&fields)).has(400, &["No setting was changed"]);
+}
+
+fn an_edit_does_not_overwrite_that_of_another(site: &Site) {
+    let fields = untouched(&site.step("form", "edit-connector", &[("name", "printers")]));
+    site.cluster.ctl.ok(&["connector", "set", "printers", "--max-message-size", "7MB"]);
+    site.step("apply", "edit-connector", &borrowed(&fields)).has(409, &["PH-REV-001"]);
+    site.step("review", "edit-connector", &[("name", "printers"), ("set.max_message_size", "big")])
+        .has(400, &["\"big\" is not valid for Max message size"]);
+}
+
+fn an_undo_takes_back_one_change(site: &Site) {
+    let ctl = &site.cluster.ctl;
+    let change = |line: &str| {
+        ctl.says(line, 0, &[]);
+        last_change(ctl)
+    };
+    let undo =
+        |revision: u64, code: i32, parts: &[&str]| ctl.says(&format!("history undo {revision} --yes"), code, parts);
+    let created = change("connector create hall --template anonymous-relay --from 127.0.50.1");
+    let first = change("connector set hall --max-message-size 1MB");
+    let second = change("connector set hall --max-message-size 2MB");
+    change("allowlist add hall 127.0.50.2");
+    undo(first, 1, &[&format!("revision {second} has changed the same object")]);
+    undo(second, 0, &[]);
+    assert_eq!(ctl.json(&["connector", "show", "hall"])["max_message_size"], 1 << 20);
+    ctl.says("allowlist list hall", 0, &["127.0.50.2"]);
+    undo(created, 1, &["PH-HIST-003"]);
+    undo(change("credential create gone@corp.example --own-domain --generate"), 1, &["never that of logins"]);
+    undo(1_000_000, 3, &["history list"]);
+    // An undo that opens the relay passes the guard like any change.
+    change("allowlist add hall 10.0.0.0/8 --accept-risk --reason test");
+    undo(change("allowlist remove hall 10.0.0.0/8 --yes"), 1, &["PH-ALLOW-007"]);
+}
+
+fn the_other_changes_have_commands_that_run(site: &Site) {
+    let (cluster, user) = (&site.cluster, ("user", "mfp@corp.example"));
+    refusing_route(cluster, "slow.example", "451 4.3.0 Later");
+    for _ in 0..2 {
+        send(cluster.smtp, ["127.0.31.7", "mfp"], ["scan@corp.example", "a@slow.example"], "Scan");
+    }
+    let id = cluster.ctl.json(&["queue", "list"])["messages"][0]["id"].as_str().unwrap().to_owned();
+    let (domain, id) = (("domain", "slow.example"), ("id", id.as_str()));
+    // Each with a command that shows its effect, and what that prints.
+    let all: [(_, &[_], _, _); 12] = [
+        ("new-login", &[user, ("set.senders", "mfp@corp.example")], "credential list", "mfp@corp.example"),
+        ("edit-login", &[user, ("set.note", "Floor 9")], "credential show mfp@corp.example", "Floor 9"),
+        ("rotate-login", &[user], "history list --limit 1", "mfp@corp.example"),
+        ("delete-login", &[user], "credential show mfp@corp.example", "PH-CRED-001"),
+        ("invite", &[("name", "ben"), ("role", "helpdesk")], "user list", "helpdesk"),
+        ("user", &[("name", "ben"), ("verb", "disable")], "user list", "disabled"),
+        ("queue", &[domain, ("verb", "hold")], "queue list -o json", "\"held\""),
+        ("queue", &[domain, ("verb", "release")], "queue list -o json", "\"retry\""),
+        ("retry-message", &[id], "queue list -o json", "\"retry\""),
+        ("queue", &[id, ("verb", "bounce")], "message trace", "failed"),
+        ("queue", &[domain, ("verb", "delete")], "message trace", "deleted"),
+        ("node", &[("name", "n2"), ("verb", "drain")], "node list", "draining"),
+    ];
+    for (change, fields, line, effect) in all {
+        let fields = [fields, &[("reason", "a test")]].concat();
+        let command = &site.step("review", change, &fields).has(200, &["Review"]).commands()[0];
+        cluster.ctl.says(&format!("{command} --dry-run"), 0, &[]);
+        site.step("apply", change, &fields).has(200, &["Continue"]);
+        cluster.ctl.until_it_says(line, effect);
+    }
+    cluster.ctl.ok(&["node", "resume", "n2"]);
+}
+
+fn every_page_has_commands_that_run(site: &Site) {
+    let cluster = &site.cluster;
+    refusing_route(cluster, "later.example", "451 4.3.0 Later");
+    send(cluster.smtp, ["127.0.31.7", "mfp"], ["scan@corp.example", "a@later.example"], "Scan");
+    send(cluster.smtp, ["127.0.44.9", "hall"], ["scan@corp.example", "b@partner.example"], "Scan");
+    cluster.ctl.until_it_says("device list --state refused", "127.0.44.9");
+    cluster.ctl.says("message trace --recipient b@partner.example", 0, &["127.0.44.9 was refused"]);
+    let new = cluster.ctl.json(&["device", "list", "--state", "new", "--search", "MFP"])["devices"].clone();
+    assert_eq!(json!([new[0]["address"], new[0]["connector"], new[1]]), json!(["127.0.31.7", "printers", null]));
+    cluster.ctl.says("route add '*' --name internet --mx --connectors hall", 0, &[]);
+    let routes =
+        site.admin.get("/routes").all("value=\"internet\"><input type=\"hidden\" name=\"recipient\" value=\"([^\"]*)");
+    assert_eq!(routes, [""], "no stranger's mail server is tried");
+    site.admin.post("/routes/test", &[("route", "internet")]).has(200, &["Name a recipient"]);
+    for path in [
+        "/",
+        "/messages?address=later.example&subject=Scan&client-ip=127.0.31.7&status=deferred&since=1h",
+        "/messages?user=scanner@corp.example&session=08DE2C41F0A31B77",
+        "/devices",
+        "/devices?state=all&find=mfp",
+        "/devices/test?address=127.0.9.9&recipient=a@b.example&user=scanner@corp.example&port=587",
+        "/devices/card?user=scanner@corp.example",
+        "/devices/card?address=127.0.31.7",
+        "/queue",
+        "/queue?domain=later.example",
+        "/connectors",
+        "/connector?name=printers&find=hall",
+        "/logins",
+        "/routes",
+        "/nodes",
+        "/history?object=connector/printers",
+        "/settings",
+    ] {
+        let commands = site.admin.get(path).has(200, &[]).commands();
+        assert!(!commands.is_empty(), "{path}");
+        for command in commands {
+            let (code, said) = cluster.ctl.line(&command);
+            // 1 is an answer: refused, or not healthy.
+            assert!(code <= 1, "{path}: {command}\n{said}");
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The JSON API, and the examples of `docs/api.md` as they are printed.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use std::process::Command;
+
+use posthouse_tests::clients::visitor::{CONSOLE, Page};
+use posthouse_tests::needs::{Need, skip};
+use posthouse_tests::tools::tools;
+use posthouse_tests::{TestCluster, claims, needs};
+use serde_json::Value;
+
+use super::site::{blocks, last_change, send, token};
+
+fn call(cluster: &TestCluster, token: &str, name: &str, body: &str) -> Page {
+    let bearer = format!("Authorization: Bearer {token}");
+    cluster.stranger(1).request(&format!("/api/v1/{name}"), &["-H", &bearer, "--data-binary", body])
+}
+
+/// Runs the examples in one language after the block that sets their variables, and checks what they did.
+fn examples(cluster: &TestCluster, language: &str, shell: &mut Command) {
+    send(cluster.smtp, ["127.0.31.7", "mfp"], ["scan@corp.example", "office@partner.example"], "Scan");
+    send(cluster.smtp, ["127.0.44.18", "mfp"], ["scan@corp.example", "office@partner.example"], "Scan");
+    cluster.ctl.until_it_says("message trace", "delivered");
+    cluster.ctl.until_it_says("device list --state refused", "127.0.44.18");
+    let create = blocks("docs/api.md", "sh").remove(0);
+    let words: Vec<&str> = create.split(' ').skip(1).collect();
+    assert!(cluster.ctl.command(&words).current_dir(cluster.path()).status().unwrap().success(), "{create}");
+    let others: Vec<String> = blocks("docs/api.md", language).into_iter().filter(|block| *block != create).collect();
+    assert_eq!(others.len(), 4, "{others:?}");
+    std::fs::copy(cluster.authority(), cluster.path().join("posthouse-ca.pem")).unwrap();
+    let script = others.join("\n").replace("https://relay.corp.example:8443", &cluster.stranger(0).origin);
+    let output = shell.arg(script).current_dir(cluster.path()).env("no_proxy", "localhost").output().unwrap();
+    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success() && said.contains("127.0.44.18") && said.contains("delivered"), "{said}");
+    cluster.ctl.says("allowlist list printers", 0, &["10.20.44.18", "Büro 3"]);
+    cluster.ctl.says("history list --limit 1", 0, &["tickets", "T-4711"]);
+}
+
+#[test]
+fn scripts_call_the_service_by_https() {
+    needs!("curl");
+    let mut cluster = TestCluster::start_with(CONSOLE);
+    claims! {
+        cluster;
+        the_examples_for_curl_work,
+        only_tokens_are_accepted,
+        a_slip_changes_nothing,
+        every_call_has_the_rights_of_the_token,
+    }
+}
+
+#[test]
+#[ignore = "extended: needs PowerShell"]
+fn the_examples_for_powershell_work() {
+    // No distribution has a package of it.
+    let Some(pwsh) =
+        ["pwsh".into(), tools().join("powershell/bin/pwsh")].into_iter().find(|path| path.missing().is_none())
+    else {
+        return skip("needs pwsh, or micromamba to install it");
+    };
+    let (cluster, mut shell) = (TestCluster::start_with(CONSOLE), Command::new(pwsh));
+    shell.env("SSL_CERT_FILE", cluster.authority()).env("DOTNET_ROOT", tools().join("powershell/lib/dotnet"));
+    shell.env("POWERSHELL_TELEMETRY_OPTOUT", "1").env("POWERSHELL_UPDATECHECK", "Off");
+    examples(&cluster, "powershell", shell.args(["-NoProfile", "-Command"]));
+}
+
+fn the_examples_for_curl_work(cluster: &TestCluster) {
+    examples(cluster, "sh", Command::new("sh").arg("-ec"));
+}
+
+fn only_tokens_are_accepted(cluster: &TestCluster) {
+    let admin = cluster.invited("anna", "admin");
+    admin.post("/api/v1/ListNodes", &[]).has(401, &["has no token"]);
+    call(cluster, &admin.cookies["__Host-posthouse"], "ListNodes", "{}").has(401, &[]);
+    let token = token(cluster, "monitoring", "viewer");
+    call(cluster, &token, "ListNodes", "").has(200, &["\"name\":\"n3\""]);
+    call(cluster, &format!("{token}x"), "ListNodes", "").has(401, &["PH-AUTH-001"]);
+    let mut browser = cluster.stranger(0);
+    browser.cookies.insert("__Host-posthouse".to_owned(), token.clone());
+    browser.get("/").has(303, &[]);
+    cluster.ctl.ok(&["user", "disable", "monitoring"]);
+    call(cluster, &token, "ListNodes", "").has(401, &[]);
+}
+
+fn a_slip_changes_nothing(cluster: &TestCluster) {
+    let token = token(cluster, "careless", "admin");
+    let add = |name: &str, rest: &str| {
+        call(cluster, &token, name, &format!(r#"{{"connector":"printers","ranges":["127.0.80.1"]{rest}}}"#))
+    };
+    add("AddAllowlistEntries", r#","options":{"dryrun":true}"#).has(400, &["unknown field `dryrun`"]);
+    add("AddAllowlistEntries", r#","dry_run":true"#).has(400, &["unknown field `dry_run`"]);
+    add("AddAllowlistEntries?dry_run=true", "").has(405, &[]);
+    add("AddAllowlistEntries", ",").has(400, &["line 1"]);
+    add("AddAllowlistEntry", "").has(404, &["AddAllowlistEntries"]);
+    add("AddAllowlistEntries", r#","options":{"dry_run":true}"#).has(200, &["\"dry_run\":true"]);
+    assert!(!cluster.ctl.ok(&["allowlist", "list"]).contains("127.0.80.1"));
+    let refused = call(cluster, &token, "AddAllowlistEntries", r#"{"connector":"printer","ranges":["127.0.80.1"]}"#);
+    let problem: Value = serde_json::from_str(&refused.has(404, &[]).body).unwrap();
+    assert_eq!((&problem["code"], &problem["exit_code"]), (&"PH-CONN-001".into(), &3.into()));
+}
+
+/// With an empty request each call of the table reads, is incomplete, or is above the role. None may change anything.
+fn every_call_has_the_rights_of_the_token(cluster: &TestCluster) {
+    let token = token(cluster, "reader", "viewer");
+    let listed = call(cluster, &token, "", "").all("one of: ([^\"]*)").concat();
+    let names: Vec<&str> = listed.split(", ").collect();
+    assert!(names.len() > 60 && !names.contains(&"SignIn") && !names.contains(&"Join"), "{listed}");
+    let before = last_change(&cluster.ctl);
+    for name in names {
+        let page = call(cluster, &token, name, "{}");
+        let changes =
+            ["Put", "Set", "Add", "Remove", "Delete", "Undo", "Rollback"].iter().any(|verb| name.starts_with(verb));
+        assert!(page.status < 500 && (page.status == 403 || !changes), "{name}: {}", page.body);
+        assert!(serde_json::from_str::<Value>(&page.body).unwrap().is_object(), "{name}");
+    }
+    assert_eq!(last_change(&cluster.ctl), before);
+}

@@ -1,0 +1,10 @@
+//! The web console and the JSON API.
+
+mod browser;
+mod changes;
+mod json_api;
+mod openid;
+mod requests;
+mod rights;
+mod sign_in;
+mod site;

@@ -1,0 +1,171 @@
+//! What each role may do, at every address in the list of the router.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+use posthouse_tests::clients::visitor::{CONSOLE, Page, Visitor};
+use posthouse_tests::{TestCluster, claims, needs};
+
+use super::site::{last_change, refusing_route, send};
+
+const ROLES: [&str; 4] = ["viewer", "helpdesk", "operator", "admin"];
+
+struct Site {
+    cluster: TestCluster,
+    /// One for each role.
+    people: [Visitor; 4],
+    /// A message that waits.
+    id: String,
+}
+
+#[test]
+fn each_role_has_its_rights() {
+    needs!("curl");
+    let cluster = TestCluster::start_with(CONSOLE);
+    refusing_route(&cluster, "slow.example", "451 4.3.0 Later");
+    cluster.ctl.ok(&["settings", "set", "helpdesk_connectors=printers"]);
+    send(cluster.smtp, ["127.0.31.7", "mfp"], ["scan@corp.example", "a@slow.example"], "Salaries");
+    cluster.ctl.until_it_says("queue list", "451");
+    let id = cluster.ctl.json(&["queue", "list"])["messages"][0]["id"].as_str().unwrap().to_owned();
+    let people = ROLES.map(|role| cluster.invited(&format!("a-{role}"), role));
+    let mut site = Site { cluster, people, id };
+    claims! {
+        site;
+        every_route_with_every_role,
+        the_helpdesk_adds_single_devices,
+        only_an_admin_is_offered_the_override_of_the_guard,
+        subjects_can_be_hidden,
+    }
+}
+
+/// Fields with which the lowest role of an address gets its page or its review. A new change fails here until it has some.
+fn fields(site: &Site, path: &str, revision: u64) -> String {
+    let of_change = match path.strip_prefix("/change/") {
+        None => {
+            return match path {
+                "/connector" => "name=printers",
+                "/devices/card" => "user=scanner@corp.example",
+                "/routes/test" => "recipient=a@partner.example",
+                _ => "",
+            }
+            .to_owned();
+        }
+        Some("allow") => "address=127.0.44.1&connector=printers&note=Reception",
+        Some("add-ranges") => "connector=printers&ranges=127.0.45.0/28",
+        Some("remove-range") => "connector=printers&range=127.0.46.1",
+        Some("retry-message") => &format!("id={}", site.id),
+        Some("queue") => "verb=hold&domain=slow.example",
+        Some("resend") => "",
+        Some("cancel-rule") => "id=1",
+        Some("quarantine") => &format!("verb=delete&id={}", site.id),
+        Some("new-connector") => "name=labels&template=anonymous-relay&ranges=127.0.47.1",
+        Some("edit-connector") => "name=printers&set.max_message_size=5MB",
+        Some("delete-connector") => "name=printers",
+        Some("new-login") => "user=new@corp.example&set.senders=new@corp.example",
+        Some("edit-login") => "user=scanner@corp.example&set.enabled=false",
+        Some("rotate-login" | "delete-login") => "user=scanner@corp.example",
+        Some("new-route") => "name=other&domains=other.example&hosts=127.0.0.1:1&tls=off",
+        Some("edit-route") => "name=slow&hosts=127.0.0.1:1",
+        Some("route-secret") => "name=with-login&secret=another",
+        Some("add-domain") => "name=new.example&type=authoritative",
+        Some("remove-domain") => "name=corp.example",
+        Some("node") => "name=n2&verb=drain",
+        Some("front") => "name=front1&verb=drain",
+        Some("undo") => &format!("revision={revision}"),
+        Some("settings") => "set.time_zone=Europe/Berlin",
+        Some("invite") => "name=new&role=admin",
+        Some("user") => "name=a-viewer&verb=disable",
+        Some(_) => panic!("{path} has no fields here"),
+    };
+    of_change.to_owned()
+}
+
+fn post(visitor: &Visitor, path: &str, form: &str) -> Page {
+    visitor.post(path, &form.split('&').filter_map(|field| field.split_once('=')).collect::<Vec<_>>())
+}
+
+fn every_route_with_every_role(site: &Site) {
+    let ctl = &site.cluster.ctl;
+    let with_login =
+        "step=apply&name=with-login&domains=login.example&hosts=localhost:1&tls=verified&user=a&password=b";
+    post(&site.people[3], "/change/new-route", with_login).has(200, &["is added"]);
+    post(&site.people[1], "/change/allow", "step=apply&connector=printers&address=127.0.46.1&note=Plotter")
+        .has(200, &[]);
+    let before = last_change(ctl);
+    let routes = site.people[0].get("/roles").all("<td>(\\w+</td><td><code>[^<]*)</code>");
+    assert!(routes.len() >= 49, "{routes:?}");
+    for route in routes.iter().map(|route| route.replace("</td><td><code>", " ")) {
+        let [lowest, methods, path] = route.split(' ').collect::<Vec<_>>()[..] else { panic!("{route}") };
+        let Some(lowest) = ROLES.iter().position(|role| *role == lowest) else {
+            assert!(path.starts_with("/sign-") || path == "/invitation", "{path} is open to anyone");
+            continue;
+        };
+        let form = fields(site, path, before);
+        for method in methods.split(',') {
+            let ask = |visitor: &Visitor, step: &str| match method {
+                "GET" => visitor.get(&format!("{path}?step={step}&{form}")),
+                _ => post(visitor, path, &format!("step={step}&{form}")),
+            };
+            let stranger = ask(&site.cluster.stranger(0), "apply");
+            assert!(stranger.header("location").starts_with("/sign-in") && stranger.body.is_empty(), "{route}");
+            // A secret is not taken from an address.
+            if (method, path) == ("GET", "/change/route-secret") {
+                continue;
+            }
+            for (rank, visitor) in site.people.iter().enumerate() {
+                // Not even `apply` changes anything by GET, or above one's role.
+                let page = ask(visitor, if method == "POST" && rank >= lowest { "review" } else { "apply" });
+                let expected = match path {
+                    _ if rank < lowest => 403,
+                    "/search" => 303,
+                    "/change/cancel-rule" => 404,
+                    _ => 200,
+                };
+                assert_eq!(page.status, expected, "{method} {path} as {}:\n{}", ROLES[rank], page.text());
+            }
+        }
+    }
+    assert_eq!(last_change(ctl), before);
+    assert_eq!(ctl.json(&["queue", "list"])["messages"][0]["id"], site.id);
+}
+
+fn the_helpdesk_adds_single_devices(site: &Site) {
+    let (ctl, helpdesk) = (&site.cluster.ctl, &site.people[1]);
+    ctl.says("connector create erp --template anonymous-relay --from 127.0.60.1", 0, &[]);
+    let allow = |form: &str| post(helpdesk, "/change/allow", &format!("step=apply&{form}"));
+    allow("address=127.0.44.2&connector=erp&note=Printer").has(403, &["helpdesk_connectors"]);
+    allow("address=127.0.44.0/30&connector=printers&note=Printer").has(400, &["address is not valid"]);
+    allow("address=127.0.44.2&connector=printers").has(400, &["\"note\" is empty"]);
+    post(helpdesk, "/change/add-ranges", "step=apply&connector=printers&ranges=127.0.44.0/30&note=All").has(403, &[]);
+    post(helpdesk, "/change/queue", "step=apply&verb=retry&domain=slow.example").has(403, &[]);
+
+    allow("address=127.0.44.2&connector=printers&note=Printer&ticket=T-7").has(200, &["127.0.44.2 is allowed"]);
+    let own = last_change(ctl);
+    ctl.says("history list --limit 1", 0, &["a-helpdesk", "T-7"]);
+    ctl.says("allowlist list --search printer", 0, &["127.0.44.2"]);
+    ctl.ok(&["allowlist", "add", "printers", "127.0.48.0/24"]);
+    let undo = |revision: u64| post(helpdesk, "/change/undo", &format!("step=apply&revision={revision}"));
+    undo(last_change(ctl)).has(403, &["needs operator"]);
+    undo(own).has(200, &["is undone"]);
+    assert!(!ctl.says("allowlist list printers", 0, &["127.0.48.0/24"]).contains("127.0.44.2"));
+}
+
+fn only_an_admin_is_offered_the_override_of_the_guard(site: &Site) {
+    let [.., operator, admin] = &site.people;
+    let wide = "connector=printers&ranges=10.0.0.0/8&reason=Migration";
+    let refused = post(operator, "/change/add-ranges", &format!("step=apply&accept_risk=on&{wide}"));
+    assert!(!refused.has(422, &["PH-ALLOW-007"]).text().contains("Override"));
+    post(admin, "/change/add-ranges", &format!("step=apply&{wide}")).has(422, &["Override the open-relay guard"]);
+    assert!(!admin.get(&format!("/change/add-ranges?step=review&accept_risk=on&{wide}")).body.contains(" checked"));
+    post(admin, "/change/add-ranges", &format!("step=apply&accept_risk=on&{wide}")).has(200, &["--accept-risk"]);
+    admin.get("/history").has(200, &["10.0.0.0/8", "guard"]);
+    site.cluster.ctl.ok(&["history", "undo", "last", "--yes"]);
+}
+
+fn subjects_can_be_hidden(site: &Site) {
+    let paths = [&format!("/messages?id={}", site.id), "/messages", "/messages.csv", "/messages?subject=alar"];
+    let seen = |visitor: &Visitor| paths.map(|path| visitor.get(path).body.contains("Salaries"));
+    assert_eq!(seen(&site.people[0]), [true; 4]);
+    site.cluster.ctl.ok(&["settings", "set", "subjects_for=operator"]);
+    assert_eq!(site.people.each_ref().map(seen), [[false; 4], [false; 4], [true; 4], [true; 4]]);
+    // Whether a search finds the message would give the subject away.
+    site.people[1].get("/messages?subject=Sal").has(403, &["operator"]);
+}
