@@ -1,8 +1,8 @@
 //! Measures a node that starts with a million messages: the time until it is ready and has all of them in its queue,
-//! the time of an administrator's queries, and its memory. `cargo build --release && cargo bench -p posthouse-benches
+//! the time of an administrator's queries and of the console's pages, and its memory. `cargo build --release && cargo bench -p posthouse-benches
 //! --bench million`, with some gigabytes of disk. Options after `--`: `--messages 100000` sets the number of messages,
 //! `--watch 120` the seconds for which the node is observed when it has them all, and `--dir DIR` the disk. It fails if
-//! the node uses too much memory or starts too slowly. The spool is still in the system's cache, as after a restart of
+//! the node uses too much memory or starts too slowly, or a page needs more than 2 s. The spool is still in the system's cache, as after a restart of
 //! the process and not of the machine.
 
 use std::io::{Error, Result};
@@ -10,13 +10,15 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use posthouse_benches::pages::slower_than;
 use posthouse_benches::relay::process;
-use posthouse_benches::relay::relays::{node, start_node};
+use posthouse_benches::relay::relays::{NODE_FILE, node, start_node};
 use posthouse_node::queue::MESSAGES;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_smtp::mail::{Envelope, ForwardPath, ReversePath};
 use posthouse_storage::spool::{NewMessage, Spool, TrackingLimits};
+use posthouse_tests::clients::visitor::Visitor;
 use posthouse_tests::{Ctl, binary, free_port, try_http_get, until};
 use tokio::task::JoinSet;
 
@@ -24,6 +26,17 @@ use tokio::task::JoinSet;
 const RESIDENT_MAX_MB: f64 = 600.0;
 /// Time limit until the node is ready.
 const READY_MAX: Duration = Duration::from_secs(30);
+/// Time limit for these pages of the console.
+const PAGE_MAX: Duration = Duration::from_secs(2);
+const PAGES: [&str; 7] = [
+    "/",
+    "/queue",
+    "/queue?domain=d7.example",
+    "/change/queue?verb=retry&domain=d7.example",
+    "/messages",
+    "/messages?address=user7@d7.example",
+    "/nodes",
+];
 /// After this time, the start has failed.
 const START_MAX: Duration = Duration::from_secs(600);
 /// Number of messages written in parallel, which share syncs.
@@ -138,6 +151,8 @@ fn queued(metrics: &str) -> u64 {
 
 /// Restarts the node and measures it.
 fn measure(program: &Path, dir: &Path, http: SocketAddr, options: &Options) -> Result<()> {
+    let (file, console) = (dir.join(NODE_FILE), free_port());
+    std::fs::write(&file, format!("{}[console]\nlisten = \"127.0.0.1:{console}\"\n", std::fs::read_to_string(&file)?))?;
     let began = Instant::now();
     let mut node = start_node(program, dir);
     let page = |path: &str| try_http_get(http, path).ok().filter(|(status, _)| *status == 200);
@@ -153,7 +168,11 @@ fn measure(program: &Path, dir: &Path, http: SocketAddr, options: &Options) -> R
 
     // Meanwhile the node attempts deliveries and records the results.
     std::thread::sleep(options.watch);
-    ask(dir, options.messages);
+    let ctl = Ctl::new(&["--config-dir", &dir.join("ctl").display().to_string(), "--context", "bench"]);
+    ask(&ctl, options.messages);
+    let mut visitor = Visitor::new(console, dir.join("data/ca.crt"));
+    visitor.submit("/sign-in", &[("link", ctl.ok(&["console"]).trim())]);
+    let slow = slower_than(PAGE_MAX, &visitor, &PAGES, true);
     assert!(matches!(node.child.try_wait(), Ok(None)), "the node has ended");
     let megabytes = |octets: u64| octets as f64 / 1e6;
     let resident = megabytes(process::resident(node.child.id()));
@@ -167,12 +186,11 @@ fn measure(program: &Path, dir: &Path, http: SocketAddr, options: &Options) -> R
         let (ready, within) = (ready.as_secs(), READY_MAX.as_secs());
         return Err(Error::other(format!("{most:.0} MB of {RESIDENT_MAX_MB:.0}, ready after {ready} s of {within}")));
     }
-    Ok(())
+    if slow.is_empty() { Ok(()) } else { Err(Error::other(format!("too slow: {}", slow.join(", ")))) }
 }
 
 /// Queries the queue as an administrator does. The memory for that counts, too.
-fn ask(dir: &Path, messages: u64) {
-    let ctl = Ctl::new(&["--config-dir", &dir.join("ctl").display().to_string(), "--context", "bench"]);
+fn ask(ctl: &Ctl, messages: u64) {
     let number = messages / 2;
     let recipient = format!("user{number}@d{}.example", number % DOMAINS);
     for words in [

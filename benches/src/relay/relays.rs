@@ -11,7 +11,7 @@ use posthouse_tests::{Ctl, Proc, free_port, http_get};
 /// Time limit for a relay's first answer.
 const START: Duration = Duration::from_secs(60);
 /// Name of the configuration file in a node's directory.
-const NODE_FILE: &str = "node.toml";
+pub const NODE_FILE: &str = "node.toml";
 
 /// A running relay, stopped on drop.
 pub struct Relay {

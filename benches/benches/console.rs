@@ -1,0 +1,55 @@
+//! Measures the pages of the console on three nodes: as the cluster starts, with 100,000 ranges, and with a silent node
+//! too. `cargo build --release && cargo bench -p posthouse-benches --bench console`. It fails if a page needs more than
+//! 300 ms, or 2 s with the silent node. The bench `million` has the pages with a long queue.
+
+use std::io::{Error, Result};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use posthouse_benches::pages::slower_than;
+use posthouse_tests::clients::visitor::CONSOLE;
+use posthouse_tests::{Device, TestCluster};
+use rustix::process::Signal;
+
+const RANGES: u32 = 100_000;
+const PAGES: [&str; 14] = [
+    "/",
+    "/messages?address=a@partner.example",
+    "/devices?address=127.0.44.18",
+    "/devices/card?address=127.0.31.7",
+    "/queue",
+    "/connectors",
+    "/connector?name=printers",
+    "/connector?name=printers&find=plotter",
+    "/change/allow?step=review&address=127.0.44.18&connector=printers&note=Printer",
+    "/logins",
+    "/routes",
+    "/nodes",
+    "/history",
+    "/settings",
+];
+
+fn main() -> Result<()> {
+    let cluster = TestCluster::start_with(CONSOLE);
+    let visitor = cluster.invited("anna", "admin");
+    for source in ["127.0.31.7", "127.0.44.18"] {
+        Device::new(source, cluster.smtp).send(source, "a@partner.example");
+    }
+    println!("With one range");
+    let mut slow = slower_than(Duration::from_millis(300), &visitor, &PAGES, false);
+
+    // Every other address, so that no two are one range.
+    let rows = (0..RANGES).map(|number| format!("{}\n", Ipv4Addr::from((10 << 24) + number * 2)));
+    let file = cluster.path().join("ranges.txt");
+    std::fs::write(&file, rows.collect::<String>())?;
+    cluster.ctl.says("settings set relay_addresses_max=200000", 0, &[]);
+    cluster.ctl.says(&format!("allowlist add printers --note Printer --yes --from-file {}", file.display()), 0, &[]);
+    println!("With {RANGES} ranges");
+    slow.extend(slower_than(Duration::from_millis(300), &visitor, &PAGES, false));
+
+    let silent = cluster.procs[if cluster.leader() == 1 { 2 } else { 1 }].as_ref().ok_or(Error::other("no node"))?;
+    silent.signal(Signal::STOP);
+    println!("With a silent node too");
+    slow.extend(slower_than(Duration::from_secs(2), &visitor, &PAGES, true));
+    if slow.is_empty() { Ok(()) } else { Err(Error::other(format!("too slow: {}", slow.join(", ")))) }
+}
