@@ -7,13 +7,13 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::FalseyValueParser;
 use jiff::tz::TimeZone;
+use posthouse_client::{parse, time_zone};
 use posthouse_proto::v1::ListRequest;
 
 use crate::client::{Client, Target, nowhere_to_go};
 use crate::context::ContextStore;
 use crate::error::{Exit, Failure, code};
 use crate::output::{Format, Out};
-use crate::{parse, time_zone};
 
 /// Default socket of a node for local calls.
 pub(crate) const NODE_SOCKET: &str = "/run/posthouse/node.sock";

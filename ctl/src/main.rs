@@ -33,7 +33,6 @@ use std::process::ExitCode;
 
 use clap::FromArgMatches;
 use clap::error::ErrorKind;
-use posthouse_client::{parse, range_list, time_zone};
 
 use crate::cli::{Cli, refuse_empty};
 use crate::console::Console;
@@ -71,7 +70,7 @@ fn run(cli: Cli, args: &[OsString]) -> Result<u8, Failure> {
     runtime.block_on(async {
         let (mut command, console) = (cli.command, Console::new(cli.global));
         // The command line has a time without a zone, and is read again in that of the cluster.
-        if time_zone::was_assumed() {
+        if posthouse_client::time_zone::was_assumed() {
             console.client_in_zone().await?;
             let again = cli::parse(&mut cli::command(), args).and_then(|given| Cli::from_arg_matches(&given));
             command = again.map_err(|error| parser_error::refused(&error, &cli::command(), args))?.command;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use posthouse_client::parse;
 use posthouse_proto::v1::{AwaitRevisionReply, AwaitRevisionRequest, RelayGain, WriteOptions, WriteReply};
 use serde_json::{Map, Value, json};
 
@@ -10,7 +11,6 @@ use crate::client::{Client, WAIT_MARGIN};
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::output::{self, Format, Out, Rows, addresses, or_dash};
-use crate::parse;
 
 /// Flags of every change.
 #[derive(Clone, Debug, Args)]

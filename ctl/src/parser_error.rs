@@ -141,8 +141,8 @@ fn usage_of(tree: &Command, path: &str) -> String {
 
 /// The number that stands before a lone unit, as in `50 MB`.
 fn number_before(unit: &str, args: &[OsString]) -> Option<String> {
-    let is_unit =
-        crate::parse::size(&format!("1{unit}")).is_ok() || crate::parse::duration(&format!("1{unit}")).is_ok();
+    let is_unit = posthouse_client::parse::size(&format!("1{unit}")).is_ok()
+        || posthouse_client::parse::duration(&format!("1{unit}")).is_ok();
     let at = args.iter().position(|word| word == unit)?;
     let number = args.get(at.checked_sub(1)?)?.to_str()?;
     (is_unit && !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit())).then(|| number.to_owned())

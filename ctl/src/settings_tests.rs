@@ -3,6 +3,7 @@
 
 use std::fmt::Write as _;
 
+use posthouse_client::parse::grouped;
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::credential::Credential;
 use posthouse_policy::route::SendConnector;
@@ -13,7 +14,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use crate::parse::grouped;
 use crate::setting_values::{Given, value_name, written};
 
 /// A value as it is typed.

@@ -5,10 +5,10 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::Args;
+use posthouse_client::parse;
 
 use crate::error::{Exit, Failure};
 use crate::output::{self, Format};
-use crate::parse;
 
 /// Flags of commands that can repeat themselves.
 #[derive(Debug, Args)]

@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand, ValueEnum};
 use posthouse_client::devices::{refusal_in_words, state};
+use posthouse_client::parse::{self, grouped};
 use posthouse_proto::v1::{Device, ListDevicesRequest};
 
 use super::shared::nodes::complete;
@@ -9,7 +10,6 @@ use super::shared::paging::note_more;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{Cell, Rows, ago, or_dash};
-use crate::parse::{self, grouped};
 
 /// `device …`.
 #[derive(Debug, Subcommand)]

@@ -1,6 +1,7 @@
 //! `status`: the cluster on one screen, or the next step on a machine that belongs to no cluster yet.
 
 use clap::Args;
+use posthouse_client::parse::grouped;
 use posthouse_client::status::{copies, front_trouble, is_repeated, node_state, taking_over};
 use posthouse_proto::v1::{CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member};
 
@@ -9,7 +10,6 @@ use super::shared::{local, risks};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Cell, Format, Out, Page, Rows, Tone, due, or_dash};
-use crate::parse::grouped;
 use crate::watch::WatchFlags;
 
 /// Flags of `status`.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use posthouse_client::parse;
 use posthouse_client::words::logins;
 use posthouse_proto::v1::{
     CreateConsoleLinkRequest, ListAdministratorsReply, ListRequest, NameRequest, PutAdministratorReply,
@@ -21,7 +22,6 @@ use crate::context::{Context, Contexts};
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Rows, due, or_dash};
-use crate::parse;
 
 /// `user …`.
 #[derive(Debug, Subcommand)]

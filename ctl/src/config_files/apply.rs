@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use posthouse_client::parse;
 use posthouse_proto::v1::{ChangeConfigurationRequest, ConfigurationChange, Problem, WriteOptions, WriteReply};
 
 use super::cluster::{self, Cluster};
@@ -17,7 +18,6 @@ use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish, gains_table};
 use crate::output::{self, Format};
-use crate::parse;
 
 /// The files.
 #[derive(Clone, Debug, Args)]

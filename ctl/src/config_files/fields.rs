@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use clap::ValueEnum;
+use posthouse_client::parse;
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::credential::Credential as StoredCredential;
 use posthouse_policy::route::SendConnector;
@@ -18,7 +19,6 @@ use crate::commands::credential::flags::CredentialFlags;
 use crate::commands::route::authorities_in;
 use crate::error::Failure;
 use crate::output::flattened;
-use crate::parse;
 use crate::setting_values::{self, Given, written};
 
 /// The settings of a kind that files have, and its other keys.

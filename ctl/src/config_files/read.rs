@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use posthouse_client::parse::{self, Expiry};
 use posthouse_policy::connector::{DomainKind, RecipientDomainPattern, RemoteIpRange};
 use posthouse_policy::credential::Credential;
 use posthouse_policy::setting::Record;
@@ -15,7 +16,6 @@ use toml::de::{DeTable, DeValue};
 
 use super::{Fields, Id, Kind, Object, Objects, RangeFacts, called, fields};
 use crate::error::{Exit, Failure, code, nearest};
-use crate::parse::{self, Expiry};
 
 /// Largest file: a connector with about a million ranges.
 const FILE_BYTES_MAX: u64 = 64 << 20;

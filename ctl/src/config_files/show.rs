@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use posthouse_client::parse::grouped;
 use posthouse_proto::v1::{ReadUsageRequest, UsedRange};
 use serde_json::{Map, Value, json};
 
@@ -11,7 +12,6 @@ use super::trial::Tried;
 use super::{Kind, called};
 use crate::client::Client;
 use crate::output::{ago, or_dash, quoted};
-use crate::parse::grouped;
 
 /// Ranges shown of one object; the others are counted.
 const RANGES_SHOWN: usize = 20;

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
+use posthouse_client::parse::{self, Expiry};
+use posthouse_client::range_list;
 use posthouse_policy::state::HISTORY_OBJECTS_MAX;
 use posthouse_proto::v1::{
     AddAllowlistEntriesRequest, ChangeConfigurationRequest, ConfigurationChange, ConfigurationChangeResult,
@@ -26,8 +28,6 @@ use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, confirm_gains, finish};
 use crate::output::{self, Cell, Rows, Tone, addresses, ago, due, or_dash, short_time};
-use crate::parse::{self, Expiry};
-use crate::range_list;
 
 /// `allowlist …`.
 #[derive(Debug, Subcommand)]

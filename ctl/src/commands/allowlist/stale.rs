@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use jiff::Timestamp;
+use posthouse_client::parse::grouped;
 use posthouse_proto::v1::{
     AllowlistEntry, ListAllowlistEntriesReply, ListAllowlistEntriesRequest, RemoveAllowlistEntriesRequest, UsageScope,
     WriteOptions, WriteReply,
@@ -22,7 +23,6 @@ use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish, gains_table};
 use crate::output::{self, Rows, ago, or_dash, short_time};
-use crate::parse::grouped;
 
 /// Flags of `allowlist stale`.
 #[derive(Debug, Args)]

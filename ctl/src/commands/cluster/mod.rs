@@ -5,6 +5,7 @@ pub(super) mod upgrade;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use posthouse_client::parse;
 use posthouse_proto::v1::{
     ClusterStatusReply, CreateJoinTokenRequest, InitClusterReply, InitClusterRequest, JoinToken, ListRequest,
     NameRequest, WriteReply,
@@ -19,7 +20,6 @@ use crate::context::Context;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Format, Out, Rows, due, or_dash, short_time};
-use crate::parse;
 use crate::watch::WatchFlags;
 use upgrade::UpgradeCommand;
 

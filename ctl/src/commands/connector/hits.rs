@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use posthouse_client::parse::{self, grouped};
 use posthouse_proto::v1::{ListAllowlistEntriesRequest, UsageScope};
 use serde_json::json;
 
@@ -14,7 +15,6 @@ use crate::commands::shared::usage::{before, was_seen_since};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{Rows, ago, or_dash};
-use crate::parse::{self, grouped};
 
 /// Flags of `connector hits`.
 #[derive(Debug, Args)]

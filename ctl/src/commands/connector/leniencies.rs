@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use jiff::Timestamp;
+use posthouse_client::parse::{self, grouped};
 use posthouse_proto::v1::{Connector, LeniencySwitch, LeniencyUse, ListLenienciesRequest};
 use serde_json::json;
 
@@ -16,7 +17,6 @@ use crate::commands::shared::usage::{before, was_seen_since};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Rows, ago};
-use crate::parse::{self, grouped};
 
 /// An exception must have been on this long before it can count as one that no device needs.
 const TRIED_MIN: Duration = Duration::from_secs(28 * 24 * 3600);

@@ -12,6 +12,8 @@ mod words;
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
+use posthouse_client::parse::grouped;
+use posthouse_client::shortcuts::Template;
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
 use posthouse_proto::v1::{Connector, ListConnectorsReply, NameRequest, PutConnectorRequest};
 
@@ -23,10 +25,8 @@ use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, confirm_gains, finish};
 use crate::output::{Format, Rows, ago, or_dash, quoted, size};
-use crate::parse::grouped;
 use flags::ConnectorFlags;
 use lookup::{CONNECTOR, find, names, with_usage};
-use posthouse_client::shortcuts::Template;
 use wizard::Wizard;
 use words::{auth_word, bind_words, range_words, rate_words, relay_word, state_word, tls_word, values};
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use posthouse_client::parse::grouped;
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::setting::{Kind, Record};
 use posthouse_proto::v1::Connector;
@@ -11,7 +12,6 @@ use super::words::{auth_word, bind_words, rate_words, state_word, tls_word, valu
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Format, ago, flattened, is_any, limit, plain, size};
-use crate::parse::grouped;
 
 /// Settings that the first lines always have.
 const IN_SUMMARY: [&str; 2] = ["enabled", "bindings"];

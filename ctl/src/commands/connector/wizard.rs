@@ -4,13 +4,13 @@
 use std::io::{self, BufRead, Read, Write};
 
 use clap::ValueEnum;
+use posthouse_client::parse;
+use posthouse_client::shortcuts::Template;
 use posthouse_policy::connector::RemoteIpRange;
 
 use super::flags::ConnectorFlags;
 use crate::error::{Exit, Failure, code};
 use crate::output::quoted;
-use crate::parse;
-use posthouse_client::shortcuts::Template;
 
 /// Tries per question, so that a script with wrong answers ends.
 const TRIES_MAX: usize = 5;

@@ -1,10 +1,10 @@
 //! The settings of a receive connector as cells of a table.
 
 pub(super) use posthouse_client::connector::{auth_word, bind_words, rate_words, relay_word, tls_word, values};
+use posthouse_client::parse::grouped;
 use posthouse_proto::v1::Connector;
 
 use crate::output::{Cell, Tone, is_any, or_dash};
-use crate::parse::grouped;
 
 pub(super) fn state_word(connector: &Connector) -> Cell {
     match connector.enabled {

@@ -4,12 +4,12 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use clap::Args;
+use posthouse_client::parse;
 use posthouse_policy::credential::Credential as StoredCredential;
 use posthouse_proto::v1::{Credential, PutCredentialRequest, StringList};
 
 use crate::error::{Exit, Failure, code};
 use crate::mutation::WriteFlags;
-use crate::parse;
 use crate::secret_files::password_file::{password_in, password_of_stdin};
 use crate::setting_values::Given;
 

@@ -7,6 +7,7 @@ mod spreadsheet;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use posthouse_client::parse;
 use posthouse_policy::credential::Credential as StoredCredential;
 use posthouse_proto::v1::{
     Credential, ListCredentialsReply, ListRequest, NameRequest, PutCredentialReply, PutCredentialRequest, StringList,
@@ -23,7 +24,6 @@ use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Cell, Format, Rows, Tone, due, or_dash, quoted, short_time};
-use crate::parse;
 use flags::{CreateArgs, CredentialFlags, Password, PasswordFlags, SecretFlags, request};
 
 /// `credential …`.

@@ -6,6 +6,7 @@ mod words;
 use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
+use posthouse_client::parse;
 use posthouse_proto::problem::{self, ProblemCode};
 use posthouse_proto::v1::{ExplainIpReply, ExplainIpRequest};
 use serde_json::json;
@@ -13,7 +14,6 @@ use serde_json::json;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code, nearest};
 use crate::output::{Cell, Format, Page, Rows, Tone, addresses, is_any, or_dash};
-use crate::parse;
 
 /// `explain …`.
 #[derive(Debug, Subcommand)]

@@ -7,6 +7,7 @@ mod word;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use posthouse_client::parse::grouped;
 use posthouse_client::status::{front_state, front_trouble};
 use posthouse_proto::v1::{
     Front, FrontBackendStatus, JoinClusterRequest, ListFrontsReply, ListNodesReply, ListRequest, NameRequest,
@@ -21,7 +22,6 @@ use crate::console::{Console, FRONT_SOCKET};
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Cell, Format, Out, Rows, Tone, ago, or_dash};
-use crate::parse::grouped;
 use crate::watch::WatchFlags;
 use haproxy::HaproxyArgs;
 use keepalived::KeepalivedArgs;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::Timestamp;
+use posthouse_client::parse;
 use posthouse_proto::v1::{Connector, LogSessionRequest, ReadSessionsRequest, SessionLine};
 
 use super::shared::messages::note_period;
@@ -14,7 +15,7 @@ use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::WriteFlags;
-use crate::{output, parse};
+use crate::output;
 
 /// `log …`.
 #[derive(Debug, Subcommand)]
@@ -185,7 +186,7 @@ async fn stored(
         if let Some(other) = time.get(..10).filter(|this| *this != day && !args.terse && !console.out.format.is_json())
         {
             other.clone_into(&mut day);
-            output::text(&format!("{day}, {}\n", crate::time_zone::name()))?;
+            output::text(&format!("{day}, {}\n", posthouse_client::time_zone::name()))?;
         }
         print(line, args.terse, console)?;
     }

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use posthouse_client::parse::grouped;
 use posthouse_proto::v1::{LogLine, ReadLogRequest};
 use serde_json::{Map, Value};
 
@@ -11,7 +12,6 @@ use crate::commands::shared::nodes::complete;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output;
-use crate::parse::grouped;
 
 /// Between two requests of `--follow`.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use jiff::Timestamp;
+use posthouse_client::parse::{self, grouped};
 use posthouse_proto::v1::{MessageExportRequest, TraceEvent, TracedMessage};
 use posthouse_runtime::csv_cell::without_formula;
 use serde_json::{Map, Value};
@@ -18,7 +19,6 @@ use crate::commands::shared::paging::Progress;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output;
-use crate::parse::{self, grouped};
 
 /// Exchange's fields, in its order.
 const FIELDS: [&str; 30] = [

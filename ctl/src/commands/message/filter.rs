@@ -1,9 +1,8 @@
 //! The options that select tracked messages.
 
 use clap::{Args, ValueEnum};
+use posthouse_client::parse;
 use posthouse_proto::v1::LetterFilter;
-
-use crate::parse;
 
 /// Filters of delivered and queued messages.
 #[derive(Debug, Args)]

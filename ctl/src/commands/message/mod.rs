@@ -11,6 +11,7 @@ use std::fmt::Write as _;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use posthouse_client::messages::refusals_like;
+use posthouse_client::parse;
 use posthouse_proto::v1::{
     LetterFilter, ListRefusalsRequest, MessageTraceReply, MessageTraceRequest, TraceEvent, TracedMessage,
 };
@@ -23,7 +24,6 @@ use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::output::{self, Cell, Format, Rows, Tone, ago, or_dash, short_time, size};
-use crate::parse;
 use filter::TracedFlags;
 
 /// Longer than tracking is kept.
@@ -260,7 +260,7 @@ fn details(message: &TracedMessage) -> String {
     fact("subject", &message.subject);
     fact("message-id", &message.message_id);
     fact("received", &format!("{} ({})", short_time(&message.received_at), ago(&message.received_at)));
-    fact("time zone", &crate::time_zone::name());
+    fact("time zone", &posthouse_client::time_zone::name());
     fact("size", &size(message.size));
     let mut client = message.client_ip.clone();
     for (word, value) in

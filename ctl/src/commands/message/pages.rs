@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use jiff::Timestamp;
+use posthouse_client::parse::grouped;
 use posthouse_proto::tracking::merge;
 use posthouse_proto::v1::{LetterFilter, MessageTraceRequest, TracedMessage};
 use serde::Serialize;
@@ -13,7 +14,6 @@ use crate::client::Client;
 use crate::commands::shared::paging::{Progress, ROWS_MAX, add_names};
 use crate::error::Failure;
 use crate::output::short_time;
-use crate::parse::grouped;
 
 /// What was found.
 #[derive(Debug, Serialize)]

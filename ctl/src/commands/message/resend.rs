@@ -4,6 +4,7 @@ use std::io;
 
 use clap::{Args, ValueEnum};
 use jiff::Timestamp;
+use posthouse_client::parse;
 use posthouse_proto::v1::{LetterFilter, MessageResendRequest, QueueChangeReply};
 use serde_json::json;
 
@@ -14,7 +15,7 @@ use crate::commands::shared::paging::Progress;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::MessageWriteFlags;
-use crate::{output, parse};
+use crate::output;
 
 /// Options of `message resend`.
 #[derive(Debug, Args)]

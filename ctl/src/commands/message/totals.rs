@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use clap::ValueEnum;
 use jiff::Timestamp;
+use posthouse_client::parse::{self, grouped};
 use posthouse_proto::v1::{LetterFilter, TracedMessage};
 use serde::Serialize;
 use serde_json::json;
@@ -14,7 +15,6 @@ use crate::commands::shared::nodes::complete;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Rows, or_dash, size};
-use crate::parse::{self, grouped};
 
 /// What messages are counted by.
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -7,6 +7,7 @@ mod state;
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use posthouse_client::parse;
 use posthouse_proto::v1::{
     JoinClusterRequest, Label, Member, SessionRequest, SetNodeRequest, SetNodeWeightRequest, WriteOptions, WriteReply,
 };
@@ -22,7 +23,6 @@ use crate::console::{Console, NODE_SOCKET};
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Format, or_dash};
-use crate::parse;
 use remove::RemoveArgs;
 use state::{NODE, Wanted, nodes, set_state};
 

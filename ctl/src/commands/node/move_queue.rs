@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use posthouse_client::parse::grouped;
 use posthouse_client::status::Left;
 use posthouse_policy::state::Member as StoredMember;
 use posthouse_proto::v1::Member;
@@ -11,7 +12,6 @@ use super::state::NODE;
 use crate::client::Client;
 use crate::error::{Exit, Failure, code};
 use crate::output;
-use crate::parse::grouped;
 
 /// Time between two checks.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use posthouse_client::parse::{self, grouped};
 use posthouse_proto::v1::RemoveNodeRequest;
 use tokio::time::Instant;
 
@@ -14,7 +15,6 @@ use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output;
-use crate::parse::{self, grouped};
 
 /// Time between two checks of the queue.
 const INTERVAL: Duration = Duration::from_secs(1);

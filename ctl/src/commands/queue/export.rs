@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use posthouse_client::parse::grouped;
 use posthouse_proto::v1::{LetterPart, QueueReadRequest, QueueRequest, QueuedMessage};
 use serde_json::json;
 use tempfile::NamedTempFile;
@@ -22,7 +23,6 @@ use crate::commands::shared::paging::{self, ROWS_MAX};
 use crate::console::Console;
 use crate::error::{Exit, Failure, code, deepest_cause};
 use crate::output;
-use crate::parse::grouped;
 
 /// Timeout of each part, longer than the timeout between the two nodes.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use posthouse_client::parse;
 use posthouse_proto::v1::QueueRequest;
 
 use crate::error::Failure;
-use crate::parse;
 
 /// The delivery state of a queued message.
 #[derive(Clone, Copy, Debug, ValueEnum)]

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use posthouse_client::parse::{age, grouped};
 use posthouse_proto::v1::{QueueChangeReply, QueueListReply, QueueRequest, QueueSummaryReply, QueuedMessage};
 use serde_json::json;
 
@@ -25,7 +26,6 @@ use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::MessageWriteFlags;
 use crate::output::{self, Cell, Format, Rows, Tone, ago, due, or_dash, size};
-use crate::parse::{age, grouped};
 use filter::{FilterFlags, which_messages};
 use named::{all_are_there, are_all};
 use pages::Messages;

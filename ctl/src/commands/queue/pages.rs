@@ -5,6 +5,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
+use posthouse_client::parse::grouped;
 use posthouse_proto::v1::{
     MailRisk, QueueRequest, QueueShapeReply, QueueShapeRequest, QueueShapeRow, QueueSummaryReply, QueuedMessage,
 };
@@ -13,7 +14,6 @@ use crate::client::Client;
 use crate::commands::shared::paging::{Progress, ROWS_MAX, add_names};
 use crate::commands::shared::risks;
 use crate::error::Failure;
-use crate::parse::grouped;
 
 /// How long a list waits for the number of messages that it does not show.
 const COUNTS_FOR: Duration = Duration::from_secs(2);

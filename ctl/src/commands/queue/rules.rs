@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use posthouse_client::parse::{self, grouped};
 use posthouse_proto::v1::{AddQueueRuleRequest, ListQueueRulesReply, ListRequest, NameRequest, QueueRequest};
 
 use super::filter::OriginFlags;
@@ -12,7 +13,6 @@ use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Rows, due, or_dash};
-use crate::parse::{self, grouped};
 
 /// `queue rules …`.
 #[derive(Debug, Subcommand)]

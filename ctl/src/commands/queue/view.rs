@@ -1,6 +1,7 @@
 //! `queue shape` and `queue show`: the ages of all messages, and everything about one.
 
 use clap::{Args, ValueEnum};
+use posthouse_client::parse::{self, grouped};
 use posthouse_proto::v1::{QueueShapeReply, QueueShowReply, QueueShowRequest, QueuedMessage, Redirection};
 
 use super::export::beginning;
@@ -14,7 +15,6 @@ use crate::commands::shared::nodes::complete;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::output::{self, Rows, due, or_dash, short_time};
-use crate::parse::{self, grouped};
 
 /// What messages are counted by.
 #[derive(Clone, Copy, Debug, ValueEnum)]

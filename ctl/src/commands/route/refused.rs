@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
+use posthouse_client::parse::grouped;
 use posthouse_proto::v1::{ForgetLearnedRefusalsRequest, LearnedRefusal, ListLearnedRefusalsRequest};
 use serde_json::json;
 
@@ -14,7 +15,6 @@ use crate::commands::shared::noun::suggest;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Format, Rows, due, size};
-use crate::parse::grouped;
 
 /// Options of `route refused`.
 #[derive(Debug, Args)]

@@ -3,6 +3,7 @@
 pub(super) mod refused;
 
 use clap::{Args, Subcommand};
+use posthouse_client::parse::{age, grouped};
 use posthouse_proto::v1::{SessionRequest, SmtpSession, WriteOptions};
 use serde_json::json;
 
@@ -11,7 +12,6 @@ use super::shared::paging::note_more;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Format, Out, Rows, or_dash};
-use crate::parse::{age, grouped};
 use crate::watch::WatchFlags;
 
 /// `session …`.

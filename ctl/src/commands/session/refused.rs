@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use jiff::Timestamp;
+use posthouse_client::parse;
 use posthouse_client::replies;
 use posthouse_proto::v1::{ListRefusalsReply, ListRefusalsRequest, Refusal};
 
@@ -13,7 +14,6 @@ use crate::commands::shared::nodes::complete;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Rows, ago, or_dash};
-use crate::parse;
 
 /// Different replies that are explained below the table.
 const EXPLAINED_MAX: usize = 3;

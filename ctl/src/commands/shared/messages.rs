@@ -23,5 +23,8 @@ pub(crate) fn note_arriving(from: &[String]) {
 pub(crate) fn note_period(since: jiff::Timestamp, until: Option<jiff::Timestamp>) {
     let [since, until] = [Some(since), until].map(|at| at.map(|at| output::short_time(&at.to_string())));
     let (since, until) = (since.unwrap_or_default(), until.unwrap_or_else(|| "now".to_owned()));
-    output::note(&format!("searched from {since} to {until}; the setting time_zone is {}", crate::time_zone::name()));
+    output::note(&format!(
+        "searched from {since} to {until}; the setting time_zone is {}",
+        posthouse_client::time_zone::name()
+    ));
 }

@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use posthouse_client::parse::grouped;
+
 use crate::output::{self, Format};
-use crate::parse::grouped;
 
 /// The cluster returns at most this many rows, whatever `--limit` is.
 pub(crate) const ROWS_MAX: u32 = 10_000;

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use posthouse_client::parse;
 use posthouse_proto::v1::{
     Certificate, ImportCertificateRequest, IssueCertificateReply, IssueCertificateRequest, ListCertificatesReply,
     ListRequest, NameRequest, PutClientAuthoritiesRequest,
@@ -20,7 +21,6 @@ use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Rows, due, or_dash};
-use crate::parse;
 use check::Target;
 use rotate::CaCommand;
 

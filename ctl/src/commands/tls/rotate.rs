@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use posthouse_client::parse;
 use posthouse_proto::v1::{RotateAuthorityReply, RotateAuthorityRequest};
 use serde_json::json;
 use tokio::time::Instant;
@@ -12,7 +13,6 @@ use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output;
-use crate::parse;
 
 /// `tls ca …`.
 #[derive(Debug, Subcommand)]

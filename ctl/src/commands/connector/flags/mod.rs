@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use posthouse_client::parse;
 use posthouse_client::shortcuts::{Auth, Policy, Relay, Shortcuts, Template, Tls};
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::setting::{Group, Reach, Record, Setting};
@@ -12,7 +13,6 @@ use serde_json::Value;
 
 use crate::error::Failure;
 use crate::output::flattened;
-use crate::parse;
 use crate::setting_values::Given;
 
 /// Every setting of a connector.
@@ -62,7 +62,7 @@ impl ConnectorFlags {
             remote_ip_ranges: self
                 .remote_ip_ranges
                 .as_deref()
-                .map(crate::range_list::typed)
+                .map(posthouse_client::range_list::typed)
                 .transpose()?
                 .and_then(list),
             protocol_logging_for_secs: self.protocol_logging_for.map(|time| time.as_secs()),
