@@ -1,8 +1,12 @@
 //! Who may call the Admin service, and what for. The replicated state lists the administrators; a certificate alone
 //! gives no right, because a removed node still has the key of the cluster's CA.
 
-use posthouse_policy::connector::RemoteIpRange;
-use posthouse_policy::state::{Administrator, AdministratorRole, ClusterState, ObjectKey, SignInKind, SubjectsFor};
+use std::net::SocketAddr;
+
+use posthouse_policy::connector::{self, Principal, RemoteIpRange, effective_rights};
+use posthouse_policy::state::{
+    Administrator, AdministratorRole, ClusterState, ObjectKey, SignInKind, StateView, SubjectsFor,
+};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
@@ -44,14 +48,17 @@ impl Right {
     }
 
     /// To add these ranges. The helpdesk adds one address with a note, and never overrides the open-relay guard.
-    pub(super) fn to_add(state: &ClusterState, request: &v1::AddAllowlistEntriesRequest) -> Self {
+    pub(super) fn to_add(view: &StateView, request: &v1::AddAllowlistEntriesRequest) -> Self {
         let is_plain = request.entries.is_empty()
             && !request.note.trim().is_empty()
             && !request.options.as_ref().is_some_and(|options| options.accept_risk);
         match request.ranges.as_slice() {
-            [one] if is_plain => {
-                one.parse().map_or(Self::Operate, |range| Self::for_range(state, &request.connector, range))
-            }
+            [one] if is_plain => match one.parse() {
+                Ok(range) if is_undecided(view, &request.connector, range) => {
+                    Self::for_range(&view.state, &request.connector, range)
+                }
+                _ => Self::Operate,
+            },
             _ => Self::Operate,
         }
     }
@@ -90,6 +97,21 @@ impl Right {
             Self::Administer => "admin",
         }
     }
+}
+
+/// Whether adding this address to a connector overrules nobody. It has no entry there yet, whose end would be lifted. And no
+/// range of a connector that is not the helpdesk's blocks it, asks it for a login or lets it relay on other terms.
+fn is_undecided(view: &StateView, connector: &str, range: RemoteIpRange) -> bool {
+    let state = &view.state;
+    let bindings = state.connectors.get(connector).into_iter().flat_map(|found| &found.value.bindings);
+    let mut present = bindings.filter_map(|own| view.table.find(SocketAddr::new(own.addr, own.port), range.first(), 0));
+    let is_overruled = present.any(|found| {
+        let is_for_all = [RemoteIpRange::all_v4(), RemoteIpRange::all_v6()].contains(&found.range);
+        let rights = effective_rights(&found.connector, Principal::Anonymous);
+        let is_internal = rights.contains(connector::Right::Submit) && !found.connector.relays_anonymously();
+        !(is_for_all || is_internal || state.settings.helpdesk_connectors.contains(&found.connector.name))
+    });
+    !is_overruled && state.allowlist.get(connector).is_none_or(|entries| entries.get(&range).is_none())
 }
 
 /// The secret of an `authorization: Bearer …` header.
@@ -163,7 +185,7 @@ impl Actor {
         tracing::info!(caller = %who, %from, needs = right.role(), "refused a caller without this right");
         let mut cause = format!("{who} has the role {}, and this needs {}", has.role(), right.role());
         if (*has, right) == (Right::Help, Right::Operate) {
-            cause.push_str("; the helpdesk retries one message, and adds one address with a note to the connectors in the setting helpdesk_connectors");
+            cause.push_str("; the helpdesk retries one message, and adds one address with a note to the connectors in the setting helpdesk_connectors, unless it is listed there already or another connector blocks it, asks it for a login or relays for it");
         }
         Err(reject(code::MISSING_RIGHT, "not permitted", cause))
     }

@@ -219,7 +219,7 @@ impl Admin for AdminService {
         request: Request<v1::AddAllowlistEntriesRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Help)?;
-        actor.needs(Right::to_add(&context.view().state, request.get_ref()))?;
+        actor.needs(Right::to_add(&context.view(), request.get_ref()))?;
         super::config::allowlist::add(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -767,7 +767,7 @@ impl Admin for AdminService {
         request: Request<v1::ChangeConfigurationRequest>,
     ) -> Result<Response<v1::ChangeConfigurationReply>, Status> {
         let (context, actor) = self.open(&request, Right::Help)?;
-        actor.needs(super::config::changes::right_for(&context.view().state, request.get_ref()))?;
+        actor.needs(super::config::changes::right_for(&context.view(), request.get_ref()))?;
         super::config::changes::change(&context, actor, request.into_inner()).await.map(Response::new)
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use posthouse_policy::state::{Change, ClusterState};
+use posthouse_policy::state::{Change, ClusterState, StateView};
 use posthouse_proto::v1::{self, configuration_change::Change as Requested};
 use tonic::Status;
 
@@ -15,11 +15,11 @@ use crate::admin::rights::Right;
 use crate::admin::write::{Actor, Trial, write};
 
 /// The right that a request needs: to try new ranges, the same as to add them.
-pub(in crate::admin) fn right_for(state: &ClusterState, request: &v1::ChangeConfigurationRequest) -> Right {
+pub(in crate::admin) fn right_for(view: &StateView, request: &v1::ChangeConfigurationRequest) -> Right {
     if let (true, [v1::ConfigurationChange { change: Some(Requested::AddAllowlistEntries(add)) }]) =
         (request.dry_run, request.changes.as_slice())
     {
-        return Right::to_add(state, add);
+        return Right::to_add(view, add);
     }
     let is_of_ranges = |change: &v1::ConfigurationChange| {
         matches!(change.change, Some(Requested::AddAllowlistEntries(_) | Requested::RemoveAllowlistEntries(_)))

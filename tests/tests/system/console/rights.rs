@@ -141,6 +141,14 @@ fn the_helpdesk_adds_single_devices(site: &Site) {
     let own = last_change(ctl);
     ctl.says("history list --limit 1", 0, &["a-helpdesk", "T-7"]);
     ctl.says("allowlist list --search printer", 0, &["127.0.44.2"]);
+    // What others have decided about an address stays.
+    ctl.says("allowlist add printers 127.0.44.3 --expires 7d", 0, &[]);
+    for (name, template, range) in [("apps", "app", "127.0.61.0/24"), ("offices", "internal-only", "127.0.62.0/24")] {
+        ctl.says(&format!("connector create {name} --template {template} --from {range}"), 0, &[]);
+    }
+    ctl.says("connector create blocked --from 127.0.63.0/24 --relay none", 0, &[]);
+    let status = |address| allow(&format!("address={address}&connector=printers&note=Printer&expires=never")).status;
+    assert_eq!(["127.0.44.3", "127.0.61.1", "127.0.63.1", "127.0.62.1"].map(status), [403, 403, 403, 200]);
     ctl.ok(&["allowlist", "add", "printers", "127.0.48.0/24"]);
     let undo = |revision: u64| post(helpdesk, "/change/undo", &format!("step=apply&revision={revision}"));
     undo(last_change(ctl)).has(403, &["needs operator"]);
