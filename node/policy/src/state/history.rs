@@ -22,6 +22,14 @@ use crate::connector::quoted;
 
 /// Characters of the undone change in the audit record, so that undoing an undo again and again stays short.
 const UNDONE_CHARS_MAX: usize = 200;
+/// How the audit records of changes begin that touch kept objects, and whose essence is not in them. Undoing a rotation of
+/// the CA would only put secrets back under the old data key.
+const NEVER_UNDONE: [&str; 4] = [
+    "created cluster ",
+    "dropped the old CA",
+    "cleared the authorities of client certificates",
+    "replaced the authorities of client certificates",
+];
 /// Most changes kept.
 pub const HISTORY_RECORDS_MAX: usize = 1_000;
 /// Most objects kept in all records together.
@@ -127,12 +135,12 @@ pub fn names(object: &str, key: &ObjectKey) -> bool {
 }
 
 impl ClusterState {
-    /// What the change at `revision` replaced, if all of it is kept. The first change, which made the cluster, is not
-    /// undone.
+    /// What the change at `revision` replaced, if all of it is kept and may be restored.
     #[must_use]
     pub fn undoable(&self, revision: u64) -> Option<&Arc<HistoryRecord>> {
-        let is_first = self.audit.get(&revision).is_some_and(|audit| audit.what.starts_with("created cluster "));
-        self.history.get(&revision).filter(|record| record.is_complete() && !is_first)
+        let what = self.audit.get(&revision).map_or("", |audit| &audit.what);
+        let is_final = NEVER_UNDONE.iter().any(|beginning| what.starts_with(beginning));
+        self.history.get(&revision).filter(|record| record.is_complete() && !is_final)
     }
 
     /// The objects changed after revision `to`, with their JSON as of `to`.

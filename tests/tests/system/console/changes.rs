@@ -39,6 +39,7 @@ fn the_console_and_its_commands_agree() {
         an_undo_takes_back_one_change,
         the_other_changes_have_commands_that_run,
         every_page_has_commands_that_run,
+        changes_of_authorities_are_not_undone,
     }
 }
 
@@ -240,5 +241,24 @@ fn every_page_has_commands_that_run(site: &Site) {
             // 1 is an answer: refused, or not healthy.
             assert!(code <= 1, "{path}: {command}\n{said}");
         }
+    }
+}
+
+fn changes_of_authorities_are_not_undone(site: &Site) {
+    let ctl = &site.cluster.ctl;
+    let route = [("name", "login"), ("domains", "a.example"), ("hosts", "localhost:1"), ("tls", "verified")];
+    site.step("apply", "new-route", &[&route[..], &[("user", "relay"), ("password", "secret")]].concat()).has(200, &[]);
+    ctl.ok(&["tls", "ca", "rotate", "--yes"]);
+    for (line, what) in [
+        (&*format!("tls client-ca set --cert {}", site.cluster.authority().display()), "replaced the authorities"),
+        ("tls client-ca clear", "cleared the authorities"),
+        ("tls ca rotate --finish --yes", "dropped the old CA"),
+    ] {
+        ctl.says(line, 0, &[]);
+        let history = ctl.json(&["history", "list"]);
+        let mut records = history["records"].as_array().unwrap().iter();
+        let made = records.find(|record| record["what"].as_str().unwrap().starts_with(what)).unwrap();
+        assert_eq!(made["undo_role"], "", "{made}");
+        ctl.says(&format!("history undo {} --yes", made["revision"]), 1, &["PH-HIST-003"]);
     }
 }
