@@ -45,6 +45,9 @@ pub(in crate::admin) async fn create(
     let refuse = |cause: &str, fix: &str| invalid("PH-AUTH-007", "no link can be made", cause, fix);
     let (view, is_own) = (context.view(), user.is_empty() || user == actor.who);
     let user = if user.is_empty() { actor.who.clone() } else { user };
+    let listed_key = view.state.administrators.get(&user).map(|found| &found.value.public_key);
+    let has_certificate =
+        actor.administrator_key.as_ref().is_some_and(|key| !key.is_empty() && Some(key) == listed_key);
     if view.state.level() < LEVEL {
         return Err(not_committed(&ProposeError::Level { needed: LEVEL, level: view.state.level() }));
     }
@@ -61,7 +64,7 @@ pub(in crate::admin) async fn create(
             "the local socket does not say who you are",
             "name a person of posthousectl user list: --user NAME",
         ));
-    } else if !(is_local || is_own && actor.administrator_key.is_some()) {
+    } else if !(is_local || is_own && has_certificate) {
         // Otherwise a session could renew itself for ever.
         let cause = "a link is for the person whose certificate asks for it, not for a token or another person";
         return Err(refuse(cause, "for another person: posthousectl user invite NAME"));

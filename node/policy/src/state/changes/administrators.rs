@@ -26,12 +26,14 @@ pub(in crate::state) fn put(
         return Ok(Done::default());
     }
     let has_expired = found.is_some_and(|found| !found.value.is_active(command.at_ms));
+    // The certificate before may be lost, and its finder signed in.
+    let has_new_key = found.is_some_and(|found| found.value.public_key != administrator.public_key);
     let verb = if create { "added" } else { "changed" };
     let what = format!("{verb} user {name} ({})", administrator.role.as_str());
     put_object(&mut state.administrators, revision, name.clone(), administrator.clone());
     let warnings = warn_of_no_admin(state, command.at_ms);
     let mut done = Done { warnings, ..one(ObjectKey::Administrator(name.clone()), what) };
-    if administrator.disabled || has_expired {
+    if administrator.disabled || has_expired || has_new_key {
         done.touched.extend(sign_ins::end_all(state, name));
     }
     Ok(done)
@@ -58,7 +60,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::state::tests::{init, refusal, run, through_a_snapshot};
-    use crate::state::{Change, Outcome};
+    use crate::state::{Change, Outcome, SignIn, SignInKind, Versioned};
 
     fn anna(role: AdministratorRole) -> Administrator {
         Administrator {
@@ -71,6 +73,22 @@ mod tests {
             created_by: "admin".to_owned(),
             created_at_ms: 1_000,
             ..Administrator::default()
+        }
+    }
+
+    #[test]
+    fn a_new_certificate_ends_the_sessions_and_a_new_role_does_not() {
+        let mut state = ClusterState::default();
+        run(&mut state, 1, init());
+        run(&mut state, 2, Change::PutAdministrator { create: true, administrator: anna(AdministratorRole::Admin) });
+        let (user, from) = ("anna".to_owned(), String::new());
+        let sign_in = SignIn { user, kind: SignInKind::Session, from, created_at_ms: 0, expires_at_ms: i64::MAX };
+        let value = Versioned { value: sign_in, revision: 2 };
+        std::sync::Arc::make_mut(&mut state.sign_ins).insert("hash".to_owned(), value);
+        for (revision, key, sessions) in [(3, "00", 1), (4, "11", 0)] {
+            let administrator = Administrator { public_key: key.to_owned(), ..anna(AdministratorRole::Viewer) };
+            run(&mut state, revision, Change::PutAdministrator { create: false, administrator });
+            assert_eq!(through_a_snapshot(&state).sign_ins.len(), sessions);
         }
     }
 
