@@ -74,16 +74,13 @@ impl Provider {
         Ok(v1::BeginOidcReply { url: format!("{base}{}{query}", if base.contains('?') { '&' } else { '?' }), flow })
     }
 
-    /// Exchanges the code for an ID token, and checks it.
+    /// Exchanges the code of a browser that [`has_begun`] for an ID token, and checks it.
     pub(super) async fn finish(
         &self,
         settings: &Settings,
         data_key: &DataKey,
         back: &v1::OidcReturn,
     ) -> Result<Person, String> {
-        if back.flow.is_empty() || back.state != derived("state", &back.flow) {
-            return Err("this browser did not begin this sign-in, or took more than ten minutes".to_owned());
-        }
         let _turn = self.returns.try_acquire().map_err(|_| "too many sign-ins are under way")?;
         let description = self.description(settings).await?;
         let secret = match settings.sealed_oidc_secret.as_str() {
@@ -152,6 +149,11 @@ impl Provider {
             said.lines().next().unwrap_or_default().chars().take(300).collect::<String>()
         ))
     }
+}
+
+/// Whether the browser that comes back began this sign-in.
+pub(super) fn has_begun(back: &v1::OidcReturn) -> bool {
+    !back.flow.is_empty() && back.state == derived("state", &back.flow)
 }
 
 fn return_url(settings: &Settings) -> String {

@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Request, Response, Status};
 
 use super::links::new_sign_in;
-use super::oidc::{Person, Provider};
+use super::oidc::{Person, Provider, has_begun};
 use super::oidc_settings::missing;
 use crate::admin::cluster::administrators::check_name;
 use crate::admin::context::Context;
@@ -135,6 +135,11 @@ impl VisitorsService {
 
     /// The first sign-in creates the administrator, and each one sets the role.
     async fn by_provider(&self, source: IpAddr, back: &v1::OidcReturn) -> Result<Proof, Status> {
+        // Not counted: any web page can make a browser send this.
+        if !has_begun(back) {
+            let cause = "this browser did not begin this sign-in, or took more than ten minutes";
+            return Err(reject("PH-AUTH-005", "the sign-in failed", cause));
+        }
         self.check_tries(source, "")?;
         let settings = Arc::clone(&self.context.view().state.settings);
         let finished = self.provider.finish(&settings, &self.context.data_key, back).await;

@@ -84,6 +84,9 @@ fn each_check_refuses(site: &Site) {
     visitor.get(&back).has(403, &["no valid signature"]);
 
     let [(_, first), (second, own)] = [(); 2].map(|()| site.begin(&json!({}), &site.provider.key));
+    // Any web page can have a browser ask this, so it must not use up the tries of the address.
+    let often = format!("{}{first}&try=[1-110]", second.origin);
+    second.request(&first, &["--no-globoff", &often]).has(403, &["did not begin this sign-in"]);
     site.cluster.stranger(0).get(&first).has(403, &["did not begin this sign-in"]);
     second.get(&first).has(403, &["did not begin this sign-in"]);
     // A stolen code with one's own state.
