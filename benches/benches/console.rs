@@ -1,6 +1,6 @@
-//! Measures the pages of the console on three nodes: as the cluster starts, with 100,000 ranges, and with a silent node
-//! too. `cargo build --release && cargo bench -p posthouse-benches --bench console`. It fails if a page needs more than
-//! 300 ms, or 2 s with the silent node. The bench `million` has the pages with a long queue.
+//! Measures the pages of the console on three nodes: as the cluster starts, with 100,000 ranges, with 5,000 devices
+//! and with a silent node. `cargo build --release && cargo bench -p posthouse-benches --bench console`. It fails if a page needs more than
+//! 300 ms, or 2 s in the last two cases. The bench `million` has the pages with a long queue.
 
 use std::io::{Error, Result};
 use std::net::Ipv4Addr;
@@ -12,6 +12,8 @@ use posthouse_tests::{Device, TestCluster};
 use rustix::process::Signal;
 
 const RANGES: u32 = 100_000;
+const DEVICES: u32 = 5_000;
+const SENDERS: u32 = 16;
 const PAGES: [&str; 14] = [
     "/",
     "/messages?address=a@partner.example",
@@ -46,6 +48,21 @@ fn main() -> Result<()> {
     cluster.ctl.says(&format!("allowlist add printers --note Printer --yes --from-file {}", file.display()), 0, &[]);
     println!("With {RANGES} ranges");
     slow.extend(slower_than(Duration::from_millis(300), &visitor, &PAGES, false));
+
+    std::thread::scope(|scope| {
+        for first in 0..SENDERS {
+            let nodes = &cluster.nodes;
+            scope.spawn(move || {
+                for number in (first..DEVICES).step_by(SENDERS as usize) {
+                    let source = Ipv4Addr::from((127 << 24) + (1 << 16) + number).to_string();
+                    // Through a front, each device would get to every node in time.
+                    nodes.iter().for_each(|node| _ = Device::new(&source, node.smtp).send(&source, "a@corp.example"));
+                }
+            });
+        }
+    });
+    println!("With {DEVICES} devices too");
+    slow.extend(slower_than(Duration::from_secs(2), &visitor, &PAGES, false));
 
     let silent = cluster.procs[if cluster.leader() == 1 { 2 } else { 1 }].as_ref().ok_or(Error::other("no node"))?;
     silent.signal(Signal::STOP);

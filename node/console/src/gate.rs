@@ -95,10 +95,18 @@ async fn page(
         return Ok(respond(in_time(handler(&visit)).await?, frame::alone));
     }
     time_zone::set(jiff::tz::TimeZone::get(&visit.visitor.time_zone).unwrap_or(jiff::tz::TimeZone::UTC));
-    let work = async { Ok(tokio::join!(handler(&visit), visit.refused_devices())) };
-    let (answer, devices) = in_turn(console, work).await?;
+    let (answer, devices) = in_turn(console, async {
+        let shared = &console.shared.refused_devices;
+        let devices = async {
+            if let Some(kept) = shared.for_badge().await { Some(kept) } else { visit.refused_devices().await.ok() }
+        };
+        let (answer, devices) = tokio::join!(handler(&visit), devices);
+        // The page may have got newer figures.
+        Ok((answer, shared.for_badge().await.or(devices)))
+    })
+    .await?;
     let answer = answer.unwrap_or_else(|failure| Answer::Page(frame::failure_page(&failure)));
-    let refused = devices.ok().and_then(|devices| Some(devices.totals.as_ref()?.refused)).unwrap_or(0);
+    let refused = devices.and_then(|devices| Some(devices.totals.as_ref()?.refused)).unwrap_or(0);
     Ok(respond(answer, |page| frame::framed(&visit, route.section, refused, page)))
 }
 

@@ -16,6 +16,8 @@ const SCANS_MAX: usize = 2;
 /// A result is used again for so many times the time that it took, so that a small cluster always shows the present.
 const KEPT_TIMES: u32 = 10;
 const KEPT_MAX: Duration = Duration::from_secs(5);
+/// How many times longer it is good enough for the number in the navigation.
+const BADGE_TIMES: u32 = 12;
 
 pub(crate) struct Shared {
     pub(crate) requests: Semaphore,
@@ -44,7 +46,8 @@ pub(crate) struct SharedResult<T>(Mutex<Option<Kept<T>>>);
 struct Kept<T> {
     result: Arc<T>,
     revision: u64,
-    until: Instant,
+    at: Instant,
+    lasts: Duration,
 }
 
 impl<T> SharedResult<T> {
@@ -56,14 +59,20 @@ impl<T> SharedResult<T> {
     ) -> Result<Arc<T>, Failure> {
         let asked = Instant::now();
         let mut kept = self.0.lock().await;
-        if let Some(kept) = kept.as_ref().filter(|kept| kept.revision >= revision && asked < kept.until) {
+        if let Some(kept) = kept.as_ref().filter(|kept| kept.revision >= revision && asked < kept.at + kept.lasts) {
             return Ok(Arc::clone(&kept.result));
         }
         let began = Instant::now();
         let result = Arc::new(call.await?);
-        let until = Instant::now() + (began.elapsed() * KEPT_TIMES).min(KEPT_MAX);
-        *kept = Some(Kept { result: Arc::clone(&result), revision, until });
+        let (at, lasts) = (Instant::now(), (began.elapsed() * KEPT_TIMES).min(KEPT_MAX));
+        *kept = Some(Kept { result: Arc::clone(&result), revision, at, lasts });
         Ok(result)
+    }
+
+    /// The kept result, if it is good enough for the navigation.
+    pub(crate) async fn for_badge(&self) -> Option<Arc<T>> {
+        let kept = self.0.lock().await;
+        kept.as_ref().filter(|kept| kept.at.elapsed() < kept.lasts * BADGE_TIMES).map(|kept| Arc::clone(&kept.result))
     }
 
     /// After a change that has no revision.
