@@ -29,9 +29,10 @@ use crate::tls::{DeviceTls, Wanted};
 /// Connections at once. A browser opens up to six.
 const CONNECTIONS_MAX: usize = 256;
 /// Time limit for the TLS handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit for the header of a request, and for a pause between two requests. Pages refresh more often.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(8);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for the header of a request, and for a pause between two requests. PowerShell checks the certificate
+/// after the handshake, which takes many seconds on a busy machine.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Largest header of a request. Browsers send the cookies of other programs on the same host, too.
 const HEADER_BYTES_MAX: usize = 32 * 1024;
 /// After this time a connection gets no further request, and after the same time again it is closed.

@@ -104,7 +104,7 @@ fn large_slow_and_malformed_requests_are_refused(Site { cluster, admin }: &Site)
     let reply = send(cluster.nodes[0].smtp, ["127.0.31.7", "mfp"], ["scan@corp.example", "a@partner.example"], "Scan");
     assert!(reply.starts_with("250"), "{reply}");
     for (mut wire, expected) in begun {
-        let answer = String::from_utf8(wire.until_closed(Duration::from_secs(30)).expect("it is closed")).unwrap();
+        let answer = String::from_utf8(wire.until_closed(Duration::from_secs(60)).expect("it is closed")).unwrap();
         assert!(answer.starts_with(expected), "{expected}: {answer}");
     }
     drop(idle);
