@@ -1,6 +1,6 @@
 //! Measures the pages of the console on three nodes: as the cluster starts, with 100,000 ranges, with 5,000 devices
-//! and with a silent node. `cargo build --release && cargo bench -p posthouse-benches --bench console`. It fails if a page needs more than
-//! 300 ms, or 2 s in the last two cases. The bench `million` has the pages with a long queue.
+//! and with a silent node. `cargo build --release && cargo bench -p posthouse-benches --bench console`. It fails if a
+//! page needs more than 300 ms, or 2 s in the last two cases. The bench `million` has the pages with a long queue.
 
 use std::io::{Error, Result};
 use std::net::Ipv4Addr;

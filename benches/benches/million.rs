@@ -1,9 +1,9 @@
 //! Measures a node that starts with a million messages: the time until it is ready and has all of them in its queue,
-//! the time of an administrator's queries and of the console's pages, and its memory. `cargo build --release && cargo bench -p posthouse-benches
-//! --bench million`, with some gigabytes of disk. Options after `--`: `--messages 100000` sets the number of messages,
-//! `--watch 120` the seconds for which the node is observed when it has them all, and `--dir DIR` the disk. It fails if
-//! the node uses too much memory or starts too slowly, or a page needs more than 2 s. The spool is still in the system's cache, as after a restart of
-//! the process and not of the machine.
+//! the time of an administrator's queries and of the console's pages, and its memory. `cargo build --release && cargo
+//! bench -p posthouse-benches --bench million`, with some gigabytes of disk. Options after `--`: `--messages 100000` sets
+//! the number of messages, `--watch 120` the seconds for which the node is observed when it has them all, and `--dir DIR`
+//! the disk. It fails if the node uses too much memory or starts too slowly, or a page needs more than 2 s. The spool is
+//! still in the system's cache, as after a restart of the process and not of the machine.
 
 use std::io::{Error, Result};
 use std::net::{IpAddr, SocketAddr};
