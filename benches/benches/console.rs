@@ -64,7 +64,8 @@ fn main() -> Result<()> {
     println!("With {DEVICES} devices too");
     slow.extend(slower_than(Duration::from_secs(2), &visitor, &PAGES, false));
 
-    let silent = cluster.procs[if cluster.leader() == 1 { 2 } else { 1 }].as_ref().ok_or(Error::other("no node"))?;
+    let silent =
+        cluster.procs[if cluster.leader() == 1 { 2 } else { 1 }].as_ref().ok_or_else(|| Error::other("no node"))?;
     silent.signal(Signal::STOP);
     println!("With a silent node too");
     slow.extend(slower_than(Duration::from_secs(2), &visitor, &PAGES, true));
