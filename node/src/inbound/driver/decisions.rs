@@ -175,7 +175,9 @@ impl Driver<'_> {
     }
 
     pub(super) fn verdict(&mut self, decision: connector::Decision) -> Verdict {
-        self.context.cause = decision.reason().map(|reason| self.decision_cause(reason)).unwrap_or_default();
+        // The session may still refuse what is permitted here, such as a message that is too large.
+        let reason = decision.reason().filter(|_| !decision.is_permitted());
+        self.context.cause = reason.map(|reason| self.decision_cause(reason)).unwrap_or_default();
         match decision.verdict {
             connector::Verdict::Permit => Verdict::Permit,
             connector::Verdict::Deny(reply) => Verdict::Deny(reply),
