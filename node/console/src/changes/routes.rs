@@ -65,7 +65,8 @@ pub(super) async fn create(visit: &Visit) -> Result<Plan, Failure> {
     let command = domains.iter().fold(Command::new("route add"), |command, domain| command.argument(domain));
     let command = with_hosts(command.option("name", &name), &hosts).option("tls", &tls).option("auth-user", &user);
     let command = command.switch("auth-password-stdin", auth_password.is_some());
-    let checks = check(Tone::Good, &format!("Messages for {} go to {} then.", domains.join(", "), hosts.join(", ")));
+    let checks =
+        check(Tone::Good, &format!("The route is for {}, and leads to {}.", domains.join(", "), hosts.join(", ")));
     let route = v1::Route {
         name: name.clone(),
         address_spaces: Some(StringList { values: domains }),

@@ -42,7 +42,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let content = html! {
         div.row { h1 { "Routes" } div.row.end { (changes(visit, "", &[begin("Add a smart host", "/change/new-route", &[]), begin("Add a domain", "/change/add-domain", &[])])) } }
         @if routes.routes.is_empty() { (answer(Tone::Warning, "There is no route, so messages wait.", "Add the server that takes your mail as a smart host.")) }
-        @else { p.muted { "A message takes the route with the narrowest match for its recipient's domain." } }
+        @else { p.muted { "A message takes the route with the narrowest match for its recipient's domain; among equal routes, that with the lowest cost." } }
         (Table { foot, control: Some(find(visit, "Route or domain", &[])), ..Table::new("Next hops", &["Route", "For", "Goes to", "TLS and login", "_Changes"], shown.iter().map(|route| row(visit, route))) })
         (Table { foot: more, ..Table::new("Accepted domains", &["Domain", "Type", "_Changes"], accepted.iter().map(domain)) })
         @if !keys.keys.is_empty() { (Table::new("DKIM records", &["Name in DNS", "State", "TXT record", "_Copy"], keys.keys.iter().take(ROWS as usize).map(key))) }
@@ -68,7 +68,7 @@ fn row(visit: &Visit, route: &Route) -> Markup {
         Some(domain) => format!("postmaster@{domain}"),
     };
     html! {
-        th scope="row" { (text(&route.name)) @if !route.enabled() { " " (badge(Tone::Warning, "disabled")) } }
+        th scope="row" { (text(&route.name)) @if !route.enabled() { " " (badge(Tone::Warning, "disabled")) } @if route.cost() > 1 { span.muted { " · cost " (route.cost()) } } }
         td { (short(&values(&route.address_spaces).iter().map(|space| if space == "*" { "all other domains" } else { space }).collect::<Vec<_>>().join(", "))) }
         td { @if route.mx() { "the domain's mail servers (MX)" } @else { (short(&values(&route.smart_hosts).join(", "))) } }
         td { (route.tls()) @if !route.auth_user().is_empty() { span.muted { " · " (short(route.auth_user())) } } }
@@ -128,12 +128,12 @@ pub(crate) async fn test(visit: &Visit) -> Result<Page, Failure> {
 fn result(wanted: &str, reply: &v1::TestRouteReply) -> Markup {
     let (route, node) = (&reply.route, &reply.node);
     html! {
+        @if !wanted.is_empty() && wanted != route { (answer(Tone::Warning, &format!("The route {wanted} was not tested."), "Messages to this address take another route.")) }
         @match (route.as_str(), reply.deliverable) {
             ("", _) => (answer(Tone::Bad, "No route is for this address.", &sentence(&reply.verdict))),
             (_, true) => (answer(Tone::Good, &format!("The route {route} works."), &format!("{node} connected, and sent no message: {}", reply.connected))),
             (_, false) => (answer(Tone::Bad, &format!("The route {route} does not work."), &sentence(&reply.verdict))),
         }
-        @if !wanted.is_empty() && wanted != route { (answer(Tone::Warning, &format!("The route {wanted} was not tested."), "This address does not take it. Try another address.")) }
         ul.checks {
             @for hop in reply.hops.iter().filter(|hop| hop.is_connected) { (check(Tone::Good, &format!("{} at {} accepted the connection.", hop.host, hop.address))) }
             @for hop in &reply.unusable { (check(Tone::Bad, &format!("{}: {}", hop.host, hop.reply))) }

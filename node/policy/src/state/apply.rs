@@ -23,7 +23,7 @@ use super::changes::sign_ins;
 use super::history;
 use super::refusals::{denied, exists, invalid, not_found, revision_moved, uninitialised};
 use super::settings;
-use super::warnings::routes::{warn_of_lost_routes, warn_of_missing_route};
+use super::warnings::routes::{warn_of_lost_routes, warn_of_missing_route, warn_of_twin_route};
 use super::{
     AUDIT_RECORDS_MAX, AcceptedDomain, Administrator, AuditRecord, CertificateName, Change, ClusterState, Command,
     HISTORY_OBJECTS_PER_CHANGE_MAX, NewCluster, ObjectKey, Objects, Outcome, Refusal, RelayGain, Versioned,
@@ -431,7 +431,8 @@ fn put_route(
     put(&mut state.routes, revision, name.clone(), Arc::new(route.clone()));
     let verb = if create { "created" } else { "changed" };
     let done = one(ObjectKey::Route(name.clone()), format!("{verb} route {name}"));
-    let warnings = [warn_of_lost_routes(&before, state), warn_of_missing_certificates(&before, state)].concat();
+    let mut warnings = [warn_of_lost_routes(&before, state), warn_of_missing_certificates(&before, state)].concat();
+    warnings.extend(warn_of_twin_route(state, route));
     Ok(Done { warnings, ..done })
 }
 

@@ -1,11 +1,12 @@
-//! Warns of accepted domains without a route, or whose messages could loop back to this cluster. Warnings are not part
-//! of the state.
+//! Warns of accepted domains without a route, or whose messages could loop back to this cluster, and of routes that only
+//! their names tell apart. Warnings are not part of the state.
 
 use std::sync::Arc;
 
 use posthouse_smtp::mail::Domain;
 
-use crate::route::RouteTable;
+use crate::connector::quoted;
+use crate::route::{RouteTable, SendConnector};
 use crate::state::{AcceptedDomain, ClusterState};
 
 /// Most domains named in one answer; the others are counted.
@@ -53,6 +54,25 @@ pub(in crate::state) fn warn_of_lost_routes(before: &ClusterState, state: &Clust
     warnings
 }
 
+/// Warns if another route is for the same messages at the same cost.
+pub(in crate::state) fn warn_of_twin_route(state: &ClusterState, route: &SendConnector) -> Option<String> {
+    state.routes.values().map(|found| &*found.value).find_map(|other| {
+        let is_twin = other.name != route.name
+            && (other.enabled && route.enabled)
+            && (other.cost, &other.senders, &other.connectors) == (route.cost, &route.senders, &route.connectors);
+        let space = route.address_spaces.iter().find(|space| is_twin && other.address_spaces.contains(space))?;
+        let (used, unused) = if route.name < other.name { (route, other) } else { (other, route) };
+        Some(format!(
+            "route \"{}\" gets the messages for {space}, and \"{}\" none, only because its name comes first: \
+             give the unused route a higher cost: posthousectl route set {} --cost {}",
+            used.name,
+            unused.name,
+            quoted(&unused.name),
+            route.cost.saturating_add(1)
+        ))
+    })
+}
+
 impl ClusterState {
     /// The warnings about routes of accepted domains that hold in this state.
     #[must_use]
@@ -68,7 +88,6 @@ mod tests {
 
     use super::*;
     use crate::connector::DomainKind;
-    use crate::route::SendConnector;
     use crate::state::tests::{apply_all, init, run};
     use crate::state::{Change, Outcome};
 
@@ -116,6 +135,17 @@ mod tests {
         let found = warnings(&mut state, 5, Change::DeleteRoute { name: "default".to_owned() });
         assert_eq!(found.len(), 2, "{found:?}");
         assert!(found[0].contains(fix) && found[1].contains("route add '*.lab.example' --to HOST"), "{found:?}");
+    }
+
+    #[test]
+    fn a_second_route_for_the_same_is_reported() {
+        let mut state = begun();
+        assert!(warnings(&mut state, 2, route("default", "*", Some("a.example"))).is_empty());
+        let parts = ["\"aaa\" gets the messages for *", "route set default --cost 2"];
+        demand(&warnings(&mut state, 3, route("aaa", "*", Some("b.example"))), &parts);
+        let Change::PutRoute { mut route, create } = route("spare", "*", Some("c.example")) else { panic!() };
+        route.cost = 2;
+        assert!(warnings(&mut state, 4, Change::PutRoute { create, route }).is_empty());
     }
 
     #[test]
