@@ -18,7 +18,8 @@ use crate::ui::parts::check;
 use crate::ui::text::moment;
 use crate::visit::{Visit, call};
 
-const ROLES: [(&str, &str); 4] = [
+const ROLES: [(&str, &str); 5] = [
+    ("", "as before, for a person who has a role"),
     ("viewer", "viewer: reads"),
     ("helpdesk", "helpdesk: also allows single devices"),
     ("operator", "operator: also changes the queue and ranges, drains nodes"),
@@ -124,10 +125,16 @@ pub(super) async fn invite_form(visit: &Visit) -> Result<Form, Failure> {
 }
 
 pub(super) async fn invite(visit: &Visit) -> Result<Plan, Failure> {
-    let (user, role) = (visit.params.needed("name")?, visit.params.needed("role")?);
+    let (user, role) = (visit.params.needed("name")?, visit.params.owned("role"));
     let command = Command::new("user invite").argument(&user).option("role", &role);
-    let (title, done) = (format!("Invite {user} as {role}"), format!("{user} is invited"));
-    let undo = Undo::Opposite(url("/change/user", &[("name", &user), ("verb", "disable")]));
+    let (title, undo) = match role.as_str() {
+        "" => (format!("Invite {user} again"), Undo::Impossible("The old password works until the link is used.")),
+        _ => (
+            format!("Invite {user} as {role}"),
+            Undo::Opposite(url("/change/user", &[("name", &user), ("verb", "disable")])),
+        ),
+    };
+    let done = format!("{user} is invited");
     let call = Call::Invite(v1::CreateConsoleLinkRequest { user, is_invitation: true, role, options: None });
     Ok(Plan { undo, sequel: Sequel::Link, ..Plan::new(title, done, command, call, "/settings") })
 }

@@ -30,7 +30,8 @@ pub(in crate::admin) fn check_name(name: &str) -> Result<(), Status> {
     if (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_allowed) && !name.starts_with('.') {
         return Ok(());
     }
-    let cause = format!("\"{name}\" is not 1 to {NAME_CHARS_MAX} letters, digits and - . _ @, or begins with a dot");
+    let cause =
+        format!("\"{name}\" is not 1 to {NAME_CHARS_MAX} letters a to z, digits and - . _ @, or begins with a dot");
     Err(reject("PH-USER-005", "the name is not valid", cause))
 }
 

@@ -43,8 +43,11 @@ pub(in crate::admin) async fn create(
 ) -> Result<v1::CreateConsoleLinkReply, Status> {
     let v1::CreateConsoleLinkRequest { user, is_invitation, role, options } = request;
     let refuse = |cause: &str, fix: &str| invalid("PH-AUTH-007", "no link can be made", cause, fix);
-    let (view, is_own) = (context.view(), user.is_empty() || user == actor.who);
-    let user = if user.is_empty() { actor.who.clone() } else { user };
+    let (view, user) = (context.view(), if user.is_empty() { actor.who.clone() } else { user });
+    // The sign-in ignores case, so another spelling must not make a second person.
+    let known = view.state.administrators.keys().filter(|name| name.eq_ignore_ascii_case(&user));
+    let user = known.max_by_key(|name| **name == user).cloned().unwrap_or(user);
+    let is_own = user == actor.who;
     let listed_key = view.state.administrators.get(&user).map(|found| &found.value.public_key);
     let has_certificate =
         actor.administrator_key.as_ref().is_some_and(|key| !key.is_empty() && Some(key) == listed_key);

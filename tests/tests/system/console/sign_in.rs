@@ -107,7 +107,7 @@ fn a_session_works_on_all_nodes_and_ends_on_all(cluster: &TestCluster) {
 
 fn a_new_password_ends_the_sessions(cluster: &TestCluster) {
     let old = cluster.invited("forgetful", "viewer");
-    let (replaced, link) = (cluster.link("user invite forgetful"), cluster.link("user invite forgetful"));
+    let (replaced, link) = (cluster.link("user invite forgetful"), cluster.link("user invite FORGETFUL"));
     let accept = |link, new, again| {
         cluster.stranger(1).post("/invitation", &[("link", link), ("password", new), ("again", again)])
     };
