@@ -33,7 +33,7 @@ pub(crate) struct ListArgs {
     /// Client address, range or network
     #[arg(long, alias = "client", value_name = "RANGE", default_value = "", hide_default_value = true)]
     client_ip: String,
-    /// Part of the address, EHLO name, sender, login or note
+    /// Part of the address, EHLO name, sender, login or note; or the code of the last refusal, such as 5.7.54
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     search: String,
     /// Show at most this many

@@ -35,6 +35,11 @@ pub(super) fn state(message: &TracedMessage) -> (Tone, &'static str) {
     }
 }
 
+/// Whether the cluster has written this message itself, to report a failure.
+pub(super) fn is_report(message: &TracedMessage) -> bool {
+    message.connector == "dsn"
+}
+
 /// The title and the card of the message `id`.
 pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Markup), Failure> {
     let letters = Some(v1::LetterFilter { id: id.to_owned(), ..Default::default() });
@@ -84,7 +89,10 @@ pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Markup), 
                 dl.facts {
                     div { dt { "From" } dd { (text(sender(&message.sender))) } }
                     div { dt { "To" } dd { (text(&message.recipients.join(", "))) } }
-                    div { dt { "Device" } dd { a href=(url("/devices", &[("address", &message.client_ip)])) { (message.client_ip) } } }
+                    div { dt { "Device" } dd {
+                        @if is_report(message) { "None: a report of Posthouse" }
+                        @else { a href=(url("/devices", &[("address", &message.client_ip)])) { (message.client_ip) } }
+                    } }
                     div { dt { "Received" } dd { (when(&message.received_at)) } }
                     div { dt { "Size" } dd { (size(message.size)) } }
                     div { dt { "Id" } dd { (message.id) } }
@@ -163,9 +171,10 @@ fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone, String, S
             (format!("{some}{}. There is no need to send it again.", if delivered == 0 { " yet" } else { "" }), cause)
         }
         "deleted" => (format!("{some}. An administrator deleted it."), last(&["deleted"]).detail),
-        "sent again" => {
-            ("It failed, and was sent again as a new message.".to_owned(), sentence(&last(&["resent"]).detail))
-        }
+        "sent again" => (
+            "It failed, and was sent again as a new message.".to_owned(),
+            sentence(&format!("sent {}", last(&["resent"]).detail)),
+        ),
         _ => {
             let last = last(&["failed", "expired"]);
             let kept = if message.kept { " It is kept, and can be sent again from here." } else { "" };

@@ -23,11 +23,12 @@ use crate::visit::{Answer, Page, ROWS, Visit, call};
 
 const PERIODS: [(&str, &str); 4] =
     [("2d", "Last 2 days"), ("1h", "Last hour"), ("7d", "Last 7 days"), ("30d", "Last 30 days")];
-const STATES: [(&str, &str); 5] = [
+const STATES: [(&str, &str); 6] = [
     ("", "Any"),
     ("deferred", "Deferred"),
     ("delivered", "Delivered"),
     ("failed", "Failed"),
+    ("partial", "Partly failed"),
     ("kept", "Failed and kept"),
 ];
 /// Rows of a CSV file. `message export` has no limit.
@@ -184,9 +185,10 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let (searched, named) = tokio::join!(searched, named);
     let status = searched.as_ref().err().map_or(http::StatusCode::OK, |failure| failure.status);
     let found = searched.as_ref().ok().and_then(Option::as_ref);
-    let newest = found.and_then(|found| found.messages.first()).map_or("", |message| &message.id);
+    // A report of a failure has the subject of its message, and is newer. It is not the answer.
+    let first = found.and_then(|found| found.messages.iter().min_by_key(|message| message::is_report(message)));
+    let (newest, newest_time) = first.map_or(("", ""), |message| (&message.id, &message.received_at));
     let refusal = found.and_then(|found| found.refusals.iter().max_by_key(|refusal| &refusal.time));
-    let newest_time = found.and_then(|found| found.messages.first()).map_or("", |message| &message.received_at);
     let (title, detail, shown) = match (named, refusal.filter(|refusal| refusal.time.as_str() > newest_time)) {
         (Some(named), _) => named.map(|(title, detail)| (title, detail, id))?,
         (None, Some(refusal)) => ("Messages".to_owned(), message::refused(refusal), ""),
@@ -260,6 +262,9 @@ fn list(visit: &Visit, search: &Search, found: &Found, shown: &str) -> Markup {
         && [&filter.subject, &filter.credential, &filter.session_id, &search.address]
             .iter()
             .all(|text| text.is_empty());
+    // The search field may have taken the text for something else.
+    let typed = [search.address.trim_start_matches('@'), &filter.subject].into_iter().find(|text| !text.is_empty());
+    let typed = typed.filter(|_| rows.is_empty());
     html! {
         section.card aria-label="Results" {
             header {
@@ -272,6 +277,10 @@ fn list(visit: &Visit, search: &Search, found: &Found, shown: &str) -> Markup {
                 (answered(visit, &found.unreachable)) " searched " (back_to) ". "
                 @if let Some((place, _)) = &found.further { a href=(visit.here(&[("before", place), ("id", "")])) { "Search further back" } }
                 @else if !matches!(search.since.as_str(), "" | "30d") { a href=(visit.here(&[("since", "30d"), ("id", "")])) { "Search the last 30 days" } }
+                @if let Some(typed) = typed {
+                    br; a href=(url("/devices", &[("state", "all"), ("find", typed)])) { "Look for it in the names of devices" }
+                    @if filter.subject.is_empty() && visit.visitor.sees_subjects { br; a href=(url("/messages", &[("subject", typed)])) { "Look for it in subjects" } }
+                }
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use posthouse_client::replies;
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::v1;
 
@@ -9,11 +10,16 @@ use crate::failure::Failure;
 use crate::params::url;
 use crate::visit::{Answer, Visit, call};
 
+/// Scanners name their file in the subject. None of these is a top-level domain.
+const FILE_ENDINGS: [&str; 11] = ["pdf", "tif", "tiff", "jpg", "jpeg", "png", "xps", "docx", "xlsx", "csv", "txt"];
+
 #[derive(Debug, PartialEq, Eq)]
 enum Wanted<'a> {
     Device(IpAddr),
     /// An SMTP session, whose id ends each refusal.
     Session(&'a str),
+    /// The devices whose last refusal has this enhanced code.
+    Devices(String),
     /// A field of the page of messages, with its value.
     Messages(&'static str, String),
 }
@@ -26,15 +32,22 @@ fn wanted(text: &str) -> Wanted<'_> {
     };
     // A whole reply may be pasted: `550 5.7.54 Unable to relay [08DE2C41F0A31B77]`.
     let bracketed = text.rsplit('[').next().unwrap_or(text).trim_end_matches(']');
-    let word = text.trim_start_matches("mailto:").trim_matches(['<', '>']);
+    // Outlook copies `Office <office@partner.example>`.
+    let named = text.strip_suffix('>').and_then(|text| text.rsplit('<').next()).filter(|word| word.contains('@'));
+    let word = named.unwrap_or(text).trim_start_matches("mailto:");
     let is_word = !word.contains(' ');
-    let is_domain =
-        word.rsplit_once('.').is_some_and(|(_, last)| last.len() > 1 && last.chars().all(char::is_alphabetic));
-    match bracketed.parse() {
-        Ok(address) => Wanted::Device(IpAddr::to_canonical(&address)),
+    let is_domain = word.rsplit_once('.').is_some_and(|(_, last)| {
+        last.len() > 1 && last.chars().all(char::is_alphabetic) && !FILE_ENDINGS.contains(&&*last.to_lowercase())
+    });
+    // The panels of printers show 010.020.044.018.
+    let octets: Vec<u8> = bracketed.split('.').map(str::parse).collect::<Result<_, _>>().unwrap_or_default();
+    let padded = <[u8; 4]>::try_from(octets.as_slice()).ok().map(IpAddr::from);
+    match (padded.or_else(|| bracketed.parse().ok()), reply_code(text)) {
+        (Some(address), _) => Wanted::Device(address.to_canonical()),
         _ if bracketed.len() == 16 && bracketed.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
             Wanted::Session(bracketed)
         }
+        (_, Some(code)) => Wanted::Devices(code.to_owned()),
         _ if is_id(text, 13) => Wanted::Messages("id", text.to_uppercase()),
         _ if text.parse::<RemoteIpRange>().is_ok() => Wanted::Messages("client-ip", text.to_owned()),
         _ if is_word && word.contains('@') => Wanted::Messages("address", word.to_owned()),
@@ -43,9 +56,17 @@ fn wanted(text: &str) -> Wanted<'_> {
     }
 }
 
+/// The enhanced code in a text, if Posthouse refuses with it.
+fn reply_code(text: &str) -> Option<&str> {
+    let mut words = text.split(|c: char| !c.is_ascii_digit() && c != '.').map(|word| word.trim_end_matches('.'));
+    let is_error = text.split(|c: char| !c.is_ascii_digit()).any(|number| matches!(number.parse(), Ok(400..600_u16)));
+    words.find(|word| (is_error || *word == text) && replies::reply(word).is_some())
+}
+
 pub(crate) async fn redirect(visit: &Visit) -> Result<Answer, Failure> {
     let to = match wanted(visit.params.text("q")) {
         Wanted::Device(address) => url("/devices", &[("address", &address.to_string())]),
+        Wanted::Devices(code) => url("/devices", &[("state", "all"), ("find", &code)]),
         Wanted::Messages(field, value) => url("/messages", &[(field, &value)]),
         Wanted::Session(id) => {
             let request = v1::ListRefusalsRequest {
@@ -76,6 +97,12 @@ mod tests {
             ("0ayvh4cmm0800", messages("id", "0AYVH4CMM0800")),
             ("10.20.44.0/24", messages("client-ip", "10.20.44.0/24")),
             ("<Orders@partner.example>", messages("address", "Orders@partner.example")),
+            ("Office <office@partner.example>", messages("address", "office@partner.example")),
+            ("010.020.044.018", Wanted::Device([10, 20, 44, 18].into())),
+            ("Error: 550-5.7.54 SMTP; Unable to relay", Wanted::Devices("5.7.54".to_owned())),
+            ("5.7.3", Wanted::Devices("5.7.3".to_owned())),
+            ("Release 5.7.3", messages("subject", "Release 5.7.3")),
+            ("Scan.PDF", messages("subject", "Scan.PDF")),
             ("partner.example", messages("address", "@partner.example")),
             ("Confirmations", messages("subject", "Confirmations")),
             ("Order 4.2 for a@b.example", messages("subject", "Order 4.2 for a@b.example")),

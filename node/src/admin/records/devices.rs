@@ -183,7 +183,8 @@ fn page(
     if !text.is_empty() {
         devices.retain(|device| {
             let texts = [&device.address, &device.helo, &device.sender, &device.user, &note(view, device)];
-            texts.iter().any(|found| found.to_lowercase().contains(&text))
+            let code = device.last_refusal.as_ref().and_then(|refusal| refusal.reply.split(' ').nth(1));
+            code == Some(&text) || texts.iter().any(|found| found.to_lowercase().contains(&text))
         });
     }
     devices.sort_unstable_by(|a, b| (&b.last_seen, &a.address).cmp(&(&a.last_seen, &b.address)));
