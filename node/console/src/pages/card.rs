@@ -18,6 +18,8 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     if address.is_empty() {
         visit.params.needed("user")?;
     }
+    let used = if user.is_empty() { login_of(visit, address).await? } else { None };
+    let user = used.as_deref().unwrap_or(user);
     let command = if user.is_empty() {
         Command::new("explain ip").argument(address)
     } else {
@@ -26,6 +28,14 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let content =
         html! { h1 { "Settings card" } div.stack.narrow { (card(visit, address, user, "").await?) (command) } };
     Ok(Page::new("Settings card", content).live(visit))
+}
+
+/// The login that a device has used or tried last, if it exists.
+async fn login_of(visit: &Visit, address: &str) -> Result<Option<String>, Failure> {
+    let device = super::device::find(visit, address).await?.0.unwrap_or_default();
+    let tried = device.last_refusal.filter(|refusal| refusal.time >= device.last_sent).map(|refusal| refusal.user);
+    let user = tried.filter(|user| !user.is_empty()).unwrap_or(device.user);
+    Ok(if user.is_empty() { None } else { visit.login(&user).await.ok().map(|login| login.user) })
 }
 
 /// The card of a login that has just got `password`. The password is shown whatever else fails.
@@ -71,14 +81,18 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
         None => {
             let explained =
                 call!(visit, explain_ip, v1::ExplainIpRequest { ip: address.to_owned(), ..Default::default() }).await?;
-            connectors.iter().find(|connector| connector.name == explained.connector)
+            connectors.iter().find(|connector| connector.name == explained.connector && connector.relay != "none")
         }
     };
     let no_connector = || {
         Failure::new(
             http::StatusCode::UNPROCESSABLE_ENTITY,
-            "no connector accepts this device",
-            "see the receive connectors",
+            if login.is_some() {
+                "no connector accepts this login"
+            } else {
+                "this address cannot send without a login"
+            },
+            if login.is_some() { "see the receive connectors" } else { "each login has a card on the page Logins" },
         )
     };
     let connector = connector.ok_or_else(no_connector)?;

@@ -5,7 +5,7 @@ use futures_util::future::join_all;
 use maud::{Markup, html};
 use posthouse_client::devices::{is_about_address, refusal_in_words};
 use posthouse_client::replies;
-use posthouse_client::words::{Tone, is_any};
+use posthouse_client::words::{Tone, is_any, size};
 use posthouse_proto::v1::{self, Device, ExplainIpReply, ExplainIpRequest, Refusal};
 
 use crate::changes::ranges::{allow_fields, connectors_for_devices, no_connector, preview};
@@ -18,6 +18,8 @@ use crate::visit::{Role, Visit, call};
 
 /// Connectors that are tried for a refused device.
 const TRIED_MAX: usize = 8;
+/// Ends the reply to a message that is too large for the next hop, before its limit.
+const OF_NEXT_HOP: &str = "of the next hop";
 const STEPS: [&str; 4] = ["Connection", "Sender", "Recipient", "Delivery"];
 /// The replies that follow from the configuration alone, so that `explain` can tell whether they still hold.
 const EXPLAINED: [&str; 6] =
@@ -64,7 +66,7 @@ pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
     let is_explained =
         refusal.as_ref().is_none_or(|refusal| EXPLAINED.iter().any(|reply| refusal.reply.starts_with(reply)));
     let (tone, first, more) = match (&refusal, device) {
-        (Some(refusal), _) if !is_explained => past_refusal(refusal),
+        (Some(refusal), _) if !is_explained => past_refusal(visit, refusal).await,
         (Some(refusal), _) if !is_refused_now => (
             Tone::Good,
             allowed_since(visit, address, &explained).await?,
@@ -81,9 +83,11 @@ pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
         (None, None) => (
             Tone::Warning,
             "No message and no refusal of this address is known.".to_owned(),
-            "Check the server and the port in the device, and the firewall on the way.".to_owned(),
+            "Check the server and the port in the device, and the firewall on the way. A device that wants to log in \
+             also gives up unnoticed at a port that offers no login."
+                .to_owned(),
         ),
-        _ => decision(&explained),
+        _ => decision(&request, &explained),
     };
     let may_help = is_explained && is_refused_now && refusal.as_ref().is_some_and(is_about_address);
     let allow = if may_help { allow(visit, &request, device).await? } else { Markup::default() };
@@ -91,7 +95,15 @@ pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
         refusal.as_ref().filter(|_| !is_explained).map(|refusal| (step_of(refusal), refusal_in_words(refusal)));
     let helo =
         refusal.as_ref().map(|refusal| &refusal.helo).filter(|helo| !helo.is_empty()).or_else(|| Some(&device?.helo));
-    let user = device.filter(|device| !device.last_sent.is_empty()).map_or("", |device| &device.user);
+    let mend = match &refusal {
+        Some(refusal) if tone == Tone::Bad => mending(visit, refusal).await,
+        _ => Markup::default(),
+    };
+    // `explain` cannot repeat such a refusal, and would name another.
+    let shown = match is_explained {
+        true => command(&request),
+        false => Command::new("session refused").option("client-ip", address),
+    };
     Ok(html! {
         article.card.detail #device {
             div {
@@ -99,7 +111,7 @@ pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
                     h2 { (address) }
                     @if let Some(helo) = helo.filter(|helo| !helo.is_empty()) { span.muted { "calls itself " (short(helo)) } }
                     div.row.end {
-                        a.button href=(url("/devices/card", &[("address", address), ("user", user)])) { "Settings card" }
+                        a.button href=(url("/devices/card", &[("address", address)])) { "Settings card" }
                         a.button href=(url("/messages", &[("client-ip", address)])) { "Its messages" }
                     }
                 }
@@ -109,8 +121,9 @@ pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
                     p.muted.small { "At " (when(&refusal.time)) " the device got " samp { (text(&refusal.reply)) } }
                 }
                 @if let Some(device) = device { (facts(device)) }
-                @if is_refused_now && is_explained && !may_help { @for fix in &explained.fixes { p.small { (text(&capital(fix))) } } }
-                @if allow.0.is_empty() { (command(&request)) }
+                (mend)
+                @if is_refused_now && is_explained && !may_help { @for fix in &explained.fixes { (Command::advice(fix)) } }
+                @if allow.0.is_empty() { (shown) }
             }
             (allow)
         }
@@ -120,7 +133,7 @@ pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
 /// The card of "Test an address".
 pub(super) async fn tested(visit: &Visit, request: ExplainIpRequest) -> Result<Markup, Failure> {
     let explained = call!(visit, explain_ip, request.clone()).await?;
-    let (tone, first, more) = decision(&explained);
+    let (tone, first, more) = decision(&request, &explained);
     let refusal = Refusal { reply: explained.reply.clone(), user: request.user.clone(), ..Refusal::default() };
     let may_help = explained.verdict != "accept" && is_about_address(&refusal);
     let allow = if may_help {
@@ -135,7 +148,7 @@ pub(super) async fn tested(visit: &Visit, request: ExplainIpRequest) -> Result<M
                 (answer(tone, &first, &more))
                 (steps(&request, &explained, None))
                 p.muted.small { "The device would get " samp { (text(&explained.reply)) } }
-                @if !may_help { @for fix in &explained.fixes { p.small { (text(&capital(fix))) } } }
+                @if !may_help { @for fix in &explained.fixes { (Command::advice(fix)) } }
                 @if allow.0.is_empty() { (command(&request)) }
             }
             (allow)
@@ -174,7 +187,7 @@ async fn allowed_since(visit: &Visit, address: &str, explained: &ExplainIpReply)
     })
 }
 
-fn decision(explained: &ExplainIpReply) -> (Tone, String, String) {
+fn decision(request: &ExplainIpRequest, explained: &ExplainIpReply) -> (Tone, String, String) {
     if explained.verdict == "accept" {
         return (
             Tone::Good,
@@ -187,6 +200,10 @@ fn decision(explained: &ExplainIpReply) -> (Tone, String, String) {
             "This device may send to the accepted domains, but not to outside addresses.".to_owned(),
             "Its address is in no range of a connector that relays.".to_owned(),
         ),
+        reply if reply.starts_with("550 5.7.60") && !request.user.is_empty() => (
+            format!("The login {} may not send as {}.", request.user, request.sender),
+            "Change the sender address in the device, or add it to the senders of the login.".to_owned(),
+        ),
         reply => (
             sentence(&refusal_in_words(&Refusal { reply: reply.clone(), ..Refusal::default() })),
             sentence(&explained.why),
@@ -196,15 +213,46 @@ fn decision(explained: &ExplainIpReply) -> (Tone, String, String) {
 }
 
 /// A refusal that a test cannot repeat, such as that of a password.
-fn past_refusal(refusal: &Refusal) -> (Tone, String, String) {
+async fn past_refusal(visit: &Visit, refusal: &Refusal) -> (Tone, String, String) {
     let why = match replies::reply(&refusal.reply) {
-        Some(known) if refusal.cause.is_empty() => known.why,
+        _ if is_above_size_limit(refusal) => {
+            let limit = visit.connector(&refusal.connector).await.ok().and_then(|found| found.max_message_size);
+            let limit = limit.map(|bytes| format!("Connector {} accepts {}. ", refusal.connector, size(bytes)));
+            format!(
+                "{}Attachments grow by a third in a message: scan with a lower resolution.",
+                limit.unwrap_or_default()
+            )
+        }
+        _ if refusal.reply.starts_with("552 5.3.4") && refusal.reply.contains(OF_NEXT_HOP) => {
+            "The limit is that of the server that Posthouse delivers to, and can only be raised there.".to_owned()
+        }
+        // Without a cause of its own, a refusal has the words of its reply.
+        Some(known) if refusal.reply.ends_with(&refusal.cause) => known.why,
         _ if refusal.kind == "tls" => {
             "Set the device to TLS 1.2 or newer, and let it trust the certificate.".to_owned()
         }
         _ => sentence(&refusal.cause),
     };
     (Tone::Bad, sentence(&refusal_in_words(refusal)), format!("{why} Allowing its address would not help."))
+}
+
+fn is_above_size_limit(refusal: &Refusal) -> bool {
+    refusal.reply.starts_with("552 5.3.4 Message size") && !refusal.reply.contains(OF_NEXT_HOP)
+}
+
+/// The changes that end a refusal which is not about the address.
+async fn mending(visit: &Visit, refusal: &Refusal) -> Markup {
+    let (login, connector) = ([("user", refusal.user.as_str())], [("name", refusal.connector.as_str())]);
+    let is_of_login = refusal.kind == "login" || refusal.reply.starts_with("550 5.7.60");
+    let possible = if is_above_size_limit(refusal) {
+        vec![begin("Raise the limit", "/change/edit-connector", &connector)]
+    } else if is_of_login && visit.login(&refusal.user).await.is_ok() {
+        let password = (refusal.kind == "login").then(|| begin("New password", "/change/rotate-login", &login));
+        password.into_iter().chain([begin("Edit the login", "/change/edit-login", &login)]).collect()
+    } else {
+        return Markup::default();
+    };
+    html! { div.row { (changes(visit, "", &possible)) } }
 }
 
 /// The index in [`STEPS`] at which a refusal came.
@@ -286,7 +334,14 @@ async fn allow(visit: &Visit, request: &ExplainIpRequest, device: Option<&Device
         call!(visit, explain_ip, as_if).await.is_ok_and(|tried| tried.verdict == "accept").then_some(connector)
     });
     let connectors: Vec<v1::Connector> = join_all(tries.collect::<Vec<_>>()).await.into_iter().flatten().collect();
-    let Some(first) = connectors.first() else { return Ok(only(no_connector(visit))) };
+    let login = [("set.source_ranges", address.as_str()), ("set.senders", &request.sender)];
+    let Some(first) = connectors.first() else {
+        return Ok(only(html! {
+            @if request.port > 25 { p { "Port " (request.port) " asks for a login. Type a login into the device, or set it to port 25 and allow its address." } }
+            @else { (no_connector(visit)) }
+            div.row { (changes(visit, "", &[begin("Give it a login", "/change/new-login", &login)])) }
+        }));
+    };
     let checks = preview(visit, address, device, &first.name).await?;
     Ok(html! {
         form method="post" action="/change/allow" {
@@ -297,7 +352,7 @@ async fn allow(visit: &Visit, request: &ExplainIpRequest, device: Option<&Device
             (command(request))
             div.row {
                 button.primary name="step" value="review" { "Allow " (address) "…" }
-                @if visit.has(Role::Admin) { (changes(visit, "", &[begin("Give it a login instead", "/change/new-login", &[("set.source_ranges", address), ("set.senders", &request.sender)])])) }
+                @if visit.has(Role::Admin) { (changes(visit, "", &[begin("Give it a login instead", "/change/new-login", &login)])) }
                 span.muted.small.end { "A review follows, and you can undo it." }
             }
         }

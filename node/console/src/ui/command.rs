@@ -3,6 +3,8 @@
 use maud::{Markup, Render, html};
 use posthouse_client::words::quoted;
 
+use super::text::{capital, text};
+
 /// The command with its arguments, then each option.
 #[derive(Clone, Debug)]
 pub(crate) struct Command(Vec<String>);
@@ -10,6 +12,12 @@ pub(crate) struct Command(Vec<String>);
 impl Command {
     pub(crate) fn new(words: &str) -> Self {
         Self(vec![format!("posthousectl {words}")])
+    }
+
+    /// Advice of the service. Only a whole command can be copied, because words may have text of a device.
+    pub(crate) fn advice(fix: &str) -> Markup {
+        let parts = fix.split(" --").enumerate().map(|(at, part)| format!("{}{part}", if at > 0 { "--" } else { "" }));
+        html! { @if fix.starts_with("posthousectl ") { (Self(parts.collect())) } @else { p.small { (text(&capital(fix))) } } }
     }
 
     pub(crate) fn argument(mut self, value: &str) -> Self {
