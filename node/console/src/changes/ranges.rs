@@ -1,7 +1,8 @@
 //! Changes of a connector's ranges: allowing one device, with its checks, and lists of ranges.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
+use http::StatusCode;
 use jiff::Timestamp;
 use maud::{Markup, html};
 use posthouse_client::connector::values;
@@ -71,13 +72,31 @@ pub(super) async fn allow_form(visit: &Visit) -> Result<Form, Failure> {
 }
 
 pub(super) async fn allow(visit: &Visit) -> Result<Plan, Failure> {
+    let cause = "write one IP address, such as 10.20.31.7; the page of a connector takes ranges";
     let address: IpAddr =
-        visit.params.parsed("address")?.ok_or_else(|| Failure::invalid("the address is missing", ""))?;
+        visit.params.text("address").parse().map_err(|_| Failure::invalid("the address is not valid", cause))?;
     let (address, connector) = (address.to_canonical().to_string(), visit.params.needed("connector")?);
-    visit.params.needed("note")?;
+    let cause = "say what the device is, so that others can tell later whether it is still needed";
+    visit.params.needed("note").map_err(|_| Failure::invalid("\"What it is\" is empty", cause))?;
     let (call, command) = adding(visit, &connector, vec![address.clone()])?;
-    let (device, _) = device::find(visit, &address).await?;
-    let checks = device_checks(visit, &address, device.as_ref(), &connector).await?;
+    let around = v1::ListAllowlistEntriesRequest { containing: address.clone(), ..Default::default() };
+    let ((device, _), around) =
+        tokio::try_join!(device::find(visit, &address), call!(visit, list_allowlist_entries, around))?;
+    let around = around.entries.into_iter().filter(|entry| !is_any(&entry.range));
+    let around: Vec<String> = around.map(|entry| format!("{} of connector {}", entry.range, entry.connector)).collect();
+    let listed = (!around.is_empty()).then(|| format!("{address} is listed already, in {}", around.join(" and ")));
+    // The service refuses with all the rules of the helpdesk; this names the one that applies.
+    if let Some(listed) = listed.as_ref().filter(|_| visit.visitor.helpdesk_connectors.contains(&connector))
+        && let Err(failure) = call.clone().make(visit, v1::WriteOptions { dry_run: true, ..Default::default() }).await
+        && failure.status == StatusCode::FORBIDDEN
+        && visit.has(Role::Helpdesk)
+    {
+        return Err(Failure::new(failure.status, listed, "changing that needs the role operator"));
+    }
+    let checks = html! {
+        @if let Some(listed) = &listed { (check(Tone::Warning, &sentence(listed))) }
+        (device_checks(visit, &address, device.as_ref(), &connector).await?)
+    };
     let (title, done) = (format!("Allow {address}"), format!("{address} is allowed"));
     Ok(Plan { checks, ..Plan::new(title, done, command, call, url("/devices", &[("address", &address)])) })
 }
@@ -101,7 +120,10 @@ async fn device_checks(
         "internal" => "the accepted domains",
         _ => "",
     };
+    let is_public =
+        address.parse().is_ok_and(|own: Ipv4Addr| !(own.is_private() || own.is_loopback() || own.is_link_local()));
     Ok(html! {
+        @if is_public { (check(Tone::Warning, "This is no address of a private network. Check that it belongs to your organization.")) }
         @match &tried {
             Some(tried) if tried.verdict == "accept" => (check(Tone::Good, &format!("With connector {}, its last attempt would have been accepted.", connector.name))),
             Some(tried) => (check(Tone::Bad, &format!("With connector {}, its last attempt would still be refused: {}", connector.name, sentence(&tried.why)))),

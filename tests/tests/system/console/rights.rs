@@ -133,7 +133,7 @@ fn the_helpdesk_adds_single_devices(site: &Site) {
     let allow = |form: &str| post(helpdesk, "/change/allow", &format!("step=apply&{form}"));
     allow("address=127.0.44.2&connector=erp&note=Printer").has(403, &["helpdesk_connectors"]);
     allow("address=127.0.44.0/30&connector=printers&note=Printer").has(400, &["address is not valid"]);
-    allow("address=127.0.44.2&connector=printers").has(400, &["\"note\" is empty"]);
+    allow("address=127.0.44.2&connector=printers").has(400, &["\"What it is\" is empty"]);
     post(helpdesk, "/change/add-ranges", "step=apply&connector=printers&ranges=127.0.44.0/30&note=All").has(403, &[]);
     post(helpdesk, "/change/queue", "step=apply&verb=retry&domain=slow.example").has(403, &[]);
 
@@ -149,6 +149,7 @@ fn the_helpdesk_adds_single_devices(site: &Site) {
     ctl.says("connector create blocked --from 127.0.63.0/24 --relay none", 0, &[]);
     let status = |address| allow(&format!("address={address}&connector=printers&note=Printer&expires=never")).status;
     assert_eq!(["127.0.44.3", "127.0.61.1", "127.0.63.1", "127.0.62.1"].map(status), [403, 403, 403, 200]);
+    allow("address=127.0.61.1&connector=printers&note=Printer").has(403, &["in 127.0.61.0/24 of connector apps"]);
     ctl.ok(&["allowlist", "add", "printers", "127.0.48.0/24"]);
     let undo = |revision: u64| post(helpdesk, "/change/undo", &format!("step=apply&revision={revision}"));
     undo(last_change(ctl)).has(403, &["needs operator"]);
