@@ -133,7 +133,7 @@ const tasks = (way, device) => [
   ["6 what waits; retry one domain", "operator", 3, async (person) => {
     const attempts = () => ctl("queue", "list", "--domain", "supplier.example").messages[0].attempts;
     await person.press("link", /^Queue$/);
-    await person.sees("2 messages wait, most for supplier.example.", "Server busy");
+    await person.sees("2 messages wait for supplier.example.", "Server busy");
     await person.press("link", "Retry supplier.example");
     await person.sees("This concerns 2 messages.");
     const before = attempts();

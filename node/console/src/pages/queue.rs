@@ -77,7 +77,13 @@ fn verdict(shape: &QueueShapeReply, queued: u64) -> Markup {
     match shape.rows.iter().find(|row| !row.last_error.is_empty()) {
         Some(row) => answer(
             Tone::Warning,
-            &format!("{} {}, most for {}.", messages(queued), verb(queued), row.key),
+            &format!(
+                "{} {}{} for {}.",
+                messages(queued),
+                verb(queued),
+                if shape.rows.len() > 1 { ", most" } else { "" },
+                row.key
+            ),
             &hop_error(&row.last_error),
         ),
         None if queued == 0 && !shape.unreachable.is_empty() => Markup::default(),

@@ -93,7 +93,7 @@ pub(crate) fn setting_field(visit: &Visit, setting: &Setting, present: &str) -> 
     };
     let hint = match setting.choices {
         choices if words.is_empty() && !choices.is_empty() => format!("{}: {}", setting.help, choices.join(", ")),
-        _ => setting.help.to_owned(),
+        _ => setting.help.replace("repeat it for several", "several are separated by commas"),
     };
     let (name, label, has_lines) = (control_name(setting), title(setting), setting.kind == Kind::Patterns);
     Field { value: present, choices: &words, has_lines, ..Field::new(&name, &label, &hint) }.show(visit)

@@ -48,11 +48,14 @@ pub(crate) fn answer(tone: Tone, first: &str, more: &str) -> Markup {
 
 pub(crate) fn problem(failure: &Failure) -> Markup {
     let problem = &failure.problem;
+    // Advice about a flag is of no use in a form, unless it is a whole command.
+    let is_for_shell = problem.fix.contains(" --") && !problem.fix.contains("posthousectl ");
+    let fix = if is_for_shell { "" } else { &problem.fix };
     html! {
         p.answer.bad role="alert" {
             strong { (text(&sentence(&problem.message))) } " "
             @for line in problem.cause.lines() { (text(&sentence(line))) " " }
-            (text(&sentence(&problem.fix))) " " span.small { "(" (problem.code) ")" }
+            (text(&sentence(fix))) " " span.small { "(" (problem.code) ")" }
         }
     }
 }
@@ -164,6 +167,10 @@ pub(crate) fn differences(objects: &[ObjectDiff]) -> Markup {
     let name = |object: &str| match object.split('/').collect::<Vec<_>>().as_slice() {
         ["allowlist", connector, range @ ..] => format!("{} in connector {connector}", range.join("/")),
         _ => capital(&object.replacen('/', " ", 1)),
+    };
+    let value = |object: &str, field: &str, stored: &str| match serde_json::from_str::<Vec<String>>(stored) {
+        Ok(entries) if !entries.is_empty() => entries.join(", "),
+        _ => value(object, field, stored),
     };
     html! {
         @if !objects.is_empty() {

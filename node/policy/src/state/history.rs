@@ -225,7 +225,9 @@ pub(super) fn undo(state: &mut ClusterState, command: &Command, revision: u64, u
     let then = record.replaced.iter().cloned().collect();
     let done = restore(state, command, revision, undone.saturating_sub(1), &then)?;
     if let Some(name) = state.allowlist.keys().find(|name| !state.connectors.contains_key(*name)) {
-        let cause = format!("connector \"{name}\" was deleted since, or has ranges that were added later");
+        let has_made = record.replaced.iter().any(|(key, _)| matches!(key, ObjectKey::Connector(own) if own == name));
+        let since = if has_made { "has ranges that were added later" } else { "was deleted since" };
+        let cause = format!("connector \"{name}\" {since}");
         return Err(refuse(cause, format!("posthousectl history list --object connector/{}", quoted(name))));
     }
     let what: String = audit.what.chars().take(UNDONE_CHARS_MAX).collect();

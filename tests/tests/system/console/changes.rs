@@ -161,6 +161,9 @@ fn an_undo_takes_back_one_change(site: &Site) {
     assert_eq!(ctl.json(&["connector", "show", "hall"])["max_message_size"], 1 << 20);
     ctl.says("allowlist list hall", 0, &["127.0.50.2"]);
     undo(created, 1, &["PH-HIST-003"]);
+    let created = change("connector create yard --template anonymous-relay --from 127.0.51.1");
+    change("allowlist add yard 127.0.51.2");
+    undo(created, 1, &["has ranges that were added later"]);
     undo(change("credential create gone@corp.example --own-domain --generate"), 1, &["never that of logins"]);
     undo(1_000_000, 3, &["history list"]);
     // An undo that opens the relay passes the guard like any change.
