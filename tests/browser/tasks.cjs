@@ -105,6 +105,10 @@ const tasks = (way, device) => [
     await person.press("button", `Allow ${device}`);
     await person.sees(`${device} is allowed`, "on 3/3 nodes");
     assert.ok(ranges().includes(device));
+    if (way !== "no-script") {
+      await person.page.goBack();
+      await person.sees(`${device} is listed already`);
+    }
     send({ source: device, to: "office@partner.example", subject: `Allowed by ${way}` });
     await arrival(`Allowed by ${way}`);
   }],

@@ -24,9 +24,36 @@ use crate::visit::{Page, Role, Visit, call};
 const NODES_TIMEOUT_MS: u64 = 1500;
 /// The fields that the review has controls for.
 const REVIEW_FIELDS: [&str; 3] = ["step", "reason", "accept_risk"];
+/// The fields of forms that have a password or a key.
+const SECRET_FIELDS: [&str; 2] = ["password", "secret"];
+/// Proxies refuse longer addresses.
+const QUERY_BYTES_MAX: usize = 4000;
 
 pub(crate) async fn steps(visit: &Visit) -> Result<Page, Failure> {
     let action = action(&visit.path).ok_or_else(|| Failure::not_found("change", &visit.path))?;
+    let mut page = step(visit, action).await?;
+    if visit.is_post && page.address.is_none() {
+        page.address = Some(address_for_history(visit, action));
+    }
+    Ok(page)
+}
+
+/// What Back and Reload open instead of an answer to a POST. Browsers keep it, so it has no secret.
+fn address_for_history(visit: &Visit, action: &Action) -> String {
+    let is_secret = |name: &str| SECRET_FIELDS.contains(&name);
+    let has_secret = visit.params.iter().any(|(name, value)| is_secret(name) && !value.is_empty());
+    let step = if has_secret || visit.params.text("step") == "form" { "form" } else { "review" };
+    let kept = visit.params.iter().filter(|(name, _)| !is_secret(name) && *name != "step");
+    // Empty fields stay, because they clear a setting.
+    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(kept).append_pair("step", step).finish();
+    if query.len() <= QUERY_BYTES_MAX {
+        format!("{}?{query}", action.path)
+    } else {
+        action.section.entry().0.to_owned()
+    }
+}
+
+async fn step(visit: &Visit, action: &Action) -> Result<Page, Failure> {
     let step = visit.params.text("step");
     if action.form.is_some() && !matches!(step, "review" | "apply") {
         return form(visit, action, None).await;

@@ -250,7 +250,10 @@ fn every_page_has_commands_that_run(site: &Site) {
 fn changes_of_authorities_are_not_undone(site: &Site) {
     let ctl = &site.cluster.ctl;
     let route = [("name", "login"), ("domains", "a.example"), ("hosts", "localhost:1"), ("tls", "verified")];
-    site.step("apply", "new-route", &[&route[..], &[("user", "relay"), ("password", "secret")]].concat()).has(200, &[]);
+    let route = [&route[..], &[("user", "relay"), ("password", "secret")]].concat();
+    let kept = site.step("review", "new-route", &route).all("data-address=\"([^\"]*)").concat();
+    assert!(kept.contains("user=relay") && !kept.contains("secret"), "{kept}");
+    site.step("apply", "new-route", &route).has(200, &[]);
     ctl.ok(&["tls", "ca", "rotate", "--yes"]);
     for (line, what) in [
         (&*format!("tls client-ca set --cert {}", site.cluster.authority().display()), "replaced the authorities"),
