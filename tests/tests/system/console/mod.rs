@@ -2,6 +2,7 @@
 
 mod browser;
 mod changes;
+mod devices;
 mod json_api;
 mod openid;
 mod requests;
