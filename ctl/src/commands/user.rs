@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::shared::noun::{Noun, suggest};
 use crate::client::Client;
-use crate::console::Console;
+use crate::console::{Console, NODE_SOCKET};
 use crate::context::{Context, Contexts};
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
@@ -107,7 +107,7 @@ pub(crate) struct InviteArgs {
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl console
-  sudo posthousectl console --user admin   # on a node, without a context
+  sudo posthousectl console --user admin   # on a node, for any person
 
 The link works once, within 5 minutes. For a person without posthousectl: posthousectl user invite")]
 pub(crate) struct ConsoleArgs {
@@ -219,7 +219,12 @@ async fn link(
     write: &WriteFlags,
 ) -> Result<Exit, Failure> {
     let request = CreateConsoleLinkRequest { options: Some(write.options(false)), ..request };
-    let mut client = console.client().await?;
+    // Only the local socket may name a person, and root on the first node also has a context.
+    let is_local = !request.is_invitation
+        && !request.user.is_empty()
+        && (console.global.context.is_none() && console.global.endpoint.is_empty())
+        && Path::new(NODE_SOCKET).exists();
+    let mut client = if is_local { console.local_client(NODE_SOCKET)? } else { console.client().await? };
     let reply = client.write(async |mut admin| admin.create_console_link(request.clone()).await).await?;
     let mut deed = Deed::new(schema, USER.name, &reply.user, "given a link");
     deed.extra.extend([("url".to_owned(), json!(reply.url)), ("expires_at".to_owned(), json!(reply.expires_at))]);
