@@ -16,7 +16,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use posthouse_console::{Arrival, Console};
 use posthouse_policy::state::{CertificateName, ClusterState};
 use posthouse_runtime::system::{TcpListener, TcpStream};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
@@ -37,6 +37,9 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(20);
 const HEADER_BYTES_MAX: usize = 32 * 1024;
 /// After this time a connection gets no further request, and after the same time again it is closed.
 const CONNECTION_TIME: Duration = Duration::from_secs(120);
+/// How long, and how much, input is still read after the last answer.
+const LINGER_TIME: Duration = Duration::from_secs(2);
+const LINGER_BYTES_MAX: u64 = 1024 * 1024;
 /// The first byte of a TLS handshake (RFC 8446 §5.1).
 const HANDSHAKE_RECORD: u8 = 22;
 const USE_HTTPS: &str = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 34\r\nConnection: close\r\n\r\n\
@@ -74,8 +77,19 @@ pub fn serve(listener: TcpListener, section: ConsoleSection, context: &Arc<Conte
 }
 
 impl Socket {
-    async fn connection(&self, stream: TcpStream, peer: IpAddr) {
+    async fn connection(&self, mut stream: TcpStream, peer: IpAddr) {
         let _ = stream.set_nodelay(true);
+        self.converse(&mut stream, peer).await;
+        // Closing with unread input resets the connection, and a client that still sends would miss its refusal
+        // (RFC 9112 §9.6).
+        let linger = async {
+            let _ = stream.shutdown().await;
+            tokio::io::copy(&mut stream.take(LINGER_BYTES_MAX), &mut tokio::io::sink()).await
+        };
+        let _ = timeout(LINGER_TIME, linger).await;
+    }
+
+    async fn converse(&self, stream: &mut TcpStream, peer: IpAddr) {
         if !self.section.tls {
             return self.requests(stream, peer).await;
         }

@@ -64,8 +64,14 @@ fn only_its_own_names_get_pages(Site { cluster, admin }: &Site) {
     cluster.ctl.ok(&["settings", "set", "console_url=https://relay.corp.example"]);
     at("Relay.corp.example").has(200, &["Accepted today"]);
     cluster.ctl.says("console", 0, &["https://relay.corp.example/sign-in#PHL1-"]);
-    let (status, text) = posthouse_tests::http_get(cluster.nodes[0].console, "/");
-    assert_eq!((status, text.trim()), (400, "Open this address with https://."));
+    // The client is still sending when the refusal comes.
+    let mut wire = Wire::connect([127, 0, 71, 3].into(), cluster.nodes[0].console).unwrap();
+    for part in ["GET /", " HTTP/1.1\r\n", "Host: localhost\r\n", "\r\n"] {
+        wire.send(part).expect("the connection is not reset");
+        std::thread::sleep(Duration::from_millis(30));
+    }
+    let answer = String::from_utf8(wire.until_closed(START).expect("it is closed")).unwrap();
+    assert!(answer.starts_with("HTTP/1.1 400") && answer.ends_with("Open this address with https://.\r\n"), "{answer}");
     assert_eq!(cluster.node_page(0, "/sign-in").0, 404, "the port of the metrics has no console");
 }
 
