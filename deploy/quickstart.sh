@@ -241,7 +241,7 @@ if $once; then
     exit 0
 fi
 
-# Something for the console to show: a printer that nobody has allowed.
+# Something for the console to show: a printer that no connector lists.
 curl -s --interface 127.0.44.18 --url "smtp://$front_smtp/mfp-reception" --mail-from scan@corp.example \
     --mail-rcpt somebody@partner.example --upload-file "$dir/message.eml" || true
 # A cluster that an older release made has no sign-ins before its upgrade is finished.
