@@ -119,6 +119,7 @@ async fn write(spool: Spool, first: u64, messages: u64) -> Result<()> {
             shadow: posthouse_policy::connector::ShadowPolicy::Off,
             envelope: Envelope::new(from, [to]),
             original_sender: None,
+            original_recipients: Vec::new(),
             message_id: format!("<{number}@corp.example>"),
             source_addr: IpAddr::from([10, 1, high, low]),
             front: None,

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::commands::{
     allowlist, cluster, completion, connector, context, credential, device, dkim, domain, explain, front, history, log,
-    message, node, queue, route, session, settings, status, tls, user,
+    message, node, queue, route, rules, session, settings, status, tls, user,
 };
 use crate::config_files::{apply, export};
 use crate::console::{Console, Global};
@@ -88,6 +88,12 @@ pub(crate) enum Command {
     /// Send connectors: where messages go
     #[command(subcommand)]
     Route(Box<route::RouteCommand>),
+    /// Other recipients for an address, such as root
+    #[command(subcommand)]
+    Alias(rules::alias::AliasCommand),
+    /// Other senders for an address
+    #[command(subcommand)]
+    Rewrite(rules::alias::RewriteCommand),
     /// Keys that sign messages, and their DNS records
     #[command(subcommand)]
     Dkim(dkim::DkimCommand),
@@ -238,6 +244,8 @@ pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure>
         Command::Device(command) => device::run(command, &console).await,
         Command::Domain(command) => domain::run(command, &console).await,
         Command::Route(command) => route::run(*command, &console).await,
+        Command::Alias(command) => rules::alias::run_alias(command, &console).await,
+        Command::Rewrite(command) => rules::alias::run_rewrite(command, &console).await,
         Command::Dkim(command) => dkim::run(command, &console).await,
         Command::Settings(command) => settings::run(command, &console).await,
         Command::Queue(command) => queue::run(command, &console).await,

@@ -137,6 +137,34 @@ const fn row(code: &'static str, exit: Exit, what: &'static str, why: &'static s
 /// Every code, in order.
 pub const ALL: &[ProblemCode] = &[
     row(
+        "PH-ALIAS-001",
+        Exit::NotFound,
+        "There is no such alias or rewrite.",
+        "A rule is named by its pattern, and by its connector if it has one.",
+        "posthousectl alias list, or posthousectl rewrite list",
+    ),
+    row(
+        "PH-ALIAS-002",
+        Exit::Invalid,
+        "The alias or rewrite is not valid.",
+        "A pattern is an address, NAME, NAME@*, NAME@*.DOMAIN, @DOMAIN, @*.DOMAIN, or * with a connector. Aliases must not form a circle.",
+        "posthousectl alias add --help",
+    ),
+    row(
+        "PH-ALIAS-003",
+        Exit::No,
+        "The alias would make an open relay.",
+        "It passes every name of a domain to a domain for which clients need the right to relay.",
+        "Name single addresses, add --connector NAME, or add --accept-risk --reason TEXT.",
+    ),
+    row(
+        "PH-ALIAS-004",
+        Exit::No,
+        "There are too many aliases or rewrites.",
+        "Every node holds all of them in memory.",
+        "Use patterns such as @DOMAIN.",
+    ),
+    row(
         "PH-ALLOW-001",
         Exit::NotFound,
         "The range is not in the connector's list.",

@@ -55,15 +55,16 @@ const IMPORTS: &[(&str, Layers)] = &[
     (
         "node/policy/src",
         &[
+            ("address", &[]),
             ("backup", &[]),
             ("health", &[]),
             ("setting", &[]),
-            ("connector", &["setting"]),
+            ("connector", &["address", "setting"]),
             ("credential", &["connector", "setting"]),
             ("limits", &["connector"]),
             ("route", &["connector", "setting"]),
             ("shadow", &["connector", "state"]),
-            ("state", &["connector", "credential", "health", "route", "setting"]),
+            ("state", &["address", "connector", "credential", "health", "route", "setting"]),
         ],
     ),
     ("node/smtp/src", &[("mail", &[]), ("proxy_protocol", &[]), ("smtp", &["mail"])]),

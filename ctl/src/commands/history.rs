@@ -45,7 +45,7 @@ pub(crate) struct ListArgs {
     /// Show at most this many
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Only this object: connector/NAME, domain/NAME, route/NAME or settings
+    /// Only this object: connector/NAME, domain/NAME, route/NAME, alias/PATTERN, rewrite/PATTERN or settings
     #[arg(long, value_name = "KIND/NAME", default_value = "", hide_default_value = true)]
     object: String,
     /// Also changes that nodes made by themselves, such as who has copies; -o json always has them
@@ -62,7 +62,7 @@ pub(crate) struct DiffArgs {
     from: u64,
     /// Second revision [default: now]
     to: Option<u64>,
-    /// Only this object: connector/NAME, domain/NAME, route/NAME or settings
+    /// Only this object: connector/NAME, domain/NAME, route/NAME, alias/PATTERN, rewrite/PATTERN or settings
     #[arg(long, value_name = "KIND/NAME", default_value = "", hide_default_value = true)]
     object: String,
 }
@@ -120,13 +120,13 @@ impl Which {
   posthousectl history rollback 41 --object connector/scanners --reason 'ticket 7 was wrong'
   posthousectl history rollback 41 --dry-run")]
 #[command(
-    after_help = "This restores connectors, ranges, accepted domains, routes and settings. Credentials, certificates, \
+    after_help = "This restores connectors, ranges, accepted domains, routes, aliases, rewrites, alerts, directories and settings. Credentials, certificates, \
                   tokens, nodes and fronts stay as they are, because restoring them could undo a revocation."
 )]
 pub(crate) struct RollbackArgs {
     /// Revision to restore; later changes are undone, its own is kept
     revision: u64,
-    /// Only this object: connector/NAME with its ranges, domain/NAME, route/NAME or settings
+    /// Only this object: connector/NAME with its ranges, domain/NAME, route/NAME, alias/PATTERN, rewrite/PATTERN or settings
     #[arg(long, value_name = "KIND/NAME", default_value = "", hide_default_value = true)]
     object: String,
     /// Override the open-relay guard; needs --reason
@@ -211,7 +211,7 @@ fn describe(reply: &HistoryDiffReply) -> String {
         }
     }
     if text.is_empty() {
-        text.push_str("no difference in connectors, ranges, accepted domains, routes and settings\n");
+        text.push_str("no difference in what the history keeps; it has no past of logins, certificates and members\n");
     }
     text
 }

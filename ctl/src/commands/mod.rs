@@ -18,6 +18,7 @@ pub(crate) mod message;
 pub(crate) mod node;
 pub(crate) mod queue;
 pub(crate) mod route;
+pub(crate) mod rules;
 pub(crate) mod session;
 pub(crate) mod settings;
 pub(crate) mod shared;

@@ -214,7 +214,11 @@ pub(super) fn refuse(plan: &Plan, tried: &Tried) -> Result<(), Failure> {
 /// Asks before deletions, and before more addresses may relay.
 pub(super) fn confirm(console: &Console, what: &str, plan: &Plan, tried: &Tried) -> Result<(), Failure> {
     let deleted = plan.objects.iter().filter(|object| object.change == "deleted").map(|object| called(&object.id));
-    let deleted: Vec<String> = deleted.collect();
+    let mut deleted: Vec<String> = deleted.collect();
+    for object in plan.objects.iter().filter(|object| object.id.0.map().is_some()) {
+        let count = object.differences.iter().filter(|rule| rule.after.is_empty()).count();
+        deleted.extend((count > 0).then(|| format!("{count} of [{}]", called(&object.id))));
+    }
     let mut consequences = Vec::new();
     if !deleted.is_empty() {
         consequences.push(format!("this deletes {}", deleted.join(", ")));

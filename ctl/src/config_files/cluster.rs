@@ -7,6 +7,7 @@ use super::{Fields, Kind, Object, Objects, RangeFacts, fields, read};
 use crate::client::Client;
 use crate::commands::connector::lookup;
 use crate::commands::settings;
+use crate::commands::shared::address_rules;
 use crate::commands::shared::ranges;
 use crate::error::Failure;
 
@@ -82,6 +83,11 @@ async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64)
         let object = Object { fields, has_password, revision: found.revision, ..Object::default() };
         objects.insert((Kind::Credential, found.user), object);
     }
+    for (kind, map) in Kind::ALL.into_iter().filter_map(|kind| Some((kind, kind.map()?))) {
+        let found = or_none(address_rules::list(client, map).await)?;
+        let rules = found.rules.iter().filter_map(address_rules::stored).collect();
+        objects.insert((kind, String::new()), Object { rules, ..Object::default() });
+    }
     let changed = settings::settings(client).await?.settings.into_iter().filter(|one| one.value != one.default_value);
     let fields: Fields = changed.map(|one| (one.key, one.value.into())).collect();
     objects.insert((Kind::Settings, String::new()), Object { fields, ..Object::default() });
@@ -98,6 +104,11 @@ async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64)
         objects.insert((Kind::ClientCa, String::new()), Object { fields, ..Object::default() });
     }
     Ok((objects, reply.certificates, connectors.revision))
+}
+
+/// A node of an older version has no such objects.
+fn or_none<T: Default>(answer: Result<T, Failure>) -> Result<T, Failure> {
+    answer.or_else(|failure| if failure.is_unknown_call() { Ok(T::default()) } else { Err(failure) })
 }
 
 fn facts(entry: AllowlistEntry) -> RangeFacts {

@@ -31,7 +31,7 @@ fn table(kind: Kind) -> (Vec<&'static Setting>, &'static [&'static str]) {
             (SendConnector::settings().collect(), &["tls_ca_file", "auth_password_file", "oauth_secret_file"])
         }
         Kind::Credential => (StoredCredential::settings().collect(), &["own_domain"]),
-        Kind::Settings | Kind::Domain | Kind::Certificate | Kind::ClientCa => (Vec::new(), &[]),
+        _ => (Vec::new(), &[]),
     };
     settings.retain(|setting| setting.reach != Reach::Shown);
     (settings, others)
@@ -63,7 +63,7 @@ pub(super) fn of(kind: Kind, object: &impl Serialize) -> Fields {
         Kind::Connector => changed::<ReceiveConnector>(&flattened(object)),
         Kind::Route => changed::<SendConnector>(&flattened(object)),
         Kind::Credential => changed::<StoredCredential>(&flattened(object)),
-        Kind::Settings | Kind::Domain | Kind::Certificate | Kind::ClientCa => Fields::new(),
+        _ => Fields::new(),
     }
 }
 

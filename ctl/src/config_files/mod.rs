@@ -3,6 +3,7 @@
 //! Files and cluster become the same [`Objects`]. `fields` gives both the same keys and spellings, `read` and `write`
 //! are the files, `cluster` is the cluster, and `plan` has the changes that make the second like the first.
 
+mod address_maps;
 pub(crate) mod apply;
 mod cluster;
 pub(crate) mod export;
@@ -24,8 +25,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use jiff::Timestamp;
+use posthouse_policy::address::MapKind;
 use posthouse_policy::connector::RemoteIpRange;
 use serde_json::Value;
+
+use crate::commands::shared::address_rules::Rules;
 
 /// A kind of object, named as its command. In the order of the export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,10 +41,12 @@ pub(super) enum Kind {
     Connector,
     Route,
     Credential,
+    Alias,
+    Rewrite,
 }
 
 impl Kind {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 9] = [
         Self::Settings,
         Self::Domain,
         Self::Certificate,
@@ -48,6 +54,8 @@ impl Kind {
         Self::Connector,
         Self::Route,
         Self::Credential,
+        Self::Alias,
+        Self::Rewrite,
     ];
 
     /// The table of a file that has these objects.
@@ -60,16 +68,26 @@ impl Kind {
             Self::Connector => "connector",
             Self::Route => "route",
             Self::Credential => "credential",
+            Self::Alias => "alias",
+            Self::Rewrite => "rewrite",
         }
     }
 
     /// Whether `history rollback` restores it.
     fn can_be_rolled_back(self) -> bool {
-        matches!(self, Self::Settings | Self::Domain | Self::Connector | Self::Route)
+        matches!(self, Self::Settings | Self::Domain | Self::Connector | Self::Route) || self.map().is_some()
+    }
+
+    fn map(self) -> Option<MapKind> {
+        match self {
+            Self::Alias => Some(MapKind::Alias),
+            Self::Rewrite => Some(MapKind::Rewrite),
+            _ => None,
+        }
     }
 }
 
-/// Kind and name. Settings and client CAs are one object each, without a name.
+/// Kind and name. Settings, client CAs, aliases and rewrites are one object each, without a name.
 type Id = (Kind, String);
 
 /// `connector scanners`.
@@ -88,6 +106,8 @@ struct Object {
     fields: Fields,
     /// The ranges of a connector.
     ranges: BTreeMap<RemoteIpRange, RangeFacts>,
+    /// The aliases or rewrites.
+    rules: Rules,
     /// Whether a login with client certificates has a password too.
     has_password: bool,
     /// In the cluster: its revision.

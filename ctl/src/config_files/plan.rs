@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::cluster::Cluster;
 use super::read::Files;
 use super::secrets::{self, Missing, Passwords, uses_oauth};
-use super::{Fields, Id, Kind, Object, RangeFacts, called, field, fields};
+use super::{Fields, Id, Kind, Object, RangeFacts, address_maps, called, field, fields};
 use crate::error::{Exit, Failure, code};
 use crate::output::quoted;
 use crate::setting_values::date;
@@ -32,6 +32,7 @@ pub(super) enum Phase {
     Settings,
     Domain,
     Connector,
+    AddressRules,
     AddRanges,
     EnableConnector,
     RemoveRanges,
@@ -111,6 +112,7 @@ pub(super) fn plan(files: &Files, cluster: &Cluster, options: &Options) -> Resul
         match (id.0, cluster.objects.get(id)) {
             (Kind::Certificate, found) => planner.certificate(id, wanted, found.is_some(), cluster)?,
             (Kind::Settings, Some(found)) => planner.settings(id, wanted, found),
+            (Kind::Alias | Kind::Rewrite, found) => planner.address_rules(id, wanted, found),
             (_, Some(found)) => planner.change(id, wanted, found)?,
             (_, None) => planner.create(id, wanted)?,
         }
@@ -182,7 +184,7 @@ impl Planner<'_> {
                 self.step(id, Phase::Credential, Change::PutCredential(request));
             }
             Kind::ClientCa => self.put_client_ca(id, wanted),
-            Kind::Settings | Kind::Certificate => {}
+            Kind::Settings | Kind::Certificate | Kind::Alias | Kind::Rewrite => {}
         }
         let differences = differences(*kind, &Fields::new(), &wanted.fields);
         self.planned(
@@ -327,7 +329,7 @@ impl Planner<'_> {
                 self.step(id, Phase::Credential, Change::PutCredential(request));
             }
             Kind::ClientCa => self.put_client_ca(id, wanted),
-            Kind::Settings | Kind::Certificate => {}
+            Kind::Settings | Kind::Certificate | Kind::Alias | Kind::Rewrite => {}
         }
         self.planned(id, "changed", &wanted.place, all);
         Ok(())
@@ -425,6 +427,20 @@ impl Planner<'_> {
         }
     }
 
+    fn address_rules(&mut self, id: &Id, wanted: &Object, found: Option<&Object>) {
+        let (Some(kind), Some(found), Options { prune, write }) = (id.0.map(), found, self.options) else { return };
+        let compared = address_maps::compare(kind, &wanted.rules, &found.rules, *prune, write);
+        self.plan.left.extend(compared.left);
+        if !compared.requests.is_empty() {
+            let differences =
+                compared.differences.into_iter().map(|[key, before, after]| Difference::new(&key, before, after));
+            self.planned(id, "changed", &wanted.place, differences.collect());
+        }
+        for request in compared.requests {
+            self.step(id, Phase::AddressRules, Change::PutAddressRules(request));
+        }
+    }
+
     fn delete(&mut self, id: &Id, found: &Object) {
         let revision = (found.revision > 0).then_some(found.revision);
         let request = NameRequest { name: id.1.clone(), options: self.options(revision) };
@@ -438,7 +454,7 @@ impl Planner<'_> {
                 let request = PutClientAuthoritiesRequest { pem: String::new(), options: request.options };
                 (Phase::DeleteCertificate, Change::PutClientAuthorities(request))
             }
-            Kind::Settings => return,
+            Kind::Settings | Kind::Alias | Kind::Rewrite => return,
         };
         self.step(id, phase, change);
         self.planned(id, "deleted", "", Vec::new());

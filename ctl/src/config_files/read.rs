@@ -14,7 +14,7 @@ use serde_json::Value;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::{Fields, Id, Kind, Object, Objects, RangeFacts, called, fields};
+use super::{Fields, Id, Kind, Object, Objects, RangeFacts, address_maps, called, fields};
 use crate::error::{Exit, Failure, code, nearest};
 
 /// Largest file: a connector with about a million ranges.
@@ -22,7 +22,8 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Limited because a wrong directory, such as /, has no end.
 const FILES_MAX: usize = 20_000;
 
-const TABLES: &str = "the tables are settings, domain, certificate, client_ca, connector, route and credential";
+const TABLES: &str =
+    "the tables are settings, domain, certificate, client_ca, connector, route, credential, alias and rewrite";
 const SETTINGS_LIST: &str = "posthousectl settings list -o wide";
 
 /// What the files have.
@@ -188,6 +189,7 @@ impl Files {
                         self.put(&source, at, (kind, String::new()), Object { fields, ..Object::default() })?;
                     }
                 }
+                Kind::Alias | Kind::Rewrite => self.rules(&source, at, kind, table)?,
                 Kind::Domain => {
                     for (name, item) in table {
                         let (name, fields) = domain(&source, name, item)?;
@@ -204,6 +206,31 @@ impl Files {
                         self.put(&source, at, (kind, name), object)?;
                     }
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds aliases or rewrites to those of other files.
+    fn rules(&mut self, source: &Source<'_>, at: usize, kind: Kind, table: &Table<'_>) -> Result<(), Failure> {
+        let Some(map) = kind.map() else { return Ok(()) };
+        let new = || Object { place: source.place(at), ..Object::default() };
+        let rules = &mut self.objects.entry((kind, String::new())).or_insert_with(new).rules;
+        for (key, item) in table {
+            let value = match item.get_ref() {
+                DeValue::Table(table) => {
+                    let entries = table.iter().map(|(key, item)| (key.get_ref().to_string(), plain(item.get_ref())));
+                    Value::Object(entries.map(|(key, value)| (key, value.unwrap_or_default())).collect())
+                }
+                other => plain(other).unwrap_or_default(),
+            };
+            let wrong = |cause: String| {
+                let what = format!("{} {} is not valid", kind.word(), key.get_ref());
+                source.wrong(key.span().start, what, cause, "write \"root@*\" = [\"ops@corp.example\"]")
+            };
+            let (key, rule) = address_maps::rule(map, key.get_ref(), &value).map_err(wrong)?;
+            if rules.insert(key, rule).is_some() {
+                return Err(wrong("it is there twice".to_owned()));
             }
         }
         Ok(())
@@ -300,7 +327,7 @@ impl Files {
             Kind::Connector => fields::connector(name, fields).map(|object| fields::of(*kind, &object)),
             Kind::Route => fields::route(name, fields).map(|object| fields::of(*kind, &object)),
             Kind::Credential => fields::credential(name, fields).map(|object| fields::of(*kind, &object)),
-            Kind::Settings | Kind::Domain | Kind::Certificate | Kind::ClientCa => Ok(Fields::new()),
+            _ => Ok(Fields::new()),
         };
         let fields = canonical(&typed_fields).map_err(|failure| {
             // One of them alone shows which it is, unless two contradict each other.

@@ -21,8 +21,7 @@ use crate::console::Console;
 use crate::error::{Exit, Failure, code, nearest};
 use crate::mutation::{Deed, WriteFlags, finish, finish_unchanged};
 
-const KINDS: &str =
-    "connector/NAME with its ranges, domain/NAME, route/NAME, credential/NAME, certificate/NAME or settings";
+const KINDS: &str = "connector/NAME with its ranges, domain/NAME, route/NAME, credential/NAME, certificate/NAME, alias, rewrite or settings";
 
 /// Options of `backup restore`.
 #[derive(Debug, Args)]
@@ -36,7 +35,7 @@ a lost cluster again: posthouse restore --help")]
 pub(crate) struct RestoreArgs {
     /// Backup of this cluster
     file: PathBuf,
-    /// Object to restore: connector/NAME with its ranges, domain/NAME, route/NAME, credential/NAME, certificate/NAME or
+    /// Object to restore: connector/NAME with its ranges, domain/NAME, route/NAME, credential/NAME, certificate/NAME, alias, rewrite or
     /// settings; repeat it for several
     #[arg(long, value_name = "KIND/NAME", required = true)]
     only: Vec<String>,
@@ -111,6 +110,8 @@ fn find(then: &ClusterState, wanted: &str) -> Result<(Id, ObjectKey), Failure> {
         "route" => (then.routes.keys().collect(), Kind::Route, ObjectKey::Route),
         "credential" => (then.credentials.keys().collect(), Kind::Credential, ObjectKey::Credential),
         "certificate" => (then.certificates.keys().collect(), Kind::Certificate, ObjectKey::Certificate),
+        "alias" if name.is_empty() => return Ok(((Kind::Alias, String::new()), ObjectKey::Alias(String::new()))),
+        "rewrite" if name.is_empty() => return Ok(((Kind::Rewrite, String::new()), ObjectKey::Rewrite(String::new()))),
         "settings" if name.is_empty() => return Ok(((Kind::Settings, String::new()), ObjectKey::Settings)),
         _ => {
             let cause = format!("--only takes {KINDS}");
@@ -152,9 +153,14 @@ fn plan(
     for (id, _) in wanted.iter().filter(|(id, _)| id.0 == Kind::Connector) {
         files.objects.insert(id.clone(), connector(then, &id.1, cluster.objects.get(id)));
     }
+    for (id, map) in wanted.iter().filter_map(|(id, _)| Some((id, id.0.map()?))) {
+        let rules =
+            then.rules_of(map).iter().filter_map(|(key, found)| Some((key.parse().ok()?, (*found.value).clone())));
+        files.objects.insert(id.clone(), Object { rules: rules.collect(), ..Object::default() });
+    }
     let options = Options { prune: false, write: write.clone() };
     let mut plan = plan::plan(&files, cluster, &options)?;
-    for (id, key) in wanted {
+    for (id, key) in wanted.into_iter().filter(|(id, _)| id.0.map().is_none()) {
         let mut request = RestoreObjectRequest {
             key: key.to_bytes(),
             value: then.encode_object(&key).unwrap_or_default(),
@@ -202,6 +208,7 @@ fn phase(kind: Kind) -> Phase {
         Kind::Connector => Phase::Connector,
         Kind::Route => Phase::Route,
         Kind::Credential => Phase::Credential,
+        Kind::Alias | Kind::Rewrite => Phase::AddressRules,
     }
 }
 

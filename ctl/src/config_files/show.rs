@@ -15,6 +15,8 @@ use crate::output::{ago, or_dash, quoted};
 
 /// Ranges shown of one object; the others are counted.
 const RANGES_SHOWN: usize = 20;
+/// Keys shown of one object. Only aliases and rewrites have more.
+const KEYS_SHOWN: usize = 100;
 /// Deleted objects and ranges whose last use is looked up.
 const LOOKED_UP_MAX: usize = 1_000;
 
@@ -80,8 +82,11 @@ fn fields(differences: &[Difference]) -> String {
     let width = differences.iter().map(|one| one.field.chars().count()).max().unwrap_or_default();
     let (ranges, others): (Vec<_>, Vec<_>) = differences.iter().partition(|one| one.field == RANGES);
     let mut text = String::new();
-    for Difference { field, before, after, .. } in others {
+    for Difference { field, before, after, .. } in others.iter().take(KEYS_SHOWN) {
         let _ = writeln!(text, "    {field:<width$}   {} -> {}", or_dash(before), or_dash(after));
+    }
+    if others.len() > KEYS_SHOWN {
+        let _ = writeln!(text, "    and {} more; -o json has all", grouped((others.len() - KEYS_SHOWN) as u64));
     }
     for (index, range) in ranges.iter().take(RANGES_SHOWN).enumerate() {
         let field = if index == 0 { RANGES } else { "" };

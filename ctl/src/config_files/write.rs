@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use serde_json::Value;
 
 use super::plan::RANGES;
-use super::{Kind, Object, Objects, RangeFacts, field, fields};
+use super::{Kind, Object, Objects, RangeFacts, address_maps, field, fields};
 use crate::output;
 use crate::setting_values::date;
 
@@ -41,6 +41,7 @@ pub(super) fn files(objects: &Objects) -> BTreeMap<PathBuf, String> {
         ("certificates.toml", &[Kind::Certificate, Kind::ClientCa], SECRETS),
         ("routes.toml", &[Kind::Route], SECRETS),
         ("credentials.toml", &[Kind::Credential], SECRETS),
+        ("aliases.toml", &[Kind::Alias, Kind::Rewrite], ""),
     ] {
         let tables: String = kinds.iter().map(|kind| tables(*kind, objects)).collect();
         files.insert(PathBuf::from(name), format!("{MARK}\n{about}{tables}"));
@@ -74,6 +75,10 @@ pub(super) fn tables(kind: Kind, objects: &Objects) -> String {
         let fields = found.first().map(|(_, object)| &object.fields);
         let lines = fields.into_iter().flatten().map(|(key, value)| format!("{key} = {}\n", setting(value)));
         return format!("\n[{}]\n{}", kind.word(), lines.collect::<String>());
+    }
+    if kind.map().is_some() {
+        let lines: String = found.iter().map(|(_, object)| address_maps::lines(&object.rules, quoted)).collect();
+        return format!("\n[{}]\n{lines}", kind.word());
     }
     if kind == Kind::Domain {
         let line = |object: &Object| {

@@ -234,6 +234,8 @@ service!(Admin {
     list_dkim_keys(ListRequest) -> ListDkimKeysReply,
     check_dkim_keys(CheckDkimKeysRequest) -> CheckDkimKeysReply,
     create_credentials(CreateCredentialsRequest) -> CreateCredentialsReply,
+    put_address_rules(PutAddressRulesRequest) -> WriteReply,
+    list_address_rules(ListAddressRulesRequest) -> ListAddressRulesReply,
     put_credential(PutCredentialRequest) -> PutCredentialReply,
     test_credential(TestCredentialRequest) -> TestCredentialReply,
     delete_credential(NameRequest) -> WriteReply,

@@ -103,6 +103,13 @@ const REPLIES: &[KnownReply] = &[
         "posthousectl session refused --client-ip ADDRESS",
     ),
     known(
+        "451 4.3.5",
+        "",
+        "The aliases of the recipient have no end.",
+        "They form a circle, more than ten follow one another, or they give more than 1,000 addresses.",
+        "posthousectl explain ip ADDRESS --to RECIPIENT",
+    ),
+    known(
         "451 4.4.0",
         "",
         "The message could not be stored twice.",

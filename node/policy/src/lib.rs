@@ -2,6 +2,7 @@
 //! no I/O, no clock. The same input gives the same result on every node.
 #![forbid(unsafe_code)]
 
+pub mod address;
 pub mod backup;
 pub mod connector;
 pub mod credential;

@@ -299,6 +299,7 @@ impl Member {
         let message = NewMessage {
             envelope: Envelope::new(ReversePath::try_from("scan@corp.example".to_owned()).unwrap(), to),
             original_sender: None,
+            original_recipients: Vec::new(),
             message_id: "<one@corp.example>".to_owned(),
             source_addr: "10.1.2.3".parse().unwrap(),
             front: None,

@@ -405,6 +405,22 @@ impl Admin for AdminService {
         Ok(Response::new(v1::ListCredentialsReply { credentials, revision: view.revision, usage }))
     }
 
+    async fn put_address_rules(
+        &self,
+        request: Request<v1::PutAddressRulesRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::address_maps::put(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_address_rules(
+        &self,
+        request: Request<v1::ListAddressRulesRequest>,
+    ) -> Result<Response<v1::ListAddressRulesReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::config::address_maps::list(&context.view(), request.get_ref()).map(Response::new)
+    }
+
     async fn list_certificates(
         &self,
         request: Request<v1::ListRequest>,

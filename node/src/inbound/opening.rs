@@ -74,6 +74,8 @@ pub(super) fn session_config(shared: &Shared, opened: &Opened, has_certificate: 
     if let Some(domain) = default_domain(&view.state, &opened.connector) {
         (config.default_domain, config.completes_recipients) = (domain, true);
     }
+    // The driver refuses a name that has no alias.
+    config.completes_recipients |= !view.state.aliases.is_empty();
     config.xclient = shared.options.xclient.trusted.iter().any(|peer| peer.contains(opened.source));
     configure(&mut config, &opened.connector, opened.implicit_tls, has_certificate);
     config

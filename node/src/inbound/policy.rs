@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use posthouse_policy::connector::{
-    Client, CredentialFacts, Decision, ReceiveConnector, Rights, Standing, decide_auth, decide_mail, decide_rcpt,
+    Addressed, Client, CredentialFacts, Decision, ReceiveConnector, Rights, Standing, address, decide_auth, decide_mail,
 };
 use posthouse_policy::credential::{Credential, Proof};
 use posthouse_policy::route::{MessageFacts, QueueRule, RuledMessage, SendConnector};
@@ -66,8 +66,8 @@ pub(super) fn rcpt(
     standing: Standing<'_>,
     reverse_path: &ReversePath,
     forward_path: &ForwardPath,
-) -> Decision {
-    with_client(view, auth, connector, standing, |client| decide_rcpt(client, reverse_path, forward_path, view))
+) -> Addressed {
+    with_client(view, auth, connector, standing, |client| address(client, reverse_path, forward_path, view))
 }
 
 /// The queue rule that refuses this recipient, if there is one.
@@ -88,11 +88,11 @@ pub(super) fn refusing_rule<'a>(
 pub(super) fn route<'a, 'b>(
     view: &'a StateView,
     connector: &ReceiveConnector,
-    reverse_path: &ReversePath,
+    sender: &ReversePath,
     forward_path: &'b ForwardPath,
 ) -> Option<(&'a SendConnector, &'b Mailbox)> {
     let recipient = forward_path.mailbox()?;
-    let (domain, sender) = (recipient.domain(), connector.sender(reverse_path));
+    let domain = recipient.domain();
     let route = view.certain_route(MessageFacts { domain, sender, connector: &connector.name })?;
     Some((route.as_ref(), recipient))
 }

@@ -87,6 +87,7 @@ impl<'a> Device<'a> {
                             &device.reverse_path,
                             &forward_path,
                         )
+                        .decision
                     });
                     self.session.handle_rcpt(self.now, verdict);
                 }

@@ -5,8 +5,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 
+use posthouse_policy::address::ALIAS_RESULTS_MAX;
 use posthouse_policy::connector::{
-    Client, Decision, ReceiveConnector, Right, Standing, Verdict, addressee, decide_mail, decide_rcpt,
+    Client, Decision, ReceiveConnector, Right, Standing, Verdict, address, decide_mail, sender_of, with_new_author,
 };
 use posthouse_policy::route::RuledMessage;
 use posthouse_policy::state::StateView;
@@ -155,12 +156,14 @@ impl Pickup {
             header.extend_from_slice(b"MIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\n");
         }
         let client = Client { connector: &connector, standing: Standing::Listed, tls: true, credential: None };
-        permit(&view, &client, &mut envelope)?;
+        let (original_recipients, caught) = permit(&view, &client, &mut envelope)?;
         let own_sender = envelope.reverse_path.clone();
-        envelope.reverse_path = connector.sender(&own_sender).clone();
+        envelope.reverse_path = sender_of(&connector, &own_sender, &*view);
         view.routes.add_archives(&connector.name, &mut envelope);
         connector.add_archive(&mut envelope);
-        let header = self.header(&view, &client, header, received, &envelope.reverse_path, &append)?;
+        let header = with_new_author(&connector, &header, &own_sender, &*view).unwrap_or(header);
+        let mut header = self.header(&view, &client, header, received, &envelope.reverse_path, &append)?;
+        header.added.push_str(&caught);
         envelope.tls_demand = TlsDemand::in_header(&header.header);
         let message_id = header.message_id.clone();
         let author = author_addresses(&header.header).into_iter().next();
@@ -179,6 +182,7 @@ impl Pickup {
         let name: String = taken.name.chars().filter(|c| !c.is_control()).take(NAME_CHARS_MAX).collect();
         let message = NewMessage {
             original_sender: (envelope.reverse_path != own_sender).then_some(own_sender),
+            original_recipients,
             envelope,
             message_id,
             source_addr: CLIENT,
@@ -244,7 +248,8 @@ impl Pickup {
 }
 
 /// Checks the sender and every recipient. All or none are accepted, because a file cannot be answered in part.
-fn permit(view: &StateView, client: &Client<'_>, envelope: &mut Envelope) -> Result<(), Failure> {
+/// Returns the recipients that aliases have replaced, and the header fields that name those which `*` has caught.
+fn permit(view: &StateView, client: &Client<'_>, envelope: &mut Envelope) -> Result<(Vec<String>, String), Failure> {
     let connector = client.connector;
     if envelope.recipients.len() as u64 > u64::from(connector.max_recipients_per_message) {
         let most = connector.max_recipients_per_message;
@@ -252,20 +257,38 @@ fn permit(view: &StateView, client: &Client<'_>, envelope: &mut Envelope) -> Res
     }
     let sender = envelope.reverse_path.clone();
     check(&sender.to_string(), decide_mail(client, &sender, view))?;
-    for recipient in &mut envelope.recipients {
-        let path = addressee(connector, &recipient.path, view).into_owned();
-        check(&path.to_string(), decide_rcpt(client, &sender, &path, view))?;
-        if let Some(domain) = path.domain() {
-            let (name, user) = (connector.name.as_str(), None);
-            let message =
-                RuledMessage { domain, sender: &sender, original_sender: None, connector: name, source: CLIENT, user };
-            if let Some(rule) = view.refusing_rule(&message, now_ms()) {
-                return refused(format!("queue rule {} refuses {path}", rule.id));
-            }
+    let (mut originals, mut caught, mut results) = (Vec::new(), String::new(), 0);
+    for mut recipient in std::mem::take(&mut envelope.recipients) {
+        let addressed = address(client, &sender, &recipient.path, view);
+        if let Some(error) = &addressed.error {
+            return refused(format!("{}: {error}", recipient.path));
         }
-        recipient.path = path;
+        check(&addressed.path.to_string(), addressed.decision.clone())?;
+        recipient.path = addressed.path.clone();
+        let Some(expansion) = &addressed.expansion else {
+            envelope.recipients.push(recipient);
+            continue;
+        };
+        results += expansion.results.len();
+        if results > ALIAS_RESULTS_MAX {
+            return refused(format!("its aliases give more than {ALIAS_RESULTS_MAX} addresses"));
+        }
+        originals.push(recipient.path.text());
+        caught.extend(expansion.is_caught.then(|| format!("X-Original-To: {}\r\n", recipient.path.text())));
+        envelope.recipients.extend(recipient.replaced_by(addressed.results().cloned().collect()));
     }
-    Ok(())
+    if !originals.is_empty() {
+        envelope.remove_duplicates();
+    }
+    for (path, domain) in envelope.forward_paths().filter_map(|path| Some((path, path.domain()?))) {
+        let (name, user) = (connector.name.as_str(), None);
+        let message =
+            RuledMessage { domain, sender: &sender, original_sender: None, connector: name, source: CLIENT, user };
+        if let Some(rule) = view.refusing_rule(&message, now_ms()) {
+            return refused(format!("queue rule {} refuses {path}", rule.id));
+        }
+    }
+    Ok((originals, caught))
 }
 
 fn check(address: &str, decision: Decision) -> Result<(), Failure> {

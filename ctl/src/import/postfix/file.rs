@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use posthouse_client::aliases_file::logical_lines;
+
 use crate::error::Failure;
 use crate::import::findings::Findings;
 use crate::import::record::wrong;
@@ -314,25 +316,6 @@ fn inline(text: &str, place: &str) -> Vec<Entry> {
         Some(Entry { key: key.trim().to_owned(), value: value.trim().to_owned(), place: place.to_owned() })
     };
     words(inside(text)).iter().filter_map(entry).collect()
-}
-
-/// Lines with their numbers. A line that begins with a space continues the one before; `#` begins a comment.
-fn logical_lines(text: &str) -> Vec<(usize, String)> {
-    let mut lines: Vec<(usize, String)> = Vec::new();
-    for (index, line) in text.lines().enumerate() {
-        let content = line.trim();
-        if content.is_empty() || content.starts_with('#') {
-            continue;
-        }
-        match lines.last_mut() {
-            Some((_, before)) if line.starts_with(char::is_whitespace) => {
-                before.push(' ');
-                before.push_str(content);
-            }
-            _ => lines.push((index + 1, content.to_owned())),
-        }
-    }
-    lines
 }
 
 /// The words of a list. Braces keep words together.

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use posthouse_smtp::mail::{ForwardPath, Reply, ReversePath, reply};
 
+use super::addressing::{address, rewrite_of, sender_of};
 use super::parameters::ReceiveConnector;
 use super::permission::{
-    Client, CredentialFacts, Decision, Domains, Reason, Standing, Verdict, addressee, decide_auth, decide_mail,
-    decide_rcpt,
+    Client, CredentialFacts, Decision, Domains, Reason, Standing, Verdict, decide_auth, decide_mail,
 };
 use super::ranges::table::{Candidate, CandidateResult, ConnectorTable, Match};
 use super::recipient_domain::RecipientDomainPattern;
@@ -59,6 +59,8 @@ pub struct Explanation {
     pub rights: Rights,
     /// The steps until the first refusal that ends the session; one for each recipient.
     pub steps: Vec<Step>,
+    /// The recipients after aliases.
+    pub recipients: Vec<ForwardPath>,
     /// Whether every step is accepted.
     pub accepted: bool,
     /// The reply to the device: the first refusal, or the reply to the last command.
@@ -72,6 +74,7 @@ pub struct Explanation {
 /// Collects the steps and remembers the first refusal.
 struct SessionSteps {
     steps: Vec<Step>,
+    recipients: Vec<ForwardPath>,
     refused: Option<(Reply, String, Option<Reason>, Option<ForwardPath>)>,
 }
 
@@ -108,7 +111,7 @@ impl SessionSteps {
 #[must_use]
 pub fn explain(table: &ConnectorTable, domains: &dyn Domains, query: &Query<'_>) -> Explanation {
     let candidates = table.candidates(query.local, query.source);
-    let mut steps_so_far = SessionSteps { steps: Vec::new(), refused: None };
+    let mut steps_so_far = SessionSteps { steps: Vec::new(), recipients: Vec::new(), refused: None };
     let winner = table.find(query.local, query.source, query.now_ms);
     let Some(winner) = winner else {
         let why = match candidates.first().map(|candidate| candidate.result) {
@@ -163,18 +166,30 @@ fn explain_session(
     if !steps_so_far.decide("MAIL FROM", &decide_mail(client, query.sender, domains)) {
         return;
     }
-    let sender = connector.sender(query.sender);
-    if sender != query.sender
+    let sender = sender_of(connector, query.sender, domains);
+    if sender != *query.sender
         && let Some(step) = steps_so_far.steps.last_mut()
     {
         step.detail.push_str(&format!("; the message goes on from {sender}"));
+        if let Some(rule) = query.sender.mailbox().and_then(|own| rewrite_of(connector, own, domains)) {
+            step.detail.push_str(&format!(", by rewrite {}", rule.key));
+        }
     }
     for recipient in query.recipients {
         let before = steps_so_far.refused.is_some();
-        let decision = decide_rcpt(client, query.sender, recipient, domains);
-        steps_so_far.decide(format!("RCPT {recipient}"), &decision);
+        let addressed = address(client, query.sender, recipient, domains);
+        for (key, from, to) in addressed.expansion.iter().flat_map(|expansion| &expansion.steps) {
+            let to: Vec<String> = to.iter().map(|mailbox| mailbox.text()).collect();
+            steps_so_far.accept(format!("alias {key}"), format_args!("{from} becomes {}", to.join(", ")));
+        }
+        let step = format!("RCPT {recipient}");
+        match &addressed.error {
+            Some(error) => steps_so_far.refuse(step, reply::alias_error(), error.to_string(), Some(Reason::Alias)),
+            None => _ = steps_so_far.decide(step, &addressed.decision),
+        }
+        steps_so_far.recipients.extend(addressed.paths());
         if let (false, Some((.., path))) = (before, &mut steps_so_far.refused) {
-            *path = Some(addressee(connector, recipient, domains).into_owned());
+            *path = Some(addressed.path);
         }
     }
 }
@@ -187,7 +202,7 @@ fn finish(
     table: &ConnectorTable,
     query: &Query<'_>,
 ) -> Explanation {
-    let SessionSteps { steps, refused } = steps_so_far;
+    let SessionSteps { steps, recipients, refused } = steps_so_far;
     let accepted = refused.is_none();
     let (reply, why, fixes) = match refused {
         Some((reply, why, reason, recipient)) => {
@@ -198,7 +213,7 @@ fn finish(
         None if query.recipients.is_empty() => (reply::sender_ok(), last_detail(&steps), Vec::new()),
         None => (reply::recipient_ok(), last_detail(&steps), Vec::new()),
     };
-    Explanation { winner, candidates, rights, steps, accepted, reply, why, fixes }
+    Explanation { winner, candidates, rights, steps, recipients, accepted, reply, why, fixes }
 }
 
 fn last_detail(steps: &[Step]) -> String {
@@ -272,6 +287,7 @@ fn fixes(
     let name = connector.map(|connector| quoted(&connector.name)).unwrap_or_default();
     let allow = |why: &str| allowing(why, table, query);
     match reason {
+        Some(Reason::Alias) => vec!["remove one of these aliases: posthousectl alias list".to_owned()],
         None => match (connector, candidates.first()) {
             (None, Some(first)) if first.result == CandidateResult::Disabled => {
                 vec![format!("posthousectl connector enable {}", quoted(&first.connector.name))]
@@ -394,6 +410,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::connector::decide_rcpt;
     use crate::connector::{AllowlistRange, AuthMechanism, DomainKind, GrantedRight, PermissionGroup, SenderRule};
 
     struct Corp;

@@ -4,6 +4,7 @@
 //! Pure: no I/O, no clock, no randomness. The current time is the argument `now_ms` (unix milliseconds), and
 //! credentials are passed as [`CredentialFacts`].
 
+mod addressing;
 mod binding;
 mod explain;
 mod guard;
@@ -21,6 +22,7 @@ mod rights;
 mod sender;
 mod switches;
 
+pub use addressing::{Addressed, address, aliased_name, rewrite_of, sender_of, with_new_author};
 pub use binding::Binding;
 pub use explain::{Explanation, Query, SMTP_PORT, Step, explain, quoted};
 pub use guard::{GuardRefusal, RELAY_ADDRESSES_MAX, check as open_relay_guard, counts as guard_counts};

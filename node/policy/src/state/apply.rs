@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use posthouse_smtp::mail::Domain;
 
-use super::changes::administrators;
 use super::changes::authority::put_authority;
 use super::changes::connectors::{
     add_allowlist_entries, check_certificate_name, delete_connector, put_connector, refuse_addresses_that_relay,
@@ -20,6 +19,7 @@ use super::changes::queue_rules;
 use super::changes::refresh_token;
 use super::changes::shadow;
 use super::changes::sign_ins;
+use super::changes::{address_maps, administrators};
 use super::history;
 use super::refusals::{denied, exists, invalid, not_found, revision_moved, uninitialised};
 use super::settings;
@@ -135,6 +135,7 @@ impl Change {
                 let done = one(ObjectKey::Domain(name.clone()), format!("deleted accepted domain {name}"));
                 Ok(Done { warnings: warn_of_lost_postmasters(&before, state), ..done })
             }
+            Self::PutAddressRules { kind, rules } => address_maps::change(state, command, revision, *kind, rules),
             Self::PutRoute { create, route } => put_route(state, command, revision, *create, route),
             Self::DeleteRoute { name } => {
                 let before = state.clone();

@@ -15,6 +15,7 @@ use super::objects::{
     AcceptedDomain, Administrator, AllowlistEntry, Certificate, ClusterFacts, FrontSigningKey, JoinToken, Member,
     MemberRole, MemberService, MemberState,
 };
+use crate::address::{AddressRule, MapKind};
 use crate::connector::{ReceiveConnector, RemoteIpRange};
 use crate::credential::Credential;
 use crate::route::{QueueRule, SendConnector};
@@ -117,6 +118,12 @@ pub enum Change {
     /// Deletes an accepted domain.
     DeleteDomain {
         name: String,
+    },
+    /// Creates, replaces and deletes aliases or rewrites, all or none.
+    PutAddressRules {
+        kind: MapKind,
+        /// Key and rule; `None` deletes it.
+        rules: Vec<(String, Option<AddressRule>)>,
     },
     /// Creates or replaces a route.
     PutRoute {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::apply::Done;
+use super::changes::address_maps;
 use super::changes::connectors::{
     check_certificate_name, check_conflicts, check_connector, guard, pass_gains, pass_virtual_addresses,
     warn_of_lost_postmasters, warn_of_missing_certificates, widens,
@@ -18,6 +19,7 @@ use super::refusals::{denied, invalid, not_found};
 use super::warnings::relay_gains::gains;
 use super::warnings::routes::warn_of_lost_routes;
 use super::{ClusterState, Command, ObjectKey, Refusal};
+use crate::address::RuleKey;
 use crate::connector::quoted;
 
 /// Characters of the undone change in the audit record, so that undoing an undo again and again stays short.
@@ -75,6 +77,8 @@ fn is_kept(key: &ObjectKey) -> bool {
             | ObjectKey::AllowlistEntry(..)
             | ObjectKey::Domain(_)
             | ObjectKey::Route(_)
+            | ObjectKey::Alias(_)
+            | ObjectKey::Rewrite(_)
             | ObjectKey::Settings
     )
 }
@@ -121,7 +125,7 @@ pub(super) fn remember(
 }
 
 /// Whether `object`, such as `connector/scanners`, `domain/corp.example`, `route/default` or `settings`, refers to
-/// `key`. A connector includes its ranges.
+/// `key`. A connector includes its ranges, aliases and rewrites; `alias` and `rewrite` alone mean all of that kind.
 #[must_use]
 pub fn names(object: &str, key: &ObjectKey) -> bool {
     let (kind, name) = object.split_once('/').unwrap_or((object, ""));
@@ -129,6 +133,11 @@ pub fn names(object: &str, key: &ObjectKey) -> bool {
         ObjectKey::Connector(found) | ObjectKey::AllowlistEntry(found, _) => kind == "connector" && found == name,
         ObjectKey::Domain(found) => kind == "domain" && found == name,
         ObjectKey::Route(found) => kind == "route" && found == name,
+        ObjectKey::Alias(found) | ObjectKey::Rewrite(found) => {
+            let own = if matches!(key, ObjectKey::Alias(_)) { "alias" } else { "rewrite" };
+            kind == own && (name.is_empty() || found == name)
+                || kind == "connector" && RuleKey::connector_of(found) == Some(name)
+        }
         ObjectKey::Settings => kind == "settings",
         _ => false,
     }
@@ -211,7 +220,7 @@ pub(super) fn undo(state: &mut ClusterState, command: &Command, revision: u64, u
         return Err(not_found("PH-HIST-002", "revision", &undone.to_string(), "history list"));
     };
     let Some(record) = state.undoable(undone).cloned() else {
-        let cause = "the history keeps the past of connectors, ranges, accepted domains, routes and settings, for the \
+        let cause = "the history keeps the past of the configuration without logins and certificates, for the \
                      newest changes that are not too large; never that of logins, certificates or members";
         return Err(refuse(cause.to_owned(), "make the opposite change".to_owned()));
     };
@@ -311,5 +320,8 @@ fn restore(
     warnings.extend(warn_of_lost_routes(&before, state));
     let gained = gains(&before, state, &connectors, command.at_ms);
     let gained = pass_gains(state, command, gained, &mut warnings)?;
-    Ok(Done { touched, warnings, gains: gained, ..Done::default() })
+    address_maps::check(&before, state, command, &touched)?;
+    let mut done = Done { touched, warnings, gains: gained, ..Done::default() };
+    address_maps::delete_orphans(state, &mut done);
+    Ok(done)
 }

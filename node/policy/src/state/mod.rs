@@ -27,6 +27,7 @@ use std::sync::Arc;
 
 pub use apply::{Applied, apply};
 pub use certificate_name::CertificateName;
+pub use changes::address_maps::{ADDRESS_RULES_MAX, RULES_OF_CHANGE_MAX};
 pub use changes::authority::{NewAuthority, Resealed};
 pub use changes::connectors::{ALLOWLIST_ENTRIES_MAX, CONNECTORS_MAX};
 pub use changes::dkim::{DkimDomain, DkimKey};
@@ -57,6 +58,7 @@ pub use snapshot::{ObjectKey, SnapshotError, StateDigest};
 pub use view::{StateAge, StateView};
 pub use warnings::lint;
 
+use crate::address::AddressRule;
 use crate::connector::ReceiveConnector;
 use crate::credential::Credential;
 use crate::route::{QueueRule, SendConnector};
@@ -107,6 +109,10 @@ pub struct ClusterState {
     pub shadows: Objects<u64, ShadowAssignment>,
     /// Sessions of the console and links to it, by the hash of their secret; may include expired ones.
     pub sign_ins: Objects<String, SignIn>,
+    /// Aliases by the text of their key.
+    pub aliases: Objects<String, Arc<AddressRule>>,
+    /// Rewrites of senders by the text of their key.
+    pub rewrites: Objects<String, Arc<AddressRule>>,
     /// Hash of all objects, updated with each change, to compare nodes.
     pub digest: StateDigest,
 }

@@ -57,6 +57,10 @@ pub enum ObjectKey {
     RefreshToken(String),
     /// A session of the console, or a link to it.
     SignIn(String),
+    /// An alias.
+    Alias(String),
+    /// A rewrite of senders.
+    Rewrite(String),
 }
 
 /// Why bytes cannot be decoded: the store is damaged or from a newer version.
@@ -114,6 +118,8 @@ impl ObjectKey {
             Self::ShadowAssignment(primary) => (17, primary.to_be_bytes().to_vec()),
             Self::RefreshToken(route) => (18, route.clone().into_bytes()),
             Self::SignIn(hash) => (19, hash.clone().into_bytes()),
+            Self::Alias(key) => (20, key.clone().into_bytes()),
+            Self::Rewrite(key) => (21, key.clone().into_bytes()),
         };
         let mut bytes = vec![kind];
         bytes.extend(rest);
@@ -151,6 +157,8 @@ impl ObjectKey {
             17 => Self::ShadowAssignment(number()?),
             18 => Self::RefreshToken(name()?),
             19 => Self::SignIn(name()?),
+            20 => Self::Alias(name()?),
+            21 => Self::Rewrite(name()?),
             _ => return Err(SnapshotError::Key),
         })
     }
@@ -198,6 +206,8 @@ impl ClusterState {
             ObjectKey::Dkim(domain) => self.dkim.get(domain).map(|found| encode(&found)),
             ObjectKey::ShadowAssignment(primary) => self.shadows.get(primary).map(|found| encode(&found)),
             ObjectKey::RefreshToken(route) => self.refresh_tokens.get(route).map(|found| encode(&found)),
+            ObjectKey::Alias(key) => self.aliases.get(key).map(|found| encode(&found)),
+            ObjectKey::Rewrite(key) => self.rewrites.get(key).map(|found| encode(&found)),
             ObjectKey::SignIn(hash) => self.sign_ins.get(hash).map(|found| encode(&found)),
         }
     }
@@ -266,6 +276,12 @@ impl ClusterState {
             ObjectKey::ShadowAssignment(primary) => {
                 Arc::make_mut(&mut self.shadows).insert(*primary, decode(&key, value)?);
             }
+            ObjectKey::Alias(name) => {
+                Arc::make_mut(&mut self.aliases).insert(name.clone(), decode(&key, value)?);
+            }
+            ObjectKey::Rewrite(name) => {
+                Arc::make_mut(&mut self.rewrites).insert(name.clone(), decode(&key, value)?);
+            }
             ObjectKey::SignIn(hash) => {
                 Arc::make_mut(&mut self.sign_ins).insert(hash.clone(), decode(&key, value)?);
             }
@@ -291,6 +307,8 @@ impl ClusterState {
             }
             ObjectKey::Domain(name) => self.domains.get(name).map(|found| text(&found.value)),
             ObjectKey::Route(name) => self.routes.get(name).map(|found| text(&found.value)),
+            ObjectKey::Alias(name) => self.aliases.get(name).map(|found| text(&found.value)),
+            ObjectKey::Rewrite(name) => self.rewrites.get(name).map(|found| text(&found.value)),
             _ => None,
         }
     }
@@ -336,6 +354,8 @@ impl ClusterState {
             (ObjectKey::Connector(name), json) => set(&mut self.connectors, (key, name), json, revision)?,
             (ObjectKey::Domain(name), json) => set(&mut self.domains, (key, name), json, revision)?,
             (ObjectKey::Route(name), json) => set(&mut self.routes, (key, name), json, revision)?,
+            (ObjectKey::Alias(name), json) => set(&mut self.aliases, (key, name), json, revision)?,
+            (ObjectKey::Rewrite(name), json) => set(&mut self.rewrites, (key, name), json, revision)?,
             (ObjectKey::AllowlistEntry(name, range), json) => {
                 let lists = Arc::make_mut(&mut self.allowlist);
                 let entries = lists.entry(name.clone()).or_default();
@@ -377,6 +397,8 @@ impl ClusterState {
         keys.extend(self.shadows.keys().copied().map(ObjectKey::ShadowAssignment));
         keys.extend(self.refresh_tokens.keys().cloned().map(ObjectKey::RefreshToken));
         keys.extend(self.sign_ins.keys().cloned().map(ObjectKey::SignIn));
+        keys.extend(self.aliases.keys().cloned().map(ObjectKey::Alias));
+        keys.extend(self.rewrites.keys().cloned().map(ObjectKey::Rewrite));
         keys
     }
 }

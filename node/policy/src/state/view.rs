@@ -12,6 +12,7 @@ use super::changes::connectors::{
     refuse_addresses_that_relay,
 };
 use super::{AcceptedDomain, ClusterState, Refusal, Versioned};
+use crate::address::{MapKind, RuleTable};
 use crate::connector::{AllowlistRange, ConnectorTable, DomainKind, Domains, ReceiveConnector, is_our_postmaster};
 use crate::route::{MessageFacts, QueueAction, QueueRule, RouteTable, RuledMessage, SendConnector};
 
@@ -154,6 +155,11 @@ impl Domains for ClusterState {
         let name = domain.as_str();
         !self.domains.contains_key(name) && self.is_own_name(name)
     }
+
+    fn address_rules(&self, kind: MapKind) -> Option<&dyn RuleTable> {
+        let rules = &**self.rules_of(kind);
+        if rules.is_empty() { None } else { Some(rules) }
+    }
 }
 
 impl Domains for StateView {
@@ -163,6 +169,10 @@ impl Domains for StateView {
 
     fn is_own_host_name(&self, domain: &Domain) -> bool {
         self.state.is_own_host_name(domain)
+    }
+
+    fn address_rules(&self, kind: MapKind) -> Option<&dyn RuleTable> {
+        self.state.address_rules(kind)
     }
 }
 

@@ -178,6 +178,12 @@ impl Mailbox {
         Ok(Self { local_part: local_part.into(), domain })
     }
 
+    /// The same local part in another domain.
+    #[must_use]
+    pub fn at(&self, domain: Domain) -> Self {
+        Self { local_part: self.local_part.clone(), domain }
+    }
+
     /// The local part without quotes and escapes, in the case it was given (RFC 5321 §2.4).
     #[must_use]
     pub fn local_part(&self) -> &str {

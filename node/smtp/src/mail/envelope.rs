@@ -1,7 +1,11 @@
 //! The envelope of a message (RFC 5321 §2.3.1): reverse-path, recipients, and the parameters of `MAIL` and `RCPT`.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
+use super::address::Mailbox;
+use super::dsn_parameters::ORCPT_MAX;
 use super::dsn_parameters::{Notify, OriginalRecipient, Ret};
 use super::{ForwardPath, ReversePath, TlsDemand};
 
@@ -58,6 +62,24 @@ impl Envelope {
         }
     }
 
+    /// Keeps the first of the recipients that differ only in case, with the reports that any of them asks for.
+    pub fn remove_duplicates(&mut self) {
+        let (mut places, mut kept) = (BTreeMap::new(), Vec::<EnvelopeRecipient>::new());
+        for recipient in self.recipients.drain(..) {
+            let place = *places.entry(recipient.path.text().to_lowercase()).or_insert(kept.len());
+            match kept.get_mut(place) {
+                None => kept.push(recipient),
+                Some(first) if first.notify != recipient.notify => {
+                    let any = |wants: fn(Option<Notify>) -> bool| wants(first.notify) || wants(recipient.notify);
+                    let (success, failure) = (any(Notify::wants_success), any(Notify::wants_failure));
+                    first.notify = Some(Notify { success, failure, delay: any(Notify::wants_delay) });
+                }
+                Some(_) => {}
+            }
+        }
+        self.recipients = kept;
+    }
+
     pub fn forward_paths(&self) -> impl Iterator<Item = &ForwardPath> {
         self.recipients.iter().map(|recipient| &recipient.path)
     }
@@ -71,6 +93,22 @@ pub struct EnvelopeRecipient {
     pub notify: Option<Notify>,
     /// `ORCPT=`.
     pub orcpt: Option<OriginalRecipient>,
+}
+
+impl EnvelopeRecipient {
+    /// The recipients that replace this one by an alias. They carry its address as `ORCPT`, and only the first reports
+    /// a success (RFC 3461 §5.2.7.3).
+    pub fn replaced_by(self, results: Vec<Mailbox>) -> impl Iterator<Item = Self> {
+        let Self { path, notify, orcpt } = self;
+        let address_type = if path.mailbox().is_none_or(Mailbox::is_ascii) { "rfc822" } else { "utf-8" };
+        let own = || OriginalRecipient { address_type: address_type.to_owned(), address: path.text() };
+        let orcpt = orcpt.or_else(|| Some(own()).filter(|own| own.to_parameter().len() <= ORCPT_MAX));
+        results.into_iter().enumerate().map(move |(index, mailbox)| Self {
+            path: ForwardPath::Mailbox(mailbox),
+            notify: notify.map(|notify| Notify { success: notify.success && index == 0, ..notify }),
+            orcpt: orcpt.clone(),
+        })
+    }
 }
 
 impl From<ForwardPath> for EnvelopeRecipient {

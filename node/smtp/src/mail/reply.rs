@@ -271,6 +271,8 @@ replies! {
     unable_to_relay = 550 5 7 54 "SMTP; Unable to relay recipient in non-accepted domain";
     /// A recipient domain that the connector's lists exclude for every client.
     recipient_domain_not_allowed = 550 5 7 1 "Delivery not authorized, recipient domain is not allowed here";
+    /// A recipient whose aliases form a circle, or give too many addresses.
+    alias_error = 451 4 3 5 "The aliases of this recipient cannot be resolved";
     /// A message that an administrator's queue rule refuses.
     refused_by_rule = 550 5 7 1 "Delivery not authorized, message refused";
     /// `MAIL` without login on a connector that does not accept anonymous mail.

@@ -163,7 +163,7 @@ fn intended(line: &[u8], error: CommandError, default_domain: &str) -> Option<(C
 }
 
 /// Whether the path of a `RCPT` line has an `@`. Its `ORCPT` may have another one.
-fn has_domain(line: &[u8]) -> bool {
+pub(super) fn has_domain(line: &[u8]) -> bool {
     line.split(|byte| *byte == b'>').next().is_some_and(|path| path.contains(&b'@'))
 }
 

@@ -96,6 +96,7 @@ async fn one(context: &Arc<Context>, actor: &Actor, change: Option<Requested>) -
         Some(Requested::DeleteCertificate(request)) => delete(request, |name| Change::DeleteCertificate { name }).await,
         Some(Requested::PutClientAuthorities(request)) => tls::put_client_authorities(context, actor, request).await,
         Some(Requested::SetSettings(request)) => super::settings::set(context, actor, request, Vec::new()).await,
+        Some(Requested::PutAddressRules(request)) => super::address_maps::put(context, actor, request).await,
         Some(Requested::RestoreObject(request)) => super::restore::restore(context, actor, request).await,
         None => Err(reject(
             posthouse_proto::problem::code::INTERNAL,

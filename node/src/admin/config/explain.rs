@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use posthouse_policy::connector::{
     AllowlistRange, ConnectorTable, Explanation, Query, ReceiveConnector, RemoteIpRange, Right, SMTP_PORT, Step,
-    addressee, explain, quoted,
+    addressee, explain, quoted, sender_of,
 };
 use posthouse_policy::credential::{Credential, Proof};
 use posthouse_policy::route::{MessageFacts, RuledMessage, SendConnector};
@@ -98,10 +98,15 @@ pub(in crate::admin) fn explain_ip(
         Some(winner) => addressee(&winner.connector, &recipient, view).into_owned(),
         None => recipient,
     };
-    let recipients: Vec<ForwardPath> = recipients.iter().cloned().map(meant).collect();
+    // A session that ends early reaches no recipient.
+    let recipients: Vec<ForwardPath> = match answer.recipients.is_empty() {
+        true => recipients.iter().cloned().map(meant).collect(),
+        false => answer.recipients.clone(),
+    };
+    let is_list = recipients.len() > said.recipients.len();
     // Routes match the rewritten sender. Refusing rules also match the original one.
     let original = sender;
-    let sender = answer.winner.as_ref().map_or(sender, |winner| winner.connector.sender(sender));
+    let sender = &answer.winner.as_ref().map_or_else(|| sender.clone(), |one| sender_of(&one.connector, sender, view));
     let rule = recipients.iter().filter_map(ForwardPath::domain).find_map(|domain| {
         let message = |sender| RuledMessage { domain, sender, original_sender: None, connector: &name, source, user };
         [original, sender].into_iter().find_map(|sender| view.refusing_rule(&message(sender), now_ms))
@@ -117,7 +122,7 @@ pub(in crate::admin) fn explain_ip(
         let route = view.certain_route(message)?;
         next_hop_refusal(route, recipient, request.size).map(|refusal| (route, refusal))
     });
-    let refused_by = refused_by.filter(|_| answer.accepted);
+    let refused_by = refused_by.filter(|_| answer.accepted && !is_list);
     let refused_by_next_hop = refused_by.is_some();
     if let Some((route, refusal)) = refused_by {
         answer.steps.push(Step { step: "next hop".to_owned(), accepted: false, detail: refusal.to_string() });

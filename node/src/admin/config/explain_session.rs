@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
-use posthouse_policy::connector::{Explanation, ReceiveConnector, Step, quoted};
+use posthouse_policy::connector::{Explanation, ReceiveConnector, Step, aliased_name, quoted};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 use posthouse_smtp::mail::{ForwardPath, ReversePath};
@@ -134,7 +134,12 @@ enum Answer {
 }
 
 /// A connector's sessions.
-pub(in crate::admin) struct Sessions(SessionConfig);
+#[derive(Clone)]
+pub(in crate::admin) struct Sessions {
+    config: SessionConfig,
+    connector: ReceiveConnector,
+    state: ClusterState,
+}
 
 impl Sessions {
     pub(in crate::admin) fn of(connector: &ReceiveConnector, state: &ClusterState, source: IpAddr) -> Self {
@@ -146,12 +151,12 @@ impl Sessions {
         configure(&mut config, connector, false, false);
         // `explain` decides about encryption.
         config.tls = TlsMode::Off;
-        Self(config)
+        Self { config, connector: connector.clone(), state: state.clone() }
     }
 
     /// The same connector if it accepted every harmless error.
     fn lenient(&self) -> Self {
-        Self(SessionConfig { leniencies: Leniencies::harmless(), ..self.0.clone() })
+        Self { config: SessionConfig { leniencies: Leniencies::harmless(), ..self.config.clone() }, ..self.clone() }
     }
 
     fn hello(&self, name: &str) -> Answer {
@@ -165,12 +170,19 @@ impl Sessions {
 
     /// `recipient` is an address, or what a device sends after `RCPT TO:`.
     fn recipient(&self, recipient: &str) -> Answer {
-        self.say(&[GREETING.to_owned(), "MAIL FROM:<>".to_owned(), format!("RCPT TO:{}", bracketed(recipient))])
+        let lines = [GREETING.to_owned(), "MAIL FROM:<>".to_owned(), format!("RCPT TO:{}", bracketed(recipient))];
+        let name = recipient.trim().trim_matches(['<', '>']);
+        let Some(local) = aliased_name(&self.connector, name, &self.state) else { return self.say(&lines) };
+        let config = SessionConfig { completes_recipients: true, ..self.config.clone() };
+        match (Self { config, ..self.clone() }).say(&lines) {
+            Answer::Recipient(_) => Answer::Recipient(ForwardPath::Mailbox(local)),
+            refused => refused,
+        }
     }
 
     fn say(&self, lines: &[String]) -> Answer {
         let now = Instant::now();
-        let mut session = Session::new(self.0.clone(), now);
+        let mut session = Session::new(self.config.clone(), now);
         let mut answer = answer(&mut session, now);
         for line in lines {
             let line = line.replace(['\r', '\n'], " ");

@@ -179,6 +179,8 @@ fn name_of(key: &ObjectKey) -> String {
         ObjectKey::AllowlistEntry(name, range) => format!("allowlist/{name}/{range}"),
         ObjectKey::Domain(name) => format!("domain/{name}"),
         ObjectKey::Route(name) => format!("route/{name}"),
+        ObjectKey::Alias(name) => format!("alias/{name}"),
+        ObjectKey::Rewrite(name) => format!("rewrite/{name}"),
         _ => "settings".to_owned(),
     }
 }

@@ -1,5 +1,6 @@
 //! Requests about the configuration: connectors, ranges, logins, domains, routes, keys and certificates.
 
+pub(super) mod address_maps;
 pub(super) mod allowlist;
 pub(super) mod changes;
 pub(super) mod connector;

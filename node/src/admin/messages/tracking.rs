@@ -131,7 +131,12 @@ pub(in crate::admin) fn messages(asked: Option<&v1::LetterFilter>) -> Result<Tra
             )
         })?),
     };
-    let (sender, recipient) = addresses(&asked.sender, &asked.recipient)?;
+    // A recipient such as `root` is stored with the domain that it was given.
+    let is_name = asked.recipient.starts_with(char::is_alphanumeric)
+        && !asked.recipient.contains(['@', '*', '.', ' '])
+        && !asked.recipient.eq_ignore_ascii_case("postmaster");
+    let recipient = format!("{}{}", asked.recipient, if is_name { "@*" } else { "" });
+    let (sender, recipient) = addresses(&asked.sender, &recipient)?;
     Ok(TrackingFilter {
         id: one(&asked.id)?,
         message_id: some(&asked.message_id),

@@ -29,6 +29,7 @@ impl Driver<'_> {
             }
             Action::CheckMail { reverse_path, size, .. } => {
                 self.declared_size = size;
+                self.aliased = Default::default();
                 self.context.is_checked = true;
                 self.recheck_certificate();
                 self.follow_logging_level();

@@ -1,15 +1,14 @@
 //! Decides on the newest state what a session may do, and delays refusals.
 
-use std::borrow::Cow;
 use std::time::Duration;
 
 use metrics::counter;
 use posthouse_policy::connector::{self, Rights};
 use posthouse_policy::state::{OnQuorumLoss, StateView};
 use posthouse_runtime::clock::now_ms;
-use posthouse_smtp::mail::{ForwardPath, Reply, ReversePath, reply};
+use posthouse_smtp::mail::{Reply, ReversePath, reply};
 use posthouse_smtp::smtp::Xclient;
-use posthouse_smtp::smtp::session::{Session, SessionConfig, Verdict};
+use posthouse_smtp::smtp::session::{SessionConfig, Verdict};
 
 use super::{Driver, SEEN_INTERVAL_MS, closing, killed};
 use crate::inbound::metrics_names::{TARPITS, count_limit};
@@ -141,37 +140,6 @@ impl Driver<'_> {
         if entry.is_due(now_ms, SEEN_INTERVAL_MS) {
             self.shared.options.usages.session_active(&opened.connector.name, opened.range, user, now_ms);
         }
-    }
-
-    pub(super) fn check_rcpt(&mut self, session: &mut Session, forward_path: &ForwardPath) -> Verdict {
-        let Some(auth) = self.session_auth(session.is_tls()) else { return Self::probe_rcpt(forward_path) };
-        let view = self.shared.view();
-        if self.front_was_removed(&view) {
-            return closing();
-        }
-        let Recheck::Unchanged(connector, standing) = policy::recheck_connector(&view, &auth) else { return closing() };
-        let addressee = connector::addressee(&connector, forward_path, &*view);
-        let decision = policy::rcpt(&view, &auth, &connector, standing, &self.reverse_path, &addressee);
-        if decision.is_permitted()
-            // A rule may name the client's own reverse-path or the rewritten one.
-            && let Some(rule) = [&self.reverse_path, connector.sender(&self.reverse_path)]
-                .into_iter()
-                .find_map(|sender| policy::refusing_rule(&view, &auth, sender, &addressee))
-        {
-            self.context.cause = format!("queue rule {}", rule.id);
-            return Verdict::Deny(reply::refused_by_rule());
-        }
-        if decision.is_permitted()
-            && let Some((route, recipient)) = policy::route(&view, &connector, &self.reverse_path, &addressee)
-            && let Some(refusal) = (self.shared.options.find_next_hop_refusal)(route, recipient, self.declared_size)
-        {
-            self.context.cause = format!("the next hop of route {} would refuse it", route.name);
-            return Verdict::Deny(refusal);
-        }
-        if let Cow::Owned(postmaster) = addressee {
-            session.readdress(postmaster);
-        }
-        self.verdict(decision)
     }
 
     pub(super) fn verdict(&mut self, decision: connector::Decision) -> Verdict {

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use metrics::counter;
-use posthouse_policy::connector::{ShadowPolicy, Standing};
+use posthouse_policy::connector::{ShadowPolicy, Standing, sender_of, with_new_author};
 use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::header_fields::values_of;
 use posthouse_smtp::mail::header_intake::{HeaderIntake, HeaderRefusal};
 use posthouse_smtp::mail::header_repair::RepairedHeader;
 use posthouse_smtp::mail::trace_header::{HeaderFacts, ReceivedInfo, date_rfc5322, received};
@@ -45,9 +46,9 @@ impl Driver<'_> {
             // A changed connector applies to the next message of an open session, as changed rights do.
             let newest = view.state.connectors.get(&opened.connector.name).map(|found| &found.value);
             let connector = newest.unwrap_or(&opened.connector);
-            let sender = connector.sender(&envelope.reverse_path);
-            if *sender != envelope.reverse_path {
-                envelope.reverse_path = sender.clone();
+            envelope.reverse_path = sender_of(connector, &envelope.reverse_path, &*view);
+            if !self.aliased.originals.is_empty() {
+                envelope.remove_duplicates();
             }
             view.routes.add_archives(&connector.name, &mut envelope);
             connector.add_archive(&mut envelope);
@@ -84,7 +85,7 @@ impl Driver<'_> {
         };
         let is_cluster_name = |name: &str| self.shared.view().state.is_own_name(name);
         let taken = intake.take_in(block, is_cluster_name, |header| self.is_foreign_author(session.is_tls(), header));
-        let (RepairedHeader { added, header: block, message_id }, stripped) = taken.map_err(|refusal| {
+        let (RepairedHeader { mut added, header: block, message_id }, stripped) = taken.map_err(|refusal| {
             match (refusal, connector) {
                 (HeaderRefusal::Hops, Some(connector)) => count_limit(&connector.name, MessageLimit::Hops.as_str()),
                 (HeaderRefusal::LocalHops, Some(connector)) => count_limit(&connector.name, LOCAL_HOPS),
@@ -99,6 +100,13 @@ impl Driver<'_> {
                 tracing::debug!(session.id = %id, kind, count, "header fields stripped");
             }
         }
+        let view = self.shared.view();
+        // A `From` that was missing has the rewritten sender already.
+        let with_author = connector.filter(|_| values_of(added.as_bytes(), "from").next().is_none());
+        let rewritten =
+            with_author.and_then(|connector| with_new_author(connector, &block, &self.reverse_path, &*view));
+        let block = rewritten.unwrap_or(block);
+        added.extend(self.aliased.caught.iter().map(|original| format!("X-Original-To: {original}\r\n")));
         let Some(message) = &mut self.message else { return Err(reply::insufficient_system_resources()) };
         message.message_id = message_id;
         message.subject = facts.subject.clone().unwrap_or_default();
@@ -165,6 +173,7 @@ impl Driver<'_> {
         let message = NewMessage {
             envelope,
             original_sender: is_rewritten.then(|| self.reverse_path.clone()),
+            original_recipients: std::mem::take(&mut self.aliased).originals,
             message_id: message_id.clone(),
             source_addr: self.source,
             front: self.front.clone(),

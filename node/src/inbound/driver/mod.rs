@@ -7,6 +7,7 @@ mod decisions;
 mod deep_probe;
 mod login;
 mod message;
+mod recipients;
 mod records;
 mod shared_address;
 mod tls;
@@ -92,6 +93,7 @@ pub(super) async fn session(shared: &Arc<Shared>, tcp: TcpStream, rest: Vec<u8>,
         message: None,
         reverse_path: ReversePath::Null,
         declared_size: None,
+        aliased: recipients::Aliased::default(),
         heard: None,
         keeps_routing: false,
         refusals: 0,
@@ -141,6 +143,7 @@ pub(super) async fn probe(shared: &Arc<Shared>, tcp: TcpStream, by: PeerInfo, im
         message: None,
         reverse_path: ReversePath::Null,
         declared_size: None,
+        aliased: recipients::Aliased::default(),
         heard: None,
         keeps_routing: false,
         refusals: 0,
@@ -186,6 +189,7 @@ pub(super) struct Driver<'a> {
     reverse_path: ReversePath,
     /// `SIZE=` of the current transaction (RFC 1870 §4).
     declared_size: Option<u64>,
+    aliased: recipients::Aliased,
     /// What was last recorded to detect several devices behind one address.
     heard: Option<LastSeen>,
     /// Whether the sender's rights keep `Received` and `Resent-*` fields of other hosts.

@@ -118,6 +118,7 @@ pub(super) async fn build_reports(
                 ..Envelope::new(ReversePath::Null, paths)
             },
             original_sender: None,
+            original_recipients: Vec::new(),
             message_id: format!("<{unique}@{}>", node.fqdn),
             source_addr: IpAddr::V4(Ipv4Addr::LOCALHOST),
             front: None,

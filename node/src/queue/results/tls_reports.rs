@@ -93,6 +93,7 @@ async fn queue_report(
     let message = NewMessage {
         envelope,
         original_sender: None,
+        original_recipients: Vec::new(),
         message_id: format!("<{id}>"),
         source_addr: IpAddr::V4(Ipv4Addr::LOCALHOST),
         front: None,

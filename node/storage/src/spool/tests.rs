@@ -23,6 +23,7 @@ pub(super) fn new_message(recipients: &[&str]) -> NewMessage {
             recipients.iter().map(|text| ForwardPath::try_from((*text).to_owned()).unwrap()),
         ),
         original_sender: None,
+        original_recipients: Vec::new(),
         message_id: "<one@corp.example>".to_owned(),
         source_addr: "10.1.2.3".parse().unwrap(),
         front: Some("f1".to_owned()),

@@ -25,6 +25,7 @@ use super::parameters::ReceiveConnector;
 use super::reserved::{Unroutable, unroutable};
 use super::rights::{Principal, Right, Rights, effective_rights};
 use super::sender::SenderRule;
+use crate::address::{MapKind, RuleTable};
 
 /// The type of an accepted domain, as in Exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -53,6 +54,11 @@ pub trait Domains {
     /// reads mail there.
     fn is_own_host_name(&self, _domain: &Domain) -> bool {
         false
+    }
+
+    /// The aliases or rewrites; `None` if there are none.
+    fn address_rules(&self, _kind: MapKind) -> Option<&dyn RuleTable> {
+        None
     }
 }
 
@@ -141,6 +147,8 @@ pub enum Reason {
     MayRelay(Principal),
     /// The domain is not accepted, and the principal may not relay.
     NoRelay(Principal),
+    /// The aliases of the recipient have no end.
+    Alias,
 }
 
 /// The reasons of a decision in order, stored inline because decisions are made for each command.
@@ -279,6 +287,14 @@ impl Client<'_> {
             return Ok(());
         };
         Err((reason, reply::recipient_domain_not_allowed()))
+    }
+
+    /// The refusal of an alias's result by the recipient-domain lists, or else `permitted`.
+    pub(super) fn decide_listed(&self, mailbox: &Mailbox, permitted: &Decision) -> Decision {
+        match self.connectors().try_for_each(|connector| Self::listed(connector, mailbox)) {
+            Ok(()) => permitted.clone(),
+            Err(refusal) => Decision::of([Some(&|| Err(refusal.clone())), None, None]),
+        }
     }
 
     fn recipient(&self, rights: Rights, path: &ForwardPath, domains: &dyn Domains) -> Result<Reason, (Reason, Reply)> {
@@ -454,6 +470,7 @@ impl fmt::Display for Reason {
             Self::NullSender => f.write_str("the null reverse-path is allowed"),
             Self::SenderNeeds(right) => write!(f, "the sender is not allowed; it needs the right {right}"),
             Self::NullSenderOfCredential => f.write_str("the credential may not use the null reverse-path"),
+            Self::Alias => f.write_str("the aliases of the recipient have no end"),
             Self::Postmaster => f.write_str("postmaster is always accepted"),
             Self::ReservedTopLevel => f.write_str("the connector rejects reserved top-level domains"),
             Self::ReservedSecondLevel => f.write_str("the connector rejects reserved second-level domains"),

@@ -528,6 +528,7 @@ pub(in crate::state) fn delete_connector(
     if let Some(entries) = Arc::make_mut(&mut state.allowlist).remove(name) {
         done.touched.extend(entries.keys().map(|range| ObjectKey::AllowlistEntry(name.to_owned(), *range)));
     }
+    super::address_maps::delete_orphans(state, &mut done);
     for credential in state.credentials.values().filter(|found| found.value.connectors.iter().any(|c| c == name)) {
         done.warnings.push(format!("credential \"{}\" was limited to this connector", credential.value.user));
     }

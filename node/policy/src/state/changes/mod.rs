@@ -1,5 +1,6 @@
 //! What each change does to the state: one file for each kind of object.
 
+pub(super) mod address_maps;
 pub(super) mod administrators;
 pub(super) mod authority;
 pub(super) mod connectors;

@@ -27,6 +27,7 @@ impl Session {
     }
 
     pub(super) fn handle_line(&mut self, line: &[u8]) {
+        self.is_completed = false;
         let command = match Command::parse(line) {
             Ok(command) => command,
             Err(error) => {
@@ -39,6 +40,7 @@ impl Session {
                 ) {
                     Ok(Understood { command, leniency }) => {
                         self.act(Action::Note(Note::Lenient(leniency)));
+                        self.is_completed = !leniency::has_domain(line);
                         command
                     }
                     Err("") => return self.handle_command_error(error),

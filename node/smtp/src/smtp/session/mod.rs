@@ -41,7 +41,7 @@ use super::leniency::Leniency;
 use super::line::{LineBuffer, LineEnd, LineError};
 use super::sasl::{Exchange, Mechanism};
 use crate::mail::trace_header::TransferProtocol;
-use crate::mail::{EnvelopeRecipient, Reply, reply};
+use crate::mail::{EnvelopeRecipient, Mailbox, Reply, reply};
 use fault::LineStart;
 use transaction::Transaction;
 use transfer::Transfer;
@@ -71,6 +71,10 @@ pub struct Session {
     /// Memory for reuse: a reply buffer that was written, and the recipient list of the last transaction.
     spare_reply: Vec<u8>,
     spare_recipients: Vec<EnvelopeRecipient>,
+    /// What replaces the recipient that is being checked.
+    alias_results: Vec<Mailbox>,
+    /// The last command had an address without a domain.
+    is_completed: bool,
     /// Octets of replies and mail data in `actions`.
     queued: usize,
     phase: Phase,
@@ -243,6 +247,8 @@ impl Session {
             actions: VecDeque::new(),
             spare_reply: Vec::new(),
             spare_recipients: Vec::new(),
+            alias_results: Vec::new(),
+            is_completed: false,
             queued: 0,
             phase: Phase::Command,
             awaiting: None,

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::transfer::Transfer;
 use super::{Action, Awaiting, CloseReason, MessageLimit, Note, Session, Verdict};
-use crate::mail::{BodyType, Envelope, EnvelopeRecipient, ForwardPath, Reply, TlsDemand, reply};
+use crate::mail::{BodyType, Envelope, EnvelopeRecipient, ForwardPath, Mailbox, Reply, TlsDemand, reply};
 use crate::smtp::command::{MailCommand, RcptCommand};
 
 /// Largest recipient list whose memory is kept for the next transaction.
@@ -15,6 +15,8 @@ const SPARE_RECIPIENTS_MAX: usize = 16;
 pub(super) struct Transaction {
     mail: MailCommand,
     pub(super) recipients: Vec<EnvelopeRecipient>,
+    /// The accepted `RCPT` commands, which an alias may turn into several recipients each.
+    commands: usize,
     /// The unfinished message, between two `BDAT` chunks.
     pub(super) chunks: Option<Box<Transfer>>,
 }
@@ -77,7 +79,7 @@ impl Session {
             }
             Verdict::Permit => {
                 let recipients = std::mem::take(&mut self.spare_recipients);
-                self.transaction = Some(Transaction { mail, recipients, chunks: None });
+                self.transaction = Some(Transaction { mail, recipients, commands: 0, chunks: None });
                 self.send(&reply::sender_ok());
             }
             Verdict::Deny(reply) => self.send_verdict(&reply),
@@ -86,7 +88,7 @@ impl Session {
     }
 
     pub(super) fn handle_rcpt_command(&mut self, rcpt: RcptCommand) {
-        let accepted = self.transaction.as_ref().map_or(0, |transaction| transaction.recipients.len());
+        let accepted = self.transaction.as_ref().map_or(0, |transaction| transaction.commands);
         // RFC 5321 §4.5.3.1.10: reply 452; the message still goes to the recipients already accepted.
         if accepted >= usize::try_from(self.config.limits.max_recipients).unwrap_or(usize::MAX) {
             return self.refuse_over(MessageLimit::Recipients);
@@ -102,9 +104,22 @@ impl Session {
         }
     }
 
+    /// Whether the client wrote the recipient that is being checked without a domain.
+    #[must_use]
+    pub fn is_recipient_completed(&self) -> bool {
+        self.is_completed
+    }
+
+    /// Replaces the recipient that is being checked by the results of its alias. Call it before
+    /// [`Session::handle_rcpt`].
+    pub fn expand(&mut self, results: Vec<Mailbox>) {
+        self.alias_results = results;
+    }
+
     /// The driver's answer to [`Action::CheckRcpt`].
     pub fn handle_rcpt(&mut self, now: Instant, verdict: Verdict) {
         self.now = now;
+        let results = std::mem::take(&mut self.alias_results);
         let RcptCommand { forward_path, notify, orcpt, .. } = match self.awaiting.take() {
             Some(Awaiting::Rcpt(rcpt)) => rcpt,
             other => {
@@ -116,7 +131,12 @@ impl Session {
         match verdict {
             Verdict::Permit => {
                 if let Some(transaction) = &mut self.transaction {
-                    transaction.recipients.push(EnvelopeRecipient { path: forward_path, notify, orcpt });
+                    let recipient = EnvelopeRecipient { path: forward_path, notify, orcpt };
+                    match results.is_empty() {
+                        true => transaction.recipients.push(recipient),
+                        false => transaction.recipients.extend(recipient.replaced_by(results)),
+                    }
+                    transaction.commands += 1;
                 }
                 self.send(&reply::recipient_ok());
             }

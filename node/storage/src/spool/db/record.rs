@@ -26,6 +26,8 @@ pub struct NewMessage {
     pub envelope: Envelope,
     /// The sender that the device gave, where the connector rewrote it.
     pub original_sender: Option<ReversePath>,
+    /// The recipients that the device gave, and aliases have replaced.
+    pub original_recipients: Vec<String>,
     /// The `Message-ID`, with angle brackets.
     pub message_id: String,
     /// The device's address, not that of the front.
@@ -67,6 +69,9 @@ pub struct MessageRecord {
     /// The sender that the device gave, where the connector rewrote it. Shown to administrators; nothing is sent there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original_sender: Option<ReversePath>,
+    /// The recipients that the device gave, and aliases have replaced. Feature level 3.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub original_recipients: Vec<String>,
     /// All recipients in the order given, with their states.
     pub recipients: Vec<Recipient>,
     /// The declared body type.
@@ -280,6 +285,7 @@ impl MessageRecord {
             epoch,
             reverse_path: new.envelope.reverse_path,
             original_sender: new.original_sender,
+            original_recipients: new.original_recipients,
             recipients: new.envelope.recipients.into_iter().map(pending).collect(),
             body: new.envelope.body,
             smtp_utf8: new.envelope.smtp_utf8,

@@ -258,7 +258,7 @@ pub struct TrackingFilter {
     pub message_id: Option<String>,
     /// The sender, also as the device gave it.
     pub sender: Option<AddressFilter>,
-    /// One of the recipients.
+    /// One of the recipients, also as the device gave it.
     pub recipient: Option<AddressFilter>,
     /// The device's address: first and last of a range.
     pub client: Option<(IpAddr, IpAddr)>,
@@ -311,7 +311,9 @@ impl TrackingFilter {
             && self.sender.as_ref().is_none_or(|wanted| {
                 wanted.means(&head.sender) || head.original_sender.as_ref().is_some_and(|one| wanted.means(one))
             })
-            && self.recipient.as_ref().is_none_or(|wanted| head.recipients.iter().any(|one| wanted.means(one)))
+            && self.recipient.as_ref().is_none_or(|wanted| {
+                head.recipients.iter().chain(&*head.original_recipients).any(|one| wanted.means(one))
+            })
             && self.subject.as_ref().is_none_or(|part| subject_has(&head.subject, part))
             && self.client.is_none_or(|(first, last)| {
                 let ip = head.client_ip.to_canonical();
@@ -341,6 +343,8 @@ pub(super) struct TrackingHead<'a> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) original_sender: Option<String>,
     pub(super) recipients: Vec<String>,
+    #[serde(default, skip_serializing_if = "<[String]>::is_empty")]
+    pub(super) original_recipients: Cow<'a, [String]>,
     pub(super) node: Cow<'a, str>,
     pub(super) session_id: Cow<'a, str>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -380,6 +384,7 @@ impl<'a> TrackingHead<'a> {
             sender: record.reverse_path.text(),
             original_sender: record.original_sender.as_ref().map(ReversePath::text),
             recipients: record.recipients.iter().map(|recipient| recipient.path.text()).collect(),
+            original_recipients: record.original_recipients.as_slice().into(),
             node: node.into(),
             session_id: record.session_id.as_str().into(),
             front: record.front.as_deref().map(Cow::from),
@@ -394,11 +399,14 @@ impl<'a> TrackingHead<'a> {
     /// Combines the head with the later steps, in order.
     pub(super) fn join(self, id: MessageId, steps: Vec<TrackingStep>) -> TrackingRecord {
         let mut status = TrackingStatus::Queued;
+        let sender = self.original_sender.map(|original| format!("sender was {original}"));
+        let aliases = Some(self.original_recipients.join(", ")).filter(|all| !all.is_empty());
+        let aliases = aliases.map(|all| format!("recipient was {all}"));
         let accepted = TrackingEvent {
             at_ms: self.received_at_ms,
             event: TrackingEventKind::Accepted,
             node: self.node.to_string(),
-            detail: self.original_sender.map(|original| format!("sender was {original}")).unwrap_or_default(),
+            detail: sender.into_iter().chain(aliases).collect::<Vec<_>>().join("; "),
             ..TrackingEvent::default()
         };
         let mut events = vec![accepted];

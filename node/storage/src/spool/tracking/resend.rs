@@ -58,6 +58,7 @@ impl Spool {
         let message = NewMessage {
             envelope,
             original_sender: record.original_sender,
+            original_recipients: record.original_recipients,
             message_id: record.message_id,
             source_addr: record.source_addr,
             front: record.front,

@@ -1,0 +1,117 @@
+//! `alias add --from-file`: the lines of `/etc/aliases` as aliases. A name on the right side is replaced by the
+//! addresses of its own line. What only a machine with mailboxes can do is named and left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use posthouse_client::aliases_file::{self, AliasLine, is_on_the_machine};
+use posthouse_policy::address::{ALIAS_DEPTH_MAX, AddressMap, AddressRule, RuleKey, Target};
+use posthouse_runtime::text_file::{self, Foreign};
+
+use crate::commands::shared::address_rules::Rules;
+use crate::error::{Exit, Failure, code};
+use crate::output;
+
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// The aliases of a file. `domain` completes the names of users.
+///
+/// # Errors
+/// When a line is not valid, or none can be used.
+pub(super) fn read(path: &Path, domain: Option<&str>, connector: &str) -> Result<Rules, Failure> {
+    let file = path.display();
+    let wrong = |what: String, cause: String| {
+        Failure::new(Exit::Invalid, code::FILE, what, cause, "correct the file; nothing was changed")
+    };
+    let at = |line: usize, cause: String| wrong(format!("{file}:{line}: this is no alias"), cause);
+    if let Some(Err(error)) = domain.map(|domain| format!("@{domain}").parse::<Target>()) {
+        return Err(Failure::usage("--domain is not valid", error.to_string(), "write it as corp.example"));
+    }
+    let text = text_file::read(path, FILE_BYTES_MAX, Foreign::Replaced)
+        .map_err(|error| wrong(format!("{file} cannot be read"), error.to_string()))?;
+    let lines = aliases_file::read(&text).map_err(|(line, cause)| at(line, cause.to_owned()))?;
+
+    let mut names = Names { lines: BTreeMap::new(), domain, left_out: BTreeSet::new() };
+    for line in &lines {
+        let first = names.lines.entry(&line.name).or_insert(line).line;
+        if first != line.line {
+            names.left_out.insert((line.line, format!("line {first} has {} already", line.name)));
+        }
+    }
+    let (mut rules, mut places) = (Rules::new(), BTreeMap::new());
+    for line in names.lines.clone().into_values() {
+        let pattern = line.name.parse().map_err(|error| at(line.line, format!("{error}")))?;
+        let (key, mut to) = (RuleKey { pattern, connector: connector.to_owned() }, Vec::new());
+        let mut followed = BTreeSet::from([line.name.as_str()]);
+        names.resolve(line, 0, &mut followed, &mut to).map_err(|(line, cause)| at(line, cause))?;
+        if !to.is_empty() {
+            places.insert(key.clone(), line.line);
+            rules.insert(key, AddressRule { to, ..AddressRule::default() });
+        }
+    }
+    // A large file takes several changes, so a circle must be found before the first.
+    let table: BTreeMap<_, _> = rules.iter().map(|(key, rule)| (key.to_string(), rule.clone())).collect();
+    let map = AddressMap { table: &table, connector, is_own_name: &|_| false };
+    for (key, line) in places {
+        if let Some(Err(error)) = key.pattern.sample().map(|sample| map.expand(&sample)) {
+            return Err(at(line, error.to_string()));
+        }
+    }
+    names.left_out.iter().for_each(|(line, why)| output::note(&format!("left out  {file}:{line}: {why}")));
+    if rules.is_empty() {
+        let (what, fix) = (format!("{file} has no alias with an address"), "name the domain of users: --domain DOMAIN");
+        return Err(Failure::new(Exit::Invalid, code::FILE, what, "nothing was changed", fix));
+    }
+    Ok(rules)
+}
+
+struct Names<'a> {
+    lines: BTreeMap<&'a str, &'a AliasLine>,
+    domain: Option<&'a str>,
+    /// Lines, each with what is left out of it.
+    left_out: BTreeSet<(usize, String)>,
+}
+
+impl<'a> Names<'a> {
+    /// Adds the addresses of a line to `to`. The error is a line and its fault.
+    fn resolve(
+        &mut self,
+        line: &'a AliasLine,
+        depth: usize,
+        followed: &mut BTreeSet<&'a str>,
+        to: &mut Vec<Target>,
+    ) -> Result<(), (usize, String)> {
+        if depth > ALIAS_DEPTH_MAX {
+            return Err((line.line, format!("more than {ALIAS_DEPTH_MAX} names follow one another")));
+        }
+        for value in &line.values {
+            // A name in its own line, or after a backslash, is the user's mailbox.
+            let other = self.lines.get(value.to_lowercase().as_str()).copied();
+            let address = match (other.filter(|other| other.name != line.name), self.domain) {
+                _ if is_on_the_machine(value) => Err(format!("{value}: a relay has no commands and files")),
+                _ if value.contains('@') => Ok(value.clone()),
+                (Some(other), _) => {
+                    if followed.insert(&other.name) {
+                        self.resolve(other, depth + 1, followed, to)?;
+                    }
+                    continue;
+                }
+                (None, Some(domain)) => Ok(format!("{}@{domain}", value.trim_start_matches('\\'))),
+                (None, None) => Err(format!("{value} is a user of the old machine; --domain makes it an address")),
+            };
+            match address {
+                Err(why) => _ = self.left_out.insert((line.line, why)),
+                Ok(address) => {
+                    let target = address.parse().map_err(|error| (line.line, format!("{error}")))?;
+                    if !to.contains(&target) {
+                        to.push(target);
+                    }
+                }
+            }
+        }
+        if to.is_empty() && depth == 0 {
+            self.left_out.insert((line.line, format!("{} leads to no address", line.name)));
+        }
+        Ok(())
+    }
+}

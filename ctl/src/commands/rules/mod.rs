@@ -1,0 +1,4 @@
+//! Rules that stand beside connectors and routes.
+
+pub(crate) mod alias;
+mod alias_file;
