@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use posthouse_policy::address::MapKind;
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
 use posthouse_policy::route::{RouteAuth, SendConnector};
 use posthouse_policy::setting::Record;
 use posthouse_proto::v1::{Connector, Route};
 
 use super::{Fields, Id, Kind, Object, Objects, RangeFacts, export, fields, read, write};
+use crate::commands::shared::address_rules::Rules;
 use crate::error::{Exit, Failure, code};
 
 /// Keys with their values, as in a file.
@@ -44,6 +46,12 @@ impl Imported {
     pub(crate) fn domain(name: &str, kind: &str) -> Self {
         let (id, fields) = read::domain_fields(name, kind);
         Self((Kind::Domain, id), Object { fields, ..Object::default() })
+    }
+
+    /// All aliases, or all rewrites.
+    pub(crate) fn rules(kind: MapKind, rules: Rules) -> Self {
+        let kind = if kind == MapKind::Alias { Kind::Alias } else { Kind::Rewrite };
+        Self((kind, String::new()), Object { rules, ..Object::default() })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -123,7 +131,12 @@ pub(crate) fn write_files(directory: &Path, found: Vec<Imported>, report: String
     }
     let objects: Objects = found.into_iter().map(|Imported(id, object)| (id, object)).collect();
     let mut files = BTreeMap::from([(PathBuf::from("IMPORT.md"), report)]);
-    for (file, kind, about) in [("domains.toml", Kind::Domain, ""), ("routes.toml", Kind::Route, write::SECRETS)] {
+    for (file, kind, about) in [
+        ("domains.toml", Kind::Domain, ""),
+        ("routes.toml", Kind::Route, write::SECRETS),
+        ("aliases.toml", Kind::Alias, ""),
+        ("rewrites.toml", Kind::Rewrite, ""),
+    ] {
         // An empty table would say that there are none, and apply --prune would delete those of the cluster.
         if objects.keys().any(|(found, _)| *found == kind) {
             files.insert(file.into(), format!("{MARK}\n{about}{}", write::tables(kind, &objects)));

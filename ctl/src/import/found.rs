@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use posthouse_policy::state::CONNECTORS_MAX;
 
 use super::versions::Version;
+use crate::commands::shared::address_rules::Rules;
 use crate::config_files::imported::Imported;
 use crate::error::{Exit, Failure, code};
 
@@ -15,6 +16,8 @@ pub(super) struct Found {
     pub(super) versions: Vec<Version>,
     /// Domains and routes.
     pub(super) objects: Vec<Imported>,
+    pub(super) aliases: Rules,
+    pub(super) rewrites: Rules,
 }
 
 /// A name that is easy to type: `Relay (EX01)` of server EX01 is `relay`.

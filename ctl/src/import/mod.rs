@@ -24,10 +24,11 @@ mod tests;
 mod versions;
 mod xml;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use posthouse_policy::address::{AddressPattern, MapKind, RuleKey};
 use posthouse_policy::connector::{
     GrantedRight, PermissionGroup, RELAY_ADDRESSES_MAX, ReceiveConnector, RemoteIpRange, open_relay_guard,
 };
@@ -36,6 +37,7 @@ use self::findings::Findings;
 use self::report::Report;
 use self::servers::{DEFAULT, Preference, merge};
 use super::config_files::imported::{Imported, write_files};
+use crate::commands::shared::address_rules::Rules;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use versions::{ANONYMOUS_RELAY, Connector, Relay};
@@ -45,7 +47,7 @@ use versions::{ANONYMOUS_RELAY, Connector, Relay};
 pub(crate) enum ImportCommand {
     /// Receive connectors of Exchange, with the rights of their clients
     Exchange(ExchangeArgs),
-    /// Networks, domains and routes of Postfix
+    /// Networks, domains, routes and aliases of Postfix
     Postfix(PostfixArgs),
     /// The SMTP service of IIS 6, which Windows Server had until 2022
     IisSmtp(IisArgs),
@@ -145,16 +147,34 @@ pub(crate) fn run(command: ImportCommand, console: &Console) -> Result<Exit, Fai
     merged.connectors.retain(|connector| is_wanted(connector, &mut findings));
     let mut report = Report::new(product, &found, &merged, &findings);
     if let Some(directory) = output.out.filter(|_| merged.is_decided()) {
+        let names: BTreeSet<String> =
+            merged.connectors.iter().map(|one| one.name.clone()).chain([DEFAULT.into()]).collect();
+        let maps = [(MapKind::Alias, found.aliases), (MapKind::Rewrite, found.rewrites)];
+        let maps = maps.into_iter().filter(|(_, rules)| !rules.is_empty());
+        let maps = maps.map(|(kind, rules)| Imported::rules(kind, on_connectors(rules, &names)));
         let connectors = merged.connectors.into_iter().map(|connector| {
             let ranges = connector.ranges.into_keys().map(|range| (range, String::new())).collect::<BTreeMap<_, _>>();
             Imported::connector(&connector.name, connector.keys, ranges)
         });
-        let objects = found.objects.into_iter().chain(connectors).collect();
+        let objects = found.objects.into_iter().chain(connectors).chain(maps).collect();
         report.files = write_files(&directory, objects, report.markdown())?;
         report.directory = Some(directory);
     }
     report.print(console)?;
     Ok(if merged.differences.iter().all(|difference| difference.used.is_some()) { Exit::Done } else { Exit::No })
+}
+
+/// The pattern `*` exists only on a connector, where it comes before the rules of the cluster. So with it, each
+/// connector gets all rules.
+fn on_connectors(rules: Rules, connectors: &BTreeSet<String>) -> Rules {
+    if rules.keys().all(|key| key.pattern != AddressPattern::All) {
+        return rules;
+    }
+    let on = |connector: &String| {
+        let connector = connector.clone();
+        rules.iter().map(move |(key, rule)| (RuleKey { connector: connector.clone(), ..key.clone() }, rule.clone()))
+    };
+    connectors.iter().flat_map(on).collect()
 }
 
 /// Whether a connector is written. One without ranges cannot be; and the cluster has a connector for everyone already.

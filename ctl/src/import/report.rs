@@ -24,6 +24,8 @@ pub(super) struct Report {
     servers: Vec<String>,
     connectors: Vec<Row>,
     domains: Vec<String>,
+    aliases: usize,
+    rewrites: usize,
     routes: Vec<String>,
     differences: Vec<Difference>,
     not_carried: Vec<Lost>,
@@ -79,6 +81,8 @@ impl Report {
             connectors: merged.connectors.iter().map(Row::of).collect(),
             domains: names(Imported::is_domain),
             routes: names(Imported::is_route),
+            aliases: found.aliases.len(),
+            rewrites: found.rewrites.len(),
             differences: merged.differences.clone(),
             not_carried: findings.lost(),
             to_do: findings.to_do().to_vec(),
@@ -112,7 +116,12 @@ impl Report {
             0 => String::new(),
             made => format!("; {made} that {} made for itself left out", self.product),
         };
-        let others = [(self.domains.len(), "accepted domain"), (self.routes.len(), "route")];
+        let others = [
+            (self.domains.len(), "accepted domain"),
+            (self.routes.len(), "route"),
+            (self.aliases, "recipient rule"),
+            (self.rewrites, "sender rule"),
+        ];
         let others =
             others.into_iter().filter(|(found, _)| *found > 0).map(|(found, noun)| format!(", {}", count(found, noun)));
         let others: String = others.collect();

@@ -2,6 +2,8 @@
 //! decides who may send or where mail goes is carried over, or stops the import, or is named with its value.
 
 pub(super) mod access;
+mod address_maps;
+mod address_tables;
 mod classes;
 mod connectors;
 pub(super) mod file;
@@ -61,6 +63,16 @@ pub(super) fn read(files: &[PathBuf], tables: Option<&Path>, findings: &mut Find
         match &used {
             Some((routes, of)) => routes.name_differences(of, &own, &name, findings),
             None => used = Some((own, server.file.clone())),
+        }
+        let maps = address_maps::read(&server, findings)?;
+        if found.servers.len() == 1 {
+            (found.aliases, found.rewrites) = maps;
+        } else if (&found.aliases, &found.rewrites) != (&maps.0, &maps.1) {
+            findings.lose(
+                &name,
+                "its aliases and rewrites",
+                "they differ from those of the first file, which are used",
+            );
         }
         credentials(&server, findings)?;
         others::others(&server, findings);

@@ -37,11 +37,11 @@ fn matches(pattern: &str, name: &str) -> bool {
 
 /// Parameters without a counterpart that decide who may send or where mail goes, and what happens without them.
 const DECIDING: &[(&[&str], &str)] = &[
+    (&["luser_relay"], "every recipient without an alias goes on as it is; an alias for @DOMAIN takes all others"),
     (
-        &["alias_maps", "virtual_alias_maps", "virtual_maps", "luser_relay", "*canonical_maps", "smtp_generic_maps"],
-        "addresses are not rewritten here: a message goes to the recipient that the client names",
+        &["masquerade_exceptions", "masquerade_classes", "*canonical_classes"],
+        "the imported aliases and rewrites apply to all envelopes, without these exceptions",
     ),
-    (&["masquerade_domains"], "senders keep their domains; connector set --rewrite-sender replaces the whole address"),
     (
         &["content_filter", "smtpd_proxy_filter", "smtpd_milters"],
         "messages go past this filter here; a filter that takes SMTP can be the smart host of a route",
@@ -63,6 +63,15 @@ const DECIDING: &[(&[&str], &str)] = &[
 
 /// Parameters that are read, beside the restrictions.
 const READ: &[&str] = &[
+    "alias_maps",
+    "virtual_alias_maps",
+    "virtual_maps",
+    "canonical_maps",
+    "sender_canonical_maps",
+    "recipient_canonical_maps",
+    "smtp_generic_maps",
+    "masquerade_domains",
+    "local_header_rewrite_clients",
     "mynetworks",
     "inet_interfaces",
     "inet_protocols",
