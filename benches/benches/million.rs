@@ -120,6 +120,7 @@ async fn write(spool: Spool, first: u64, messages: u64) -> Result<()> {
             envelope: Envelope::new(from, [to]),
             original_sender: None,
             original_recipients: Vec::new(),
+            held_by: None,
             message_id: format!("<{number}@corp.example>"),
             source_addr: IpAddr::from([10, 1, high, low]),
             front: None,

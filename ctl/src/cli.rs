@@ -94,6 +94,9 @@ pub(crate) enum Command {
     /// Other senders for an address
     #[command(subcommand)]
     Rewrite(rules::alias::RewriteCommand),
+    /// Recipients per hour and day of each client
+    #[command(subcommand)]
+    Quota(rules::quota::QuotaCommand),
     /// Keys that sign messages, and their DNS records
     #[command(subcommand)]
     Dkim(dkim::DkimCommand),
@@ -246,6 +249,7 @@ pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure>
         Command::Route(command) => route::run(*command, &console).await,
         Command::Alias(command) => rules::alias::run_alias(command, &console).await,
         Command::Rewrite(command) => rules::alias::run_rewrite(command, &console).await,
+        Command::Quota(command) => rules::quota::run(command, &console).await,
         Command::Dkim(command) => dkim::run(command, &console).await,
         Command::Settings(command) => settings::run(command, &console).await,
         Command::Queue(command) => queue::run(command, &console).await,

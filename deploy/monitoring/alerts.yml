@@ -136,6 +136,13 @@ groups:
           summary: "{{ $labels.instance }} has refused files in the pickup folder {{ $labels.folder }}"
           description: "They are in its directory bad, each with the reason. `posthousectl status` has the command that shows them."
 
+      - alert: PosthouseOverQuota
+        expr: sum by (job, connector, action) (increase(posthouse_inbound_over_quota_total[15m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A client of connector {{ $labels.connector }} has used its quota: {{ $labels.action }}"
+          description: "`posthousectl status` names the client, and the commands that release or delete its messages."
+
       - alert: PosthouseQuarantine
         expr: increase(posthouse_spool_quarantined_total[1h]) > 0
         labels: { severity: warning }

@@ -32,6 +32,7 @@ tests:
       - { series: 'posthouse_queue_route_recent_failures{job="posthouse", instance="n1", route="partner"}', values: "20x40" }
       - { series: 'posthouse_queue_kept_messages{job="posthouse", instance="n1"}', values: "0+1x40" }
       - { series: 'posthouse_queue_kept_evicted_total{job="posthouse", instance="n1"}', values: "0x20 1x20" }
+      - { series: 'posthouse_inbound_over_quota_total{job="posthouse", instance="n1", connector="erp", action="hold"}', values: "0+1x40" }
       - { series: 'posthouse_pickup_failing{job="posthouse", instance="n1", folder="/srv/pickup"}', values: "1x40" }
       - { series: 'posthouse_pickup_bad_files{job="posthouse", instance="n1", folder="/srv/pickup"}', values: "1x40" }
       - { series: 'posthouse_outbound_token_requests_total{job="posthouse", instance="n1", outcome="refused"}', values: "0+1x40" }
@@ -64,6 +65,7 @@ tests:
           - { labels: '{alertname="PosthouseNoLeader"}', value: 1 }
           - { labels: '{alertname="PosthouseNoNodeMayFail"}', value: 1 }
           - { labels: '{alertname="PosthouseNotReady"}', value: 1 }
+          - { labels: '{alertname="PosthouseOverQuota"}', value: 1 }
           - { labels: '{alertname="PosthousePickupFails"}', value: 1 }
           - { labels: '{alertname="PosthousePickupRefused"}', value: 1 }
           - { labels: '{alertname="PosthousePressure"}', value: 1 }

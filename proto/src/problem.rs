@@ -1041,6 +1041,13 @@ pub const ALL: &[ProblemCode] = &[
         "Set its address: posthousectl settings set postmaster=ADDRESS. To redirect whole messages, use --id.",
     ),
     row(
+        "PH-QUOTA-001",
+        Exit::Invalid,
+        "The client of the quota is not valid.",
+        "Quotas count for one address, one IPv6 /64, or one login.",
+        "Name it as posthousectl quota list shows it.",
+    ),
+    row(
         "PH-RAFT-001",
         Exit::Unreachable,
         "The change was not made, because the cluster has no leader.",

@@ -236,6 +236,8 @@ service!(Admin {
     create_credentials(CreateCredentialsRequest) -> CreateCredentialsReply,
     put_address_rules(PutAddressRulesRequest) -> WriteReply,
     list_address_rules(ListAddressRulesRequest) -> ListAddressRulesReply,
+    list_quotas(ListRequest) -> ListQuotasReply,
+    reset_quota(ResetQuotaRequest) -> ResetQuotaReply,
     put_credential(PutCredentialRequest) -> PutCredentialReply,
     test_credential(TestCredentialRequest) -> TestCredentialReply,
     delete_credential(NameRequest) -> WriteReply,

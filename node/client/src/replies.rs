@@ -124,6 +124,13 @@ const REPLIES: &[KnownReply] = &[
         "Switch on STARTTLS in the client, or: posthousectl connector set NAME --require-tls false",
     ),
     known(
+        "451 4.7.1",
+        "Quota of recipients",
+        "The client has sent to more recipients than its quota allows.",
+        "over_quota is defer, or ten times the quota is held already, or held messages take too much of the disk.",
+        "posthousectl quota list",
+    ),
+    known(
         "452 4.3.1",
         "",
         "The node cannot accept messages now.",
@@ -332,6 +339,13 @@ const REPLIES: &[KnownReply] = &[
         "The client may not use XCLIENT.",
         "Only listed SMTP proxies may name another client.",
         "Add the proxy to xclient.trusted in each node file",
+    ),
+    known(
+        "550 5.7.1",
+        "Quota of recipients",
+        "The client has sent to more recipients than its quota allows.",
+        "over_quota is reject.",
+        "posthousectl quota list",
     ),
     known(
         "550 5.7.1",

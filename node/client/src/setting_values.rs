@@ -54,6 +54,7 @@ pub fn written(setting: &Setting, value: &Value) -> Value {
     };
     let (number, text) = (value.as_u64().unwrap_or_default(), value.as_str().unwrap_or_default());
     let words = match setting.kind {
+        Kind::Number if value.is_null() => return 0.into(),
         Kind::Size => with_unit(number, &SIZES),
         Kind::Seconds | Kind::Milliseconds if number == 0 => Some("0s".to_owned()),
         Kind::Seconds => with_unit(number.saturating_mul(1000), &TIMES),

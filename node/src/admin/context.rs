@@ -8,6 +8,7 @@ use posthouse_runtime::shutdown::Scope;
 use posthouse_storage::spool::Spool;
 
 use super::cluster::backup::LastBackup;
+use crate::counts::Quotas;
 use crate::pki::DataKey;
 use crate::queue::QueueHandle;
 use crate::raft::{LocalFacts, RaftHandle};
@@ -26,6 +27,7 @@ pub struct Context {
     pub queue: QueueHandle,
     /// Second copies of messages.
     pub shadows: Shadows,
+    pub quotas: Quotas,
     /// Connects to other members.
     pub dialer: Dialer,
     /// Encrypts secrets before they are proposed.

@@ -421,6 +421,19 @@ impl Admin for AdminService {
         super::config::address_maps::list(&context.view(), request.get_ref()).map(Response::new)
     }
 
+    async fn list_quotas(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListQuotasReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::status::quotas::list(&context)))
+    }
+
+    async fn reset_quota(
+        &self,
+        request: Request<v1::ResetQuotaRequest>,
+    ) -> Result<Response<v1::ResetQuotaReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::status::quotas::reset(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
     async fn list_certificates(
         &self,
         request: Request<v1::ListRequest>,

@@ -74,8 +74,13 @@ async fn talk(counts: &Counts, views: watch::Receiver<Arc<StateView>>, dialer: &
     let mut told: Option<u64> = None;
     let mut their_epoch = 0;
     let mut last_told = Instant::now();
+    let mut urgent = counts.shared.urgent.subscribe();
     loop {
-        ticks.tick().await;
+        tokio::select! {
+            _ = ticks.tick() => {}
+            // A member that does not answer would get everything each time.
+            _ = urgent.changed(), if told.is_some() => {}
+        }
         let address = views
             .borrow()
             .state

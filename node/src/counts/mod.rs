@@ -7,6 +7,7 @@
 //! others ignore its open sessions.
 
 mod exchange;
+mod quotas;
 mod wire;
 
 use std::net::IpAddr;
@@ -17,10 +18,11 @@ use metrics::{counter, describe_counter, describe_gauge, gauge};
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::limits::{ClusterCounts, LimitRefusal, RouteDemand, RouteShare};
 use posthouse_policy::state::ClusterState;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 pub use exchange::{CountsService, start};
+pub use quotas::Quotas;
 
 /// Pause between two checks of a new connection that is over a limit; see [`Counts::open_again`].
 const LOOK: Duration = Duration::from_millis(100);
@@ -41,6 +43,7 @@ pub fn describe_metrics() {
     }
     describe_gauge!(KEYS, "Connectors, addresses and credentials counted, here and by other members.");
     gauge!(KEYS).set(0.0);
+    quotas::describe_metrics();
 }
 
 /// The counts of this process. Clones share them.
@@ -55,6 +58,8 @@ struct Shared {
     /// Differs after each restart.
     epoch: u64,
     waiting: Semaphore,
+    /// Changes when the others need a report at once.
+    urgent: watch::Sender<()>,
 }
 
 impl Default for Counts {
@@ -68,7 +73,15 @@ impl Counts {
     pub fn new() -> Self {
         let epoch = u64::from_le_bytes(crate::pki::random()).max(1);
         let waiting = Semaphore::new(WAITING_MAX);
-        Self { shared: Arc::new(Shared { counts: Mutex::default(), began: Instant::now(), epoch, waiting }) }
+        Self {
+            shared: Arc::new(Shared {
+                counts: Mutex::default(),
+                began: Instant::now(),
+                epoch,
+                waiting,
+                urgent: watch::Sender::default(),
+            }),
+        }
     }
 
     /// Counts a session until the returned value is dropped.

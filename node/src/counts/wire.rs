@@ -20,6 +20,8 @@ pub(super) fn to_wire(key: &CountKey, value: CountValue, now_ms: u64) -> pb::Cou
         CountKey::MessagesOfUser { connector, user } => ("letters_of_user", connector, user.to_string()),
         CountKey::FailedLogins { source } => ("failed_logins", "", source.to_string()),
         CountKey::FailedUser { source, user } => ("failed_user", user, source.to_string()),
+        CountKey::QuotaOfHour { owner, client } => ("quota_of_hour", owner, client.to_string()),
+        CountKey::QuotaOfDay { owner, client } => ("quota_of_day", owner, client.to_string()),
         CountKey::RouteConnections { destination } => ("route_connections", destination, String::new()),
         CountKey::RouteWaiting { destination } => ("route_waiting", destination, String::new()),
         CountKey::RouteMessages { destination } => ("route_messages", destination, String::new()),
@@ -45,6 +47,10 @@ pub(super) fn from_wire(entry: pb::CountEntry, now_ms: u64) -> Result<(CountKey,
     let ages = messages;
     let messages = CountValue::Messages(Window::of_ages(now_ms, &ages));
     let address = |subject: &str| subject.parse().map_err(|_| BadEntry("the subject is not an address"));
+    let slow = |key: CountKey| {
+        let window = Window::of_ages(key.window_ms(now_ms), &ages);
+        Ok((key, CountValue::Messages(window)))
+    };
     match kind.as_str() {
         "connections" => Ok((CountKey::Connections { connector }, CountValue::Open(open))),
         "source" => {
@@ -68,11 +74,9 @@ pub(super) fn from_wire(entry: pb::CountEntry, now_ms: u64) -> Result<(CountKey,
         "route_connections" => Ok((CountKey::RouteConnections { destination: connector }, CountValue::Open(open))),
         "route_waiting" => Ok((CountKey::RouteWaiting { destination: connector }, CountValue::Open(open))),
         "route_messages" => Ok((CountKey::RouteMessages { destination: connector }, messages)),
-        "route_messages_of_hour" => {
-            let key = CountKey::RouteMessagesOfHour { destination: connector };
-            let window = Window::of_ages(key.window_ms(now_ms), &ages);
-            Ok((key, CountValue::Messages(window)))
-        }
+        "route_messages_of_hour" => slow(CountKey::RouteMessagesOfHour { destination: connector }),
+        "quota_of_hour" => slow(CountKey::QuotaOfHour { owner: connector, client: subject.into() }),
+        "quota_of_day" => slow(CountKey::QuotaOfDay { owner: connector, client: subject.into() }),
         _ => Err(BadEntry("the kind is unknown")),
     }
 }

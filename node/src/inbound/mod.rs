@@ -39,7 +39,7 @@ pub use metrics_names::describe;
 pub(crate) use opening::{configure, default_domain};
 
 use crate::config::{ProxyProtocolSection, SmtpSection, XclientSection};
-use crate::counts::Counts;
+use crate::counts::{Counts, Quotas};
 use crate::pki::DataKey;
 use crate::records::devices::Devices;
 use crate::records::protocol_log::ProtocolLog;
@@ -93,6 +93,7 @@ pub struct InboundOptions {
     pub usages: UsageTracker,
     /// Sessions and messages of the whole cluster, for limits.
     pub counts: Counts,
+    pub quotas: Quotas,
     pub protocol_log: ProtocolLog,
     /// Keeps why clients were refused.
     pub refusals: Refusals,

@@ -8,6 +8,7 @@ use posthouse_policy::connector::{
     Addressed, Client, CredentialFacts, Decision, ReceiveConnector, Rights, Standing, address, decide_auth, decide_mail,
 };
 use posthouse_policy::credential::{Credential, Proof};
+use posthouse_policy::limits::QuotaAccount;
 use posthouse_policy::route::{MessageFacts, QueueRule, RuledMessage, SendConnector};
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::now_ms;
@@ -95,6 +96,12 @@ pub(super) fn route<'a, 'b>(
     let domain = recipient.domain();
     let route = view.certain_route(MessageFacts { domain, sender, connector: &connector.name })?;
     Some((route.as_ref(), recipient))
+}
+
+/// The quota that the session's messages count for.
+pub(super) fn quota(view: &StateView, auth: &SessionAuth<'_>, connector: &ReceiveConnector) -> Option<QuotaAccount> {
+    let login = auth.user.and_then(|user| Some((user, &*view.state.credentials.get(user)?.value)));
+    QuotaAccount::of(connector, auth.source, login)
 }
 
 /// The session's rights on the newest state.

@@ -9,6 +9,7 @@ use posthouse_policy::address::ALIAS_RESULTS_MAX;
 use posthouse_policy::connector::{
     Client, Decision, ReceiveConnector, Right, Standing, Verdict, address, decide_mail, sender_of, with_new_author,
 };
+use posthouse_policy::limits::QuotaAccount;
 use posthouse_policy::route::RuledMessage;
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::now_ms;
@@ -16,6 +17,7 @@ use posthouse_runtime::shutdown::run_blocking;
 use posthouse_smtp::mail::header_fields::values_of;
 use posthouse_smtp::mail::header_intake::HeaderIntake;
 use posthouse_smtp::mail::header_repair::{RepairedHeader, repair_start};
+use posthouse_smtp::mail::reply::quota_rejects;
 use posthouse_smtp::mail::rewrite::author_addresses;
 use posthouse_smtp::mail::trace_header::{HeaderEnd, HeaderScan, date_rfc5322, note_earlier_hops};
 use posthouse_smtp::mail::{BodyType, Envelope, Mailbox, ReversePath, TlsDemand};
@@ -157,6 +159,11 @@ impl Pickup {
         }
         let client = Client { connector: &connector, standing: Standing::Listed, tls: true, credential: None };
         let (original_recipients, caught) = permit(&view, &client, &mut envelope)?;
+        let (quotas, quota, counted) =
+            (&self.options.quotas, QuotaAccount::of(&connector, CLIENT, None), envelope.recipients.len());
+        if let Some(Err((reply, cause))) = quota.as_ref().map(|quota| quotas.admit(&connector.name, quota)) {
+            return Err(if reply == quota_rejects() { Failure::Refused(cause) } else { Failure::Waits(cause) });
+        }
         let own_sender = envelope.reverse_path.clone();
         envelope.reverse_path = sender_of(&connector, &own_sender, &*view);
         view.routes.add_archives(&connector.name, &mut envelope);
@@ -195,6 +202,7 @@ impl Pickup {
             subject,
             header_sender: author.as_ref().map(Mailbox::text).unwrap_or_default(),
             shadow: connector.shadow,
+            held_by: quota.as_ref().and_then(|quota| quotas.hold(&connector.name, quota)),
             size,
             received_at_ms: now_ms(),
         };
@@ -202,6 +210,9 @@ impl Pickup {
             SpoolError::NotCopied => Failure::Waits(error.to_string()),
             _ => Failure::Unclear(error.to_string()),
         })?;
+        if let Some(quota) = quota {
+            quotas.count(&quota, counted);
+        }
         tracing::info!(
             message.id = %id,
             file = name,

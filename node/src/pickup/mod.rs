@@ -27,6 +27,7 @@ use posthouse_storage::spool::{MessageId, Spool, SpoolError, TrackingFilter};
 use tokio::sync::watch;
 
 use crate::config::PickupSection;
+use crate::counts::Quotas;
 use accept::Failure;
 use folder::{Folder, Found, Taken, Version};
 
@@ -60,6 +61,7 @@ pub struct PickupOptions {
     /// This node's name in `Received` lines.
     pub fqdn: String,
     pub report: PickupReport,
+    pub quotas: Quotas,
 }
 
 /// The state of this node's folders, for `status`. Clones share it.

@@ -48,6 +48,7 @@ impl TestFolder {
             node_name: "n1".to_owned(),
             fqdn: "n1.relay.example".to_owned(),
             report: PickupReport::default(),
+            quotas: Default::default(),
         };
         Self {
             directory,

@@ -79,6 +79,20 @@ impl QueueHandle {
         self.shared.spool.stats().quarantined
     }
 
+    /// Messages that are held.
+    #[must_use]
+    pub fn held(&self) -> u64 {
+        self.index().count(MessageState::Held)
+    }
+
+    /// Whether a quota may hold more messages. Nothing ends a hold by itself, so held messages get only a tenth of the
+    /// free disk; their copies take as much on another node.
+    #[must_use]
+    pub fn may_hold(&self) -> bool {
+        let held_bytes = self.index().held_bytes();
+        self.spool().has_room_for(held_bytes.saturating_mul(9))
+    }
+
     pub fn publish_gauges(&self) {
         let index = self.index();
         for state in MessageState::ALL {

@@ -2,3 +2,4 @@
 
 pub(crate) mod alias;
 mod alias_file;
+pub(crate) mod quota;

@@ -196,6 +196,7 @@ fn attention(status: &ClusterStatusReply, devices: &ListDevicesReply, queue: &Qu
             "node" | "front" | "clock" | "certificate" => Some(("Open nodes", "/nodes")),
             "route" => Some(("Open routes", "/routes")),
             "connector" | "shared_address" => Some(("Open connectors", "/connectors")),
+            "quota" | "held" => Some(("Open queue", "/queue")),
             "settings" => Some(("Open settings", "/settings")),
             _ => None,
         };

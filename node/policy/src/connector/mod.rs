@@ -43,4 +43,4 @@ pub use rights::{
 };
 pub(crate) use rights::{folded, unknown, words};
 pub use sender::{SenderPattern, SenderRule};
-pub use switches::{Leniency, MessageRateSource, ProtocolLoggingLevel, ShadowPolicy, SizeMode};
+pub use switches::{Leniency, MessageRateSource, OverQuota, ProtocolLoggingLevel, ShadowPolicy, SizeMode};

@@ -10,7 +10,7 @@ use super::ranges::range::RemoteIpRange;
 use super::recipient_domain::RecipientDomainPattern;
 use super::rights::{AuthMechanism, GrantedRight, PermissionGroup};
 use super::sender::SenderPattern;
-use super::switches::{Leniency, MessageRateSource, ProtocolLoggingLevel, ShadowPolicy, SizeMode};
+use super::switches::{Leniency, MessageRateSource, OverQuota, ProtocolLoggingLevel, ShadowPolicy, SizeMode};
 use crate::setting::Group::{Addresses, General, Limits, Protocol, Security};
 use crate::setting::Kind::{
     Address, Bindings, Date, Limit, List, Milliseconds, Number, Rate, Seconds, Size, Switch, Text, Word,
@@ -145,6 +145,12 @@ settings! {
         reject_single_label_recipient_domains: bool = false => row(43, Switch, Addresses);
         /// Refuse EHLO without a domain
         require_ehlo_domain: bool = false => row(40, Switch, Protocol);
+        /// Quota of each login or else address: recipients in an hour in the whole cluster, or unlimited
+        recipients_per_hour: u32 = 0 => row(51, Limit, Limits).bounds(0, NUMBER_MAX).level(3);
+        /// Quota of each login or else address: recipients in a day in the whole cluster, or unlimited
+        recipients_per_day: u32 = 0 => row(52, Limit, Limits).bounds(0, NUMBER_MAX).level(3);
+        /// What happens to messages over the quota
+        over_quota: OverQuota = OverQuota::Hold => row(53, Word, Limits).level(3);
     }
     views {
         /// Until when sessions are logged verbosely; --protocol-logging-for sets it

@@ -139,3 +139,25 @@ mod tests {
         assert!(ProtocolLoggingLevel::Errors < ProtocolLoggingLevel::Verbose);
     }
 }
+
+/// What happens to the messages of a client that has used its quota.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OverQuota {
+    /// They are delivered; only `status` warns.
+    Report,
+    /// They are accepted and held, because devices do not try again.
+    #[default]
+    Hold,
+    /// `451`.
+    Defer,
+    /// `550`.
+    Reject,
+}
+
+words!(OverQuota, "an action over the quota", "", {
+    Report => "report",
+    Hold => "hold",
+    Defer => "defer",
+    Reject => "reject",
+});

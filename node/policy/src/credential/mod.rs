@@ -22,9 +22,9 @@ pub use secret::{NewSecret, RotationUnderWay, SecretId, Verifier};
 pub use verifier::{HashError, hash, verify, verify_any, verify_dummy};
 pub use x500::X500Name;
 
-use crate::connector::{CredentialFacts, RemoteIpRange, SenderRule};
-use crate::setting::Group::General;
-use crate::setting::Kind::{Expiry, List, Patterns, Switch, Text};
+use crate::connector::{CredentialFacts, OverQuota, RemoteIpRange, SenderRule};
+use crate::setting::Group::{General, Limits};
+use crate::setting::Kind::{Expiry, List, Number, Patterns, Switch, Text, Word};
 use crate::setting::{OutOfBounds, Record, SettingValue, parsed, row, settings};
 
 /// Most valid passwords of a credential: the old and the new one during a rotation.
@@ -33,6 +33,7 @@ pub const VERIFIERS_MAX: usize = 2;
 const USER_CHARS_MAX: usize = 254;
 const TEXT_CHARS_MAX: u64 = 1024;
 const LIST_MAX: u64 = 1000;
+const QUOTA_MAX: u64 = 2_147_483_647;
 
 settings! {
     /// A user name with its passwords, certificates and restrictions.
@@ -62,6 +63,12 @@ settings! {
         owner: String = String::new() => row(3, Text, General).bounds(0, TEXT_CHARS_MAX);
         /// When it expires, in unix milliseconds.
         expires_at_ms: Option<i64> = None;
+        /// Quota in place of the connector's: recipients in an hour in the whole cluster; 0: not set
+        recipients_per_hour: Option<u32> = None => row(12, Number, Limits).bounds(1, QUOTA_MAX).level(3);
+        /// Quota in place of the connector's: recipients in a day in the whole cluster; 0: not set
+        recipients_per_day: Option<u32> = None => row(13, Number, Limits).bounds(1, QUOTA_MAX).level(3);
+        /// What happens to messages over the login's own quota
+        over_quota: OverQuota = OverQuota::Hold => row(14, Word, Limits).level(3);
     }
     parts {
         /// End: a time from now such as 90d, a date, or never

@@ -6,8 +6,8 @@ mod refusal;
 mod window;
 
 pub use counts::{
-    ADDRESSES_OF_NETWORK, ClusterCounts, CountKey, CountValue, FAILED_LOGINS_MAX, FAILED_LOGINS_OF_USER_MAX, Report,
-    RouteDemand, RouteShare,
+    ADDRESSES_OF_NETWORK, ClusterCounts, CountKey, CountValue, FAILED_LOGINS_MAX, FAILED_LOGINS_OF_USER_MAX,
+    HELD_QUOTAS_MAX, Quota, QuotaAccount, QuotaUse, Report, RouteDemand, RouteShare,
 };
 pub use refusal::LimitRefusal;
 pub use window::{SLOTS as WINDOW_SLOTS, Window};

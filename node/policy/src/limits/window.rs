@@ -18,8 +18,12 @@ pub struct Window {
 impl Window {
     /// Counts one message.
     pub fn add(&mut self, now_ms: u64) {
+        self.add_many(now_ms, 1);
+    }
+
+    pub fn add_many(&mut self, now_ms: u64, count: u32) {
         self.advance(now_ms);
-        self.slots[0] = self.slots[0].saturating_add(1);
+        self.slots[0] = self.slots[0].saturating_add(count);
     }
 
     /// Messages of the last minute.

@@ -18,7 +18,7 @@ const FEATURES: [(u32, &str); 2] = [
     (2, "removing, replacing and restoring nodes, administrators with roles, renewal of identities, DKIM"),
     (
         3,
-        "the console, the role helpdesk and undo; aliases and rewrites; failed messages are kept; every node deletes a copy only on a receipt for its message",
+        "the console, the role helpdesk and undo; aliases, rewrites and quotas; failed messages are kept; every node deletes a copy only on a receipt for its message",
     ),
 ];
 

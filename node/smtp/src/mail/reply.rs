@@ -273,6 +273,10 @@ replies! {
     recipient_domain_not_allowed = 550 5 7 1 "Delivery not authorized, recipient domain is not allowed here";
     /// A recipient whose aliases form a circle, or give too many addresses.
     alias_error = 451 4 3 5 "The aliases of this recipient cannot be resolved";
+    /// `MAIL` of a client that has used its quota.
+    quota_defers = 451 4 7 1 "Quota of recipients is used up, try again later";
+    /// The same with `over_quota = reject`.
+    quota_rejects = 550 5 7 1 "Quota of recipients is used up";
     /// A message that an administrator's queue rule refuses.
     refused_by_rule = 550 5 7 1 "Delivery not authorized, message refused";
     /// `MAIL` without login on a connector that does not accept anonymous mail.

@@ -118,6 +118,8 @@ pub(super) async fn status_with_risks(context: &Arc<Context>) -> v1::ClusterStat
     let mut warnings = Warnings::default();
     warnings.add("waiting", waiting.warnings);
     warnings.add("failed", failures::warnings(&view.state, &answers));
+    super::status::quotas::warn(context, &mut warnings);
+    warnings.add("held", super::status::quotas::held_warning(&view.state, &answers));
     warnings.move_to(&mut status);
     status
 }

@@ -9,6 +9,7 @@ pub(super) mod failures;
 mod machines;
 mod pickup;
 pub(super) mod quorum;
+pub(super) mod quotas;
 pub(super) mod risks;
 pub(super) mod sending;
 pub(super) mod waiting;

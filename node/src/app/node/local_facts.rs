@@ -82,6 +82,7 @@ impl FactSources {
             let kept = queue.kept();
             (mail.kept, mail.kept_newest_ms, mail.evicted) = (kept.messages, kept.newest_ms, queue.evicted().messages);
             mail.routes = queue.troubles().into_iter().map(route_trouble).collect();
+            mail.held = queue.held();
             let outbound = queue.outbound();
             mail.without_dnssec = outbound.without_dnssec().unwrap_or_default();
             mail.unread_policy = outbound.unread_policy().unwrap_or_default();

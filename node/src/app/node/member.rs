@@ -25,7 +25,7 @@ use crate::admin::{
 use crate::app::identity_renewal::renew_node;
 use crate::app::{AppError, backup, bootstrap, delivery, renewal};
 use crate::config::{ConsoleSection, NodeConfig, ProtocolLogFormat};
-use crate::counts::{Counts, CountsService};
+use crate::counts::{Counts, CountsService, Quotas};
 use crate::inbound::{Inbound, InboundOptions, Sockets};
 use crate::pickup::PickupOptions;
 use crate::pki::{DataKey, Identity};
@@ -262,6 +262,13 @@ impl Node {
             spool: spool.clone(),
             queue: delivery.queue.clone(),
             shadows: delivery.shadows.clone(),
+            quotas: Quotas {
+                counts: delivery.counts.clone(),
+                may_hold: {
+                    let queue = delivery.queue.clone();
+                    Arc::new(move || queue.may_hold())
+                },
+            },
             dialer: dialer.clone(),
             data_key: data_key.clone(),
             identities,
@@ -346,6 +353,7 @@ impl Node {
             node_name: identity.name.clone(),
             fqdn: fqdn.clone(),
             report: facts.pickup.clone(),
+            quotas: context.quotas.clone(),
         };
         let inbound = Inbound::start(
             sockets,
@@ -369,6 +377,7 @@ impl Node {
                 open: context.sessions.clone(),
                 usages: context.usages.clone(),
                 counts,
+                quotas: context.quotas.clone(),
                 protocol_log,
                 refusals: context.refusals.clone(),
                 devices: context.devices.clone(),

@@ -116,6 +116,14 @@ impl Driver<'_> {
         }
         let decision = policy::mail(&view, &auth, &connector, standing, reverse_path);
         let rights = policy::rights(&view, &auth, &connector, standing);
+        let quota = policy::quota(&view, &auth, &connector).filter(|_| decision.is_permitted());
+        if let Some(Err((refusal, cause))) =
+            quota.as_ref().map(|one| self.shared.options.quotas.admit(&connector.name, one))
+        {
+            self.context.cause = cause;
+            return (Verdict::Deny(refusal), rights);
+        }
+        self.quota = quota.map(Box::new);
         if decision.is_permitted()
             && let Some(size) = self.declared_size.filter(|_| !view.has_redirects())
             && let Some(refusal) = (self.shared.options.find_size_refusal)(&view, size)

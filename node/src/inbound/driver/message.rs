@@ -40,7 +40,7 @@ impl Driver<'_> {
             tracing::error!(session.id = %self.session_id, %reason, "message refused: the spool has failed");
             return Err(reply::insufficient_system_resources());
         }
-        let mut shadow = ShadowPolicy::DEFAULT;
+        let (mut shadow, mut counted) = (ShadowPolicy::DEFAULT, 0);
         if let Some(opened) = &self.opened {
             let view = self.shared.view();
             // A changed connector applies to the next message of an open session, as changed rights do.
@@ -50,6 +50,7 @@ impl Driver<'_> {
             if !self.aliased.originals.is_empty() {
                 envelope.remove_duplicates();
             }
+            counted = envelope.recipients.len();
             view.routes.add_archives(&connector.name, &mut envelope);
             connector.add_archive(&mut envelope);
             shadow = connector.shadow;
@@ -63,6 +64,7 @@ impl Driver<'_> {
             subject: String::new(),
             header_sender: String::new(),
             shadow,
+            counted,
         });
         Ok(())
     }
@@ -167,7 +169,8 @@ impl Driver<'_> {
         let (Some(message), Some(opened)) = (self.message.take(), &self.opened) else {
             return reply::insufficient_system_resources();
         };
-        let Message { append, envelope, message_id, subject, header_sender, shadow } = message;
+        let Message { append, envelope, message_id, subject, header_sender, shadow, counted } = message;
+        let (quotas, quota) = (&self.shared.options.quotas, self.quota.take());
         let (id, recipients) = (append.id(), envelope.recipients.len());
         let is_rewritten = envelope.reverse_path != self.reverse_path;
         let message = NewMessage {
@@ -185,6 +188,7 @@ impl Driver<'_> {
             subject,
             header_sender,
             shadow,
+            held_by: quota.as_ref().and_then(|quota| quotas.hold(&opened.connector.name, quota)),
             size,
             received_at_ms: now_ms(),
         };
@@ -194,6 +198,9 @@ impl Driver<'_> {
                 SpoolError::NotCopied => reply::not_made_redundant(),
                 _ => reply::insufficient_system_resources(),
             };
+        }
+        if let Some(quota) = quota {
+            quotas.count(&quota, counted);
         }
         opened.taken.messages.increment(1);
         let last = LastMessage {

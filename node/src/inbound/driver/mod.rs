@@ -20,6 +20,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use posthouse_policy::connector::ShadowPolicy;
 use posthouse_policy::credential::{Binding, Proof, SecretId};
+use posthouse_policy::limits::QuotaAccount;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::system::TcpStream;
@@ -93,6 +94,7 @@ pub(super) async fn session(shared: &Arc<Shared>, tcp: TcpStream, rest: Vec<u8>,
         message: None,
         reverse_path: ReversePath::Null,
         declared_size: None,
+        quota: None,
         aliased: recipients::Aliased::default(),
         heard: None,
         keeps_routing: false,
@@ -143,6 +145,7 @@ pub(super) async fn probe(shared: &Arc<Shared>, tcp: TcpStream, by: PeerInfo, im
         message: None,
         reverse_path: ReversePath::Null,
         declared_size: None,
+        quota: None,
         aliased: recipients::Aliased::default(),
         heard: None,
         keeps_routing: false,
@@ -189,6 +192,8 @@ pub(super) struct Driver<'a> {
     reverse_path: ReversePath,
     /// `SIZE=` of the current transaction (RFC 1870 §4).
     declared_size: Option<u64>,
+    /// The quota that the current transaction counts for.
+    quota: Option<Box<QuotaAccount>>,
     aliased: recipients::Aliased,
     /// What was last recorded to detect several devices behind one address.
     heard: Option<LastSeen>,
@@ -212,6 +217,8 @@ struct Message {
     header_sender: String,
     /// Whether a second node gets a copy.
     shadow: ShadowPolicy,
+    /// The recipients that count for a quota: all but the archives.
+    counted: usize,
 }
 
 /// Why the loop on one stream ended.

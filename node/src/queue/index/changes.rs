@@ -39,6 +39,7 @@ impl QueueIndex {
             let Some(entry) = self.messages.get_mut(id).filter(|entry| entry.held != held) else { continue };
             self.counts[entry.state() as usize] -= 1;
             entry.held = held;
+            self.held_bytes = if held { self.held_bytes + entry.size } else { self.held_bytes - entry.size };
             for part in &mut entry.parts {
                 match part.state {
                     MessageState::Retry | MessageState::Ready if held => part.state = MessageState::Held,

@@ -16,7 +16,7 @@ pub(super) struct IndexEntry {
     pub(super) size: u64,
     /// Number of its [`Origin`].
     pub(super) origin: u32,
-    /// Held by an administrator.
+    /// Held by an administrator or a quota.
     pub(super) held: bool,
     /// Whether another node may have a copy.
     pub(super) copy: CopyMark,

@@ -52,6 +52,8 @@ pub(super) struct QueueIndex {
     last_probe_ms: i64,
     counts: [u64; MessageState::ALL.len()],
     bytes: u64,
+    /// The part of `bytes` that is held.
+    held_bytes: u64,
     attempts_max: usize,
     /// When the first throttled destination may go on.
     throttled_until_ms: Option<i64>,
@@ -115,6 +117,7 @@ impl QueueIndex {
             last_probe_ms: 0,
             counts: [0; MessageState::ALL.len()],
             bytes: 0,
+            held_bytes: 0,
             attempts_max: attempts_max.max(1),
             throttled_until_ms: None,
             rules: ActiveRules::default(),
@@ -159,6 +162,7 @@ impl QueueIndex {
             self.unreached_before_start.push(arrival.id);
         }
         self.bytes += arrival.size;
+        self.held_bytes += if arrival.held { arrival.size } else { 0 };
         let Arrival { sender, original_sender, connector, source, user, redirect, .. } = arrival;
         let origin = Origin { sender, original_sender, connector, source, user, redirect };
         let origin = self.origins.intern(origin);
@@ -375,6 +379,7 @@ impl QueueIndex {
         let Some(entry) = self.messages.remove(&id) else { return false };
         self.counts[entry.state() as usize] -= 1;
         self.bytes -= entry.size;
+        self.held_bytes -= if entry.held { entry.size } else { 0 };
         self.origins.release(entry.origin);
         for part in entry.parts {
             self.domains.release(part.domain);
@@ -409,6 +414,10 @@ impl QueueIndex {
         self.destinations.active()
     }
 
+    pub(super) fn held_bytes(&self) -> u64 {
+        self.held_bytes
+    }
+
     #[cfg(test)]
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
@@ -435,6 +444,7 @@ impl QueueIndex {
         }
         if entry.parts.is_empty() {
             self.bytes -= entry.size;
+            self.held_bytes -= if entry.held { entry.size } else { 0 };
             let origin = entry.origin;
             self.messages.remove(&id);
             self.origins.release(origin);

@@ -119,6 +119,7 @@ pub(super) async fn build_reports(
             },
             original_sender: None,
             original_recipients: Vec::new(),
+            held_by: None,
             message_id: format!("<{unique}@{}>", node.fqdn),
             source_addr: IpAddr::V4(Ipv4Addr::LOCALHOST),
             front: None,

@@ -94,6 +94,7 @@ async fn queue_report(
         envelope,
         original_sender: None,
         original_recipients: Vec::new(),
+        held_by: None,
         message_id: format!("<{id}>"),
         source_addr: IpAddr::V4(Ipv4Addr::LOCALHOST),
         front: None,

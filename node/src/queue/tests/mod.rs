@@ -194,6 +194,7 @@ fn new_message(envelope: Envelope) -> NewMessage {
         envelope,
         original_sender: None,
         original_recipients: Vec::new(),
+        held_by: None,
         message_id: "<one@corp.example>".to_owned(),
         source_addr: "10.1.2.3".parse().unwrap(),
         front: None,

@@ -390,6 +390,12 @@ impl Spool {
         SpaceNeeds { freeable: self.store.freeable_bytes(), reserve: self.store.plan.reserve() }
     }
 
+    /// Whether `bytes` more of messages would leave the reserve of the disk.
+    #[must_use]
+    pub fn has_room_for(&self, bytes: u64) -> bool {
+        self.store.has_room_for(bytes)
+    }
+
     /// The spool's counters.
     #[must_use]
     pub fn stats(&self) -> SpoolStats {

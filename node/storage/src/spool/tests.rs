@@ -24,6 +24,7 @@ pub(super) fn new_message(recipients: &[&str]) -> NewMessage {
         ),
         original_sender: None,
         original_recipients: Vec::new(),
+        held_by: None,
         message_id: "<one@corp.example>".to_owned(),
         source_addr: "10.1.2.3".parse().unwrap(),
         front: Some("f1".to_owned()),

@@ -7,6 +7,7 @@
 //!
 //! [`ClusterCounts::share_route`] divides the totals of routes in the same way.
 
+mod quota;
 mod route_totals;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use super::refusal::LimitRefusal;
 use super::window::Window;
 use crate::connector::{MessageRateSource, ReceiveConnector, canonical_ip, ipv6_network};
+pub use quota::{HELD_QUOTAS_MAX, Quota, QuotaAccount, QuotaUse};
 pub use route_totals::{RouteDemand, RouteShare};
 
 /// Most keys that a node counts itself; then the one unchanged for the longest time is dropped.
@@ -86,6 +88,10 @@ pub enum CountKey {
     RouteMessages { destination: Arc<str> },
     /// The same, of the last hour.
     RouteMessagesOfHour { destination: Arc<str> },
+    /// Recipients of the last hour. `owner` is the object that sets the quota, and `client` a login or an address.
+    QuotaOfHour { owner: Arc<str>, client: Arc<str> },
+    /// The same, of the last day.
+    QuotaOfDay { owner: Arc<str>, client: Arc<str> },
 }
 
 impl CountKey {
@@ -93,7 +99,11 @@ impl CountKey {
     /// slower.
     #[must_use]
     pub fn window_ms(&self, now_ms: u64) -> u64 {
-        if matches!(self, Self::RouteMessagesOfHour { .. }) { now_ms / 60 } else { now_ms }
+        match self {
+            Self::RouteMessagesOfHour { .. } | Self::QuotaOfHour { .. } => now_ms / 60,
+            Self::QuotaOfDay { .. } => now_ms / (24 * 60),
+            _ => now_ms,
+        }
     }
 }
 
@@ -416,9 +426,17 @@ impl ClusterCounts {
     /// Restores the message counts from before this node's restart, as reported by another.
     pub fn restore(&mut self, earlier: Vec<(CountKey, Window)>, now_ms: u64) {
         for (key, window) in earlier {
+            let is_quota = key.quota().is_some();
             let at_ms = key.window_ms(now_ms);
             self.change(key, CountValue::Messages(Window::default()), now_ms, |own| {
-                own.earlier.get_or_insert_default().raise_to(at_ms, &window);
+                let earlier = own.earlier.get_or_insert_default();
+                // The slots of two nodes begin at different times, so both may have the same recipients in different
+                // ones.
+                if !is_quota {
+                    earlier.raise_to(at_ms, &window);
+                } else if window.total(at_ms) > earlier.total(at_ms) {
+                    *earlier = window;
+                }
             });
         }
     }

@@ -50,6 +50,8 @@ pub struct NewMessage {
     pub header_sender: String,
     /// Whether a second node gets a copy before the client is answered.
     pub shadow: ShadowPolicy,
+    /// Why the message is held from the beginning.
+    pub held_by: Option<String>,
     /// Size of the stored message in bytes.
     pub size: u64,
     /// Time of acceptance in Unix milliseconds.
@@ -122,7 +124,7 @@ pub struct MessageRecord {
     /// How often it crashed a delivery worker.
     #[serde(default, skip_serializing_if = "is_default")]
     pub crashes: u32,
-    /// Set while an administrator holds the message.
+    /// Set while an administrator or a quota holds the message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<Held>,
     /// The next hop that an administrator chose instead of the routes.
@@ -306,7 +308,7 @@ impl MessageRecord {
             checksum: sum.checksum,
             events: 0,
             crashes: 0,
-            held: None,
+            held: new.held_by.map(|by| Held { at_ms: new.received_at_ms, by }),
             redirect: None,
             wants_copy: new.shadow != ShadowPolicy::Off,
             kept_since_ms: None,

@@ -203,7 +203,7 @@ pub enum TrackingEventKind {
     Dsn,
     /// An administrator deleted it.
     Deleted,
-    /// An administrator holds it.
+    /// An administrator or a quota holds it.
     Held,
     /// An administrator released it.
     Released,
@@ -357,6 +357,9 @@ pub(super) struct TrackingHead<'a> {
     pub(super) header_sender: Cow<'a, str>,
     pub(super) size: u64,
     pub(super) received_at_ms: i64,
+    /// Why it was held from the beginning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) held_by: Option<Cow<'a, str>>,
 }
 
 /// The size of an entry as [`TrackingLimits::bytes`] counts it.
@@ -393,6 +396,11 @@ impl<'a> TrackingHead<'a> {
             header_sender: record.header_sender.as_str().into(),
             size: record.length,
             received_at_ms: record.received_at_ms,
+            held_by: record
+                .held
+                .as_ref()
+                .filter(|held| held.at_ms == record.received_at_ms)
+                .map(|held| (&held.by).into()),
         }
     }
 
@@ -409,7 +417,10 @@ impl<'a> TrackingHead<'a> {
             detail: sender.into_iter().chain(aliases).collect::<Vec<_>>().join("; "),
             ..TrackingEvent::default()
         };
-        let mut events = vec![accepted];
+        let held =
+            |by: Cow<'_, str>| TrackingEvent { event: TrackingEventKind::Held, detail: by.into(), ..accepted.clone() };
+        let held = self.held_by.map(held);
+        let mut events: Vec<TrackingEvent> = std::iter::once(accepted).chain(held).collect();
         for step in steps {
             status = step.status.unwrap_or(status);
             events.extend(step.events);

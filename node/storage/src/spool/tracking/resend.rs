@@ -59,6 +59,7 @@ impl Spool {
             envelope,
             original_sender: record.original_sender,
             original_recipients: record.original_recipients,
+            held_by: None,
             message_id: record.message_id,
             source_addr: record.source_addr,
             front: record.front,
