@@ -97,6 +97,9 @@ pub(crate) enum Command {
     /// Recipients per hour and day of each client
     #[command(subcommand)]
     Quota(rules::quota::QuotaCommand),
+    /// Chats and pagers that are told of warnings
+    #[command(subcommand)]
+    Alert(rules::alert::AlertCommand),
     /// Keys that sign messages, and their DNS records
     #[command(subcommand)]
     Dkim(dkim::DkimCommand),
@@ -250,6 +253,7 @@ pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure>
         Command::Alias(command) => rules::alias::run_alias(command, &console).await,
         Command::Rewrite(command) => rules::alias::run_rewrite(command, &console).await,
         Command::Quota(command) => rules::quota::run(command, &console).await,
+        Command::Alert(command) => rules::alert::run(command, &console).await,
         Command::Dkim(command) => dkim::run(command, &console).await,
         Command::Settings(command) => settings::run(command, &console).await,
         Command::Queue(command) => queue::run(command, &console).await,

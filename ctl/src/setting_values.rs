@@ -59,6 +59,15 @@ impl<R: Record> Given<R> {
         self.values.insert(setting.name.to_owned(), value);
     }
 
+    /// As [`Self::message`], for the object with this name.
+    ///
+    /// # Errors
+    /// As there.
+    pub(crate) fn named<M: DeserializeOwned>(mut self, name: &str) -> Result<M, Failure> {
+        self.values.insert("name".to_owned(), name.into());
+        self.message()
+    }
+
     /// The message of the admin API that has only these settings.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use posthouse_client::parse::grouped;
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::credential::Credential;
-use posthouse_policy::route::SendConnector;
+use posthouse_policy::route::{Alert, SendConnector};
 use posthouse_policy::setting::{Kind, Reach, Record, Setting};
 use posthouse_policy::state::{SettingKey, Settings};
 use posthouse_proto::v1;
@@ -47,6 +47,7 @@ fn every_row_has_its_protobuf_field() {
     check_rows::<ReceiveConnector, v1::Connector>();
     check_rows::<SendConnector, v1::Route>();
     check_rows::<Credential, v1::Credential>();
+    check_rows::<Alert, v1::Alert>();
 }
 
 const INTRODUCTION: &str = "\
@@ -118,6 +119,7 @@ fn the_page_of_settings_is_current() {
         section::<ReceiveConnector>("Receive connectors", "connector set NAME --FLAG VALUE", flags),
         section::<SendConnector>("Routes", "route set NAME --FLAG VALUE", flags),
         section::<Credential>("Logins", "credential set USER --FLAG VALUE", flags),
+        section::<Alert>("Receivers of alerts", "alert set NAME --FLAG VALUE", flags),
         section::<Settings>("The cluster", "settings set KEY=VALUE", |setting| {
             (setting.name, SettingKey::find(setting.name).unwrap().default_value())
         }),

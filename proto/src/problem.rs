@@ -137,6 +137,27 @@ const fn row(code: &'static str, exit: Exit, what: &'static str, why: &'static s
 /// Every code, in order.
 pub const ALL: &[ProblemCode] = &[
     row(
+        "PH-ALERT-001",
+        Exit::NotFound,
+        "There is no such receiver of alerts.",
+        "Names are compared exactly.",
+        "posthousectl alert list",
+    ),
+    row(
+        "PH-ALERT-002",
+        Exit::Conflict,
+        "A receiver of alerts with this name exists.",
+        "Each has a name of its own.",
+        "posthousectl alert set NAME",
+    ),
+    row(
+        "PH-ALERT-003",
+        Exit::Invalid,
+        "The receiver of alerts is not valid.",
+        "It needs a URL that begins with https://, and a cluster has at most ten receivers.",
+        "posthousectl alert add --help",
+    ),
+    row(
         "PH-ALIAS-001",
         Exit::NotFound,
         "There is no such alias or rewrite.",

@@ -88,6 +88,10 @@ async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64)
         let rules = found.rules.iter().filter_map(address_rules::stored).collect();
         objects.insert((kind, String::new()), Object { rules, ..Object::default() });
     }
+    for found in or_none(client.read(async |mut admin| admin.list_alerts(all()).await).await)?.alerts {
+        let object = Object { fields: fields::of(Kind::Alert, &found), revision: found.revision, ..Object::default() };
+        objects.insert((Kind::Alert, found.name), object);
+    }
     let changed = settings::settings(client).await?.settings.into_iter().filter(|one| one.value != one.default_value);
     let fields: Fields = changed.map(|one| (one.key, one.value.into())).collect();
     objects.insert((Kind::Settings, String::new()), Object { fields, ..Object::default() });

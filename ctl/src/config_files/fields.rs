@@ -7,10 +7,11 @@ use clap::ValueEnum;
 use posthouse_client::parse;
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::credential::Credential as StoredCredential;
-use posthouse_policy::route::SendConnector;
+use posthouse_policy::route::{Alert, SendConnector};
 use posthouse_policy::setting::{Field, Reach, Record, Setting};
-use posthouse_proto::v1::{Connector, Credential, Route};
+use posthouse_proto::v1::{self, Connector, Credential, Route};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Fields, Kind};
@@ -31,6 +32,7 @@ fn table(kind: Kind) -> (Vec<&'static Setting>, &'static [&'static str]) {
             (SendConnector::settings().collect(), &["tls_ca_file", "auth_password_file", "oauth_secret_file"])
         }
         Kind::Credential => (StoredCredential::settings().collect(), &["own_domain"]),
+        Kind::Alert => (Alert::settings().collect(), &["tls_ca_file", "url_file"]),
         _ => (Vec::new(), &[]),
     };
     settings.retain(|setting| setting.reach != Reach::Shown);
@@ -63,6 +65,7 @@ pub(super) fn of(kind: Kind, object: &impl Serialize) -> Fields {
         Kind::Connector => changed::<ReceiveConnector>(&flattened(object)),
         Kind::Route => changed::<SendConnector>(&flattened(object)),
         Kind::Credential => changed::<StoredCredential>(&flattened(object)),
+        Kind::Alert => changed::<Alert>(&flattened(object)),
         _ => Fields::new(),
     }
 }
@@ -99,15 +102,28 @@ pub(super) fn connector(name: &str, fields: &Fields) -> Result<Connector, Failur
 /// # Errors
 /// When a value is not valid, or a file cannot be read.
 pub(super) fn route(name: &str, fields: &Fields) -> Result<Route, Failure> {
-    let (mut given, mut in_file) = (Given::<SendConnector>::default(), None);
+    with_authorities::<SendConnector, _>(name, fields)
+}
+
+/// The receiver of alerts that has only these keys.
+///
+/// # Errors
+/// As [`route`].
+pub(super) fn alert(name: &str, fields: &Fields) -> Result<v1::Alert, Failure> {
+    with_authorities::<Alert, _>(name, fields)
+}
+
+/// The message of an object whose `tls_ca` may be in a file.
+fn with_authorities<R: Record, M: DeserializeOwned>(name: &str, fields: &Fields) -> Result<M, Failure> {
+    let (mut given, mut in_file) = (Given::<R>::default(), Given::default());
     for (key, value) in fields {
         match key.as_str() {
-            "tls_ca_file" => in_file = Some(authorities_in(Path::new(&text(value)))?),
+            "tls_ca_file" => in_file.add("tls_ca", &authorities_in(Path::new(&text(value)))?)?,
             _ => add(&mut given, key, value)?,
         }
     }
-    let route: Route = given.message()?;
-    Ok(Route { name: name.to_owned(), tls_ca: route.tls_ca.or(in_file), ..route })
+    given.complete(&in_file);
+    given.named(name)
 }
 
 /// The credential that has only these keys.

@@ -43,10 +43,11 @@ pub(super) enum Kind {
     Credential,
     Alias,
     Rewrite,
+    Alert,
 }
 
 impl Kind {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Settings,
         Self::Domain,
         Self::Certificate,
@@ -56,6 +57,7 @@ impl Kind {
         Self::Credential,
         Self::Alias,
         Self::Rewrite,
+        Self::Alert,
     ];
 
     /// The table of a file that has these objects.
@@ -70,12 +72,13 @@ impl Kind {
             Self::Credential => "credential",
             Self::Alias => "alias",
             Self::Rewrite => "rewrite",
+            Self::Alert => "alert",
         }
     }
 
     /// Whether `history rollback` restores it.
     fn can_be_rolled_back(self) -> bool {
-        matches!(self, Self::Settings | Self::Domain | Self::Connector | Self::Route) || self.map().is_some()
+        !matches!(self, Self::Certificate | Self::ClientCa | Self::Credential)
     }
 
     fn map(self) -> Option<MapKind> {

@@ -6,8 +6,8 @@ use posthouse_policy::connector::{Relation, RemoteIpRange};
 use posthouse_proto::v1::configuration_change::Change;
 use posthouse_proto::v1::{
     AddAllowlistEntriesRequest, AllowlistEntry, Connector, Domain, ImportCertificateRequest, NameRequest,
-    PutClientAuthoritiesRequest, PutConnectorRequest, PutCredentialRequest, PutDomainRequest, PutRouteRequest,
-    RemoveAllowlistEntriesRequest, SetSettingsRequest, SettingValue, StringList, WriteOptions,
+    PutAlertRequest, PutClientAuthoritiesRequest, PutConnectorRequest, PutCredentialRequest, PutDomainRequest,
+    PutRouteRequest, RemoveAllowlistEntriesRequest, SetSettingsRequest, SettingValue, StringList, WriteOptions,
 };
 use serde::Serialize;
 use serde_json::Value;
@@ -183,6 +183,15 @@ impl Planner<'_> {
                 };
                 self.step(id, Phase::Credential, Change::PutCredential(request));
             }
+            Kind::Alert => {
+                let (alert, url) =
+                    (Some(fields::alert(name, &wanted.fields).map_err(failed)?), self.password(id, wanted)?);
+                self.step(
+                    id,
+                    Phase::Route,
+                    Change::PutAlert(PutAlertRequest { alert, create: true, url: Some(url), options }),
+                );
+            }
             Kind::ClientCa => self.put_client_ca(id, wanted),
             Kind::Settings | Kind::Certificate | Kind::Alias | Kind::Rewrite => {}
         }
@@ -201,7 +210,7 @@ impl Planner<'_> {
         let password = self.passwords.of(id, wanted)?;
         Ok(password.unwrap_or_else(|| {
             self.plan.missing.push(Missing::new(id, wanted));
-            "a password that is never used".to_owned()
+            if id.0 == Kind::Alert { "https://never-used.invalid/" } else { "a password that is never used" }.to_owned()
         }))
     }
 
@@ -328,6 +337,14 @@ impl Planner<'_> {
                 };
                 self.step(id, Phase::Credential, Change::PutCredential(request));
             }
+            Kind::Alert => {
+                let alert = Some(fields::alert(name, &changed).map_err(failed)?);
+                self.step(
+                    id,
+                    Phase::Route,
+                    Change::PutAlert(PutAlertRequest { alert, create: false, url: None, options }),
+                );
+            }
             Kind::ClientCa => self.put_client_ca(id, wanted),
             Kind::Settings | Kind::Certificate | Kind::Alias | Kind::Rewrite => {}
         }
@@ -448,6 +465,7 @@ impl Planner<'_> {
             Kind::Connector => (Phase::DeleteConnector, Change::DeleteConnector(request)),
             Kind::Domain => (Phase::DeleteDomain, Change::DeleteDomain(request)),
             Kind::Route => (Phase::DeleteRoute, Change::DeleteRoute(request)),
+            Kind::Alert => (Phase::DeleteRoute, Change::DeleteAlert(request)),
             Kind::Credential => (Phase::DeleteCredential, Change::DeleteCredential(request)),
             Kind::Certificate => (Phase::DeleteCertificate, Change::DeleteCertificate(request)),
             Kind::ClientCa => {

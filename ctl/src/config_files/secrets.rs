@@ -29,6 +29,7 @@ impl Missing {
         let name = quoted(&id.1);
         let (secret, command) = match id.0 {
             Kind::Certificate => ("cert and key", format!("posthousectl tls import {name} --cert FILE --key FILE")),
+            Kind::Alert => ("a URL", format!("posthousectl alert add {name} --url-file FILE")),
             Kind::Route => {
                 let user = field(&object.fields, "auth_user").map(fields::text).unwrap_or_default();
                 let spaces = words(&object.fields, "address_spaces", "");
@@ -49,6 +50,7 @@ impl Missing {
             kind => {
                 let key = match kind {
                     Kind::Route if uses_oauth(object) => "oauth_secret_file",
+                    Kind::Alert => "url_file",
                     Kind::Route => "auth_password_file",
                     _ => "password_file",
                 };
@@ -87,7 +89,11 @@ pub(super) fn refuse(missing: &[Missing]) -> Result<(), Failure> {
 
 /// The variable with the password of a new login or route: `POSTHOUSECTL_PASSWORD_SCANNER_CORP_EXAMPLE`.
 pub(super) fn variable((kind, name): &Id) -> String {
-    let prefix = if *kind == Kind::Route { "POSTHOUSECTL_ROUTE_PASSWORD_" } else { "POSTHOUSECTL_PASSWORD_" };
+    let prefix = match kind {
+        Kind::Route => "POSTHOUSECTL_ROUTE_PASSWORD_",
+        Kind::Alert => "POSTHOUSECTL_ALERT_URL_",
+        _ => "POSTHOUSECTL_PASSWORD_",
+    };
     let letter = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
     name.chars().fold(prefix.to_owned(), |mut text, c| {
         text.push(letter(c));

@@ -21,6 +21,7 @@ pub(super) const SECRETS: &str = "\
 # Passwords and private keys are never in these files. A cluster that has the object keeps its secret. For a new one:
 #   credential   password_file = \"FILE\", or the variable POSTHOUSECTL_PASSWORD_ and its name, as in …_SCANNER_CORP_EXAMPLE
 #   route        auth_password_file or oauth_secret_file = \"FILE\", or the variable POSTHOUSECTL_ROUTE_PASSWORD_ and its name
+#   alert        url_file = \"FILE\", or the variable POSTHOUSECTL_ALERT_URL_ and its name
 #   certificate  cert = \"FILE\" and key = \"FILE\"
 # Files are named relative to this one; keep those with secrets out of git.
 ";
@@ -42,6 +43,7 @@ pub(super) fn files(objects: &Objects) -> BTreeMap<PathBuf, String> {
         ("routes.toml", &[Kind::Route], SECRETS),
         ("credentials.toml", &[Kind::Credential], SECRETS),
         ("aliases.toml", &[Kind::Alias, Kind::Rewrite], ""),
+        ("alerts.toml", &[Kind::Alert], SECRETS),
     ] {
         let tables: String = kinds.iter().map(|kind| tables(*kind, objects)).collect();
         files.insert(PathBuf::from(name), format!("{MARK}\n{about}{tables}"));

@@ -40,6 +40,8 @@ pub(crate) enum Method {
     GetJson,
     /// `POST` of this URL-encoded form, for an answer in JSON.
     PostForm(String),
+    /// `POST` of this JSON.
+    PostJson(String),
 }
 
 /// The answer of an endpoint, with any status.
@@ -106,6 +108,7 @@ async fn exchange(url: &HttpsUrl, stream: TlsStream<TcpStream>, method: Method) 
     let (head, body) = match method {
         Method::GetText => (head.method("GET").header(ACCEPT, "text/plain"), Bytes::new()),
         Method::GetJson => (head.method("GET").header(ACCEPT, "application/json"), Bytes::new()),
+        Method::PostJson(json) => (head.method("POST").header(CONTENT_TYPE, "application/json"), Bytes::from(json)),
         Method::PostForm(form) => {
             let head = head.method("POST").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
             (head.header(ACCEPT, "application/json"), Bytes::from(form))

@@ -4,8 +4,9 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use posthouse_policy::route::{HttpsUrl, SendConnector};
+use posthouse_policy::route::{Alert, HttpsUrl, SendConnector};
 
+use crate::connections::handshake::handshake_fault;
 use crate::https::{self, HttpsError, Method};
 use crate::{Dns, Outbound, Proxy};
 
@@ -17,15 +18,34 @@ impl Outbound {
     /// # Errors
     /// Why there is no answer.
     pub async fn request_json(&self, url: &HttpsUrl, form: Option<String>) -> Result<(u16, Vec<u8>), String> {
-        let (tls, proxy) = (self.tls.https(&SendConnector::default())?, self.proxy(None)?);
+        self.request(url, &Alert::default(), form.map_or(Method::GetJson, Method::PostForm)).await
+    }
+
+    /// Posts JSON to a receiver of alerts.
+    ///
+    /// # Errors
+    /// Why the receiver has not taken it. The text never has the path of the URL.
+    pub async fn post_alert(&self, alert: &Alert, url: &HttpsUrl, json: String) -> Result<(), String> {
+        match self.request(url, alert, Method::PostJson(json)).await? {
+            (200..300, _) => Ok(()),
+            (status, _) => Err(format!("{} answered with HTTP status {status}", url.host)),
+        }
+    }
+
+    /// `way` has the proxy and the authorities, if they are not the usual ones.
+    async fn request(&self, url: &HttpsUrl, way: &Alert, method: Method) -> Result<(u16, Vec<u8>), String> {
+        let trust = SendConnector { tls_ca_pem: way.tls_ca.clone(), ..SendConnector::default() };
+        let (tls, proxy) = (self.tls.https(&trust)?, self.proxy(way.proxy.as_ref())?);
         let request = async {
             let addresses = addresses(url, proxy.as_ref(), &self.dns).await?;
-            https::request(url, &addresses, proxy.as_ref(), tls, form.map_or(Method::GetJson, Method::PostForm)).await
+            https::request(url, &addresses, proxy.as_ref(), tls, method).await
         };
         match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
             Ok(Ok(answer)) => Ok((answer.status, answer.body)),
             Ok(Err(HttpsError::Connect(why) | HttpsError::ProxyLogin(why) | HttpsError::Answer(why))) => Err(why),
-            Ok(Err(HttpsError::Handshake(error))) => Err(format!("TLS with {} failed: {error}", url.host)),
+            Ok(Err(HttpsError::Handshake(error))) => {
+                Err(format!("TLS with {} failed: {}", url.host, handshake_fault(&error)))
+            }
             Err(_) => Err(format!("{} did not answer in time", url.host)),
         }
     }

@@ -38,6 +38,18 @@ pub(super) fn strings(values: impl IntoIterator<Item = impl ToString>) -> Option
     Some(StringList { values: values.into_iter().map(|value| value.to_string()).collect() })
 }
 
+/// Refuses authorities that no node could use.
+pub(super) fn check_authorities(code: &str, pem: &str) -> Result<(), Status> {
+    use rustls::pki_types::CertificateDer;
+    use rustls::pki_types::pem::PemObject;
+    let found: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let is_usable = |one: &Result<CertificateDer<'_>, _>| {
+        one.as_ref().is_ok_and(|der| rustls::RootCertStore::empty().add(der.clone()).is_ok())
+    };
+    let is_valid = pem.is_empty() || !found.is_empty() && found.iter().all(is_usable);
+    if is_valid { Ok(()) } else { Err(bad(code, "tls_ca_file", "it has no certificate in PEM, or a damaged one")) }
+}
+
 /// Takes the settings that a request has, and keeps the others.
 pub(super) fn merge_settings(code: &str, record: &mut impl Record, from: &impl serde::Serialize) -> Result<(), Status> {
     let invalid = |InvalidValue { setting, cause }| bad(code, setting.flag.unwrap_or_else(|| setting.key()), cause);

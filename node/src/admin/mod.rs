@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 mod access_tests;
+mod alerts;
 mod cluster;
 mod config;
 pub mod console;
@@ -21,6 +22,7 @@ mod write;
 
 use posthouse_proto::problem::Exit;
 
+pub use alerts::watch as watch_alerts;
 pub use cluster::backup::{Backup, LastBackup};
 pub use cluster::front_link::{FrontLinkService, PushedReadiness, ReadinessWatch};
 pub use cluster::fronts::FrontReports;

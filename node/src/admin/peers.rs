@@ -106,6 +106,24 @@ where
     (came, unreachable)
 }
 
+/// Runs a test on this node and, unless the request says otherwise, on all others at the same time.
+pub(super) async fn test_everywhere<F>(
+    context: &Context,
+    request: &v1::TestRequest,
+    here: impl Future<Output = v1::TestReply>,
+    call: impl Fn(AdminClient<Channel>, v1::TestRequest) -> F,
+) -> v1::TestReply
+where
+    F: Future<Output = Result<Response<v1::TestReply>, Status>>,
+{
+    let asked = v1::TestRequest { this_node_only: true, ..request.clone() };
+    let others = ask_some(context, |_| !request.this_node_only, |client| call(client, asked.clone()));
+    let (mut reply, (came, unreachable, _)) = tokio::join!(here, others);
+    reply.results.extend(came.into_iter().flat_map(|other| other.results));
+    reply.results.sort_by(|one, other| one.node.cmp(&other.node));
+    v1::TestReply { unreachable, ..reply }
+}
+
 /// Asks the nodes for which `wanted` is true. Returns the answers, the nodes without one, and the errors that some of
 /// those returned.
 pub(super) async fn ask_some<T, F>(

@@ -434,6 +434,27 @@ impl Admin for AdminService {
         super::status::quotas::reset(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
+    async fn put_alert(&self, request: Request<v1::PutAlertRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::alerts::put(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn delete_alert(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let v1::NameRequest { name, options } = request.into_inner();
+        Ok(Response::new(write(&context, &actor, options, Change::DeleteAlert { name }, vec![]).await?))
+    }
+
+    async fn list_alerts(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListAlertsReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::alerts::list(&context.view())))
+    }
+
+    async fn test_alert(&self, request: Request<v1::TestRequest>) -> Result<Response<v1::TestReply>, Status> {
+        let (context, _) = self.open(&request, Right::Operate)?;
+        super::alerts::test(&context, request.into_inner()).await.map(Response::new)
+    }
+
     async fn list_certificates(
         &self,
         request: Request<v1::ListRequest>,

@@ -5,7 +5,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use posthouse_outbound::{KeptToken, RefreshTokens};
 use posthouse_policy::state::{Change, Command, Outcome, RefreshToken, RefusalKind};
-use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::Scope;
 
 use crate::pki::{DataKey, refresh_token_context, sha256_hex};
@@ -28,15 +27,8 @@ impl ClusterRefreshTokens {
         let first_sha256 = sha256_hex(first.as_bytes());
         let KeptToken { turn, is_reusable, stored_at_ms, .. } = *token;
         let stored = RefreshToken { first_sha256, sealed_token, turn, is_reusable, stored_at_ms };
-        Ok(Command {
-            who: format!("node:{}", self.raft.node_name()),
-            from: "itself".to_owned(),
-            at_ms: now_ms(),
-            reason: String::new(),
-            if_revision: Some(token.revision),
-            accept_risk: false,
-            change: Change::PutRefreshToken { route: route.to_owned(), token: stored },
-        })
+        let change = Change::PutRefreshToken { route: route.to_owned(), token: stored };
+        Ok(Command { if_revision: Some(token.revision), ..self.raft.own_command(change) })
     }
 }
 

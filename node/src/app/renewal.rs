@@ -91,13 +91,8 @@ async fn renew(
     })
     .await?;
     let command = Command {
-        who: format!("node:{}", raft.node_name()),
-        from: "itself".to_owned(),
-        at_ms: now_ms(),
         reason: "renewed before its end".to_owned(),
-        if_revision: None,
-        accept_risk: false,
-        change: Change::PutCertificate { certificate },
+        ..raft.own_command(Change::PutCertificate { certificate })
     };
     match raft.propose(command).await?.outcome {
         Outcome::Applied { .. } => Ok(()),

@@ -40,6 +40,12 @@ pub fn refresh_token_context(route: &str) -> String {
     format!("refresh-token:{route}")
 }
 
+/// Context of the URL of a receiver of alerts.
+#[must_use]
+pub fn alert_url_context(alert: &str) -> String {
+    format!("alert-url:{alert}")
+}
+
 /// Bytes of one key.
 const KEY_BYTES: usize = 32;
 /// More keys than rotations of the CA in the life of a cluster.

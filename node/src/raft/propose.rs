@@ -84,6 +84,20 @@ pub struct Announcement {
 }
 
 impl RaftHandle {
+    /// The command of a change that this node makes by itself.
+    #[must_use]
+    pub fn own_command(&self, change: Change) -> Command {
+        Command {
+            who: format!("node:{}", self.node_name()),
+            from: "itself".to_owned(),
+            at_ms: posthouse_runtime::clock::now_ms(),
+            reason: String::new(),
+            if_revision: None,
+            accept_risk: false,
+            change,
+        }
+    }
+
     /// Proposes a change to the leader, and returns when it is committed and applied there.
     ///
     /// # Errors

@@ -9,4 +9,5 @@ pub(crate) mod noun;
 pub(crate) mod paging;
 pub(crate) mod ranges;
 pub(crate) mod risks;
+pub(crate) mod tested;
 pub(super) mod usage;

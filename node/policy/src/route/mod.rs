@@ -1,6 +1,7 @@
 //! Where messages go: routes (send connectors), their logins and presets, the table that selects a route, and queue
 //! rules. Pure.
 
+mod alert;
 mod oauth;
 mod oauth_secret;
 mod preset;
@@ -11,6 +12,7 @@ mod send;
 mod settings;
 mod table;
 
+pub use alert::Alert;
 pub use oauth::{HttpsUrl, OAuthClient, OAuthError, OAuthGrant};
 pub use oauth_secret::{OAUTH_SECRET_BYTES_MAX, OAuthSecret, OAuthSecretError};
 pub use preset::{PRESETS, Preset, PresetError, PresetLogin, PresetOAuth};

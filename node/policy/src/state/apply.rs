@@ -10,7 +10,6 @@ use super::changes::connectors::{
     add_allowlist_entries, check_certificate_name, delete_connector, put_connector, refuse_addresses_that_relay,
     remove_allowlist_entries, warn_of_lost_postmasters, warn_of_missing_certificates,
 };
-use super::changes::dkim;
 use super::changes::fronts;
 use super::changes::members::{
     add_front, add_member, put_identity_key, remove_member, set_member, set_member_state, update_member,
@@ -20,6 +19,7 @@ use super::changes::refresh_token;
 use super::changes::shadow;
 use super::changes::sign_ins;
 use super::changes::{address_maps, administrators};
+use super::changes::{alerts, dkim};
 use super::history;
 use super::refusals::{denied, exists, invalid, not_found, revision_moved, uninitialised};
 use super::settings;
@@ -74,9 +74,16 @@ pub fn apply(state: &mut ClusterState, command: &Command, revision: u64) -> Appl
         ));
     }
     let outcome = Outcome::Applied { changed: true, warnings, gains, assigned };
-    // Refresh tokens and sessions change all day. They would push the changes of administrators out of the audit log.
-    let is_session = matches!(command.change, Change::PutSignIn(_) | Change::EndSignIn { .. }) && what.is_empty();
-    if !is_session && !matches!(command.change, Change::PutRefreshToken { .. }) {
+    // Changes without a text, such as of sessions, happen all day. They would push those of administrators out of the
+    // audit log.
+    let is_routine = matches!(
+        command.change,
+        Change::PutSignIn(_)
+            | Change::EndSignIn { .. }
+            | Change::PutOpenWarnings { .. }
+            | Change::PutRefreshToken { .. }
+    );
+    if !(is_routine && what.is_empty()) {
         touched.extend(record(state, command, revision, what));
     }
     for key in &touched {
@@ -136,6 +143,9 @@ impl Change {
                 Ok(Done { warnings: warn_of_lost_postmasters(&before, state), ..done })
             }
             Self::PutAddressRules { kind, rules } => address_maps::change(state, command, revision, *kind, rules),
+            Self::PutAlert { create, alert } => alerts::put(state, command, revision, *create, alert),
+            Self::DeleteAlert { name } => alerts::delete(state, command, name),
+            Self::PutOpenWarnings { alert, warnings } => alerts::put_open(state, revision, alert, warnings),
             Self::PutRoute { create, route } => put_route(state, command, revision, *create, route),
             Self::DeleteRoute { name } => {
                 let before = state.clone();

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::changes::alerts::OpenWarnings;
 use super::changes::authority::NewAuthority;
 use super::changes::dkim::DkimDomain;
 use super::changes::refresh_token::RefreshToken;
@@ -18,7 +19,7 @@ use super::objects::{
 use crate::address::{AddressRule, MapKind};
 use crate::connector::{ReceiveConnector, RemoteIpRange};
 use crate::credential::Credential;
-use crate::route::{QueueRule, SendConnector};
+use crate::route::{Alert, QueueRule, SendConnector};
 
 /// The first byte of an encoded command. Nodes refuse versions that they do not support.
 pub const COMMAND_VERSION: u8 = 1;
@@ -134,6 +135,20 @@ pub enum Change {
     /// Deletes a route.
     DeleteRoute {
         name: String,
+    },
+    /// Creates or replaces a receiver of alerts.
+    PutAlert {
+        /// Whether it must not exist yet.
+        create: bool,
+        alert: Alert,
+    },
+    DeleteAlert {
+        name: String,
+    },
+    /// Stores what a receiver was told.
+    PutOpenWarnings {
+        alert: String,
+        warnings: OpenWarnings,
     },
     /// Creates or replaces a credential.
     PutCredential {

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::apply::Done;
-use super::changes::address_maps;
 use super::changes::connectors::{
     check_certificate_name, check_conflicts, check_connector, guard, pass_gains, pass_virtual_addresses,
     warn_of_lost_postmasters, warn_of_missing_certificates, widens,
 };
+use super::changes::{address_maps, alerts};
 use super::refusals::{denied, invalid, not_found};
 use super::warnings::relay_gains::gains;
 use super::warnings::routes::warn_of_lost_routes;
@@ -79,6 +79,7 @@ fn is_kept(key: &ObjectKey) -> bool {
             | ObjectKey::Route(_)
             | ObjectKey::Alias(_)
             | ObjectKey::Rewrite(_)
+            | ObjectKey::Alert(_)
             | ObjectKey::Settings
     )
 }
@@ -138,6 +139,7 @@ pub fn names(object: &str, key: &ObjectKey) -> bool {
             kind == own && (name.is_empty() || found == name)
                 || kind == "connector" && RuleKey::connector_of(found) == Some(name)
         }
+        ObjectKey::Alert(found) => kind == "alert" && found == name,
         ObjectKey::Settings => kind == "settings",
         _ => false,
     }
@@ -323,5 +325,6 @@ fn restore(
     address_maps::check(&before, state, command, &touched)?;
     let mut done = Done { touched, warnings, gains: gained, ..Done::default() };
     address_maps::delete_orphans(state, &mut done);
+    alerts::delete_orphans(state, &mut done);
     Ok(done)
 }

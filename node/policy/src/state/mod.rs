@@ -28,6 +28,7 @@ use std::sync::Arc;
 pub use apply::{Applied, apply};
 pub use certificate_name::CertificateName;
 pub use changes::address_maps::{ADDRESS_RULES_MAX, RULES_OF_CHANGE_MAX};
+pub use changes::alerts::{OPEN_WARNINGS_MAX, OpenWarnings};
 pub use changes::authority::{NewAuthority, Resealed};
 pub use changes::connectors::{ALLOWLIST_ENTRIES_MAX, CONNECTORS_MAX};
 pub use changes::dkim::{DkimDomain, DkimKey};
@@ -61,7 +62,7 @@ pub use warnings::lint;
 use crate::address::AddressRule;
 use crate::connector::ReceiveConnector;
 use crate::credential::Credential;
-use crate::route::{QueueRule, SendConnector};
+use crate::route::{Alert, QueueRule, SendConnector};
 
 /// Audit records kept; the oldest are deleted first.
 pub const AUDIT_RECORDS_MAX: usize = 10_000;
@@ -113,6 +114,10 @@ pub struct ClusterState {
     pub aliases: Objects<String, Arc<AddressRule>>,
     /// Rewrites of senders by the text of their key.
     pub rewrites: Objects<String, Arc<AddressRule>>,
+    /// Receivers of alerts by name.
+    pub alerts: Objects<String, Arc<Alert>>,
+    /// By receiver of alerts: the warnings that it was told of, and that have not ended.
+    pub open_warnings: Objects<String, OpenWarnings>,
     /// Hash of all objects, updated with each change, to compare nodes.
     pub digest: StateDigest,
 }

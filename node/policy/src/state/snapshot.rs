@@ -61,6 +61,10 @@ pub enum ObjectKey {
     Alias(String),
     /// A rewrite of senders.
     Rewrite(String),
+    /// A receiver of alerts.
+    Alert(String),
+    /// The warnings that a receiver was told of.
+    OpenWarnings(String),
 }
 
 /// Why bytes cannot be decoded: the store is damaged or from a newer version.
@@ -120,6 +124,8 @@ impl ObjectKey {
             Self::SignIn(hash) => (19, hash.clone().into_bytes()),
             Self::Alias(key) => (20, key.clone().into_bytes()),
             Self::Rewrite(key) => (21, key.clone().into_bytes()),
+            Self::Alert(key) => (22, key.clone().into_bytes()),
+            Self::OpenWarnings(key) => (23, key.clone().into_bytes()),
         };
         let mut bytes = vec![kind];
         bytes.extend(rest);
@@ -159,6 +165,8 @@ impl ObjectKey {
             19 => Self::SignIn(name()?),
             20 => Self::Alias(name()?),
             21 => Self::Rewrite(name()?),
+            22 => Self::Alert(name()?),
+            23 => Self::OpenWarnings(name()?),
             _ => return Err(SnapshotError::Key),
         })
     }
@@ -208,6 +216,8 @@ impl ClusterState {
             ObjectKey::RefreshToken(route) => self.refresh_tokens.get(route).map(|found| encode(&found)),
             ObjectKey::Alias(key) => self.aliases.get(key).map(|found| encode(&found)),
             ObjectKey::Rewrite(key) => self.rewrites.get(key).map(|found| encode(&found)),
+            ObjectKey::Alert(key) => self.alerts.get(key).map(|found| encode(&found)),
+            ObjectKey::OpenWarnings(key) => self.open_warnings.get(key).map(|found| encode(&found)),
             ObjectKey::SignIn(hash) => self.sign_ins.get(hash).map(|found| encode(&found)),
         }
     }
@@ -282,6 +292,12 @@ impl ClusterState {
             ObjectKey::Rewrite(name) => {
                 Arc::make_mut(&mut self.rewrites).insert(name.clone(), decode(&key, value)?);
             }
+            ObjectKey::Alert(name) => {
+                Arc::make_mut(&mut self.alerts).insert(name.clone(), decode(&key, value)?);
+            }
+            ObjectKey::OpenWarnings(name) => {
+                Arc::make_mut(&mut self.open_warnings).insert(name.clone(), decode(&key, value)?);
+            }
             ObjectKey::SignIn(hash) => {
                 Arc::make_mut(&mut self.sign_ins).insert(hash.clone(), decode(&key, value)?);
             }
@@ -309,6 +325,7 @@ impl ClusterState {
             ObjectKey::Route(name) => self.routes.get(name).map(|found| text(&found.value)),
             ObjectKey::Alias(name) => self.aliases.get(name).map(|found| text(&found.value)),
             ObjectKey::Rewrite(name) => self.rewrites.get(name).map(|found| text(&found.value)),
+            ObjectKey::Alert(name) => self.alerts.get(name).map(|found| text(&found.value)),
             _ => None,
         }
     }
@@ -356,6 +373,7 @@ impl ClusterState {
             (ObjectKey::Route(name), json) => set(&mut self.routes, (key, name), json, revision)?,
             (ObjectKey::Alias(name), json) => set(&mut self.aliases, (key, name), json, revision)?,
             (ObjectKey::Rewrite(name), json) => set(&mut self.rewrites, (key, name), json, revision)?,
+            (ObjectKey::Alert(name), json) => set(&mut self.alerts, (key, name), json, revision)?,
             (ObjectKey::AllowlistEntry(name, range), json) => {
                 let lists = Arc::make_mut(&mut self.allowlist);
                 let entries = lists.entry(name.clone()).or_default();
@@ -399,6 +417,8 @@ impl ClusterState {
         keys.extend(self.sign_ins.keys().cloned().map(ObjectKey::SignIn));
         keys.extend(self.aliases.keys().cloned().map(ObjectKey::Alias));
         keys.extend(self.rewrites.keys().cloned().map(ObjectKey::Rewrite));
+        keys.extend(self.alerts.keys().cloned().map(ObjectKey::Alert));
+        keys.extend(self.open_warnings.keys().cloned().map(ObjectKey::OpenWarnings));
         keys
     }
 }

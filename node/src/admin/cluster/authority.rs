@@ -23,8 +23,8 @@ use crate::admin::problem::{internal, problem, reject, status};
 use crate::admin::write::{Actor, write};
 use crate::pki::{
     Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, OIDC_SECRET_CONTEXT, PROXY_PASSWORD_CONTEXT, PeerInfo,
-    PkiError, chain_public_key, dkim_key_context, first_certificate, front_key_context, route_password_context,
-    sha256_hex,
+    PkiError, alert_url_context, chain_public_key, dkim_key_context, first_certificate, front_key_context,
+    route_password_context, sha256_hex,
 };
 use crate::tls::certificate_context;
 
@@ -212,6 +212,10 @@ fn reseal(state: &ClusterState, keys: &DataKey) -> Result<Vec<Resealed>, crate::
             let key = again(&dkim_key_context(&dkim.domain, &known.selector), &known.sealed_key)?;
             all.push(Resealed::DkimKey { domain: dkim.domain.clone(), selector: known.selector.clone(), key });
         }
+    }
+    for (alert, found) in state.alerts.iter() {
+        let url = again(&alert_url_context(alert), &SealedSecret(found.value.sealed_url.clone()))?.0;
+        all.push(Resealed::AlertUrl { alert: alert.clone(), url });
     }
     if !state.settings.sealed_oidc_secret.is_empty() {
         let sealed = SealedSecret(state.settings.sealed_oidc_secret.clone());

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_policy::state::{Change, ClusterState, Command, Member};
-use posthouse_runtime::clock::now_ms;
 
 use crate::admin::context::Context;
 
@@ -34,16 +33,9 @@ pub async fn note_handed_over(context: Arc<Context>) {
             _ => continue,
         };
         let labels = vec![(Member::MOVE_QUEUE.to_owned(), Some(value.to_owned()))];
-        let command = Command {
-            who: format!("node:{}", context.node_name),
-            from: "itself".to_owned(),
-            at_ms: now_ms(),
-            reason: String::new(),
-            // An administrator may have resumed the node meanwhile.
-            if_revision: Some(own.revision),
-            accept_risk: false,
-            change: Change::SetMember { name: context.node_name.clone(), role: None, labels },
-        };
+        let change = Change::SetMember { name: context.node_name.clone(), role: None, labels };
+        // An administrator may have resumed the node meanwhile.
+        let command = Command { if_revision: Some(own.revision), ..context.raft.own_command(change) };
         match context.raft.propose(command).await {
             Ok(committed) => {
                 context.raft.await_published(committed.revision, PUBLISHED_WAIT).await;

@@ -97,6 +97,8 @@ async fn one(context: &Arc<Context>, actor: &Actor, change: Option<Requested>) -
         Some(Requested::PutClientAuthorities(request)) => tls::put_client_authorities(context, actor, request).await,
         Some(Requested::SetSettings(request)) => super::settings::set(context, actor, request, Vec::new()).await,
         Some(Requested::PutAddressRules(request)) => super::address_maps::put(context, actor, request).await,
+        Some(Requested::PutAlert(request)) => crate::admin::alerts::put(context, actor, request).await,
+        Some(Requested::DeleteAlert(request)) => delete(request, |name| Change::DeleteAlert { name }).await,
         Some(Requested::RestoreObject(request)) => super::restore::restore(context, actor, request).await,
         None => Err(reject(
             posthouse_proto::problem::code::INTERNAL,

@@ -181,6 +181,7 @@ fn name_of(key: &ObjectKey) -> String {
         ObjectKey::Route(name) => format!("route/{name}"),
         ObjectKey::Alias(name) => format!("alias/{name}"),
         ObjectKey::Rewrite(name) => format!("rewrite/{name}"),
+        ObjectKey::Alert(name) => format!("alert/{name}"),
         _ => "settings".to_owned(),
     }
 }

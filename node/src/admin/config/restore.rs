@@ -48,6 +48,8 @@ pub(in crate::admin) async fn restore(
         Change::PutRoute { create: !now.routes.contains_key(name), route: Box::new((*found.value).clone()) }
     } else if let Some((user, found)) = then.credentials.first_key_value() {
         Change::PutCredential { create: !now.credentials.contains_key(user), credential: (*found.value).clone() }
+    } else if let Some((name, found)) = then.alerts.first_key_value() {
+        Change::PutAlert { create: !now.alerts.contains_key(name), alert: (*found.value).clone() }
     } else if let Some(found) = then.certificates.values().next() {
         Change::PutCertificate { certificate: (*found.value).clone() }
     } else if matches!(ObjectKey::from_bytes(&key), Ok(ObjectKey::Settings)) {

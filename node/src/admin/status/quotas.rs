@@ -73,10 +73,19 @@ pub(in crate::admin) async fn reset(
 
 /// Names the clients that have used their quota. It asks no other node.
 pub(in crate::admin) fn warn(context: &Context, warnings: &mut Warnings) {
-    let all = context.quotas.list(&context.view().state);
+    let view = context.view();
+    let all = context.quotas.list(&view.state);
     let reached: Vec<_> =
         all.iter().filter_map(|(account, used)| Some((account, used.reached()?, used.action()?))).collect();
-    for (account, words, action) in reached.iter().take(WARNED_MAX) {
+    // Leaving out a client that an alert has named would end that alert.
+    let is_told = |key: String| view.state.open_warnings.values().any(|open| open.value.contains_key(&key));
+    let (mut named, mut more) = (0, 0);
+    for (account, words, action) in &reached {
+        if named >= WARNED_MAX && !is_told(format!("{QUOTA}:{}", account.client)) {
+            more += 1;
+            continue;
+        }
+        named += 1;
         let (name, option) = match client(account) {
             ("", user) => (format!("login {user}"), format!("--credential {}", quoted(user))),
             (address, _) => (address.to_owned(), format!("--client-ip {address}")),
@@ -97,7 +106,6 @@ pub(in crate::admin) fn warn(context: &Context, warnings: &mut Warnings) {
         let sentence = format!("{name} has used the quota of {}: {words}; {effect}   {commands}", account.owner);
         warnings.about(QUOTA, account.client.to_string(), &sentence);
     }
-    let more = reached.len().saturating_sub(WARNED_MAX);
     warnings.add(QUOTA, (more > 0).then(|| format!("so have {more} more clients   posthousectl quota list")));
 }
 

@@ -293,6 +293,7 @@ impl Node {
         });
         let _ = self.slot.set(Arc::clone(&context));
         scope.spawn_until_ended(crate::admin::watch_divergence(Arc::clone(&context)));
+        scope.spawn_until_ended(crate::admin::watch_alerts(Arc::clone(&context)));
         scope.spawn_until_ended(crate::admin::watch_clocks(Arc::clone(&context)));
         scope.spawn_until_ended(crate::admin::watch_copies(Arc::clone(&context), facts.copies.clone()));
         scope.spawn_until_ended(crate::admin::note_handed_over(Arc::clone(&context)));

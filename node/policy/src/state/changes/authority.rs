@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::route::Alert;
 use crate::state::apply::{Done, put};
 use crate::state::refusals::{denied, uninitialised};
 use crate::state::{ClusterState, ObjectKey, Refusal, SealedSecret};
@@ -44,6 +45,8 @@ pub enum Resealed {
     ProxyPassword { password: String },
     /// The client secret of `oidc_client_id`, which exists from level 3 on.
     OidcSecret { secret: String },
+    /// The URL of a receiver of alerts.
+    AlertUrl { alert: String, url: String },
 }
 
 pub(in crate::state) fn put_authority(
@@ -75,9 +78,10 @@ fn check_unchanged(state: &ClusterState, base: u64) -> Result<(), Refusal> {
     let fronts = state.fronts.values().map(|found| found.revision);
     let routes = state.routes.values().map(|found| found.revision);
     let dkim = state.dkim.values().map(|found| found.revision);
+    let alerts = state.alerts.values().map(|found| found.revision);
     let in_settings = [&state.settings.sealed_proxy_password, &state.settings.sealed_oidc_secret];
     let settings = in_settings.iter().any(|sealed| !sealed.is_empty()).then_some(state.settings.revision);
-    match certificates.chain(fronts).chain(routes).chain(dkim).chain(settings).max() {
+    match certificates.chain(fronts).chain(routes).chain(dkim).chain(alerts).chain(settings).max() {
         Some(newest) if newest > base => Err(denied(
             "PH-TLS-010",
             "a certificate, front, route or DKIM key was changed in the meantime",
@@ -114,6 +118,11 @@ fn replace(state: &mut ClusterState, revision: u64, secret: &Resealed) -> Option
             changed.keys.iter_mut().find(|known| known.selector == *selector)?.sealed_key.clone_from(key);
             put(&mut state.dkim, revision, domain.clone(), changed);
             Some(ObjectKey::Dkim(domain.clone()))
+        }
+        Resealed::AlertUrl { alert, url } => {
+            let changed = Alert { sealed_url: url.clone(), ..(*state.alerts.get(alert)?.value).clone() };
+            put(&mut state.alerts, revision, alert.clone(), Arc::new(changed));
+            Some(ObjectKey::Alert(alert.clone()))
         }
         Resealed::OidcSecret { .. } if state.settings.sealed_oidc_secret.is_empty() => None,
         Resealed::OidcSecret { secret } => {

@@ -2,6 +2,7 @@
 
 pub(super) mod address_maps;
 pub(super) mod administrators;
+pub(super) mod alerts;
 pub(super) mod authority;
 pub(super) mod connectors;
 pub(super) mod dkim;
