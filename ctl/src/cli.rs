@@ -79,6 +79,9 @@ pub(crate) enum Command {
     /// Logins of devices and applications
     #[command(subcommand)]
     Credential(credential::CredentialCommand),
+    /// Active Directory and LDAP: devices log in with their accounts
+    #[command(subcommand)]
+    Directory(credential::directory::DirectoryCommand),
     /// Clients by address: refused, silent, new
     #[command(subcommand)]
     Device(device::DeviceCommand),
@@ -254,6 +257,7 @@ pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure>
         Command::Rewrite(command) => rules::alias::run_rewrite(command, &console).await,
         Command::Quota(command) => rules::quota::run(command, &console).await,
         Command::Alert(command) => rules::alert::run(command, &console).await,
+        Command::Directory(command) => credential::directory::run(command, &console).await,
         Command::Dkim(command) => dkim::run(command, &console).await,
         Command::Settings(command) => settings::run(command, &console).await,
         Command::Queue(command) => queue::run(command, &console).await,

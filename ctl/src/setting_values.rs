@@ -120,6 +120,7 @@ fn flag(setting: &'static Setting) -> Arg {
         .value_name(value_name(setting))
         .help_heading((setting.group != Group::General).then(|| setting.group.title()))
         .action(if is_list(setting) { ArgAction::Append } else { ArgAction::Set });
+    let arg = if setting.is_alone { arg.num_args(0..=1).default_missing_value("true") } else { arg };
     if let Kind::Choice(meanings) = setting.kind {
         let values =
             setting.choices.iter().zip(meanings).map(|(word, meaning)| PossibleValue::new(*word).help(*meaning));

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use posthouse_client::parse::grouped;
 use posthouse_policy::connector::ReceiveConnector;
-use posthouse_policy::credential::Credential;
+use posthouse_policy::credential::{Credential, Directory};
 use posthouse_policy::route::{Alert, SendConnector};
 use posthouse_policy::setting::{Kind, Reach, Record, Setting};
 use posthouse_policy::state::{SettingKey, Settings};
@@ -48,6 +48,7 @@ fn every_row_has_its_protobuf_field() {
     check_rows::<SendConnector, v1::Route>();
     check_rows::<Credential, v1::Credential>();
     check_rows::<Alert, v1::Alert>();
+    check_rows::<Directory, v1::Directory>();
 }
 
 const INTRODUCTION: &str = "\
@@ -119,6 +120,7 @@ fn the_page_of_settings_is_current() {
         section::<ReceiveConnector>("Receive connectors", "connector set NAME --FLAG VALUE", flags),
         section::<SendConnector>("Routes", "route set NAME --FLAG VALUE", flags),
         section::<Credential>("Logins", "credential set USER --FLAG VALUE", flags),
+        section::<Directory>("Directories", "directory set NAME --FLAG VALUE", flags),
         section::<Alert>("Receivers of alerts", "alert set NAME --FLAG VALUE", flags),
         section::<Settings>("The cluster", "settings set KEY=VALUE", |setting| {
             (setting.name, SettingKey::find(setting.name).unwrap().default_value())

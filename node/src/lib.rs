@@ -9,6 +9,7 @@ pub mod admin;
 pub mod app;
 pub mod config;
 pub mod counts;
+pub mod directory;
 pub mod health;
 pub mod inbound;
 pub mod pickup;

@@ -32,13 +32,15 @@ const IMPORTS: &[(&str, Layers)] = &[
             ("tls", &["pki"]),
             ("counts", &["pki", "tls"]),
             ("shadow", &["pki", "queue", "raft", "tls"]),
-            ("inbound", &["config", "counts", "pki", "records", "telemetry", "tls"]),
+            ("directory", &["pki", "raft"]),
+            ("inbound", &["config", "counts", "directory", "pki", "records", "telemetry", "tls"]),
             (
                 "admin",
                 &[
                     "accept",
                     "config",
                     "counts",
+                    "directory",
                     "inbound",
                     "pki",
                     "queue",

@@ -45,7 +45,8 @@ pub(crate) struct ListArgs {
     /// Show at most this many
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Only this object: connector/NAME, domain/NAME, route/NAME, alias/PATTERN, rewrite/PATTERN, alert/NAME or settings
+    /// Only this object: connector/NAME, domain/NAME, route/NAME, alias/PATTERN, rewrite/PATTERN, directory/NAME,
+    /// alert/NAME or settings
     #[arg(long, value_name = "KIND/NAME", default_value = "", hide_default_value = true)]
     object: String,
     /// Also changes that nodes made by themselves, such as who has copies; -o json always has them
@@ -62,7 +63,8 @@ pub(crate) struct DiffArgs {
     from: u64,
     /// Second revision [default: now]
     to: Option<u64>,
-    /// Only this object: connector/NAME, domain/NAME, route/NAME, alias/PATTERN, rewrite/PATTERN, alert/NAME or settings
+    /// Only this object: connector/NAME, domain/NAME, route/NAME, alias/PATTERN, rewrite/PATTERN, directory/NAME,
+    /// alert/NAME or settings
     #[arg(long, value_name = "KIND/NAME", default_value = "", hide_default_value = true)]
     object: String,
 }
@@ -126,7 +128,8 @@ impl Which {
 pub(crate) struct RollbackArgs {
     /// Revision to restore; later changes are undone, its own is kept
     revision: u64,
-    /// Only this object: connector/NAME with its ranges, domain/NAME, route/NAME, alias/PATTERN, rewrite/PATTERN, alert/NAME or settings
+    /// Only this object: connector/NAME with its ranges, domain/NAME, route/NAME, alias/PATTERN, rewrite/PATTERN,
+    /// directory/NAME, alert/NAME or settings
     #[arg(long, value_name = "KIND/NAME", default_value = "", hide_default_value = true)]
     object: String,
     /// Override the open-relay guard; needs --reason

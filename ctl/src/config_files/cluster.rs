@@ -92,6 +92,11 @@ async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64)
         let object = Object { fields: fields::of(Kind::Alert, &found), revision: found.revision, ..Object::default() };
         objects.insert((Kind::Alert, found.name), object);
     }
+    for found in or_none(client.read(async |mut admin| admin.list_directories(all()).await).await)?.directories {
+        let object =
+            Object { fields: fields::of(Kind::Directory, &found), revision: found.revision, ..Object::default() };
+        objects.insert((Kind::Directory, found.name), object);
+    }
     let changed = settings::settings(client).await?.settings.into_iter().filter(|one| one.value != one.default_value);
     let fields: Fields = changed.map(|one| (one.key, one.value.into())).collect();
     objects.insert((Kind::Settings, String::new()), Object { fields, ..Object::default() });

@@ -7,6 +7,7 @@ use clap::ValueEnum;
 use posthouse_client::parse;
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::credential::Credential as StoredCredential;
+use posthouse_policy::credential::Directory;
 use posthouse_policy::route::{Alert, SendConnector};
 use posthouse_policy::setting::{Field, Reach, Record, Setting};
 use posthouse_proto::v1::{self, Connector, Credential, Route};
@@ -33,6 +34,7 @@ fn table(kind: Kind) -> (Vec<&'static Setting>, &'static [&'static str]) {
         }
         Kind::Credential => (StoredCredential::settings().collect(), &["own_domain"]),
         Kind::Alert => (Alert::settings().collect(), &["tls_ca_file", "url_file"]),
+        Kind::Directory => (Directory::settings().collect(), &["tls_ca_file", "password_file"]),
         _ => (Vec::new(), &[]),
     };
     settings.retain(|setting| setting.reach != Reach::Shown);
@@ -66,6 +68,7 @@ pub(super) fn of(kind: Kind, object: &impl Serialize) -> Fields {
         Kind::Route => changed::<SendConnector>(&flattened(object)),
         Kind::Credential => changed::<StoredCredential>(&flattened(object)),
         Kind::Alert => changed::<Alert>(&flattened(object)),
+        Kind::Directory => changed::<Directory>(&flattened(object)),
         _ => Fields::new(),
     }
 }
@@ -111,6 +114,14 @@ pub(super) fn route(name: &str, fields: &Fields) -> Result<Route, Failure> {
 /// As [`route`].
 pub(super) fn alert(name: &str, fields: &Fields) -> Result<v1::Alert, Failure> {
     with_authorities::<Alert, _>(name, fields)
+}
+
+/// The directory that has only these keys.
+///
+/// # Errors
+/// As [`route`].
+pub(super) fn directory(name: &str, fields: &Fields) -> Result<v1::Directory, Failure> {
+    with_authorities::<Directory, _>(name, fields)
 }
 
 /// The message of an object whose `tls_ca` may be in a file.

@@ -44,10 +44,11 @@ pub(super) enum Kind {
     Alias,
     Rewrite,
     Alert,
+    Directory,
 }
 
 impl Kind {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Settings,
         Self::Domain,
         Self::Certificate,
@@ -58,6 +59,7 @@ impl Kind {
         Self::Alias,
         Self::Rewrite,
         Self::Alert,
+        Self::Directory,
     ];
 
     /// The table of a file that has these objects.
@@ -73,6 +75,7 @@ impl Kind {
             Self::Alias => "alias",
             Self::Rewrite => "rewrite",
             Self::Alert => "alert",
+            Self::Directory => "directory",
         }
     }
 

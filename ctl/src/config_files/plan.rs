@@ -6,8 +6,9 @@ use posthouse_policy::connector::{Relation, RemoteIpRange};
 use posthouse_proto::v1::configuration_change::Change;
 use posthouse_proto::v1::{
     AddAllowlistEntriesRequest, AllowlistEntry, Connector, Domain, ImportCertificateRequest, NameRequest,
-    PutAlertRequest, PutClientAuthoritiesRequest, PutConnectorRequest, PutCredentialRequest, PutDomainRequest,
-    PutRouteRequest, RemoveAllowlistEntriesRequest, SetSettingsRequest, SettingValue, StringList, WriteOptions,
+    PutAlertRequest, PutClientAuthoritiesRequest, PutConnectorRequest, PutCredentialRequest, PutDirectoryRequest,
+    PutDomainRequest, PutRouteRequest, RemoveAllowlistEntriesRequest, SetSettingsRequest, SettingValue, StringList,
+    WriteOptions,
 };
 use serde::Serialize;
 use serde_json::Value;
@@ -167,9 +168,9 @@ impl Planner<'_> {
             }
             Kind::Credential => {
                 let credential = fields::credential(name, &wanted.fields).map_err(failed)?;
-                let has_certificate = field(&wanted.fields, "certificates").is_some();
-                // A certificate alone may prove who it is.
-                let password = match !has_certificate || wanted.has_password || wanted.password_file.is_some() {
+                // A certificate or a directory may prove who it is.
+                let needs_none = ["certificates", "directory"].iter().any(|key| field(&wanted.fields, key).is_some());
+                let password = match !needs_none || wanted.has_password || wanted.password_file.is_some() {
                     true => Some(self.password(id, wanted)?),
                     false => None,
                 };
@@ -192,6 +193,7 @@ impl Planner<'_> {
                     Change::PutAlert(PutAlertRequest { alert, create: true, url: Some(url), options }),
                 );
             }
+            Kind::Directory => self.put_directory(id, wanted, &wanted.fields, None)?,
             Kind::ClientCa => self.put_client_ca(id, wanted),
             Kind::Settings | Kind::Certificate | Kind::Alias | Kind::Rewrite => {}
         }
@@ -345,6 +347,7 @@ impl Planner<'_> {
                     Change::PutAlert(PutAlertRequest { alert, create: false, url: None, options }),
                 );
             }
+            Kind::Directory => self.put_directory(id, wanted, &changed, Some(found.revision))?,
             Kind::ClientCa => self.put_client_ca(id, wanted),
             Kind::Settings | Kind::Certificate | Kind::Alias | Kind::Rewrite => {}
         }
@@ -391,6 +394,25 @@ impl Planner<'_> {
         let (create, options) = (revision.is_none(), self.options(revision));
         let request = PutDomainRequest { domain: Some(domain), create, options };
         self.step(id, Phase::Domain, Change::PutDomain(request));
+    }
+
+    /// A password that is made up would count towards the lockout of the account, so nothing is tried without the real
+    /// one.
+    fn put_directory(&mut self, id: &Id, wanted: &Object, keys: &Fields, revision: Option<u64>) -> Result<(), Failure> {
+        let directory =
+            fields::directory(&id.1, keys).map_err(|failure| failure.in_file(&wanted.place, "correct that value"))?;
+        let (create, mut password) = (revision.is_none(), None);
+        if create || directory.user.is_some() {
+            password = self.passwords.of(id, wanted)?;
+            if password.is_none() {
+                self.plan.missing.push(Missing::new(id, wanted));
+                return Ok(());
+            }
+        }
+        let request =
+            PutDirectoryRequest { directory: Some(directory), create, password, options: self.options(revision) };
+        self.step(id, Phase::Route, Change::PutDirectory(request));
+        Ok(())
     }
 
     fn put_client_ca(&mut self, id: &Id, wanted: &Object) {
@@ -466,6 +488,7 @@ impl Planner<'_> {
             Kind::Domain => (Phase::DeleteDomain, Change::DeleteDomain(request)),
             Kind::Route => (Phase::DeleteRoute, Change::DeleteRoute(request)),
             Kind::Alert => (Phase::DeleteRoute, Change::DeleteAlert(request)),
+            Kind::Directory => (Phase::DeleteRoute, Change::DeleteDirectory(request)),
             Kind::Credential => (Phase::DeleteCredential, Change::DeleteCredential(request)),
             Kind::Certificate => (Phase::DeleteCertificate, Change::DeleteCertificate(request)),
             Kind::ClientCa => {

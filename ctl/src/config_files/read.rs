@@ -22,8 +22,7 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Limited because a wrong directory, such as /, has no end.
 const FILES_MAX: usize = 20_000;
 
-const TABLES: &str =
-    "the tables are settings, domain, certificate, client_ca, connector, route, credential, alias, rewrite and alert";
+const TABLES: &str = "the tables are settings, domain, certificate, client_ca, connector, route, credential, alias, rewrite, alert and directory";
 const SETTINGS_LIST: &str = "posthousectl settings list -o wide";
 
 /// What the files have.
@@ -196,7 +195,12 @@ impl Files {
                         self.put(&source, item.span().start, (kind, name), Object { fields, ..Object::default() })?;
                     }
                 }
-                Kind::Certificate | Kind::Connector | Kind::Route | Kind::Credential | Kind::Alert => {
+                Kind::Certificate
+                | Kind::Connector
+                | Kind::Route
+                | Kind::Credential
+                | Kind::Alert
+                | Kind::Directory => {
                     for (key, item) in table {
                         let (at, name) = (key.span().start, key.get_ref().as_ref());
                         let table = source.table(item, &format!("{}.{name}", kind.word()))?;
@@ -272,7 +276,7 @@ impl Files {
                     self.ranges(source, item, &mut object)?;
                 }
                 (Kind::Alert, "url_file")
-                | (Kind::Credential, "password_file")
+                | (Kind::Credential | Kind::Directory, "password_file")
                 | (Kind::Route, "auth_password_file" | "oauth_secret_file") => {
                     object.password_file = Some(source.path(item, &word)?);
                 }
@@ -289,7 +293,7 @@ impl Files {
                     let fix = format!("write it into a file of its own, and here {file} = \"FILE\"");
                     return Err(source.wrong(at, "a password does not belong here", "others read these files", fix));
                 }
-                (Kind::Route | Kind::Alert, "tls_ca_file") => {
+                (Kind::Route | Kind::Alert | Kind::Directory, "tls_ca_file") => {
                     let path = source.path(item, &word)?.display().to_string();
                     typed.push((at, (word, path.into())));
                 }
@@ -330,6 +334,7 @@ impl Files {
             Kind::Route => fields::route(name, fields).map(|object| fields::of(*kind, &object)),
             Kind::Credential => fields::credential(name, fields).map(|object| fields::of(*kind, &object)),
             Kind::Alert => fields::alert(name, fields).map(|object| fields::of(*kind, &object)),
+            Kind::Directory => fields::directory(name, fields).map(|object| fields::of(*kind, &object)),
             _ => Ok(Fields::new()),
         };
         let fields = canonical(&typed_fields).map_err(|failure| {

@@ -21,7 +21,7 @@ use crate::console::Console;
 use crate::error::{Exit, Failure, code, nearest};
 use crate::mutation::{Deed, WriteFlags, finish, finish_unchanged};
 
-const KINDS: &str = "connector/NAME with its ranges, domain/NAME, route/NAME, credential/NAME, certificate/NAME, alert/NAME, alias, rewrite or settings";
+const KINDS: &str = "connector/NAME with its ranges, domain/NAME, route/NAME, credential/NAME, certificate/NAME, directory/NAME, alert/NAME, alias, rewrite or settings";
 
 /// Options of `backup restore`.
 #[derive(Debug, Args)]
@@ -35,8 +35,8 @@ a lost cluster again: posthouse restore --help")]
 pub(crate) struct RestoreArgs {
     /// Backup of this cluster
     file: PathBuf,
-    /// Object to restore: connector/NAME with its ranges, domain/NAME, route/NAME, credential/NAME, certificate/NAME, alert/NAME, alias, rewrite or
-    /// settings; repeat it for several
+    /// Object to restore: connector/NAME with its ranges, domain/NAME, route/NAME, credential/NAME, certificate/NAME,
+    /// directory/NAME, alert/NAME, alias, rewrite or settings; repeat it for several
     #[arg(long, value_name = "KIND/NAME", required = true)]
     only: Vec<String>,
     /// File with the passphrase [default: ask]
@@ -111,6 +111,7 @@ fn find(then: &ClusterState, wanted: &str) -> Result<(Id, ObjectKey), Failure> {
         "credential" => (then.credentials.keys().collect(), Kind::Credential, ObjectKey::Credential),
         "certificate" => (then.certificates.keys().collect(), Kind::Certificate, ObjectKey::Certificate),
         "alert" => (then.alerts.keys().collect(), Kind::Alert, ObjectKey::Alert),
+        "directory" => (then.directories.keys().collect(), Kind::Directory, ObjectKey::Directory),
         "alias" if name.is_empty() => return Ok(((Kind::Alias, String::new()), ObjectKey::Alias(String::new()))),
         "rewrite" if name.is_empty() => return Ok(((Kind::Rewrite, String::new()), ObjectKey::Rewrite(String::new()))),
         "settings" if name.is_empty() => return Ok(((Kind::Settings, String::new()), ObjectKey::Settings)),
@@ -207,7 +208,7 @@ fn phase(kind: Kind) -> Phase {
         Kind::Settings => Phase::Settings,
         Kind::Domain => Phase::Domain,
         Kind::Connector => Phase::Connector,
-        Kind::Route | Kind::Alert => Phase::Route,
+        Kind::Route | Kind::Alert | Kind::Directory => Phase::Route,
         Kind::Credential => Phase::Credential,
         Kind::Alias | Kind::Rewrite => Phase::AddressRules,
     }

@@ -30,6 +30,7 @@ impl Missing {
         let (secret, command) = match id.0 {
             Kind::Certificate => ("cert and key", format!("posthousectl tls import {name} --cert FILE --key FILE")),
             Kind::Alert => ("a URL", format!("posthousectl alert add {name} --url-file FILE")),
+            Kind::Directory => ("a password", "posthousectl directory add --help".to_owned()),
             Kind::Route => {
                 let user = field(&object.fields, "auth_user").map(fields::text).unwrap_or_default();
                 let spaces = words(&object.fields, "address_spaces", "");
@@ -92,6 +93,7 @@ pub(super) fn variable((kind, name): &Id) -> String {
     let prefix = match kind {
         Kind::Route => "POSTHOUSECTL_ROUTE_PASSWORD_",
         Kind::Alert => "POSTHOUSECTL_ALERT_URL_",
+        Kind::Directory => "POSTHOUSECTL_DIRECTORY_PASSWORD_",
         _ => "POSTHOUSECTL_PASSWORD_",
     };
     let letter = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };

@@ -22,6 +22,7 @@ pub(super) const SECRETS: &str = "\
 #   credential   password_file = \"FILE\", or the variable POSTHOUSECTL_PASSWORD_ and its name, as in …_SCANNER_CORP_EXAMPLE
 #   route        auth_password_file or oauth_secret_file = \"FILE\", or the variable POSTHOUSECTL_ROUTE_PASSWORD_ and its name
 #   alert        url_file = \"FILE\", or the variable POSTHOUSECTL_ALERT_URL_ and its name
+#   directory    password_file = \"FILE\", or the variable POSTHOUSECTL_DIRECTORY_PASSWORD_ and its name
 #   certificate  cert = \"FILE\" and key = \"FILE\"
 # Files are named relative to this one; keep those with secrets out of git.
 ";
@@ -41,7 +42,7 @@ pub(super) fn files(objects: &Objects) -> BTreeMap<PathBuf, String> {
         ("domains.toml", &[Kind::Domain], ""),
         ("certificates.toml", &[Kind::Certificate, Kind::ClientCa], SECRETS),
         ("routes.toml", &[Kind::Route], SECRETS),
-        ("credentials.toml", &[Kind::Credential], SECRETS),
+        ("credentials.toml", &[Kind::Credential, Kind::Directory], SECRETS),
         ("aliases.toml", &[Kind::Alias, Kind::Rewrite], ""),
         ("alerts.toml", &[Kind::Alert], SECRETS),
     ] {

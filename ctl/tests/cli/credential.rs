@@ -77,7 +77,7 @@ fn the_last_certificate_of_a_credential_can_be_removed() {
 #[test]
 fn a_password_is_tested_by_exit_code() {
     let bench = Bench::new();
-    let no = TestCredentialReply { ok: false, reason: "credential is disabled".into(), old_password: false };
+    let no = TestCredentialReply { ok: false, reason: "credential is disabled".into(), ..Default::default() };
     bench.fake.says("test_credential", Ok(no));
     let ran = bench.run_with("credential test erp --password-stdin --source 10.0.0.7", "s3cret\n").exits(1);
     assert!(ran.out.contains("credential is disabled"), "{}", ran.out);

@@ -118,6 +118,12 @@ pub fn addresses(range: &str, count: &str) -> String {
     }
 }
 
+/// What a login may send as.
+pub fn senders(login: &posthouse_proto::v1::Credential) -> Vec<String> {
+    let own = login.own_addresses().then(|| "own addresses".to_owned());
+    own.into_iter().chain(login.senders.iter().flat_map(|senders| senders.values.iter().cloned())).collect()
+}
+
 /// How an administrator signs in: `certificate, password`.
 pub fn logins(user: &posthouse_proto::v1::Administrator) -> String {
     let all = [

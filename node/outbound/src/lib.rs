@@ -8,6 +8,7 @@ mod dns;
 pub mod fake;
 mod forbidden;
 mod https;
+mod ldap;
 mod learned;
 mod login_advice;
 #[cfg(test)]
@@ -35,6 +36,7 @@ pub use connections::health::NextHopHealth;
 pub use connections::tls::TlsConfigs;
 pub use dns::{Dns, DnsFailure, DnsSettings, LOOKUP_DEADLINE, MailServers};
 pub use forbidden::ClusterAddresses;
+pub use ldap::{Depth, LdapConnection, LdapEntry, LdapError, ldap_escape};
 pub use learned::{Learned, LearnedRefusal};
 pub use oauth::{KeptToken, RefreshTokens, Tokens};
 pub use proxy::{FindProxy, Proxy};

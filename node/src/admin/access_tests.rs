@@ -209,6 +209,13 @@ impl Member {
         };
         let context = Arc::new(Context {
             shadows: Shadows::start(copied, &scope).await.unwrap(),
+            directories: crate::directory::Directories::start(
+                raft.clone(),
+                Arc::new(outbound(None)),
+                data_key.clone(),
+                Default::default(),
+                &scope,
+            ),
             queue,
             raft,
             spool,

@@ -9,6 +9,7 @@ use posthouse_storage::spool::Spool;
 
 use super::cluster::backup::LastBackup;
 use crate::counts::Quotas;
+use crate::directory::Directories;
 use crate::pki::DataKey;
 use crate::queue::QueueHandle;
 use crate::raft::{LocalFacts, RaftHandle};
@@ -28,6 +29,7 @@ pub struct Context {
     /// Second copies of messages.
     pub shadows: Shadows,
     pub quotas: Quotas,
+    pub directories: Directories,
     /// Connects to other members.
     pub dialer: Dialer,
     /// Encrypts secrets before they are proposed.

@@ -455,6 +455,49 @@ impl Admin for AdminService {
         super::alerts::test(&context, request.into_inner()).await.map(Response::new)
     }
 
+    async fn put_directory(
+        &self,
+        request: Request<v1::PutDirectoryRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::directory::put(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn delete_directory(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let v1::NameRequest { name, options } = request.into_inner();
+        Ok(Response::new(write(&context, &actor, options, Change::DeleteDirectory { name }, vec![]).await?))
+    }
+
+    async fn list_directories(
+        &self,
+        request: Request<v1::ListRequest>,
+    ) -> Result<Response<v1::ListDirectoriesReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::config::directory::list(&context.view())))
+    }
+
+    async fn test_directory(&self, request: Request<v1::TestRequest>) -> Result<Response<v1::TestReply>, Status> {
+        let (context, _) = self.open(&request, Right::Operate)?;
+        super::config::directory::test(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_directory_accounts(
+        &self,
+        request: Request<v1::DirectoryAccountsRequest>,
+    ) -> Result<Response<v1::ListDirectoryAccountsReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::config::directory::accounts(&context.view(), &request.get_ref().directory).map(Response::new)
+    }
+
+    async fn forget_directory_accounts(
+        &self,
+        request: Request<v1::DirectoryAccountsRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::config::directory::forget(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
     async fn list_certificates(
         &self,
         request: Request<v1::ListRequest>,

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use posthouse_policy::connector::{canonical_ip, ipv6_network};
 use posthouse_policy::credential::{
     CacheKey, Cached, Credential, SecretId, VERIFY_CACHE_ENTRIES, Verifier, VerifyCache, verify_any, verify_dummy,
@@ -50,6 +51,8 @@ pub(super) struct Authenticator {
     cache: Mutex<VerifyCache>,
     hashes: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
+    /// The same for a directory, so that a slow one takes no place of other logins.
+    waiting_for_directory: Semaphore,
     waiting_by_source: Mutex<HashMap<IpAddr, u32>>,
 }
 
@@ -59,6 +62,7 @@ impl Authenticator {
             cache: Mutex::new(VerifyCache::new(&crate::pki::random(), VERIFY_CACHE_ENTRIES)),
             hashes: Arc::new(Semaphore::new(HASHES_MAX)),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            waiting_for_directory: Semaphore::new(WAITING_MAX),
             waiting_by_source: Mutex::default(),
         }
     }
@@ -100,6 +104,17 @@ impl Authenticator {
             // The reason is for the log only.
             Err(_) => Login::Refused(NOT_USABLE),
         }
+    }
+
+    /// Runs a check that may have to ask a directory; `None` if too many wait.
+    pub(super) async fn ask_directory<T>(&self, source: IpAddr, check: impl Future<Output = T>) -> Option<T> {
+        // Boxed, because a session's task is as large as its largest state.
+        let mut check = Box::pin(check);
+        if let Some(remembered) = check.as_mut().now_or_never() {
+            return Some(remembered);
+        }
+        let _places = (self.waiting_for_directory.try_acquire().ok()?, self.wait_for(source)?);
+        Some(check.await)
     }
 
     fn cache(&self) -> std::sync::MutexGuard<'_, VerifyCache> {

@@ -51,7 +51,7 @@ pub fn describe() {
         counter!(TARPITS, "connector" => "", "kind" => kind).absolute(0);
     }
     describe_counter!(AUTH, "Logins, by result.");
-    for result in ["verified", "refused", "busy", "put_off"] {
+    for result in ["verified", "refused", "busy", "put_off", "directory_unavailable"] {
         counter!(AUTH, "result" => result).absolute(0);
     }
     describe_counter!(HANDSHAKES, "TLS handshakes with devices, by result.");

@@ -40,6 +40,7 @@ pub(crate) use opening::{configure, default_domain};
 
 use crate::config::{ProxyProtocolSection, SmtpSection, XclientSection};
 use crate::counts::{Counts, Quotas};
+use crate::directory::Directories;
 use crate::pki::DataKey;
 use crate::records::devices::Devices;
 use crate::records::protocol_log::ProtocolLog;
@@ -94,6 +95,7 @@ pub struct InboundOptions {
     /// Sessions and messages of the whole cluster, for limits.
     pub counts: Counts,
     pub quotas: Quotas,
+    pub directories: Directories,
     pub protocol_log: ProtocolLog,
     /// Keeps why clients were refused.
     pub refusals: Refusals,

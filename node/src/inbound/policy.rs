@@ -7,7 +7,7 @@ use std::sync::Arc;
 use posthouse_policy::connector::{
     Addressed, Client, CredentialFacts, Decision, ReceiveConnector, Rights, Standing, address, decide_auth, decide_mail,
 };
-use posthouse_policy::credential::{Credential, Proof};
+use posthouse_policy::credential::{Account, Credential, Proof};
 use posthouse_policy::limits::QuotaAccount;
 use posthouse_policy::route::{MessageFacts, QueueRule, RuledMessage, SendConnector};
 use posthouse_policy::state::StateView;
@@ -26,6 +26,8 @@ pub(super) struct SessionAuth<'a> {
     pub(super) tls: bool,
     /// The credential that the client logged in with.
     pub(super) user: Option<&'a str>,
+    /// Its account, if it is of a directory.
+    pub(super) account: Option<&'a Account>,
     /// How it logged in.
     pub(super) proof: Proof<'a>,
 }
@@ -98,9 +100,22 @@ pub(super) fn route<'a, 'b>(
     Some((route.as_ref(), recipient))
 }
 
+/// The credential that applies to a login: its own, or that of the first group of its account that may be used here.
+pub(super) fn credential<'a>(
+    view: &'a StateView,
+    auth: &SessionAuth<'_>,
+    connector: &ReceiveConnector,
+) -> Option<&'a Credential> {
+    let (user, place) = (auth.user?, (Some(auth.source), Some(connector.name.as_str())));
+    match auth.account {
+        Some(account) => view.state.credential_of(account, place, now_ms()).ok().map(AsRef::as_ref),
+        None => view.state.credentials.get(user).map(|found| &*found.value),
+    }
+}
+
 /// The quota that the session's messages count for.
 pub(super) fn quota(view: &StateView, auth: &SessionAuth<'_>, connector: &ReceiveConnector) -> Option<QuotaAccount> {
-    let login = auth.user.and_then(|user| Some((user, &*view.state.credentials.get(user)?.value)));
+    let login = auth.user.zip(credential(view, auth, connector));
     QuotaAccount::of(connector, auth.source, login)
 }
 
@@ -131,11 +146,13 @@ fn with_client<T>(
     standing: Standing<'_>,
     decide: impl FnOnce(&Client<'_>) -> T,
 ) -> T {
-    let credential: Option<(&str, Option<Arc<Credential>>)> =
-        auth.user.map(|user| (user, view.state.credentials.get(user).map(|found| Arc::clone(&found.value))));
-    let facts = credential.as_ref().map(|(user, found)| match found {
+    let found = credential(view, auth, connector);
+    let senders = found.zip(auth.account).map(|(credential, account)| credential.senders_of(account));
+    let proof = if auth.account.is_some() { Proof::Assumed } else { auth.proof };
+    let facts = auth.user.map(|user| match found {
         Some(credential) if is_offered(connector, auth) => CredentialFacts::behind(connector, standing, |connector| {
-            credential.facts(auth.proof, auth.source, &connector.name, now_ms())
+            let facts = credential.facts(proof, auth.source, &connector.name, now_ms());
+            CredentialFacts { user, senders: senders.as_ref().unwrap_or(facts.senders), ..facts }
         }),
         // The credential was deleted, or the connector does not accept this kind of login any more.
         Some(_) | None => CredentialFacts::gone(user),
@@ -146,6 +163,7 @@ fn with_client<T>(
 /// Whether the connector still offers the kind of login that the client used.
 fn is_offered(connector: &ReceiveConnector, auth: &SessionAuth<'_>) -> bool {
     match auth.proof {
+        _ if auth.account.is_some() => connector.takes_passwords(auth.tls),
         Proof::Password(_) => connector.takes_passwords(auth.tls) || connector.offers_scram(auth.tls),
         Proof::Certificate(_) => connector.offers_client_certificate(auth.tls),
         Proof::Assumed => connector.offers_auth(auth.tls),

@@ -129,6 +129,7 @@ impl<'a> Device<'a> {
 
     fn session_auth(&self) -> SessionAuth<'_> {
         SessionAuth {
+            account: None,
             connector: &self.connector,
             local: self.local,
             source: self.source,
@@ -276,7 +277,7 @@ fn a_login_ends_with_the_mechanism_that_it_came_by() {
         let view = view(vec![(connector, vec![("10.0.0.0/8".parse().unwrap(), None)])], credential.clone());
         let (local, source) = ("10.0.0.25:25".parse().unwrap(), "10.0.0.7".parse().unwrap());
         let connector = view.table.find(local, source, now_ms()).unwrap().connector;
-        let auth = SessionAuth { connector: &connector, local, source, tls, user: Some(USER), proof };
+        let auth = SessionAuth { account: None, connector: &connector, local, source, tls, user: Some(USER), proof };
         let sender = ReversePath::parse_path("<a@corp.example>").unwrap();
         let may_go_on = mail(&view, &auth, &connector, Standing::Listed, &sender).is_permitted();
         assert_eq!(super::auth(&view, &auth), may_go_on, "who may not go on may not log in anew");

@@ -46,6 +46,12 @@ pub fn alert_url_context(alert: &str) -> String {
     format!("alert-url:{alert}")
 }
 
+/// Context of the password with which nodes search a directory.
+#[must_use]
+pub fn directory_password_context(directory: &str) -> String {
+    format!("directory-password:{directory}")
+}
+
 /// Bytes of one key.
 const KEY_BYTES: usize = 32;
 /// More keys than rotations of the CA in the life of a cluster.

@@ -51,6 +51,9 @@ pub(crate) struct CredentialFlags {
     /// Allow every sender address in the domain of the user name
     #[arg(long, conflicts_with = "senders")]
     pub(crate) own_domain: bool,
+    /// Allow a --group such as Domain Users, which nearly every account is in; needs --reason
+    #[arg(long, requires = "group")]
+    pub(crate) accept_risk: bool,
 }
 
 /// Options of `credential create`.
@@ -60,6 +63,7 @@ pub(crate) struct CredentialFlags {
   posthousectl credential create erp --sender erp@corp.example --password-file secret
   posthousectl credential create fax --sender fax@corp.example --generate --alphabet digits --length 12
   posthousectl credential create gateway --sender '*' --source-ranges 10.30.4.11 --generate
+  posthousectl credential create printers --directory corp --group SMTP-Relay --own-addresses
   posthousectl credential create --from-file printers.csv --generate > passwords.csv")]
 pub(crate) struct CreateArgs {
     #[arg(required_unless_present = "from_file")]
@@ -91,7 +95,7 @@ impl CreateArgs {
 impl CredentialFlags {
     pub(super) fn new_credential(&self, user: &str) -> Result<Credential, Failure> {
         let mut credential = self.credential(user)?;
-        if credential.senders.as_ref().is_none_or(|list| list.values.is_empty()) {
+        if !credential.own_addresses() && credential.senders.as_ref().is_none_or(|list| list.values.is_empty()) {
             return Err(Failure::usage(
                 "no sender address is allowed",
                 "a login needs the addresses that it may send as",

@@ -1,6 +1,7 @@
 //! `credential`: logins of devices and applications. A password comes from standard input, a file or a prompt, or the
 //! cluster makes it. It is never a flag's value, because other users and the shell's history would see it.
 
+pub(crate) mod directory;
 pub(crate) mod flags;
 mod spreadsheet;
 
@@ -40,7 +41,7 @@ pub(crate) enum CredentialCommand {
     Set(SetArgs),
     /// Set a new password; the old one works for a while
     Rotate(RotateArgs),
-    /// Test a password without sending mail
+    /// Test the password of a login or of a directory's account, without sending mail
     Test(TestArgs),
     /// Enable a login
     Enable(NamedArgs),
@@ -147,7 +148,8 @@ pub(crate) async fn run(command: CredentialCommand, console: &Console) -> Result
                 let lines = dropped::dropped::<StoredCredential>(&credential, &now);
                 dropped::confirm(console, &format!("changing credential \"{}\"", now.user), &lines)?;
             }
-            let request = request(credential, password, &args.secret, &args.write);
+            let mut request = request(credential, password, &args.secret, &args.write);
+            request.options = Some(args.write.options_at_risk(args.settings.accept_risk)?);
             put(console, request, &args.write, ("credential-set", "changed")).await
         }
         CredentialCommand::Rotate(args) => {
@@ -180,10 +182,13 @@ async fn create(args: CreateArgs, console: &Console) -> Result<Exit, Failure> {
     }
     let credential = args.credential()?;
     // A certificate alone may prove who it is.
-    let needed = credential.certificates.as_ref().is_none_or(|list| list.values.is_empty());
+    let needed = credential.certificates.as_ref().is_none_or(|list| list.values.is_empty())
+        && credential.directory.is_none()
+        && credential.group.is_none();
     let password = args.password.read(needed)?;
     let mut request = request(credential, password, &args.secret, &args.write);
     request.create = true;
+    request.options = Some(args.write.options_at_risk(args.settings.accept_risk)?);
     put(console, request, &args.write, ("credential-create", "created")).await
 }
 
@@ -203,6 +208,7 @@ async fn test(args: TestArgs, console: &Console) -> Result<Exit, Failure> {
     let flags = PasswordFlags { password_stdin, password_file, generate: false };
     let Password::Given(password) = flags.read_once()? else { return Ok(Exit::No) };
     let mut client = console.client().await?;
+    client.set_timeout(console.global.timeout + directory::SERVERS_TIME);
     let request = TestCredentialRequest { user: user.clone(), password, source, connector };
     let reply = match client.read(async |mut admin| admin.test_credential(request.clone()).await).await {
         Ok(reply) => reply,
@@ -212,6 +218,12 @@ async fn test(args: TestArgs, console: &Console) -> Result<Exit, Failure> {
         console.out.json("credential-test", &reply)?;
     } else {
         let words = match (reply.ok, reply.old_password) {
+            (true, _) if !reply.account.is_empty() => {
+                format!(
+                    "{user}: the password is right; {} sends by credential \"{}\"\n",
+                    reply.account, reply.credential
+                )
+            }
             (true, false) => format!("{user}: the password is right\n"),
             (true, true) => format!("{user}: the password is right, but it is from before the rotation and will end\n"),
             (false, _) => format!("{user}: refused: {}\n", reply.reason),
@@ -320,13 +332,16 @@ fn list(console: &Console, reply: &ListCredentialsReply) -> Result<Exit, Failure
         for credential in &reply.credentials {
             rows.push([
                 credential.user.as_str().into(),
-                words(&credential.senders, "none"),
+                words(&Some(StringList { values: posthouse_client::words::senders(credential) }), "none"),
                 words(&credential.source_ranges, "any"),
                 due(credential.expires_at.as_deref().unwrap_or_default()).into(),
                 seen(&credential.last_seen).into(),
                 match (credential.enabled, credential.expired) {
                     (Some(false), _) => Cell::toned(Tone::Warning, "disabled"),
                     (_, true) => Cell::toned(Tone::Warning, "expired"),
+                    _ if !credential.group().is_empty() => {
+                        Cell::toned(Tone::Good, format!("group {}", credential.group()))
+                    }
                     _ if credential.secrets.len() > 1 => Cell::toned(Tone::Good, "rotating"),
                     _ => Cell::toned(Tone::Good, "enabled"),
                 },

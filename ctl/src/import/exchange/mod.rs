@@ -303,6 +303,14 @@ fn access(
             format!("a login for each client of connector {original} that logs in; passwords cannot be exported"),
             "posthousectl credential create NAME --sender ADDRESS --generate",
         );
+        findings.leave(
+            "or let those clients keep their accounts: the domain",
+            "posthousectl directory add corp --server ldaps://DC --user ACCOUNT --password-file FILE --offline-for 72h",
+        );
+        findings.leave(
+            "and a group that has those accounts",
+            "posthousectl credential create devices --directory corp --group GROUP --own-addresses",
+        );
     } else if group("exchangeusers") {
         findings.lose(
             original,

@@ -54,16 +54,13 @@ pub(super) async fn create(visit: &Visit) -> Result<Plan, Failure> {
     let edited =
         edited::<Credential, v1::Credential>(visit, &Value::Null, Command::new("credential create").argument(&user))?;
     let checks = changed(&edited, true);
-    let call =
-        put(&user, edited.message, v1::PutCredentialRequest { create: true, generate: true, ..Default::default() });
+    let generate = edited.message.directory().is_empty();
+    let call = put(&user, edited.message, v1::PutCredentialRequest { create: true, generate, ..Default::default() });
     let (title, done) = (format!("Create login {user}"), format!("Login {user} is created"));
     let undo = Undo::Opposite(url("/change/delete-login", &[("user", &user)]));
-    Ok(Plan {
-        checks,
-        undo,
-        sequel: Sequel::Card(user),
-        ..Plan::new(title, done, edited.command.switch("generate", true), call, "/logins")
-    })
+    let plan =
+        Plan { checks, undo, ..Plan::new(title, done, edited.command.switch("generate", generate), call, "/logins") };
+    Ok(if generate { Plan { sequel: Sequel::Card(user), ..plan } } else { plan })
 }
 
 pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {

@@ -1,7 +1,6 @@
 //! The logins of devices and applications.
 
 use maud::{Markup, html};
-use posthouse_client::connector::values;
 use posthouse_client::words::Tone;
 use posthouse_proto::v1::{self, Credential};
 
@@ -49,14 +48,21 @@ fn row(visit: &Visit, login: &Credential) -> Markup {
         [("user", login.user.as_str())],
         [("user", login.user.as_str()), ("set.enabled", enabled), ("step", "review")],
     );
-    let all = [
+    let is_group = !login.directory().is_empty();
+    let mut all = vec![
         begin("Edit", "/change/edit-login", &named),
         begin("New password", "/change/rotate-login", &named),
         begin(label, "/change/edit-login", &switched),
     ];
+    if is_group {
+        // Its members have passwords of their own.
+        all.remove(1);
+    }
     html! {
-        th scope="row" { a href=(url("/devices/card", &named)) { (text(&login.user)) } p.muted.plain { (short(login.note())) } }
-        td { (short(&values(&login.senders).join(", "))) }
+        th scope="row" { a href=(url("/devices/card", &named)) { (text(&login.user)) } p.muted.plain { (short(login.note())) }
+            @if is_group { p.muted.plain { "Members of " (short(login.group())) " in directory " (text(login.directory())) } }
+        }
+        td { (short(&posthouse_client::words::senders(login).join(", "))) }
         td { (when(&login.last_seen)) }
         td { (when(login.expires_at())) }
         td { (badge(tone, state)) }

@@ -56,6 +56,13 @@ impl VerifyCache {
         }
     }
 
+    /// The same cache, in which a failure lasts this long.
+    #[must_use]
+    pub fn with_failures_for(mut self, time: Duration) -> Self {
+        self.failed.ttl = time;
+        self
+    }
+
     /// The key of a login attempt. It changes with the credential's `revision` and passwords, so old results are never
     /// found. An unknown user has no verifiers and revision 0.
     #[must_use]

@@ -3,6 +3,7 @@
 
 mod cache;
 mod certificate;
+mod directory;
 mod generate;
 mod scram;
 mod secret;
@@ -16,14 +17,15 @@ use serde_json::Value;
 
 pub use cache::{CacheKey, Cached, VERIFY_CACHE_ENTRIES, VerifyCache};
 pub use certificate::{CertificatePattern, ClientCertificate, PatternError};
+pub use directory::{Account, Directory, DirectoryKind, DomainFacts, LdapUrl, LoginName, USER_IN_FILTER};
 pub use generate::{Alphabet, GENERATED_LENGTH_MAX, GENERATED_LENGTH_MIN, GENERATED_RANDOM_BYTES, Recipe, RecipeError};
 pub use scram::{Binding, ClientFirst, SCRAM_ITERATIONS, ScramError, ScramExchange, ScramKeys};
 pub use secret::{NewSecret, RotationUnderWay, SecretId, Verifier};
 pub use verifier::{HashError, hash, verify, verify_any, verify_dummy};
 pub use x500::X500Name;
 
-use crate::connector::{CredentialFacts, OverQuota, RemoteIpRange, SenderRule};
-use crate::setting::Group::{General, Limits};
+use crate::connector::{CredentialFacts, OverQuota, RemoteIpRange, SenderPattern, SenderRule};
+use crate::setting::Group::{General, Limits, Security};
 use crate::setting::Kind::{Expiry, List, Number, Patterns, Switch, Text, Word};
 use crate::setting::{OutOfBounds, Record, SettingValue, parsed, row, settings};
 
@@ -69,6 +71,14 @@ settings! {
         recipients_per_day: Option<u32> = None => row(13, Number, Limits).bounds(1, QUOTA_MAX).level(3);
         /// What happens to messages over the login's own quota
         over_quota: OverQuota = OverQuota::Hold => row(14, Word, Limits).level(3);
+        /// Directory whose accounts log in with their own passwords; needs --group
+        directory: String = String::new() => row(9, Text, Security).bounds(0, 64).value_name("NAME").level(3);
+        /// Group of that directory whose members may send
+        group: String = String::new() => row(10, Text, Security).bounds(0, TEXT_CHARS_MAX).value_name("NAME").level(3);
+        /// Its SID or `entryUUID`, so that a new group of the same name gets no right.
+        group_id: String = String::new(), sparse;
+        /// Each account may also send as its own addresses in the directory
+        own_addresses: bool = false => row(11, Switch, Security).level(3).alone();
     }
     parts {
         /// End: a time from now such as 90d, a date, or never
@@ -97,6 +107,10 @@ pub enum CredentialError {
     /// No password and no certificate, too many passwords, or two with the same id.
     #[error("it must have 1 to {VERIFIERS_MAX} passwords, or a client certificate")]
     Verifiers,
+    #[error("--directory and --group belong together, and --own-addresses needs them")]
+    Group,
+    #[error("the accounts of a group have passwords of their own, so it has no password and no certificate")]
+    GroupSecret,
     /// An invalid password hash.
     #[error("its password hash is not argon2id in PHC format")]
     Phc,
@@ -172,7 +186,14 @@ impl Credential {
         let mut ids: Vec<u32> = self.verifiers.iter().map(|verifier| verifier.id).collect();
         ids.sort_unstable();
         ids.dedup();
-        let fewest = usize::from(self.certificates.is_empty());
+        let named = [&self.group, &self.group_id].map(|text| !text.is_empty());
+        if named != [self.is_group(); 2] || self.own_addresses && !self.is_group() {
+            return Err(CredentialError::Group);
+        }
+        if self.is_group() && !(self.verifiers.is_empty() && self.certificates.is_empty()) {
+            return Err(CredentialError::GroupSecret);
+        }
+        let fewest = usize::from(self.certificates.is_empty() && !self.is_group());
         if !(fewest..=VERIFIERS_MAX).contains(&self.verifiers.len()) || ids.len() != self.verifiers.len() {
             return Err(CredentialError::Verifiers);
         }
@@ -183,7 +204,7 @@ impl Credential {
             return Err(CredentialError::Scram);
         }
         self.check_bounds()?;
-        for (name, text) in [("note", &self.note), ("owner", &self.owner)] {
+        for (name, text) in [("note", &self.note), ("owner", &self.owner), ("group", &self.group)] {
             if text.chars().any(char::is_control) {
                 return Err(CredentialError::Control(name));
             }
@@ -197,19 +218,49 @@ impl Credential {
     /// # Errors
     /// Why not.
     pub fn facts_ok(&self, source: IpAddr, connector: &str, now_ms: i64) -> Result<(), CredentialRefusal> {
+        self.allows(Some(source), Some(connector), now_ms)
+    }
+
+    /// Like [`Self::facts_ok`]; `None` is not checked.
+    ///
+    /// # Errors
+    /// Why not.
+    pub fn allows(
+        &self,
+        source: Option<IpAddr>,
+        connector: Option<&str>,
+        now_ms: i64,
+    ) -> Result<(), CredentialRefusal> {
         if !self.enabled {
             return Err(CredentialRefusal::Disabled);
         }
         if self.expires_at_ms.is_some_and(|at| at <= now_ms) {
             return Err(CredentialRefusal::Expired);
         }
-        if !self.source_ranges.is_empty() && !self.source_ranges.iter().any(|range| range.contains(source)) {
+        if !self.source_ranges.is_empty()
+            && source.is_some_and(|source| !self.source_ranges.iter().any(|range| range.contains(source)))
+        {
             return Err(CredentialRefusal::Source);
         }
-        if !self.connectors.is_empty() && !self.connectors.iter().any(|name| name == connector) {
+        if !self.connectors.is_empty()
+            && connector.is_some_and(|connector| !self.connectors.iter().any(|name| name == connector))
+        {
             return Err(CredentialRefusal::Connector);
         }
         Ok(())
+    }
+
+    /// Whether it stands for the members of a group, and is no user name itself.
+    #[must_use]
+    pub fn is_group(&self) -> bool {
+        !self.directory.is_empty()
+    }
+
+    /// The senders that a member of its group may use.
+    #[must_use]
+    pub fn senders_of(&self, account: &Account) -> SenderRule {
+        let own = account.addresses.iter().filter(|_| self.own_addresses).cloned().map(SenderPattern::Address);
+        SenderRule(own.chain(self.senders.0.iter().cloned()).collect())
     }
 
     /// Whether it may send from `path`.

@@ -42,6 +42,8 @@ pub struct Setting {
     pub short_name: Option<&'static str>,
     /// Other names that flags and files accept.
     pub aliases: &'static [&'static str],
+    /// The flag of this switch means true without a value.
+    pub is_alone: bool,
 }
 
 /// The type of a value, which decides how people write it.
@@ -124,6 +126,7 @@ pub(crate) fn row(position: u32, kind: Kind, group: Group) -> Setting {
         flag: None,
         short_name: None,
         aliases: &[],
+        is_alone: false,
     }
 }
 
@@ -158,6 +161,10 @@ impl Setting {
 
     pub(crate) fn advice(self, advice: &'static str) -> Self {
         Self { advice, ..self }
+    }
+
+    pub(crate) fn alone(self) -> Self {
+        Self { is_alone: true, ..self }
     }
 
     pub(crate) fn level(self, level: u32) -> Self {

@@ -10,7 +10,6 @@ use super::changes::connectors::{
     add_allowlist_entries, check_certificate_name, delete_connector, put_connector, refuse_addresses_that_relay,
     remove_allowlist_entries, warn_of_lost_postmasters, warn_of_missing_certificates,
 };
-use super::changes::fronts;
 use super::changes::members::{
     add_front, add_member, put_identity_key, remove_member, set_member, set_member_state, update_member,
 };
@@ -20,6 +19,7 @@ use super::changes::shadow;
 use super::changes::sign_ins;
 use super::changes::{address_maps, administrators};
 use super::changes::{alerts, dkim};
+use super::changes::{directories, fronts};
 use super::history;
 use super::refusals::{denied, exists, invalid, not_found, revision_moved, uninitialised};
 use super::settings;
@@ -82,6 +82,7 @@ pub fn apply(state: &mut ClusterState, command: &Command, revision: u64) -> Appl
             | Change::EndSignIn { .. }
             | Change::PutOpenWarnings { .. }
             | Change::PutRefreshToken { .. }
+            | Change::PutAccounts(_)
     );
     if !(is_routine && what.is_empty()) {
         touched.extend(record(state, command, revision, what));
@@ -146,6 +147,12 @@ impl Change {
             Self::PutAlert { create, alert } => alerts::put(state, command, revision, *create, alert),
             Self::DeleteAlert { name } => alerts::delete(state, command, name),
             Self::PutOpenWarnings { alert, warnings } => alerts::put_open(state, revision, alert, warnings),
+            Self::PutDirectory { create, directory } => directories::put(state, command, revision, *create, directory),
+            Self::DeleteDirectory { name } => directories::delete(state, command, name),
+            Self::PutAccounts(changes) => directories::put_accounts(state, revision, changes),
+            Self::ForgetAccounts { directory, account } => {
+                directories::forget(state, revision, directory, account.as_deref())
+            }
             Self::PutRoute { create, route } => put_route(state, command, revision, *create, route),
             Self::DeleteRoute { name } => {
                 let before = state.clone();
@@ -476,6 +483,9 @@ fn put_credential(
     credential.check().map_err(|error| {
         invalid("PH-CRED-003", format!("credential \"{user}\" is not valid"), error, "correct that setting")
     })?;
+    if credential.is_group() && !state.directories.contains_key(&credential.directory) {
+        return Err(not_found("PH-DIR-001", "directory", &credential.directory, "directory list"));
+    }
     for name in &credential.connectors {
         if !state.connectors.contains_key(name) {
             return Err(not_found("PH-CONN-001", "connector", name, "connector list"));

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::changes::alerts::OpenWarnings;
 use super::changes::authority::NewAuthority;
+use super::changes::directories::AccountChanges;
 use super::changes::dkim::DkimDomain;
 use super::changes::refresh_token::RefreshToken;
 use super::changes::shadow::TakeoverReason;
@@ -18,7 +19,7 @@ use super::objects::{
 };
 use crate::address::{AddressRule, MapKind};
 use crate::connector::{ReceiveConnector, RemoteIpRange};
-use crate::credential::Credential;
+use crate::credential::{Credential, Directory};
 use crate::route::{Alert, QueueRule, SendConnector};
 
 /// The first byte of an encoded command. Nodes refuse versions that they do not support.
@@ -149,6 +150,24 @@ pub enum Change {
     PutOpenWarnings {
         alert: String,
         warnings: OpenWarnings,
+    },
+    /// Creates or replaces a directory.
+    PutDirectory {
+        /// Whether it must not exist yet.
+        create: bool,
+        directory: Box<Directory>,
+    },
+    /// Deletes a directory that no credential names.
+    DeleteDirectory {
+        name: String,
+    },
+    /// Changes the cache of a directory.
+    PutAccounts(AccountChanges),
+    /// Removes accounts from that cache.
+    ForgetAccounts {
+        directory: String,
+        /// A user name in lower case; `None`: all.
+        account: Option<String>,
     },
     /// Creates or replaces a credential.
     PutCredential {

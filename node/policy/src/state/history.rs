@@ -14,7 +14,7 @@ use super::changes::connectors::{
     check_certificate_name, check_conflicts, check_connector, guard, pass_gains, pass_virtual_addresses,
     warn_of_lost_postmasters, warn_of_missing_certificates, widens,
 };
-use super::changes::{address_maps, alerts};
+use super::changes::{address_maps, alerts, directories};
 use super::refusals::{denied, invalid, not_found};
 use super::warnings::relay_gains::gains;
 use super::warnings::routes::warn_of_lost_routes;
@@ -80,6 +80,7 @@ fn is_kept(key: &ObjectKey) -> bool {
             | ObjectKey::Alias(_)
             | ObjectKey::Rewrite(_)
             | ObjectKey::Alert(_)
+            | ObjectKey::Directory(_)
             | ObjectKey::Settings
     )
 }
@@ -140,6 +141,7 @@ pub fn names(object: &str, key: &ObjectKey) -> bool {
                 || kind == "connector" && RuleKey::connector_of(found) == Some(name)
         }
         ObjectKey::Alert(found) => kind == "alert" && found == name,
+        ObjectKey::Directory(found) => kind == "directory" && found == name,
         ObjectKey::Settings => kind == "settings",
         _ => false,
     }
@@ -326,5 +328,13 @@ fn restore(
     let mut done = Done { touched, warnings, gains: gained, ..Done::default() };
     address_maps::delete_orphans(state, &mut done);
     alerts::delete_orphans(state, &mut done);
+    directories::delete_orphans(state, &mut done);
+    let groups = state.credentials.values().map(|found| &found.value).filter(|one| one.is_group());
+    for one in groups.filter(|one| {
+        before.directories.contains_key(&one.directory) && !state.directories.contains_key(&one.directory)
+    }) {
+        done.warnings
+            .push(format!("credential \"{}\" has no directory any more: its accounts cannot log in", one.user));
+    }
     Ok(done)
 }

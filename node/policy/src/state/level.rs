@@ -18,7 +18,7 @@ const FEATURES: [(u32, &str); 2] = [
     (2, "removing, replacing and restoring nodes, administrators with roles, renewal of identities, DKIM"),
     (
         3,
-        "the console, the role helpdesk and undo; aliases, rewrites, quotas and alerts; failed messages are kept; every node deletes a copy only on a receipt for its message",
+        "the console, the role helpdesk and undo; aliases, rewrites, quotas, alerts and directories; failed messages are kept; every node deletes a copy only on a receipt for its message",
     ),
 ];
 
@@ -110,7 +110,7 @@ impl Change {
             | Self::CompleteShadow { .. }
             | Self::StartTakeover { .. }
             | Self::FinishTakeover { .. } => 2,
-            Self::PutAlert { .. } | Self::DeleteAlert { .. } | Self::PutOpenWarnings { .. } | Self::PutAddressRules { .. } | Self::CreateCredentials { .. } | Self::Undo { .. } | Self::PutSignIn(_) | Self::EndSignIn { .. } => 3,
+            Self::PutDirectory { .. } | Self::DeleteDirectory { .. } | Self::PutAccounts(_) | Self::ForgetAccounts { .. } | Self::PutAlert { .. } | Self::DeleteAlert { .. } | Self::PutOpenWarnings { .. } | Self::PutAddressRules { .. } | Self::CreateCredentials { .. } | Self::Undo { .. } | Self::PutSignIn(_) | Self::EndSignIn { .. } => 3,
         }
     }
 }

@@ -31,6 +31,7 @@ pub use changes::address_maps::{ADDRESS_RULES_MAX, RULES_OF_CHANGE_MAX};
 pub use changes::alerts::{OPEN_WARNINGS_MAX, OpenWarnings};
 pub use changes::authority::{NewAuthority, Resealed};
 pub use changes::connectors::{ALLOWLIST_ENTRIES_MAX, CONNECTORS_MAX};
+pub use changes::directories::{AccountChanges, CachedAccount, Reading};
 pub use changes::dkim::{DkimDomain, DkimKey};
 pub use changes::members::VOTERS_MAX;
 pub use changes::queue_rules::{QUEUE_RULE_LASTS_MAX_MS, QUEUE_RULES_MAX};
@@ -61,7 +62,7 @@ pub use warnings::lint;
 
 use crate::address::AddressRule;
 use crate::connector::ReceiveConnector;
-use crate::credential::Credential;
+use crate::credential::{Credential, Directory};
 use crate::route::{Alert, QueueRule, SendConnector};
 
 /// Audit records kept; the oldest are deleted first.
@@ -118,6 +119,12 @@ pub struct ClusterState {
     pub alerts: Objects<String, Arc<Alert>>,
     /// By receiver of alerts: the warnings that it was told of, and that have not ended.
     pub open_warnings: Objects<String, OpenWarnings>,
+    /// Directories by name.
+    pub directories: Objects<String, Arc<Directory>>,
+    /// Accounts that have logged in, by [`Account::key`](crate::credential::Account::key).
+    pub accounts: Objects<String, Arc<CachedAccount>>,
+    /// By directory: when its cached accounts were last read.
+    pub readings: Objects<String, Reading>,
     /// Hash of all objects, updated with each change, to compare nodes.
     pub digest: StateDigest,
 }

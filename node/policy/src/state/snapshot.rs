@@ -65,6 +65,12 @@ pub enum ObjectKey {
     Alert(String),
     /// The warnings that a receiver was told of.
     OpenWarnings(String),
+    /// A directory.
+    Directory(String),
+    /// A cached account of a directory.
+    Account(String),
+    /// When the cached accounts of a directory were last read.
+    Reading(String),
 }
 
 /// Why bytes cannot be decoded: the store is damaged or from a newer version.
@@ -126,6 +132,9 @@ impl ObjectKey {
             Self::Rewrite(key) => (21, key.clone().into_bytes()),
             Self::Alert(key) => (22, key.clone().into_bytes()),
             Self::OpenWarnings(key) => (23, key.clone().into_bytes()),
+            Self::Directory(key) => (24, key.clone().into_bytes()),
+            Self::Account(key) => (25, key.clone().into_bytes()),
+            Self::Reading(key) => (26, key.clone().into_bytes()),
         };
         let mut bytes = vec![kind];
         bytes.extend(rest);
@@ -167,6 +176,9 @@ impl ObjectKey {
             21 => Self::Rewrite(name()?),
             22 => Self::Alert(name()?),
             23 => Self::OpenWarnings(name()?),
+            24 => Self::Directory(name()?),
+            25 => Self::Account(name()?),
+            26 => Self::Reading(name()?),
             _ => return Err(SnapshotError::Key),
         })
     }
@@ -218,6 +230,9 @@ impl ClusterState {
             ObjectKey::Rewrite(key) => self.rewrites.get(key).map(|found| encode(&found)),
             ObjectKey::Alert(key) => self.alerts.get(key).map(|found| encode(&found)),
             ObjectKey::OpenWarnings(key) => self.open_warnings.get(key).map(|found| encode(&found)),
+            ObjectKey::Directory(key) => self.directories.get(key).map(|found| encode(&found)),
+            ObjectKey::Account(key) => self.accounts.get(key).map(|found| encode(&found)),
+            ObjectKey::Reading(key) => self.readings.get(key).map(|found| encode(&found)),
             ObjectKey::SignIn(hash) => self.sign_ins.get(hash).map(|found| encode(&found)),
         }
     }
@@ -298,6 +313,15 @@ impl ClusterState {
             ObjectKey::OpenWarnings(name) => {
                 Arc::make_mut(&mut self.open_warnings).insert(name.clone(), decode(&key, value)?);
             }
+            ObjectKey::Directory(name) => {
+                Arc::make_mut(&mut self.directories).insert(name.clone(), decode(&key, value)?);
+            }
+            ObjectKey::Account(name) => {
+                Arc::make_mut(&mut self.accounts).insert(name.clone(), decode(&key, value)?);
+            }
+            ObjectKey::Reading(name) => {
+                Arc::make_mut(&mut self.readings).insert(name.clone(), decode(&key, value)?);
+            }
             ObjectKey::SignIn(hash) => {
                 Arc::make_mut(&mut self.sign_ins).insert(hash.clone(), decode(&key, value)?);
             }
@@ -326,6 +350,7 @@ impl ClusterState {
             ObjectKey::Alias(name) => self.aliases.get(name).map(|found| text(&found.value)),
             ObjectKey::Rewrite(name) => self.rewrites.get(name).map(|found| text(&found.value)),
             ObjectKey::Alert(name) => self.alerts.get(name).map(|found| text(&found.value)),
+            ObjectKey::Directory(name) => self.directories.get(name).map(|found| text(&found.value)),
             _ => None,
         }
     }
@@ -374,6 +399,7 @@ impl ClusterState {
             (ObjectKey::Alias(name), json) => set(&mut self.aliases, (key, name), json, revision)?,
             (ObjectKey::Rewrite(name), json) => set(&mut self.rewrites, (key, name), json, revision)?,
             (ObjectKey::Alert(name), json) => set(&mut self.alerts, (key, name), json, revision)?,
+            (ObjectKey::Directory(name), json) => set(&mut self.directories, (key, name), json, revision)?,
             (ObjectKey::AllowlistEntry(name, range), json) => {
                 let lists = Arc::make_mut(&mut self.allowlist);
                 let entries = lists.entry(name.clone()).or_default();
@@ -419,6 +445,9 @@ impl ClusterState {
         keys.extend(self.rewrites.keys().cloned().map(ObjectKey::Rewrite));
         keys.extend(self.alerts.keys().cloned().map(ObjectKey::Alert));
         keys.extend(self.open_warnings.keys().cloned().map(ObjectKey::OpenWarnings));
+        keys.extend(self.directories.keys().cloned().map(ObjectKey::Directory));
+        keys.extend(self.accounts.keys().cloned().map(ObjectKey::Account));
+        keys.extend(self.readings.keys().cloned().map(ObjectKey::Reading));
         keys
     }
 }

@@ -23,8 +23,8 @@ use crate::admin::problem::{internal, problem, reject, status};
 use crate::admin::write::{Actor, write};
 use crate::pki::{
     Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, OIDC_SECRET_CONTEXT, PROXY_PASSWORD_CONTEXT, PeerInfo,
-    PkiError, alert_url_context, chain_public_key, dkim_key_context, first_certificate, front_key_context,
-    route_password_context, sha256_hex,
+    PkiError, alert_url_context, chain_public_key, directory_password_context, dkim_key_context, first_certificate,
+    front_key_context, route_password_context, sha256_hex,
 };
 use crate::tls::certificate_context;
 
@@ -216,6 +216,11 @@ fn reseal(state: &ClusterState, keys: &DataKey) -> Result<Vec<Resealed>, crate::
     for (alert, found) in state.alerts.iter() {
         let url = again(&alert_url_context(alert), &SealedSecret(found.value.sealed_url.clone()))?.0;
         all.push(Resealed::AlertUrl { alert: alert.clone(), url });
+    }
+    for (directory, found) in state.directories.iter() {
+        let sealed = SealedSecret(found.value.sealed_password.clone());
+        let password = again(&directory_password_context(directory), &sealed)?.0;
+        all.push(Resealed::DirectoryPassword { directory: directory.clone(), password });
     }
     if !state.settings.sealed_oidc_secret.is_empty() {
         let sealed = SealedSecret(state.settings.sealed_oidc_secret.clone());

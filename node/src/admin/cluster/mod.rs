@@ -208,6 +208,7 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
     warnings.add("certificate", view.state.missing_certificates());
     warnings.add("connector", view.state.unencrypted_logins());
     warnings.add("certificate", super::status::address_names::status_warnings(&view.state));
+    super::config::directory::warn(&view.state, &answers, &mut warnings);
     warnings.add("settings", view.state.postmaster_warning());
     warnings.add("route", super::status::sending::warnings(&view.state, &answers));
     warnings.add("shared_address", shared_warnings(&merged(&answers)));

@@ -99,6 +99,8 @@ async fn one(context: &Arc<Context>, actor: &Actor, change: Option<Requested>) -
         Some(Requested::PutAddressRules(request)) => super::address_maps::put(context, actor, request).await,
         Some(Requested::PutAlert(request)) => crate::admin::alerts::put(context, actor, request).await,
         Some(Requested::DeleteAlert(request)) => delete(request, |name| Change::DeleteAlert { name }).await,
+        Some(Requested::PutDirectory(request)) => super::directory::put(context, actor, request).await,
+        Some(Requested::DeleteDirectory(request)) => delete(request, |name| Change::DeleteDirectory { name }).await,
         Some(Requested::RestoreObject(request)) => super::restore::restore(context, actor, request).await,
         None => Err(reject(
             posthouse_proto::problem::code::INTERNAL,

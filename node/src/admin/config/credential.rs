@@ -16,7 +16,7 @@ use posthouse_runtime::shutdown::run_blocking;
 use posthouse_smtp::mail::Domain;
 use tonic::Status;
 
-use super::password_advice;
+use super::{directory, password_advice};
 use crate::admin::context::Context;
 use crate::admin::convert;
 use crate::admin::problem::{carried, invalid, reject, status};
@@ -62,7 +62,7 @@ pub(in crate::admin) async fn put(
     request: v1::PutCredentialRequest,
 ) -> Result<v1::PutCredentialReply, Status> {
     let Prepared { user, from, secrets, generated, warnings } = prepare(context, actor, &request).await?;
-    let (create, options) = (request.create, request.options);
+    let (create, options) = (request.create, request.options.clone());
     let written = merged_write!(context, actor, options, |view| {
         let found = view.state.credentials.get(&user);
         let base = match found {
@@ -70,6 +70,7 @@ pub(in crate::admin) async fn put(
             _ => Credential::new(user.clone()),
         };
         let mut credential = convert::merge_credential(base, &from)?;
+        directory::find_group(context, &view.state, &mut credential, &request).await?;
         if request.scram == Some(false) {
             credential.forget_scram();
         }
@@ -94,9 +95,10 @@ pub(in crate::admin) async fn create_all(
     for one in request.credentials {
         let user = one.credential.as_ref().map(|credential| credential.user.clone()).unwrap_or_default();
         let made = async {
-            let prepared =
-                prepare(context, actor, &v1::PutCredentialRequest { create: true, rotate: false, ..one }).await?;
+            let one = v1::PutCredentialRequest { create: true, rotate: false, options: request.options.clone(), ..one };
+            let prepared = prepare(context, actor, &one).await?;
             let mut credential = convert::merge_credential(Credential::new(prepared.user.clone()), &prepared.from)?;
+            directory::find_group(context, &actor.view(context).state, &mut credential, &one).await?;
             change_secrets(&mut credential, &prepared.secrets, now_ms())?;
             Ok((credential, prepared))
         };
@@ -126,7 +128,7 @@ struct Prepared {
 async fn prepare(context: &Context, actor: &Actor, request: &v1::PutCredentialRequest) -> Result<Prepared, Status> {
     let from = request.credential.clone().unwrap_or_default();
     let (create, user) = (request.create, from.user.trim().to_lowercase());
-    if create && from.senders.as_ref().is_none_or(|senders| senders.values.is_empty()) {
+    if create && !from.own_addresses() && from.senders.as_ref().is_none_or(|senders| senders.values.is_empty()) {
         return Err(reject(
             "PH-CRED-004",
             "no sender address is allowed",
@@ -174,6 +176,7 @@ async fn prepare(context: &Context, actor: &Actor, request: &v1::PutCredentialRe
         }
         None if request.finish_rotation => Secrets::Finish,
         None if create && from.certificates.as_ref().is_some_and(|list| !list.values.is_empty()) => Secrets::Kept,
+        None if create && !(from.directory().is_empty() && from.group().is_empty()) => Secrets::Kept,
         None if create || request.rotate => {
             return Err(reject("PH-CRED-005", "a credential needs a password", "none was given"));
         }
@@ -259,6 +262,16 @@ pub(in crate::admin) async fn test(
 ) -> Result<v1::TestCredentialReply, Status> {
     let user = Credential::canonical_user(&request.user);
     let (view, now_ms) = (context.view(), now_ms());
+    let source = match request.source.as_str() {
+        "" => None,
+        text => Some(text.parse().map_err(|_| {
+            reject("PH-CRED-003", format!("\"{text}\" is not an address"), "write one IPv4 or IPv6 address")
+        })?),
+    };
+    let connector = Some(request.connector.as_str()).filter(|name| !name.is_empty());
+    if view.state.is_for_directory(&user) {
+        return Ok(directory::test_login(context, &user, &request.password, (source, connector)).await);
+    }
     let found = view.state.credentials.get(&user).cloned();
     let password = request.password;
     let live: Vec<_> = found.iter().flat_map(|found| found.value.live_verifiers(now_ms)).cloned().collect();
@@ -274,28 +287,14 @@ pub(in crate::admin) async fn test(
     })
     .await;
     let Some(found) = found else { return Err(not_found(&user)) };
-    let source = match request.source.as_str() {
-        "" => None,
-        text => Some(text.parse().map_err(|_| {
-            reject("PH-CRED-003", format!("\"{text}\" is not an address"), "write one IPv4 or IPv6 address")
-        })?),
-    };
     let Some(id) = matched else {
         return Ok(v1::TestCredentialReply { reason: "the password is wrong".to_owned(), ..Default::default() });
     };
-    // Without a source address in the request, the allowed source ranges are not checked.
-    let mut asked = (*found.value).clone();
-    if source.is_none() {
-        asked.source_ranges.clear();
-    }
-    if request.connector.is_empty() {
-        asked.connectors.clear();
-    }
-    let source = source.unwrap_or(std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED));
-    let usable = asked.facts_ok(source, &request.connector, now_ms);
+    let usable = found.value.allows(source, connector, now_ms);
     Ok(v1::TestCredentialReply {
         ok: usable.is_ok(),
         reason: usable.err().map(|refusal| refusal.to_string()).unwrap_or_default(),
         old_password: Some(id) != newest,
+        ..Default::default()
     })
 }

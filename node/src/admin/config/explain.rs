@@ -5,10 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use posthouse_policy::connector::{
-    AllowlistRange, ConnectorTable, Explanation, Query, ReceiveConnector, RemoteIpRange, Right, SMTP_PORT, Step,
-    addressee, explain, quoted, sender_of,
+    AllowlistRange, ConnectorTable, CredentialFacts, Explanation, Query, ReceiveConnector, RemoteIpRange, Right,
+    SMTP_PORT, Step, addressee, explain, quoted, sender_of,
 };
-use posthouse_policy::credential::{Credential, Proof};
+use posthouse_policy::credential::{Account, Credential, Proof};
 use posthouse_policy::route::{MessageFacts, RuledMessage, SendConnector};
 use posthouse_policy::state::StateView;
 use posthouse_proto::problem::code;
@@ -27,10 +27,12 @@ const NOTES_MAX: usize = 8;
 /// size.
 pub(in crate::admin) type NextHopRefusal<'a> = &'a dyn Fn(&SendConnector, &Mailbox, Option<u64>) -> Option<Reply>;
 
-/// Explains what would happen to mail from a device, as far as this node knows.
+/// Explains what would happen to mail from a device, as far as this node knows. `account` is that of the request's
+/// user in a directory.
 pub(in crate::admin) fn explain_ip(
     view: &StateView,
     request: &v1::ExplainIpRequest,
+    account: Option<&Account>,
     next_hop_refusal: NextHopRefusal<'_>,
 ) -> Result<v1::ExplainIpReply, Status> {
     let address = |field: &str, text: &str| {
@@ -55,17 +57,28 @@ pub(in crate::admin) fn explain_ip(
     let sessions = decides.as_ref().map(|connector| Sessions::of(connector, &view.state, source));
     let said = Said::read(request, sessions.as_ref())?;
     let (sender, recipients) = (&said.sender, &said.recipients);
-    let credential = match request.user.as_str() {
-        "" => None,
-        user => Some(
+    let place = (Some(source), decides.as_ref().map(|connector| connector.name.as_str()));
+    let credential = match (request.user.as_str(), account) {
+        ("", _) => None,
+        // A credential that does not allow the address or the connector explains the refusal.
+        (_, Some(account)) => Some(view.state.credential_of(account, place, now_ms).or_else(|cause| {
             view.state
-                .credentials
-                .get(&Credential::canonical_user(user))
-                .ok_or_else(|| not_found(code::CREDENTIAL_NOT_FOUND, "credential", user))?,
-        ),
+                .credentials_of(account)
+                .next()
+                .ok_or_else(|| reject(super::directory::UNKNOWN, "the account cannot log in", cause))
+        })?),
+        (user, None) => {
+            let found = view.state.credentials.get(&Credential::canonical_user(user));
+            Some(&found.ok_or_else(|| not_found(code::CREDENTIAL_NOT_FOUND, "credential", user))?.value)
+        }
     };
+    let own_senders = credential.zip(account).map(|(credential, account)| credential.senders_of(account));
+    let own_senders = own_senders.as_ref();
     let facts = credential.map(|found| {
-        move |connector: &ReceiveConnector| found.value.facts(Proof::Assumed, source, &connector.name, now_ms)
+        move |connector: &ReceiveConnector| {
+            let facts = found.facts(Proof::Assumed, source, &connector.name, now_ms);
+            CredentialFacts { senders: own_senders.unwrap_or(facts.senders), ..facts }
+        }
     });
     let query = Query {
         local,
@@ -92,7 +105,7 @@ pub(in crate::admin) fn explain_ip(
     }
     let refused_form = decides.and_then(|connector| said.add_refusals(&mut answer, &connector));
     refuse_size(&mut answer, request.size);
-    let user = credential.map(|found| found.value.user.as_str());
+    let user = account.map(|account| account.user.as_str()).or_else(|| credential.map(|found| found.user.as_str()));
     let name = answer.winner.as_ref().map(|winner| winner.connector.name.clone()).unwrap_or_default();
     let meant = |recipient: ForwardPath| match &answer.winner {
         Some(winner) => addressee(&winner.connector, &recipient, view).into_owned(),

@@ -182,6 +182,7 @@ fn name_of(key: &ObjectKey) -> String {
         ObjectKey::Alias(name) => format!("alias/{name}"),
         ObjectKey::Rewrite(name) => format!("rewrite/{name}"),
         ObjectKey::Alert(name) => format!("alert/{name}"),
+        ObjectKey::Directory(name) => format!("directory/{name}"),
         _ => "settings".to_owned(),
     }
 }

@@ -6,6 +6,7 @@ pub(super) mod changes;
 pub(super) mod connector;
 mod connector_fields;
 pub(super) mod credential;
+pub(super) mod directory;
 pub(super) mod dkim;
 pub(super) mod domain;
 pub(super) mod explain;

@@ -50,6 +50,11 @@ pub(in crate::admin) async fn restore(
         Change::PutCredential { create: !now.credentials.contains_key(user), credential: (*found.value).clone() }
     } else if let Some((name, found)) = then.alerts.first_key_value() {
         Change::PutAlert { create: !now.alerts.contains_key(name), alert: (*found.value).clone() }
+    } else if let Some((name, found)) = then.directories.first_key_value() {
+        Change::PutDirectory {
+            create: !now.directories.contains_key(name),
+            directory: Box::new((*found.value).clone()),
+        }
     } else if let Some(found) = then.certificates.values().next() {
         Change::PutCertificate { certificate: (*found.value).clone() }
     } else if matches!(ObjectKey::from_bytes(&key), Ok(ObjectKey::Settings)) {

@@ -3,16 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_policy::credential::Credential;
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tokio::time::timeout;
 use tonic::{Request, Status};
 
+use crate::admin::config::directory;
 use crate::admin::config::explain::explain_ip;
 use crate::admin::context::Context;
 use crate::admin::peers::ask;
-use crate::admin::problem::not_found;
+use crate::admin::problem::{not_found, reject};
+use crate::directory::AccountRefusal;
 
 /// Wait for the other nodes when a device is explained. Usually they know nothing more.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -87,7 +90,24 @@ pub(in crate::admin) async fn explain(
     context: &Arc<Context>,
     request: v1::ExplainIpRequest,
 ) -> Result<v1::ExplainIpReply, Status> {
-    let reply = explain_ip(&context.view(), &request, &|route, recipient, size| {
+    let (view, user) = (context.view(), Credential::canonical_user(&request.user));
+    // The name of a group's credential stands for a member without addresses.
+    let account = match !user.is_empty()
+        && !view.state.credentials.contains_key(&user)
+        && view.state.is_for_directory(&user)
+    {
+        true => Some(context.directories.account(&view, &user).await.map_err(|refusal| {
+            let code =
+                if matches!(refusal, AccountRefusal::Unavailable(_)) { directory::AWAY } else { directory::UNKNOWN };
+            reject(
+                code,
+                format!("\"{}\" is no credential, and the directory does not confirm it", request.user),
+                refusal,
+            )
+        })?),
+        false => None,
+    };
+    let reply = explain_ip(&view, &request, account.as_deref(), &|route, recipient, size| {
         context.queue.next_hop_refusal(route, recipient, size)
     })?;
     if reply.verdict != "accept" || request.recipients.is_empty() || request.this_node_only {

@@ -10,6 +10,7 @@ use posthouse_runtime::shutdown::run_blocking;
 use tokio::sync::watch;
 
 use crate::admin::{CopyReport, LastBackup, PushedReadiness};
+use crate::directory::ServerHealth;
 use crate::pickup::PickupReport;
 use crate::queue::{QueueHandle, RouteTrouble, WeakQueueHandle};
 use crate::raft::LocalFacts;
@@ -25,6 +26,7 @@ pub(super) struct FactSources {
     pub(super) last_backup: LastBackup,
     pub(super) copies: CopyReport,
     pub(super) pickup: PickupReport,
+    pub(super) directories: ServerHealth,
     readiness: watch::Receiver<PushedReadiness>,
     mail: watch::Receiver<MailFacts>,
     dialer: Dialer,
@@ -45,6 +47,7 @@ impl FactSources {
             last_backup: run_blocking(move || LastBackup::load(backup_file)).await,
             copies: CopyReport::default(),
             pickup: PickupReport::default(),
+            directories: ServerHealth::default(),
             readiness,
             mail,
             dialer,
@@ -78,6 +81,7 @@ impl FactSources {
 
     fn mail_facts(&self, queue: Option<&QueueHandle>) -> MailFacts {
         let mut mail = MailFacts { pickup: self.pickup.folders(), ..self.mail.borrow().clone() };
+        mail.directories = self.directories.troubles();
         if let Some(queue) = queue {
             let kept = queue.kept();
             (mail.kept, mail.kept_newest_ms, mail.evicted) = (kept.messages, kept.newest_ms, queue.evicted().messages);

@@ -26,6 +26,7 @@ use crate::app::identity_renewal::renew_node;
 use crate::app::{AppError, backup, bootstrap, delivery, renewal};
 use crate::config::{ConsoleSection, NodeConfig, ProtocolLogFormat};
 use crate::counts::{Counts, CountsService, Quotas};
+use crate::directory::Directories;
 use crate::inbound::{Inbound, InboundOptions, Sockets};
 use crate::pickup::PickupOptions;
 use crate::pki::{DataKey, Identity};
@@ -262,6 +263,13 @@ impl Node {
             spool: spool.clone(),
             queue: delivery.queue.clone(),
             shadows: delivery.shadows.clone(),
+            directories: Directories::start(
+                raft.clone(),
+                Arc::clone(&delivery.outbound),
+                data_key.clone(),
+                facts.directories.clone(),
+                scope,
+            ),
             quotas: Quotas {
                 counts: delivery.counts.clone(),
                 may_hold: {
@@ -378,6 +386,7 @@ impl Node {
                 open: context.sessions.clone(),
                 usages: context.usages.clone(),
                 counts,
+                directories: context.directories.clone(),
                 quotas: context.quotas.clone(),
                 protocol_log,
                 refusals: context.refusals.clone(),

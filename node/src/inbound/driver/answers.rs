@@ -33,7 +33,9 @@ impl Driver<'_> {
                 self.context.is_checked = true;
                 self.recheck_certificate();
                 self.follow_logging_level();
-                let (verdict, rights) = match self.is_too_old().await {
+                let (verdict, rights) = match self.is_too_old().await
+                    || (self.account.is_some() && !Box::pin(self.recheck_account()).await)
+                {
                     true => (closing(), posthouse_policy::connector::Rights::default()),
                     false => self.check_mail(session.is_tls(), &reverse_path),
                 };

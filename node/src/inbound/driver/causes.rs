@@ -8,6 +8,7 @@ use posthouse_smtp::smtp::session::{Fault, FaultDetail};
 
 use super::Driver;
 use crate::inbound::authenticate::{NOT_USABLE, WRONG_LOGIN};
+use crate::inbound::policy;
 
 /// Allowed senders that a cause names.
 const SENDERS_SHOWN: usize = 5;
@@ -56,6 +57,11 @@ impl Driver<'_> {
         let (Some(typed), Some(opened)) = (&self.context.user, &self.opened) else { return cause.to_owned() };
         let (user, view) = (Credential::canonical_user(typed), self.shared.view());
         match (cause, view.state.credentials.get(&user)) {
+            (WRONG_LOGIN, _) if view.state.is_for_directory(&user) => {
+                format!(
+                    "\"{typed}\" is no credential, and an account of a directory needs PLAIN or LOGIN instead of SCRAM"
+                )
+            }
             (WRONG_LOGIN, Some(_)) => format!("wrong password for \"{user}\""),
             (WRONG_LOGIN, None) => {
                 // Devices add the domain of Windows or of mail to a name.
@@ -79,8 +85,15 @@ impl Driver<'_> {
             return reason.to_string();
         };
         let view = self.shared.view();
-        let senders =
-            view.state.credentials.get(user).map(|found| found.value.senders.0.as_slice()).unwrap_or_default();
+        let auth = self.session_auth(self.tls.is_some());
+        let senders = auth.and_then(|auth| {
+            let credential = policy::credential(&view, &auth, auth.connector)?;
+            Some(auth.account.map_or_else(|| credential.senders.clone(), |account| credential.senders_of(account)))
+        });
+        let senders = senders.unwrap_or_default().0;
+        if senders.is_empty() {
+            return format!("login \"{user}\" has no sender address");
+        }
         let mut shown: Vec<String> = senders.iter().take(SENDERS_SHOWN).map(ToString::to_string).collect();
         if senders.len() > SENDERS_SHOWN {
             shown.push(format!("and {} more", senders.len() - SENDERS_SHOWN));

@@ -48,7 +48,7 @@ impl Driver<'_> {
         self.source = opened.source;
         self.by_fqdn.clone_from(&config.fqdn);
         // A login so far was the peer's, not the client's.
-        (self.user, self.secret, self.scram) = (None, None, None);
+        (self.user, self.secret, self.account, self.scram) = (None, None, None, None);
         (self.certificate_user, self.shown) = (None, None);
         (self.reverse_path, self.heard) = (ReversePath::Null, None);
         self.refusals = 0;
@@ -109,7 +109,7 @@ impl Driver<'_> {
             // Another connector would be chosen now.
             return (closing(), Rights::default());
         };
-        self.seen(auth.user);
+        self.seen(policy::credential(&view, &auth, &connector).map(|credential| credential.user.as_str()));
         if let Some(shortage) = self.shared.shortage() {
             self.context.cause = format!("this node runs short: {shortage}");
             return (Verdict::Deny(reply::insufficient_system_resources()), Rights::default());

@@ -14,6 +14,7 @@ use posthouse_smtp::smtp::{Mechanism, Password};
 use rustls::pki_types::CertificateDer;
 
 use super::Driver;
+use crate::directory::AccountLogin;
 use crate::inbound::authenticate::{Login, NOT_USABLE, WRONG_LOGIN};
 use crate::inbound::metrics_names::AUTH;
 use crate::inbound::policy::{self, SessionAuth};
@@ -58,6 +59,9 @@ impl Driver<'_> {
         }
         let Some(opened) = &self.opened else { return self.probe_auth(user, password).await };
         let view = self.shared.view();
+        if view.state.is_for_directory(&Credential::canonical_user(user)) {
+            return Box::pin(self.check_account(tls, user, password)).await;
+        }
         let login = self
             .shared
             .authenticator
@@ -68,7 +72,7 @@ impl Driver<'_> {
                 counter!(AUTH, "result" => "busy").increment(1);
                 AuthOutcome::Unavailable
             }
-            Login::Verified(user, secret) => match self.log_in(tls, user, Some(secret)) {
+            Login::Verified(user, secret) => match self.log_in(tls, user, Some(secret), None) {
                 Ok(_) => AuthOutcome::Accepted,
                 Err(cause) => self.refuse_login(cause).await,
             },
@@ -105,7 +109,7 @@ impl Driver<'_> {
             // RFC 5802 §5: the client has nothing to send after the server's last message; in SMTP it sends an empty
             // line.
             (_, Some(Scram::Proven(user, secret))) if message.expose().is_empty() => {
-                self.log_in(tls, user, Some(secret)).map(AuthOutcome::AcceptedAs)
+                self.log_in(tls, user, Some(secret), None).map(AuthOutcome::AcceptedAs)
             }
             (_, Some(Scram::Proven(..)) | None) => Ok(AuthOutcome::Malformed),
         };
@@ -176,7 +180,7 @@ impl Driver<'_> {
         if !wanted.is_empty() && Credential::canonical_user(wanted) != user {
             return Err("the certificate stands for another user");
         }
-        self.log_in(tls, user, None).map(AuthOutcome::AcceptedAs)
+        self.log_in(tls, user, None, None).map(AuthOutcome::AcceptedAs)
     }
 
     /// The credential that the client's certificate maps to, if exactly one does and it may be used here.
@@ -212,7 +216,12 @@ impl Driver<'_> {
                 return None;
             }
         };
-        let auth = SessionAuth { user: Some(&user), proof: Proof::Certificate(&shown), ..self.session_auth(true)? };
+        let auth = SessionAuth {
+            user: Some(&user),
+            account: None,
+            proof: Proof::Certificate(&shown),
+            ..self.session_auth(true)?
+        };
         let permitted = policy::auth(&view, &auth);
         counter!(AUTH, "result" => if permitted { "verified" } else { "refused" }).increment(1);
         tracing::debug!(
@@ -251,16 +260,23 @@ impl Driver<'_> {
     }
 
     /// Logs the session in as `user` if its connector accepts this login.
-    fn log_in(&mut self, tls: bool, user: String, secret: Option<SecretId>) -> Result<String, &'static str> {
-        let before = (self.user.take(), self.secret.take());
-        (self.user, self.secret) = (Some(user.clone()), secret);
+    pub(super) fn log_in(
+        &mut self,
+        tls: bool,
+        user: String,
+        secret: Option<SecretId>,
+        account: Option<AccountLogin>,
+    ) -> Result<String, &'static str> {
+        let before = (self.user.take(), self.secret.take(), self.account.take());
+        (self.user, self.secret, self.account) = (Some(user.clone()), secret, account);
         let view = self.shared.view();
-        if self.session_auth(tls).is_some_and(|auth| policy::auth(&view, &auth)) {
+        if let Some(auth) = self.session_auth(tls).filter(|auth| policy::auth(&view, auth)) {
             counter!(AUTH, "result" => "verified").increment(1);
-            self.shared.options.usages.count_login(&user, now_ms());
+            let credential = policy::credential(&view, &auth, auth.connector);
+            self.shared.options.usages.count_login(credential.map_or(&user, |credential| &credential.user), now_ms());
             return Ok(user);
         }
-        (self.user, self.secret) = before;
+        (self.user, self.secret, self.account) = before;
         Err("the connector takes no mail from credentials")
     }
 
@@ -277,14 +293,14 @@ impl Driver<'_> {
     }
 
     /// Counts a failed login, and refuses it.
-    async fn refuse_login(&mut self, cause: &'static str) -> AuthOutcome {
+    pub(super) async fn refuse_login(&mut self, cause: &str) -> AuthOutcome {
         let user = Credential::canonical_user(self.context.user.get_or_insert_default());
         self.shared.options.counts.failed_login(self.source, &user);
         self.delay_refusal(cause).await
     }
 
     /// Delays the reply to a failed login.
-    async fn delay_refusal(&mut self, cause: &'static str) -> AuthOutcome {
+    pub(super) async fn delay_refusal(&mut self, cause: &str) -> AuthOutcome {
         counter!(AUTH, "result" => "refused").increment(1);
         let Some(opened) = &self.opened else { return AuthOutcome::Refused };
         self.context.cause = self.login_cause(cause);

@@ -1,6 +1,7 @@
 //! Drives a `smtp::Session` on a socket: passes bytes in and carries out the actions that come out. Every wait has a
 //! deadline. The `250` after mail data is sent only after the spool has committed the message.
 
+mod account;
 mod answers;
 mod causes;
 mod decisions;
@@ -38,6 +39,7 @@ use super::opening::{Opened, connector_tls, facts, server_tls, session_config, t
 use super::policy::SessionAuth;
 use super::prefixed::Prefixed;
 use crate::counts::OpenCount;
+use crate::directory::AccountLogin;
 use crate::records::protocol_log::Transcript;
 use crate::records::sessions::SessionEntry;
 use crate::tls::Wanted;
@@ -86,6 +88,7 @@ pub(super) async fn session(shared: &Arc<Shared>, tcp: TcpStream, rest: Vec<u8>,
         certificate: tls,
         user: None,
         secret: None,
+        account: None,
         certificate_user: None,
         shown: None,
         binding: Binding::default(),
@@ -137,6 +140,7 @@ pub(super) async fn probe(shared: &Arc<Shared>, tcp: TcpStream, by: PeerInfo, im
         counted: None,
         user: None,
         secret: None,
+        account: None,
         certificate_user: None,
         shown: None,
         binding: Binding::default(),
@@ -178,6 +182,8 @@ pub(super) struct Driver<'a> {
     /// The credential that the client logged in with.
     user: Option<String>,
     secret: Option<SecretId>,
+    /// The account of a directory that it logged in with; `user` is then its name.
+    account: Option<AccountLogin>,
     /// The credential that the client's certificate maps to.
     certificate_user: Option<String>,
     /// The client's certificate.
@@ -413,6 +419,7 @@ impl Driver<'_> {
             source: opened.source,
             tls,
             user: self.user.as_deref(),
+            account: self.account.as_ref().map(|login| &*login.account),
             proof: match (self.secret, &self.shown) {
                 (Some(secret), _) => Proof::Password(secret),
                 (None, Some(shown)) => Proof::Certificate(shown.judged()),

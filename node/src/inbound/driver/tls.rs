@@ -35,7 +35,7 @@ impl Driver<'_> {
     pub(super) async fn run_start_tls(&mut self, stream: Prefixed<TcpStream>, mut session: Session) {
         let Some(encrypted) = self.handshake(stream, false).await else { return };
         // RFC 3207 §4.2: the server discards all knowledge about the client.
-        (self.user, self.secret, self.scram) = (self.certificate_user.clone(), None, None);
+        (self.user, self.secret, self.account, self.scram) = (self.certificate_user.clone(), None, None, None);
         session.handle_tls_established(now());
         self.run_inside_tls(encrypted, session).await;
     }

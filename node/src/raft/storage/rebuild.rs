@@ -121,6 +121,6 @@ impl RaftHandle {
     pub fn encode_backup(&self) -> std::io::Result<Vec<u8>> {
         let view = self.current_view();
         let last = LogPosition { term: self.status().term, index: view.revision }.log_id(self.node_id());
-        encode_state(&AppliedRecord::new(Some(last), &StoredMembership::default()), &view.state)
+        encode_state(&AppliedRecord::new(Some(last), &StoredMembership::default()), &view.state.without_accounts())
     }
 }

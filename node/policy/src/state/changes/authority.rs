@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::credential::Directory;
 use crate::route::Alert;
 use crate::state::apply::{Done, put};
 use crate::state::refusals::{denied, uninitialised};
@@ -47,6 +48,8 @@ pub enum Resealed {
     OidcSecret { secret: String },
     /// The URL of a receiver of alerts.
     AlertUrl { alert: String, url: String },
+    /// The password with which nodes search a directory.
+    DirectoryPassword { directory: String, password: String },
 }
 
 pub(in crate::state) fn put_authority(
@@ -69,7 +72,12 @@ pub(in crate::state) fn put_authority(
     }
     touched.sort();
     touched.dedup();
-    Ok(Done { touched, what: new.what.clone(), ..Done::default() })
+    let mut done = Done { touched, what: new.what.clone(), ..Done::default() };
+    // Cached passwords are too many to seal again in one change, and the next login of each stores it anew.
+    if !new.resealed.is_empty() && super::directories::remove_accounts(state, &mut done, |_| true) > 0 {
+        done.warnings.push("the cache of directory accounts is empty until each has logged in again".to_owned());
+    }
+    Ok(done)
 }
 
 /// Refuses if an object with a secret was changed since: its new secret would be lost.
@@ -79,9 +87,10 @@ fn check_unchanged(state: &ClusterState, base: u64) -> Result<(), Refusal> {
     let routes = state.routes.values().map(|found| found.revision);
     let dkim = state.dkim.values().map(|found| found.revision);
     let alerts = state.alerts.values().map(|found| found.revision);
+    let directories = state.directories.values().map(|found| found.revision);
     let in_settings = [&state.settings.sealed_proxy_password, &state.settings.sealed_oidc_secret];
     let settings = in_settings.iter().any(|sealed| !sealed.is_empty()).then_some(state.settings.revision);
-    match certificates.chain(fronts).chain(routes).chain(dkim).chain(alerts).chain(settings).max() {
+    match certificates.chain(fronts).chain(routes).chain(dkim).chain(alerts).chain(directories).chain(settings).max() {
         Some(newest) if newest > base => Err(denied(
             "PH-TLS-010",
             "a certificate, front, route or DKIM key was changed in the meantime",
@@ -123,6 +132,12 @@ fn replace(state: &mut ClusterState, revision: u64, secret: &Resealed) -> Option
             let changed = Alert { sealed_url: url.clone(), ..(*state.alerts.get(alert)?.value).clone() };
             put(&mut state.alerts, revision, alert.clone(), Arc::new(changed));
             Some(ObjectKey::Alert(alert.clone()))
+        }
+        Resealed::DirectoryPassword { directory, password } => {
+            let changed =
+                Directory { sealed_password: password.clone(), ..(*state.directories.get(directory)?.value).clone() };
+            put(&mut state.directories, revision, directory.clone(), Arc::new(changed));
+            Some(ObjectKey::Directory(directory.clone()))
         }
         Resealed::OidcSecret { .. } if state.settings.sealed_oidc_secret.is_empty() => None,
         Resealed::OidcSecret { secret } => {

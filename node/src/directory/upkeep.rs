@@ -1,0 +1,175 @@
+//! Each node tries the servers of each directory regularly, and the leader compares the cache with the directory.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use posthouse_outbound::{LdapConnection, LdapError};
+use posthouse_policy::connector::quoted;
+use posthouse_policy::credential::{Directory, DirectoryKind, LdapUrl, LoginName};
+use posthouse_policy::state::{AccountChanges, StateView};
+use posthouse_runtime::clock::now_ms;
+use tokio::time::{Instant, sleep};
+
+use super::cache::renewed;
+use super::login::failures_max;
+use super::{Directories, schema};
+
+/// Time between two tests of a server, and between two readings of the cached accounts.
+const READING_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// Time between two looks for a server whose pause has ended.
+const TICK: Duration = Duration::from_secs(5);
+/// An account that has not logged in for so long is removed from the cache.
+const UNUSED_MS: i64 = 90 * 24 * 3600 * 1000;
+/// Accounts in one change of the cache.
+const BATCH: usize = 100;
+
+impl Directories {
+    /// Runs until the node stops.
+    pub(super) async fn keep_up(self) {
+        let (mut views, mut due) = (self.0.raft.view(), Instant::now());
+        loop {
+            let view = self.0.raft.current_view();
+            self.0
+                .health
+                .keep_only(|known| view.state.directories.get(&known.name).is_some_and(|now| *now.value == *known));
+            if views.wait_for(|view| !view.state.directories.is_empty()).await.is_err() {
+                return;
+            }
+            sleep(TICK).await;
+            let (view, is_due) = (self.0.raft.current_view(), Instant::now() >= due);
+            if is_due {
+                due = Instant::now() + READING_INTERVAL;
+            }
+            for directory in view.state.directories.values().map(|found| &*found.value) {
+                let (health, mut working) = (&self.0.health, None);
+                for server in &directory.servers {
+                    if (is_due || health.is_failing(directory, server))
+                        && health.passes_over(directory, server).is_none()
+                    {
+                        working = working.or(self.try_server(directory, server).await.ok());
+                    }
+                }
+                if let Some(mut connection) = working.filter(|_| self.0.raft.status().is_leader())
+                    && let Err(error) = self.read_accounts(&view, directory, &mut connection).await
+                {
+                    tracing::warn!(directory = %directory.name, %error, "the cached accounts could not be read");
+                }
+            }
+        }
+    }
+
+    /// Connects, and searches as a login does.
+    async fn try_server(&self, directory: &Directory, server: &LdapUrl) -> Result<LdapConnection, String> {
+        let tried = async {
+            let mut connection = self.open(directory, server).await?;
+            // Active Directory has the account for searches, which shows whether its groups can be read.
+            let own = directory.login_name(&directory.user.to_lowercase()).map(|(name, _)| name);
+            let any = || LoginName { short: Some("posthouse".to_owned()), principal: None };
+            match schema::account(&mut connection, directory, &own.unwrap_or_else(any)).await? {
+                Some(found) if found.unusable == Some(schema::UNREADABLE) => {
+                    Err(LdapError::Failed(format!("{} {}", found.account.user, schema::UNREADABLE)))
+                }
+                _ => Ok(connection),
+            }
+        };
+        self.0.health.note(directory, server, tried.await)
+    }
+
+    /// Compares every cached account with the directory.
+    async fn read_accounts(
+        &self,
+        view: &StateView,
+        directory: &Directory,
+        connection: &mut LdapConnection,
+    ) -> Result<(), LdapError> {
+        let (began_ms, state) = (now_ms(), &view.state);
+        let all: Vec<_> = state.accounts_of(&directory.name).collect();
+        for (index, batch) in all.chunks(BATCH).enumerate() {
+            let mut changes =
+                AccountChanges { directory: directory.name.clone(), since: view.revision, ..Default::default() };
+            for cached in batch {
+                let name = LoginName { short: Some(cached.account.short.clone()), principal: None };
+                let found = schema::account(connection, directory, &name).await?;
+                match renewed(state, cached, found.as_ref()).filter(|_| began_ms - cached.used_at_ms < UNUSED_MS) {
+                    None => changes.remove.push(cached.account.key()),
+                    Some(new) if new != ***cached => changes.put.push(new),
+                    Some(_) => {}
+                }
+            }
+            changes.read_at_ms = ((index + 1) * BATCH >= all.len()).then_some(began_ms);
+            let is_empty = changes.read_at_ms.is_none() && changes.put.is_empty() && changes.remove.is_empty();
+            if !is_empty && !self.propose(changes).await {
+                return Err(LdapError::Failed("the cluster did not store the result".to_owned()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Tries every server now, and makes the next logins ask the directory. Returns the result of each server. With
+    /// `is_first`, also reads the cached accounts and returns warnings about groups and lockouts.
+    pub async fn test(
+        &self,
+        view: &StateView,
+        directory: &Directory,
+        is_first: bool,
+    ) -> (Vec<Result<(), String>>, Vec<String>) {
+        self.forget_lookups(&directory.name);
+        let tried = join_all(directory.servers.iter().map(|server| self.try_server(directory, server))).await;
+        let results = tried.iter().map(|one| one.as_ref().map(drop).map_err(Clone::clone)).collect();
+        let Some(mut connection) = tried.into_iter().flatten().next().filter(|_| is_first) else {
+            return (results, Vec::new());
+        };
+        let warnings =
+            self.advise(view, directory, &mut connection).await.unwrap_or_else(|error| vec![error.to_string()]);
+        // Many accounts take longer than the caller waits, so the reading goes on without it.
+        let (this, view, directory) = (self.clone(), self.0.raft.current_view(), directory.clone());
+        let (sender, done) = tokio::sync::oneshot::channel();
+        self.0.scope.spawn_until_ended(async move {
+            _ = sender.send(this.read_accounts(&view, &directory, &mut connection).await)
+        });
+        _ = tokio::time::timeout(TICK, done).await;
+        (results, warnings)
+    }
+
+    async fn advise(
+        &self,
+        view: &StateView,
+        directory: &Directory,
+        connection: &mut LdapConnection,
+    ) -> Result<Vec<String>, LdapError> {
+        let (name, mut warnings) = (&directory.name, Vec::new());
+        let groups: Vec<_> =
+            view.state.credentials.values().map(|found| &found.value).filter(|one| one.directory == *name).collect();
+        for one in &groups {
+            if schema::groups(connection, directory, &one.group).await?.iter().all(|group| group.id != one.group_id) {
+                warnings.push(format!(
+                    "the group of credential \"{}\" is not called {} any more: it was renamed or deleted   posthousectl \
+                     credential set {} --group NAME",
+                    one.user, one.group, quoted(&one.user)
+                ));
+            }
+        }
+        if groups.is_empty() {
+            warnings.push(format!(
+                "no credential names a group of it, so no account logs in   posthousectl credential create NAME --directory \
+                 {name} --group GROUP --own-addresses"
+            ));
+        }
+        let (threshold, nodes) = (schema::lockout(connection, directory).await?.threshold, view.state.members.len());
+        let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
+        match failures_max(directory, threshold, nodes) {
+            Some(most) if threshold > 0 && most.saturating_add(nodes) > threshold => warnings.push(format!(
+                "the domain locks an account after {threshold} wrong passwords, which {nodes} nodes together can reach   \
+                 raise its lockout threshold to {}",
+                most.saturating_add(nodes)
+            )),
+            None if directory.kind == DirectoryKind::Ldap => warnings.push(format!(
+                "wrong passwords are tried without a limit   if the server locks accounts: posthousectl directory set {name} \
+                 --failures-max N"
+            )),
+            _ => {}
+        }
+        warnings.extend(view.state.scram_warnings());
+        Ok(warnings)
+    }
+}
