@@ -123,6 +123,13 @@ pub(super) fn describe(page: &mut Page, request: &ExplainIpRequest, reply: &Expl
         connector => format!("gets connector {connector} (range: {range})"),
     };
     page.line(&format!("{} on port {}{local} {decides}.", request.ip, request.port));
+    for step in reply.steps.iter().filter(|_| !is_wide) {
+        if let Some((_, sender)) = step.detail.split_once("; the message goes on from ") {
+            page.line(&format!("The sender becomes {sender}"));
+        } else if step.step.starts_with("alias ") {
+            page.line(&format!("{}, by {}", step.detail, step.step));
+        }
+    }
     if is_accepted && !reply.next_hop.is_empty() {
         // The cluster writes `HOST:PORT via route "NAME"`.
         let next_hop = match reply.next_hop.split_once(" via route ") {
