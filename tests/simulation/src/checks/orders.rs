@@ -75,6 +75,12 @@ pub(crate) fn acknowledged(number: usize) {
     });
 }
 
+/// A quota holds a message from its first write on, so every copy has the hold.
+pub(super) fn held_by_quota(message: &mut Message) {
+    journal::count("messages that a quota holds", 1);
+    message.order = Some(Ordered { order: Order::Hold, at_ms: true_ms(), had_two_places: true, is_binding: true });
+}
+
 pub(crate) fn all_are_released() {
     ARE_RELEASED.set(true);
 }

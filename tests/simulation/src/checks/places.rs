@@ -180,6 +180,9 @@ fn update(host: usize, id: u64) {
         for (_, other) in message.records.iter().filter(|(key, _)| key.1 == id && record.is_report) {
             message.reports_copied.extend(other.place_for.intersection(&record.place_for).cloned());
         }
+        if message.ids.is_empty() && record.is_held {
+            super::orders::held_by_quota(message);
+        }
         message.ids.insert(record.id.clone());
         let told = (before.as_ref() != Some(&record)).then(|| format!("has {record}"));
         message.records.insert((host, id), record);

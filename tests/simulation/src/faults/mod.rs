@@ -50,7 +50,7 @@ kinds! {
     Drain: Nothing, MoveQueue: Moves, Remove: Leaves, RemoveByForce: Forgets, JoinAgain: Forgets, Recover: TurnsBack,
     Restore: TurnsBack, NewCluster: TurnsBack, DeliverAlone: Unfences, Label: Nothing, CopiesUnwanted: Nothing,
     Withdraw: Nothing, Hold: Nothing, Delete: Nothing, Redirect: Nothing, Bounce: Nothing,
-    Resend: Nothing, Purge: Nothing,
+    Resend: Nothing, Purge: Nothing, Quota: Nothing,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -89,6 +89,11 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
             };
             admin!(world, member(world).await?, remove_allowlist_entries, request)?;
         }
+        Kind::Quota => {
+            administrator::change_connectors(world, |connector| connector.recipients_per_day = Some(10)).await?;
+            sleep(lasts_ms.min(40_000)).await;
+            administrator::change_connectors(world, |connector| connector.recipients_per_day = Some(0)).await?;
+        }
         Kind::Hold => strike.order(Order::Hold).await?,
         Kind::Delete => strike.order(Order::Delete).await?,
         Kind::Redirect => strike.order(Order::Redirect).await?,

@@ -47,6 +47,12 @@ pub(crate) const STORIES: &[Story] = &[
         ..ANY
     },
     Story {
+        name: "a quota holds a flood, and its node is lost",
+        steps: &[(0, Quota, Hero, 30), (2, Burst, Hero, 0), (6, Burst, Hero, 0), (12, Destroy, Hero, 20)],
+        connectors: Some(&[Require]),
+        ..ANY
+    },
+    Story {
         name: "copies rot, and then their messages are lost",
         nodes: &[2, 3, 3],
         steps: &[(0, CopyRots, Shadow, 0), (1, CopyRots, Shadow, 0), (3, Stop, Shadow, 1), (25, Destroy, Hero, 5)],
