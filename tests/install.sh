@@ -35,7 +35,8 @@ command -v npm >/dev/null || install_packages nodejs npm
 # These versions run on the Node of every supported Debian and Ubuntu; later ones ask for more.
 modules=(nodemailer@7 eslint@9 @eslint/js@9 globals@16 typescript@5)
 if [ "${2:-}" = --extended ]; then
-    install_packages chromium fonts-inter
+    install_packages chromium fonts-inter faketime slapd \
+        samba samba-ad-dc samba-ad-provision samba-dsdb-modules samba-vfs-modules winbind ldb-tools
     # playwright-core downloads no browser.
     modules+=(playwright-core@1 axe-core@4)
     if ! command -v pwsh >/dev/null && command -v micromamba >/dev/null && [ ! -e "$tools/powershell/bin/pwsh" ]; then

@@ -14,10 +14,10 @@ unpack() {
     for package in "$work"/*.deb; do dpkg-deb -x "$package" "$work/unpacked"; done
 }
 
-if [ ! -x "$into/usr/sbin/postconf" ] && unpack postfix; then
+if [ ! -x "$into/usr/sbin/postalias" ] && unpack postfix; then
     mkdir -p "$into/usr/sbin" "$into/usr/lib"
     cp -r "$work/unpacked/usr/lib/postfix" "$into/usr/lib/"
-    cp "$work"/unpacked/usr/sbin/{smtp-sink,postmap,postconf} "$into/usr/sbin/"
+    cp "$work"/unpacked/usr/sbin/{smtp-sink,postmap,postconf,postalias} "$into/usr/sbin/"
 fi
 if [ ! -x "$into/exim/exim4" ] && unpack exim4-daemon-light libidn12; then
     mkdir -p "$into/exim"

@@ -138,6 +138,30 @@ certificates = ["subject:CN=mfp-3,O=Corp", "dns:mfp-3.corp.example"]
 expires = 2027-12-31T08:00:00Z
 scram = true
 password = true
+recipients_per_day = 500
+over_quota = "defer"
+
+[credential.printers]
+directory = "corp"
+group = "SMTP-Relay"
+own_addresses = true
+
+[directory.corp]
+servers = ["ldaps://dc1.corp.example", "ldap://dc2.corp.example"]
+user = "svc@corp.example"
+offline_for = "72h"
+failures_max = 2
+
+[alert.ops]
+proxy = "proxy.corp.example:3128"
+
+[alias]
+"Root" = ["ops@corp.example", "oncall@corp.example"]
+"* on every" = "qa@corp.example"
+"@old.example" = { to = "@partner.example", open_relay = true }
+
+[rewrite]
+"* on every" = { to = "scan@corp.example", from_line = true }
 "#;
 
 /// Without what only files have.

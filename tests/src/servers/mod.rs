@@ -1,6 +1,8 @@
 //! Servers inside the test: next hops, name servers and the endpoints of providers.
 
+pub mod alert_receiver;
 pub mod bind;
+pub mod directory;
 pub mod http_proxy;
 pub mod mail_server;
 pub mod name_server;

@@ -25,7 +25,7 @@ pub struct Postfix {
 impl Postfix {
     /// The program that `tests/third_party.sh` unpacks last.
     pub fn program() -> PathBuf {
-        third_party("usr/sbin/postconf")
+        third_party("usr/sbin/postalias")
     }
 
     /// Starts it, as root. The files in `tables` stand for those in `/etc/postfix`.
@@ -37,7 +37,9 @@ impl Postfix {
         let libraries = third_party("usr/lib/postfix").display().to_string();
         let fixed = FIXED.replace("DIR", here).replace("LIBRARIES", &libraries);
         fs::write(path.join("main.cf"), format!("{USUAL}{}\n{fixed}", own(main_cf))).unwrap();
-        fs::write(path.join("master.cf"), format!("{addr} inet n - n - - smtpd\n{SERVICES}")).unwrap();
+        let local = if tables.join("aliases").exists() { "- n n - - local" } else { "- - n - - discard" };
+        let services = format!("{addr} inet n - n - - smtpd\nlocal unix {local}\n{SERVICES}");
+        fs::write(path.join("master.cf"), services).unwrap();
         // Postfix waits for a second before it reads a file that has just been changed.
         fs::File::open(path.join("main.cf")).unwrap().set_modified(UNIX_EPOCH).unwrap();
         fs::write(path.join("resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
@@ -49,7 +51,11 @@ impl Postfix {
             let (name, copy) = (table.file_name().into_string().unwrap(), path.join(table.file_name()));
             fs::write(&copy, own(&fs::read_to_string(table.path()).unwrap())).unwrap();
             if main_cf.contains(&format!("hash:/etc/postfix/{name}")) {
-                tool(path, "postmap", &[&format!("hash:{}", copy.display())]);
+                tool(
+                    path,
+                    if name == "aliases" { "postalias" } else { "postmap" },
+                    &[&format!("hash:{}", copy.display())],
+                );
             }
         }
         // The mount is seen by Postfix alone.
@@ -73,8 +79,9 @@ impl Postfix {
     /// Waits until each message has been delivered, returned or deferred.
     pub fn wait_until_idle(&self) {
         let is_empty = |queue: &str| fs::read_dir(self.dir.path().join("queue").join(queue)).unwrap().next().is_none();
-        // In the order in which a message passes them.
-        until(START, "Postfix has tried every message", || (is_empty("incoming") && is_empty("active")).then_some(()));
+        // In the order in which a message passes them. A local alias makes a new message before the old message leaves the queue.
+        let queues = ["incoming", "active", "incoming", "active"];
+        until(START, "Postfix has tried every message", || queues.into_iter().all(is_empty).then_some(()));
     }
 
     pub fn log(&self) -> String {
@@ -130,6 +137,7 @@ smtpd_error_sleep_time = 0
 smtpd_hard_error_limit = 1000
 in_flow_delay = 0
 smtp_sasl_security_options = noanonymous
+mailbox_transport = discard
 ";
 
 const FOLDERS: [&str; 12] = [
@@ -165,6 +173,5 @@ relay unix - - n - - smtp
 error unix - - n - - error
 retry unix - - n - - error
 discard unix - - n - - discard
-local unix - - n - - discard
 virtual unix - - n - - discard
 ";

@@ -151,6 +151,10 @@ impl TokenEndpoint {
 
 /// The first line of a request, and the form in its body.
 pub(super) fn request(stream: &mut impl Talk) -> Result<(String, Form)> {
+    request_with_body(stream).map(|(request, body)| (request, form(&body)))
+}
+
+pub(super) fn request_with_body(stream: &mut impl Talk) -> Result<(String, String)> {
     let request = stream.line()?;
     let mut length = 0;
     loop {
@@ -164,7 +168,7 @@ pub(super) fn request(stream: &mut impl Talk) -> Result<(String, Form)> {
     }
     let mut body = vec![0; length];
     stream.read_exact(&mut body)?;
-    Ok((request, form(&String::from_utf8(body).unwrap())))
+    Ok((request, String::from_utf8(body).unwrap()))
 }
 
 pub(super) fn reply(stream: &mut impl Talk, status: u16, header: &str, body: &str) -> Result<()> {

@@ -5,5 +5,6 @@ mod console;
 mod delivery;
 mod durability;
 mod front;
+mod moving_in;
 mod operations;
 mod receiving;

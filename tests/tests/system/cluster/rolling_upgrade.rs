@@ -96,6 +96,22 @@ fn upgrade_under_load(old: &Path, level: u32) {
             let (code, said) = cluster.ctl.fails(&label);
             assert!(code != 0 && said.contains("cluster upgrade finish"), "a new change too early: {code}: {said}");
         }
+        let url = cluster.path().join("url");
+        std::fs::write(&url, "https://localhost:1/").unwrap();
+        for change in [
+            "alias add root --to ops@corp.example",
+            "rewrite add a@corp.example --to b@corp.example",
+            "connector set printers --recipients-per-day 5",
+            "credential set scanner@corp.example --recipients-per-hour 5",
+            &format!("alert add ops --url-file {}", url.display()),
+            &format!(
+                "directory add a --server ldaps://localhost:1 --user a --offline-for 1h --password-file {}",
+                url.display()
+            ),
+        ] {
+            let (code, said) = cluster.ctl.line(&format!("{change} --endpoint {}", cluster.nodes[order[0]].rpc));
+            assert!(code != 0 && said.contains("cluster upgrade finish"), "{change} too early: {code}: {said}");
+        }
         order[1..].iter().for_each(|index| change_program(&mut cluster, *index, &new));
         let back = if is_full() { &order[..] } else { &order[..1] };
         back.iter().for_each(|index| change_program(&mut cluster, *index, old));

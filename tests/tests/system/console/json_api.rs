@@ -4,8 +4,8 @@
 use std::process::Command;
 
 use posthouse_tests::clients::visitor::{CONSOLE, Page};
-use posthouse_tests::needs::{Need, skip};
-use posthouse_tests::tools::tools;
+use posthouse_tests::needs::skip;
+use posthouse_tests::tools::powershell;
 use posthouse_tests::{TestCluster, claims, needs};
 use serde_json::Value;
 
@@ -52,16 +52,11 @@ fn scripts_call_the_service_by_https() {
 #[test]
 #[ignore = "extended: needs PowerShell"]
 fn the_examples_for_powershell_work() {
-    // No distribution has a package of it.
-    let Some(pwsh) =
-        ["pwsh".into(), tools().join("powershell/bin/pwsh")].into_iter().find(|path| path.missing().is_none())
-    else {
-        return skip("needs pwsh, or micromamba to install it");
-    };
-    let (cluster, mut shell) = (TestCluster::start_with(CONSOLE), Command::new(pwsh));
-    shell.env("SSL_CERT_FILE", cluster.authority()).env("DOTNET_ROOT", tools().join("powershell/lib/dotnet"));
-    shell.env("POWERSHELL_TELEMETRY_OPTOUT", "1").env("POWERSHELL_UPDATECHECK", "Off");
-    examples(&cluster, "powershell", shell.args(["-NoProfile", "-Command"]));
+    let cluster = TestCluster::start_with(CONSOLE);
+    match powershell(&cluster.authority()) {
+        Some(mut shell) => examples(&cluster, "powershell", &mut shell),
+        None => skip("needs pwsh, or micromamba to install it"),
+    }
 }
 
 fn the_examples_for_curl_work(cluster: &TestCluster) {

@@ -372,6 +372,7 @@ fn refusals_have_the_documented_text() {
         scope.spawn(|| checks(scene));
     });
     rule(&cluster, &scene);
+    aliases_and_quotas(&cluster, &scene);
     pressure(&cluster, &scene);
     for (limit, source, code, reason) in [
         ("recipients", "127.0.71.9", "452", "4.5.3"),
@@ -419,6 +420,30 @@ fn rule(cluster: &TestCluster, scene: &Scene) {
         wire.expect_to(line, expected).unwrap();
     }
     must(wire.command("RCPT TO:<x@ruled.example>"), "550 5.7.1 Delivery not authorized, message refused");
+}
+
+/// A circle that only one name of a domain meets, and a used quota.
+fn aliases_and_quotas(cluster: &TestCluster, scene: &Scene) {
+    let (ctl, source) = (&cluster.ctl, "127.0.75.1");
+    ctl.says("alias add x@b.example --to x@a.example", 0, &[]);
+    ctl.says("alias add @a.example --to @b.example", 0, &[]);
+    let create = format!("connector create counted --template anonymous-relay --from {source}");
+    ctl.says(&format!("{create} --recipients-per-day 1 --tarpit-interval 0s"), 0, &[]);
+    let mut wire = scene.open(source, 25).unwrap();
+    for (line, expected) in [EHLO, MAIL] {
+        wire.expect_to(line, expected).unwrap();
+    }
+    must(wire.command("RCPT TO:<x@a.example>"), "451 4.3.5 The aliases of this recipient cannot be resolved");
+    for (line, expected) in [("RCPT TO:<y@a.example>", "250"), ("DATA", "354"), ("Subject: a\r\n\r\na\r\n.", "250")] {
+        wire.expect_to(line, expected).unwrap();
+    }
+    for (action, words) in [
+        ("defer", "451 4.7.1 Quota of recipients is used up, try again later"),
+        ("reject", "550 5.7.1 Quota of recipients is used up"),
+    ] {
+        ctl.ok(&["connector", "set", "counted", "--over-quota", action]);
+        must(wire.command(MAIL.0), words);
+    }
 }
 
 /// An overloaded node refuses messages, not connections.

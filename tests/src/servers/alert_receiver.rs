@@ -1,0 +1,46 @@
+//! A chat inside the test, which receives alerts by HTTPS.
+
+use std::net::{SocketAddr, TcpListener};
+use std::sync::{Arc, Mutex};
+
+use serde_json::Value;
+
+use super::tls_server::TlsServer;
+use super::token_endpoint::{reply, request_with_body};
+
+/// Runs until the process ends.
+#[derive(Clone)]
+pub struct AlertReceiver {
+    addr: SocketAddr,
+    alerts: Arc<Mutex<Vec<Value>>>,
+}
+
+/// The only path that it serves.
+const PATH: &str = "/hooks/s3cret-path";
+
+impl AlertReceiver {
+    pub fn start(tls: &TlsServer) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let receiver = Self { addr: listener.local_addr().unwrap(), alerts: Arc::default() };
+        let (alerts, tls) = (Arc::clone(&receiver.alerts), tls.clone());
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten().map(|stream| tls.accept(stream)) {
+                let Ok((line, body)) = request_with_body(&mut stream) else { continue };
+                let is_known = line == format!("POST {PATH} HTTP/1.1");
+                alerts.lock().unwrap().extend(is_known.then(|| serde_json::from_str(&body).unwrap()));
+                _ = reply(&mut stream, if is_known { 200 } else { 404 }, "", "ok");
+            }
+        });
+        receiver
+    }
+
+    pub fn url(&self) -> String {
+        format!("https://{}{PATH}", self.addr)
+    }
+
+    /// The alerts so far in this state whose key begins with `key`.
+    pub fn alerts(&self, key: &str, state: &str) -> Vec<Value> {
+        let is_wanted = |alert: &&Value| alert["key"].as_str().unwrap().starts_with(key) && alert["state"] == state;
+        self.alerts.lock().unwrap().iter().filter(is_wanted).cloned().collect()
+    }
+}
