@@ -12,3 +12,4 @@ pub mod log_output;
 pub mod shutdown;
 pub mod system;
 pub mod text_file;
+pub mod text_lines;
