@@ -142,7 +142,7 @@ pub(crate) enum Command {
     Diff(apply::DiffArgs),
     /// Change the cluster to match files
     Apply(apply::ApplyArgs),
-    /// Make such files of the configuration of Exchange, Postfix or IIS
+    /// Make such files from Exchange, Postfix or IIS; list their clients
     #[command(subcommand)]
     Import(import::ImportCommand),
     /// Clusters that this account can reach
@@ -266,7 +266,7 @@ pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure>
         Command::Message(command) => message::run(command, &console).await,
         Command::Tls(command) => tls::run(command, &console).await,
         Command::History(command) => history::run(command, &console).await,
-        Command::Import(command) => import::run(command, &console),
+        Command::Import(command) => import::run(command, &console).await,
         Command::Backup(command) => backup::run(command, &console).await,
         Command::User(command) => user::run(command, &console).await,
         Command::Console(args) => user::run_console(args, &console).await,

@@ -789,6 +789,13 @@ pub const ALL: &[ProblemCode] = &[
         "Export it with the command that the error names, or correct that line.",
     ),
     row(
+        "PH-IMPORT-002",
+        Exit::Invalid,
+        "A log of another mail server cannot be read.",
+        "The file is damaged, or is no tracking log or receive protocol log of Exchange and no log of Postfix. A line that is left out can be the only trace of a device.",
+        "Copy the file from the server again, or add --skip-damaged.",
+    ),
+    row(
         "PH-JOIN-001",
         Exit::No,
         "The join token was refused.",

@@ -1,9 +1,10 @@
 //! `import`: the configuration of Exchange, Postfix or IIS as files for `diff -f` and `apply -f`. It reads what these
-//! programs export, and asks no cluster.
+//! programs export, and asks no cluster. `clients` reads their logs instead.
 //!
 //! Each importer makes `Version`s: a server's receive connectors in our words. `servers` makes one connector of those
 //! that several servers have. A right to relay is written only where an export has it.
 
+mod clients;
 mod clixml;
 mod domains;
 mod exchange;
@@ -51,6 +52,8 @@ pub(crate) enum ImportCommand {
     Postfix(PostfixArgs),
     /// The SMTP service of IIS 6, which Windows Server had until 2022
     IisSmtp(IisArgs),
+    /// List who uses the old server, from the logs of Exchange or Postfix
+    Clients(clients::ClientsArgs),
 }
 
 /// Options of `import exchange`.
@@ -130,9 +133,10 @@ struct OutputFlags {
 ///
 /// # Errors
 /// When a file cannot be read for certain, or the directory cannot be written.
-pub(crate) fn run(command: ImportCommand, console: &Console) -> Result<Exit, Failure> {
+pub(crate) async fn run(command: ImportCommand, console: &Console) -> Result<Exit, Failure> {
     let mut findings = Findings::default();
     let (product, output, found) = match command {
+        ImportCommand::Clients(args) => return clients::run(args, console).await,
         ImportCommand::Exchange(ExchangeArgs { mut files, permissions, output }) => {
             files.extend(permissions);
             ("Exchange", output, exchange::read(&files, &mut findings)?)

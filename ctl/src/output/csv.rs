@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::terminal::printable;
 
 /// A row for each item, with the fields and exact values that JSON has; the field `name` comes first.
-pub(super) fn of_items(items: &[Value], name: &str, headers: bool) -> io::Result<String> {
+pub(crate) fn of_items(items: &[Value], name: &str, headers: bool) -> io::Result<String> {
     let keys: BTreeSet<&str> =
         items.iter().filter_map(Value::as_object).flatten().map(|(key, _)| key.as_str()).collect();
     let keys: Vec<&str> = std::iter::once(name).chain(keys.into_iter().filter(|key| *key != name)).collect();

@@ -9,6 +9,7 @@ mod endpoints;
 mod fake;
 mod fronts;
 mod import;
+mod import_clients;
 mod import_exports;
 mod import_postfix;
 mod lists;

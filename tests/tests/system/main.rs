@@ -6,5 +6,6 @@ mod delivery;
 mod durability;
 mod front;
 mod moving_in;
+mod old_server;
 mod operations;
 mod receiving;

@@ -10,4 +10,4 @@ pub(crate) mod paging;
 pub(crate) mod ranges;
 pub(crate) mod risks;
 pub(crate) mod tested;
-pub(super) mod usage;
+pub(crate) mod usage;

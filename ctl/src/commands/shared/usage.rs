@@ -29,3 +29,15 @@ pub(in crate::commands) fn before(scope: Option<&UsageScope>, ago: std::time::Du
     let now: Timestamp = scope?.answered_at.parse().ok()?;
     now.checked_sub(ago).ok()
 }
+
+/// A warning if `period` is too short to show a device that sends once a month.
+pub(crate) fn short_period(period: jiff::SignedDuration) -> Option<String> {
+    const DAYS_MIN: i64 = 35;
+    let days = match period.as_hours() / 24 {
+        DAYS_MIN.. => return None,
+        ..=0 => "less than a day".to_owned(),
+        1 => "only 1 day".to_owned(),
+        days => format!("only {days} days"),
+    };
+    Some(format!("{days}: with less than {DAYS_MIN} days, a device that sends once a month can be missing"))
+}

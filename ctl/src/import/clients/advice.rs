@@ -1,0 +1,217 @@
+//! Turns the fixes that `explain` gives for one message into commands for many clients, which work one after another:
+//! none has a placeholder, creates what another has created, or takes back what another has allowed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use posthouse_policy::connector::{SenderPattern, quoted};
+use posthouse_proto::v1::{Connector, ExplainIpReply, ExplainIpRequest};
+use serde::Serialize;
+
+use super::inventory::Scope;
+use crate::error::Failure;
+
+const PROGRAM: &str = "posthousectl ";
+const SENDER: &str = " --sender ";
+const SIZE: &str = " --max-message-size ";
+/// The connector that is proposed if the cluster has no relay connector, or several.
+const NEW_CONNECTOR: &str = "old-clients";
+
+/// A step that helps a refused client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Advice {
+    pub(super) text: String,
+    /// Empty if the step is not one of `posthousectl`.
+    pub(super) command: String,
+}
+
+impl Advice {
+    pub(super) fn words(text: impl Into<String>) -> Self {
+        Self { text: text.into(), command: String::new() }
+    }
+
+    fn command(text: impl Into<String>, arguments: &str) -> Self {
+        Self { text: text.into(), command: format!("{PROGRAM}{arguments}") }
+    }
+}
+
+pub(super) struct Adviser {
+    connectors: Vec<Connector>,
+    /// The connector for clients that are to relay.
+    relay: String,
+    /// The administrator has named it.
+    is_chosen: bool,
+    /// The address with which a command creates it; `None` if it exists, or until then.
+    first_address: Option<IpAddr>,
+}
+
+/// A message that the cluster would refuse.
+pub(super) struct Refused<'a> {
+    pub(super) address: IpAddr,
+    pub(super) is_shared: bool,
+    pub(super) request: &'a ExplainIpRequest,
+    pub(super) reply: &'a ExplainIpReply,
+}
+
+impl Adviser {
+    pub(super) fn try_new(connectors: Vec<Connector>, chosen: Option<String>) -> Result<Self, Failure> {
+        let is_unfit = |name: &str| {
+            connectors
+                .iter()
+                .any(|found| found.name == name && (found.relay != "external" || found.enabled == Some(false)))
+        };
+        if let Some(name) = chosen.as_deref().filter(|name| is_unfit(name)) {
+            let fix = "name a connector with RELAY external in posthousectl connector list, or a new name";
+            return Err(Failure::usage(
+                format!("connector \"{name}\" does not relay"),
+                "clients would still be refused there",
+                fix,
+            ));
+        }
+        let mut names =
+            std::iter::once(NEW_CONNECTOR.to_owned()).chain((2..).map(|number| format!("{NEW_CONNECTOR}-{number}")));
+        let (is_chosen, relay) =
+            (chosen.is_some(), chosen.or_else(|| names.find(|name| !is_unfit(name))).unwrap_or_default());
+        Ok(Self { connectors, relay, is_chosen, first_address: None })
+    }
+
+    pub(super) fn advise(&mut self, refused: &Refused<'_>, scope: &Scope) -> Vec<Advice> {
+        if let Some(advice) = self.offer_logins(refused) {
+            return vec![advice];
+        }
+        let fixes = refused.reply.fixes.iter().map(|fix| match fix.split_once(PROGRAM) {
+            Some((text, arguments)) => Advice::command(text.trim_end_matches([':', ' ']), arguments),
+            None => Advice::words(fix),
+        });
+        let (domains, others): (Vec<Advice>, Vec<Advice>) = fixes.partition(|fix| added_domain(fix).is_some());
+        // `explain` names both ways, because it cannot know whose domain it is.
+        if let Some(own) =
+            domains.into_iter().find(|fix| added_domain(fix).is_some_and(|domain| scope.domains.contains(domain)))
+        {
+            return vec![Advice { text: "accept mail for your domain".to_owned(), ..own }];
+        }
+        let concrete = |fix: Advice| match fix.command.strip_prefix(PROGRAM).unwrap_or_default() {
+            add if add.starts_with("connector create ")
+                || add.starts_with("allowlist add ") && !add.contains(" --expires ") =>
+            {
+                self.let_relay(fix, refused, scope)
+            }
+            set if set.ends_with(" NAME") => {
+                Advice::words(format!("give connector {} a certificate that the cluster has", refused.reply.connector))
+            }
+            _ => fix,
+        };
+        others.into_iter().map(concrete).collect()
+    }
+
+    /// For a login that the connector does not offer, `explain` only advises to change the device.
+    fn offer_logins(&self, Refused { request, reply, .. }: &Refused<'_>) -> Option<Advice> {
+        reply.steps.last().filter(|step| step.step == "AUTH" && step.decision == "reject")?;
+        let connector = self.connectors.iter().find(|found| found.name == reply.connector)?;
+        let mut mechanisms = connector.auth_mechanism.clone().unwrap_or_default().values;
+        let set = format!("connector set {}", quoted(&connector.name));
+        if !mechanisms.iter().any(|mechanism| mechanism == "basic_auth") {
+            return Some(Advice::command(
+                "offer logins to all clients of that connector",
+                &format!("{set} --auth optional"),
+            ));
+        }
+        mechanisms.remove(mechanisms.iter().position(|name| name == "basic_auth_require_tls" && !request.tls)?);
+        let text = "switch TLS on in the device, or let all clients of that connector send passwords in clear text";
+        Some(Advice::command(text, &format!("{set} --auth-mechanism {}", mechanisms.join(","))))
+    }
+
+    fn let_relay(&mut self, fix: Advice, refused: &Refused<'_>, scope: &Scope) -> Advice {
+        let Refused { address, request, reply, .. } = refused;
+        if refused.is_shared {
+            return Advice::words(
+                "do not list this address: every device behind it could relay. Let the balancer send PROXY headers, or the devices log in",
+            );
+        } else if !request.user.is_empty() {
+            return Advice::words(format!("it needs a connector on port {} on which logins may relay", request.port));
+        } else if scope.ranges.is_empty() && !is_private(*address) {
+            return Advice::words(
+                "this is a public address. If it delivers to a domain of yours, name that with --domain; if it is your device, name its network with --client-ip",
+            );
+        } else if reply.range == request.ip {
+            return Advice::words(format!(
+                "connector {} lists this address by itself: take it out there if it should relay",
+                reply.connector
+            ));
+        }
+        let port = if request.port == 25 { "" } else { ", set the device to port 25, and" };
+        let text = format!("if {address} should relay{port}");
+        if !self.is_chosen && fix.command.contains(" allowlist add ") && !fix.command.contains(" add CONNECTOR ") {
+            return Advice { text, ..fix };
+        }
+        let (name, exists) = (quoted(&self.relay), self.connectors.iter().any(|found| found.name == self.relay));
+        if exists || self.first_address.get_or_insert(*address) != address {
+            return Advice::command(text, &format!("allowlist add {name} {address}"));
+        }
+        Advice::command(text, &format!("connector create {name} --template anonymous-relay --from {address}"))
+    }
+}
+
+fn added_domain(fix: &Advice) -> Option<&str> {
+    fix.command.strip_prefix("posthousectl domain add ")
+}
+
+fn is_private(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => address.is_private() || address.is_loopback() || address.is_link_local(),
+        IpAddr::V6(address) => address.is_unique_local() || address.is_unicast_link_local(),
+    }
+}
+
+/// For a login that the cluster does not have.
+pub(super) fn create_login(login: &str, senders: &BTreeSet<String>) -> Vec<Advice> {
+    let mut advice = Vec::new();
+    if login.starts_with('-') || login.chars().any(|c| c.is_whitespace() || c.is_control()) {
+        advice.push(Advice::words("a credential cannot have this name: give the device another login"));
+    } else {
+        let file: String = login.to_lowercase().chars().map(|c| if c.is_alphanumeric() { c } else { '_' }).collect();
+        // The flag takes lists and patterns, and a sender in a log must not become one.
+        let is_one =
+            |sender: &&String| !sender.contains(',') && matches!(sender.parse(), Ok(SenderPattern::Address(_)));
+        let senders: String =
+            senders.iter().filter(is_one).map(|sender| format!("{SENDER}{}", quoted(sender))).collect();
+        let (text, senders) = match senders.is_empty() {
+            true => (", and replace '*' by its senders, which the logs do not show", format!("{SENDER}'*'")),
+            false => ("", senders),
+        };
+        let create = format!("credential create {} --password-file {file}.password{senders}", quoted(login));
+        advice.push(Advice::command(format!("write its password into the file {file}.password{text}"), &create));
+    }
+    if login.contains(['\\', '@']) {
+        advice.push(Advice::words(
+            "or, for an account of Active Directory, let the cluster check its password there: directory add",
+        ));
+    }
+    advice
+}
+
+/// Makes one command of those that set the same list of senders or the same size, each of which would replace the other.
+pub(super) fn unite<'a>(all: impl Iterator<Item = &'a mut Advice>) {
+    let mut groups: BTreeMap<(String, &str), Vec<&mut Advice>> = BTreeMap::new();
+    for advice in all {
+        let found =
+            [SENDER, SIZE].into_iter().find_map(|flag| Some((advice.command.split_once(flag)?.0.to_owned(), flag)));
+        if let Some(start) = found {
+            // User names ignore case.
+            let start = (if start.1 == SENDER { start.0.to_lowercase() } else { start.0 }, start.1);
+            groups.entry(start).or_default().push(advice);
+        }
+    }
+    for ((_, flag), group) in groups {
+        let mut values: BTreeSet<&str> = group.iter().flat_map(|advice| advice.command.split(flag).skip(1)).collect();
+        if flag == SIZE {
+            values = values.into_iter().max_by_key(|size| size.parse::<u64>().ok()).into_iter().collect();
+        } else if values.len() > 1 && group.iter().any(|advice| advice.command.contains(" create ")) {
+            // Another client has shown senders of this login.
+            values.remove("'*'");
+        }
+        let start = group.first().and_then(|advice| advice.command.split(flag).next()).unwrap_or_default();
+        let command = values.into_iter().fold(start.to_owned(), |command, value| command + flag + value);
+        group.into_iter().for_each(|advice| advice.command.clone_from(&command));
+    }
+}

@@ -1,0 +1,225 @@
+//! `--check`: asks the cluster's `explain` about each client, with the logins, senders, recipient domains and sizes that
+//! its logs show. Only what `explain` cannot be asked is judged here: mechanisms and TLS versions that do not exist.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use posthouse_proto::v1::{ExplainIpRequest, ListRequest};
+use serde::Serialize;
+
+use super::advice::{self, Advice, Adviser, Refused};
+use super::client::{Client, Way};
+use super::inventory::{Scope, Summary};
+use super::message::{Access, OwnDomains, Tls};
+use crate::commands::connector::lookup;
+use crate::console::Console;
+use crate::error::{Failure, code};
+
+/// `explain` does not understand a sender or a recipient.
+const NO_ADDRESS: &str = "PH-EXPLAIN-002";
+const WINDOWS_MECHANISMS: [&str; 2] = ["NTLM", "GSSAPI"];
+
+pub(super) struct Checker {
+    cluster: crate::client::Client,
+    adviser: Adviser,
+}
+
+/// Why a client would be refused, or needs a look.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Finding {
+    pub(super) verdict: Verdict,
+    /// What the device would read; empty if `explain` has not said it.
+    pub(super) reply: String,
+    pub(super) why: String,
+    pub(super) advice: Vec<Advice>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Verdict {
+    Accepted,
+    /// The logs lack what decides.
+    Unknown,
+    Refused,
+}
+
+/// The clients that have any.
+pub(super) type Findings = BTreeMap<IpAddr, Vec<Finding>>;
+
+impl Finding {
+    fn new(verdict: Verdict, why: impl Into<String>, advice: Vec<Advice>) -> Self {
+        Self { verdict, reply: String::new(), why: why.into(), advice }
+    }
+}
+
+impl Checker {
+    /// Adds the accepted domains to `domains`. `connector` is the one for clients that are to relay.
+    pub(super) async fn connect(
+        console: &Console,
+        domains: &mut OwnDomains,
+        connector: Option<String>,
+    ) -> Result<Self, Failure> {
+        let mut cluster = console.client().await?;
+        let accepted = cluster.read(async |mut admin| admin.list_domains(ListRequest::default()).await).await?.domains;
+        domains.0.extend(accepted.into_iter().map(|domain| domain.name));
+        if domains.0.is_empty() {
+            let cause = "the cluster has no accepted domain, so every client would seem to need the right to relay";
+            return Err(Failure::usage("your domains are unknown", cause, "name them: --domain corp.example"));
+        }
+        let adviser = Adviser::try_new(lookup::connectors(&mut cluster).await?.connectors, connector)?;
+        Ok(Self { cluster, adviser })
+    }
+
+    pub(super) async fn check(mut self, summary: &Summary) -> Result<Findings, Failure> {
+        let mut all = Findings::new();
+        for (address, client) in &summary.clients {
+            for (access, way) in &client.ways {
+                let found = self.check_way(*address, client, access, way, &summary.scope).await?;
+                if !found.is_empty() {
+                    all.entry(*address).or_default().extend(found);
+                }
+            }
+        }
+        advice::unite(all.values_mut().flatten().flat_map(|finding| &mut finding.advice));
+        for findings in all.values_mut() {
+            for finding in std::mem::take(findings) {
+                if !findings.iter().any(|known| (&known.reply, &known.advice) == (&finding.reply, &finding.advice)) {
+                    findings.push(finding);
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    async fn check_way(
+        &mut self,
+        address: IpAddr,
+        client: &Client,
+        access: &Access,
+        way: &Way,
+        scope: &Scope,
+    ) -> Result<Vec<Finding>, Failure> {
+        let (login, mechanism, port) = match access {
+            Access::Known { login, mechanism, port } => (login.as_str(), mechanism.as_str(), *port),
+            Access::Unknown { has_login: false } => ("", "", 25),
+            Access::Unknown { has_login: true } => {
+                let advice = Advice::words(
+                    "add the protocol logs of the front end; in Exchange's shell: Set-ReceiveConnector NAME -ProtocolLoggingLevel Verbose",
+                );
+                return Ok(vec![Finding::new(
+                    Verdict::Unknown,
+                    "it logs in, but these logs do not show the account",
+                    vec![advice],
+                )]);
+            }
+        };
+        let is_of_windows = WINDOWS_MECHANISMS.contains(&mechanism);
+        let request = ExplainIpRequest {
+            ip: address.to_string(),
+            port: port.into(),
+            helo: client.helos.first().cloned().unwrap_or_default(),
+            // A client of .NET goes on without a login if its mechanism is not offered.
+            user: if is_of_windows { "" } else { login }.to_owned(),
+            tls: if way.tls.is_empty() { !login.is_empty() } else { !way.tls.contains(&Tls::None) },
+            size: Some(way.largest_size),
+            ..ExplainIpRequest::default()
+        };
+        let mut findings = self.explain(address, client, &request, way, scope).await?;
+        if is_of_windows {
+            let why = format!("{login} logs in with {mechanism}, which the cluster does not offer");
+            let basic =
+                Advice::words("set the client to basic authentication (AUTH LOGIN), with a user name and a password");
+            findings.insert(
+                0,
+                match findings.is_empty() {
+                    true => Finding::new(
+                        Verdict::Accepted,
+                        format!("{why}; its address may send without a login"),
+                        vec![Advice::words(format!("if it does not go on without one, {}", basic.text))],
+                    ),
+                    false => Finding::new(
+                        Verdict::Refused,
+                        why,
+                        vec![basic, Advice::words("or let its address send without a login, as follows")],
+                    ),
+                },
+            );
+        }
+        if let Some(old) = way.tls.iter().find(|tls| matches!(tls, Tls::Old(_))) {
+            let advice = Advice::words(
+                "update the device, switch its TLS off, or put a TLS proxy before the cluster: docs/logins-and-tls.md",
+            );
+            let why = format!("its TLS version is {}, and the cluster has only 1.2 and 1.3", old.word());
+            findings.push(Finding::new(Verdict::Refused, why, vec![advice]));
+        }
+        Ok(findings)
+    }
+
+    /// Asks about each sender, with the recipients inside and then with those outside.
+    async fn explain(
+        &mut self,
+        address: IpAddr,
+        client: &Client,
+        session: &ExplainIpRequest,
+        way: &Way,
+        scope: &Scope,
+    ) -> Result<Vec<Finding>, Failure> {
+        let mut groups: Vec<Vec<String>> =
+            [true, false].map(|is_inside| way.recipients.of(is_inside).cloned().collect()).into();
+        groups.retain(|group| !group.is_empty());
+        groups.resize(groups.len().max(1), Vec::new());
+        let mut senders: Vec<&str> = way.senders.iter().map(String::as_str).collect();
+        senders.resize(senders.len().max(1), "");
+        let mut findings = Vec::new();
+        for (sender, recipients) in senders.iter().flat_map(|sender| groups.iter().map(move |group| (sender, group))) {
+            let request =
+                ExplainIpRequest { sender: (*sender).to_owned(), recipients: recipients.clone(), ..session.clone() };
+            let reply = match self.cluster.read(async |mut admin| admin.explain_ip(request.clone()).await).await {
+                Ok(reply) => reply,
+                Err(failure) if failure.code() == code::CREDENTIAL_NOT_FOUND => {
+                    let why = format!("the cluster does not know the login {}", session.user);
+                    return Ok(vec![Finding::new(
+                        Verdict::Refused,
+                        why,
+                        advice::create_login(&session.user, &way.senders),
+                    )]);
+                }
+                Err(failure) if failure.code() == NO_ADDRESS => {
+                    let why = format!(
+                        "one of <{sender}>, <{}> is no mail address: {}",
+                        recipients.join(">, <"),
+                        failure.cause()
+                    );
+                    findings.push(Finding::new(Verdict::Refused, why, vec![Advice::words("correct it in the device")]));
+                    continue;
+                }
+                Err(failure) => return Err(failure),
+            };
+            let refused_step = reply.steps.iter().find(|step| step.decision == "reject").map_or("", |step| &step.step);
+            if way.senders.is_empty()
+                && !session.user.is_empty()
+                && refused_step == "MAIL FROM"
+                && reply.reply.contains(" 5.7.60 ")
+            {
+                let advice = Advice::words("add the tracking logs, which show its senders");
+                findings.push(Finding::new(
+                    Verdict::Unknown,
+                    format!("{} may log in, but these logs show no message", session.user),
+                    vec![advice],
+                ));
+            } else if reply.verdict != "accept" {
+                let refused = Refused { address, is_shared: client.is_shared(), request: &request, reply: &reply };
+                let advice = self.adviser.advise(&refused, scope);
+                let place = if reply.connector.is_empty() {
+                    "no connector".to_owned()
+                } else {
+                    format!("connector {}", reply.connector)
+                };
+                let why = format!("{refused_step} on port {}, {place}: {}", session.port, reply.why);
+                findings
+                    .push(Finding { reply: reply.reply, ..Finding::new(Verdict::Refused, why.trim_start(), advice) });
+            }
+        }
+        Ok(findings)
+    }
+}

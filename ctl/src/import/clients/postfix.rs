@@ -1,0 +1,200 @@
+//! The log of Postfix. `smtpd` logs the client of a queue id, `qmgr` its sender, and the delivery agents each recipient,
+//! again at every attempt. A queue id is used again after its message has left the queue.
+
+use jiff::Timestamp;
+
+use super::bounds::{Bound, LOG_RECIPIENTS_MAX, Open, key, short};
+use super::damage::Damage;
+use super::inventory::{Inventory, LogKind};
+use super::message::{Access, Message, Recipients, Source, Tls, address};
+use super::syslog::{SyslogLine, leading_time};
+
+const DELIVERY_AGENTS: [&str; 7] = ["smtp", "lmtp", "local", "virtual", "pipe", "error", "discard"];
+
+#[derive(Default)]
+pub(super) struct PostfixLog {
+    /// By host and process.
+    sessions: Open<Session>,
+    /// By host and queue id.
+    queue: Open<Queued>,
+    /// A time had no year and no zone.
+    pub(super) has_assumed_year: bool,
+}
+
+#[derive(Default)]
+struct Session {
+    /// Logged only with `smtpd_tls_loglevel`.
+    tls: Option<Tls>,
+    /// Logged only with a refusal or a warning.
+    helo: String,
+    /// The client of its last message, while the TLS of that message is unknown.
+    without_tls_line: Option<Source>,
+}
+
+struct Queued {
+    message: Message,
+    has_header: bool,
+    /// It has reached the queue manager.
+    is_accepted: bool,
+    counted_recipients: Vec<u64>,
+}
+
+impl PostfixLog {
+    /// Returns whether the line is one of Postfix. `written` is when its file was last changed.
+    pub(super) fn read(&mut self, line: &str, written: Timestamp, inventory: &mut Inventory) -> Result<bool, Damage> {
+        let Some(line) = SyslogLine::parse(line) else { return Ok(false) };
+        let Some((name, daemon)) = line.program.rsplit_once('/') else { return Ok(false) };
+        let is_agent = DELIVERY_AGENTS.contains(&daemon);
+        // `syslog_name` can be any name.
+        if !is_agent && !name.contains("postfix") && !matches!(daemon, "smtpd" | "qmgr" | "cleanup" | "pickup") {
+            return Ok(false);
+        }
+        let (at, is_whole) = leading_time(line.time, written).ok_or_else(|| Damage::SyslogTime(short(line.time)))?;
+        self.has_assumed_year |= !is_whole;
+        inventory.add_line(LogKind::Postfix, at);
+        let (id, text) = line.text.split_once(": ").unwrap_or_default();
+        let queue_key = key((line.host, id));
+        match daemon {
+            "smtpd" if text.starts_with("client=") => self.handle_client(&line, text, queue_key, at, inventory)?,
+            "smtpd" => self.handle_session(&line, at, inventory),
+            "pickup" if text.starts_with("uid=") => {
+                self.end(queue_key, inventory);
+                inventory.local_messages += u64::from(inventory.scope.includes(at));
+            }
+            "qmgr" | "postsuper" if text == "removed" => self.end(queue_key, inventory),
+            _ => {
+                let Some(queued) = self.queue.get(queue_key) else { return Ok(true) };
+                if daemon == "cleanup" && text.starts_with("message-id=") {
+                    // A second header is that of a report with the same queue id.
+                    if std::mem::replace(&mut queued.has_header, true) {
+                        self.end(queue_key, inventory);
+                    }
+                } else {
+                    queued.handle(daemon, text, inventory)?;
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// `client=name[10.0.0.7]:4711, sasl_method=PLAIN, sasl_username=scanner`
+    fn handle_client(
+        &mut self,
+        line: &SyslogLine<'_>,
+        text: &str,
+        queue_key: u64,
+        at: Timestamp,
+        inventory: &mut Inventory,
+    ) -> Result<(), Damage> {
+        let value = |name: &str| text.split(", ").find_map(|pair| pair.strip_prefix(name)).unwrap_or_default();
+        let client = value("client=");
+        let parts = client.split_once('[').and_then(|(name, rest)| Some((name, rest.split_once(']')?.0)));
+        let (name, client) = parts.ok_or_else(|| Damage::Address(short(client)))?;
+        // The client has left before Postfix could ask for its address.
+        if client == "unknown" {
+            self.end(queue_key, inventory);
+            return Ok(());
+        }
+        let (login, mechanism) = (short(value("sasl_username=")), short(value("sasl_method=")).to_ascii_uppercase());
+        let port = port(line.program);
+        let mut source = Source::new(address(client)?, Access::Known { login, mechanism, port });
+        source.host_name = if name == "unknown" { String::new() } else { short(name) };
+        source.connector = short(line.program);
+        let session = self.session(line);
+        source.helo = session.as_ref().map(|session| session.helo.clone()).unwrap_or_default();
+        match session.as_ref().and_then(|session| session.tls).or_else(|| (port == 465).then_some(Tls::Unnamed)) {
+            Some(tls) => inventory.add_tls(&source, at, tls),
+            None => session.into_iter().for_each(|session| session.without_tls_line = Some(source.clone())),
+        }
+        self.end(queue_key, inventory);
+        let (key, recipients) = (key((queue_key, at)), Recipients::default());
+        let message = Message { source, at, key, sender: String::new(), recipients, size: 0 };
+        let queued = Queued { message, has_header: false, is_accepted: false, counted_recipients: Vec::new() };
+        for old in self.queue.begin(queue_key, queued).into_iter().filter(|old| old.is_accepted) {
+            inventory.bounds.reached.insert(Bound::Open);
+            inventory.add_message(&old.message);
+        }
+        Ok(())
+    }
+
+    fn handle_session(&mut self, line: &SyslogLine<'_>, at: Timestamp, inventory: &mut Inventory) {
+        let (text, session_key) = (line.text, key((line.host, line.process)));
+        if text.starts_with("connect from ") {
+            self.sessions.end(session_key);
+        } else if text.starts_with("disconnect from ") {
+            // Since Postfix 3.0, the line counts the commands that succeeded.
+            let source = self.sessions.end(session_key).and_then(|session| session.without_tls_line);
+            if let Some(source) = source.filter(|_| text.contains(" mail=")) {
+                let has_tls = text.contains(" starttls=") && !text.contains(" starttls=0");
+                inventory.add_tls(&source, at, if has_tls { Tls::Unnamed } else { Tls::None });
+            }
+        } else if let Some((before, _)) =
+            text.split_once(" with cipher ").filter(|_| text.contains("TLS connection established"))
+        {
+            self.session(line).into_iter().for_each(|session| session.tls = before.rsplit(' ').next().map(Tls::named));
+        } else if let Some(helo) = between(text, " helo=<", ">") {
+            self.session(line).into_iter().for_each(|session| session.helo = short(helo));
+        }
+    }
+
+    fn session(&mut self, line: &SyslogLine<'_>) -> Option<&mut Session> {
+        let session_key = key((line.host, line.process));
+        if self.sessions.get(session_key).is_none() {
+            // No server has so many processes, so the oldest sessions have ended.
+            self.sessions.begin(session_key, Session::default());
+        }
+        self.sessions.get(session_key)
+    }
+
+    fn end(&mut self, queue_key: u64, inventory: &mut Inventory) {
+        if let Some(queued) = self.queue.end(queue_key).filter(|queued| queued.is_accepted) {
+            inventory.add_message(&queued.message);
+        }
+    }
+
+    /// Counts the messages that are still in the queue at the end of the logs.
+    pub(super) fn finish(self, inventory: &mut Inventory) {
+        let accepted = self.queue.into_entries().into_iter().filter(|queued| queued.is_accepted);
+        accepted.for_each(|queued| inventory.add_message(&queued.message));
+    }
+}
+
+impl Queued {
+    fn handle(&mut self, daemon: &str, text: &str, inventory: &mut Inventory) -> Result<(), Damage> {
+        if let Some((sender, rest)) = text.strip_prefix("from=<").and_then(|rest| rest.rsplit_once(">, size=")) {
+            let size = rest.split(',').next().unwrap_or_default();
+            self.message.size = size.parse().map_err(|_| Damage::Size(short(size)))?;
+            (self.message.sender, self.is_accepted) = (short(sender), true);
+        } else if text.starts_with("to=<") {
+            // `orig_to` is what the client wrote, before aliases.
+            let addresses = text.split_once(" relay=").map_or(text, |(addresses, _)| addresses);
+            let recipient = between(addresses, " orig_to=<", ">,").or_else(|| between(addresses, "to=<", ">,"));
+            let recipient = recipient.unwrap_or_default();
+            let (known, recipient_key) = (&mut self.counted_recipients, key(recipient));
+            if !recipient.is_empty() && !known.contains(&recipient_key) {
+                self.message.recipients.add(recipient, &inventory.scope.domains);
+                known.extend(
+                    inventory.bounds.allow(known.len(), LOG_RECIPIENTS_MAX, Bound::Recipients).then_some(recipient_key),
+                );
+            }
+        } else if let Some(helo) = between(text, " helo=<", ">").filter(|_| daemon == "cleanup") {
+            self.message.source.helo = short(helo);
+        }
+        Ok(())
+    }
+}
+
+/// By the `syslog_name` that the services have in the usual `master.cf`.
+fn port(program: &str) -> u16 {
+    let names = program.split(['/', '-']);
+    let mut ports = names.filter_map(|name| match name {
+        "submission" | "587" => Some(587),
+        "submissions" | "smtps" | "465" => Some(465),
+        _ => None,
+    });
+    ports.next().unwrap_or(25)
+}
+
+fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
+    Some(text.split_once(before)?.1.split_once(after)?.0)
+}
