@@ -525,8 +525,8 @@ pub const ALL: &[ProblemCode] = &[
     row(
         "PH-DEVICE-001",
         Exit::Invalid,
-        "The state of a device is not valid.",
-        "A device is refused, silent or new.",
+        "A filter for devices is not valid.",
+        "A device is refused, silent or new. In the API, a time is written as in RFC 3339.",
         "posthousectl device list --state refused",
     ),
     row(

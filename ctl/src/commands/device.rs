@@ -1,6 +1,7 @@
 //! `device`: the clients that nodes have seen, by address.
 
 use clap::{Args, Subcommand, ValueEnum};
+use jiff::Timestamp;
 use posthouse_client::devices::{refusal_in_words, state};
 use posthouse_client::parse::{self, grouped};
 use posthouse_proto::v1::{Device, ListDevicesRequest};
@@ -23,6 +24,8 @@ pub(crate) enum DeviceCommand {
 #[command(before_help = "Examples:
   posthousectl device list --state refused
   posthousectl device list --state silent
+  posthousectl device list --connector legacy --since 2026-12-21 --new
+  posthousectl device list --connector legacy --silent 7d
   posthousectl device list --search 'floor 3' -o wide
 
 A device is an address. It is forgotten after 90 days without a session.")]
@@ -30,6 +33,18 @@ pub(crate) struct ListArgs {
     /// Only devices in this state
     #[arg(long, value_enum)]
     state: Option<State>,
+    /// Only devices that have sent through this connector, or were last refused by it
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    connector: String,
+    /// Only devices that were seen since this time: 30d or 2026-12-21
+    #[arg(long, value_name = "TIME", value_parser = parse::past)]
+    since: Option<Timestamp>,
+    /// Only devices that were first seen since --since, or else within a week
+    #[arg(long)]
+    new: bool,
+    /// Only devices that have sent, but not since this time: 7d
+    #[arg(long, value_name = "TIME", value_parser = parse::past)]
+    silent: Option<Timestamp>,
     /// Client address, range or network
     #[arg(long, alias = "client", value_name = "RANGE", default_value = "", hide_default_value = true)]
     client_ip: String,
@@ -52,9 +67,19 @@ enum State {
 }
 
 pub(crate) async fn run(command: DeviceCommand, console: &Console) -> Result<Exit, Failure> {
-    let DeviceCommand::List(ListArgs { state, client_ip, search, limit }) = command;
-    let state = state.as_ref().map(parse::word).unwrap_or_default();
-    let request = ListDevicesRequest { state, client_ip, text: search, limit, ..ListDevicesRequest::default() };
+    let DeviceCommand::List(ListArgs { state, connector, since, new, silent, client_ip, search, limit }) = command;
+    let text = |time: Option<Timestamp>| time.map(|time| time.to_string()).unwrap_or_default();
+    let request = ListDevicesRequest {
+        state: state.as_ref().map(parse::word).unwrap_or_default(),
+        connector,
+        seen_since: text(since),
+        new_since: text(since.or_else(|| parse::past("7d").ok()).filter(|_| new)),
+        silent_since: text(silent),
+        client_ip,
+        text: search,
+        limit,
+        ..ListDevicesRequest::default()
+    };
     let mut client = console.client().await?;
     let reply = client.read(async |mut admin| admin.list_devices(request.clone()).await).await?;
     console.out.list("device-list", &reply, "devices", "address", || rows(&reply.devices))?;

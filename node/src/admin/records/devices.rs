@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
-use posthouse_policy::connector::SMTP_PORT;
+use posthouse_policy::connector::{RemoteIpRange, SMTP_PORT};
 use posthouse_policy::state::StateView;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -16,9 +16,10 @@ use tonic::{Request, Status};
 use super::refusals::refusal_out;
 use super::sessions::source;
 use crate::admin::cluster::shared_addresses;
+use crate::admin::config::allowlist::check_connector;
 use crate::admin::context::Context;
 use crate::admin::messages::queue::limit;
-use crate::admin::peers::ask_some;
+use crate::admin::peers::ask;
 use crate::admin::problem::reject;
 use crate::records::devices::{DAY_MS, DAYS, Device};
 
@@ -37,30 +38,17 @@ pub(in crate::admin) async fn list(
         let cause = format!("\"{}\" is not refused, silent or new", request.state);
         return Err(reject("PH-DEVICE-001", "the state is not valid", cause));
     }
-    let (devices, node) = (context.devices.clone(), context.node_name.clone());
-    let here = run_blocking(move || {
-        let found = devices.list(|address| range.is_none_or(|range| range.contains(address)));
-        found.into_iter().map(|(address, device)| device_out(&node, address, device)).collect::<Vec<_>>()
-    });
     if request.this_node_only {
-        return Ok(v1::ListDevicesReply { devices: here.await, ..Default::default() });
+        return Ok(here(context, range).await);
     }
-    let asked = v1::ListDevicesRequest { this_node_only: true, ..request.clone() };
-    let others = ask_some(
-        context,
-        |_| true,
-        |mut client| {
-            let asked = asked.clone();
-            async move { client.list_devices(Request::new(asked)).await }
-        },
-    );
+    let filter = Filter::of(&context.view(), &request)?;
     let shared = OptionFuture::from(range.map(|_| shared_addresses(context)));
-    let (here, (came, unreachable, _), shared) = tokio::join!(here, others, shared);
+    let ((answers, unreachable), shared) = tokio::join!(of_each_node(context, range), shared);
     let shared: Vec<String> = shared.into_iter().flat_map(|(found, _)| found).map(|found| found.address).collect();
     let now = Present { ms: now_ms(), day: context.devices.day(now_ms()), has_all_nodes: unreachable.is_empty() };
     let view = context.view();
     let reply = run_blocking(move || {
-        let mut devices = merged(here.into_iter().chain(came.into_iter().flat_map(|other| other.devices)));
+        let mut devices = merged(answers.into_iter().flat_map(|answer| answer.devices));
         let (new_since, refused_since) = (rfc3339(now.ms - NEW_DAYS * DAY_MS), rfc3339(now.ms - DAY_MS));
         for device in &mut devices {
             device.is_new = device.first_seen >= new_since;
@@ -68,9 +56,79 @@ pub(in crate::admin) async fn list(
             device.is_silent = now.has_all_nodes && is_silent(device, now);
             device.is_shared = shared.contains(&device.address);
         }
-        page(&view, devices, &request, now.day)
+        page(&view, devices, &request, &filter, now)
     });
     Ok(v1::ListDevicesReply { unreachable, ..reply.await })
+}
+
+/// The records that each node has of the addresses in `range`, and the nodes that did not answer.
+pub(in crate::admin) async fn of_each_node(
+    context: &Context,
+    range: Option<RemoteIpRange>,
+) -> (Vec<v1::ListDevicesReply>, Vec<String>) {
+    let client_ip = range.map(|range| range.to_string()).unwrap_or_default();
+    let asked = v1::ListDevicesRequest { this_node_only: true, client_ip, ..v1::ListDevicesRequest::default() };
+    let others = ask(context, "", |mut client| {
+        let asked = asked.clone();
+        async move { client.list_devices(Request::new(asked)).await }
+    });
+    let (here, (mut answers, unreachable)) = tokio::join!(here(context, range), others);
+    answers.insert(0, here);
+    (answers, unreachable)
+}
+
+async fn here(context: &Context, range: Option<RemoteIpRange>) -> v1::ListDevicesReply {
+    let (devices, node) = (context.devices.clone(), context.node_name.clone());
+    run_blocking(move || {
+        let found = devices.list(|address| range.is_none_or(|range| range.contains(address)));
+        let found = found.into_iter().map(|(address, device)| device_out(&node, address, device)).collect();
+        let since = rfc3339(devices.complete_since_ms());
+        let complete =
+            v1::UsageScope { since, since_node: node, answered_at: rfc3339(now_ms()), unreachable: Vec::new() };
+        v1::ListDevicesReply { devices: found, complete: Some(complete), ..Default::default() }
+    })
+    .await
+}
+
+/// The connector and the times of a request. The times are written like those of devices, so that they sort as text.
+struct Filter {
+    connector: String,
+    seen_since: String,
+    new_since: String,
+    silent_since: String,
+}
+
+impl Filter {
+    fn of(view: &StateView, request: &v1::ListDevicesRequest) -> Result<Self, Status> {
+        check_connector(view, &request.connector)?;
+        let time = |text: &str| match text {
+            "" => Ok(String::new()),
+            text => time_ms("PH-DEVICE-001", text).map(rfc3339),
+        };
+        Ok(Self {
+            connector: request.connector.clone(),
+            seen_since: time(&request.seen_since)?,
+            new_since: time(&request.new_since)?,
+            silent_since: time(&request.silent_since)?,
+        })
+    }
+
+    fn matches(&self, device: &v1::Device, now: Present) -> bool {
+        let used = device.uses.iter().map(|used| &used.connector);
+        let mut connectors =
+            used.chain([&device.connector]).chain(device.last_refusal.as_ref().map(|refusal| &refusal.connector));
+        let is_silent = now.has_all_nodes && !device.last_sent.is_empty() && device.last_sent < self.silent_since;
+        (self.connector.is_empty() || connectors.any(|connector| *connector == self.connector))
+            && device.last_seen >= self.seen_since
+            && device.first_seen >= self.new_since
+            && (self.silent_since.is_empty() || is_silent)
+    }
+}
+
+/// Parses a time of a request; `code` is that of the error.
+pub(in crate::admin) fn time_ms(code: &str, text: &str) -> Result<i64, Status> {
+    let time = text.parse::<jiff::Timestamp>();
+    time.map(jiff::Timestamp::as_millisecond).map_err(|error| reject(code, format!("\"{text}\" is not a time"), error))
 }
 
 /// When verdicts are made.
@@ -83,7 +141,12 @@ struct Present {
 }
 
 fn device_out(node: &str, address: IpAddr, device: Device) -> v1::Device {
-    let Device { first_ms, last_ms, last_message, last_refusal, day, sent, refused } = device;
+    let Device { first_ms, last_ms, last_message, last_refusal, day, sent, refused, uses } = device;
+    let uses = uses.into_iter().map(|used| v1::ConnectorUse {
+        connector: used.connector,
+        last_sent: rfc3339(used.last_ms),
+        last_outside: used.outside_ms.map(rfc3339).unwrap_or_default(),
+    });
     let counts =
         |counts: [u32; DAYS]| counts[..counts.iter().rposition(|count| *count > 0).map_or(0, |at| at + 1)].to_vec();
     let last_refusal = last_refusal.map(|refusal| refusal_out(node, Arc::unwrap_or_clone(refusal)));
@@ -105,12 +168,13 @@ fn device_out(node: &str, address: IpAddr, device: Device) -> v1::Device {
         day,
         sent: counts(sent),
         refused: counts(refused),
+        uses: uses.collect(),
         ..v1::Device::default()
     }
 }
 
 /// Combines the records that nodes have of the same address. Times sort as text.
-fn merged(parts: impl Iterator<Item = v1::Device>) -> Vec<v1::Device> {
+pub(in crate::admin) fn merged(parts: impl Iterator<Item = v1::Device>) -> Vec<v1::Device> {
     let mut all: HashMap<String, v1::Device> = HashMap::new();
     for mut part in parts {
         let known = match all.entry(part.address.clone()) {
@@ -133,6 +197,15 @@ fn merged(parts: impl Iterator<Item = v1::Device>) -> Vec<v1::Device> {
         known.day = day;
         known.first_seen = std::mem::take(&mut known.first_seen).min(part.first_seen);
         known.last_seen = std::mem::take(&mut known.last_seen).max(part.last_seen);
+        for used in part.uses {
+            match known.uses.iter_mut().find(|known| known.connector == used.connector) {
+                Some(known) => {
+                    known.last_sent = std::mem::take(&mut known.last_sent).max(used.last_sent);
+                    known.last_outside = std::mem::take(&mut known.last_outside).max(used.last_outside);
+                }
+                None => known.uses.push(used),
+            }
+        }
         let refusals = known.last_refusal.take().into_iter().chain(part.last_refusal);
         known.last_refusal = refusals.max_by(|a, b| a.time.cmp(&b.time));
     }
@@ -170,9 +243,11 @@ fn page(
     view: &StateView,
     mut devices: Vec<v1::Device>,
     request: &v1::ListDevicesRequest,
-    today: i32,
+    filter: &Filter,
+    now: Present,
 ) -> v1::ListDevicesReply {
-    let totals = totals(&devices, today);
+    let totals = totals(&devices, now.day);
+    devices.retain(|device| filter.matches(device, now));
     devices.retain(|device| match request.state.as_str() {
         "refused" => device.is_refused,
         "silent" => device.is_silent,
@@ -191,7 +266,7 @@ fn page(
     let matched = devices.len() as u64;
     let devices = devices.into_iter().skip(request.skip as usize).take(limit(request.limit));
     let devices = devices.map(|device| v1::Device { note: note(view, &device), ..device }).collect();
-    v1::ListDevicesReply { devices, matched, unreachable: Vec::new(), totals: Some(totals) }
+    v1::ListDevicesReply { devices, matched, totals: Some(totals), ..Default::default() }
 }
 
 fn totals(devices: &[v1::Device], today: i32) -> v1::DeviceTotals {

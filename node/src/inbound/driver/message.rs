@@ -173,6 +173,11 @@ impl Driver<'_> {
         let (quotas, quota) = (&self.shared.options.quotas, self.quota.take());
         let (id, recipients) = (append.id(), envelope.recipients.len());
         let is_rewritten = envelope.reverse_path != self.reverse_path;
+        let is_outside = {
+            let view = self.shared.view();
+            let mut domains = envelope.recipients.iter().filter_map(|recipient| recipient.path.domain());
+            domains.any(|domain| view.state.accepted_domain(domain).is_none())
+        };
         let message = NewMessage {
             envelope,
             original_sender: is_rewritten.then(|| self.reverse_path.clone()),
@@ -210,7 +215,7 @@ impl Driver<'_> {
             connector: opened.connector.name.clone(),
             user: self.user.clone().unwrap_or_default(),
         };
-        self.shared.options.devices.count_message(self.source, last);
+        self.shared.options.devices.count_message(self.source, last, is_outside);
         tracing::info!(
             message.id = %id,
             session.id = %self.session_id,
