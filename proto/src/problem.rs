@@ -229,6 +229,20 @@ pub const ALL: &[ProblemCode] = &[
         "Use fewer --days, wait, or add --accept-gap.",
     ),
     row(
+        "PH-ALLOW-011",
+        Exit::No,
+        "It is not known which addresses have used the range.",
+        "A node did not answer, or the records or the range are newer than --since. Records begin later when a node was added or removed, or had too many devices.",
+        "Wait, or choose a later --since.",
+    ),
+    row(
+        "PH-ALLOW-012",
+        Exit::No,
+        "The range cannot be replaced by the addresses that have used it.",
+        "No address has used it, or more than one change can hold, or one of them looks like many devices or belongs to another connector.",
+        "posthousectl device list --connector CONNECTOR --client-ip RANGE",
+    ),
+    row(
         "PH-AUTH-001",
         Exit::NotPermitted,
         "You are not an administrator of this cluster.",

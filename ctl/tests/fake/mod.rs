@@ -294,6 +294,7 @@ service!(Admin {
     history_diff(HistoryDiffRequest) -> HistoryDiffReply,
     rollback(RollbackRequest) -> WriteReply,
     lint_allowlist(LintAllowlistRequest) -> LintAllowlistReply,
+    narrow_allowlist_entry(NarrowAllowlistEntryRequest) -> NarrowAllowlistEntryReply,
     connector_overlaps(ConnectorOverlapsRequest) -> ConnectorOverlapsReply,
     list_settings(ListRequest) -> ListSettingsReply,
     set_settings(SetSettingsRequest) -> WriteReply,

@@ -245,6 +245,14 @@ impl Admin for AdminService {
         Ok(Response::new(reply))
     }
 
+    async fn narrow_allowlist_entry(
+        &self,
+        request: Request<v1::NarrowAllowlistEntryRequest>,
+    ) -> Result<Response<v1::NarrowAllowlistEntryReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::records::narrow::narrow(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
     async fn lint_allowlist(
         &self,
         request: Request<v1::LintAllowlistRequest>,

@@ -1,5 +1,6 @@
 //! `allowlist`: the address ranges of receive connectors, each with its note, owner, ticket and expiry.
 
+mod narrow;
 mod stale;
 mod whole_list;
 
@@ -52,6 +53,8 @@ pub(crate) enum AllowlistCommand {
     },
     /// Find ranges that no client has used for a long time
     Stale(stale::StaleArgs),
+    /// Replace a wide range by the addresses that have used it
+    Narrow(narrow::NarrowArgs),
     /// Add ranges to a connector
     #[command(visible_alias = "create")]
     Add(AddArgs),
@@ -116,6 +119,7 @@ pub(crate) async fn run(command: AllowlistCommand, console: &Console) -> Result<
         AllowlistCommand::Find { ip } => find(console, ip).await,
         AllowlistCommand::Lint { connector } => lint(console, connector.unwrap_or_default()).await,
         AllowlistCommand::Stale(args) => stale::run(args, console).await,
+        AllowlistCommand::Narrow(args) => narrow::run(args, console).await,
         AllowlistCommand::Add(args) => add(args, console).await,
         AllowlistCommand::Remove(args) => remove(args, console).await,
     }

@@ -13,6 +13,7 @@ use super::changes::connectors::{
 use super::changes::members::{
     add_front, add_member, put_identity_key, remove_member, set_member, set_member_state, update_member,
 };
+use super::changes::narrow;
 use super::changes::queue_rules;
 use super::changes::refresh_token;
 use super::changes::shadow;
@@ -133,6 +134,9 @@ impl Change {
             }
             Self::RemoveAllowlistEntries { connector, ranges } => {
                 remove_allowlist_entries(state, command, connector, ranges)
+            }
+            Self::NarrowAllowlistEntry { connector, range, addresses, expires_at_ms } => {
+                narrow::narrow(state, command, revision, connector, range, addresses, *expires_at_ms)
             }
             Self::Rollback { to, object } => history::roll_back(state, command, revision, *to, object.as_deref()),
             Self::Undo { revision: undone } => history::undo(state, command, revision, *undone),

@@ -99,6 +99,14 @@ pub enum Change {
         connector: String,
         ranges: Vec<RemoteIpRange>,
     },
+    /// Replaces a range of a connector by addresses in it. They get its note, owner and ticket.
+    NarrowAllowlistEntry {
+        connector: String,
+        range: RemoteIpRange,
+        addresses: Vec<IpAddr>,
+        /// When the permission of the addresses ends; `None` is never.
+        expires_at_ms: Option<i64>,
+    },
     /// Restores connectors, ranges, accepted domains, routes and settings as of a revision.
     Rollback {
         /// The revision.

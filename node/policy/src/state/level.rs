@@ -110,7 +110,19 @@ impl Change {
             | Self::CompleteShadow { .. }
             | Self::StartTakeover { .. }
             | Self::FinishTakeover { .. } => 2,
-            Self::PutDirectory { .. } | Self::DeleteDirectory { .. } | Self::PutAccounts(_) | Self::ForgetAccounts { .. } | Self::PutAlert { .. } | Self::DeleteAlert { .. } | Self::PutOpenWarnings { .. } | Self::PutAddressRules { .. } | Self::CreateCredentials { .. } | Self::Undo { .. } | Self::PutSignIn(_) | Self::EndSignIn { .. } => 3,
+            Self::PutDirectory { .. }
+            | Self::DeleteDirectory { .. }
+            | Self::PutAccounts(_)
+            | Self::ForgetAccounts { .. }
+            | Self::PutAlert { .. }
+            | Self::DeleteAlert { .. }
+            | Self::PutOpenWarnings { .. }
+            | Self::PutAddressRules { .. }
+            | Self::CreateCredentials { .. }
+            | Self::Undo { .. }
+            | Self::PutSignIn(_)
+            | Self::EndSignIn { .. }
+            | Self::NarrowAllowlistEntry { .. } => 3,
         }
     }
 }

@@ -282,7 +282,7 @@ pub(in crate::state) fn check_conflicts(
 }
 
 /// Adds new ranges to `entries`. Each is compared only with its neighbours, because the existing ones do not conflict.
-fn add_ranges(
+pub(super) fn add_ranges(
     state: &ClusterState,
     connector: &ReceiveConnector,
     entries: &mut Entries,
@@ -601,7 +601,7 @@ fn renewed(before: &AllowlistEntry, entry: &AllowlistEntry) -> AllowlistEntry {
     }
 }
 
-fn check_total(state: &ClusterState) -> Result<(), Refusal> {
+pub(super) fn check_total(state: &ClusterState) -> Result<(), Refusal> {
     let total: usize = state.allowlist.values().map(Entries::len).sum();
     if total <= ALLOWLIST_ENTRIES_MAX {
         return Ok(());
@@ -673,7 +673,7 @@ fn inside_a_range(connector: &str, part: &RemoteIpRange, whole: &RemoteIpRange) 
 }
 
 /// The first ranges as text, because an import of a million must not create an audit record of megabytes.
-fn list(ranges: impl ExactSizeIterator<Item = RemoteIpRange>) -> String {
+pub(super) fn list(ranges: impl ExactSizeIterator<Item = RemoteIpRange>) -> String {
     const SHOWN: usize = 8;
     let count = ranges.len();
     let mut words: Vec<String> = ranges.take(SHOWN).map(|range| range.to_string()).collect();

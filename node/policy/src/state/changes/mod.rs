@@ -9,6 +9,7 @@ pub(super) mod directories;
 pub(super) mod dkim;
 pub(super) mod fronts;
 pub(super) mod members;
+pub(super) mod narrow;
 pub(super) mod queue_rules;
 pub(super) mod refresh_token;
 pub(super) mod shadow;
