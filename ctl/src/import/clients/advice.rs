@@ -165,6 +165,17 @@ fn is_private(address: IpAddr) -> bool {
 
 /// For a login that the cluster does not have.
 pub(super) fn create_login(login: &str, senders: &BTreeSet<String>) -> Vec<Advice> {
+    let mut advice = own_password(login, senders);
+    if login.contains(['\\', '@']) {
+        advice.push(Advice::words(
+            "or, for an account of Active Directory, let the cluster check its password there: directory add",
+        ));
+    }
+    advice
+}
+
+/// A credential with the present password of a login.
+pub(super) fn own_password(login: &str, senders: &BTreeSet<String>) -> Vec<Advice> {
     let mut advice = Vec::new();
     if login.starts_with('-') || login.chars().any(|c| c.is_whitespace() || c.is_control()) {
         advice.push(Advice::words("a credential cannot have this name: give the device another login"));
@@ -182,15 +193,11 @@ pub(super) fn create_login(login: &str, senders: &BTreeSet<String>) -> Vec<Advic
         let create = format!("credential create {} --password-file {file}.password{senders}", quoted(login));
         advice.push(Advice::command(format!("write its password into the file {file}.password{text}"), &create));
     }
-    if login.contains(['\\', '@']) {
-        advice.push(Advice::words(
-            "or, for an account of Active Directory, let the cluster check its password there: directory add",
-        ));
-    }
     advice
 }
 
-/// Makes one command of those that set the same list of senders or the same size, each of which would replace the other.
+/// Makes one command of those that set the same list of senders or the same size, each of which would replace the
+/// other.
 pub(super) fn unite<'a>(all: impl Iterator<Item = &'a mut Advice>) {
     let mut groups: BTreeMap<(String, &str), Vec<&mut Advice>> = BTreeMap::new();
     for advice in all {

@@ -1,5 +1,6 @@
-//! `--check`: asks the cluster's `explain` about each client, with the logins, senders, recipient domains and sizes that
-//! its logs show. Only what `explain` cannot be asked is judged here: mechanisms and TLS versions that do not exist.
+//! `--check`: asks the cluster's `explain` about each client, with the logins, senders, recipient domains and sizes
+//! that its logs show. Only what `explain` cannot be asked is judged here: mechanisms and TLS versions that do not
+//! exist.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,6 +18,8 @@ use crate::error::{Failure, code};
 
 /// `explain` does not understand a sender or a recipient.
 const NO_ADDRESS: &str = "PH-EXPLAIN-002";
+/// The directory lacks the account, or gives it no right.
+const NO_ACCOUNT: &str = "PH-DIR-006";
 const WINDOWS_MECHANISMS: [&str; 2] = ["NTLM", "GSSAPI"];
 
 pub(super) struct Checker {
@@ -183,6 +186,12 @@ impl Checker {
                         why,
                         advice::create_login(&session.user, &way.senders),
                     )]);
+                }
+                Err(failure) if failure.code() == NO_ACCOUNT => {
+                    let why = format!("{} cannot log in: {}", session.user, failure.cause());
+                    let in_directory = Advice::words("enable its account, and add it to the group of a credential; or");
+                    let advice = [in_directory].into_iter().chain(advice::own_password(&session.user, &way.senders));
+                    return Ok(vec![Finding::new(Verdict::Refused, why, advice.collect())]);
                 }
                 Err(failure) if failure.code() == NO_ADDRESS => {
                     let why = format!(

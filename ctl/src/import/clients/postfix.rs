@@ -1,5 +1,5 @@
-//! The log of Postfix. `smtpd` logs the client of a queue id, `qmgr` its sender, and the delivery agents each recipient,
-//! again at every attempt. A queue id is used again after its message has left the queue.
+//! The log of Postfix. `smtpd` logs the client of a queue id, `qmgr` its sender, and the delivery agents each
+//! recipient, again at every attempt. A queue id is used again after its message has left the queue.
 
 use jiff::Timestamp;
 

@@ -1,5 +1,5 @@
-//! Exchange's message tracking log. An accepted message is an event `RECEIVE` from the source `SMTP`, on each server that
-//! it passes. The log has no login, TLS or port.
+//! Exchange's message tracking log. An accepted message is an event `RECEIVE` from the source `SMTP`, on each server
+//! that it passes. The log has no login, TLS or port.
 
 use super::bounds::{key, short};
 use super::damage::Damage;
