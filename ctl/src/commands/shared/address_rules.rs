@@ -21,7 +21,8 @@ const REQUEST_ADDRESSES_MAX: usize = 8000;
 pub(crate) async fn list(client: &mut Client, kind: MapKind) -> Result<ListAddressRulesReply, Failure> {
     let mut all = ListAddressRulesReply::default();
     loop {
-        let request = ListAddressRulesRequest { kind: kind.as_str().to_owned(), after: all.next.clone() };
+        let request =
+            ListAddressRulesRequest { kind: kind.as_str().to_owned(), after: all.next.clone(), ..Default::default() };
         let page = client.read(async |mut admin| admin.list_address_rules(request.clone()).await).await?;
         all.rules.extend(page.rules);
         (all.next, all.revision) = (page.next, page.revision);

@@ -101,7 +101,14 @@ pub(crate) async fn one(visit: &Visit) -> Result<Page, Failure> {
         with_usage: true,
         without: Vec::new(),
     };
-    let (connector, ranges, lint) = tokio::try_join!(
+    let own = |kind: &str| v1::ListAddressRulesRequest {
+        kind: kind.to_owned(),
+        connector: name.clone(),
+        ..Default::default()
+    };
+    let (aliases, rewrites, connector, ranges, lint) = tokio::try_join!(
+        call!(visit, list_address_rules, own("alias")),
+        call!(visit, list_address_rules, own("rewrite")),
         visit.connector(&name),
         call!(visit, list_allowlist_entries, request),
         visit.scan(call!(visit, lint_allowlist, v1::LintAllowlistRequest { connector: name.clone() })),
@@ -139,8 +146,18 @@ pub(crate) async fn one(visit: &Visit) -> Result<Page, Failure> {
         (gap(&ranges.usage.clone().unwrap_or_default().unreachable, "Its part of the last use is missing."))
         (table)
         (Command::new("allowlist list").argument(&name).option("search", &text_filter))
+        (address_rules("Aliases of this connector", "alias list", &aliases.rules))
+        (address_rules("Rewrites of this connector", "rewrite list", &rewrites.rules))
     };
     Ok(Page::new(format!("Connector {name}"), content))
+}
+
+/// The first aliases or rewrites of a connector; nothing if it has none.
+fn address_rules(title: &str, command: &'static str, rules: &[v1::AddressRule]) -> Markup {
+    let row =
+        |rule: &v1::AddressRule| html! { th scope="row" { (text(&rule.pattern)) } td { (short(&rule.to.join(", "))) } };
+    let table = Table::new(title, &["Pattern", "Becomes"], rules.iter().take(ROWS as usize).map(row));
+    html! { @if !rules.is_empty() { (table) (Command::new(command)) } }
 }
 
 fn range(visit: &Visit, entry: &AllowlistEntry, findings: &[LintFinding]) -> Markup {

@@ -46,8 +46,11 @@ pub(in crate::admin) fn list(
 ) -> Result<v1::ListAddressRulesReply, Status> {
     let after = (Bound::Excluded(request.after.as_str()), Bound::Unbounded);
     let (mut reply, mut addresses) = (v1::ListAddressRulesReply { revision: view.revision, ..Default::default() }, 0);
-    for (text, found) in view.state.rules_of(kind(&request.kind)?).range::<str, _>(after) {
-        let Ok(RuleKey { pattern, connector }) = text.parse() else { continue };
+    let rules = view.state.rules_of(kind(&request.kind)?).range::<str, _>(after);
+    // A key ends with its connector, and parsing all keys would take long.
+    for (text, found) in rules.filter(|(text, _)| text.ends_with(&request.connector)) {
+        let is_wanted = |key: &RuleKey| request.connector.is_empty() || key.connector == request.connector;
+        let Some(RuleKey { pattern, connector }) = text.parse().ok().filter(is_wanted) else { continue };
         let AddressRule { to, from_line, open_relay } = &*found.value;
         reply.rules.push(v1::AddressRule {
             pattern: pattern.to_string(),
