@@ -15,8 +15,8 @@ use crate::wait::until;
 pub const PASSWORD: &str = "First-pw-1";
 pub const DOMAIN_DN: &str = "DC=corp,DC=example";
 
-/// The domain `CORP`, `corp.example`. It listens on ports 389 and 636 of `localhost`, so the thread that starts it must be
-/// in a network namespace of the test.
+/// The domain `CORP`, `corp.example`. It listens on ports 389 and 636 of `localhost`, so the thread that starts it must
+/// be in a network namespace of the test.
 pub struct DomainController {
     samba: Option<Proc>,
     dir: PathBuf,

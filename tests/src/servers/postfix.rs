@@ -79,7 +79,8 @@ impl Postfix {
     /// Waits until each message has been delivered, returned or deferred.
     pub fn wait_until_idle(&self) {
         let is_empty = |queue: &str| fs::read_dir(self.dir.path().join("queue").join(queue)).unwrap().next().is_none();
-        // In the order in which a message passes them. A local alias makes a new message before the old message leaves the queue.
+        // In the order in which a message passes them. A local alias makes a new message before the old message leaves
+        // the queue.
         let queues = ["incoming", "active", "incoming", "active"];
         until(START, "Postfix has tried every message", || queues.into_iter().all(is_empty).then_some(()));
     }

@@ -6,6 +6,5 @@ mod delivery;
 mod durability;
 mod front;
 mod moving_in;
-mod old_server;
 mod operations;
 mod receiving;

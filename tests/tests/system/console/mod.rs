@@ -8,4 +8,4 @@ mod openid;
 mod requests;
 mod rights;
 mod sign_in;
-mod site;
+pub(crate) mod site;

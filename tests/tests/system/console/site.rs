@@ -99,7 +99,7 @@ pub(super) fn send_markup(cluster: &TestCluster) {
 }
 
 /// The blocks of code in this language on a page of the manual.
-pub(super) fn blocks(page: &str, language: &str) -> Vec<String> {
+pub(crate) fn blocks(page: &str, language: &str) -> Vec<String> {
     let text = std::fs::read_to_string(repository().join(page)).unwrap();
     text.split(&format!("```{language}\n"))
         .skip(1)

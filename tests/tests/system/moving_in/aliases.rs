@@ -28,7 +28,6 @@ fn aliases_and_rewrites_on_one_cluster() {
         each_step_is_explained_and_tracked,
         bad_input_changes_nothing,
         files_and_history_have_them,
-        a_hundred_thousand_are_added,
     }
     fs::write(
         folder.path().join("a.eml"),
@@ -56,15 +55,17 @@ fn the_narrowest_pattern_decides(cluster: &TestCluster) {
         "'root@*.corp.example' --to hosts@corp.example",
         "root@web17.corp.example --to web@corp.example",
         "@old.example --to @corp.example",
+        "sales@corp.example --to bob@old.example",
     ] {
         cluster.ctl.says(&format!("alias add {line}"), 0, &[]);
     }
-    let cases: [(&str, &[&str]); 7] = [
+    let cases: [(&str, &[&str]); 8] = [
         ("root", &["oncall@corp.example", "ops@corp.example"]),
         ("root@localhost", &["oncall@corp.example", "ops@corp.example"]),
         ("ROOT@Db.Corp.Example", &["hosts@corp.example"]),
         ("root@web17.corp.example", &["web@corp.example"]),
         ("root@partner.example", &["root@partner.example"]),
+        ("sales@old.example", &["bob@corp.example"]),
         ("Anna@old.example", &["Anna@corp.example"]),
         ("ops@old.example root oncall@corp.example", &["oncall@corp.example", "ops@corp.example"]),
     ];
@@ -106,6 +107,10 @@ fn a_test_system_reaches_one_mailbox(cluster: &TestCluster) {
     assert_eq!(filed.to, ["qa@corp.example"]);
     assert!(filed.field("X-Original-To").unwrap().contains("a@customer.example"), "{}", filed.header());
     assert_eq!(reached(cluster, HOST, "a@customer.example"), ["a@customer.example"]);
+    for named in ["'* on staging'", "'*' --connector staging"] {
+        cluster.ctl.says("rewrite add '*' --to qa@corp.example --connector staging", 0, &[]);
+        cluster.ctl.says(&format!("rewrite remove {named}"), 0, &[]);
+    }
 }
 
 fn senders_are_rewritten_once(cluster: &TestCluster) {
@@ -128,6 +133,7 @@ fn each_step_is_explained_and_tracked(cluster: &TestCluster) {
     for filter in ["--recipient Anna@old.example", "--recipient Anna@corp.example"] {
         cluster.ctl.until_it_says(&format!("message trace {filter} -o json"), "Anna@old.example");
     }
+    cluster.ctl.until_it_says("message trace --recipient root -o json", "root@localhost");
     for filter in ["--sender mfp@pc1.lab.corp.example", "--sender mfp@corp.example"] {
         cluster.ctl.until_it_says(&format!("message trace {filter} -o json"), "mfp@pc1.lab.corp.example");
     }
@@ -142,6 +148,7 @@ fn bad_input_changes_nothing(cluster: &TestCluster) {
         ("alias add a@corp.example --to b@corp.example --connector lost".to_owned(), "lost"),
         ("alias add 'ro*t' --to b@corp.example".to_owned(), "ro*t"),
         (format!("alias add --from-file {damaged}"), "damaged:2"),
+        (format!("alias add --from-file {}", file(cluster, "quoted", "\"J Doe\": a@corp.example\n")), "is no pattern"),
     ] {
         let (code, said) = ctl.line(&line);
         assert!(code != 0 && said.contains(cause), "{line}: {said}");
@@ -169,8 +176,12 @@ fn files_and_history_have_them(cluster: &TestCluster) {
     cluster.invited("anna", "viewer").get("/connector?name=staging").has(200, &["qa@corp.example"]);
 }
 
-fn a_hundred_thousand_are_added(cluster: &TestCluster) {
+#[test]
+#[ignore = "extended: takes a minute without optimisation"]
+fn a_hundred_thousand_aliases_are_added() {
+    let cluster = &TestCluster::start();
     let lines: String = (0..100_000).map(|number| format!("u{number}@big.example: v{number}@corp.example\n")).collect();
-    cluster.ctl.says(&format!("alias add --from-file {}", file(cluster, "big", &lines)), 0, &["100,000"]);
+    let added = cluster.ctl.ok(&["alias", "add", "--from-file", &file(cluster, "big", &lines)]);
+    assert!(added.contains("100,000"), "{added}");
     assert_eq!(reached(cluster, HOST, "u0@big.example u99999@big.example"), ["v0@corp.example", "v99999@corp.example"]);
 }

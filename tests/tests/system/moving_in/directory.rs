@@ -31,6 +31,15 @@ fn answers(cluster: &TestCluster, node: usize, user: &str, password: &str, begin
     assert!(reply.starts_with(beginning), "{user}: {reply}");
 }
 
+/// Several logins at once, because each refusal takes five seconds: node, user, password and reply.
+fn all_answer<'a>(cluster: &TestCluster, logins: impl IntoIterator<Item = (usize, &'a str, &'a str, &'a str)>) {
+    std::thread::scope(|scope| {
+        for (node, user, password, reply) in logins {
+            scope.spawn(move || answers(cluster, node, user, password, reply));
+        }
+    });
+}
+
 /// The accounts whose password the cluster has.
 fn cached(cluster: &TestCluster) -> Vec<String> {
     let accounts = cluster.ctl.json(&["directory", "accounts", "corp"])["accounts"].as_array().unwrap().clone();
@@ -127,16 +136,13 @@ fn a_directory_is_checked_before_it_is_added(Site { cluster, controller, passwor
 }
 
 fn each_name_of_an_account_logs_in(Site { cluster, .. }: &Site) {
-    for user in ["CORP\\scanner", "corp\\SCANNER", "floor3@corp.example", "scanner@corp.example", "scanner"] {
-        // The credential of that name decides alone.
-        answers(cluster, 0, user, PASSWORD, if user == cluster.user { "535" } else { "235" });
-    }
-    for user in ["nested@corp.example", "CORP\\nested"] {
+    for user in ["CORP\\scanner", "corp\\SCANNER", "floor3@corp.example", "scanner", "nested@corp.example"] {
         answers(cluster, 0, user, PASSWORD, "235");
     }
-    for user in ["scan@corp.example", "OTHER\\scanner", "CORP\\scan*", "*", "scanner)(cn=*", "printers", "CORP\\"] {
-        answers(cluster, 0, user, PASSWORD, "535");
-    }
+    let others = ["scan@corp.example", "OTHER\\scanner", "CORP\\scan*", "*", "scanner)(cn=*", "printers", "CORP\\"];
+    // The credential of that name decides alone.
+    let others = others.into_iter().chain([cluster.user.as_str()]);
+    all_answer(cluster, others.map(|user| (0, user, PASSWORD, "535")));
     let reply = log_in(cluster, 0, "127.0.50.1", "CORP\\scanner", b"").1;
     assert!(reply.starts_with('5'), "{reply}");
     begins(&log_in(cluster, 0, "127.0.50.1", "CORP\\umlaut", b"Gr\xfcn-\x80-pw-1").1, "235");
@@ -154,12 +160,13 @@ fn each_refusal_has_its_cause(Site { cluster, controller, password_file }: &Site
         ("outsider", "is in no group"),
         ("lost", "has no account"),
     ];
-    for (number, (name, cause)) in causes.into_iter().enumerate() {
+    let is_named = |(number, (name, cause)): (usize, (&str, &str))| {
         let (source, user) = (format!("127.0.51.{}", number + 1), format!("CORP\\{name}"));
         begins(&log_in(cluster, number % 3, &source, &user, PASSWORD.as_bytes()).1, "535 5.7.");
         cluster.ctl.until_it_says(&format!("session refused --client-ip {source} -o json"), cause);
         cluster.ctl.says(&format!("credential test '{user}' --password-file {password_file}"), 1, &[cause]);
-    }
+    };
+    std::thread::scope(|scope| causes.into_iter().enumerate().for_each(|one| _ = scope.spawn(move || is_named(one))));
     answers(cluster, 0, "CORP\\outsider", "guessed", "535");
     assert_eq!(controller.number("outsider", "badPwdCount"), 0);
     cluster.ctl.says(&format!("credential test 'CORP\\scanner' --password-file {password_file}"), 0, &["printers"]);
@@ -176,6 +183,9 @@ fn an_account_sends_as_its_own_addresses(Site { cluster, .. }: &Site) {
         begins(&submit(&mut wire, [from, TO], &format!("From: <{author}>\r\nSubject: own")), reply);
     }
     arrival(cluster, "own");
+    let explain = "explain ip 127.0.50.1 --port 465 --tls --auth scanner --from boss@corp.example";
+    assert!(!cluster.ctl.says(explain, 1, &["in the directory"]).contains("credential set"));
+    cluster.ctl.until_it_says("session refused --sender boss@corp.example -o json", "with the credential");
     cluster.ctl.until_it_says("message trace --credential 'CORP\\scanner'", "fax@corp.example");
 }
 
@@ -190,7 +200,7 @@ fn wrong_passwords_lock_no_account(Site { cluster, controller, .. }: &Site) {
         let mut replies = BTreeMap::<String, usize>::new();
         std::thread::scope(|scope| {
             let clients =
-                (0..20).map(|first| scope.spawn(move || (first..200).step_by(20).map(attempt).collect::<Vec<_>>()));
+                (0..100).map(|first| scope.spawn(move || (first..200).step_by(100).map(attempt).collect::<Vec<_>>()));
             for reply in clients.collect::<Vec<_>>().into_iter().flat_map(|client| client.join().unwrap()) {
                 *replies.entry(reply).or_default() += 1;
             }
@@ -202,7 +212,8 @@ fn wrong_passwords_lock_no_account(Site { cluster, controller, .. }: &Site) {
     }
     // Guesses never keep out a device that the cluster knows.
     until_cached(cluster, "corp\\scanner");
-    (0..9).for_each(|number| answers(cluster, number % 3, "CORP\\scanner", &format!("wrong-{number}"), "535"));
+    let guesses = ["a", "b", "c", "d", "e", "f"].into_iter().enumerate();
+    all_answer(cluster, guesses.map(|(number, guess)| (number % 3, "scanner", guess, "535")));
     answers(cluster, 2, "floor3@corp.example", PASSWORD, "235");
     assert_eq!(controller.number("scanner", "badPwdCount"), 0);
 }
@@ -217,7 +228,7 @@ fn a_disabled_account_stops_sending(Site { cluster, controller, .. }: &Site) {
     cluster.ctl.says("directory test corp", 0, &[]);
     assert!(submit(&mut wire, ["leaver@corp.example", TO], "Subject: after").starts_with(['4', '5']));
     assert!(!cached(cluster).contains(&"corp\\leaver".to_owned()));
-    (0..3).for_each(|node| answers(cluster, node, "CORP\\leaver", PASSWORD, "535"));
+    all_answer(cluster, (0..3).map(|node| (node, "leaver", PASSWORD, "535")));
 }
 
 fn an_old_password_is_never_cached(Site { cluster, controller, .. }: &Site) {
@@ -270,22 +281,19 @@ fn known_devices_log_in_while_it_is_away(Site { cluster, controller, .. }: &mut 
     answers(cluster, 2, "CORP\\nested", PASSWORD, "235");
     controller.stop();
     cluster.ctl.says("directory test corp", 1, &["refused"]);
-    for node in 0..3 {
-        for (name, password, reply) in [
-            ("nested", PASSWORD, "235"),
-            ("nested", "wrong", "535"),
-            ("unknown", PASSWORD, "454 4.7.0"),
-            ("leaver", PASSWORD, "454 4.7.0"),
-            ("renewed", PASSWORD, "454 4.7.0"),
-        ] {
-            answers(cluster, node, &format!("CORP\\{name}"), password, reply);
-        }
-    }
+    let logins = [
+        ("nested", PASSWORD, "235"),
+        ("nested", "wrong", "535"),
+        ("unknown", PASSWORD, "454 4.7.0"),
+        ("leaver", PASSWORD, "454 4.7.0"),
+        ("renewed", PASSWORD, "454 4.7.0"),
+    ];
+    all_answer(cluster, (0..3).flat_map(|node| logins.map(|(user, password, reply)| (node, user, password, reply))));
     send_with_powershell(cluster, "without the controller");
     cluster.ctl.until_it_says("session refused --client-ip 127.0.50.1 -o json", "cannot be asked");
     cluster.ctl.until_it_says("status", "ldaps://localhost");
     cluster.ctl.says("directory forget corp --account nested", 0, &[]);
-    (0..3).for_each(|node| answers(cluster, node, "CORP\\nested", PASSWORD, "454"));
+    all_answer(cluster, (0..3).map(|node| (node, "nested", PASSWORD, "454")));
     controller.run();
     cluster.ctl.says("directory test corp", 0, &[]);
     answers(cluster, 1, "CORP\\unknown", PASSWORD, "235");
@@ -327,15 +335,17 @@ fn devices_log_in_with_accounts_of_slapd() {
     cluster.ctl.says(&format!("{add} {}", file(&cluster, "password", PASSWORD)), 0, &[]);
     cluster.ctl.says("credential create printers --directory corp --group relay --own-addresses", 0, &[]);
     cluster.ctl.ok(&["connector", "set", "submissions", "--tarpit-interval", "0s"]);
-    for (user, password) in
-        [("mfp", ""), ("mfp", "wrong"), ("m*", PASSWORD), ("mfp)(cn=*", PASSWORD), ("outsider", PASSWORD)]
-    {
-        answers(&cluster, 0, user, password, "5");
-    }
+    let wrong = [("mfp", ""), ("mfp", "wrong"), ("m*", PASSWORD), ("mfp)(cn=*", PASSWORD), ("outsider", PASSWORD)];
+    all_answer(&cluster, wrong.map(|(user, password)| (0, user, password, "5")));
     let mut wire = log_in(&cluster, 0, "127.0.50.1", "MFP", PASSWORD.as_bytes()).0;
     begins(&submit(&mut wire, ["mfp@corp.example", TO], "Subject: own"), "250");
     begins(&submit(&mut wire, ["svc@corp.example", TO], "Subject: other"), "550 5.7.60");
     until_cached(&cluster, "corp\\mfp");
+    // After one wrong password the node tries no more, and the cache lets the device in.
+    cluster.ctl.says("directory set corp --failures-max 3", 0, &[]);
+    for (password, reply) in [("first guess", "535"), ("second guess", "454"), (PASSWORD, "235")] {
+        answers(&cluster, 2, "mfp", password, reply);
+    }
     slapd.process.kill();
     answers(&cluster, 1, "mfp", PASSWORD, "235");
     answers(&cluster, 1, "outsider", PASSWORD, "454");

@@ -1,8 +1,12 @@
-//! What a site needs to switch off its old relay: logins of a directory, aliases, quotas and alerts.
+//! What a site needs to switch off its old relay: a list of its clients, logins of a directory, aliases, quotas and
+//! alerts.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod aliases;
 mod directory;
+mod import_clients;
+mod manual;
+mod narrow;
 mod postfix_tables;
 mod quotas;
 

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use posthouse_tests::clients::load::FIRST_FIELD;
 use posthouse_tests::clients::visitor::CONSOLE;
 use posthouse_tests::cluster::START;
 use posthouse_tests::servers::alert_receiver::AlertReceiver;
 use posthouse_tests::servers::http_proxy::HttpProxy;
 use posthouse_tests::servers::tls_server::TlsServer;
-use posthouse_tests::{Device, NextHop, Outcome, TestCluster, Wire, claims, free_port, needs, until};
+use posthouse_tests::{NextHop, TestCluster, Wire, claims, free_port, needs, until};
 
 use super::{arrival, begins, exported, file, send, submit};
 
@@ -31,12 +32,13 @@ fn held(cluster: &TestCluster, source: &str) -> usize {
 }
 
 #[test]
+#[ignore = "extended: a thousand messages, and the end of an alert"]
 fn a_flood_is_held_although_a_node_is_killed() {
     let mut cluster = TestCluster::start();
     let (chat, address) = (chat(&cluster), SocketAddr::from(([127, 0, 0, 1], free_port())));
     cluster.ctl.says(&format!("route add partner.example --to {address}"), 0, &[]);
     cluster.ctl.says("connector set printers --recipients-per-hour 100 --message-rate-limit unlimited", 0, &[]);
-    let (device, victim) = (Device::new(LOOPING, cluster.smtp), (cluster.leader() + 1) % 3);
+    let victim = (cluster.leader() + 1) % 3;
     for number in 0..1000 {
         if number == 500 {
             cluster.kill_node(victim);
@@ -45,8 +47,9 @@ fn a_flood_is_held_although_a_node_is_killed() {
             begins(&send(cluster.smtp, "127.0.31.8", ["ups@corp.example", "ops@corp.example"], "alarm"), "250");
             arrival(&cluster, "alarm");
         }
-        let outcome = device.send(&format!("m{number}"), ENVELOPE[1]);
-        assert!(matches!(outcome, Outcome::Promised(_)), "{number}: {outcome:?}");
+        let mut wire = Wire::greeted(LOOPING, cluster.smtp).unwrap();
+        wire.command("EHLO erp").unwrap();
+        begins(&submit(&mut wire, ENVELOPE, &format!("{FIRST_FIELD}m{number}")), "250");
     }
 
     let next_hop = NextHop::start(address);
@@ -67,7 +70,7 @@ fn a_flood_is_held_although_a_node_is_killed() {
     cluster.own_ctl(victim).until_it_says("quota list", "1,000 of 100");
     cluster.ctl.says(&format!("queue release --client-ip {LOOPING} --yes"), 0, &[]);
     until(2 * START, "all have arrived", || (next_hop.arrived().len() == 1000).then_some(()));
-    let all: BTreeSet<String> = (0..1000).map(|number| format!("<m{number}@device.example>")).collect();
+    let all: BTreeSet<String> = (0..1000).map(|number| format!("m{number}")).collect();
     assert_eq!(next_hop.arrived().into_keys().collect::<BTreeSet<_>>(), all);
     cluster.ctl.says(&format!("quota reset --client-ip {LOOPING}"), 0, &[]);
     until(START, "the end of the alert", || chat.alerts("quota:", "ended").pop());

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 const PASSWORD: &str = "the password of the old server";
 
 /// Runs the printed commands in a shell, and checks again until there are none. Returns all that were run.
-fn follow_advice(cluster: &TestCluster, arguments: &str) -> String {
+pub(super) fn follow_advice(cluster: &TestCluster, arguments: &str) -> String {
     let mut followed = String::new();
     for _ in 0..5 {
         let (_, text) = cluster.ctl.line(&format!("import clients {arguments} --check"));
@@ -30,21 +30,25 @@ fn follow_advice(cluster: &TestCluster, arguments: &str) -> String {
         for file in commands.split_whitespace().filter(|word| word.ends_with(".password")) {
             std::fs::write(cluster.path().join(file), PASSWORD).unwrap();
         }
-        let ctl = cluster.ctl.command(&[]);
-        let program: Vec<_> = std::iter::once(ctl.get_program())
-            .chain(ctl.get_args())
-            .map(|word| format!("'{}'", word.display()))
-            .collect();
-        let script = format!("posthousectl() {{ {} \"$@\"; }}\n{commands}", program.join(" "));
-        let ran = Command::new("sh").args(["-ec", &script]).current_dir(cluster.path()).output().unwrap();
-        assert!(ran.status.success(), "{commands}{}", String::from_utf8_lossy(&ran.stderr));
+        let (code, said) = in_shell(cluster, &commands);
+        assert_eq!(code, 0, "{commands}{said}");
         followed += &commands;
     }
     panic!("these commands do not help:\n{followed}");
 }
 
+/// Runs commands in the cluster's folder until one fails. Returns its exit code, and all output.
+pub(super) fn in_shell(cluster: &TestCluster, commands: &str) -> (i32, String) {
+    let ctl = cluster.ctl.command(&[]);
+    let program = std::iter::once(ctl.get_program()).chain(ctl.get_args());
+    let program: Vec<_> = program.map(|word| format!("'{}'", word.display())).collect();
+    let script = format!("exec 2>&1; posthousectl() {{ {} \"$@\"; }}\n{commands}", program.join(" "));
+    let ran = Command::new("sh").args(["-ec", &script]).current_dir(cluster.path()).output().unwrap();
+    (ran.status.code().unwrap(), String::from_utf8_lossy(&ran.stdout).into_owned())
+}
+
 /// The clients with this verdict.
-fn with_verdict(cluster: &TestCluster, arguments: &str, verdict: &str) -> String {
+pub(super) fn with_verdict(cluster: &TestCluster, arguments: &str, verdict: &str) -> String {
     let (_, text) = cluster.ctl.line(&format!("import clients {arguments} --check -o json"));
     let report: Value = serde_json::from_str(&text).expect(&text);
     let clients = report["clients"].as_array().unwrap().iter().filter(|client| client["verdict"] == verdict);
