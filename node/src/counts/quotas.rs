@@ -53,6 +53,14 @@ impl Quotas {
     /// # Errors
     /// The reply, and its cause.
     pub fn admit(&self, connector: &str, account: &QuotaAccount) -> Result<(), (Reply, String)> {
+        let Some((action, reply, cause)) = self.refusal(account) else { return Ok(()) };
+        count_over(connector, action);
+        Err((reply, cause))
+    }
+
+    /// How the next message would be refused, and why.
+    #[must_use]
+    pub fn refusal(&self, account: &QuotaAccount) -> Option<(OverQuota, Reply, String)> {
         let used = self.used(account);
         let (action, refusal, more) = match used.action() {
             Some(OverQuota::Reject) => (OverQuota::Reject, reply::quota_rejects(), ""),
@@ -63,10 +71,9 @@ impl Quotas {
             Some(OverQuota::Hold) if !(self.may_hold)() => {
                 (OverQuota::Defer, reply::quota_defers(), "; the disk has no room for more held messages")
             }
-            _ => return Ok(()),
+            _ => return None,
         };
-        count_over(connector, action);
-        Err((refusal, format!("quota of {}: {}{more}", account.owner, used.reached().unwrap_or_default())))
+        Some((action, refusal, format!("quota of {}: {}{more}", account.owner, used.reached().unwrap_or_default())))
     }
 
     /// Decides at the end of a message. Returns why it is held, if it is.

@@ -4,11 +4,13 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use posthouse_policy::connector::OverQuota;
 use posthouse_policy::connector::{
     AllowlistRange, ConnectorTable, CredentialFacts, Explanation, Query, ReceiveConnector, RemoteIpRange, Right,
     SMTP_PORT, Step, addressee, explain, quoted, sender_of,
 };
 use posthouse_policy::credential::{Account, Credential, Proof};
+use posthouse_policy::limits::QuotaAccount;
 use posthouse_policy::route::{MessageFacts, RuledMessage, SendConnector};
 use posthouse_policy::state::StateView;
 use posthouse_proto::problem::code;
@@ -19,6 +21,7 @@ use tonic::Status;
 
 use super::explain_session::{Said, Sessions};
 use crate::admin::problem::{not_found, reject};
+use crate::counts::Quotas;
 
 /// Specific local addresses that one answer names.
 const NOTES_MAX: usize = 8;
@@ -33,6 +36,7 @@ pub(in crate::admin) fn explain_ip(
     view: &StateView,
     request: &v1::ExplainIpRequest,
     account: Option<&Account>,
+    quotas: &Quotas,
     next_hop_refusal: NextHopRefusal<'_>,
 ) -> Result<v1::ExplainIpReply, Status> {
     let address = |field: &str, text: &str| {
@@ -90,6 +94,15 @@ pub(in crate::admin) fn explain_ip(
         recipients,
     };
     let mut answer = explain(&view.table, view, &query);
+    // A sender of the credential is a right of the whole group.
+    if let Some((account, group)) = account.zip(credential) {
+        for fix in answer.fixes.iter_mut().filter(|fix| fix.starts_with("posthousectl credential set ")) {
+            *fix = match group.own_addresses {
+                true => format!("add {sender} to the addresses of {} in the directory", account.user),
+                false => format!("let every account of the group {} send as it: {fix}", group.group),
+            };
+        }
+    }
     if let Some(connector) = &decides {
         let mut services = view.state.members.values().flat_map(|member| &member.value.services);
         let is_implicit = services.any(|service| service.port == port && service.implicit_tls);
@@ -129,6 +142,22 @@ pub(in crate::admin) fn explain_ip(
         answer.why = format!("queue rule {} is: {rule}", rule.id);
         answer.fixes = vec![format!("posthousectl queue rules cancel {}", rule.id)];
         answer.steps.push(Step { step: format!("queue rule {}", rule.id), accepted: false, detail: rule.to_string() });
+    }
+    let mut notes = Vec::new();
+    let quota = answer
+        .winner
+        .as_ref()
+        .and_then(|one| QuotaAccount::of(&one.connector, source, user.zip(credential.map(AsRef::as_ref))));
+    if let Some(quota) = quota.filter(|_| answer.accepted) {
+        if let Some((_, reply, cause)) = quotas.refusal(&quota) {
+            let client =
+                user.map_or_else(|| format!("--client-ip {source}"), |user| format!("--credential {}", quoted(user)));
+            answer.steps.push(Step { step: "quota".to_owned(), accepted: false, detail: cause.clone() });
+            answer.fixes = vec![format!("to count from 0 again: posthousectl quota reset {client}")];
+            (answer.accepted, answer.reply, answer.why) = (false, reply, cause);
+        } else if quotas.used(&quota).action() == Some(OverQuota::Hold) {
+            notes.push(format!("the message would be held, because the quota of {} is used", quota.owner));
+        }
     }
     let refused_by = recipients.iter().filter_map(ForwardPath::mailbox).find_map(|recipient| {
         let message = MessageFacts { domain: recipient.domain(), sender, connector: &name };
@@ -170,7 +199,6 @@ pub(in crate::admin) fn explain_ip(
     };
     // Connectors bound to a specific local address apply only to devices that connect there. The request named no local
     // address, so they are listed as notes.
-    let mut notes = Vec::new();
     if local_ip.is_unspecified() {
         for address in view.table.bound_addresses(port) {
             let there = view.table.find(SocketAddr::new(address, port), source, now_ms);

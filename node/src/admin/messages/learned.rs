@@ -107,7 +107,7 @@ pub(in crate::admin) async fn explain(
         })?),
         false => None,
     };
-    let reply = explain_ip(&view, &request, account.as_deref(), &|route, recipient, size| {
+    let reply = explain_ip(&view, &request, account.as_deref(), &context.quotas, &|route, recipient, size| {
         context.queue.next_hop_refusal(route, recipient, size)
     })?;
     if reply.verdict != "accept" || request.recipients.is_empty() || request.this_node_only {

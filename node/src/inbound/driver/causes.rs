@@ -86,18 +86,22 @@ impl Driver<'_> {
         };
         let view = self.shared.view();
         let auth = self.session_auth(self.tls.is_some());
+        let mut user = format!("\"{user}\"");
         let senders = auth.and_then(|auth| {
             let credential = policy::credential(&view, &auth, auth.connector)?;
+            if auth.account.is_some() {
+                user.push_str(&format!(", an account of the directory with the credential \"{}\",", credential.user));
+            }
             Some(auth.account.map_or_else(|| credential.senders.clone(), |account| credential.senders_of(account)))
         });
         let senders = senders.unwrap_or_default().0;
         if senders.is_empty() {
-            return format!("login \"{user}\" has no sender address");
+            return format!("login {user} has no sender address");
         }
         let mut shown: Vec<String> = senders.iter().take(SENDERS_SHOWN).map(ToString::to_string).collect();
         if senders.len() > SENDERS_SHOWN {
             shown.push(format!("and {} more", senders.len() - SENDERS_SHOWN));
         }
-        format!("login \"{user}\" may send only as {}", shown.join(", "))
+        format!("login {user} may send only as {}", shown.join(", "))
     }
 }

@@ -43,7 +43,7 @@ fn a_flood_is_held_although_a_node_is_killed() {
         if number == 500 {
             cluster.kill_node(victim);
             // The next hop is still down.
-            until(START, "the alert", || chat.alerts("quota:", "began").pop());
+            until(START, "the alert", || chat.alerts("quota:address/127.0.31.7", "began").pop());
             begins(&send(cluster.smtp, "127.0.31.8", ["ups@corp.example", "ops@corp.example"], "alarm"), "250");
             arrival(&cluster, "alarm");
         }
@@ -108,6 +108,11 @@ fn each_action_has_its_reply(cluster: &TestCluster) {
         begins(&send(cluster.nodes[0].smtp, &source, [ENVELOPE[0], "a@corp.example b@corp.example"], "last"), "250");
         begins(&send_from(cluster, &source, action), reply);
         cluster.ctl.until_it_says("quota list", &format!("over: {action}"));
+        cluster.own_ctl(0).says(
+            &format!("explain ip {source} --to a@corp.example"),
+            i32::from(*reply != "250"),
+            &[reply],
+        );
         assert!(cluster.ctl.status().contains(&format!("{source} has used the quota")));
     }
     arrival(cluster, "report");
@@ -121,6 +126,7 @@ fn a_held_flood_is_bounded_and_deleted(cluster: &TestCluster) {
     assert_eq!(replies.iter().filter(|reply| reply.starts_with("250")).count(), 22, "{replies:?}");
     begins(&replies[24], "451 4.7.1");
     assert_eq!(held(cluster, LOOPING), 20);
+    cluster.own_ctl(0).says("explain ip 127.0.31.10 --to a@corp.example", 0, &["would be held"]);
     cluster.invited("anna", "viewer").get("/").has(200, &["has used the quota"]);
     let advice = format!("queue delete --state held --client-ip {LOOPING}");
     cluster.ctl.until_it_says("status", &advice);
