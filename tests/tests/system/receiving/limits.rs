@@ -80,11 +80,16 @@ fn password_guessing_is_limited_on_every_node(cluster: &TestCluster) {
     let create = "connector create guessed --from 127.0.51.0/24 --auth-mechanism tls,basic_auth --permission-groups \
                   exchange_users --auth-tarpit-interval 0s --max-logon-failures 0 --max-protocol-errors 0";
     cluster.ctl.ok(&create.split_ascii_whitespace().collect::<Vec<_>>());
-    // 34 on each node, so no node alone counts a hundred.
-    for node in &cluster.nodes {
-        let told = guess("127.0.51.1", node.smtp, 34);
-        assert!(told.iter().filter(|reply| reply.starts_with("535 5.7.3")).count() >= 30, "{told:?}");
-    }
+    // 34 on each node, so no node alone counts a hundred. All nodes at once, because the hundred hashes must fit into a
+    // minute on a busy machine.
+    std::thread::scope(|scope| {
+        for node in &cluster.nodes {
+            scope.spawn(|| {
+                let told = guess("127.0.51.1", node.smtp, 34);
+                assert!(told.iter().filter(|reply| reply.starts_with("535 5.7.3")).count() >= 30, "{told:?}");
+            });
+        }
+    });
     for node in &cluster.nodes {
         until(Duration::from_secs(5), "the node puts the address off", || {
             guess("127.0.51.1", node.smtp, 1)[0].starts_with("454 4.7.0").then_some(())
