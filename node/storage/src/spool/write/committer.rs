@@ -340,12 +340,8 @@ impl<'a> CommitLoop<'a> {
         self.is_busy = batch.has_deliveries || batch.totals.commits > 0;
         self.batch_capacity = (batch.batch.size_in_bytes() * 5 / 4).clamp(BATCH_CAPACITY_MIN, BATCH_CAPACITY_MAX);
 
-        let ended = std::mem::take(&mut batch.ended);
         write(self.store, self.state, batch, &mut self.changes, &mut self.watermark, &self.metrics);
         self.overlay.end_batch();
-        if self.store.is_failing() {
-            self.state.copies.note_unrecorded(ended);
-        }
         if let Err(error) = self.watermark.sync_if_due() {
             self.store.fail(&error.to_string());
         }
@@ -362,11 +358,12 @@ impl<'a> CommitLoop<'a> {
 fn write(
     store: &Store,
     state: &SpoolState,
-    batch: BatchBuilder<'_>,
+    mut batch: BatchBuilder<'_>,
     changes: &mut Inbox,
     watermark: &mut Watermark,
     metrics: &CommitMetrics,
 ) {
+    let ended = std::mem::take(&mut batch.ended);
     let BatchBuilder { batch, sync, answers, arrivals, recent, totals, frame, settled, required, sent_again, .. } =
         batch;
     let started = Instant::now();
@@ -381,6 +378,10 @@ fn write(
         true => watermark.confirm(confirmed).map_err(|error| store.fail(&error.to_string())),
         false => Ok(()),
     });
+    // Before the answers: from then on the messages may be listed for a successor, which would deliver them again.
+    if store.is_failing() {
+        state.copies.note_unrecorded(ended);
+    }
     if let Err(error) = written {
         answers.into_iter().chain(settled.answers).chain(settled.patient).for_each(|answer| answer.fail(&error));
         required.into_iter().for_each(|(one, _)| drop(one.done.send(Err(error.clone()))));
