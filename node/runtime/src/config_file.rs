@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
+use toml::de::DeTable;
 
 use crate::log_output::LogOutput;
 use crate::text_file;
+use crate::variables;
 
 /// Why a configuration file cannot be used. Programs exit with code 64.
 #[derive(Debug, thiserror::Error)]
@@ -67,7 +69,13 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// # Errors
 /// As [`load_toml`].
 pub fn parse_toml<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, ConfigError> {
-    toml::from_str(text).map_err(|error| {
+    let mut table = DeTable::parse(text);
+    if let Ok(Err((offset, message))) = table.as_mut().map(|table| variables::expand_file(path, table.get_mut())) {
+        let (line, column) = place_of(text, offset);
+        let excerpt = text.lines().nth(line - 1).unwrap_or_default().trim_end().to_owned();
+        return Err(ConfigError::Parse { path: path.to_owned(), line, column, message, hint: String::new(), excerpt });
+    }
+    table.and_then(|table| T::deserialize(toml::Deserializer::from(table))).map_err(|error| {
         let (mut line, mut column) = place(text, &error);
         let once = section_to_write_once::<T>(text, line, error.message());
         if let Some((header, _)) = once {
@@ -79,6 +87,9 @@ pub fn parse_toml<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, Con
             None => correction(error.message(), &excerpt),
         };
         let (message, hint) = match corrected {
+            _ if excerpt.contains("${") && !text.contains("[join]") => {
+                (error.message().to_owned(), "; variables work only in a file with a section [join]".to_owned())
+            }
             Some((message, right)) => (message, format!("; write {right}")),
             None => (error.message().to_owned(), did_you_mean(error.message())),
         };
@@ -88,8 +99,11 @@ pub fn parse_toml<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, Con
 
 /// Line and column of an error, from 1.
 fn place(text: &str, error: &toml::de::Error) -> (usize, usize) {
-    let start = error.span().map_or(0, |span| span.start).min(text.len());
-    let before = text.get(..start).unwrap_or_default();
+    place_of(text, error.span().map_or(0, |span| span.start))
+}
+
+fn place_of(text: &str, offset: usize) -> (usize, usize) {
+    let before = text.get(..offset.min(text.len())).unwrap_or_default();
     let column = before.rsplit('\n').next().map_or(0, |rest| rest.chars().count()) + 1;
     (before.matches('\n').count() + 1, column)
 }

@@ -13,3 +13,4 @@ pub mod shutdown;
 pub mod system;
 pub mod text_file;
 pub mod text_lines;
+mod variables;
