@@ -8,6 +8,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 pub use posthouse_runtime::config_file::{ConfigError, LogFormat, LogSection, is_name};
 use posthouse_runtime::config_file::{duration, is_host_and_port, load_toml, same_socket};
+use posthouse_runtime::join_section::JoinSection;
 pub use posthouse_runtime::log_output::LogOutput;
 use posthouse_smtp::mail::Domain;
 use serde::{Deserialize, Deserializer};
@@ -18,6 +19,9 @@ pub struct NodeConfig {
     pub node: NodeSection,
     /// Connections to other members, and Raft timing.
     pub cluster: ClusterSection,
+    /// Creates or joins a cluster without an administrator. Default: off.
+    #[serde(default)]
+    pub join: Option<JoinSection>,
     #[serde(default)]
     pub smtp: Vec<SmtpSection>,
     /// Trusted load balancers of other products.
@@ -471,6 +475,9 @@ impl NodeConfig {
         }
         if let Some(wrong) = self.cluster.seed_addresses.iter().find(|address| !is_host_and_port(address)) {
             return bad("cluster.seed_addresses", &format!("\"{wrong}\" is not HOST:PORT"));
+        }
+        if let Some(Err((key, cause))) = self.join.as_ref().map(|join| join.check(false)) {
+            return bad(key, &cause);
         }
         let (heartbeat, min, max) =
             (self.cluster.heartbeat, self.cluster.election_timeout_min, self.cluster.election_timeout_max);

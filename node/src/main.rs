@@ -161,12 +161,14 @@ fn run(command: Command) -> Result<(), (u8, String)> {
         Command::CheckConfig { config, front: false } => {
             let node = NodeConfig::load(&config).map_err(usage)?;
             start_check::trust_anchors(&node).map_err(usage)?;
+            start_check::secrets(node.join.as_ref()).map_err(usage)?;
             println!("{}: node \"{}\", {} SMTP sockets: ok", config.display(), node.node.name, node.smtp.len());
             start_check::node(&node).iter().for_each(|text| eprintln!("warning  {text}"));
             Ok(())
         }
         Command::CheckConfig { config, front: true } => {
             let front = FrontConfig::load(&config).map_err(usage)?;
+            start_check::secrets(front.join.as_ref()).map_err(usage)?;
             println!("{}: front \"{}\", {} listeners: ok", config.display(), front.front.name, front.listen.len());
             start_check::front(&front).iter().for_each(|text| eprintln!("warning  {text}"));
             Ok(())
@@ -209,6 +211,7 @@ fn run(command: Command) -> Result<(), (u8, String)> {
             let config = NodeConfig::load(&config).map_err(usage)?;
             telemetry::start_logging(&config.log).map_err(usage)?;
             let metrics = telemetry::start_metrics().map_err(usage)?;
+            start_check::secrets_at_start(config.join.as_ref(), &config.node.data_dir).map_err(usage)?;
             if let Some(reason) = start_check::other_name(&config.node.data_dir, &config.node.name) {
                 tracing::warn!(reason, "node.name is not the name of this member");
             }
@@ -225,6 +228,7 @@ fn run(command: Command) -> Result<(), (u8, String)> {
             let config = FrontConfig::load(&config).map_err(usage)?;
             telemetry::start_logging(&config.log).map_err(usage)?;
             let metrics = telemetry::start_metrics().map_err(usage)?;
+            start_check::secrets_at_start(config.join.as_ref(), &config.front.data_dir).map_err(usage)?;
             if let Some(reason) = start_check::other_name(&config.front.data_dir, &config.front.name) {
                 tracing::warn!(reason, "front.name is not the name of this front");
             }

@@ -12,6 +12,7 @@ use posthouse_node::app::AppError;
 use posthouse_node::config::NodeConfig;
 use posthouse_node::pki::Identity;
 use posthouse_outbound::check_trust_anchors;
+use posthouse_runtime::join_section::JoinSection;
 use socket2::{Domain, Socket, Type};
 
 /// What `check-config` warns of for a node.
@@ -34,6 +35,28 @@ pub(crate) fn front(config: &FrontConfig) -> Vec<String> {
 /// When the file cannot be used.
 pub(crate) fn trust_anchors(config: &NodeConfig) -> Result<(), String> {
     config.dns.trust_anchor_file.as_deref().map_or(Ok(()), check_trust_anchors)
+}
+
+/// Checks the secrets of `[join]`.
+///
+/// # Errors
+/// When one cannot be used.
+pub(crate) fn secrets(join: Option<&JoinSection>) -> Result<(), String> {
+    join.map_or(Ok(()), JoinSection::check_secrets).map_err(|(key, cause)| format!("{key}: {cause}"))
+}
+
+/// As [`secrets`], but a member starts all the same: it needs no secret for mail.
+///
+/// # Errors
+/// When one cannot be used, and the machine belongs to no cluster.
+pub(crate) fn secrets_at_start(join: Option<&JoinSection>, data_dir: &Path) -> Result<(), String> {
+    match secrets(join) {
+        Err(reason) if Identity::exists(data_dir) => {
+            tracing::warn!(reason, "a secret of [join] cannot be used");
+            Ok(())
+        }
+        checked => checked,
+    }
 }
 
 /// Checks the ports of a machine without a cluster. It does not need them yet, but `cluster init` would fail.

@@ -873,6 +873,27 @@ pub const ALL: &[ProblemCode] = &[
         "Install the version of the other nodes: posthousectl cluster status.",
     ),
     row(
+        "PH-JOIN-010",
+        Exit::NotPermitted,
+        "the secret is not accepted",
+        "the node has another secret or none, or belongs to another cluster",
+        "compare the files with the secret; for a token: posthousectl user list",
+    ),
+    row(
+        "PH-JOIN-011",
+        Exit::Conflict,
+        "the machine was removed",
+        "the secret does not admit it until an administrator allows it",
+        "posthousectl node allow NAME, or front allow NAME",
+    ),
+    row(
+        "PH-JOIN-012",
+        Exit::Conflict,
+        "a node with [join] creates no cluster now",
+        "another node may be a member, or the name differs from join.cluster",
+        "sudo posthousectl status says what the node waits for",
+    ),
+    row(
         "PH-LOG-001",
         Exit::Invalid,
         "The log level is not valid.",

@@ -59,6 +59,7 @@ const IMPORTS: &[(&str, Layers)] = &[
         &[
             ("address", &[]),
             ("backup", &[]),
+            ("formation", &[]),
             ("health", &[]),
             ("setting", &[]),
             ("connector", &["address", "setting"]),

@@ -248,6 +248,7 @@ service!(Admin {
     test_directory(TestRequest) -> TestReply,
     list_directory_accounts(DirectoryAccountsRequest) -> ListDirectoryAccountsReply,
     forget_directory_accounts(DirectoryAccountsRequest) -> WriteReply,
+    allow_again(AllowAgainRequest) -> WriteReply,
     put_credential(PutCredentialRequest) -> PutCredentialReply,
     test_credential(TestCredentialRequest) -> TestCredentialReply,
     delete_credential(NameRequest) -> WriteReply,

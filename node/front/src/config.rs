@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use posthouse_runtime::join_section::JoinSection;
 use posthouse_runtime::text_file;
 use serde::Deserialize;
 
@@ -18,6 +19,9 @@ use crate::config_file::{
 #[serde(deny_unknown_fields)]
 pub struct FrontConfig {
     pub front: FrontSection,
+    /// Joins a cluster without an administrator. Default: off.
+    #[serde(default)]
+    pub join: Option<JoinSection>,
     #[serde(default)]
     pub listen: Vec<ListenSection>,
     /// Checks of backends, and their time limits.
@@ -290,6 +294,9 @@ impl FrontConfig {
         }
         if let Some(wrong) = self.front.seed_addresses.iter().find(|address| !is_host_and_port(address)) {
             return bad("front.seed_addresses", &format!("\"{wrong}\" is not HOST:PORT"));
+        }
+        if let Some(Err((key, cause))) = self.join.as_ref().map(|join| join.check(true)) {
+            return bad(key, &cause);
         }
         if self.listen.is_empty() {
             return bad("listen", "needs at least one [[listen]] socket");

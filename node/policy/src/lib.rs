@@ -6,6 +6,7 @@ pub mod address;
 pub mod backup;
 pub mod connector;
 pub mod credential;
+pub mod formation;
 pub mod health;
 pub mod limits;
 pub mod route;

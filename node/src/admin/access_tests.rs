@@ -436,6 +436,7 @@ async fn the_local_socket_is_for_root_and_for_who_runs_the_node() {
             identity: PeerIdentity::Local { uid },
             from: "unix".to_owned(),
             key: String::new(),
+            binding: None,
         });
         assert_eq!(answer(member.service.list_domains(request).await), expected, "user {uid}");
     }
@@ -456,6 +457,7 @@ async fn a_message_that_waits_is_read_in_pieces_and_stays() {
             identity: PeerIdentity::Local { uid },
             from: "unix".to_owned(),
             key: String::new(),
+            binding: None,
         });
         member.service.queue_read(request)
     };
@@ -490,6 +492,7 @@ async fn tracking_is_told_page_by_page_the_newest_messages_first() {
             identity: PeerIdentity::Local { uid: 0 },
             from: "unix".to_owned(),
             key: String::new(),
+            binding: None,
         });
         member.service.message_trace(request).await.unwrap().into_inner()
     };
@@ -526,6 +529,7 @@ async fn a_damaged_message_keeps_no_other_from_being_sent_again() {
             identity: PeerIdentity::Local { uid: 0 },
             from: "unix".to_owned(),
             key: String::new(),
+            binding: None,
         });
         member.service.message_resend(request).await.unwrap().into_inner()
     };

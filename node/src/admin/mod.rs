@@ -24,6 +24,7 @@ use posthouse_proto::problem::Exit;
 
 pub use alerts::watch as watch_alerts;
 pub use cluster::backup::{Backup, LastBackup};
+pub use cluster::formation::{FormationService, Phase};
 pub use cluster::front_link::{FrontLinkService, PushedReadiness, ReadinessWatch};
 pub use cluster::fronts::FrontReports;
 pub use cluster::handed_over::note_handed_over;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use posthouse_runtime::shared_secret::binding;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::system::{TcpListener, TcpStream, UnixListener, UnixStream};
 use rustls::ServerConfig;
@@ -39,6 +40,7 @@ pub fn peer<T>(request: &Request<T>) -> PeerInfo {
         identity: PeerIdentity::Anonymous,
         from: "unknown".to_owned(),
         key: String::new(),
+        binding: None,
     })
 }
 
@@ -88,7 +90,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Conn<S> {
 }
 
 /// Serves `router` on a TLS port until the scope ends. New connections use the newest value of `tls`. `identities` gets
-/// the ends of the callers' certificates.
+/// the ends of the callers' certificates. `cluster_id` is empty on a node that waits for a cluster.
 pub fn serve_tls(
     listener: TcpListener,
     tls: watch::Receiver<Arc<ServerConfig>>,
@@ -99,7 +101,7 @@ pub fn serve_tls(
     scope: &Scope,
 ) {
     let (sender, receiver) = mpsc::channel::<io::Result<Conn<TlsStream<TcpStream>>>>(ACCEPTED_MAX);
-    let accepting = scope.clone();
+    let (accepting, is_member) = (scope.clone(), !cluster_id.is_empty());
     scope.spawn_until_ended(async move {
         let unknown = ConnectionLimit::new(UNKNOWN_MAX, has_many_clients);
         let throttle = Arc::new(LogThrottle::default());
@@ -126,14 +128,17 @@ pub fn serve_tls(
                         let identity =
                             certificate.map_or(PeerIdentity::Anonymous, |der| certificate_identity(der, &cluster_id));
                         let key = certificate.map(|der| public_key_sha256(der)).unwrap_or_default();
-                        let info = PeerInfo { identity, from: from.to_string(), key };
+                        let info =
+                            PeerInfo { identity, from: from.to_string(), key, binding: binding(stream.get_ref().1) };
                         if let Some(expires_at_ms) = certificate.and_then(|der| certificate_expires_at_ms(der)) {
                             identities.note_peer(&info, expires_at_ms);
                         }
                         let place = (info.identity == PeerIdentity::Anonymous).then_some(place);
                         let _ = sender.send(Ok(Conn { stream, info, place })).await;
                     }
-                    Some(Ok(Err(error))) if is_of_another_cluster(&error) && throttle.is_due(from.ip()) => {
+                    Some(Ok(Err(error)))
+                        if is_member && is_of_another_cluster(&error) && throttle.is_due(from.ip()) =>
+                    {
                         let cause = "the caller belongs to another cluster: its CA is not this cluster's";
                         tracing::info!(source.addr = %from.ip(), cause, %error, "cluster connection refused");
                     }
@@ -196,7 +201,7 @@ pub fn serve_local(listener: UnixListener, router: Router, scope: &Scope) {
                     let identity = stream
                         .peer_cred()
                         .map_or(PeerIdentity::Anonymous, |peer| PeerIdentity::Local { uid: peer.uid() });
-                    let info = PeerInfo { identity, from: "unix".to_owned(), key: String::new() };
+                    let info = PeerInfo { identity, from: "unix".to_owned(), key: String::new(), binding: None };
                     if sender.send(Ok(Conn { stream, info, place: None })).await.is_err() {
                         return;
                     }

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use posthouse_policy::state::Change;
+use posthouse_policy::state::{Change, MachineKind};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, admin_server::Admin};
 use posthouse_runtime::clock::now_ms;
@@ -504,6 +504,13 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Operate)?;
         super::config::directory::forget(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn allow_again(&self, request: Request<v1::AllowAgainRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let v1::AllowAgainRequest { name, is_front, options } = request.into_inner();
+        let change = Change::AllowAgain { kind: if is_front { MachineKind::Front } else { MachineKind::Node }, name };
+        Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
     }
 
     async fn list_certificates(

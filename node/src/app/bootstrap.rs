@@ -12,6 +12,7 @@ use posthouse_policy::state::{
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, join_client::JoinClient, peer_client::PeerClient};
 use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shared_secret::Secret;
 use posthouse_runtime::shutdown::run_blocking;
 use time::OffsetDateTime;
 use tokio::time::Instant;
@@ -30,6 +31,8 @@ use crate::tls::{self, Dialer, issue_certificate};
 const FIRST_NODE_ID: u64 = 1;
 /// The administrator whose certificate `cluster init` creates.
 const ADMINISTRATOR: &str = "admin";
+/// The administrator with the token of `join.admin_token_file`.
+const TOKEN_ADMINISTRATOR: &str = "automation";
 /// Time limit for a joining node to be admitted and catch up.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time limit for one call during a join.
@@ -59,8 +62,37 @@ fn clear_half_made(dir: &Path) -> std::io::Result<()> {
 
 /// Creates a cluster with this node as its first voter.
 pub(super) async fn init(node: &Node, request: v1::InitClusterRequest) -> Result<v1::InitClusterReply, Status> {
+    create(node, request, true).await
+}
+
+/// As [`init`], without a person who would get the certificate of an administrator.
+pub(super) async fn found(node: &Node) -> Result<(), Status> {
+    create(node, v1::InitClusterRequest::default(), false).await.map(drop)
+}
+
+/// The administrator of `join.admin_token_file`.
+async fn token_administrator(node: &Node, created_at_ms: i64) -> Result<Option<Administrator>, Status> {
+    let Some(file) = node.config.join.as_ref().and_then(|join| join.admin_token_file.clone()) else { return Ok(None) };
+    let tokens = run_blocking(move || Secret::read(&file)).await;
+    let tokens = tokens.map_err(|cause| broken("join.admin_token_file cannot be used", cause))?;
+    Ok(tokens.first().map(|token| Administrator {
+        name: TOKEN_ADMINISTRATOR.to_owned(),
+        role: AdministratorRole::Admin,
+        token_sha256: token.hashed().expose().to_owned(),
+        created_by: "cluster init".to_owned(),
+        created_at_ms,
+        ..Administrator::default()
+    }))
+}
+
+async fn create(
+    node: &Node,
+    request: v1::InitClusterRequest,
+    has_person: bool,
+) -> Result<v1::InitClusterReply, Status> {
     let config = &node.config;
-    let name = if request.cluster.is_empty() { "posthouse".to_owned() } else { request.cluster };
+    let default = config.join.as_ref().map_or("posthouse", |join| &join.cluster);
+    let name = if request.cluster.is_empty() { default.to_owned() } else { request.cluster };
     crate::config::is_name(&name).then_some(()).ok_or_else(|| {
         failure(
             Exit::Invalid,
@@ -138,7 +170,9 @@ pub(super) async fn init(node: &Node, request: v1::InitClusterRequest) -> Result
         generation: 0,
         next_ca_key: None,
         ca_bridge: String::new(),
+        removed: Vec::new(),
     };
+    let token = token_administrator(node, at_ms).await?;
     let first_administrator = Administrator {
         name: ADMINISTRATOR.to_owned(),
         role: AdministratorRole::Admin,
@@ -162,7 +196,7 @@ pub(super) async fn init(node: &Node, request: v1::InitClusterRequest) -> Result
             member,
             connectors: connectors.into_iter().map(|connector| (connector, everywhere.clone())).collect(),
             certificate,
-            administrators: vec![first_administrator],
+            administrators: has_person.then_some(first_administrator).into_iter().chain(token).collect(),
         })),
     };
     let identity = Identity {
@@ -330,8 +364,7 @@ fn has_no_leader(status: &Status) -> bool {
 }
 
 /// The innermost cause, because "transport error" does not help.
-fn deepest(status: &Status) -> String {
-    let mut cause: &dyn std::error::Error = status;
+pub(super) fn deepest(mut cause: &dyn std::error::Error) -> String {
     while let Some(source) = cause.source() {
         cause = source;
     }
@@ -342,22 +375,46 @@ fn deepest(status: &Status) -> String {
 pub(super) async fn join_node(node: &Node, request: v1::JoinClusterRequest) -> Result<v1::JoinClusterReply, Status> {
     let config = &node.config;
     let advertise = if request.advertise.is_empty() { config.advertise() } else { request.advertise };
+    let asked = join_request(node, advertise, request.replaces);
+    let joined = ask_to_join(&request.token, &["voter", "learner"], asked).await?;
+    let (identity, reply) = (keep_identity(node, &joined).await?, joined.reply);
+    node.start_member(identity, None).await.map_err(|error| {
+        tracing::error!(%error, "this node has joined, and cannot start");
+        let fix = "it has joined: mend the cause, then sudo systemctl restart posthouse-node";
+        failure(Exit::Other, code::INTERNAL, "the node cannot start", error, fix)
+    })?;
+    wait_until_caught_up(node, &reply).await?;
+    Ok(v1::JoinClusterReply {
+        cluster: reply.cluster,
+        name: config.node.name.clone(),
+        role: reply.role,
+        revision: reply.revision,
+        warnings: reply.warnings,
+    })
+}
+
+/// What a node tells the cluster about itself.
+pub(super) fn join_request(node: &Node, advertise: String, replaces: String) -> v1::JoinRequest {
     let services = node.services().into_iter().map(|service| v1::ServiceAddress {
         port: u32::from(service.port),
         address: service.address,
         implicit_tls: service.implicit_tls,
     });
-    let asked = v1::JoinRequest {
-        name: config.node.name.clone(),
+    v1::JoinRequest {
+        name: node.config.node.name.clone(),
         advertise,
         services: services.collect(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        http_address: config.node.http.to_string(),
-        replaces: request.replaces,
+        http_address: node.config.node.http.to_string(),
+        replaces,
         level: LEVEL,
         ..Default::default()
-    };
-    let Joined { reply, key_pem } = ask_to_join(&request.token, &["voter", "learner"], asked).await?;
+    }
+}
+
+/// Writes the files of a node that was admitted.
+pub(super) async fn keep_identity(node: &Node, joined: &Joined) -> Result<Identity, Status> {
+    let (config, Joined { reply, key_pem }) = (&node.config, joined);
     let identity = Identity {
         cluster: reply.cluster.clone(),
         cluster_id: reply.cluster_id.clone(),
@@ -367,7 +424,7 @@ pub(super) async fn join_node(node: &Node, request: v1::JoinClusterRequest) -> R
         endpoints: reply.endpoints.clone(),
         front_key_id: String::new(),
         chain_pem: reply.certificate_pem.clone(),
-        key_pem,
+        key_pem: key_pem.clone(),
         ca_pem: reply.ca_pem.clone(),
     };
     let data_key = fetch_data_key(&identity).await?;
@@ -382,19 +439,7 @@ pub(super) async fn join_node(node: &Node, request: v1::JoinClusterRequest) -> R
     })
     .await
     .map_err(|error| broken("the identity cannot be kept", error))?;
-    node.start_member(identity, None).await.map_err(|error| {
-        tracing::error!(%error, "this node has joined, and cannot start");
-        let fix = "it has joined: mend the cause, then sudo systemctl restart posthouse-node";
-        failure(Exit::Other, code::INTERNAL, "the node cannot start", error, fix)
-    })?;
-    wait_until_caught_up(node, &reply).await?;
-    Ok(v1::JoinClusterReply {
-        cluster: reply.cluster,
-        name: config.node.name.clone(),
-        role: reply.role,
-        revision: reply.revision,
-        warnings: reply.warnings,
-    })
+    Ok(identity)
 }
 
 /// Fetches the data key over mutual TLS, with the new certificate.

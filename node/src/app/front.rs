@@ -1,16 +1,20 @@
 //! Runs a front: joins a cluster, proxies connections, and hands over to a successor process or drains.
 
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use metrics_exporter_prometheus::PrometheusHandle;
 use posthouse_front::{
     Front as Proxy, FrontConfig, FrontHandle, FrontOptions, Handover, Inherited, Predecessor, renew, take_over,
     tell_serving, until_succeeded,
 };
+use posthouse_policy::state::MachineKind;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, local_server::LocalServer};
+use posthouse_runtime::join_section::JoinSection;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_smtp::proxy_protocol::FrontKey;
 use tokio::net::TcpListener;
@@ -20,6 +24,7 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Server;
 
+use super::ask::{ASK_INTERVAL, Asker, REFUSED_PAUSE, WaitLog, in_words};
 use super::identity_renewal::renew_front;
 use super::node::make_data_dir;
 use super::{AppError, bootstrap};
@@ -51,6 +56,8 @@ struct Front {
     lifecycle: tokio::sync::Mutex<()>,
     joined: watch::Sender<Option<Arc<Identity>>>,
     running: OnceLock<FrontHandle>,
+    /// Why a front with `[join]` has not joined its cluster.
+    waits_to_join: watch::Sender<Option<String>>,
     /// Whether this process owns the socket files: not before its predecessor has handed over, and not after a
     /// successor serves.
     owns_sockets: AtomicBool,
@@ -99,6 +106,7 @@ pub async fn run_front(
         lifecycle: tokio::sync::Mutex::new(()),
         joined: watch::Sender::new(None),
         running: OnceLock::new(),
+        waits_to_join: watch::Sender::new(None),
         owns_sockets: AtomicBool::new(predecessor.is_none()),
     });
     let edges = Scope::new();
@@ -126,6 +134,7 @@ pub async fn run_front(
     };
     match found {
         Some(identity) => drop(front.joined.send_replace(Some(Arc::new(identity)))),
+        None if front.config.join.is_some() => tell_serving(),
         None => {
             tracing::warn!(
                 front = %front.config.front.name,
@@ -142,6 +151,7 @@ pub async fn run_front(
     let identity = tokio::select! {
         found = joined.wait_for(Option::is_some) => found.ok().and_then(|found| found.clone()),
         () = scope.ended() => None,
+        never = front.join_by_secret() => match never {},
     };
     let succession = Succession { inherited, predecessor, handover, hangup };
     let result = match identity {
@@ -168,7 +178,11 @@ fn pages(front: &Arc<Front>, metrics: PrometheusHandle) -> Pages {
                 let status = handle.status();
                 (status.ready, status.verbose())
             }
-            None => (false, "[-]front has not joined a cluster yet\nreadyz check failed\n".to_owned()),
+            None => {
+                let waits = front.waits_to_join.borrow().as_ref().map(|reason| format!(", and waits: {reason}"));
+                let waits = waits.unwrap_or_default();
+                (false, format!("[-]front has not joined a cluster yet{waits}\nreadyz check failed\n"))
+            }
         }),
         before_metrics: Arc::new(|| {}),
         has_many_clients: Arc::new(|_| false),
@@ -266,6 +280,8 @@ impl Lifecycle for Front {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             next_step: if joined.is_some() {
                 "posthousectl front list".to_owned()
+            } else if let Some(reason) = &*self.waits_to_join.borrow() {
+                format!("it joins by itself, and waits: {reason}")
             } else {
                 "posthousectl front add --token TOKEN (made by: posthousectl cluster join-token create --role front)"
                     .to_owned()
@@ -327,16 +343,64 @@ impl Lifecycle for Front {
                 "to join another one, stop it, remove it (posthousectl front remove) and empty its data directory",
             ));
         }
-        let name = self.config.front.name.clone();
-        let source_addresses = self.config.front.dial_from.iter().map(ToString::to_string).collect();
-        let asked = v1::JoinRequest {
-            name: name.clone(),
+        self.keep_identity(bootstrap::ask_to_join(&request.token, &["front"], self.join_request()).await?).await
+    }
+}
+
+impl Front {
+    /// Asks the nodes of `[join]` until one admits this front. The caller watches `joined`.
+    async fn join_by_secret(&self) -> Infallible {
+        let mut log = WaitLog::default();
+        while let Some(join) = &self.config.join
+            && let Err((reason, pause)) = self.try_to_join(join).await
+        {
+            log.note(&reason);
+            self.waits_to_join.send_replace(Some(reason));
+            tokio::time::sleep(pause).await;
+        }
+        std::future::pending().await
+    }
+
+    /// The error says why the front waits, and how long.
+    async fn try_to_join(&self, join: &JoinSection) -> Result<(), (String, Duration)> {
+        let asker = Asker::new(join, MachineKind::Front, &self.config.front.name).await;
+        let asker = asker.map_err(|reason| (reason, ASK_INTERVAL))?;
+        let addresses = || join.founders.iter().chain(&join.discover);
+        let answers = join_all(addresses().map(|address| asker.ask(address))).await;
+        let mut reasons = Vec::new();
+        for (address, answer) in addresses().zip(answers) {
+            let cause = match answer {
+                Ok(reply) if reply.has_quorum => {
+                    let _one_at_a_time = self.lifecycle.lock().await;
+                    if self.joined.borrow().is_some() {
+                        return Ok(());
+                    }
+                    let refused = |reason| (reason, REFUSED_PAUSE);
+                    let joined = asker.join(address, self.join_request()).await.map_err(refused)?;
+                    let kept = self.keep_identity(joined).await;
+                    return kept.map(drop).map_err(|status| refused(in_words(&status)));
+                }
+                Ok(reply) if reply.standing == "member" => "its cluster has no quorum".to_owned(),
+                Ok(_) => "it belongs to no cluster".to_owned(),
+                Err(cause) => cause,
+            };
+            reasons.push(format!("{address}: {cause}"));
+        }
+        Err((reasons.join("; "), ASK_INTERVAL))
+    }
+
+    fn join_request(&self) -> v1::JoinRequest {
+        v1::JoinRequest {
+            name: self.config.front.name.clone(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            source_addresses,
+            source_addresses: self.config.front.dial_from.iter().map(ToString::to_string).collect(),
             http_address: self.config.front.http.to_string(),
             ..Default::default()
-        };
-        let bootstrap::Joined { reply, key_pem } = bootstrap::ask_to_join(&request.token, &["front"], asked).await?;
+        }
+    }
+
+    async fn keep_identity(&self, joined: bootstrap::Joined) -> Result<v1::JoinClusterReply, Status> {
+        let (name, bootstrap::Joined { reply, key_pem }) = (self.config.front.name.clone(), joined);
         let identity = Identity {
             cluster: reply.cluster.clone(),
             cluster_id: reply.cluster_id,

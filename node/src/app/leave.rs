@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_runtime::durable_file::{self, Access};
 
 /// What makes a machine a member. `identity.json` comes first: without it the others belong to no cluster, and an
 /// interrupted attempt is finished by the next join.
@@ -11,10 +12,31 @@ const PARTS: [&str; 7] =
     ["identity.json", "identity.crt", "identity.key", "ca.crt", "data.key", "raft", super::RAFT_WATERMARK];
 /// How the names of directories begin that have the parts of a former member.
 const ASIDE: &str = "left-";
+/// An empty file of a node with `[join]` that has been a member.
+const JOINED: &str = "joined";
 
 /// Whether a name in the data directory is one of a member's parts, or of a copy that was set aside or is being made.
 pub(super) fn is_part(name: &str) -> bool {
     PARTS.contains(&name) || name.starts_with("raft") || name.starts_with(ASIDE)
+}
+
+/// Without its identity, the data of a member look like those of an interrupted init, which the next init deletes.
+pub(super) fn note_membership(data_dir: &Path) {
+    let path = data_dir.join(JOINED);
+    if !path.exists()
+        && let Err(error) = durable_file::replace(&path, Access::Owner, b"")
+    {
+        tracing::warn!(%error, file = %path.display(), "a file cannot be written");
+    }
+}
+
+/// Whether the machine was a member once. In doubt it was.
+pub(super) fn was_member(data_dir: &Path) -> bool {
+    let is_aside = |entry: io::Result<std::fs::DirEntry>| {
+        entry
+            .map_or(true, |entry| entry.file_name() == JOINED || entry.file_name().to_string_lossy().starts_with(ASIDE))
+    };
+    std::fs::read_dir(data_dir).map_or(true, |mut entries| entries.any(is_aside))
 }
 
 /// Moves the parts of a member into a directory of their own. Returns that directory.

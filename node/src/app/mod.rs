@@ -1,5 +1,6 @@
 //! Starts and stops nodes and fronts. The only module that connects the others.
 
+mod ask;
 mod backup;
 mod bootstrap;
 mod certificates;
@@ -76,6 +77,9 @@ pub enum AppError {
     /// The first log entry was not committed.
     #[error("cluster init: {0}")]
     Init(String),
+    /// Creating or joining the cluster by `[join]` has failed half-way.
+    #[error("[join]: {0}")]
+    Join(String),
     /// This node's name is not a valid host name.
     #[error("node.fqdn \"{fqdn}\": {source}")]
     Fqdn {

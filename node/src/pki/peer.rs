@@ -1,6 +1,7 @@
 //! Identifies the peer of a connection, by a certificate that the cluster's authority signed or, on the local socket,
 //! by the user id from the kernel.
 
+use posthouse_runtime::shared_secret::Binding;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{IdentityRole, sha256_hex};
@@ -52,6 +53,8 @@ pub struct PeerInfo {
     pub from: String,
     /// SHA-256 of the public key in its certificate, in hexadecimal; empty without one.
     pub key: String,
+    /// The exporter value of its TLS connection, for proofs of secrets.
+    pub binding: Option<Binding>,
 }
 
 /// SHA-256 of the public key (SubjectPublicKeyInfo) in a certificate, in hexadecimal. It identifies the holder, because

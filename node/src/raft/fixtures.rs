@@ -54,6 +54,7 @@ pub(crate) fn init_cluster(name: &str, address: &str) -> Command {
             generation: 0,
             next_ca_key: None,
             ca_bridge: String::new(),
+            removed: Vec::new(),
         },
         member: Member {
             id: 1,
@@ -160,7 +161,7 @@ fn identify(mut request: Request<()>) -> Result<Request<()>, Status> {
     let agent = request.metadata().get("user-agent").and_then(|agent| agent.to_str().ok()).unwrap_or_default();
     let name = agent.split(' ').next().unwrap_or_default().to_owned();
     let identity = PeerIdentity::Node { name };
-    request.extensions_mut().insert(PeerInfo { identity, from: "test".to_owned(), key: String::new() });
+    request.extensions_mut().insert(PeerInfo { identity, from: "test".to_owned(), key: String::new(), binding: None });
     Ok(request)
 }
 

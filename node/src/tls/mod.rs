@@ -97,6 +97,21 @@ pub fn member_server_config(identity: &Identity) -> Result<Arc<ServerConfig>, Tl
     Ok(Arc::new(config))
 }
 
+/// Server configuration of the cluster port while a node is in no cluster. Its certificate proves nothing.
+///
+/// # Errors
+/// When no key can be made.
+pub fn waiting_server_config() -> Result<Arc<ServerConfig>, TlsError> {
+    let made = rcgen::generate_simple_self_signed([MEMBER_DNS_NAME.to_owned()]);
+    let made = made.map_err(|error| rustls::Error::General(error.to_string()))?;
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(vec![made.cert.der().clone()], made.signing_key.into())?;
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Ok(Arc::new(config))
+}
+
 /// Client configuration between members: presents our certificate and trusts only our authority.
 fn member_client_config(identity: &Identity) -> Result<Arc<ClientConfig>, TlsError> {
     let (chain, key, ca) = identity.tls_parts()?;

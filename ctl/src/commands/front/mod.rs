@@ -18,6 +18,7 @@ use serde_json::json;
 use super::shared::local;
 use super::shared::noun::{Noun, suggest};
 use crate::client::Client;
+use crate::commands::shared::allow_again::{self, AllowArgs};
 use crate::console::{Console, FRONT_SOCKET};
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};
@@ -42,6 +43,8 @@ pub(crate) enum FrontCommand {
     /// Remove a front from the cluster
     #[command(visible_alias = "delete")]
     Remove(RemoveArgs),
+    /// Let a removed front join again by the secret of its file
+    Allow(AllowArgs),
     /// Show the nodes as each front sees them
     Backends(BackendsArgs),
     /// Move the virtual address to another front
@@ -144,6 +147,7 @@ pub(crate) async fn run(command: FrontCommand, console: &Console) -> Result<Exit
             }
             Ok(done)
         }
+        FrontCommand::Allow(args) => allow_again::run(args, true, console).await,
         FrontCommand::Remove(args) => remove(args, console).await,
         FrontCommand::Backends(args) => backends(args, console).await,
         FrontCommand::Drain(args) => set_state(args, "draining", console).await,

@@ -19,6 +19,7 @@ use super::shared::nodes::complete;
 use super::shared::noun::suggest;
 use super::status;
 use crate::client::Client;
+use crate::commands::shared::allow_again::{self, AllowArgs};
 use crate::console::{Console, NODE_SOCKET};
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
@@ -48,6 +49,8 @@ pub(crate) enum NodeCommand {
     Set(SetArgs),
     /// Remove a node from the cluster
     Remove(RemoveArgs),
+    /// Let a removed node join again by the secret of its file
+    Allow(AllowArgs),
     /// Take this machine out of its cluster; its queue is kept
     Leave(LeaveArgs),
     /// Deliver the messages of this machine although most nodes are lost
@@ -191,6 +194,7 @@ pub(crate) async fn run(command: NodeCommand, console: &Console) -> Result<Exit,
             set_state(console, &mut console.client().await?, &name, Wanted::Active, &args.write).await
         }
         NodeCommand::Set(args) => set(args, console).await,
+        NodeCommand::Allow(args) => allow_again::run(args, false, console).await,
         NodeCommand::Remove(args) => remove::run(args, console).await,
         NodeCommand::Leave(args) => local::leave(console, NODE_SOCKET, args.force).await,
         NodeCommand::DeliverAlone(DeliverAloneArgs {}) => local::deliver_alone(console, NODE_SOCKET).await,

@@ -1,6 +1,7 @@
 //! What several command groups use. Nothing here imports a command group.
 
 pub(crate) mod address_rules;
+pub(crate) mod allow_again;
 pub(crate) mod dropped;
 pub(crate) mod local;
 pub(crate) mod messages;

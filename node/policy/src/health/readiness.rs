@@ -9,6 +9,8 @@ pub struct Facts {
     pub refused: Option<String>,
     /// The cluster has removed this node.
     pub removed: bool,
+    /// Why a node with `[join]` has not joined its cluster.
+    pub waits_to_join: Option<String>,
     /// SMTP sockets are bound.
     pub listening: bool,
     /// The problem of the spool, if any.
@@ -136,6 +138,10 @@ pub fn assess(facts: &Facts) -> Readiness {
         (None, false, false) => Some("this node belongs to no cluster yet".to_owned()),
         (None, false, true) => None,
     };
+    let membership = membership.map(|trouble| match &facts.waits_to_join {
+        Some(reason) => format!("{trouble}, and waits to join: {reason}"),
+        None => trouble,
+    });
     let check = |name, bad: bool, trouble: &str, weight| found(name, &bad.then(|| trouble.to_owned()), weight);
     let leader = match facts.quorum_lost {
         None => "no leader is known: changes wait, mail goes on",

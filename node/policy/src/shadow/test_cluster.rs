@@ -42,6 +42,7 @@ pub(super) fn cluster(count: u64) -> ClusterState {
         generation: 0,
         next_ca_key: None,
         ca_bridge: String::new(),
+        removed: Vec::new(),
     };
     let members = (1..=count).map(|id| (id, Versioned { revision: 1, value: member(id) })).collect();
     let mut state =

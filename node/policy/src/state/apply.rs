@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use posthouse_smtp::mail::Domain;
 
+use super::MachineKind;
 use super::changes::authority::put_authority;
 use super::changes::connectors::{
     add_allowlist_entries, check_certificate_name, delete_connector, put_connector, refuse_addresses_that_relay,
@@ -16,6 +17,7 @@ use super::changes::members::{
 use super::changes::narrow;
 use super::changes::queue_rules;
 use super::changes::refresh_token;
+use super::changes::removed;
 use super::changes::shadow;
 use super::changes::sign_ins;
 use super::changes::{address_maps, administrators};
@@ -200,6 +202,11 @@ impl Change {
                 Ok(one(ObjectKey::JoinToken(id.clone()), format!("revoked join token {id}")))
             }
             Self::AddMember { .. } => add_member(state, command, revision),
+            Self::AdmitBySecret(change) => match **change {
+                Self::AddFront { .. } => add_front(state, command, revision),
+                _ => add_member(state, command, revision),
+            },
+            Self::AllowAgain { kind, name } => Ok(removed::allow_again(state, *kind, name)),
             Self::UpdateMember { .. } => update_member(state, command, revision),
             Self::RemoveMember { name } => remove_member(state, command, revision, name),
             Self::SetMember { name, role, labels } => set_member(state, command, revision, name, *role, labels),
@@ -235,7 +242,9 @@ impl Change {
             }
             Self::RemoveFront { name } => {
                 delete(&mut state.fronts, command, name, "front", "PH-FRONT-001", "front list")?;
-                Ok(one(ObjectKey::Front(name.clone()), format!("removed front {name}")))
+                let mut done = one(ObjectKey::Front(name.clone()), format!("removed front {name}"));
+                done.touched.extend(removed::keep_out(state, MachineKind::Front, name));
+                Ok(done)
             }
             Self::AddQueueRule { rule } => queue_rules::add(state, command, revision, rule),
             Self::CancelQueueRule { id } => queue_rules::cancel(state, command, *id),

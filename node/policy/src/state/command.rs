@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::MachineKind;
 use super::changes::alerts::OpenWarnings;
 use super::changes::authority::NewAuthority;
 use super::changes::directories::AccountChanges;
@@ -311,6 +312,14 @@ pub enum Change {
         /// SHA-256 of the public key in its certificate, in hexadecimal.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         public_key: String,
+    },
+    /// [`Self::AddMember`] or [`Self::AddFront`] without a token, for a machine that has proved the secret of `[join]`.
+    /// Feature level 3.
+    AdmitBySecret(Box<Self>),
+    /// Lets a node or front that was removed join by the secret again. Feature level 3.
+    AllowAgain {
+        kind: MachineKind,
+        name: String,
     },
     /// A front reports its current addresses.
     UpdateFront {

@@ -18,7 +18,7 @@ const FEATURES: [(u32, &str); 2] = [
     (2, "removing, replacing and restoring nodes, administrators with roles, renewal of identities, DKIM"),
     (
         3,
-        "the console, the role helpdesk and undo; aliases, rewrites, quotas, alerts and directories; failed messages are kept; every node deletes a copy only on a receipt for its message",
+        "the console, the role helpdesk and undo; aliases, rewrites, quotas, alerts and directories; failed messages are kept; joining by a secret; tokens for one certificate; every node deletes a copy only on a receipt for its message",
     ),
 ];
 
@@ -118,6 +118,8 @@ impl Change {
             | Self::DeleteAlert { .. }
             | Self::PutOpenWarnings { .. }
             | Self::PutAddressRules { .. }
+            | Self::AdmitBySecret(_)
+            | Self::AllowAgain { .. }
             | Self::CreateCredentials { .. }
             | Self::Undo { .. }
             | Self::PutSignIn(_)

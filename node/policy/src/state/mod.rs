@@ -49,8 +49,8 @@ pub use history::{
 pub use level::{LEVEL, features_after};
 pub use objects::{
     AcceptedDomain, Administrator, AdministratorRole, AllowlistEntry, AuditRecord, Certificate, ClusterFacts,
-    FrontMember, FrontSigningKey, JoinRole, JoinToken, MEMBER_WEIGHT_DEFAULT, Member, MemberRole, MemberService,
-    MemberState, NEVER_MS, SealedSecret, Versioned,
+    FrontMember, FrontSigningKey, JoinRole, JoinToken, MEMBER_WEIGHT_DEFAULT, MachineKind, Member, MemberRole,
+    MemberService, MemberState, NEVER_MS, SealedSecret, Versioned,
 };
 pub use settings::{
     OIDC_SECRET_KEY, OnQuorumLoss, PROXY_PASSWORD_KEY, RELAY_ADDRESSES_MAX_DEFAULT, SettingKey, Settings,

@@ -46,6 +46,29 @@ pub struct ClusterFacts {
     /// none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub ca_bridge: String,
+    /// Nodes and fronts that an administrator has removed, oldest first. The secret of `[join]` does not admit their
+    /// names. Feature level 3.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed: Vec<(MachineKind, String)>,
+}
+
+/// What a machine is in its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MachineKind {
+    Node,
+    Front,
+}
+
+impl MachineKind {
+    /// The noun of its commands.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Node => "node",
+            Self::Front => "front",
+        }
+    }
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]

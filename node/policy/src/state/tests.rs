@@ -57,6 +57,7 @@ pub(super) fn init() -> Change {
             generation: 0,
             next_ca_key: None,
             ca_bridge: String::new(),
+            removed: Vec::new(),
         },
         member: member(1, "n1"),
         connectors: vec![(ReceiveConnector::default_receive(), vec![RemoteIpRange::all_v4(), RemoteIpRange::all_v6()])],

@@ -3,7 +3,7 @@
 
 use std::net::IpAddr;
 
-use posthouse_policy::state::{Change, Command, FrontSigningKey, JoinRole, MemberService, Outcome};
+use posthouse_policy::state::{Change, Command, FrontSigningKey, JoinRole, MachineKind, MemberService, Outcome, apply};
 use posthouse_proto::v1::{self, join_server::Join};
 use posthouse_runtime::clock::now_ms;
 use time::OffsetDateTime;
@@ -34,20 +34,48 @@ impl Join for JoinService {
         let from = peer(&request).from;
         let context = self.slot.get().cloned().ok_or_else(|| Status::unavailable("not a member yet"))?;
         let request = request.into_inner();
-        machine_name(&request.name)?;
-        let secret_sha256 = sha256_hex(&request.token_secret);
-        let role = context.view().state.join_tokens.get(&request.token_id).map(|found| found.value.role);
-        let joined = match role {
-            Some(JoinRole::Front) => add_front(&context, request, secret_sha256, &from).await,
-            // The replicated state refuses an unknown token.
-            _ => add_member(&context, request, secret_sha256, &from).await,
-        };
-        match &joined {
-            Ok(reply) => tracing::info!(role = %reply.role, node.id = reply.node_id, %from, "joined"),
-            Err(error) => tracing::warn!(%from, error = error.message(), "join refused"),
-        }
-        joined.map(Response::new)
+        let pass = Pass::Token(sha256_hex(&request.token_secret));
+        admit(&context, request, pass, &from).await.map(Response::new)
     }
+}
+
+/// Why a machine may join.
+pub(super) enum Pass {
+    /// The SHA-256 of a token's secret, which the replicated state checks.
+    Token(String),
+    /// It has proved the secret for this kind of machine.
+    Secret(MachineKind),
+}
+
+impl Pass {
+    fn secret_sha256(&self) -> String {
+        match self {
+            Self::Token(sha256) => sha256.clone(),
+            Self::Secret(_) => String::new(),
+        }
+    }
+}
+
+pub(super) async fn admit(
+    context: &Context,
+    request: v1::JoinRequest,
+    pass: Pass,
+    from: &str,
+) -> Result<v1::JoinReply, Status> {
+    machine_name(&request.name)?;
+    let role = context.view().state.join_tokens.get(&request.token_id).map(|found| found.value.role);
+    let joined = match (&pass, role) {
+        (Pass::Secret(MachineKind::Front), _) | (Pass::Token(_), Some(JoinRole::Front)) => {
+            add_front(context, request, &pass, from).await
+        }
+        // The replicated state refuses an unknown token.
+        _ => add_member(context, request, &pass, from).await,
+    };
+    match &joined {
+        Ok(reply) => tracing::info!(role = %reply.role, node.id = reply.node_id, %from, "joined"),
+        Err(error) => tracing::warn!(%from, error = error.message(), "join refused"),
+    }
+    joined
 }
 
 /// The result of admitting a machine.
@@ -57,7 +85,9 @@ struct Admitted {
     warnings: Vec<String>,
 }
 
-async fn propose(context: &Context, name: &str, from: &str, change: Change) -> Result<Admitted, Status> {
+async fn propose(context: &Context, name: &str, from: &str, pass: &Pass, change: Change) -> Result<Admitted, Status> {
+    let has_secret = matches!(pass, Pass::Secret(_));
+    let change = if has_secret { Change::AdmitBySecret(Box::new(change)) } else { change };
     let command = Command {
         who: format!("join:{name}"),
         from: from.to_owned(),
@@ -67,6 +97,12 @@ async fn propose(context: &Context, name: &str, from: &str, change: Change) -> R
         accept_risk: false,
         change,
     };
+    // Such a machine asks again and again, and a refusal would be an entry of the log each time.
+    let view = context.view();
+    if has_secret && let Outcome::Refused(refusal) = apply(&mut view.state.clone(), &command, view.revision + 1).outcome
+    {
+        return Err(refused(refusal));
+    }
     let committed = context.raft.propose(command).await.map_err(|error| not_committed(&error))?;
     match committed.outcome {
         Outcome::Applied { assigned, warnings, .. } => {
@@ -83,7 +119,7 @@ async fn propose(context: &Context, name: &str, from: &str, change: Change) -> R
 async fn add_member(
     context: &Context,
     request: v1::JoinRequest,
-    secret_sha256: String,
+    pass: &Pass,
     from: &str,
 ) -> Result<v1::JoinReply, Status> {
     let (level, theirs) = (context.view().state.level(), request.level.max(1));
@@ -100,10 +136,11 @@ async fn add_member(
     let replaces = Some(request.replaces.clone()).filter(|name| !name.is_empty());
     let view = context.view();
     let token = view.state.join_tokens.get(&request.token_id);
+    let secret_sha256 = pass.secret_sha256();
     // Without a valid token nothing is asked; the replicated state refuses the request.
-    if let Some(name) =
-        replaces.as_ref().filter(|_| token.is_some_and(|found| found.value.secret_sha256 == secret_sha256))
-    {
+    let is_valid =
+        matches!(pass, Pass::Secret(_)) || token.is_some_and(|found| found.value.secret_sha256 == secret_sha256);
+    if let Some(name) = replaces.as_ref().filter(|_| is_valid) {
         super::members::check_replaced(context, name).await?;
     }
     let services = request
@@ -126,7 +163,7 @@ async fn add_member(
         replaces,
         public_key: known_key(context, &certificate_pem),
     };
-    let Admitted { revision, assigned, warnings } = propose(context, &request.name, from, change).await?;
+    let Admitted { revision, assigned, warnings } = propose(context, &request.name, from, pass, change).await?;
     let node_id = assigned.ok_or_else(|| internal("no node id was given out", "the state answered none"))?;
     let view = context.view();
     let role = view.state.members.get(&node_id).map_or("voter", |found| match found.value.role {
@@ -142,9 +179,14 @@ async fn add_member(
 async fn add_front(
     context: &Context,
     request: v1::JoinRequest,
-    secret_sha256: String,
+    pass: &Pass,
     from: &str,
 ) -> Result<v1::JoinReply, Status> {
+    let is_known = context.view().state.fronts.contains_key(&request.name);
+    if matches!(pass, Pass::Secret(_)) && is_known && context.fronts.signs_with(&request.name).is_some() {
+        let message = format!("a front named \"{}\" has joined already", request.name);
+        return Err(reject("PH-FRONT-003", message, "it has reported within the last seconds"));
+    }
     let mut source_addresses = Vec::new();
     for text in &request.source_addresses {
         let address: IpAddr = text.parse().map_err(|_| {
@@ -169,14 +211,14 @@ async fn add_front(
         .map_err(|error| internal("the signing key cannot be sealed", error))?;
     let change = Change::AddFront {
         token_id: request.token_id.clone(),
-        secret_sha256,
+        secret_sha256: pass.secret_sha256(),
         name: request.name.clone(),
         source_addresses,
         key: FrontSigningKey { id: key_id.clone(), sealed_key },
         http_address: request.http_address.clone(),
         public_key: known_key(context, &certificate_pem),
     };
-    let Admitted { revision, warnings, .. } = propose(context, &request.name, from, change).await?;
+    let Admitted { revision, warnings, .. } = propose(context, &request.name, from, pass, change).await?;
     let mut reply = reply(context, "front", certificate_pem, revision)?;
     reply.warnings = warnings;
     reply.front_key_id = key_id;

@@ -4,6 +4,7 @@
 pub(super) mod administrators;
 pub(super) mod authority;
 pub(super) mod backup;
+pub(super) mod formation;
 pub(super) mod front_link;
 pub(super) mod fronts;
 pub(super) mod handed_over;

@@ -38,7 +38,12 @@ pub fn new(context: &Arc<Context>, counts: Counts, outbound: Arc<Outbound>) -> C
         let caller = request.extensions().get::<Caller>().copied();
         let from = caller.map(|caller| caller.address.to_string()).unwrap_or_default();
         // A node's identity and the local socket have all rights. Only the bearer counts here.
-        request.extensions_mut().insert(PeerInfo { identity: PeerIdentity::Anonymous, from, key: String::new() });
+        request.extensions_mut().insert(PeerInfo {
+            identity: PeerIdentity::Anonymous,
+            from,
+            key: String::new(),
+            binding: None,
+        });
         let answer = routes.clone().oneshot(request);
         async move { if caller.is_some_and(|caller| caller.is_hurried) { hurried(answer).await } else { answer.await } }
     })))

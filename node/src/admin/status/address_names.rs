@@ -103,6 +103,7 @@ mod tests {
             generation: 0,
             next_ca_key: None,
             ca_bridge: String::new(),
+            removed: Vec::new(),
         };
         let mut state = ClusterState { facts: Some(Arc::new(facts)), ..ClusterState::default() };
         let certificate = Versioned { revision: 1, value: Arc::new(certificate) };

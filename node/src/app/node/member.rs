@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use posthouse_outbound::Outbound;
 use posthouse_policy::state::{Command, StateView};
+use posthouse_proto::v1::formation_server::FormationServer;
 use posthouse_proto::v1::{admin_server::AdminServer, front_link_server::FrontLinkServer, join_server::JoinServer};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
@@ -81,6 +82,7 @@ impl Node {
         identity: Identity,
         first: Option<Command>,
     ) -> Result<(), AppError> {
+        self.stop_waiting().await;
         let dir = self.config.node.data_dir.clone();
         let key_dir = dir.clone();
         let data_key = run_blocking(move || Identity::load_data_key(&key_dir)).await?;
@@ -326,6 +328,7 @@ impl Node {
             .add_service(delivery.shadows.server())
             .add_service(AdminServer::new(AdminService::new(Arc::clone(&self.slot))))
             .add_service(JoinServer::new(JoinService::new(Arc::clone(&self.slot))))
+            .add_service(FormationServer::new(self.formation.clone()))
             .add_service(FrontLinkServer::new(FrontLinkService::new(
                 Arc::clone(&self.slot),
                 self.readiness.subscribe(),

@@ -2,6 +2,7 @@
 
 mod announce;
 mod clone;
+mod formation;
 mod local_facts;
 mod member;
 mod readiness;
@@ -25,8 +26,8 @@ use super::pressure::PressureWatch;
 use super::{AppError, bootstrap, leave};
 use crate::accept::HasManyClients;
 use crate::admin::{
-    AdminService, ContextSlot, Lifecycle, LocalService, PushedReadiness, bind_local, failure, http::Pages,
-    publish_certificate_expiry, serve_local,
+    AdminService, ContextSlot, FormationService, Lifecycle, LocalService, PushedReadiness, bind_local, failure,
+    http::Pages, publish_certificate_expiry, serve_local,
 };
 use crate::config::NodeConfig;
 use crate::health::{self, Ballast, DiskLimits, DiskProbe, Facts};
@@ -54,6 +55,9 @@ pub(super) struct Node {
     /// Allows one init or join at a time.
     pub(super) lifecycle: tokio::sync::Mutex<()>,
     running: OnceLock<Running>,
+    formation: FormationService,
+    /// Serves the cluster port while a node with `[join]` is no member.
+    waiting: Mutex<Option<Scope>>,
     /// Why this machine is a member and runs none: its Raft data are lost, or it is a clone.
     refused: OnceLock<Refused>,
     /// Set by [`Lifecycle::drain_here`].
@@ -138,10 +142,13 @@ async fn run_once(
     };
     // Stays open during a drain, because load balancers and administrators still need answers.
     let edges = Scope::new();
+    let slot = ContextSlot::default();
     let node = Arc::new(Node {
+        formation: FormationService::new(Arc::clone(&slot), config.join.clone()),
+        waiting: Mutex::default(),
         config,
         scope: scope.clone(),
-        slot: ContextSlot::default(),
+        slot,
         readiness: watch::Sender::new(PushedReadiness {
             reason: "starting".to_owned(),
             refuses: true,
@@ -179,6 +186,7 @@ async fn run_once(
             Some(address) => node.stand_aside(identity, address)?,
             None => node.start_or_refuse(identity).await?,
         },
+        None if node.config.join.is_some() => {}
         None => tracing::warn!(
             node = %node.config.node.name,
             first_node = "posthousectl cluster init",
@@ -190,10 +198,12 @@ async fn run_once(
     let _ = started.send(node.running.get().is_some());
     let outranked_by = tokio::select! {
         biased;
-        () = scope.ended() => None,
-        address = node.until_outranked() => Some(address),
+        () = scope.ended() => Ok(None),
+        address = node.until_outranked() => Ok(Some(address)),
+        error = node.keep_joined() => Err(error),
     };
     scope.end();
+    node.stop_waiting().await;
     node.drain(drain_timeout).await;
     edges.end();
     edges.join(CLOSE_TIMEOUT).await;
@@ -201,7 +211,7 @@ async fn run_once(
     if node.is_leaving.load(Ordering::Relaxed) {
         return Ok(Ended::Left);
     }
-    if let Some(address) = outranked_by {
+    if let Some(address) = outranked_by? {
         return Ok(Ended::Outranked(address));
     }
     tracing::info!("stopped");
@@ -342,6 +352,11 @@ impl Lifecycle for Node {
                 "",
             ),
         };
+        let waits = self.facts.lock().unwrap_or_else(PoisonError::into_inner).waits_to_join.clone();
+        let next_step = match waits.filter(|_| state != "member") {
+            Some(reason) => format!("it joins by itself, and waits: {reason}"),
+            None => next_step,
+        };
         let cluster =
             running.map(|running| &running.cluster).or_else(|| refused.map(|refused| &refused.identity.cluster));
         v1::LocalStatusReply {
@@ -359,6 +374,7 @@ impl Lifecycle for Node {
     async fn init(&self, request: v1::InitClusterRequest) -> Result<v1::InitClusterReply, Status> {
         let _one_at_a_time = self.lifecycle.lock().await;
         self.must_be_new().await?;
+        self.must_be_first(&request.cluster).await?;
         bootstrap::init(self, request).await
     }
 

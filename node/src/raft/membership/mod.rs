@@ -262,6 +262,7 @@ mod tests {
             generation: 0,
             next_ca_key: None,
             ca_bridge: String::new(),
+            removed: Vec::new(),
         };
         let member = |&(id, role): &(u64, MemberRole)| {
             let value = Member {

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::connectors::{refuse_addresses_that_relay, warn_of_addresses_that_relay};
+use super::removed;
 use super::shadow::forget_removed_members;
 use crate::state::apply::{Done, check_revision, one, put};
 use crate::state::refusals::{denied, invalid, not_found, token_refused, uninitialised};
 use crate::state::{
-    Change, ClusterState, Command, FrontMember, JoinRole, KeyHolder, Member, MemberRole, MemberState, ObjectKey,
-    Refusal,
+    Change, ClusterState, Command, FrontMember, JoinRole, KeyHolder, MachineKind, Member, MemberRole, MemberState,
+    ObjectKey, Refusal,
 };
 
 /// More voters make every change slower, and seven survive three failures. etcd recommends the same limit.
@@ -54,12 +55,21 @@ fn use_token(
     Ok(role)
 }
 
+/// The change that adds a machine, and whether the machine has proved the secret instead of a token.
+fn admission(command: &Command) -> (&Change, bool) {
+    match &command.change {
+        Change::AdmitBySecret(change) => (change, true),
+        change => (change, false),
+    }
+}
+
 /// Adds a node, and removes the one that it replaces.
 pub(in crate::state) fn add_member(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
 ) -> Result<Done, Refusal> {
+    let (change, has_secret) = admission(command);
     let Change::AddMember {
         token_id,
         secret_sha256,
@@ -70,11 +80,18 @@ pub(in crate::state) fn add_member(
         http_address,
         replaces,
         public_key,
-    } = &command.change
+    } = change
     else {
         return Ok(Done::default());
     };
-    let role = use_token(state, command, token_id, secret_sha256, &[JoinRole::Voter, JoinRole::Learner])?;
+    let role = if has_secret {
+        removed::refuse(state, MachineKind::Node, name)?;
+        // A machine that replaces itself keeps the role that an administrator gave it.
+        let is_learner = state.member_named(name).is_some_and(|found| found.role == MemberRole::Learner);
+        if is_learner { JoinRole::Learner } else { JoinRole::Voter }
+    } else {
+        use_token(state, command, token_id, secret_sha256, &[JoinRole::Voter, JoinRole::Learner])?
+    };
     let replaced = match replaces {
         None => None,
         Some(old) => {
@@ -127,10 +144,15 @@ pub(in crate::state) fn add_member(
     warnings.extend(warn_of_addresses_that_relay(state, &member));
     put(&mut state.members, revision, id, member);
     warnings.extend(warn_of_even_voters(state));
-    let mut touched = vec![ObjectKey::Facts, ObjectKey::Member(id), ObjectKey::JoinToken(token_id.clone())];
+    removed::forget(state, MachineKind::Node, name);
+    let mut touched = vec![ObjectKey::Facts, ObjectKey::Member(id)];
+    touched.extend((!has_secret).then(|| ObjectKey::JoinToken(token_id.clone())));
     let mut what = format!("node {name} joined as {id}");
     if let Some(replaced) = replaced {
         touched.push(ObjectKey::Member(replaced.id));
+        if replaced.name != *name {
+            removed::keep_out(state, MachineKind::Node, &replaced.name);
+        }
         touched.extend(forget_removed_members(state, revision, &[(replaced.id, &replaced.name)]));
         what.push_str(&format!(", replacing node {} ({})", replaced.name, replaced.id));
     }
@@ -185,6 +207,7 @@ pub(in crate::state) fn remove_member(
     let warnings = warn_of_even_voters(state).into_iter().collect();
     let mut done = one(ObjectKey::Member(id), format!("removed node {name} ({id})"));
     done.touched.extend(forget_removed_members(state, revision, &[(id, name)]));
+    done.touched.extend(removed::keep_out(state, MachineKind::Node, name));
     Ok(Done { warnings, ..done })
 }
 
@@ -367,18 +390,25 @@ pub(in crate::state) fn set_member_state(
 }
 
 pub(in crate::state) fn add_front(state: &mut ClusterState, command: &Command, revision: u64) -> Result<Done, Refusal> {
-    let Change::AddFront { token_id, secret_sha256, name, source_addresses, key, http_address, public_key } =
-        &command.change
+    let (change, has_secret) = admission(command);
+    let Change::AddFront { token_id, secret_sha256, name, source_addresses, key, http_address, public_key } = change
     else {
         return Ok(Done::default());
     };
-    use_token(state, command, token_id, secret_sha256, &[JoinRole::Front])?;
-    if state.fronts.contains_key(name) {
+    if has_secret {
+        removed::refuse(state, MachineKind::Front, name)?;
+    } else {
+        use_token(state, command, token_id, secret_sha256, &[JoinRole::Front])?;
+    }
+    // A front that has lost its disk replaces itself.
+    let is_same = |known: &FrontMember| source_addresses.iter().all(|one| known.source_addresses.contains(one));
+    if state.fronts.get(name).is_some_and(|found| !has_secret || !is_same(&found.value)) {
+        let allow = if has_secret { format!(", and posthousectl front allow {name}") } else { String::new() };
         return Err(denied(
             "PH-FRONT-003",
             format!("a front named \"{name}\" has joined already"),
             "its signing key stays valid until it is removed",
-            format!("choose another name, or first: posthousectl front remove {name}"),
+            format!("choose another name, or first: posthousectl front remove {name}{allow}"),
         ));
     }
     refuse_addresses_that_relay(state, source_addresses, &format!("front {name}"))?;
@@ -393,11 +423,10 @@ pub(in crate::state) fn add_front(state: &mut ClusterState, command: &Command, r
         public_keys: Some(public_key.clone()).filter(|key| !key.is_empty()).into_iter().collect(),
     };
     put(&mut state.fronts, revision, name.clone(), front);
-    Ok(Done {
-        touched: vec![ObjectKey::Front(name.clone()), ObjectKey::JoinToken(token_id.clone())],
-        what: format!("front {name} joined"),
-        ..Done::default()
-    })
+    let mut done = one(ObjectKey::Front(name.clone()), format!("front {name} joined"));
+    done.touched.extend((!has_secret).then(|| ObjectKey::JoinToken(token_id.clone())));
+    done.touched.extend(removed::forget(state, MachineKind::Front, name));
+    Ok(done)
 }
 
 #[cfg(test)]
@@ -412,6 +441,25 @@ mod tests {
             Outcome::Applied { warnings, .. } => warnings,
             Outcome::Refused(refusal) => panic!("{refusal:?}"),
         }
+    }
+
+    #[test]
+    fn the_secret_admits_no_name_that_was_removed() {
+        let mut state = cluster(3);
+        let by_secret = |name| Change::AdmitBySecret(Box::new(join(name, None)));
+        let allow = |kind| Change::AllowAgain { kind, name: "n3".to_owned() };
+        run(&mut state, 10, Change::RemoveMember { name: "n3".to_owned() });
+        run(&mut state, 11, allow(MachineKind::Front));
+        assert_eq!(through_a_snapshot(&state).digest, state.digest);
+        assert_eq!(refusal(run(&mut through_a_snapshot(&state), 12, by_secret("n3"))).code, "PH-JOIN-011");
+        let mut by_token = state.clone();
+        warnings(run(&mut by_token, 12, join("n3", None)));
+        assert!(!by_token.keeps_out(MachineKind::Node, "n3"));
+        warnings(run(&mut by_token, 13, join("n4", Some("n2"))));
+        assert_eq!(refusal(run(&mut by_token, 14, by_secret("n2"))).code, "PH-JOIN-011");
+        run(&mut state, 12, allow(MachineKind::Node));
+        warnings(run(&mut state, 13, by_secret("n3")));
+        assert_eq!(through_a_snapshot(&state).digest, state.digest);
     }
 
     #[test]

@@ -12,5 +12,6 @@ pub(super) mod members;
 pub(super) mod narrow;
 pub(super) mod queue_rules;
 pub(super) mod refresh_token;
+pub(super) mod removed;
 pub(super) mod shadow;
 pub(super) mod sign_ins;

@@ -1,0 +1,93 @@
+//! `[join]` in the file of a node or front: how the machine finds its cluster without an administrator.
+
+use std::path::PathBuf;
+
+use serde::Deserialize;
+
+use crate::config_file::{is_host_and_port, is_name};
+use crate::shared_secret::Secret;
+
+/// Most addresses that a machine asks.
+pub const JOIN_ADDRESSES_MAX: usize = 64;
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct JoinSection {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The secret of nodes; in the file of a front, the secret of fronts. Read at each use.
+    pub secret_file: PathBuf,
+    /// Cluster ports of the nodes that create the cluster, in the same order in all files.
+    pub founders: Vec<String>,
+    /// Cluster ports of further nodes. A name stands for all of its addresses.
+    #[serde(default)]
+    pub discover: Vec<String>,
+    /// Nodes only: the secret that admits fronts.
+    #[serde(default)]
+    pub front_secret_file: Option<PathBuf>,
+    /// Nodes only: a token with the role admin, which a new cluster accepts from its start.
+    #[serde(default)]
+    pub admin_token_file: Option<PathBuf>,
+}
+
+/// A key, and what is wrong with its value.
+pub type Mistake = (&'static str, String);
+
+impl JoinSection {
+    /// Checks the values, without reading files.
+    ///
+    /// # Errors
+    /// The first mistake.
+    pub fn check(&self, is_front: bool) -> Result<(), Mistake> {
+        if !is_name(&self.cluster) {
+            return Err(("join.cluster", "must be 1 to 63 letters, digits or hyphens, such as \"mail\"".to_owned()));
+        }
+        if self.founders.is_empty() {
+            return Err(("join.founders", "needs the cluster port of one node or more".to_owned()));
+        }
+        for (key, addresses) in [("join.founders", &self.founders), ("join.discover", &self.discover)] {
+            if addresses.len() > JOIN_ADDRESSES_MAX {
+                return Err((key, format!("has more than {JOIN_ADDRESSES_MAX} addresses")));
+            }
+            for (index, address) in addresses.iter().enumerate() {
+                if !is_host_and_port(address) {
+                    return Err((key, format!("\"{address}\" is not HOST:PORT, such as \"10.20.0.11:7180\"")));
+                }
+                if addresses[..index].contains(address) {
+                    return Err((key, format!("has \"{address}\" twice")));
+                }
+            }
+        }
+        match self.files().nth(1).filter(|_| is_front) {
+            Some((key, _)) => {
+                Err((key, "belongs into the node file; a front has its secret in secret_file".to_owned()))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Reads all secrets.
+    ///
+    /// # Errors
+    /// When one is weak, cannot be read, or would give a front or script the rights of a node.
+    pub fn check_secrets(&self) -> Result<(), Mistake> {
+        let mut seen: Vec<(&str, Secret)> = Vec::new();
+        for (key, file) in self.files() {
+            let secrets = Secret::read(file).map_err(|cause| (key, cause))?;
+            if let Some((other, _)) = seen.iter().find(|(_, secret)| secrets.contains(secret)) {
+                return Err((key, format!("has the same secret as {other}; each needs its own")));
+            }
+            seen.extend(secrets.into_iter().map(|secret| (key, secret)));
+        }
+        Ok(())
+    }
+
+    fn files(&self) -> impl Iterator<Item = (&'static str, &PathBuf)> {
+        let files = [
+            ("join.secret_file", Some(&self.secret_file)),
+            ("join.front_secret_file", self.front_secret_file.as_ref()),
+            ("join.admin_token_file", self.admin_token_file.as_ref()),
+        ];
+        files.into_iter().filter_map(|(key, file)| Some((key, file?)))
+    }
+}
