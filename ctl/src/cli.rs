@@ -271,7 +271,7 @@ pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure>
         Command::User(command) => user::run(command, &console).await,
         Command::Console(args) => user::run_console(args, &console).await,
         Command::ApiToken(command) => user::run_token(command, &console).await,
-        Command::Context(command) => context::run(command, &console),
+        Command::Context(command) => context::run(command, &console).await,
         Command::Completion(args) => completion::run(&args, command()),
         Command::Version => version(&console),
     };

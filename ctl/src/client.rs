@@ -512,7 +512,7 @@ fn outdated_certificate(cause: &str) -> Failure {
     )
 }
 
-fn unreachable(refused: &[String]) -> Failure {
+pub(crate) fn unreachable(refused: &[String]) -> Failure {
     if let Some(cause) = refused.iter().find(|cause| is_refused_certificate(cause)) {
         return outdated_certificate(cause);
     }

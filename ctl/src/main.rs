@@ -26,7 +26,8 @@ mod secret_files;
 mod setting_values;
 #[cfg(test)]
 mod settings_tests;
-pub(crate) mod watch;
+pub(crate) mod token_context;
+mod watch;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

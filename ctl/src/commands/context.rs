@@ -12,6 +12,7 @@ use crate::context::{Context, Contexts};
 use crate::error::{Exit, Failure, code};
 use crate::output::{self, Rows, or_dash};
 use crate::secret_files::pem_file;
+use crate::token_context;
 
 /// `context …`.
 #[derive(Debug, Subcommand)]
@@ -36,6 +37,7 @@ pub(crate) enum ContextCommand {
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl context add prod --from-file anna.toml
+  posthousectl context add prod --endpoint n1.corp.example:7180 --token-file admin.token
   posthousectl context add prod --endpoint n1.corp.example:7180 --endpoint n2.corp.example:7180 --ca-file ca.pem --cert-file admin.pem --key-file admin.key
 
 The file for --from-file is what an administrator got from: posthousectl user add")]
@@ -44,23 +46,26 @@ pub(crate) struct AddArgs {
     /// File with the whole context, as written by `user add` and `api-token create`
     #[arg(long, value_name = "FILE", conflicts_with_all = ["ca_file", "cert_file", "key_file"])]
     from_file: Option<PathBuf>,
+    /// File with a token, such as that of join.admin_token_file; a member proves that it has the token and sends its CA
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["from_file", "ca_file", "cert_file", "key_file"])]
+    token_file: Option<PathBuf>,
     /// CA certificate of the cluster (PEM)
-    #[arg(long, value_name = "FILE", required_unless_present = "from_file")]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["from_file", "token_file"])]
     ca_file: Option<PathBuf>,
     /// Certificate of the administrator (PEM)
-    #[arg(long, value_name = "FILE", required_unless_present = "from_file")]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["from_file", "token_file"])]
     cert_file: Option<PathBuf>,
     /// Private key of the administrator (PEM)
-    #[arg(long, value_name = "FILE", required_unless_present = "from_file")]
+    #[arg(long, value_name = "FILE", required_unless_present_any = ["from_file", "token_file"])]
     key_file: Option<PathBuf>,
 }
 
 /// Larger than any context.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-pub(crate) fn run(command: ContextCommand, console: &Console) -> Result<Exit, Failure> {
+pub(crate) async fn run(command: ContextCommand, console: &Console) -> Result<Exit, Failure> {
     match command {
-        ContextCommand::Add(args) => add(&args, console),
+        ContextCommand::Add(args) => add(&args, console).await,
         ContextCommand::Use { name } => {
             console.contexts()?.update(|contexts| {
                 contexts.choose(Some(&name))?;
@@ -141,12 +146,17 @@ fn from_options(args: &AddArgs, console: &Console) -> Result<Context, Failure> {
     })
 }
 
-fn add(args: &AddArgs, console: &Console) -> Result<Exit, Failure> {
-    let context = from_options(args, console)?;
+async fn add(args: &AddArgs, console: &Console) -> Result<Exit, Failure> {
+    let mut context = from_options(args, console)?;
+    if let Some(file) = &args.token_file {
+        context = token_context::complete(context, file, console.global.timeout).await?;
+    }
     // Check the certificate and key now, not at the first call.
     Client::new(Vec::new(), Some(&context), console.global.timeout)?;
     console.contexts()?.update(|contexts| {
-        if contexts.contexts.contains_key(&args.name) {
+        // A script may repeat the command: the same token is no key that could be lost.
+        if contexts.contexts.get(&args.name).is_some_and(|old| args.token_file.is_none() || old.token != context.token)
+        {
             return Err(Failure::new(
                 Exit::Conflict,
                 code::CONTEXT_FILE,
