@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use posthouse_client::parse::{self, grouped};
-use posthouse_proto::v1::RemoveNodeRequest;
+use posthouse_proto::v1::{RemoveNodeRequest, WriteReply};
 use tokio::time::Instant;
 
 use super::move_queue;
@@ -13,16 +13,26 @@ use crate::client::Client;
 use crate::commands::shared::noun::suggest;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
-use crate::mutation::{Deed, WriteFlags, finish};
+use crate::mutation::{Deed, WriteFlags, finish, finish_unchanged};
 use crate::output;
 
 /// Time between two checks of the queue.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 pub(in crate::commands) async fn run(args: RemoveArgs, console: &Console) -> Result<Exit, Failure> {
-    let RemoveArgs { name, force, move_queue, patience, write } = args;
+    let RemoveArgs { name, force, move_queue, if_exists, patience, write } = args;
     let mut client = console.client().await?;
-    let member = NODE.find(nodes(&mut client).await?.nodes, &name, |member| &member.name)?;
+    let members = nodes(&mut client).await?.nodes;
+    if if_exists && members.iter().all(|member| member.name != name) {
+        let reply = WriteReply {
+            revision: client.cluster_status().await?.revision,
+            dry_run: write.dry_run,
+            ..WriteReply::default()
+        };
+        let more = "it is no member of the cluster\n".to_owned();
+        return finish_unchanged(console, reply, &Deed { more, ..Deed::new("node-remove", "node", &name, "removed") });
+    }
+    let member = NODE.find(members, &name, |member| &member.name)?;
     let question = if member.reachable && member.queued > 0 && !(force || move_queue) {
         format!(
             "it is drained first, and removed when its {} messages are delivered; with --move-queue another node takes them",
@@ -109,7 +119,7 @@ async fn until_empty(client: &mut Client, name: &str, patience: Duration) -> Res
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl node remove n3
-  posthousectl node remove n3 --move-queue
+  posthousectl node remove n3 --move-queue --if-exists
   posthousectl node remove n3 --force --reason 'its disk is lost'
 
 The node is drained first, and its queue must be empty: with --move-queue another node takes its messages. A removed node
@@ -124,6 +134,9 @@ pub(crate) struct RemoveArgs {
     /// Move its messages to another node, instead of waiting until they are delivered
     #[arg(long, conflicts_with = "force")]
     pub(super) move_queue: bool,
+    /// Succeed if the cluster has no such node, so that a script can be repeated
+    #[arg(long)]
+    pub(super) if_exists: bool,
     /// How long to wait for its queue without progress
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse::duration)]
     pub(super) patience: Duration,
