@@ -46,7 +46,20 @@ pub(in crate::admin) async fn import(
                    -pubout -in KEY and openssl x509 -noout -pubkey -in CERT print the same";
         invalid("PH-TLS-003", format!("certificate \"{name}\" cannot be used"), error, fix)
     })?;
-    check_revision(&context.view().state, &name, options.as_ref())?;
+    let view = context.view();
+    check_revision(&view.state, &name, options.as_ref())?;
+    // The key belongs to the chain, and would differ only by its sealing. A node without a quorum may have an old chain.
+    if let Some(found) = view.state.certificates.get(&name).filter(|found| found.value.chain_pem == chain_pem)
+        && context.raft.status().has_quorum_recently
+    {
+        let dry_run = actor.trial.is_some() || options.is_some_and(|options| options.dry_run);
+        return Ok(v1::WriteReply {
+            revision: found.revision,
+            dry_run,
+            warnings: checked.warnings,
+            ..Default::default()
+        });
+    }
     let sealed_key = context
         .data_key
         .seal(&certificate_context(&name), &checked.key_der)
