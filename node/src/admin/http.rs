@@ -29,8 +29,8 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Pages {
     /// Renders `/metrics`.
     pub metrics: PrometheusHandle,
-    /// Whether the process is ready, and the text of all checks.
-    pub readiness: Arc<dyn Fn() -> (bool, String) + Send + Sync>,
+    /// Whether the process is ready, and the text of all checks. The argument: only for `?serving`.
+    pub readiness: Arc<dyn Fn(bool) -> (bool, String) + Send + Sync>,
     /// Updates gauges before they are rendered.
     pub before_metrics: Arc<dyn Fn() + Send + Sync>,
     /// The addresses whose connections are not counted together.
@@ -73,12 +73,13 @@ fn answer(pages: &Pages, request: &Request<Incoming>) -> Response<Full<Bytes>> {
     if request.method() != Method::GET && request.method() != Method::HEAD {
         return page(StatusCode::METHOD_NOT_ALLOWED, "only GET\n".to_owned());
     }
-    let verbose = request.uri().query().is_some_and(|query| query.split('&').any(|word| word.starts_with("verbose")));
+    let has = |flag| request.uri().query().is_some_and(|query| query.split('&').any(|word| word.starts_with(flag)));
+    let verbose = has("verbose");
     match request.uri().path() {
         "/livez" if verbose => page(StatusCode::OK, "[+]process ok\nlivez check passed\n".to_owned()),
         "/livez" => page(StatusCode::OK, "ok\n".to_owned()),
         "/readyz" => {
-            let (ready, text) = (pages.readiness)();
+            let (ready, text) = (pages.readiness)(has("serving"));
             let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
             match (verbose, ready) {
                 (true, _) | (_, false) => page(status, text),
@@ -87,7 +88,7 @@ fn answer(pages: &Pages, request: &Request<Incoming>) -> Response<Full<Bytes>> {
         }
         "/metrics" => {
             (pages.before_metrics)();
-            metrics::gauge!(READY).set(f64::from(u8::from((pages.readiness)().0)));
+            metrics::gauge!(READY).set(f64::from(u8::from((pages.readiness)(false).0)));
             page(StatusCode::OK, render_metrics(&pages.metrics))
         }
         _ => page(StatusCode::NOT_FOUND, "there are /livez, /readyz and /metrics\n".to_owned()),

@@ -173,7 +173,7 @@ fn pages(front: &Arc<Front>, metrics: PrometheusHandle) -> Pages {
     let front = Arc::clone(front);
     Pages {
         metrics,
-        readiness: Arc::new(move || match front.running.get() {
+        readiness: Arc::new(move |_| match front.running.get() {
             Some(handle) => {
                 let status = handle.status();
                 (status.ready, status.verbose())

@@ -79,6 +79,16 @@ impl Readiness {
         self.reason().is_none()
     }
 
+    /// For a load balancer that uses no node if all are unready: only what refuses mail counts. An expired certificate
+    /// or a filling disk affects all nodes at once.
+    #[must_use]
+    pub fn of_serving(mut self) -> Self {
+        for check in self.checks.iter_mut().filter(|check| check.weight == Weight::Unready && check.name != "quorum") {
+            check.weight = Weight::Shown;
+        }
+        self
+    }
+
     /// The first reason why not, if any.
     #[must_use]
     pub fn reason(&self) -> Option<String> {
@@ -237,5 +247,22 @@ mod tests {
         assert!(!assess(&Facts { draining: true, catching_up: true, ..well() }).draining_only());
         let ill = Facts { draining: true, certificate: Some("expired".to_owned()), ..well() };
         assert!(assess(&ill).draining_only(), "an expired certificate does not stop it");
+    }
+
+    #[test]
+    fn serving_ignores_what_may_affect_all_nodes() {
+        let well =
+            Facts { is_member: true, listening: true, has_connector: true, has_leader: true, ..Facts::default() };
+        let (trouble, serves) = (Some("trouble".to_owned()), |facts| assess(&facts).of_serving().is_ready());
+        assert!(serves(Facts {
+            certificate: trouble.clone(),
+            disk: trouble.clone(),
+            pressure: trouble.clone(),
+            ..well.clone()
+        }));
+        assert!(!serves(Facts { quorum_lost: trouble.clone(), ..well.clone() }));
+        assert!(!serves(Facts { spool_failing: trouble, ..well.clone() }));
+        assert!(!serves(Facts { draining: true, ..well.clone() }));
+        assert!(!serves(Facts { stopping: true, ..well }));
     }
 }

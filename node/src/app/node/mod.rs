@@ -230,9 +230,10 @@ fn pages(node: &Arc<Node>, metrics: PrometheusHandle) -> Pages {
     let (ready, gauges) = (Arc::clone(node), Arc::clone(node));
     Pages {
         metrics,
-        readiness: Arc::new(move || {
+        readiness: Arc::new(move |is_for_serving| {
             // Publishes as well, so that the page matches what devices get from now on.
             let readiness = ready.publish_readiness();
+            let readiness = if is_for_serving { readiness.of_serving() } else { readiness };
             (readiness.is_ready(), readiness.verbose())
         }),
         before_metrics: Arc::new(move || {
