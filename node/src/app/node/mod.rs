@@ -220,10 +220,22 @@ async fn run_once(
 
 /// Creates the data directory for this user only, because it holds keys and messages.
 pub(super) fn make_data_dir(path: &Path) -> Result<(), AppError> {
-    use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+    use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
     let failed = |source| AppError::DataDir { path: path.to_owned(), source };
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed)?;
-    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700)).map_err(failed)
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700)).map_err(|error| {
+        let own = rustix::process::geteuid().as_raw();
+        let Some(owner) = path.metadata().ok().map(|found| found.uid()).filter(|owner| *owner != own) else {
+            return failed(error);
+        };
+        let below = path.join("data");
+        failed(std::io::Error::other(format!(
+            "it belongs to user {owner}, so this process of user {own} cannot close it to others. At the root of a new \
+             volume, set data_dir = \"{}\"; otherwise: sudo chown -R {own} {}",
+            below.display(),
+            path.display()
+        )))
+    })
 }
 
 fn pages(node: &Arc<Node>, metrics: PrometheusHandle) -> Pages {
