@@ -122,6 +122,7 @@ pub(crate) struct ConsoleArgs {
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl api-token create monitoring --expires 365d
+  posthousectl api-token create acme --certificate public --expires 0
   posthousectl context add prod --from-file monitoring.toml
 
 For the JSON API and gRPC, the token in the file belongs into the header \"authorization: Bearer TOKEN\". To revoke it:
@@ -131,7 +132,10 @@ pub(crate) struct TokenArgs {
     /// What the script may do
     #[arg(long, value_enum, default_value = "viewer")]
     role: Role,
-    /// End the access after this time
+    /// Instead of a role: the script may replace this certificate with tls import, and do nothing else
+    #[arg(long, value_name = "NAME", conflicts_with = "role", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    certificate: Option<String>,
+    /// End the access after this time; 0: never
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse::duration)]
     expires: Duration,
     /// File to write [default: NAME.toml]
@@ -202,8 +206,13 @@ pub(crate) async fn run(command: UserCommand, console: &Console) -> Result<Exit,
 }
 
 pub(crate) async fn run_token(command: TokenCommand, console: &Console) -> Result<Exit, Failure> {
-    let TokenCommand::Create(TokenArgs { name, role, expires, out, write }) = command;
-    let request = PutAdministratorRequest { new_token: true, ..request(&name, Some(role), Some(expires), &write) };
+    let TokenCommand::Create(TokenArgs { name, role, certificate, expires, out, write }) = command;
+    let mut request = request(&name, Some(role), Some(expires), &write);
+    if certificate.is_some() {
+        // An older node refuses this word, where it would ignore the certificate and make a viewer.
+        "certificate".clone_into(&mut request.role);
+    }
+    let request = PutAdministratorRequest { new_token: true, certificate: certificate.unwrap_or_default(), ..request };
     create(console, "api-token-create", request, out, &write).await
 }
 
@@ -266,7 +275,7 @@ fn list(console: &Console, reply: &ListAdministratorsReply) -> Result<Exit, Fail
         for user in &reply.administrators {
             rows.push([
                 user.name.clone(),
-                user.role.clone(),
+                format!("{} {}", user.role, user.certificate).trim_end().to_owned(),
                 user.state.clone(),
                 or_dash(&logins(user)),
                 if user.expires_at.is_empty() { "never".to_owned() } else { due(&user.expires_at) },

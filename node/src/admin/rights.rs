@@ -7,7 +7,7 @@ use posthouse_policy::connector::{self, Principal, RemoteIpRange, effective_righ
 use posthouse_policy::state::{
     Administrator, AdministratorRole, ClusterState, ObjectKey, SignInKind, StateView, SubjectsFor,
 };
-use posthouse_proto::problem::code;
+use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use tonic::{Request, Status};
@@ -21,6 +21,8 @@ use crate::pki::{PeerIdentity, PeerInfo, sha256_hex};
 /// What a call needs. Each right includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Right {
+    /// Wait for a change. A token for one certificate has no more, and may import that certificate.
+    Await,
     /// Read everything except the text of messages.
     View,
     /// Retry one message, and add one address to the connectors in `helpdesk_connectors`.
@@ -91,6 +93,7 @@ impl Right {
     /// The role that has this right.
     pub(super) fn role(self) -> &'static str {
         match self {
+            Self::Await => "certificate",
             Self::View => "viewer",
             Self::Help => "helpdesk",
             Self::Operate => "operator",
@@ -134,7 +137,7 @@ fn identify(context: &Context, info: &PeerInfo, token: Option<&str>) -> Option<(
     let listed = |matches: &dyn Fn(&Administrator) -> bool| {
         let mut all = view.state.administrators.values().map(|found| &found.value);
         let found = all.find(|administrator| matches(administrator) && administrator.is_active(now_ms()))?;
-        Some((found.name.clone(), Right::of(found.role)))
+        Some((found.name.clone(), if found.certificate.is_empty() { Right::of(found.role) } else { Right::Await }))
     };
     if let Some(token) = token {
         if let Some(person) = signed_in(&view.state, token) {
@@ -176,6 +179,20 @@ pub(super) fn authorize<T>(context: &Context, request: &Request<T>, right: Right
 }
 
 impl Actor {
+    /// Refuses a caller who may not replace this certificate.
+    pub(super) fn may_import(&self, state: &ClusterState, certificate: &str) -> Result<(), Status> {
+        let own = state.administrators.get(&self.who).map(|found| &found.value.certificate);
+        match own.filter(|_| self.right == Right::Await) {
+            Some(own) if own == certificate => Ok(()),
+            Some(own) => {
+                let cause = format!("{} may only replace certificate {own}", self.who);
+                let fix = format!("posthousectl tls import {own} --cert FILE --key FILE");
+                Err(super::failure(Exit::NotPermitted, code::MISSING_RIGHT, "not permitted", cause, &fix))
+            }
+            None => self.needs(Right::Administer),
+        }
+    }
+
     /// Refuses a caller without this right.
     pub(super) fn needs(&self, right: Right) -> Result<(), Status> {
         let Self { who, from, right: has, .. } = self;

@@ -525,7 +525,8 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ImportCertificateRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Right::Await)?;
+        actor.may_import(&context.view().state, &request.get_ref().name)?;
         super::config::tls::import(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -618,7 +619,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::AwaitRevisionRequest>,
     ) -> Result<Response<v1::AwaitRevisionReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Right::Await)?;
         Ok(Response::new(super::peers::await_revision(&context, request.get_ref()).await))
     }
 

@@ -371,9 +371,18 @@ pub struct Administrator {
     /// level 3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub oidc_subject: String,
+    /// The only right, instead of the role: to replace the certificate with this name. Feature level 3.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub certificate: String,
 }
 
 impl Administrator {
+    /// The role as it is shown.
+    #[must_use]
+    pub fn role_name(&self) -> &'static str {
+        if self.certificate.is_empty() { self.role.as_str() } else { "certificate" }
+    }
+
     /// Whether this is a script, which never signs in to the console.
     #[must_use]
     pub fn is_script(&self) -> bool {
@@ -382,11 +391,8 @@ impl Administrator {
 
     /// The lowest feature level of a cluster that can store this.
     pub(super) fn level(&self) -> u32 {
-        if self.role == AdministratorRole::Helpdesk || !self.password_phc.is_empty() || !self.oidc_subject.is_empty() {
-            3
-        } else {
-            2
-        }
+        let newer = [&self.password_phc, &self.oidc_subject, &self.certificate];
+        if self.role == AdministratorRole::Helpdesk || newer.iter().any(|field| !field.is_empty()) { 3 } else { 2 }
     }
 
     /// Whether the access is neither disabled nor expired.

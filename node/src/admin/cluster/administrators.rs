@@ -14,6 +14,7 @@ use super::join::authority;
 use crate::admin::context::Context;
 use crate::admin::problem::{internal, not_found, reject};
 use crate::admin::write::{Actor, write};
+use crate::config::is_name;
 use crate::pki::{IdentityRole, chain_public_key, random, sha256_hex};
 
 const NAME_CHARS_MAX: usize = 128;
@@ -54,7 +55,22 @@ pub(in crate::admin) async fn put(
             ..Administrator::default()
         },
     };
-    if !request.role.is_empty() {
+    if !request.certificate.is_empty() {
+        if found.is_some() && !request.create || !is_name(&request.certificate) {
+            let cause = "a new token names one certificate, by 1 to 63 letters, digits or hyphens";
+            return Err(reject("PH-USER-004", "the certificate of the token is not valid", cause));
+        }
+        administrator.certificate.clone_from(&request.certificate);
+    }
+    let has_role = !request.role.is_empty() && (request.certificate.is_empty() || request.role != "certificate");
+    if !administrator.certificate.is_empty() && (has_role || request.new_certificate) {
+        let cause = format!(
+            "{} may only replace certificate {}; create another token",
+            request.name, administrator.certificate
+        );
+        return Err(reject("PH-USER-004", "the token has no role", cause));
+    }
+    if has_role {
         administrator.role = role(&request.role)?;
     }
     administrator.disabled = request.disabled.unwrap_or(administrator.disabled);
@@ -82,7 +98,7 @@ pub(in crate::admin) async fn put(
         (reply.cluster, reply.ca_pem) = (facts.name.clone(), facts.ca_pem.clone());
     }
     reply.endpoints = view.state.members.values().map(|found| found.value.rpc_address.clone()).collect();
-    reply.role = administrator.role.as_str().to_owned();
+    reply.role = administrator.role_name().to_owned();
     let change = Change::PutAdministrator { create: request.create, administrator };
     // The whole person is stored, so a password that was changed meanwhile would come back.
     let mut options = request.options.unwrap_or_default();
@@ -118,7 +134,8 @@ fn administrator_out(cluster: &ClusterState, found: &Versioned<Administrator>) -
         has_oidc: !one.oidc_subject.is_empty(),
         sessions: sessions.collect(),
         name: one.name.clone(),
-        role: one.role.as_str().to_owned(),
+        role: one.role_name().to_owned(),
+        certificate: one.certificate.clone(),
         state: state.to_owned(),
         has_certificate: !one.public_key.is_empty(),
         has_token: !one.token_sha256.is_empty(),

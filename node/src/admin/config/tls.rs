@@ -15,9 +15,12 @@ use crate::admin::cluster::join::authority;
 use crate::admin::context::Context;
 use crate::admin::peers::ask;
 use crate::admin::problem::{internal, invalid, not_found, reject};
+use crate::admin::rights::Right;
 use crate::admin::write::{Actor, write};
 use crate::config::is_name;
-use crate::pki::{KeyType, PkiError, SUBMISSION_CERTIFICATE_NAME, check_certificate, is_issued_by, server_names};
+use crate::pki::{
+    CheckedCertificate, KeyType, PkiError, SUBMISSION_CERTIFICATE_NAME, check_certificate, is_issued_by, server_names,
+};
 use crate::tls::{certificate_context, certified_key, client_authorities, issue_certificate};
 
 /// Largest PEM input; no chain or bundle is as long.
@@ -48,6 +51,9 @@ pub(in crate::admin) async fn import(
     })?;
     let view = context.view();
     check_revision(&view.state, &name, options.as_ref())?;
+    if actor.right < Right::Administer {
+        must_not_displace(&view.state, &name, &checked)?;
+    }
     // The key belongs to the chain, and would differ only by its sealing. A node without a quorum may have an old chain.
     if let Some(found) = view.state.certificates.get(&name).filter(|found| found.value.chain_pem == chain_pem)
         && context.raft.status().has_quorum_recently
@@ -74,6 +80,29 @@ pub(in crate::admin) async fn import(
         not_after_ms: checked.not_after_ms,
     };
     write(context, actor, options, Change::PutCertificate { certificate }, checked.warnings).await
+}
+
+/// Certificates are chosen by name or subject, so a token for one certificate could take the clients of another. It may keep
+/// what an administrator has imported. `default` always goes first.
+fn must_not_displace(state: &ClusterState, name: &str, new: &CheckedCertificate) -> Result<(), Status> {
+    let before = state.certificates.get(name).map(|found| &found.value);
+    let is_new = |host: &&String| before.is_none_or(|before| !before.names.contains(host));
+    let parent = |host: &str| host.split_once('.').map(|(_, parent)| parent.to_ascii_lowercase());
+    let overlap = |a: &String, b: &String| {
+        a.eq_ignore_ascii_case(b) || (a.starts_with("*.") || b.starts_with("*.")) && parent(a) == parent(b)
+    };
+    let has_new_subject = !new.subject.is_empty() && before.is_none_or(|before| before.subject != new.subject);
+    let mut all = state.certificates.values().map(|found| &found.value);
+    let displaced = all.find(|other| {
+        ![name, SUBMISSION_CERTIFICATE_NAME].contains(&other.name.as_str())
+            && (has_new_subject && other.subject.eq_ignore_ascii_case(&new.subject)
+                || new.names.iter().filter(is_new).any(|host| other.names.iter().any(|theirs| overlap(host, theirs))))
+    });
+    displaced.map_or(Ok(()), |other| {
+        let cause =
+            format!("it has a name or the subject of certificate {}; an administrator must import it once", other.name);
+        Err(reject(code::MISSING_RIGHT, "not permitted", cause))
+    })
 }
 
 /// Refuses to replace a certificate that has another revision than the request names. The state does not check that for

@@ -29,7 +29,7 @@ pub(in crate::state) fn put(
     // The certificate before may be lost, and its finder signed in.
     let has_new_key = found.is_some_and(|found| found.value.public_key != administrator.public_key);
     let verb = if create { "added" } else { "changed" };
-    let what = format!("{verb} user {name} ({})", administrator.role.as_str());
+    let what = format!("{verb} user {name} ({})", administrator.role_name());
     put_object(&mut state.administrators, revision, name.clone(), administrator.clone());
     let warnings = warn_of_no_admin(state, command.at_ms);
     let mut done = Done { warnings, ..one(ObjectKey::Administrator(name.clone()), what) };
