@@ -227,7 +227,11 @@ groups:
           description: "The quorum is lost, or the front reaches no node's cluster port. `posthousectl status` tells which."
 
       - alert: PosthouseCertificateExpires
-        expr: posthouse_certificate_expiry_timestamp_seconds - time() < 21 * 86400
+        # Not while more than a quarter of a short lifetime is left.
+        expr: >-
+          posthouse_certificate_expiry_timestamp_seconds - time() < 21 * 86400
+          unless posthouse_certificate_expiry_timestamp_seconds - time()
+          > (posthouse_certificate_expiry_timestamp_seconds - posthouse_certificate_start_timestamp_seconds) / 4
         labels: { severity: warning }
         annotations:
           summary: "Certificate {{ $labels.name }} for clients expires in {{ $value | humanizeDuration }}"

@@ -134,6 +134,8 @@ tests:
       - { series: 'posthouse_outbound_attempts_total{job="posthouse", instance="n1", outcome="delivered"}', values: "0+9x40" }
       - { series: 'posthouse_queue_route_oldest_message_age_seconds{job="posthouse", instance="n1", route="partner"}', values: "1800x40" }
       - { series: 'posthouse_certificate_expiry_timestamp_seconds{job="posthouse", instance="n1", name="smtp"}', values: "9000000x40" }
+      - { series: 'posthouse_certificate_start_timestamp_seconds{job="posthouse", instance="n1", name="acme"}', values: "0x40" }
+      - { series: 'posthouse_certificate_expiry_timestamp_seconds{job="posthouse", instance="n1", name="acme"}', values: "518400x40" }
       - { series: 'posthouse_certificate_expiry_timestamp_seconds{job="posthouse", instance="n1", name="deleted"}', values: "NaN NaN NaN NaN NaN NaN NaN NaN" }
       - { series: 'posthouse_front_backend_eligible{job="posthouse", instance="front1", backend="n1"}', values: "1x40" }
       - { series: 'posthouse_front_backend_eligible{job="posthouse", instance="front1", backend="n3"}', values: "0x40" }

@@ -49,6 +49,13 @@ pub fn any_name() -> ServerName<'static> {
     ServerName::IpAddress(std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED).into())
 }
 
+/// How long before its end a certificate is warned of: 30 days, or a quarter of its lifetime if that is less. ACME clients
+/// renew when a third is left.
+#[must_use]
+pub fn warning_time_ms(from_ms: i64, until_ms: i64) -> i64 {
+    (until_ms.saturating_sub(from_ms) / 4).clamp(0, 30 * 24 * 3600 * 1000)
+}
+
 /// Checks that every certificate of a chain is within its validity period.
 ///
 /// # Errors

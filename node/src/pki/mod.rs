@@ -15,7 +15,10 @@ pub use authority::{
 };
 pub use identity::{Identity, IdentityError, IdentityRole, Redacted, chain_public_key};
 pub use import::{CheckedCertificate, ImportError, check_certificate};
-pub use peer::{PeerIdentity, PeerInfo, certificate_expires_at_ms, certificate_identity, public_key_sha256};
+pub use peer::{
+    PeerIdentity, PeerInfo, certificate_expires_at_ms, certificate_identity, certificate_starts_at_ms,
+    public_key_sha256,
+};
 pub use seal::{
     CA_KEY_CONTEXT, DataKey, OIDC_SECRET_CONTEXT, PROXY_PASSWORD_CONTEXT, SealError, alert_url_context,
     directory_password_context, dkim_key_context, front_key_context, refresh_token_context, route_password_context,

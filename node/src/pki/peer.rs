@@ -2,6 +2,8 @@
 //! by the user id from the kernel.
 
 use posthouse_runtime::shared_secret::Binding;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{IdentityRole, sha256_hex};
@@ -85,6 +87,15 @@ pub fn certificate_identity(der: &[u8], cluster_id: &str) -> PeerIdentity {
         Some(IdentityRole::Admin) => PeerIdentity::Admin { name },
         None => PeerIdentity::Anonymous,
     }
+}
+
+/// Start of validity of the first certificate of a chain, in unix milliseconds.
+#[must_use]
+pub fn certificate_starts_at_ms(chain_pem: &str) -> Option<i64> {
+    let der = CertificateDer::from_pem_slice(chain_pem.as_bytes()).ok()?;
+    X509Certificate::from_der(&der)
+        .ok()
+        .map(|(_, parsed)| parsed.validity().not_before.timestamp().saturating_mul(1000))
 }
 
 /// End of validity of a certificate, in unix milliseconds.

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use posthouse_runtime::certificate_rule::{CertificateRule, ServerChain, client_config};
+use posthouse_runtime::client_tls::warning_time_ms;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::pem::PemObject;
@@ -69,6 +70,8 @@ pub(crate) struct Shown {
     pub(crate) not_after: String,
     #[serde(skip)]
     not_after_secs: i64,
+    #[serde(skip)]
+    not_before_secs: i64,
 }
 
 /// Checks one address.
@@ -109,7 +112,9 @@ fn judge(seen: &mut Seen, chain: &[CertificateDer<'static>], cluster_ca_pem: &st
     seen.days_left = (leaf.not_after_secs - now).div_euclid(24 * 3600);
     if leaf.not_after_secs <= now {
         seen.problems.push(format!("the certificate expired on {}", leaf.not_after));
-    } else if seen.days_left < 30 {
+    } else if (leaf.not_after_secs - now) * 1000
+        < warning_time_ms(leaf.not_before_secs * 1000, leaf.not_after_secs * 1000)
+    {
         seen.problems.push(format!("the certificate expires in {} days", seen.days_left));
     }
     let mut cluster = RootCertStore::empty();
@@ -202,6 +207,7 @@ fn shown(der: &CertificateDer<'_>) -> Shown {
         names,
         not_after: jiff::Timestamp::from_second(secs).map(|at| at.to_string()).unwrap_or_default(),
         not_after_secs: secs,
+        not_before_secs: parsed.validity().not_before.timestamp(),
     }
 }
 

@@ -7,11 +7,12 @@ use std::sync::{Mutex, PoisonError};
 
 use posthouse_policy::state::{ClusterState, StateView};
 use posthouse_proto::v1;
+use posthouse_runtime::client_tls::warning_time_ms;
 use posthouse_runtime::clock::rfc3339;
 
 use super::warnings::Warnings;
 use crate::admin::context::Context;
-use crate::pki::{IdentityRole, PeerIdentity, PeerInfo, certificate_details, is_issued_by};
+use crate::pki::{IdentityRole, PeerIdentity, PeerInfo, certificate_details, certificate_starts_at_ms, is_issued_by};
 use crate::tls::{Expiry, publish_expiry};
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
@@ -99,6 +100,8 @@ pub(in crate::admin) struct Ending {
     kind: Kind,
     name: String,
     at_ms: i64,
+    /// The start of a certificate for devices.
+    from_ms: Option<i64>,
 }
 
 /// All certificates whose end this node knows, the first to end first.
@@ -109,21 +112,26 @@ pub(in crate::admin) fn endings(view: &StateView, identities: &SeenIdentities) -
     for certificate in state.certificates.values().map(|found| &found.value) {
         let is_own = is_issued_by(&certificate.chain_pem, ca_pem);
         let (name, at_ms) = (certificate.name.clone(), certificate.not_after_ms);
-        endings.push(Ending { kind: Kind::Server { is_own }, name, at_ms });
+        endings.push(Ending {
+            kind: Kind::Server { is_own },
+            name,
+            at_ms,
+            from_ms: certificate_starts_at_ms(&certificate.chain_pem),
+        });
     }
     for route in state.routes.values().map(|found| &found.value) {
         let client = route.auth.as_ref().and_then(|auth| auth.oauth.as_ref());
         if let Some(at_ms) = client.and_then(|client| client.secret_expires_at_ms) {
-            endings.push(Ending { kind: Kind::Route, name: route.name.clone(), at_ms });
+            endings.push(Ending { kind: Kind::Route, name: route.name.clone(), at_ms, from_ms: None });
         }
     }
     if let Some(facts) = &state.facts
         && let Ok((_, _, _, at_ms)) = certificate_details(ca_pem)
     {
-        endings.push(Ending { kind: Kind::Ca, name: facts.name.clone(), at_ms });
+        endings.push(Ending { kind: Kind::Ca, name: facts.name.clone(), at_ms, from_ms: None });
     }
     let identities = identities.of_cluster(state).into_iter();
-    endings.extend(identities.map(|((kind, name), at_ms)| Ending { kind, name, at_ms }));
+    endings.extend(identities.map(|((kind, name), at_ms)| Ending { kind, name, at_ms, from_ms: None }));
     endings.sort_by_key(|ending| ending.at_ms);
     endings
 }
@@ -131,7 +139,11 @@ pub(in crate::admin) fn endings(view: &StateView, identities: &SeenIdentities) -
 /// Publishes the ends of all certificates as metrics.
 pub fn publish_certificate_expiry(context: &Context) {
     let endings = endings(&context.view(), &context.identities).into_iter();
-    publish_expiry(endings.map(|Ending { kind, name, at_ms }| Expiry { role: kind.role(), name, at_ms }).collect());
+    publish_expiry(
+        endings
+            .map(|Ending { kind, name, at_ms, from_ms }| Expiry { role: kind.role(), name, at_ms, from_ms })
+            .collect(),
+    );
 }
 
 /// The list in the cluster's status.
@@ -145,6 +157,7 @@ pub(in crate::admin) fn expiries_out(endings: &[Ending]) -> Vec<v1::CertificateE
 }
 
 /// Warns 30, 14 and 3 days before a certificate expires, more urgently each time, and a year before the CA does.
+/// For a certificate with a short life, all three times are shorter.
 pub(in crate::admin) fn warn(endings: &[Ending], now_ms: i64, warnings: &mut Warnings) {
     for ending in endings {
         let kind = if ending.kind == Kind::Route { "route" } else { "certificate" };
@@ -172,14 +185,23 @@ impl Kind {
 impl Ending {
     fn warning(&self, now_ms: i64) -> Option<String> {
         let left_ms = self.at_ms.saturating_sub(now_ms);
-        let days = left_ms / DAY_MS;
-        let first_days = if self.kind == Kind::Ca { CA_WARNING_DAYS } else { WARNING_DAYS };
         let (what, effect, fix) = self.words();
-        let text = match (left_ms, days) {
-            (..=0, _) => format!("{what} has expired: {effect}"),
-            (_, 0..3) => format!("URGENT: {what} expires in {} hours", left_ms / 3_600_000),
-            (_, 3..14) => format!("{what} expires in {days} days, soon"),
-            (_, days) if days < first_days => format!("{what} expires in {days} days"),
+        let first_ms = match self.from_ms {
+            _ if self.kind == Kind::Ca => CA_WARNING_DAYS * DAY_MS,
+            Some(from_ms) => warning_time_ms(from_ms, self.at_ms),
+            None => WARNING_DAYS * DAY_MS,
+        };
+        // The later steps shrink with the first.
+        let is_within = |days: i64| left_ms < first_ms.min(WARNING_DAYS * DAY_MS) * days / WARNING_DAYS;
+        let left = match left_ms / DAY_MS {
+            ..3 => format!("{} hours", left_ms / 3_600_000),
+            days => format!("{days} days"),
+        };
+        let text = match left_ms {
+            ..=0 => format!("{what} has expired: {effect}"),
+            _ if is_within(3) => format!("URGENT: {what} expires in {left}"),
+            _ if is_within(14) => format!("{what} expires in {left}, soon"),
+            _ if left_ms < first_ms => format!("{what} expires in {left}"),
             _ => return None,
         };
         Some(format!("{text}   {fix}"))
@@ -345,5 +367,21 @@ mod tests {
 
     fn warnings(endings: &[Ending], now_ms: i64) -> Vec<String> {
         endings.iter().filter_map(|ending| ending.warning(now_ms)).collect()
+    }
+
+    #[test]
+    fn warnings_follow_a_short_lifetime() {
+        let said = |lifetime_days: i64, left_hours: i64| {
+            let (kind, at_ms) = (Kind::Server { is_own: false }, lifetime_days * DAY_MS);
+            let ending = Ending { kind, name: "public".to_owned(), at_ms, from_ms: Some(0) };
+            ending.warning(at_ms - left_hours * 3_600_000).unwrap_or_default()
+        };
+        // ACME clients renew when a third is left.
+        assert_eq!([said(6, 48), said(45, 15 * 24), said(90, 29 * 24)], ["", "", ""]);
+        assert!(said(6, 35).contains("expires in 35 hours   "));
+        assert!(said(6, 16).contains("expires in 16 hours, soon"));
+        assert!(said(6, 3).starts_with("URGENT"));
+        assert!(said(45, 11 * 24).contains("expires in 11 days   "));
+        assert!(said(200, 29 * 24).contains("expires in 29 days   ") && said(200, 31 * 24).is_empty());
     }
 }

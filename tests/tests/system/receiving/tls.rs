@@ -187,10 +187,9 @@ fn certificates_are_imported_and_renewed(cluster: &TestCluster) {
     let refused = ctl.fails(&["tls", "delete", "smtp"]);
     assert!(refused.0 == 1 && refused.1.contains("PH-TLS-004"), "{refused:?}");
 
-    // The certificate expires in ten days: the status shows a warning, and the metric the time.
-    let status = ctl.json(&["cluster", "status"]);
-    let said = status["warnings"].to_string();
-    assert!(said.contains("certificate \\\"smtp\\\" expires in 9 days, soon"), "{said}");
+    // The certificate lives for ten days: it is too early for a warning, and the metric has the time.
+    let said = ctl.json(&["cluster", "status"])["warnings"].to_string();
+    assert!(!said.contains("expires in"), "{said}");
     let (_, metrics) = http_get(cluster.nodes[1].http, "/metrics");
     let line =
         metrics.lines().find(|line| line.starts_with("posthouse_certificate_expiry_timestamp_seconds{name=\"smtp\"}"));
