@@ -13,6 +13,7 @@ pub mod filed;
 pub mod ledger;
 pub mod machine;
 pub mod needs;
+pub mod packages;
 mod said;
 pub mod servers;
 pub mod stalls;

@@ -1,5 +1,5 @@
 //! Debian machines with a systemd of their own, for packages and units: containers that boot a copy of the directory of
-//! `tests/machine.sh`, each in a network namespace of [`crate::faults::netns::Lab`].
+//! `tests/machine.sh`, each in a network namespace of [`Lab`].
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -9,11 +9,38 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::Proc;
+use crate::faults::netns::{INTERFACE, Lab, run};
 use crate::wait::until;
 
 /// The variable with the directory that `tests/machine.sh` prints.
 pub const DIRECTORY: &str = "POSTHOUSE_MACHINE";
 const BOOT: Duration = Duration::from_secs(60);
+
+/// The mail server of docs/install.md, which is also the way to the printers.
+pub const MAIL_SERVER: &str = "10.20.0.5";
+
+/// Boots the three machines of docs/install.md. The host `office` has the printers and the mail server.
+pub fn boot_site(directory: &Path, dir: &Path) -> (Lab, Vec<Machine>) {
+    let mut lab = Lab::new();
+    let address = |netns: &str, address: &str| {
+        run("ip", &["-n", netns, "addr", "add", &format!("{address}/24"), "dev", INTERFACE]);
+    };
+    let office = lab.host("office", &[]);
+    address(&office, MAIL_SERVER);
+    // The devices of `Tally` are in the second range.
+    lab.owns("office", "10.20.31.0/24");
+    lab.owns("office", "10.98.31.0/24");
+    let hosts = format!("{MAIL_SERVER} mail.corp.example\n");
+    let machines = (1..=3).map(|number| {
+        let name = format!("n{number}");
+        let netns = lab.host(&name, &[]);
+        address(&netns, &format!("10.20.0.1{number}"));
+        run("ip", &["-n", &netns, "route", "add", "default", "via", MAIL_SERVER]);
+        Machine::boot(directory, dir, &name, &netns, &hosts)
+    });
+    let machines = machines.collect();
+    (lab, machines)
+}
 
 /// A machine that loses its power on drop.
 pub struct Machine {

@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::never_retry::{OnDrop, Tally};
 use posthouse_tests::cluster::PATIENT;
-use posthouse_tests::faults::netns::{INTERFACE, Lab, inside, run};
-use posthouse_tests::machine::{DIRECTORY, Machine};
+use posthouse_tests::faults::netns::{Lab, inside, run};
+use posthouse_tests::machine::{DIRECTORY, MAIL_SERVER, Machine, boot_site};
 use posthouse_tests::needs::skip;
+use posthouse_tests::packages::repack;
 use posthouse_tests::{Ability, Device, Outcome, Proc, binary, needs, repository, until};
 use regex::Regex;
 use tempfile::TempDir;
@@ -26,8 +27,6 @@ const SOON: Duration = Duration::from_secs(120);
 /// The shared address of docs/install.md.
 const SHARED: Ipv4Addr = Ipv4Addr::new(10, 20, 0, 25);
 const PRINTER: &str = "10.20.31.7";
-/// The mail server of the page, which is also the way to the printers.
-const MAIL_SERVER: &str = "10.20.0.5";
 
 #[test]
 #[ignore = "extended: boots machines"]
@@ -67,41 +66,15 @@ fn the_manual_leads_from_packages_to_a_printer_that_relays() {
     step("a machine was lost, and packages were purged and installed again");
 }
 
-/// Builds both packages from the programs of this build.
+/// Builds the packages for Debian and for rpm.
 fn build(dir: &Path) -> Vec<PathBuf> {
-    let out = dir.join("packages");
-    let mut command = Command::new(repository().join("deploy/packages.sh"));
-    command.arg("--out").arg(&out);
-    command.arg("--rpm").arg("--programs").arg(binary("posthouse").parent().unwrap());
-    // Packing would take longer than everything else.
-    std::fs::write(dir.join(".rpmmacros"), "%_binary_payload w0.gzdio\n").unwrap();
-    command.env("HOME", dir);
-    command.envs([("DPKG_DEB_COMPRESSOR_TYPE", "none"), ("DEB_BUILD_OPTIONS", "noautodbgsym")]);
-    command.envs([("DEBFULLNAME", "Posthouse"), ("DEBEMAIL", "posthouse@example.org")]);
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let packages = String::from_utf8(output.stdout).unwrap();
-    let packages: Vec<_> = packages.lines().filter(|line| line.ends_with(".deb")).map(PathBuf::from).collect();
-    assert_eq!(packages.len(), 2, "{packages:?}");
+    let (packages, out) = (posthouse_tests::packages::build(dir, &["--rpm"]), dir.join("packages"));
     for (query, ending) in [("dpkg-deb --field \"$0\" Depends", "_*.deb"), ("rpm -qp --requires \"$0\"", "-[0-9]*.rpm")]
     {
         let file = run("find", &[out.to_str().unwrap(), "-name", &format!("posthouse{ending}")]);
         assert!(run("sh", &["-c", query, file.trim()]).contains("ca-certificates"), "{file}");
     }
     packages
-}
-
-/// Packs a package anew after a change of its files. Returns the new one.
-fn repack(package: &Path, into: &Path, change: &str, compression: &str) -> PathBuf {
-    let files = into.join("files");
-    let pack = format!("dpkg-deb --root-owner-group -Z{compression} --build . \"$2\"");
-    let script = format!("set -e; dpkg-deb --raw-extract \"$0\" \"$1\"; cd \"$1\"; {change}; {pack}");
-    let (old, files, new) = (package.to_str().unwrap(), files.to_str().unwrap(), into.to_str().unwrap());
-    run("sh", &["-c", &script, old, files, new]);
-    std::fs::remove_dir_all(files).unwrap();
-    let made = std::fs::read_dir(into).unwrap().map(|entry| entry.unwrap().path());
-    let name = package.file_name().unwrap().to_str().unwrap().split('_').next().unwrap().to_owned();
-    made.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with(&format!("{name}_"))).max().unwrap()
 }
 
 /// Without the programs: their size makes it take half a minute, and it finds nothing in them.
@@ -151,26 +124,9 @@ struct Site {
 
 impl Site {
     fn boot(directory: &Path, dir: TempDir, packages: &[PathBuf]) -> Self {
-        let mut lab = Lab::new();
-        let address = |netns: &str, address: &str| {
-            run("ip", &["-n", netns, "addr", "add", &format!("{address}/24"), "dev", INTERFACE]);
-        };
-        let office = lab.host("office", &[]);
-        address(&office, MAIL_SERVER);
-        // The devices of `Tally` are in the second range.
-        lab.owns("office", "10.20.31.0/24");
-        lab.owns("office", "10.98.31.0/24");
-        let hosts = format!("{MAIL_SERVER} mail.corp.example\n");
-        let machines = (1..=3).map(|number| {
-            let name = format!("n{number}");
-            let netns = lab.host(&name, &[]);
-            address(&netns, &format!("10.20.0.1{number}"));
-            run("ip", &["-n", &netns, "route", "add", "default", "via", MAIL_SERVER]);
-            let machine = Machine::boot(directory, dir.path(), &name, &netns, &hosts);
-            packages.iter().for_each(|package| machine.bring(package));
-            Some(machine)
-        });
-        let machines = machines.collect();
+        let (lab, machines) = boot_site(directory, dir.path());
+        machines.iter().for_each(|machine| packages.iter().for_each(|package| machine.bring(package)));
+        let machines = machines.into_iter().map(Some).collect();
         let mut site = Self { machines, own: Default::default(), tokens: Vec::new(), mail_server: None, lab, dir };
         site.start_mail_server();
         site
