@@ -71,6 +71,14 @@ impl Host {
         for connector in Connector::ALL {
             text += &format!("[[smtp]]\nlisten = '{ip}:{}'\n", connector.port());
         }
+        if plan.has_secret {
+            let all: Vec<String> = (1..=plan.nodes).map(|number| format!("10.0.0.{number}:7100")).collect();
+            let (founders, further) = all.split_at(all.len().min(3));
+            text += &format!(
+                "[join]\ncluster = 'posthouse'\nsecret_file = 'secret'\nfounders = {founders:?}\ndiscover = {further:?}\n"
+            );
+            fs::write("secret", "the-secret-of-all-nodes-in-a-run-of-the-simulation").expect("the run has a directory");
+        }
         let file = PathBuf::from(format!("{name}.toml"));
         fs::write(&file, text).expect("the run has a directory");
         let config = NodeConfig::load(&file).expect("the file is valid");

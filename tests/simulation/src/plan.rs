@@ -15,6 +15,20 @@ pub(crate) const FAULTS_MS: u64 = 60_000;
 const LASTING: [Kind; 6] =
     [Kind::Crash, Kind::PowerCut, Kind::Isolate, Kind::DiskFails, Kind::DiskDies, Kind::DiskHangs];
 
+/// The faults of runs with `[join]`. Most procedures count on nodes that wait for the administrator.
+const WITH_SECRET: [Kind; 10] = [
+    Kind::Crash,
+    Kind::Stop,
+    Kind::PowerCut,
+    Kind::PowerCutOfAll,
+    Kind::Pause,
+    Kind::Destroy,
+    Kind::Cut,
+    Kind::Isolate,
+    Kind::SlowLink,
+    Kind::RemoveByForce,
+];
+
 pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) story: Option<&'static str>,
@@ -30,6 +44,8 @@ pub(crate) struct Plan {
     pub(crate) is_story_alone: bool,
     /// Whether failed messages are kept. Otherwise their reports stand for them.
     pub(crate) keeps_failed: bool,
+    /// Whether the nodes have `[join]`, and form their cluster by themselves.
+    pub(crate) has_secret: bool,
     pub(crate) faults: Vec<Fault>,
 }
 
@@ -48,7 +64,9 @@ impl Plan {
             faults.push(Fault { at_ms, kind, hero, target, lasts_ms, aim: None, salt: random.number() });
         }
         // A few kinds, because all at once would keep the cluster down.
-        let kinds: Vec<Kind> = (0..random.within(2..=4)).map(|_| random.pick(Kind::ALL)).collect();
+        let has_secret = story.map_or(seed % 16 == 7, |story| story.has_secret);
+        let possible = if has_secret { &WITH_SECRET } else { Kind::ALL };
+        let kinds: Vec<Kind> = (0..random.within(2..=4)).map(|_| random.pick(possible)).collect();
         // Each story is first told alone.
         let is_first = seed / 2 < STORIES.len() as u64;
         let further = match story {
@@ -78,6 +96,7 @@ impl Plan {
             connectors: story.and_then(|story| story.connectors).unwrap_or_else(|| random.pick(&mixes)),
             goes_idle: random.one_in(5) || story.is_some_and(|story| story.goes_idle),
             is_story_alone: is_alone,
+            has_secret,
             keeps_failed: story.is_some_and(|story| story.keeps_failed) || !(is_first && is_alone) && random.one_in(2),
             faults,
         }
@@ -103,6 +122,7 @@ impl fmt::Display for Plan {
         let story = self.story.unwrap_or("none");
         let failed = if self.keeps_failed { "kept" } else { "reported" };
         write!(f, "seed {seed}: {nodes} nodes, connectors {connectors:?}, retries after {retry_secs} s, ")?;
+        f.write_str(if self.has_secret { "[join], " } else { "" })?;
         write!(f, "failed messages are {failed}, story: {story}")
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod orders;
 pub(crate) mod places;
 pub(crate) mod repeats;
 pub(crate) mod rights;
+pub(crate) mod single;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

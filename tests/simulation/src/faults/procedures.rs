@@ -53,6 +53,7 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
         Kind::RemoveByForce => {
             let _alone = world.administrator.lock().await;
             strike.remove(true).await?;
+            crate::checks::single::removed(host);
             sleep(lasts_ms).await;
             administrator::join(world, host).await?;
         }

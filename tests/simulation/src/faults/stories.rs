@@ -16,12 +16,21 @@ pub(crate) struct Story {
     pub(crate) goes_idle: bool,
     /// Whether the story is about failed messages that are kept.
     pub(crate) keeps_failed: bool,
+    /// Whether the nodes have `[join]`.
+    pub(crate) has_secret: bool,
 }
 
 const THREE: &[usize] = &[3, 3, 3, 4];
 const SMALL: &[usize] = &[2, 3];
-const ANY: Story =
-    Story { name: "", nodes: THREE, steps: &[], connectors: None, goes_idle: false, keeps_failed: false };
+const ANY: Story = Story {
+    name: "",
+    nodes: THREE,
+    steps: &[],
+    connectors: None,
+    goes_idle: false,
+    keeps_failed: false,
+    has_secret: false,
+};
 
 pub(crate) const STORIES: &[Story] = &[
     Story {
@@ -276,6 +285,25 @@ pub(crate) const STORIES: &[Story] = &[
         steps: &[(10, Bounce, Hero, 0), (11, FileRots, Hero, 0), (30, Remove, Hero, 5)],
         connectors: Some(&[Prefer, Off]),
         keeps_failed: true,
+        ..ANY
+    },
+    Story {
+        name: "the first founder loses its disk while it is cut off",
+        steps: &[(0, Isolate, First, 25), (2, Destroy, First, 1)],
+        has_secret: true,
+        ..ANY
+    },
+    Story {
+        name: "two of three founders lose their disks",
+        nodes: &[3],
+        steps: &[(0, Destroy, First, 2), (0, Destroy, Last, 4)],
+        has_secret: true,
+        ..ANY
+    },
+    Story {
+        name: "a removed node stays out until it is allowed",
+        steps: &[(0, RemoveByForce, Last, 15)],
+        has_secret: true,
         ..ANY
     },
 ];

@@ -110,6 +110,9 @@ pub(crate) async fn member(world: &'static World) -> Result<&'static Host, Error
 }
 
 pub(crate) async fn form_cluster(world: &'static World) -> Result<(), Error> {
+    if world.plan.has_secret {
+        return super::forming::form(world).await;
+    }
     let first = &world.hosts[0];
     first.start();
     sleep(100).await;
@@ -152,6 +155,10 @@ fn list(values: &[&str]) -> Option<v1::StringList> {
 /// Creates a cluster with its connectors and route.
 pub(crate) async fn init(world: &'static World, host: &Host) -> Result<(), Error> {
     local!(world, host, init_cluster, v1::InitClusterRequest::default())?;
+    configure(world, host).await
+}
+
+pub(super) async fn configure(world: &'static World, host: &Host) -> Result<(), Error> {
     if !world.plan.keeps_failed {
         let values = vec![v1::SettingValue { key: "keep_failed_hours".to_owned(), value: Some("0".to_owned()) }];
         admin!(world, host, set_settings, v1::SetSettingsRequest { values, options: options(), ..Default::default() })?;
@@ -226,6 +233,9 @@ pub(crate) async fn leave(world: &'static World, host: &Host) -> Result<(), Erro
 
 /// Makes a machine a new member, in place of the member with its name if there is one.
 pub(crate) async fn join(world: &'static World, host: &Host) -> Result<(), Error> {
+    if world.plan.has_secret {
+        return super::forming::allow(world, host).await;
+    }
     leave(world, host).await?;
     let (member, status) = status(world).await?;
     let request = v1::CreateJoinTokenRequest { role: "voter".to_owned(), ttl_secs: 86_400, uses: 1, options: None };

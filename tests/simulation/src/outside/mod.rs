@@ -2,6 +2,7 @@
 
 pub(crate) mod administrator;
 pub(crate) mod devices;
+mod forming;
 pub(crate) mod next_hop;
 
 use std::net::{IpAddr, Ipv4Addr};
