@@ -8,6 +8,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # What the standard installation has, and what docs/install.md installs: the machines reach no package server.
 packages=systemd,systemd-sysv,dbus,netbase,adduser,procps,sudo,man-db,iproute2,libstdc++6,curl,keepalived,nftables
 packages+=,ca-certificates
+# For Ansible.
+packages+=,openssh-server,python3,python3-apt,xz-utils
 release=$(. /etc/os-release && echo "$VERSION_CODENAME")
 make_machine() {
     local mirror

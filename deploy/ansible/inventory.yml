@@ -1,0 +1,14 @@
+# docs/ansible.md explains the steps. The first three hosts found the cluster: keep their order, and add hosts at the end.
+posthouse:
+  hosts:
+    n1: { ansible_host: 10.20.0.11 }
+    n2: { ansible_host: 10.20.0.12 }
+    n3: { ansible_host: 10.20.0.13 }
+  vars:
+    ansible_user: admin
+    # The address of each machine in the cluster.
+    posthouse_address: "{{ ansible_host }}"
+    posthouse_interface: eth0
+    posthouse_shared_address: 10.20.0.25
+    posthouse_shared_prefix: 24
+    posthouse_domain: corp.example
