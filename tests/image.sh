@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Builds the container image and runs a node in it, without rights and with a read-only root, until its health check passes.
+# Then tests/compose.sh uses the image.
 #
 #   image.sh MACHINE PACKAGES    the directory of machine.sh, in place of the public base image; the directory of the packages
 set -euo pipefail
@@ -53,3 +54,6 @@ if in_own_store healthcheck run n1; then
     echo "error  a stopped node is called healthy" >&2
     exit 1
 fi
+in_own_store rm --force --time 0 n1
+
+unshare --net --mount "${file%/deploy/*}/tests/compose.sh" "$work"
