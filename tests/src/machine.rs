@@ -2,6 +2,7 @@
 //! `tests/machine.sh`, each in a network namespace of [`Lab`].
 
 use std::io::Write;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -97,7 +98,9 @@ impl Machine {
     /// Copies a file into the directory of the user `admin`.
     pub fn bring(&self, file: &Path) {
         let home = PathBuf::from(format!("/proc/{}/root/home/admin", self.init.as_raw_nonzero()));
-        std::fs::copy(file, home.join(file.file_name().unwrap())).unwrap();
+        let (copy, owner) = (home.join(file.file_name().unwrap()), home.metadata().unwrap().uid());
+        std::fs::copy(file, &copy).unwrap();
+        std::os::unix::fs::chown(copy, Some(owner), None).unwrap();
     }
 }
 

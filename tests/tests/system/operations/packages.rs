@@ -19,6 +19,8 @@ use posthouse_tests::{Ability, Device, Outcome, Proc, binary, needs, repository,
 use regex::Regex;
 use tempfile::TempDir;
 
+use crate::console::site::blocks;
+
 #[path = "../../../../deploy/commit.rs"]
 #[allow(dead_code)]
 mod commit;
@@ -47,11 +49,13 @@ fn the_manual_leads_from_packages_to_a_printer_that_relays() {
     println!("{}", run("unshare", &["--mount", &script("rpm.sh"), &places[0], &places[1]]));
     step("packages for rpm were installed, upgraded and removed");
     println!("{}", run(&script("image.sh"), &[&places[0], &places[1]]));
-    step("a node ran in a container");
+    step("a node ran in a container, and the Compose file relayed a message");
     let mut site = Site::boot(Path::new(&directory), dir, &packages);
     step("three machines have booted");
+    let secrets = blocks("docs/install.md", "sh").into_iter().find(|block| block.contains("openssl rand")).unwrap();
+    assert!(Command::new("sh").args(["-c", &secrets]).current_dir(site.dir.path()).status().unwrap().success());
     let done = site.follow("install.md", &[0, 1, 2]);
-    assert!(done >= 9, "only {done} blocks of commands were found");
+    assert!(done >= 7, "only {done} blocks of commands were found");
     step("docs/install.md was followed");
     site.a_printer_relays();
     site.the_console_shows_the_printer();
@@ -97,12 +101,11 @@ fn lintian_is_content(packages: &[PathBuf], dir: &Path) {
 fn steps(page: &str) -> Vec<(Vec<usize>, String)> {
     let text = std::fs::read_to_string(repository().join("docs").join(page)).unwrap();
     let block = Regex::new(r"(?ms)^ *```sh\n(.*?)^ *```$").unwrap();
-    let place = Regex::new(r"[Oo]n (each machine|n1|n2 and n3)\b").unwrap();
+    let place = Regex::new(r"[Oo]n (each machine|n1)\b").unwrap();
     let found = block.captures_iter(&text).filter_map(|found| {
         let before = text[..found.get(0).unwrap().start()].trim_end().rsplit("\n\n").next().unwrap();
         let machines = match &place.captures_iter(before).last()?[1] {
             "n1" => vec![0],
-            "n2 and n3" => vec![1, 2],
             _ => vec![0, 1, 2],
         };
         Some((machines, found[1].to_owned()))
@@ -115,8 +118,6 @@ struct Site {
     machines: Vec<Option<Machine>>,
     /// What each machine's administrator has typed as its name and address.
     own: [String; 3],
-    /// What the cluster printed for new members: the word before `add`, and the token.
-    tokens: Vec<(String, String)>,
     mail_server: Option<Proc>,
     lab: Lab,
     dir: TempDir,
@@ -127,7 +128,7 @@ impl Site {
         let (lab, machines) = boot_site(directory, dir.path());
         machines.iter().for_each(|machine| packages.iter().for_each(|package| machine.bring(package)));
         let machines = machines.into_iter().map(Some).collect();
-        let mut site = Self { machines, own: Default::default(), tokens: Vec::new(), mail_server: None, lab, dir };
+        let mut site = Self { machines, own: Default::default(), mail_server: None, lab, dir };
         site.start_mail_server();
         site
     }
@@ -167,17 +168,22 @@ impl Site {
                 example.replace("n1", &format!("n{}", index + 1)).replace(".11", &format!(".1{}", index + 1));
             script = rest.to_owned();
         }
-        for (kind, token) in &self.tokens {
-            script = script.replace(&format!("{kind} add --token TOKEN"), &format!("{kind} add --token {token}"));
-        }
-        assert!(!script.contains("TOKEN"), "{script}");
         script = script.replace("\n[cluster]\n", &format!("\n[cluster]\n{PATIENT}"));
         // Administrators look again until the cluster is healthy.
         let at = script.find("sudo posthousectl status").unwrap_or(script.len());
         let (change, look) = script.split_at(at);
-        let said = self.machine(index).run(&format!("{}{change}", self.own[index]));
-        let token = Regex::new(r"posthousectl (node|front) add --token (\S+)").unwrap();
-        self.tokens.extend(token.captures_iter(&said).map(|found| (found[1].to_owned(), found[2].to_owned())));
+        if change.contains("virtual_addresses=") {
+            until(SOON, "three fronts have joined", || {
+                let (succeeded, names) = self.machine(index).try_run("sudo posthousectl front list -o name");
+                (succeeded && names.lines().count() == 3).then_some(())
+            });
+        }
+        if change.contains("node.secret") {
+            ["node.secret", "front.secret"]
+                .iter()
+                .for_each(|name| self.machine(index).bring(&self.dir.path().join(name)));
+        }
+        self.machine(index).run(&format!("{}{change}", self.own[index]));
         if !look.is_empty() {
             let mut last = String::new();
             until(SOON, "the cluster is healthy", || {
