@@ -36,12 +36,18 @@ command -v npm >/dev/null || install_packages nodejs npm
 modules=(nodemailer@7 eslint@9 @eslint/js@9 globals@16 typescript@5)
 if [ "${2:-}" = --extended ]; then
     install_packages chromium fonts-inter faketime slapd \
-        samba samba-ad-dc samba-ad-provision samba-dsdb-modules samba-vfs-modules winbind ldb-tools
+        samba samba-ad-dc samba-ad-provision samba-dsdb-modules samba-vfs-modules winbind ldb-tools \
+        ansible-core openssh-client lego pebble
     # playwright-core downloads no browser.
     modules+=(playwright-core@1 axe-core@4)
     if ! command -v pwsh >/dev/null && command -v micromamba >/dev/null && [ ! -e "$tools/powershell/bin/pwsh" ]; then
         echo "installing PowerShell"
         micromamba create --quiet --yes --prefix "$tools/powershell" --channel conda-forge powershell
+    fi
+    if command -v micromamba >/dev/null && [ ! -e "$tools/kubernetes/bin/kube-apiserver" ]; then
+        echo "installing Kubernetes"
+        micromamba create --quiet --yes --prefix "$tools/kubernetes" --channel conda-forge \
+            kubernetes-server kubernetes-client kubernetes-helm etcd
     fi
 fi
 for module in "${modules[@]}"; do

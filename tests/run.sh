@@ -70,7 +70,7 @@ quick() {
     prepare
     step "format and scripts"
     cargo fmt --all --check
-    shellcheck --external-sources --severity=warning .ci/run deploy/*.sh tests/*.sh tests/*/*.sh
+    shellcheck --external-sources --severity=warning .ci/run deploy/*.sh deploy/*/*.sh tests/*.sh tests/*/*.sh
     "$tools/venv/bin/ruff" check --quiet tests
     NODE_PATH=$tools/node_modules "$tools/node_modules/.bin/eslint" --config tests/browser/eslint.cjs \
         node/console/assets tests/browser
@@ -80,7 +80,7 @@ quick() {
     # These tests wait half of their time.
     run_tests $(($(nproc) * 2))
     step "simulation: each story once, and as many seeds without a story"
-    with_lints tests/simulation/run.sh --count 78
+    with_lints tests/simulation/run.sh --count 84
 }
 
 check_licences() {
@@ -98,7 +98,8 @@ check_licences() {
 extended() {
     [ "$(id -u)" = 0 ] || { echo 'error  the extended tests need root: sudo -E env "PATH=$PATH" tests/run.sh --extended' >&2; exit 2; }
     prepare --extended
-    install_packages debhelper lintian mmdebstrap podman rpm runc systemd-container
+    install_packages debhelper lintian mmdebstrap podman rpm runc systemd-container \
+        podman-compose netavark aardvark-dns iptables
 
     step "older releases"
     tests/previous_release.sh >/dev/null

@@ -8,3 +8,4 @@ mod front;
 mod moving_in;
 mod operations;
 mod receiving;
+mod unattended;
