@@ -18,6 +18,8 @@ use crate::output;
 
 /// Time between two checks of the queue.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// How long an empty node may still be needed: it can be in the takeover of a node that was removed a moment before.
+const SETTLING_MAX: Duration = Duration::from_secs(30);
 
 pub(in crate::commands) async fn run(args: RemoveArgs, console: &Console) -> Result<Exit, Failure> {
     let RemoveArgs { name, force, move_queue, if_exists, patience, write } = args;
@@ -63,7 +65,17 @@ pub(in crate::commands) async fn run(args: RemoveArgs, console: &Console) -> Res
         }
     }
     let request = RemoveNodeRequest { node: name.clone(), force, options: Some(write.options(false)) };
-    match client.write(async |mut admin| admin.remove_node(request.clone()).await).await {
+    let settled_by =
+        Instant::now() + if move_queue && !write.dry_run { patience.min(SETTLING_MAX) } else { Duration::ZERO };
+    let removed = loop {
+        match client.write(async |mut admin| admin.remove_node(request.clone()).await).await {
+            Err(failure) if failure.code() == "PH-NODE-017" && Instant::now() < settled_by => {
+                tokio::time::sleep(INTERVAL).await;
+            }
+            removed => break removed,
+        }
+    };
+    match removed {
         Ok(reply) => {
             finish(console, &mut client, &write, reply, Deed::new("node-remove", "node", &name, "removed")).await
         }
