@@ -1,6 +1,8 @@
 //! The status of the cluster, joining nodes, and commands that need no cluster.
 
-use posthouse_proto::v1::{JoinClusterReply, ListFrontsReply, ListQueueRulesReply, LocalStatusReply, SessionListReply};
+use posthouse_proto::v1::{
+    JoinClusterReply, LeaveClusterReply, ListFrontsReply, ListQueueRulesReply, LocalStatusReply, SessionListReply,
+};
 use serde_json::json;
 
 use super::*;
@@ -70,6 +72,24 @@ fn a_machine_of_no_cluster_says_what_to_do_first() {
     bench.fake.says("local_status", Ok(local));
     let ran = bench.run("status").exits(1);
     assert!(ran.out.contains("n9") && ran.out.contains("Next   posthousectl cluster init"), "{}", ran.out);
+}
+
+#[test]
+fn leaving_ends_when_the_node_has_joined_again_unseen() {
+    let bench = Bench::new();
+    let member = |id: &str| LocalStatusReply { state: "member".into(), membership: id.into(), ..Default::default() };
+    bench.fake.says("local_status", Ok(member("c/2")));
+    bench.fake.says("leave_cluster", Ok(LeaveClusterReply::default()));
+    let (fake, again) = (bench.fake.clone(), member("c/4"));
+    let then = std::thread::spawn(move || {
+        fake.until_asked("leave_cluster", 1);
+        // The command goes on waiting while the old member answers.
+        fake.until_asked("local_status", fake.asked("local_status").len() + 2);
+        fake.says("local_status", Ok(again));
+    });
+    let ran = bench.run("node leave").exits(0);
+    then.join().unwrap();
+    assert!(ran.out.contains("it has joined again by itself"), "{}", ran.out);
 }
 
 #[test]

@@ -289,6 +289,7 @@ impl Lifecycle for Front {
             kind: IdentityRole::Front.as_str().to_owned(),
             role: IdentityRole::Front.as_str().to_owned(),
             reason: String::new(),
+            membership: String::new(),
         }
     }
 

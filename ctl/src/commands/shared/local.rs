@@ -121,7 +121,7 @@ pub(crate) async fn leave(console: &Console, default_socket: &str, force: bool) 
     if force {
         console.confirm(&format!("leave the cluster with {name}"), "the cluster may need it, and is not asked")?;
     }
-    let left = leave_and_wait(&mut client, force).await?;
+    let (left, now) = leave_and_wait(&mut client, force).await?;
     if console.out.format.is_json() {
         console.out.json("node-leave", &left)?;
     } else {
@@ -129,8 +129,12 @@ pub(crate) async fn leave(console: &Console, default_socket: &str, force: bool) 
             0 => String::new(),
             some => format!(", and {some} copies of other nodes' messages"),
         };
+        let next = match now.state.as_str() {
+            "uninitialised" => "sudo posthousectl node add --token TOKEN",
+            _ => "nothing: it has joined again by itself",
+        };
         output::text(&format!(
-            "{} has left {}; {} messages stay in its queue{copies}\nNext   sudo posthousectl node add --token TOKEN\n",
+            "{} has left {}; {} messages stay in its queue{copies}\nNext   {next}\n",
             left.name, left.cluster, left.queued
         ))?;
     }
@@ -175,7 +179,13 @@ pub(crate) async fn deliver_alone(console: &Console, default_socket: &str) -> Re
     Ok(Exit::Done)
 }
 
-async fn leave_and_wait(client: &mut Client, force: bool) -> Result<LeaveClusterReply, Failure> {
+/// Returns the answer, and the first status after the old member has stopped.
+async fn leave_and_wait(client: &mut Client, force: bool) -> Result<(LeaveClusterReply, LocalStatusReply), Failure> {
+    let before = look(client).await.map(|reply| reply.membership);
+    // A node with `[join]` can be a member again between two looks.
+    let is_another = |now: &LocalStatusReply| {
+        !now.membership.is_empty() && before.as_ref().is_some_and(|old| *old != now.membership)
+    };
     let call = client.local().await?.leave_cluster(LeaveClusterRequest { force }).await;
     let left = call.map_err(|status| Failure::from_status(&status))?.into_inner();
     let deadline = Instant::now() + LEAVE_TIMEOUT;
@@ -183,7 +193,7 @@ async fn leave_and_wait(client: &mut Client, force: bool) -> Result<LeaveCluster
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         client.reconnect();
         match look(client).await {
-            Some(reply) if reply.state == "uninitialised" => return Ok(left),
+            Some(now) if now.state == "uninitialised" || is_another(&now) => return Ok((left, now)),
             _ if Instant::now() >= deadline => {
                 return Err(Failure::new(
                     Exit::TimedOut,

@@ -117,7 +117,8 @@ impl Node {
         let free_enough_bytes = self.config.health.disk_free_enough_mib << 20;
         self.pressure.start(dir.join("spool"), free_enough_bytes, self.disk.clone(), storage.spool, &scope);
         let (cluster, address) = (identity.cluster, self.config.advertise());
-        let _ = self.running.set(Running { inbound, member_scope: scope, cluster: cluster.clone() });
+        let membership = format!("{}/{}", identity.cluster_id, identity.node_id);
+        let _ = self.running.set(Running { inbound, member_scope: scope, cluster: cluster.clone(), membership });
         tracing::info!(%cluster, node.id = identity.node_id, %address, "this node is a member");
         Ok(())
     }

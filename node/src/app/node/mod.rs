@@ -92,6 +92,8 @@ struct Running {
     inbound: Inbound,
     member_scope: Scope,
     cluster: String,
+    /// The ids of cluster and node.
+    membership: String,
 }
 
 /// Runs a node until a signal ends it.
@@ -381,6 +383,7 @@ impl Lifecycle for Node {
             kind: IdentityRole::Node.as_str().to_owned(),
             role: String::new(),
             reason: reason.to_owned(),
+            membership: running.map(|running| running.membership.clone()).unwrap_or_default(),
         }
     }
 
