@@ -64,10 +64,15 @@ fn a_flood_is_held_although_a_node_is_killed() {
     let alerts = chat.alerts("quota:", "began");
     assert!(alerts.len() == 1 && alerts[0]["text"].as_str().unwrap().contains(LOOPING), "{alerts:?}");
 
-    // A node that starts again has the counts of the others.
+    // A node that starts again has the counts of the others, and what it had reported of its own 170 or so messages.
     cluster.restart_node(victim);
     cluster.wait_healthy();
-    cluster.own_ctl(victim).until_it_says("quota list", "1,000 of 100");
+    let counted = until(START, "the counts are back", || {
+        let counted = cluster.own_ctl(victim).json(&["quota", "list"])["quotas"][0]["hour"].as_u64()?;
+        (counted >= 950).then_some(counted)
+    });
+    println!("{counted} are counted");
+    assert!(counted <= 1000, "{counted}");
     cluster.ctl.says(&format!("queue release --client-ip {LOOPING} --yes"), 0, &[]);
     until(2 * START, "all have arrived", || (next_hop.arrived().len() == 1000).then_some(()));
     let all: BTreeSet<String> = (0..1000).map(|number| format!("m{number}")).collect();
