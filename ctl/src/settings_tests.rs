@@ -1,4 +1,5 @@
-//! Every row of the tables of settings works in the admin API, and `docs/settings.md` is made from the rows.
+//! Every row of the tables of settings works in the admin API. `docs/settings.md` is made from these rows, and
+//! `docs/error-codes.md` from the table of error codes.
 #![allow(clippy::unwrap_used)]
 
 use std::fmt::Write as _;
@@ -9,7 +10,7 @@ use posthouse_policy::credential::{Credential, Directory};
 use posthouse_policy::route::{Alert, SendConnector};
 use posthouse_policy::setting::{Kind, Reach, Record, Setting};
 use posthouse_policy::state::{SettingKey, Settings};
-use posthouse_proto::v1;
+use posthouse_proto::{problem, v1};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -127,12 +128,41 @@ fn the_page_of_settings_is_current() {
         }),
     ]
     .concat();
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/settings.md");
+    assert_is_current("settings.md", &page);
+}
+
+const ERRORS_INTRODUCTION: &str = "\
+<!-- Made from the table of error codes; see CONTRIBUTING.md. Do not edit. -->
+# Error codes
+
+Each error of `posthousectl`, the console and the JSON API has a code, which keeps its meaning in later versions. The
+error itself has the facts of your case. This page has the rule behind each code, and so has
+`posthousectl explain PH-ALLOW-007`. *Exit* is the usual [exit code](troubleshooting.md#errors-of-posthousectl).
+For SMTP replies such as `550 5.7.54`, see [Troubleshooting](troubleshooting.md#replies-to-clients).
+
+| Code | Exit | What failed | Why | What to do |
+|---|---|---|---|---|
+";
+
+#[test]
+fn the_page_of_errors_is_current() {
+    let escaped = |text: &str| text.replace('*', "\\*").replace('<', "\\<").replace('|', "\\|");
+    let mut page = ERRORS_INTRODUCTION.to_owned();
+    for known in problem::ALL {
+        let [what, why, fix] = [known.what, known.why, known.fix].map(escaped);
+        let _ = writeln!(page, "| `{}` | {} | {what} | {why} | {fix} |", known.code, known.exit as u8);
+    }
+    assert_is_current("error-codes.md", &page);
+}
+
+/// Compares a page in `docs` with the text that it should have. With `POSTHOUSE_WRITE_DOCS`, writes the page first.
+fn assert_is_current(name: &str, page: &str) {
+    let path = format!("{}/../docs/{name}", env!("CARGO_MANIFEST_DIR"));
     if std::env::var_os("POSTHOUSE_WRITE_DOCS").is_some() {
-        std::fs::write(path, &page).unwrap();
+        std::fs::write(&path, page).unwrap();
     }
     assert!(
-        std::fs::read_to_string(path).unwrap() == page,
-        "docs/settings.md is stale; write it again: POSTHOUSE_WRITE_DOCS=1 cargo test --workspace --bins page_of_settings"
+        std::fs::read_to_string(&path).unwrap() == page,
+        "docs/{name} is stale; write it again: POSTHOUSE_WRITE_DOCS=1 cargo test --workspace --bins the_page_of_"
     );
 }
