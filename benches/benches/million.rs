@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use posthouse_benches::pages::slower_than;
+use posthouse_benches::relay::nodes::{NODE_FILE, administrator, node, start_node};
 use posthouse_benches::relay::process;
-use posthouse_benches::relay::relays::{NODE_FILE, node, start_node};
 use posthouse_node::queue::MESSAGES;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
@@ -170,7 +170,7 @@ fn measure(program: &Path, dir: &Path, http: SocketAddr, options: &Options) -> R
 
     // Meanwhile the node attempts deliveries and records the results.
     std::thread::sleep(options.watch);
-    let ctl = Ctl::new(&["--config-dir", &dir.join("ctl").display().to_string(), "--context", "bench"]);
+    let ctl = administrator(dir);
     ask(&ctl, options.messages);
     let mut visitor = Visitor::new(console, dir.join("data/ca.crt"));
     visitor.submit("/sign-in", &[("link", ctl.ok(&["console"]).trim())]);

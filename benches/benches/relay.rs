@@ -1,30 +1,30 @@
-//! Compares one node with Postfix and with a bare log-and-forward loop, on the same disk and with the same durability,
-//! in alternating runs: `cargo build --release && cargo bench -p posthouse-benches --bench relay`, as root, with
-//! Debian's package postfix. Options after `--`: `--rounds 5 --only 10240/20` selects rounds and settings, and `--keep
-//! DIR` the disk. `--beside FILE` also measures another build of `posthouse`, to show the effect of a change, which two
-//! separate runs cannot. `--copies` also measures a node whose messages are copied to a second one. `--settle SECONDS`
-//! is the time that the relays, which are started once, run before they are measured; by then a node has preallocated
-//! its logs. `--paced-rounds N` makes more runs at the same rate than others, because one pause of the disk determines
-//! a run's p99. Postfix is measured with the better of two settings, found by a few runs each time. `foreign` is the
-//! number of processors used by other processes. After a failure the relays are restarted for the remaining
-//! measurements.
+//! Compares Posthouse, with one copy and with two, with Postfix and with a bare log-and-forward loop, on the same disk and
+//! in alternating runs: `cargo build --release && cargo bench -p posthouse-benches --bench relay`, as root, with Debian's
+//! postfix, haproxy and opendkim. [`OPTIONS`] follow `--`. `generator` is the share of all processors that the devices and
+//! the next hop used, `foreign` the number of processors used by other processes. After a failure the relays are restarted
+//! for the remaining measurements.
 
 use std::io::{Error, Result};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use posthouse_benches::relay::generator::{Load, send};
-use posthouse_benches::relay::relays::{Relay, copied, postfix, posthouse, reference};
+use posthouse_benches::relay::nodes::{copied, single};
+use posthouse_benches::relay::relays::{Relay, reference};
 use posthouse_benches::relay::sink::Sink;
-use posthouse_benches::relay::{Run, median, process, reference as bare};
+use posthouse_benches::relay::{Run, Stage, median, postfix, process, reference as bare};
 use posthouse_tests::binary;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
-use tokio_rustls::TlsConnector;
 
+const OPTIONS: &str = "
+  --only SETTING     such as 10240/20, site/20 or site-dkim/20; repeat it for several
+  --without NAME     leaves out the relays whose names begin so: single, copied, postfix, loop
+  --beside FILE      also measures another build of posthouse; two separate runs cannot show the effect of a change
+  --rounds N         runs of each relay [default: 5]
+  --paced-rounds N   runs at the same rate for all, for latencies; one pause of the disk decides a run's p99
+  --settle SECONDS   time before the first run; by then a node has preallocated its logs [default: 75]
+  --keep DIR         the disk";
 /// Messages that have not arrived by then are lost.
 const ARRIVAL: Duration = Duration::from_secs(120);
 /// Running time of the relays before measurements, so that the cost of a start does not count.
@@ -43,6 +43,7 @@ const OFFERED: f64 = 0.6;
 struct Setting {
     name: String,
     load: Load,
+    stage: Stage,
 }
 
 fn settings() -> Vec<Setting> {
@@ -55,82 +56,29 @@ fn settings() -> Vec<Setting> {
         starttls,
         rate: None,
     };
+    let mut add = |name: &str, load, stage| all.push(Setting { name: name.to_owned(), load, stage });
     for size in [1024, 10_240, 102_400] {
         for connections in [1, 20, 100, 500] {
-            let load = load(size, connections, 100, false);
-            all.push(Setting { name: format!("{size}/{connections}"), load });
+            add(&format!("{size}/{connections}"), load(size, connections, 100, false), Stage::Direct);
         }
     }
-    all.push(Setting { name: "single/20".to_owned(), load: load(10_240, 20, 1, false) });
-    all.push(Setting { name: "single-starttls/20".to_owned(), load: load(10_240, 20, 1, true) });
+    add("5000000/4", load(5_000_000, 4, 100, false), Stage::Direct);
+    add("single/20", load(10_240, 20, 1, false), Stage::Direct);
+    add("single-starttls/20", load(10_240, 20, 1, true), Stage::Direct);
+    add("site/20", load(10_240, 20, 1, true), Stage::Site);
+    add("site-dkim/20", load(10_240, 20, 1, true), Stage::SigningSite);
     all
 }
 
-/// Accepts every certificate. They are made for the run, and their verification is not measured.
-#[derive(Debug)]
-struct Anybody(Arc<rustls::crypto::CryptoProvider>);
-
-impl ServerCertVerifier for Anybody {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> std::result::Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls12_signature(message, cert, dss, &self.0.signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> std::result::Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(message, cert, dss, &self.0.signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
-}
-
-fn tls() -> Result<TlsConnector> {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()
-        .map_err(Error::other)?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Anybody(provider)))
-        .with_no_client_auth();
-    Ok(TlsConnector::from(Arc::new(config)))
-}
-
-async fn run(relay: &Relay, sink: &Sink, load: &Load, tls: &TlsConnector) -> Result<Run> {
+async fn run(relay: &Relay, sink: &Sink, load: &Load) -> Result<Run> {
     // Each device sends the same number of messages: with few in total, some would otherwise send none, and others many
     // at the end.
     let per_connection = load.per_connection.min(load.messages.div_ceil(load.connections));
     let load = &Load { per_connection, ..load.clone() };
     let arrivals = sink.expect(load.messages);
-    let foreign = || {
-        let partner = relay.partner().map_or(Duration::ZERO, process::cpu);
-        let own = process::cpu(relay.pid) + partner + process::cpu_alone(std::process::id());
-        process::cpu_of_all().saturating_sub(own)
-    };
-    let (began, others) = (Instant::now(), foreign());
-    let used = || process::cpu(relay.pid) + relay.partner().map_or(Duration::ZERO, process::cpu);
-    let before = used();
-    let heard = match tokio::time::timeout(ACCEPTANCE, send(load, relay.smtp, tls)).await {
+    let used = || [relay.cpu(), process::cpu_alone(std::process::id()), process::cpu_of_all()];
+    let (began, before) = (Instant::now(), used());
+    let heard = match tokio::time::timeout(ACCEPTANCE, send(load, relay.smtp)).await {
         Ok(heard) => heard.map_err(|error| Error::other(format!("{}: {error}", relay.name)))?,
         Err(_) => {
             return Err(Error::other(format!("{}: not every message was answered in {ACCEPTANCE:?}", relay.name)));
@@ -140,8 +88,8 @@ async fn run(relay: &Relay, sink: &Sink, load: &Load, tls: &TlsConnector) -> Res
     while arrivals.distinct() < heard.accepted && patience.elapsed() < ARRIVAL {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    let cpu = used().saturating_sub(before);
-    let others = foreign().saturating_sub(others).as_secs_f64() / began.elapsed().as_secs_f64();
+    let (after, seconds) = (used(), began.elapsed().as_secs_f64());
+    let [cpu, generator, all] = [0, 1, 2].map(|place| after[place].saturating_sub(before[place]).as_secs_f64());
     let accepting = heard.ended - heard.began;
     let delivering = arrivals.last().saturating_duration_since(heard.began);
     Ok(Run {
@@ -149,26 +97,27 @@ async fn run(relay: &Relay, sink: &Sink, load: &Load, tls: &TlsConnector) -> Res
         delivered: arrivals.distinct() as f64 / delivering.as_secs_f64(),
         p50_ms: heard.percentile(0.5).as_secs_f64() * 1e3,
         p99_ms: heard.percentile(0.99).as_secs_f64() * 1e3,
-        cpu_ms: cpu.as_secs_f64() * 1e3 / heard.accepted as f64,
+        cpu_ms: cpu * 1e3 / heard.accepted as f64,
         lost: heard.accepted.saturating_sub(arrivals.distinct()),
         doubled: arrivals.doubled(),
-        foreign: others,
+        generator: generator / seconds / std::thread::available_parallelism()?.get() as f64,
+        foreign: (all - cpu - generator).max(0.0) / seconds,
     })
 }
 
 /// The number of messages for a run of a few seconds, found with two short runs. The first also warms the relay up for
 /// this kind of message.
-async fn messages_for(relay: &Relay, sink: &Sink, load: &Load, tls: &TlsConnector) -> Result<usize> {
+async fn messages_for(relay: &Relay, sink: &Sink, load: &Load) -> Result<usize> {
     let least = load.connections * if load.per_connection == 1 { 4 } else { 1 };
     let clamped = |messages: f64| {
         // Every connection sends its full number of messages, and no run fills the disk.
-        let bytes_max = 600 << 20;
+        let bytes_max = 1000 << 20;
         let messages_max = (bytes_max / load.size).max(load.connections);
         (messages as usize).clamp((load.connections * load.per_connection.min(20)).min(messages_max), messages_max)
     };
-    let mut messages = least.max(40) * load.per_connection.min(10);
+    let mut messages = (least.max(40) * load.per_connection.min(10)).min((100 << 20) / load.size);
     for length in [RUN / 4, RUN] {
-        let found = run(relay, sink, &Load { messages, ..load.clone() }, tls).await?;
+        let found = run(relay, sink, &Load { messages, ..load.clone() }).await?;
         messages = clamped(found.delivered.min(found.accepted) * length.as_secs_f64());
     }
     Ok(messages)
@@ -176,9 +125,17 @@ async fn messages_for(relay: &Relay, sink: &Sink, load: &Load, tls: &TlsConnecto
 
 fn show(name: &str, run: &Run) {
     println!(
-        "  {name:<10} {:>9.0} accepted/s {:>9.0} delivered/s   p50 {:>8.2} ms  p99 {:>8.2} ms  cpu {:>7.3} ms  lost {}  twice {}  \
-         foreign {:.2}",
-        run.accepted, run.delivered, run.p50_ms, run.p99_ms, run.cpu_ms, run.lost, run.doubled, run.foreign
+        "  {name:<12} {:>7.0} accepted/s {:>7.0} delivered/s  p50 {:>7.2} ms  p99 {:>7.2} ms  cpu {:>7.3} ms  lost {}  twice {}  \
+         generator {:.0} %  foreign {:.2}",
+        run.accepted,
+        run.delivered,
+        run.p50_ms,
+        run.p99_ms,
+        run.cpu_ms,
+        run.lost,
+        run.doubled,
+        run.generator * 100.0,
+        run.foreign
     );
 }
 
@@ -199,8 +156,6 @@ struct Options {
     without: Vec<String>,
     dir: PathBuf,
     beside: Option<PathBuf>,
-    /// Also measures a node whose messages are copied to a second one.
-    copies: bool,
     settle: Duration,
 }
 
@@ -227,7 +182,6 @@ fn options() -> Result<Options> {
         without: Vec::new(),
         dir,
         beside: None,
-        copies: false,
         settle: SETTLE,
     };
     let mut words = std::env::args().skip(1);
@@ -241,150 +195,106 @@ fn options() -> Result<Options> {
             "--only" => found.only.push(value()?),
             "--without" => found.without.push(value()?),
             "--keep" => found.dir = value()?.into(),
-            "--copies" => found.copies = true,
             "--beside" => found.beside = Some(value()?.into()),
             "--settle" => found.settle = Duration::from_secs(value()?.parse().map_err(Error::other)?),
-            _ => {
-                let known = "--rounds N, --paced-rounds N, --only SETTING, --without PEER, --keep DIR, --beside FILE, \
-                             --copies, --settle SECONDS";
-                return Err(Error::other(format!("{word}: {known}")));
-            }
+            _ => return Err(Error::other(format!("{word} is none of:{OPTIONS}"))),
         }
     }
     Ok(found)
 }
 
 /// Starts all relays except the bare loop, and waits until they have settled.
-async fn start(options: &Options, sink: &Sink) -> Result<Vec<Relay>> {
-    let mut relays = Vec::new();
-    if options.takes("posthouse") {
-        relays.push(posthouse("posthouse", &binary("posthouse"), &options.fresh("posthouse")?, sink.address)?);
-    }
-    if let Some(program) = &options.beside
-        && options.takes("other")
-    {
-        relays.push(posthouse("other", program, &options.fresh("other")?, sink.address)?);
-    }
-    if options.copies {
-        relays.push(copied("copied", &binary("posthouse"), &options.fresh("copied")?, sink.address)?);
-        if let Some(program) = &options.beside {
-            relays.push(copied("other-copied", program, &options.fresh("other-copied")?, sink.address)?);
+async fn start(options: &Options, stage: Stage) -> Result<(Sink, Vec<Relay>)> {
+    let (sink, mut relays) = (Sink::start(stage).await?, Vec::new());
+    let builds =
+        [("single", "copied", Some(binary("posthouse"))), ("single-other", "copied-other", options.beside.clone())];
+    for (one, two, program) in builds {
+        let Some(program) = program else { continue };
+        if options.takes(one) && stage == Stage::Direct {
+            relays.push(single(one, &program, &options.fresh(one)?, sink.address)?);
+        }
+        if options.takes(two) {
+            relays.push(copied(two, &program, &options.fresh(two)?, sink.address, stage)?);
         }
     }
-    // The second has the default setting, which slows clients that send faster than messages leave.
-    for (name, in_flow_delay) in [("postfix", 0), ("postfix-slowed", 1)] {
-        if options.takes(name) {
-            relays.push(postfix(&options.fresh(name)?, sink.address, 50, in_flow_delay)?);
-        }
+    for (number, variant) in postfix::variants(stage).iter().enumerate().filter(|_| options.takes("postfix")) {
+        relays.push(postfix::start(&options.fresh(&format!("postfix{number}"))?, sink.address, stage, variant)?);
     }
     tokio::time::sleep(options.settle).await;
-    Ok(relays)
+    Ok((sink, relays))
 }
 
-/// Compares Postfix's two settings by delivered messages, and removes the slower one. Returns a description of the
-/// result.
-async fn better_postfix(
-    sink: &Sink,
-    load: &Load,
-    tls: &TlsConnector,
-    sides: &mut Vec<(&Relay, usize, Vec<Run>)>,
-) -> Result<Option<String>> {
+/// Compares Postfix's variants by delivered messages, and keeps only the best.
+async fn keep_best_postfix(sink: &Sink, load: &Load, sides: &mut Vec<(&Relay, usize, Vec<Run>)>) -> Result<()> {
+    let mut variants: Vec<_> = sides.extract_if(.., |(relay, ..)| relay.name == "postfix").collect();
     for _ in 0..TRIALS {
-        for (relay, messages, runs) in sides.iter_mut().filter(|(relay, ..)| relay.name == "postfix") {
-            let load = Load { messages: *messages, ..load.clone() };
-            runs.push(run(relay, sink, &load, tls).await?);
+        for (relay, messages, runs) in &mut variants {
+            runs.push(run(relay, sink, &Load { messages: *messages, ..load.clone() }).await?);
         }
     }
-    let mut found = Vec::new();
-    for (place, (relay, _, runs)) in sides.iter_mut().enumerate() {
-        if relay.name == "postfix" {
-            found.push((place, median(runs).delivered));
-            runs.clear();
-        }
+    for (relay, _, runs) in &variants {
+        println!("  Postfix with {}: {:.0} delivered/s", relay.variant, median(runs).delivered);
     }
-    let [(first, at_once), (second, slowed)] = found[..] else { return Ok(None) };
-    let (worse, seconds) = if slowed > at_once { (first, 1) } else { (second, 0) };
-    sides.remove(worse);
-    Ok(Some(format!(
-        "  Postfix with in_flow_delay = {seconds}s, the better one: {at_once:.0} delivered/s with 0s, {slowed:.0} with 1s"
-    )))
+    let best =
+        variants.into_iter().max_by(|one, other| median(&one.2).delivered.total_cmp(&median(&other.2).delivered));
+    sides.extend(best.map(|(relay, messages, _)| (relay, messages, Vec::new())));
+    Ok(())
 }
 
-async fn measure(
-    options: &Options,
-    sink: &Sink,
-    setting: &Setting,
-    tls: &TlsConnector,
-    relays: &[Relay],
-) -> Result<()> {
+/// Prints each relay's results, and its ratios to the others that it is compared with.
+fn compare(sides: &[(&Relay, usize, Vec<Run>)]) {
+    let medians: Vec<(&str, Run)> = sides.iter().map(|(relay, _, runs)| (relay.name, median(runs))).collect();
+    medians.iter().for_each(|(name, run)| show(name, run));
+    let with_postfix = medians.iter().map(|(name, _)| (*name, "postfix")).filter(|(name, peer)| name != peer);
+    let others = [
+        ("copied", "single"),
+        ("copied", "loop-copied"),
+        ("copied", "copied-other"),
+        ("single", "loop"),
+        ("single", "single-other"),
+    ];
+    let find = |name: &str| medians.iter().find(|(found, _)| *found == name).map(|(_, run)| run);
+    for (name, peer_name) in with_postfix.chain(others) {
+        let (Some(one), Some(peer)) = (find(name), find(peer_name)) else { continue };
+        println!(
+            "  {name} beside {peer_name}: delivered {:.2} x, cpu 1/{:.2}, p50 1/{:.2}, p99 1/{:.2}",
+            one.delivered / peer.delivered,
+            peer.cpu_ms / one.cpu_ms,
+            peer.p50_ms / one.p50_ms,
+            peer.p99_ms / one.p99_ms
+        );
+    }
+    judge(&medians);
+}
+
+async fn measure(options: &Options, sink: &Sink, setting: &Setting, relays: &[Relay]) -> Result<()> {
     println!("{}", setting.name);
     // The bare loop is restarted for each setting, because its log only grows; it needs no time to settle.
-    let bare_loop = if options.takes("reference") && !setting.load.starttls {
-        Some(reference(&options.fresh("reference")?, sink.address)?)
-    } else {
-        None
-    };
-    let mut sides: Vec<(&Relay, usize, Vec<Run>)> =
-        relays.iter().chain(&bare_loop).map(|relay| (relay, 0, Vec::new())).collect();
-    for (relay, messages, _) in &mut sides {
-        *messages = messages_for(relay, sink, &setting.load, tls).await?;
+    let mut bare_loops = Vec::new();
+    for (name, has_copy) in [("loop", false), ("loop-copied", true)] {
+        if options.takes(name) && !setting.load.starttls {
+            bare_loops.push(reference(&options.fresh(name)?, sink.address, has_copy)?);
+        }
     }
-    let chosen = better_postfix(sink, &setting.load, tls, &mut sides).await?;
+    let mut sides: Vec<(&Relay, usize, Vec<Run>)> =
+        relays.iter().chain(&bare_loops).map(|relay| (relay, 0, Vec::new())).collect();
+    for (relay, messages, _) in &mut sides {
+        *messages = messages_for(relay, sink, &setting.load).await?;
+    }
+    keep_best_postfix(sink, &setting.load, &mut sides).await?;
     for round in 0..options.rounds {
         let count = sides.len();
         for place in 0..count {
             let (relay, messages, runs) = &mut sides[(place + round) % count];
             let load = Load { messages: *messages, ..setting.load.clone() };
-            runs.push(run(relay, sink, &load, tls).await?);
+            runs.push(run(relay, sink, &load).await?);
         }
     }
-    let medians: Vec<(&str, Run)> = sides.iter().map(|(relay, _, runs)| (relay.name, median(runs))).collect();
-    medians.iter().for_each(|(name, run)| show(name, run));
-    let find = |name: &str| medians.iter().find(|(found, _)| *found == name).map(|(_, run)| run);
-    for (ours, other, words) in [("posthouse", "other", ""), ("copied", "other-copied", ", with two copies")] {
-        let (Some(ours), Some(other)) = (find(ours), find(other)) else { continue };
-        println!(
-            "  beside the other build{words}: delivered {:.2} x, cpu {:.2} x, p50 {:.2} x, p99 {:.2} x",
-            ours.delivered / other.delivered,
-            ours.cpu_ms / other.cpu_ms,
-            ours.p50_ms / other.p50_ms,
-            ours.p99_ms / other.p99_ms
-        );
-    }
-    if let (Some(one), Some(two)) = (find("posthouse"), find("copied")) {
-        println!(
-            "  with two copies, beside one: delivered {:.2} x, cpu of both nodes {:.2} x, p50 {:.2} x, p99 {:.2} x",
-            two.delivered / one.delivered,
-            two.cpu_ms / one.cpu_ms,
-            two.p50_ms / one.p50_ms,
-            two.p99_ms / one.p99_ms
-        );
-    }
-    // The bare loop shows the limit set by the disk, the network and the machine.
-    for (name, words) in [("posthouse", ""), ("copied", " with two copies"), ("reference", " the bare loop has")] {
-        if let (Some(one), Some(peer)) = (find(name), find("postfix")) {
-            println!(
-                "  beside Postfix{words}: delivered {:.1} x, accepted {:.1} x, cpu 1/{:.1}, p50 1/{:.1}, p99 1/{:.1}",
-                one.delivered / peer.delivered,
-                one.accepted / peer.accepted,
-                peer.cpu_ms / one.cpu_ms,
-                peer.p50_ms / one.p50_ms,
-                peer.p99_ms / one.p99_ms
-            );
-        }
-    }
-    if let (Some(ours), Some(bare)) = (find("posthouse"), find("reference")) {
-        println!(
-            "  beside the bare loop: delivered {:.2} x, cpu {:.2} x",
-            ours.delivered / bare.delivered,
-            ours.cpu_ms / bare.cpu_ms
-        );
-    }
-    chosen.iter().for_each(|words| println!("{words}"));
-    judge(&medians);
-    if let Some(peer) = find("postfix") {
+    compare(&sides);
+    let peer = sides.iter().find(|(relay, ..)| relay.name == "postfix").map(|(.., runs)| median(runs));
+    if let Some(peer) = peer.filter(|_| options.paced_rounds != Some(0)) {
         let rate = OFFERED * peer.delivered.min(peer.accepted);
-        at_the_same_rate(options, sink, &setting.load, tls, &mut sides, rate).await?;
+        at_the_same_rate(options, sink, &setting.load, &mut sides, rate).await?;
     }
     Ok(())
 }
@@ -395,68 +305,56 @@ async fn at_the_same_rate(
     options: &Options,
     sink: &Sink,
     load: &Load,
-    tls: &TlsConnector,
     sides: &mut Vec<(&Relay, usize, Vec<Run>)>,
     rate: f64,
 ) -> Result<()> {
     let messages = ((rate * RUN.as_secs_f64()) as usize).max(load.connections);
     let load = Load { messages, rate: Some(rate), ..load.clone() };
-    sides.retain(|(relay, ..)| !relay.name.starts_with("other"));
+    sides.retain(|(relay, ..)| !relay.name.ends_with("other"));
     sides.iter_mut().for_each(|(.., runs)| runs.clear());
     for round in 0..options.paced_rounds.unwrap_or(options.rounds) {
         let count = sides.len();
         for place in 0..count {
             let (relay, _, runs) = &mut sides[(place + round) % count];
-            runs.push(run(relay, sink, &load, tls).await?);
+            runs.push(run(relay, sink, &load).await?);
         }
     }
     println!("  {rate:.0} messages/s offered to each, {:.0} % of Postfix's best:", OFFERED * 100.0);
-    let medians: Vec<(&str, Run)> = sides.iter().map(|(relay, _, runs)| (relay.name, median(runs))).collect();
-    medians.iter().for_each(|(name, run)| show(name, run));
-    let find = |name: &str| medians.iter().find(|(found, _)| *found == name).map(|(_, run)| run);
-    for (name, words) in [("posthouse", ""), ("reference", " the bare loop has")] {
-        if let (Some(one), Some(peer)) = (find(name), find("postfix")) {
-            let (p50, p99) = (peer.p50_ms / one.p50_ms, peer.p99_ms / one.p99_ms);
-            println!("  beside Postfix{words}: p50 1/{p50:.1}, p99 1/{p99:.1}");
-        }
-    }
-    judge(&medians);
+    compare(sides);
     Ok(())
 }
 
 fn main() -> Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let mut words = std::env::args().skip(1);
-    if words.next().as_deref() == Some("--reference") {
-        let address =
-            |word: Option<String>| word.unwrap_or_default().parse::<std::net::SocketAddr>().map_err(Error::other);
-        let (listen, to) = (address(words.next())?, address(words.next())?);
-        let log = words.next().unwrap_or_default();
-        return runtime.block_on(bare::serve(listen, to, Path::new(&log))).map(|()| ExitCode::SUCCESS);
+    let words: Vec<String> = std::env::args().skip(1).collect();
+    let address = |word: &String| word.parse::<SocketAddr>().map_err(Error::other);
+    match &words[..] {
+        [role, listen, log, to, copy @ ..] if role == "--loop" => {
+            let copy = copy.first().map(address).transpose()?;
+            runtime.block_on(bare::serve(address(listen)?, address(to)?, Path::new(log), copy))?;
+        }
+        [role, listen, log] if role == "--copy" => bare::keep_copies(address(listen)?, Path::new(log))?,
+        _ => return runtime.block_on(measure_all(&options()?)),
     }
-    let options = options()?;
-    let tls = tls()?;
-    runtime.block_on(async {
-        let sink = Sink::start().await?;
-        let mut started: Option<Vec<Relay>> = None;
-        let mut code = ExitCode::SUCCESS;
-        for setting in settings() {
-            if !options.only.is_empty() && !options.only.contains(&setting.name) {
-                continue;
-            }
-            let relays = match started.take() {
-                Some(relays) => relays,
-                None => start(&options, &sink).await?,
-            };
-            match measure(&options, &sink, &setting, &tls, &relays).await {
-                Ok(()) => started = Some(relays),
-                // Stop all relays: one may have failed, or still have messages that would count for the next setting.
-                Err(error) => {
-                    println!("  failed: {error}");
-                    code = ExitCode::FAILURE;
-                }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn measure_all(options: &Options) -> Result<ExitCode> {
+    let (mut started, mut code) = (None, ExitCode::SUCCESS);
+    for setting in settings().into_iter().filter(|one| options.only.is_empty() || options.only.contains(&one.name)) {
+        let kept = started.take().filter(|(stage, _)| *stage == setting.stage);
+        let (sink, relays) = match kept {
+            Some((_, running)) => running,
+            None => start(options, setting.stage).await?,
+        };
+        match measure(options, &sink, &setting, &relays).await {
+            Ok(()) => started = Some((setting.stage, (sink, relays))),
+            // Stop all relays: one may have failed, or still have messages that would count for the next setting.
+            Err(error) => {
+                println!("  failed: {error}");
+                code = ExitCode::FAILURE;
             }
         }
-        Ok(code)
-    })
+    }
+    Ok(code)
 }

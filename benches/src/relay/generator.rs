@@ -1,13 +1,14 @@
 //! Devices that send a number of messages through parallel connections, as fast as they are accepted or at a steady
 //! rate.
 
-use std::io::{Error, ErrorKind, Result};
+use std::io::{Error, ErrorKind, Result, Write as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use memchr::memchr;
+use posthouse_runtime::client_tls::{any_name, opportunistic_client_config};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -57,7 +58,11 @@ impl Heard {
 ///
 /// # Errors
 /// When a connection fails. This ends the run, because refusals would distort the measurement.
-pub async fn send(load: &Load, to: SocketAddr, tls: &TlsConnector) -> Result<Heard> {
+pub async fn send(load: &Load, to: SocketAddr) -> Result<Heard> {
+    // Each connection stands for another device, so none resumes a session. Verification would only load the generator.
+    let mut config = rustls::ClientConfig::clone(&*opportunistic_client_config().map_err(Error::other)?);
+    config.resumption = rustls::client::Resumption::disabled();
+    let tls = TlsConnector::from(Arc::new(config));
     let next = Arc::new(AtomicUsize::new(0));
     let began = Instant::now();
     let mut devices = Vec::new();
@@ -105,6 +110,8 @@ async fn device(
 ) -> Result<Vec<Duration>> {
     let mut latencies = Vec::new();
     let body = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcd\r\n".repeat(load.size.div_ceil(64));
+    let head = format!("From: <a@corp.example>\r\nSubject: x\r\n{NUMBER}");
+    let mut message = format!("{head}{:010}\r\n\r\n{body}.\r\n", 0).into_bytes();
     loop {
         let first = next.fetch_add(load.per_connection, Ordering::Relaxed);
         if first >= load.messages {
@@ -122,8 +129,7 @@ async fn device(
         if load.starttls {
             wire.write_all(b"STARTTLS\r\n").await?;
             replies(&mut wire, &mut heard, 1, b"220").await?;
-            let name = rustls::pki_types::ServerName::try_from("localhost").map_err(Error::other)?;
-            wire = Box::new(tls.connect(name, wire).await?);
+            wire = Box::new(tls.connect(any_name(), wire).await?);
             wire.write_all(b"EHLO device.example\r\n").await?;
             replies(&mut wire, &mut heard, 1, b"250").await?;
         }
@@ -135,8 +141,9 @@ async fn device(
             let envelope = b"MAIL FROM:<a@corp.example>\r\nRCPT TO:<b@partner.example>\r\nDATA\r\n";
             wire.write_all(envelope).await?;
             replies(&mut wire, &mut heard, 3, b"250").await?;
-            let message = format!("From: <a@corp.example>\r\nSubject: x\r\n{NUMBER}{number}\r\n\r\n{body}.\r\n");
-            wire.write_all(message.as_bytes()).await?;
+            write!(&mut message[head.len()..], "{number:010}")?;
+            wire.write_all(&message).await?;
+            wire.flush().await?;
             replies(&mut wire, &mut heard, 1, b"250").await?;
             latencies.push(at.elapsed());
         }

@@ -3,11 +3,24 @@
 //! durability, which is the upper limit.
 
 pub mod generator;
+pub mod nodes;
+pub mod postfix;
 pub mod process;
 pub mod reference;
 pub mod relays;
 pub mod sink;
 mod wire;
+
+/// What stands between a device and the next hop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// The relay alone.
+    Direct,
+    /// A proxy before the relay, and STARTTLS to the next hop.
+    Site,
+    /// The same, and the relay signs with DKIM.
+    SigningSite,
+}
 
 /// The results of one run.
 #[derive(Clone, Debug)]
@@ -26,6 +39,8 @@ pub struct Run {
     pub lost: u64,
     /// Messages that arrived twice.
     pub doubled: u64,
+    /// The share of all processors that the generator and the sink used.
+    pub generator: f64,
     /// Average number of processors used by other processes than the relay and this one.
     pub foreign: f64,
 }
@@ -46,6 +61,7 @@ pub fn median(runs: &[Run]) -> Run {
         cpu_ms: of(|run| run.cpu_ms),
         lost: runs.iter().map(|run| run.lost).sum(),
         doubled: runs.iter().map(|run| run.doubled).sum(),
+        generator: of(|run| run.generator),
         foreign: of(|run| run.foreign),
     }
 }

@@ -1,9 +1,10 @@
 //! A minimal durable relay: one log, syncs shared by all waiting messages, `250` after the sync, and pipelined
 //! delivery. It has no policy, no retries and no recovery, and shows the upper limit for a relay with the same
-//! durability.
+//! durability. With two copies, a second process appends and syncs each round at the same time; the rounds reach it in
+//! clear text.
 
 use std::fs::File;
-use std::io::Write;
+use std::io::{IoSlice, Read, Write};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +19,10 @@ use super::wire::{end_of_data, line};
 /// Number of connections to the next hop.
 const FORWARDERS: usize = 20;
 /// Maximum number of messages per sync.
-const ROUND_MAX: usize = 1024;
+const ROUND_MAX: usize = 1000;
+/// A round of more bytes is sent to the copy by a thread of its own, while it is written here.
+const SENT_AHEAD_MAX: usize = 256 << 10;
+const END_OF_DATA: &[u8] = b".\r\n";
 
 struct Message {
     data: Vec<u8>,
@@ -29,16 +33,18 @@ struct Message {
 ///
 /// # Errors
 /// When the socket or the log cannot be opened.
-pub async fn serve(listen: SocketAddr, to: SocketAddr, log: &Path) -> std::io::Result<()> {
+pub async fn serve(listen: SocketAddr, to: SocketAddr, log: &Path, copy: Option<SocketAddr>) -> std::io::Result<()> {
     // A backlog for all parallel clients, because a client that finds it full gets no greeting.
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.bind(listen)?;
     let listener = socket.listen(1024)?;
     let file = File::create(log)?;
+    let copy = copy.map(std::net::TcpStream::connect).transpose()?;
+    copy.iter().try_for_each(|copy| copy.set_nodelay(true))?;
     let (to_log, messages) = channel::<Message>();
     let (to_forward, forward) = tokio::sync::mpsc::unbounded_channel::<Vec<u8>>();
-    std::thread::spawn(move || commit(file, &messages, &to_forward));
+    std::thread::spawn(move || commit(&file, copy.as_ref(), &messages, &to_forward));
     let forward = Arc::new(tokio::sync::Mutex::new(forward));
     for _ in 0..FORWARDERS {
         let forward = Arc::clone(&forward);
@@ -51,13 +57,68 @@ pub async fn serve(listen: SocketAddr, to: SocketAddr, log: &Path) -> std::io::R
     }
 }
 
+/// The second process: appends each round to its log, syncs and confirms it. Runs until it is killed.
+///
+/// # Errors
+/// When the socket or the log fails.
+pub fn keep_copies(listen: SocketAddr, log: &Path) -> std::io::Result<()> {
+    let (mut file, mut buffer) = (File::create(log)?, vec![0; 1 << 20]);
+    for tcp in std::net::TcpListener::bind(listen)?.incoming() {
+        let (mut tcp, mut length) = (tcp?, [0; size_of::<usize>()]);
+        tcp.set_nodelay(true)?;
+        while tcp.read_exact(&mut length).is_ok() {
+            let mut left = usize::from_be_bytes(length);
+            while left > 0 {
+                let piece = &mut buffer[..left.min(1 << 20)];
+                tcp.read_exact(piece)?;
+                file.write_all(piece)?;
+                left -= piece.len();
+            }
+            file.sync_data()?;
+            tcp.write_all(&[1])?;
+        }
+    }
+    Ok(())
+}
+
+fn write_round(mut to: impl Write, head: &[u8], round: &[Message]) -> std::io::Result<()> {
+    let mut slices: Vec<_> = round.iter().map(|message| IoSlice::new(&message.data)).collect();
+    slices.insert(0, IoSlice::new(head));
+    let mut left = &mut slices[..];
+    while !left.is_empty() {
+        let written = to.write_vectored(left)?;
+        IoSlice::advance_slices(&mut left, written);
+    }
+    Ok(())
+}
+
+fn store(file: &File, copy: Option<&std::net::TcpStream>, round: &[Message]) -> std::io::Result<()> {
+    let here = || write_round(file, &[], round).and_then(|()| file.sync_data());
+    let Some(mut copy) = copy else { return here() };
+    let length: usize = round.iter().map(|message| message.data.len()).sum();
+    let send = move || write_round(copy, &length.to_be_bytes(), round);
+    if length > SENT_AHEAD_MAX {
+        std::thread::scope(|scope| {
+            scope.spawn(send);
+            here()
+        })?;
+    } else {
+        send().and_then(|()| here())?;
+    }
+    copy.read_exact(&mut [0])
+}
+
 /// Writes and syncs all waiting messages together.
-fn commit(mut file: File, messages: &Receiver<Message>, forward: &tokio::sync::mpsc::UnboundedSender<Vec<u8>>) {
+fn commit(
+    file: &File,
+    copy: Option<&std::net::TcpStream>,
+    messages: &Receiver<Message>,
+    forward: &tokio::sync::mpsc::UnboundedSender<Vec<u8>>,
+) {
     while let Ok(first) = messages.recv() {
         let mut round = vec![first];
         round.extend(messages.try_iter().take(ROUND_MAX - 1));
-        let bytes: Vec<u8> = round.iter().flat_map(|message| message.data.iter().copied()).collect();
-        if file.write_all(&bytes).and_then(|()| file.sync_data()).is_err() {
+        if store(file, copy, &round).is_err() {
             return;
         }
         for message in round {
@@ -84,7 +145,7 @@ async fn receive(mut tcp: TcpStream, to_log: &Sender<Message>) -> Option<()> {
                     break;
                 };
                 let (durable, wait) = oneshot::channel();
-                to_log.send(Message { data: rest[..data].to_vec(), durable }).ok()?;
+                to_log.send(Message { data: [&rest[..data], END_OF_DATA].concat(), durable }).ok()?;
                 wait.await.ok()?;
                 answers.extend_from_slice(b"250 2.6.0 queued\r\n");
                 (in_data, looked_at, done) = (false, 0, done + data + end);
@@ -125,7 +186,7 @@ async fn deliver(
         let message = forward.lock().await.recv().await?;
         tcp.write_all(b"MAIL FROM:<a@corp.example>\r\nRCPT TO:<b@partner.example>\r\nDATA\r\n").await.ok()?;
         hear(&mut tcp, &mut held, 3).await?;
-        tcp.write_all(&[&message, b".\r\n".as_slice()].concat()).await.ok()?;
+        tcp.write_all(&message).await.ok()?;
         hear(&mut tcp, &mut held, 1).await?;
     }
 }

@@ -6,13 +6,19 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Instant;
 
 use memchr::memmem;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use rustls::ServerConfig;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::TlsAcceptor;
 
+use super::Stage;
 use super::wire::{end_of_data, line};
 
 /// The header field that identifies a message.
 pub const NUMBER: &str = "X-Number: ";
+/// Longer than the header of any message.
+const HEADER_BYTES: usize = 4096;
+const READ_BYTES: usize = 256 << 10;
 
 /// The messages that arrived.
 #[derive(Debug)]
@@ -54,7 +60,11 @@ impl Arrivals {
         self.began + std::time::Duration::from_micros(self.last_us.load(Ordering::Acquire))
     }
 
-    fn count(&self, message: &[u8]) {
+    /// A message that lacks a signature which it needs counts as lost.
+    fn count(&self, message: &[u8], needs_signature: bool) {
+        if needs_signature && memmem::find(message, b"DKIM-Signature:").is_none() {
+            return;
+        }
         let Some(at) = memmem::find(message, NUMBER.as_bytes()) else { return };
         let digits = message[at + NUMBER.len()..].iter().take_while(|byte| byte.is_ascii_digit());
         let number = digits.fold(0_usize, |number, digit| number * 10 + usize::from(digit - b'0'));
@@ -71,18 +81,22 @@ impl Arrivals {
 #[derive(Clone)]
 pub struct Sink {
     pub address: SocketAddr,
+    stage: Stage,
+    tls: Option<TlsAcceptor>,
     arrivals: Arc<arc_swap::ArcSwap<Arrivals>>,
 }
 
 impl Sink {
-    /// Listens on a free port.
+    /// Listens on a free port. At a site it demands STARTTLS.
     ///
     /// # Errors
     /// When there is none.
-    pub async fn start() -> std::io::Result<Self> {
+    pub async fn start(stage: Stage) -> std::io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let sink = Self {
             address: listener.local_addr()?,
+            stage,
+            tls: (stage != Stage::Direct).then(acceptor).transpose().map_err(std::io::Error::other)?,
             arrivals: Arc::new(arc_swap::ArcSwap::from_pointee(Arrivals::new(0))),
         };
         let this = sink.clone();
@@ -106,30 +120,43 @@ impl Sink {
     async fn serve(self, mut tcp: TcpStream) -> Option<()> {
         tcp.set_nodelay(true).ok()?;
         tcp.write_all(b"220 sink.example ESMTP\r\n").await.ok()?;
-        let (mut held, mut answers, mut in_data, mut looked_at) = (Vec::with_capacity(16 << 10), Vec::new(), false, 0);
-        loop {
-            if tcp.read_buf(&mut held).await.ok()? == 0 {
+        self.converse(&mut tcp, self.tls.is_some()).await?;
+        self.converse(&mut self.tls.as_ref()?.accept(tcp).await.ok()?, false).await
+    }
+
+    /// Answers commands. Returns `Some` after `STARTTLS`.
+    async fn converse(&self, wire: &mut (impl AsyncRead + AsyncWrite + Unpin), offers_tls: bool) -> Option<()> {
+        let (mut held, mut answers) = (Vec::with_capacity(READ_BYTES), Vec::new());
+        let (mut in_data, mut looked_at, mut verb) = (false, 0, Vec::new());
+        while verb != b"STAR" {
+            if verb == b"QUIT" || wire.read_buf(&mut held).await.ok()? == 0 {
                 return None;
             }
             let mut done = 0;
             loop {
                 let rest = &held[done..];
                 if in_data {
-                    // An empty message is one line with a dot.
                     let Some((data, end)) = end_of_data(rest, looked_at) else {
-                        looked_at = rest.len();
+                        // Only the header and the last octets of a large message are kept.
+                        if rest.len() > 2 * HEADER_BYTES {
+                            held.drain(done + HEADER_BYTES..held.len() - 5);
+                        }
+                        looked_at = held.len() - done;
                         break;
                     };
-                    self.arrivals.load().count(&rest[..data]);
+                    self.arrivals.load().count(&rest[..data.min(HEADER_BYTES)], self.stage == Stage::SigningSite);
                     answers.extend_from_slice(b"250 2.0.0 counted\r\n");
                     (in_data, looked_at, done) = (false, 0, done + data + end);
                     continue;
                 }
                 let Some(length) = line(rest) else { break };
-                let verb = rest[..length].get(..4).unwrap_or_default().to_ascii_uppercase();
+                verb = rest[..length].get(..4).unwrap_or_default().to_ascii_uppercase();
                 done += length;
                 answers.extend_from_slice(match verb.as_slice() {
-                    b"EHLO" => b"250-sink.example\r\n250-PIPELINING\r\n250-8BITMIME\r\n250 SIZE 0\r\n".as_slice(),
+                    b"EHLO" if offers_tls => b"250-sink.example\r\n250 STARTTLS\r\n".as_slice(),
+                    b"EHLO" => b"250-sink.example\r\n250-PIPELINING\r\n250-8BITMIME\r\n250 SIZE 0\r\n",
+                    b"STAR" => b"220 2.0.0 ready\r\n",
+                    b"MAIL" if offers_tls => b"530 5.7.0 STARTTLS first\r\n",
                     b"DATA" => {
                         in_data = true;
                         b"354 go on\r\n"
@@ -137,16 +164,22 @@ impl Sink {
                     b"QUIT" => b"221 2.0.0 bye\r\n",
                     _ => b"250 2.0.0 ok\r\n",
                 });
-                if verb == b"QUIT" {
-                    tcp.write_all(&answers).await.ok()?;
-                    return None;
-                }
             }
             held.drain(..done);
             if !answers.is_empty() {
-                tcp.write_all(&answers).await.ok()?;
+                wire.write_all(&answers).await.ok()?;
                 answers.clear();
             }
         }
+        Some(())
     }
+}
+
+fn acceptor() -> Result<TlsAcceptor, Box<dyn std::error::Error + Send + Sync>> {
+    let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()])?;
+    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(vec![made.cert.der().clone()], made.signing_key.serialize_der().try_into()?)?;
+    Ok(TlsAcceptor::from(Arc::new(config)))
 }
