@@ -1,12 +1,16 @@
 //! The fast path for message text in both directions: finds how much can be copied unchanged. Every octet passes here,
-//! so it searches only for CR, LF and NUL.
+//! so whole blocks are checked at once.
 
 use memchr::memchr3;
+
+/// Octets that are checked at once.
+const BLOCK: usize = 128;
 
 /// Length of the prefix of `text` that can be copied: complete CRLF line ends, no NUL, and no dot at the start of a
 /// line after the first. Also returns whether the prefix ends with a line end.
 pub(super) fn plain_run(text: &[u8]) -> (usize, bool) {
-    let (mut at, mut line_start) = (0, false);
+    let mut at = plain_blocks(text);
+    let mut line_start = at > 0 && text[at - 1] == b'\n';
     loop {
         let Some(found) = memchr3(b'\r', b'\n', 0, &text[at..]) else {
             return (text.len(), line_start && at == text.len());
@@ -20,6 +24,25 @@ pub(super) fn plain_run(text: &[u8]) -> (usize, bool) {
             return (at, true);
         }
     }
+}
+
+/// Length of a prefix that can be copied, found block by block. It does not end between CR and LF.
+fn plain_blocks(text: &[u8]) -> usize {
+    if text.first() == Some(&b'\n') {
+        return 0;
+    }
+    let mut at = 0;
+    while let Some(block) = text[at..].first_chunk::<{ BLOCK + 1 }>() {
+        // Without branches, so that the compiler uses vector instructions.
+        let is_odd = |(&one, &next): (&u8, &u8)| {
+            (one == 0) | ((one == b'\r') != (next == b'\n')) | ((one == b'\n') & (next == b'.'))
+        };
+        if block.iter().zip(&block[1..]).fold(0, |odd, pair| odd | u8::from(is_odd(pair))) != 0 {
+            break;
+        }
+        at += BLOCK;
+    }
+    at - usize::from(at > 0 && text[at - 1] == b'\r')
 }
 
 #[cfg(test)]
@@ -62,7 +85,8 @@ mod tests {
     #[test]
     fn plain_run_matches_the_slow_version() {
         let lines = b"0123456789\r\n\r\nabcdefg.\r\n".repeat(20);
-        for first in [0, 5, 11, 13] {
+        // Each octet of a line comes to lie at the end of a block.
+        for first in 0..24 {
             let text = &lines[first..];
             assert_eq!(plain_run(text), expected(text), "from {first}");
             for at in 0..text.len() {
