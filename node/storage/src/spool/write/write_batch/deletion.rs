@@ -11,8 +11,9 @@ use crate::spool::copies::{RecordKey, copy_key, finished_key};
 use crate::spool::db::store::{chunk_key, key};
 use crate::spool::{MessageId, MessageRecord, Recipient, SpoolError, TrackingEvent};
 
-/// Messages with more chunks are deleted by one range instead of one key per chunk.
-const SINGLE_DELETES_MAX: u32 = 16;
+/// Messages with more chunks are deleted by one range instead of one key per chunk. A flush leaves out a chunk whose key
+/// was deleted, but writes the chunks of a deleted range.
+const SINGLE_DELETES_MAX: u32 = 1024;
 
 /// How a message of this node ends.
 #[derive(Clone, Copy)]
