@@ -140,7 +140,7 @@ pub fn copied(name: &'static str, program: &Path, dir: &Path, sink: SocketAddr, 
     relay.smtp = local();
     let text = format!(
         "[front]\nname = \"front1\"\ndata_dir = \"{d}/front\"\nsocket = \"{d}/front.sock\"\nhttp = \"{http}\"\n\
-         [[listen]]\naddress = \"{}\"\nservice_port = 25\n[limits]\nconnections_per_source_per_second = 0\n\
+         dial_from = \"127.0.0.2\"\n[[listen]]\naddress = \"{}\"\nservice_port = 25\n[limits]\nconnections_per_source_per_second = 0\n\
          [log]\nlevel = \"warn\"\n",
         relay.smtp,
         d = dir.display()

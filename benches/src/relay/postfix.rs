@@ -45,9 +45,11 @@ pub fn start(dir: &Path, sink: SocketAddr, stage: Stage, variant: &[&str]) -> Re
     for name in ["etc", "spool", "data"] {
         std::fs::create_dir_all(dir.join(name))?;
     }
-    let certified = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).map_err(Error::other)?;
-    std::fs::write(config.join("cert.pem"), certified.cert.pem())?;
-    std::fs::write(config.join("key.pem"), certified.signing_key.serialize_pem())?;
+    // RSA with 2048 bits, as the certificate that a new cluster makes.
+    let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout key.pem -out cert.pem";
+    if !Command::new("openssl").args(request.split(' ')).current_dir(&config).output()?.status.success() {
+        return Err(Error::other("openssl makes no certificate"));
+    }
     let mut more = format!("{}\n", variant.join("\n"));
     if stage != Stage::Direct {
         more.push_str(
