@@ -1,0 +1,200 @@
+//! Measures whether cost grows faster than the work: each case at a usual size and at ten times that, with a new node or
+//! cluster each time. `cargo build --release && cargo bench -p posthouse-benches --bench scale`, with some gigabytes of
+//! disk and a limit of more than 10,000 open files. Names of cases after `--` select them.
+
+use std::io::{BufRead, BufReader, Error, Result, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use posthouse_benches::relay::generator::{Load, send};
+use posthouse_benches::relay::nodes::{Node, administrator, cluster, node, run};
+use posthouse_benches::relay::sink::Sink;
+use posthouse_benches::relay::{Stage, process};
+use posthouse_node::queue::MESSAGES;
+use posthouse_tests::{Device, Outcome, binary, free_port, until};
+use tokio::runtime::Runtime;
+
+/// Results of one case: what was measured, with its unit, and the value.
+type Figures = Vec<(&'static str, f64)>;
+type Case = fn(&Bench<'_>, u32) -> Result<Figures>;
+
+const CASES: [(&str, u32, Case); 5] = [
+    ("connections", 1_000, connections),
+    ("aliases", 10_000, aliases),
+    ("devices", 5_000, devices),
+    ("takeover", 100_000, takeover),
+    // A cluster has 10,000 at most, and some from the start.
+    ("connectors", 999, connectors),
+];
+/// Messages with which the cost of a plain message is measured.
+const PLAIN_MESSAGES: usize = 40_000;
+const SENDERS: u32 = 16;
+const TAKEOVER_MAX: Duration = Duration::from_secs(1200);
+
+struct Bench<'a> {
+    runtime: &'a Runtime,
+    sink: &'a Sink,
+    dir: &'a Path,
+}
+
+impl Bench<'_> {
+    fn node(&self) -> Result<Node> {
+        node(&binary("posthouse"), self.dir, self.sink.address)
+    }
+
+    fn send(&self, node: &Node, messages: usize) -> Result<()> {
+        let load = Load { connections: 100, messages, per_connection: 100, size: 1024, starttls: false, rate: None };
+        self.runtime.block_on(send(&load, node.smtp)).map(drop)
+    }
+
+    /// Processor time for a message that uses nothing of what has grown.
+    fn plain_message(&self, node: &Node) -> Result<(&'static str, f64)> {
+        let (arrivals, before) = (self.sink.expect(PLAIN_MESSAGES), process::cpu(node.process.child.id()));
+        self.send(node, PLAIN_MESSAGES)?;
+        until(Duration::from_secs(120), "all arrive", || (arrivals.distinct() == PLAIN_MESSAGES as u64).then_some(()));
+        let used = process::cpu(node.process.child.id()) - before;
+        Ok(("processor time of a plain message, µs", used.as_secs_f64() * 1e6 / PLAIN_MESSAGES as f64))
+    }
+
+    /// Seconds that a command of the administrator takes.
+    fn command(&self, command: &str) -> f64 {
+        let began = Instant::now();
+        run(&administrator(self.dir), command);
+        began.elapsed().as_secs_f64()
+    }
+
+    /// Applies configuration files to a new node.
+    fn configured(&self, texts: &[String], change: &str) -> Result<Figures> {
+        let (node, file) = (self.node()?, self.dir.join("configuration.toml"));
+        let (before, mut seconds) = (megabytes(&node), 0.0);
+        for text in texts {
+            std::fs::write(&file, text)?;
+            seconds += self.command(&format!("apply --yes -f {}", file.display()));
+        }
+        Ok(vec![
+            ("apply, s", seconds),
+            ("more memory, MB", megabytes(&node) - before),
+            ("one more change, s", self.command(change)),
+            ("status, s", self.command("cluster status")),
+            self.plain_message(&node)?,
+        ])
+    }
+}
+
+fn megabytes(node: &Node) -> f64 {
+    node.process.resident() as f64 / 1e6
+}
+
+fn connections(bench: &Bench<'_>, count: u32) -> Result<Figures> {
+    let node = bench.node()?;
+    bench.command("connector set devices --max-inbound-connection unlimited");
+    let (before, began) = (megabytes(&node), Instant::now());
+    let greet = |_| {
+        let mut tcp = TcpStream::connect(node.smtp)?;
+        let (mut reader, mut line) = (BufReader::new(tcp.try_clone()?), String::new());
+        reader.read_line(&mut line)?;
+        tcp.write_all(b"HELO device.example\r\n")?;
+        reader.read_line(&mut line)?;
+        if line.contains("\n250") { Ok(tcp) } else { Err(Error::other(line)) }
+    };
+    let _open: Vec<TcpStream> = (0..count).map(greet).collect::<Result<_>>()?;
+    Ok(vec![
+        ("connect and greet, s", began.elapsed().as_secs_f64()),
+        ("more memory, MB", megabytes(&node) - before),
+        ("session list, s", bench.command("session list")),
+        bench.plain_message(&node)?,
+    ])
+}
+
+fn connectors(bench: &Bench<'_>, count: u32) -> Result<Figures> {
+    let table =
+        |number| format!("[connector.c{number}]\nfrom = [\"{}/29\"]\n", Ipv4Addr::from((10 << 24) + number * 8));
+    let tables: Vec<String> = (0..count).map(table).collect();
+    // All at once would take longer than posthousectl waits.
+    bench.configured(
+        &tables.chunks(1_000).map(<[String]>::concat).collect::<Vec<_>>(),
+        "connector set c7 --max-size 5MB",
+    )
+}
+
+fn aliases(bench: &Bench<'_>, count: u32) -> Result<Figures> {
+    let lines: String =
+        (0..count).map(|number| format!("\"u{number}@old.example\" = \"u{number}@corp.example\"\n")).collect();
+    bench.configured(&[format!("[alias]\n{lines}")], "alias remove u7@old.example")
+}
+
+fn devices(bench: &Bench<'_>, count: u32) -> Result<Figures> {
+    let node = bench.node()?;
+    bench.command("allowlist add devices 127.1.0.0/16 --yes");
+    let (before, began) = (megabytes(&node), Instant::now());
+    std::thread::scope(|scope| {
+        for first in 0..SENDERS {
+            scope.spawn(move || {
+                for number in (first..count).step_by(SENDERS as usize) {
+                    let source = Ipv4Addr::from((127 << 24) + (1 << 16) + 1 + number).to_string();
+                    let outcome = Device::new(&source, node.smtp).send(&source, "b@partner.example");
+                    assert!(matches!(outcome, Outcome::Promised(_)), "{source}: {outcome:?}");
+                }
+            });
+        }
+    });
+    Ok(vec![
+        ("a message from each, s", began.elapsed().as_secs_f64()),
+        ("more memory, MB", megabytes(&node) - before),
+        ("device list, s", bench.command("device list")),
+        bench.plain_message(&node)?,
+    ])
+}
+
+/// The next hop refuses every connection, and the node that has accepted all messages is killed.
+fn takeover(bench: &Bench<'_>, count: u32) -> Result<Figures> {
+    let mut nodes = cluster(&binary("posthouse"), bench.dir, SocketAddr::from(([127, 0, 0, 1], free_port())))?;
+    bench.command("connector set devices --shadow require");
+    let (mut lost, began) = (nodes.remove(0), Instant::now());
+    bench.send(&lost, count as usize)?;
+    let mut figures = vec![("accept, s", began.elapsed().as_secs_f64())];
+    lost.process.kill();
+    let began = Instant::now();
+    let mut after = |what, is_reached: &dyn Fn(&Node) -> bool| {
+        // Seldom, because each question costs the nodes something.
+        until(TAKEOVER_MAX, what, || {
+            std::thread::sleep(Duration::from_millis(200));
+            nodes.iter().any(is_reached).then_some(())
+        });
+        figures.push((what, began.elapsed().as_secs_f64()));
+    };
+    after("the first message is queued again, s", &|node| node.metric(MESSAGES) > 0.0);
+    after("all are queued again, s", &|node| node.metric(MESSAGES) >= f64::from(count));
+    after("all have two copies again, s", &|node| {
+        node.metric(MESSAGES) >= f64::from(count) && node.metric("posthouse_shadow_complete") > 0.0
+    });
+    let most = nodes.iter().map(|node| process::resident_max(node.process.child.id())).max();
+    figures.push(("memory of a node at most, MB", most.unwrap_or(0) as f64 / 1e6));
+    Ok(figures)
+}
+
+fn main() -> Result<()> {
+    // Cargo adds `--bench`.
+    let only: Vec<String> = std::env::args().skip(1).filter(|word| word != "--bench").collect();
+    let names = CASES.map(|(name, ..)| name);
+    if let Some(unknown) = only.iter().find(|word| !names.contains(&word.as_str())) {
+        return Err(Error::other(format!("{unknown} is none of: {}", names.join(", "))));
+    }
+    let (runtime, dir) = (Runtime::new()?, std::env::temp_dir().join("posthouse-bench-scale"));
+    let sink = runtime.block_on(Sink::start(Stage::Direct))?;
+    let bench = Bench { runtime: &runtime, sink: &sink, dir: &dir };
+    for (name, usual, case) in
+        CASES.into_iter().filter(|(name, ..)| only.is_empty() || only.iter().any(|word| word == name))
+    {
+        let [small, large] = [usual, usual * 10].map(|count| {
+            let _ = std::fs::remove_dir_all(&dir);
+            case(&bench, count)
+        });
+        println!("{name:<44} {usual:>9} {:>9}", usual * 10);
+        for ((what, small), (_, large)) in small?.into_iter().zip(large?) {
+            println!("  {what:<42} {small:>9.2} {large:>9.2} {:>6.1} x", large / small);
+        }
+    }
+    std::fs::remove_dir_all(&dir)
+}
