@@ -1,12 +1,14 @@
 //! A cluster of a released version is upgraded node by node, goes back, and is upgraded again, while devices that
 //! never retry send messages and an administrator makes changes. No device is refused, no message is lost, and after
-//! each step all members have the same state: a field that older members ignore shows as a difference.
+//! each step all members have the same state: a field that older members ignore shows as a difference. Each version
+//! also accepts messages that wait through all later steps.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::load::demand_load;
 use posthouse_tests::clients::never_retry::{OnDrop, Tally};
 use posthouse_tests::cluster::{PATIENT, START, Stage};
@@ -18,6 +20,8 @@ use posthouse_tests::{Device, Outcome, Proc, TestCluster, binary, free_port, nee
 use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(30);
+/// A domain whose next hop refuses connections until the end.
+const WAITS: &str = "waits.example";
 
 #[test]
 #[ignore = "extended: needs an older release"]
@@ -72,12 +76,18 @@ fn upgrade_under_load(old: &Path, level: u32) {
     let (tally, stop, target) = (Tally::default(), AtomicBool::new(false), cluster.smtp);
     let began = Instant::now();
     let mut restarts = 0;
+    cluster.ctl.ok(&["route", "add", WAITS, "--to", &format!("127.0.0.1:{}", free_port())]);
+    until(SOON, "every node has the route", || cluster.agrees().then_some(()));
+    let mut waiting = Vec::new();
     std::thread::scope(|scope| {
         let _stop = OnDrop(&stop);
         scope.spawn(|| tally.storm(devices, target, &stop));
         let mut change_program = |cluster: &mut TestCluster, index: usize, program: &Path| {
             let at = Instant::now();
             restarts += 1;
+            // Large enough for table files on both nodes, once from each version.
+            let lines = if matches!(restarts, 2 | 4) { 140_000 } else { 1 };
+            waiting.push(send_waiting(cluster, index, restarts, lines));
             restart(cluster, index, program);
             change_everything(cluster, index, restarts, level);
             if level >= 2 {
@@ -113,7 +123,7 @@ fn upgrade_under_load(old: &Path, level: u32) {
             assert!(code != 0 && said.contains("cluster upgrade finish"), "{change} too early: {code}: {said}");
         }
         order[1..].iter().for_each(|index| change_program(&mut cluster, *index, &new));
-        let back = if is_full() { &order[..] } else { &order[..1] };
+        let back = if is_full() || level >= 2 { &order[..] } else { &order[..1] };
         back.iter().for_each(|index| change_program(&mut cluster, *index, old));
         back.iter().for_each(|index| change_program(&mut cluster, *index, &new));
 
@@ -133,6 +143,7 @@ fn upgrade_under_load(old: &Path, level: u32) {
     // cannot decide by a recent state.
     let allowed = if is_full() { 0 } else { tried / 50 };
     assert!(failed.len() <= allowed, "{} of {tried} messages were not accepted", failed.len());
+    deliver_waiting(&cluster, &waiting);
     let twice = ledger.settle(&cluster, Duration::from_secs(60));
     println!(
         "UPGRADE {restarts} restarts with another version; messages {tried}, refused {}, lost 0, twice {twice}; the slowest \
@@ -141,6 +152,42 @@ fn upgrade_under_load(old: &Path, level: u32) {
         tally.slowest_banner_ms.into_inner()
     );
     demand_load(tried, took);
+}
+
+/// Gives a node a message for [`WAITS`]. Returns its subject line and its body.
+fn send_waiting(cluster: &TestCluster, index: usize, number: usize, lines: usize) -> (String, String) {
+    let subject = format!("Subject: waiting-{number}.");
+    let body: String = (0..lines).map(|line| format!("{line:078}\r\n")).collect();
+    // A node refuses clients for a moment while it has no leader.
+    let mut dialog = until(START, "the node is ready for a message", || {
+        let mut dialog = Dialog::connect("127.0.31.7".parse().unwrap(), cluster.nodes[index].smtp).ok()?;
+        dialog.reply().ok()?;
+        for line in ["EHLO device.example", "MAIL FROM:<scan@corp.example>", &format!("RCPT TO:<x@{WAITS}>")] {
+            dialog.command(line).ok().filter(|reply| reply.starts_with("250"))?;
+        }
+        dialog.command("DATA").ok()?.starts_with("354").then_some(dialog)
+    });
+    dialog.stream.set_read_timeout(Some(START)).unwrap();
+    dialog.send(format!("{subject}\r\n\r\n{body}.\r\n").as_bytes()).unwrap();
+    let reply = dialog.reply().unwrap();
+    assert!(reply.starts_with("250"), "{subject} {reply}");
+    (subject, body)
+}
+
+/// Opens the route for [`WAITS`]. Each message arrives whole, and once.
+fn deliver_waiting(cluster: &TestCluster, waiting: &[(String, String)]) {
+    cluster.ctl.ok(&["route", "set", WAITS, "--to", &cluster.sink_addr.to_string()]);
+    until(START, "the waiting messages have left all queues", || {
+        cluster.ctl.run(&["queue", "retry", "--domain", WAITS]);
+        let summary = cluster.ctl.try_json(&["queue", "summary", "--domain", WAITS])?;
+        (summary["messages"] == 0 && summary["unreachable"] == json!([]) && cluster.has_no_takeover()).then_some(())
+    });
+    let deliveries = cluster.deliveries();
+    for (subject, body) in waiting {
+        let found: Vec<_> = deliveries.iter().filter(|text| text.contains(subject)).collect();
+        assert_eq!(found.len(), 1, "deliveries of {subject}");
+        assert!(found[0].replace('\r', "").ends_with(&body.replace('\r', "")), "{subject} has changed");
+    }
 }
 
 /// Whether each node has a shadow, and no message with a single copy.
