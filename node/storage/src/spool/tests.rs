@@ -421,6 +421,7 @@ async fn changed_content_is_reported_as_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let (spool, _) = open(dir.path()).await;
     let id = store_message(&spool, &vec![1; 2 * CHUNK_BYTES], &["a@x.example"]).await;
+    drop(spool.state.recent.lock().remove(id));
     let body = spool.store.family(store::BODY).unwrap();
     spool.store.db.put_cf(&body, store::chunk_key(id, 1), vec![2; CHUNK_BYTES]).unwrap();
     assert!(matches!(read(&spool, id).await, Err(SpoolError::Damaged { .. })));
@@ -778,4 +779,25 @@ async fn quarantined_messages_are_released_or_deleted() {
         spool.tracking().search(TrackingFilter { id: Some(ids[1]), ..TrackingFilter::default() }).await.unwrap();
     assert_eq!(trace[0].events.last().map(|event| event.event), Some(TrackingEventKind::Deleted));
     assert_eq!(trace[0].status, TrackingStatus::Deleted);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_message_of_some_megabytes_is_read_from_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let (spool, _) = open(dir.path()).await;
+    // Through the log, with a table file, and too large for the cache.
+    for (chunks, is_cached) in [(3, true), (9, true), (33, false)] {
+        let bytes: Vec<u8> = (0..chunks).flat_map(|chunk| vec![chunk; CHUNK_BYTES]).chain(*b"end").collect();
+        let id = store_message(&spool, &bytes, &["a@x.example"]).await;
+        let cached = spool.open_recent(id);
+        assert_eq!(cached.is_some(), is_cached, "{chunks} chunks");
+        for mut reader in cached.into_iter().flat_map(|message| [message.body.share().unwrap(), message.body]) {
+            let mut found = Vec::new();
+            while let Some(chunk) = reader.next_chunk().await.unwrap() {
+                found.extend(chunk);
+            }
+            assert!(found == bytes, "{chunks} chunks");
+        }
+        assert!(read(&spool, id).await.unwrap() == bytes, "{chunks} chunks on disk");
+    }
 }

@@ -111,18 +111,18 @@ impl FrameBuilder {
         Self { link, full: Vec::new(), open: Frame::default(), open_bytes: 0 }
     }
 
-    pub(in crate::spool) fn add_message(&mut self, record: &MessageRecord, encoded: Vec<u8>, body: Vec<u8>) {
+    pub(in crate::spool) fn add_message(&mut self, record: &MessageRecord, encoded: Vec<u8>, body: Bytes) {
         self.add_record(record, encoded, body, true);
     }
 
     pub(in crate::spool) fn add_change(&mut self, record: &MessageRecord, encoded: Vec<u8>) {
-        self.add_record(record, encoded, Vec::new(), false);
+        self.add_record(record, encoded, Bytes::new(), false);
     }
 
-    fn add_record(&mut self, record: &MessageRecord, encoded: Vec<u8>, body: Vec<u8>, is_new: bool) {
+    fn add_record(&mut self, record: &MessageRecord, encoded: Vec<u8>, body: Bytes, is_new: bool) {
         self.make_room(encoded.len() + body.len() + ENTRY_BYTES);
         let MessageRecord { id, length, chunks, .. } = *record;
-        self.open.records.push(CopiedRecord { id, length, chunks, is_new, record: encoded.into(), body: body.into() });
+        self.open.records.push(CopiedRecord { id, length, chunks, is_new, record: encoded.into(), body });
     }
 
     pub(in crate::spool) fn add_end(&mut self, finished: FinishedMessage, is_noted: bool) {

@@ -207,7 +207,7 @@ impl FrameQueue {
     pub(in crate::spool) async fn send_chunk(
         &self,
         link: Option<u64>,
-        (id, chunk, bytes): (MessageId, u32, &[u8]),
+        (id, chunk, bytes): (MessageId, u32, Bytes),
         bytes_max: usize,
         wait_max: Duration,
     ) -> Option<u64> {
@@ -220,7 +220,7 @@ impl FrameQueue {
                 let mut state = self.lock();
                 let live = state.link.filter(|live| chunk == 0 || link == Some(*live))?;
                 if state.bytes == 0 || state.bytes + bytes.len() <= bytes_max {
-                    let chunks = vec![CopiedChunk { id, chunk, bytes: Bytes::copy_from_slice(bytes) }];
+                    let chunks = vec![CopiedChunk { id, chunk, bytes }];
                     state.add(Frame { chunks, ..Frame::default() });
                     drop(state);
                     self.filled.notify_one();

@@ -253,7 +253,7 @@ impl Copies<'_> {
         let record = match part {
             CopyPart::Chunk { id, chunk, bytes } => {
                 copies.note_arriving(id);
-                return self.spool.change(|done| Change::Chunk { id, chunk, bytes, done }).await.map(|()| false);
+                return self.spool.change(|done| Change::Chunk { id, chunk, bytes: bytes.into(), done }).await.map(|()| false);
             }
             CopyPart::Record(record) => {
                 MessageRecord::decode(&record).map_err(|error| SpoolError::Encode(error.to_string()))?

@@ -130,7 +130,7 @@ impl Copies<'_> {
         for chunk in 0..record.chunks {
             let store = Arc::clone(&self.spool.store);
             let bytes = run_blocking(move || store.copied_chunk(id, chunk)).await?;
-            let sent = (id, chunk, bytes.as_slice());
+            let sent = (id, chunk, bytes.into());
             sent_on = self.spool.state.copies.frames.send_chunk(sent_on, sent, AGAIN_BYTES_MAX, CHUNK_WAIT_MAX).await;
             if sent_on.is_none() {
                 return Ok(Prepared::NotSent);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use posthouse_runtime::shutdown::run_blocking;
 
-use super::recent_cache::SharedRecentCache;
+use super::recent_cache::{CachedBody, SharedRecentCache};
 use super::record::BodyHasher;
 use super::store::Store;
 use crate::spool::{MessageId, MessageRecord, SpoolError};
@@ -24,8 +24,8 @@ pub struct BodyReader {
     length: u64,
     checksum: String,
     next: u32,
-    /// The first chunk, read together with the record: most messages have only one.
-    first: Option<Vec<u8>>,
+    /// The chunks from `next` on that are in memory: all from the cache, or the first, which is read with the record.
+    cached: CachedBody,
     /// `None` if the content came from memory and needs no check.
     sum: Option<BodyHasher>,
 }
@@ -44,8 +44,8 @@ pub(in crate::spool) fn open_recent(
     cache: &SharedRecentCache,
     id: MessageId,
 ) -> Option<StoredMessage> {
-    let (record, bytes) = cache.lock().take_body(id)?;
-    let body = body(store, &record, Some(bytes), true);
+    let (record, cached) = cache.lock().take_body(id)?;
+    let body = body(store, &record, cached, true);
     Some(StoredMessage { record, body })
 }
 
@@ -59,10 +59,12 @@ pub(in crate::spool) fn body_of(store: &Arc<Store>, record: &MessageRecord) -> R
             found => found?,
         },
     };
-    Ok(body(store, record, first, false))
+    let mut cached = CachedBody::default();
+    first.into_iter().for_each(|first| drop(cached.push(first)));
+    Ok(body(store, record, cached, false))
 }
 
-fn body(store: &Arc<Store>, record: &MessageRecord, first: Option<Vec<u8>>, recent: bool) -> BodyReader {
+fn body(store: &Arc<Store>, record: &MessageRecord, cached: CachedBody, recent: bool) -> BodyReader {
     BodyReader {
         store: Arc::clone(store),
         id: record.id,
@@ -70,7 +72,7 @@ fn body(store: &Arc<Store>, record: &MessageRecord, first: Option<Vec<u8>>, rece
         length: record.length,
         checksum: record.checksum.clone(),
         next: 0,
-        first,
+        cached,
         sum: (!recent).then(|| BodyHasher::like(&record.checksum)),
     }
 }
@@ -80,6 +82,20 @@ impl BodyReader {
     #[must_use]
     pub fn has_begun(&self) -> bool {
         self.next > 0
+    }
+
+    /// A second reader, if this one has not begun and has the whole content in memory.
+    #[must_use]
+    pub fn share(&self) -> Option<Self> {
+        let Self { store, checksum, cached, .. } = self;
+        let is_recent = self.sum.is_none() && !self.has_begun();
+        is_recent.then(|| Self {
+            store: Arc::clone(store),
+            checksum: checksum.clone(),
+            cached: cached.clone(),
+            sum: None,
+            ..*self
+        })
     }
 
     /// Reads the next chunk; `None` after the last. The last one is returned only if length and checksum of the whole
@@ -97,9 +113,9 @@ impl BodyReader {
         }
         let chunk = self.next;
         self.next += 1;
-        let found = match self.first.take() {
-            Some(bytes) if chunk == 0 => Some(bytes),
-            _ => {
+        let found = match self.cached.pop() {
+            Some(bytes) => Some(bytes),
+            None => {
                 let (store, id) = (Arc::clone(&self.store), self.id);
                 run_blocking(move || match store.chunk(id, chunk)? {
                     None if store.record(id)?.is_none() => Err(SpoolError::Gone { id }),

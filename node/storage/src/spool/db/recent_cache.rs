@@ -1,8 +1,12 @@
 //! A cache of messages that were committed moments ago. Most are delivered within milliseconds, so their content is
 //! sent from memory instead of being read and verified again. Other messages are read from disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use posthouse_runtime::system::small_in_simulation;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::spool::{MessageId, MessageRecord};
 
@@ -17,6 +21,63 @@ const RECIPIENT_BYTES: usize = 256;
 const AGE_MAX_MS: u64 = 10_000;
 /// Old messages evicted for each new one.
 const EVICTED_PER_INSERT: usize = 4;
+/// Full chunks of one message, 8 MiB. A larger message is read from disk.
+const MESSAGE_CHUNKS_MAX: usize = small_in_simulation(32, 5);
+/// Full chunks of all messages that are still arriving, 64 MiB.
+const ARRIVING_CHUNKS_MAX: usize = small_in_simulation(256, 12);
+
+/// The content of a message in memory, shared with the frames that copy it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::spool) struct CachedBody {
+    chunks: VecDeque<Bytes>,
+    /// Memory that the chunks take.
+    capacity: usize,
+}
+
+impl CachedBody {
+    /// Adds the next chunk, and returns another reference to it.
+    pub(in crate::spool) fn push(&mut self, chunk: Vec<u8>) -> Bytes {
+        self.capacity += chunk.capacity();
+        let shared = Bytes::from(chunk);
+        self.chunks.push_back(shared.clone());
+        shared
+    }
+
+    /// Whether it has all `chunks` of a message with content.
+    pub(in crate::spool) fn is_whole(&self, chunks: u32) -> bool {
+        chunks > 0 && self.chunks.len() == chunks as usize
+    }
+
+    /// Takes the first chunk, which is copied only if it is still shared.
+    pub(super) fn pop(&mut self) -> Option<Vec<u8>> {
+        self.chunks.pop_front().map(Vec::from)
+    }
+}
+
+/// The chunks of a message that is still arriving, as long as there is room for all of them.
+#[derive(Default)]
+pub(in crate::spool) struct ArrivingBody {
+    body: CachedBody,
+    room: Vec<OwnedSemaphorePermit>,
+}
+
+impl ArrivingBody {
+    /// Keeps the chunk with this number or gives the whole message up. Returns a reference to the chunk.
+    pub(in crate::spool) fn keep(&mut self, cache: &SharedRecentCache, number: u32, chunk: Vec<u8>) -> Bytes {
+        let is_wanted = number as usize == self.room.len() && self.room.len() < MESSAGE_CHUNKS_MAX;
+        let Some(room) = is_wanted.then(|| Arc::clone(&cache.arriving).try_acquire_owned().ok()).flatten() else {
+            *self = Self::default();
+            return chunk.into();
+        };
+        self.room.push(room);
+        self.body.push(chunk)
+    }
+
+    /// Takes the chunks. Their room is free once this is dropped.
+    pub(in crate::spool) fn take(&mut self) -> CachedBody {
+        std::mem::take(&mut self.body)
+    }
+}
 
 /// Recently committed messages, oldest first.
 #[derive(Debug, Default)]
@@ -28,14 +89,14 @@ pub(in crate::spool) struct RecentCache {
 #[derive(Debug)]
 struct CachedMessage {
     record: Arc<MessageRecord>,
-    body: Option<Vec<u8>>,
+    body: Option<CachedBody>,
     /// [`posthouse_runtime::clock::uptime_ms`] at its commit.
     since_ms: u64,
 }
 
 impl RecentCache {
-    /// Adds a message of one chunk if there is room. `now_ms` is [`posthouse_runtime::clock::uptime_ms`].
-    pub(in crate::spool) fn insert(&mut self, record: Arc<MessageRecord>, body: Vec<u8>, now_ms: u64) {
+    /// Adds a message if there is room. `now_ms` is [`posthouse_runtime::clock::uptime_ms`].
+    pub(in crate::spool) fn insert(&mut self, record: Arc<MessageRecord>, body: CachedBody, now_ms: u64) {
         let (id, kept) = (record.id, CachedMessage { record, body: Some(body), since_ms: now_ms });
         self.evict_old(now_ms, EVICTED_PER_INSERT);
         let size = kept.size();
@@ -65,10 +126,10 @@ impl RecentCache {
     }
 
     /// Takes the content of a message to send it. A later reader gets it from disk.
-    pub(super) fn take_body(&mut self, id: MessageId) -> Option<(Arc<MessageRecord>, Vec<u8>)> {
+    pub(super) fn take_body(&mut self, id: MessageId) -> Option<(Arc<MessageRecord>, CachedBody)> {
         let kept = self.messages.get_mut(&id)?;
         let body = kept.body.take()?;
-        self.bytes -= body.capacity();
+        self.bytes -= body.capacity;
         Some((Arc::clone(&kept.record), body))
     }
 
@@ -83,18 +144,27 @@ impl RecentCache {
 
 impl CachedMessage {
     fn size(&self) -> usize {
-        let body = self.body.as_ref().map_or(0, Vec::capacity);
+        let body = self.body.as_ref().map_or(0, |body| body.capacity);
         body + MESSAGE_BYTES + self.record.recipients.len() * RECIPIENT_BYTES
     }
 }
 
 /// The cache that the committer fills and deliveries read.
-#[derive(Default)]
-pub(in crate::spool) struct SharedRecentCache(Mutex<RecentCache>);
+pub(in crate::spool) struct SharedRecentCache {
+    messages: Mutex<RecentCache>,
+    /// Room for chunks of [`ArrivingBody`].
+    arriving: Arc<Semaphore>,
+}
+
+impl Default for SharedRecentCache {
+    fn default() -> Self {
+        Self { messages: Mutex::default(), arriving: Arc::new(Semaphore::new(ARRIVING_CHUNKS_MAX)) }
+    }
+}
 
 impl SharedRecentCache {
     pub(in crate::spool) fn lock(&self) -> MutexGuard<'_, RecentCache> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.messages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -105,13 +175,36 @@ mod tests {
     use super::*;
     use crate::spool::tests::new_message;
 
+    fn body(chunk: Vec<u8>) -> CachedBody {
+        let mut body = CachedBody::default();
+        body.push(chunk);
+        body
+    }
+
+    #[test]
+    fn arriving_messages_are_kept_whole_or_not_at_all() {
+        let cache = SharedRecentCache::default();
+        let arrive = |chunks: usize| {
+            let mut arriving = ArrivingBody::default();
+            (0..chunks as u32).for_each(|number| assert_eq!(arriving.keep(&cache, number, vec![7]), [7][..]));
+            (arriving.take().chunks.len(), arriving)
+        };
+        assert_eq!(arrive(MESSAGE_CHUNKS_MAX + 2).0, 0, "too large");
+        let mut all: Vec<_> =
+            (0..ARRIVING_CHUNKS_MAX / MESSAGE_CHUNKS_MAX).map(|_| arrive(MESSAGE_CHUNKS_MAX)).collect();
+        assert!(all.iter().all(|(kept, _)| *kept == MESSAGE_CHUNKS_MAX));
+        assert_eq!(arrive(2).0, 0, "no room");
+        all.pop();
+        assert_eq!(arrive(2).0, 2);
+    }
+
     #[test]
     fn content_is_taken_once_and_the_record_stays() {
         let (mut recent, id) = (RecentCache::default(), MessageId(7));
         let record =
             Arc::new(MessageRecord::new(id, (1, 1), new_message(&["a@x.example"]), BodyHasher::new().finish(1)));
-        recent.insert(Arc::clone(&record), b"message".to_vec(), 0);
-        assert_eq!(recent.take_body(id), Some((Arc::clone(&record), b"message".to_vec())));
+        recent.insert(Arc::clone(&record), body(b"message".to_vec()), 0);
+        assert_eq!(recent.take_body(id), Some((Arc::clone(&record), body(b"message".to_vec()))));
         assert_eq!(recent.take_body(id), None);
         assert_eq!(recent.remove(id), Some(record));
         assert_eq!((recent.remove(id), recent.bytes), (None, 0));
@@ -127,7 +220,7 @@ mod tests {
                 new_message(&["a@x.example"]),
                 BodyHasher::new().finish(1),
             );
-            recent.insert(Arc::new(record), vec![0; 64 * 1024], now_ms);
+            recent.insert(Arc::new(record), body(vec![0; 64 * 1024]), now_ms);
             recent.fill_level(24)
         };
         let full = (0..2000).map(|number| insert(&mut recent, number, 0)).last();
@@ -146,7 +239,7 @@ mod tests {
         for number in 0..1000 {
             let record =
                 MessageRecord::new(MessageId(number), (1, 1), new_message(&recipients), BodyHasher::new().finish(1));
-            recent.insert(Arc::new(record), vec![0; 100], 0);
+            recent.insert(Arc::new(record), body(vec![0; 100]), 0);
         }
         assert_eq!((RecentCache::default().fill_level(24), recent.fill_level(24)), (0, 23));
         let most = BYTES_MAX / (recipients.len() * RECIPIENT_BYTES);

@@ -1,10 +1,11 @@
 //! A message that is arriving. Memory use is bounded whatever its size: full chunks are written as they come, without a
 //! sync. A small message is written only with the batch that commits it. Of a large one, most goes to a table file of
-//! its own (`large_body.rs`).
+//! its own (`large_body.rs`). Disk, frames and the cache for delivery share each chunk.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use posthouse_policy::connector::ShadowPolicy;
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_runtime::system::small_in_simulation;
@@ -16,12 +17,13 @@ use super::committer::Committer;
 use super::group_commit::OpenMessage;
 use super::large_body::{BATCHED_CHUNKS_MAX, COMPACTION_WAIT_MAX, LargeBody, ingest_with_retry};
 use crate::spool::copies::frame_queue::{ARRIVING_BYTES_MAX, COPY_WAIT_MAX, REQUIRED_COPY_WAIT_MAX};
+use crate::spool::db::recent_cache::ArrivingBody;
 use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::Store;
 use crate::spool::state::SpoolState;
 use crate::spool::{MessageId, MessageRecord, NewMessage, SpoolError};
 
-/// Size of a chunk, and the most content that a session keeps in memory.
+/// Size of a chunk, and the most content that a session needs in memory.
 pub const CHUNK_BYTES: usize = small_in_simulation(256 * 1024, 1024);
 
 /// A message that is arriving. Dropping it without [`Append::commit`] removes it.
@@ -33,6 +35,7 @@ pub struct Append {
     /// Lets the committer wait for this message, until it has the commit or the first full chunk.
     open: Option<OpenMessage>,
     buffer: Vec<u8>,
+    cached: ArrivingBody,
     /// Chunks sent to the disk. They are deleted if the message is not committed.
     chunks: u32,
     /// The table file for the chunks after the first few.
@@ -63,6 +66,7 @@ impl Append {
             committer,
             open,
             buffer: Vec::new(),
+            cached: ArrivingBody::default(),
             chunks: 0,
             large: None,
             shadow: ShadowPolicy::Off,
@@ -86,7 +90,7 @@ impl Append {
 
     /// Sends a chunk to the other node. Where a slow link has no room, the client waits: up to ten seconds for each
     /// chunk if the message must have two copies, else one for all.
-    async fn copy_chunk(&mut self, chunk: u32, bytes: &[u8]) {
+    async fn copy_chunk(&mut self, chunk: u32, bytes: Bytes) {
         let frames = &self.state.copies.frames;
         let wait_max = match self.shadow {
             ShadowPolicy::Require => REQUIRED_COPY_WAIT_MAX,
@@ -101,45 +105,54 @@ impl Append {
         self.copy_wait_left = self.copy_wait_left.saturating_sub(began.elapsed());
     }
 
-    /// Adds content. Returns when at most [`CHUNK_BYTES`] are left in memory.
+    /// Adds content. Returns when at most [`CHUNK_BYTES`] are not written.
     ///
     /// # Errors
     /// When the disk fails or the spool is closed.
     ///
     /// # Cancel safety
     /// Not cancel safe: after a cancelled write the message can only be dropped.
-    pub async fn write(&mut self, mut bytes: Vec<u8>) -> Result<(), SpoolError> {
+    pub async fn write(&mut self, bytes: Vec<u8>) -> Result<(), SpoolError> {
         if let Some(reason) = self.store.failing() {
             return Err(SpoolError::Failing(reason));
         }
         if self.sum.is_none() {
             return Err(SpoolError::Closed);
         }
-        if self.buffer.is_empty() && bytes.len() <= CHUNK_BYTES {
+        if self.buffer.capacity() == 0 && bytes.len() <= CHUNK_BYTES {
             self.buffer = bytes;
             return Ok(());
         }
-        while self.buffer.len() + bytes.len() > CHUNK_BYTES {
-            let rest = bytes.split_off((CHUNK_BYTES - self.buffer.len()).min(bytes.len()));
-            self.buffer.append(&mut bytes);
-            bytes = rest;
+        let mut rest = bytes.as_slice();
+        while self.buffer.len() + rest.len() > CHUNK_BYTES {
+            let (first, later) = rest.split_at(CHUNK_BYTES - self.buffer.len());
+            self.buffer.reserve_exact(first.len());
+            self.buffer.extend_from_slice(first);
+            rest = later;
             self.put_chunk().await?;
+            // A buffer that grows is copied.
+            self.buffer.reserve_exact(CHUNK_BYTES);
         }
-        self.buffer.append(&mut bytes);
+        self.buffer.extend_from_slice(rest);
         Ok(())
+    }
+
+    /// Takes the buffer as the next chunk.
+    fn take_chunk(&mut self) -> Bytes {
+        self.cached.keep(&self.state.recent, self.chunks, std::mem::take(&mut self.buffer))
     }
 
     async fn put_chunk(&mut self) -> Result<(), SpoolError> {
         // This message now waits for the committer, or for a compaction, so the committer must not wait for it.
         drop(self.open.take());
-        let bytes = std::mem::take(&mut self.buffer);
+        let bytes = self.take_chunk();
         // Put back once the chunk is written: a message that may lack a chunk cannot be committed.
         let mut sum = self.sum.take().ok_or(SpoolError::Closed)?;
         sum.add(&bytes);
         let chunk = self.chunks;
         // Counted before it is sent, because from then on the chunk may be on disk.
         self.chunks = chunk.checked_add(1).ok_or(SpoolError::TooLarge)?;
-        self.copy_chunk(chunk, &bytes).await;
+        self.copy_chunk(chunk, bytes.clone()).await;
         if chunk >= BATCHED_CHUNKS_MAX {
             self.put_large(chunk, bytes).await?;
         } else {
@@ -152,7 +165,7 @@ impl Append {
         Ok(())
     }
 
-    async fn put_large(&mut self, chunk: u32, bytes: Vec<u8>) -> Result<(), SpoolError> {
+    async fn put_large(&mut self, chunk: u32, bytes: Bytes) -> Result<(), SpoolError> {
         let (begun, store, id) = (self.large.take(), Arc::clone(&self.store), self.id);
         let large = run_blocking(move || {
             let mut large = begun.map_or_else(|| LargeBody::create(store, id), Ok)?;
@@ -177,12 +190,12 @@ impl Append {
         }
         let Some(mut sum) = self.sum.take() else { return Err(SpoolError::Closed) };
         if let Some(mut large) = self.large.take() {
-            let last = std::mem::take(&mut self.buffer);
+            let last = self.take_chunk();
             sum.add(&last);
             let chunk = self.chunks;
             if !last.is_empty() {
                 self.chunks = chunk.checked_add(1).ok_or(SpoolError::TooLarge)?;
-                self.copy_chunk(chunk, &last).await;
+                self.copy_chunk(chunk, last.clone()).await;
                 large = run_blocking(move || large.put(chunk, &last).map(|()| large)).await?;
             }
             ingest_with_retry(large, self.compaction_wait_max).await?;
@@ -194,11 +207,12 @@ impl Append {
         let record = Arc::new(MessageRecord::new(self.id, owner, message, sum.finish_with(&tail, chunks)));
         if self.chunks > 0 && !tail.is_empty() {
             // The record follows its last chunk.
-            self.copy_chunk(self.chunks, &tail).await;
+            self.copy_chunk(self.chunks, Bytes::copy_from_slice(&tail)).await;
         }
         let tail = (!tail.is_empty()).then_some((self.chunks, tail));
         let (done, answer) = oneshot::channel();
-        self.committer.send(Change::Commit { record, tail, needs_copy, sent_on: self.sent_on, done }).await?;
+        let cached = self.cached.take();
+        self.committer.send(Change::Commit { record, tail, cached, needs_copy, sent_on: self.sent_on, done }).await?;
         drop(self.open.take());
         // The committer owns the chunks from here, so that dropping this does not delete them.
         let chunks = std::mem::take(&mut self.chunks);

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::message_update::{MessageUpdate, UpdateResult};
 use super::write_batch::BatchBuilder;
 use crate::spool::copies::frame::{FinishedMessage, Frame, FrameStream};
+use crate::spool::db::recent_cache::CachedBody;
 use crate::spool::db::record::{Held, Redirect};
 use crate::spool::{MessageId, MessageRecord, SpoolError};
 
@@ -28,12 +30,13 @@ pub(in crate::spool) struct CopyToSend {
 /// One change, and the caller that waits until it is durable.
 pub(in crate::spool) enum Change {
     /// A chunk of a message that is still arriving: written without a sync.
-    Chunk { id: MessageId, chunk: u32, bytes: Vec<u8>, done: Answer<()> },
+    Chunk { id: MessageId, chunk: u32, bytes: Bytes, done: Answer<()> },
     /// A complete message: its record and its last chunk. `needs_copy`: it is accepted only with two copies. `sent_on`:
-    /// the connection on which another node has the chunks before.
+    /// the connection on which another node has the chunks before. `cached`: those chunks, if all are still in memory.
     Commit {
         record: Arc<MessageRecord>,
         tail: Option<(u32, Vec<u8>)>,
+        cached: CachedBody,
         needs_copy: bool,
         sent_on: Option<u64>,
         done: Answer<()>,

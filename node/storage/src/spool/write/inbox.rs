@@ -67,7 +67,7 @@ mod tests {
         let (sender, changes) = mpsc::channel(9);
         let mut inbox = Inbox::new(changes);
         let (done, mut chunk) = oneshot::channel();
-        let change = Change::Chunk { id: MessageId(1), chunk: 0, bytes: vec![1], done };
+        let change = Change::Chunk { id: MessageId(1), chunk: 0, bytes: vec![1].into(), done };
         assert!(sender.try_send(change).is_ok());
         let (done, mut deletion) = oneshot::channel();
         let change = Change::Delete { id: MessageId(2), at_ms: 0, by: String::new(), done };

@@ -77,7 +77,7 @@ impl BatchBuilder<'_> {
             match &mut self.frame {
                 Some(frame) if sent_on.is_none_or(|link| link == frame.link) => {
                     self.state.copies.frames.note_sent_again();
-                    frame.add_message(&record, encoded, body);
+                    frame.add_message(&record, encoded, body.into());
                     self.sent_again.push(id);
                 }
                 _ => is_everything = false,

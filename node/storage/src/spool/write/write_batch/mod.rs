@@ -8,6 +8,7 @@ mod quarantine;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rocksdb::WriteBatch;
 use tokio::time::Instant;
 
@@ -17,6 +18,7 @@ use super::message_update::{DsnMessage, MessageUpdate, UpdateResult, apply};
 use crate::spool::copies::frame::{FinishedMessage, FrameBuilder};
 use crate::spool::copies::frame_queue::{RequiredCopy, Settled};
 use crate::spool::db::id::IdSource;
+use crate::spool::db::recent_cache::CachedBody;
 use crate::spool::db::record::{BodyHasher, Held, RecipientState, Redirect};
 use crate::spool::db::record_overlay::RecordOverlay;
 use crate::spool::db::store::{BODY, Family, META, Store, TRACKING, chunk_key, key, step_key};
@@ -69,8 +71,8 @@ pub(in crate::spool) struct BatchBuilder<'a> {
     pub(in crate::spool) answers: Vec<PendingAnswer>,
     /// New messages for the queue.
     pub(in crate::spool) arrivals: Vec<Arrival>,
-    /// New messages of one chunk, for the cache.
-    pub(in crate::spool) recent: Vec<(Arc<MessageRecord>, Vec<u8>)>,
+    /// New messages whose content is in memory, for the cache.
+    pub(in crate::spool) recent: Vec<(Arc<MessageRecord>, CachedBody)>,
     pub(super) totals: BatchTotals,
     /// Before `frame` was begun.
     generation: u32,
@@ -157,9 +159,9 @@ impl<'a> BatchBuilder<'a> {
                 self.batch.put_cf(&self.families.body, chunk_key(id, chunk), bytes);
                 self.answers.push(PendingAnswer::Done(done));
             }
-            Change::Commit { record, tail, needs_copy, sent_on, done } => {
+            Change::Commit { record, tail, cached, needs_copy, sent_on, done } => {
                 let is_copied = self.copies(&record, tail.as_ref(), sent_on, needs_copy);
-                match self.commit(record, tail, is_copied) {
+                match self.commit(record, tail, cached, is_copied) {
                     Ok(arrival) if needs_copy => {
                         let since = Instant::now();
                         self.required.push((RequiredCopy { done, arrival, since, ticket: None }, is_copied));
@@ -321,6 +323,7 @@ impl<'a> BatchBuilder<'a> {
         &mut self,
         record: Arc<MessageRecord>,
         tail: Option<(u32, Vec<u8>)>,
+        mut cached: CachedBody,
         is_copied: bool,
     ) -> Result<Arrival, SpoolError> {
         let mut record = record;
@@ -332,15 +335,16 @@ impl<'a> BatchBuilder<'a> {
         let head = to_json(&TrackingHead::of(&record, &self.store.node_name))?;
         let Families { meta, body, tracking } = self.families;
         self.batch.put_cf(meta, key(record.id), &encoded);
-        let mut copied_body = Vec::new();
+        let mut copied_body = Bytes::new();
         if let Some((chunk, bytes)) = tail {
             self.batch.put_cf(body, chunk_key(record.id, chunk), &bytes);
-            if is_copied && chunk == 0 {
-                copied_body.clone_from(&bytes);
-            }
+            let shared = cached.push(bytes);
             if chunk == 0 {
-                self.recent.push((Arc::clone(&record), bytes));
+                copied_body = shared;
             }
+        }
+        if cached.is_whole(record.chunks) {
+            self.recent.push((Arc::clone(&record), cached));
         }
         match &mut self.frame {
             Some(frame) if is_copied => frame.add_message(&record, encoded, copied_body),
@@ -418,7 +422,7 @@ impl<'a> BatchBuilder<'a> {
             let message =
                 MessageRecord::new(id, (self.store.node_id, self.state.copies.epoch()), report.message, digest);
             let copies = self.frame.is_some() && message.wants_copy;
-            let arrival = self.commit(Arc::new(message), Some((0, report.bytes)), copies)?;
+            let arrival = self.commit(Arc::new(message), Some((0, report.bytes)), CachedBody::default(), copies)?;
             if copies {
                 self.settled.arrivals.push(arrival)
             } else {
