@@ -72,6 +72,11 @@ impl MessageBody {
         }
     }
 
+    /// Another reader of the stored message, if that needs no disk.
+    pub(super) fn share(&self) -> Option<BodyReader> {
+        self.reader.share()
+    }
+
     /// Whether any bytes were read. The reader cannot start again after that.
     pub(super) fn has_begun(&self) -> bool {
         self.reader.has_begun()

@@ -83,9 +83,15 @@ async fn change_header(
     if route.rewrite_from.is_none() && !is_signed {
         return Ok(());
     }
-    // A message that was deleted meanwhile: `body` finds out.
-    let Some(message) = shared.spool.open_message(record.id).await? else { return Ok(()) };
-    let mut copy = MessageBody::new(message.body);
+    let reader = match body.share() {
+        Some(reader) => reader,
+        None => match shared.spool.open_message(record.id).await? {
+            Some(message) => message.body,
+            // It was deleted meanwhile: `body` finds out.
+            None => return Ok(()),
+        },
+    };
+    let mut copy = MessageBody::new(reader);
     let mut header = copy.read_header().await?;
     if let Some(address) = &route.rewrite_from {
         // A provider that demands one sender also refuses a device without any. Our own reports stay without a sender
