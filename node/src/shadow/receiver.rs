@@ -230,7 +230,7 @@ async fn store(
     replies: mpsc::Sender<Result<pb::ShadowFrameReply, Status>>,
 ) {
     let (pending, mut stored) = mpsc::channel::<(u64, Stored)>(FRAMES_AT_ONCE);
-    let (id, stream) = (shared.node_id(), FrameStream::new(owner));
+    let (id, mut stream) = (shared.node_id(), FrameStream::new(owner));
     let receive = async move {
         while let Ok(Some(frame)) = frames.message().await {
             let is_newest = shared.is_receiving(owner.node_id, connection);
@@ -242,7 +242,7 @@ async fn store(
             let is_refused = frame.has_new() && !shared.deps.spool.copies().has_room();
             let answer = match is_refused {
                 true => Err(SpoolError::NoRoom),
-                false => shared.deps.spool.copies().store_frame(&stream, frame).await,
+                false => shared.deps.spool.copies().store_frame(&mut stream, frame).await,
             };
             let answer = answer.unwrap_or_else(|error| {
                 let (done, answer) = oneshot::channel();

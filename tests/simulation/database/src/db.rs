@@ -279,6 +279,9 @@ impl DB {
         for path in paths {
             let mut changes = WriteBatch::from_data(&std::fs::read(&path).map_err(Error::io)?).changes();
             changes.iter_mut().for_each(|change| family.name.clone_into(&mut change.family));
+            if lock(&self.stored).overlaps(&changes) {
+                return Err(Error::overlap());
+            }
             lock(&self.stored).ingest(&changes);
             std::fs::remove_file(path).map_err(Error::io)?;
         }

@@ -40,6 +40,10 @@ impl Error {
         Self(format!("IO error: {cause}"))
     }
 
+    fn overlap() -> Self {
+        Self("Invalid argument: Global seqno is required, but disabled".to_owned())
+    }
+
     fn device() -> Self {
         Self::io("Input/output error")
     }

@@ -201,6 +201,15 @@ impl Stored {
         changes
     }
 
+    /// Whether a key of a file exists, or the log has a change of it.
+    pub(crate) fn overlaps(&self, file: &[Change]) -> bool {
+        file.iter().any(|Change { family, key, .. }| {
+            let covers = |old: &Change| old.key == *key || old.key < *key && old.until.as_ref() > Some(key);
+            let mut logged = self.log.iter().flat_map(|(_, changes)| changes);
+            self.live.family(family).contains_key(key) || logged.any(|old| old.family == *family && covers(old))
+        })
+    }
+
     /// An ingested file is durable at once, and is in no log.
     pub(crate) fn ingest(&mut self, changes: &[Change]) {
         for image in [&mut self.live, &mut self.synced, &mut self.base] {

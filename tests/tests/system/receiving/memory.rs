@@ -15,10 +15,12 @@ use posthouse_tests::{TestCluster, needs, until};
 const MIB: u64 = 1024 * 1024;
 /// The size of one message.
 const MESSAGE: u64 = 100 * MIB;
-/// Maximum rise of a node's memory during one message. Its first megabyte stays in a memtable, and a few more are on
-/// their way to the other node, in buffers that the allocator keeps for some seconds.
+/// Maximum rise of a node's memory during one message. Its first megabytes stay in the cache, and a few more are on their
+/// way to the other node, in buffers that the allocator keeps for some seconds.
 const RISE_MAX: u64 = MESSAGE / 4;
-/// Maximum rise over all messages. A spool that writes large messages through its memtables takes 90 MiB for the first.
+/// The same for the node with the copy. A spool that writes a large message through its memtables takes 90 MiB.
+const SHADOW_RISE_MAX: u64 = MESSAGE * 6 / 10;
+/// Maximum rise of the first node over all messages.
 const TOTAL_RISE_MAX: u64 = MESSAGE / 2;
 /// Number of messages of each kind.
 const MESSAGES_EACH: usize = 2;
@@ -79,18 +81,22 @@ fn take_from_sink(cluster: &TestCluster) {
     std::fs::remove_file(file.path()).unwrap();
 }
 
-/// How far the memory of the first node rises at most while it receives, copies and delivers one message.
-fn rise_during_message(cluster: &TestCluster, by: By) -> u64 {
-    let node = cluster.procs[0].as_ref().unwrap();
-    let (before, is_done) = (node.resident(), AtomicBool::new(false));
+fn resident(cluster: &TestCluster) -> [u64; 3] {
+    [0, 1, 2].map(|index| cluster.procs[index].as_ref().unwrap().resident())
+}
+
+/// How far the memory of each node rises at most while the first receives, copies and delivers one message.
+fn rise_during_message(cluster: &TestCluster, by: By) -> [u64; 3] {
+    let (before, is_done) = (resident(cluster), AtomicBool::new(false));
     std::thread::scope(|scope| {
         let watching = scope.spawn(|| {
-            let mut peak = before;
+            let mut rise = [0; 3];
             while !is_done.load(Ordering::SeqCst) {
-                peak = peak.max(node.resident());
+                let now = resident(cluster);
+                rise = [0, 1, 2].map(|index| now[index].saturating_sub(before[index]).max(rise[index]));
                 std::thread::sleep(Duration::from_millis(5));
             }
-            peak - before
+            rise
         });
         let done = OnDrop(&is_done);
         send(cluster.nodes[0].smtp, by);
@@ -100,7 +106,6 @@ fn rise_during_message(cluster: &TestCluster, by: By) -> u64 {
     })
 }
 
-/// Not of the node that has the copies: it writes them through its memtables, which have a limit of their own.
 #[test]
 #[ignore = "extended: a long run under load"]
 fn large_messages_do_not_raise_memory() {
@@ -111,18 +116,19 @@ fn large_messages_do_not_raise_memory() {
     let args = ["sink", "--listen", &listen, "--maildir", maildir.to_str().unwrap(), "--max-message-size", &limit];
     cluster.sink = Proc::start("sink", cluster.path(), &binary("posthouse"), &args.map(str::to_owned));
     cluster.wait_healthy();
-    cluster.ctl.ok(&["connector", "set", "printers", "--max-message-size", &limit]);
+    // With `prefer`, a copy that falls behind the client begins again.
+    cluster.ctl.ok(&["connector", "set", "printers", "--max-message-size", &limit, "--shadow", "require"]);
     until(START, "another node gets copies", || {
         cluster.node_page(0, "/metrics").1.lines().any(|line| line == "posthouse_shadow_complete 1").then_some(())
     });
-    let node = cluster.procs[0].as_ref().unwrap();
-    let cold = node.resident();
+    let cold = resident(&cluster);
     for by in [By::Data, By::Bdat].repeat(MESSAGES_EACH) {
         let rise = rise_during_message(&cluster, by);
-        println!("{by:?}: a rise of {} KiB while a message of 100 MiB passed", rise / 1024);
-        assert!(rise <= RISE_MAX, "{by:?}: resident memory rose by {} KiB", rise / 1024);
+        println!("{by:?}: rises of {:?} KiB while a message of 100 MiB passed", rise.map(|one| one / 1024));
+        let is_bounded = rise[0] <= RISE_MAX && rise.iter().all(|one| *one <= SHADOW_RISE_MAX);
+        assert!(is_bounded, "{by:?}: resident memory rose by {rise:?} bytes");
     }
-    let rise = node.resident().saturating_sub(cold);
+    let rise = resident(&cluster)[0].saturating_sub(cold[0]);
     println!("all messages together: a rise of {} KiB", rise / 1024);
     assert!(rise <= TOTAL_RISE_MAX, "all messages together raised resident memory by {} KiB", rise / 1024);
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 
 use super::CopyOwner;
+use super::large_copies::LargeCopies;
 use crate::spool::MessageId;
 use crate::spool::db::record::MessageRecord;
 
@@ -54,8 +55,15 @@ pub struct FinishedMessage {
 
 /// The frames of one connection from another node, in order. After one that was refused no later one is stored, because
 /// a message could lack a part.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct FrameStream {
+    pub(super) source: FrameSource,
+    pub(super) large: LargeCopies,
+}
+
+/// The stream that a frame belongs to.
+#[derive(Clone, Debug)]
+pub(in crate::spool) struct FrameSource {
     pub(in crate::spool) owner: CopyOwner,
     is_broken: Arc<AtomicBool>,
 }
@@ -64,9 +72,11 @@ impl FrameStream {
     /// Begins with messages of `owner`.
     #[must_use]
     pub fn new(owner: CopyOwner) -> Self {
-        Self { owner, is_broken: Arc::default() }
+        Self { source: FrameSource { owner, is_broken: Arc::default() }, large: LargeCopies::default() }
     }
+}
 
+impl FrameSource {
     pub(in crate::spool) fn break_off(&self) {
         self.is_broken.store(true, Ordering::SeqCst);
     }

@@ -6,6 +6,7 @@ pub(super) mod frame;
 pub(super) mod frame_queue;
 #[cfg(test)]
 mod held_tests;
+mod large_copies;
 pub(super) mod membership;
 pub(super) mod records;
 pub(super) mod replication;

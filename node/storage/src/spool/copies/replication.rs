@@ -196,14 +196,20 @@ impl Copies<'_> {
     /// Stores what another node sent. The returned channel has the result: with `Ok` it is durable.
     ///
     /// # Errors
-    /// When the spool is closed.
+    /// When the spool is closed, or a file for a large message cannot be written.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: the stream must be dropped afterwards.
     pub async fn store_frame(
         self,
-        stream: &FrameStream,
-        frame: Frame,
+        stream: &mut FrameStream,
+        mut frame: Frame,
     ) -> Result<oneshot::Receiver<Result<(), SpoolError>>, SpoolError> {
         let (done, answer) = oneshot::channel();
-        let stream = stream.clone();
+        if !stream.source.is_broken() {
+            stream.large.divert(self, &mut frame).await.inspect_err(|_| stream.source.break_off())?;
+        }
+        let stream = stream.source.clone();
         self.spool.committer.send(Change::StoreFrame { stream, frame, done }).await?;
         Ok(answer)
     }
@@ -253,7 +259,11 @@ impl Copies<'_> {
         let record = match part {
             CopyPart::Chunk { id, chunk, bytes } => {
                 copies.note_arriving(id);
-                return self.spool.change(|done| Change::Chunk { id, chunk, bytes: bytes.into(), done }).await.map(|()| false);
+                return self
+                    .spool
+                    .change(|done| Change::Chunk { id, chunk, bytes: bytes.into(), done })
+                    .await
+                    .map(|()| false);
             }
             CopyPart::Record(record) => {
                 MessageRecord::decode(&record).map_err(|error| SpoolError::Encode(error.to_string()))?

@@ -57,7 +57,7 @@ pub(super) async fn copy_until(
 
 pub(in crate::spool) async fn copy(frame: Frame, link: &CopyLink, second: &Spool) {
     let number = frame.number;
-    second.copies().store_frame(&FrameStream::new(OWNER), frame).await.unwrap().await.unwrap().unwrap();
+    second.copies().store_frame(&mut FrameStream::new(OWNER), frame).await.unwrap().await.unwrap().unwrap();
     link.confirm(number);
 }
 
@@ -200,17 +200,17 @@ async fn no_frame_follows_a_refused_one() {
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
     let link = first.copies().open_link(1).await.unwrap().unwrap();
     let (_, _committed) = send(&first, &vec![b'x'; CHUNK_BYTES + 10], ShadowPolicy::Prefer).await;
-    let stream = FrameStream::new(OWNER);
+    let mut stream = FrameStream::new(OWNER);
     let (done, answer) = oneshot::channel();
     let frame = link.next().await.unwrap();
     assert!(frame.has_new());
-    let refused = Change::StoreFrame { stream: stream.clone(), frame, done };
+    let refused = Change::StoreFrame { stream: stream.source.clone(), frame, done };
     assert!(refused.refuse_message(&SpoolError::NoRoom).is_none(), "the disk was full for a moment");
     assert_eq!(answer.await.unwrap(), Err(SpoolError::NoRoom));
     while link.next().await.is_some_and(|frame| frame.records.is_empty()) {}
     let (_, mut committed) = send(&first, b"scan\r\n", ShadowPolicy::Prefer).await;
     let next = link.next().await.unwrap();
-    let stored = second.copies().store_frame(&stream, next).await.unwrap().await.unwrap();
+    let stored = second.copies().store_frame(&mut stream, next).await.unwrap().await.unwrap();
     assert_eq!(stored, Err(SpoolError::NoRoom), "a message could lack a part");
     assert!(second.copies().count().await.unwrap().is_empty() && committed.try_recv().is_err());
 }

@@ -92,6 +92,8 @@ pub(in crate::spool) struct Counters {
     pub(in crate::spool) copy_bytes: AtomicU64,
     /// Size of the delivered messages that are kept for resending.
     pub(in crate::spool) retained_bytes: AtomicU64,
+    /// Table files begun for parts of large copies.
+    pub(in crate::spool) copy_files: AtomicU64,
     /// Bytes deleted since the last compaction.
     pub(in crate::spool) freed_bytes: AtomicU64,
     /// Start of the synced write in progress, as milliseconds since `opened` plus one; 0 if there is none.

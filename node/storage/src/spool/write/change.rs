@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::message_update::{MessageUpdate, UpdateResult};
 use super::write_batch::BatchBuilder;
-use crate::spool::copies::frame::{FinishedMessage, Frame, FrameStream};
+use crate::spool::copies::frame::{FinishedMessage, Frame, FrameSource};
 use crate::spool::db::recent_cache::CachedBody;
 use crate::spool::db::record::{Held, Redirect};
 use crate::spool::{MessageId, MessageRecord, SpoolError};
@@ -57,7 +57,7 @@ pub(in crate::spool) enum Change {
     /// A message is damaged and goes to quarantine.
     Quarantine { id: MessageId, at_ms: i64, reason: String, done: Answer<bool> },
     /// Another node sent changes of its messages.
-    StoreFrame { stream: FrameStream, frame: Frame, done: Answer<()> },
+    StoreFrame { stream: FrameSource, frame: Frame, done: Answer<()> },
     /// The node with the copies lacks these messages, or the ends of others. Answered when it has them.
     SendCopies { messages: Vec<CopyToSend>, finished: Vec<FinishedMessage>, done: Answer<bool> },
     /// It gets a batch of its own: it reads all earlier changes from the database, and leaves nothing if it fails.

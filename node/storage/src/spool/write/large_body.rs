@@ -6,6 +6,7 @@
 //! lacks its chunks. A file that was not ingested is removed.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -47,7 +48,17 @@ pub(in crate::spool) struct LargeBody {
 impl LargeBody {
     /// Creates the file. Blocking.
     pub(in crate::spool) fn create(store: Arc<Store>, id: MessageId) -> Result<Self, SpoolError> {
-        let path = store.db.path().join(format!("{FILE_PREFIX}{id}"));
+        Self::create_named(&format!("{FILE_PREFIX}{id}"), store, id)
+    }
+
+    /// Creates a file for a part of a copy. An old connection may still write another for the same copy. Blocking.
+    pub(in crate::spool) fn create_for_copy(store: Arc<Store>, id: MessageId) -> Result<Self, SpoolError> {
+        let number = store.counters.copy_files.fetch_add(1, Ordering::Relaxed);
+        Self::create_named(&format!("{FILE_PREFIX}copy-{number}"), store, id)
+    }
+
+    fn create_named(name: &str, store: Arc<Store>, id: MessageId) -> Result<Self, SpoolError> {
+        let path = store.db.path().join(name);
         let large = Self { writer: SstFileWriter::create(options()), path, store, id, is_whole: false };
         large.writer.open(&large.path).map_err(|error| large.store.write_error(&error))?;
         Ok(large)
