@@ -86,7 +86,7 @@ fn upgrade_under_load(old: &Path, level: u32) {
             let at = Instant::now();
             restarts += 1;
             // Large enough for table files on both nodes, once from each version.
-            let lines = if matches!(restarts, 2 | 4) { 140_000 } else { 1 };
+            let lines = if matches!(restarts, 3 | 4) { 140_000 } else { 1 };
             waiting.push(send_waiting(cluster, index, restarts, lines));
             restart(cluster, index, program);
             change_everything(cluster, index, restarts, level);
