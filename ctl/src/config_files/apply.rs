@@ -243,11 +243,13 @@ pub(super) async fn make(client: &mut Client, console: &Console, plan: &Plan, ma
     let mut steps_left: BTreeMap<&Id, usize> = BTreeMap::new();
     plan.steps.iter().for_each(|step| *steps_left.entry(&step.id).or_default() += 1);
     let width = plan.objects.iter().map(|object| called(&object.id).chars().count()).max().unwrap_or_default();
-    for (index, Step { id, change, .. }) in plan.steps.iter().enumerate() {
-        let change = ConfigurationChange { change: Some(change.clone()) };
-        let request = ChangeConfigurationRequest { changes: vec![change], dry_run: false };
+    let kinds: BTreeMap<&Id, &str> = plan.objects.iter().map(|object| (&object.id, object.change)).collect();
+    let steps: Vec<(usize, &Step)> = plan.steps.iter().enumerate().collect();
+    for together in steps.chunk_by(|_, (index, _)| plan.joined.contains(index)) {
+        let changes = together.iter().map(|(_, step)| ConfigurationChange { change: Some(step.change.clone()) });
+        let request = ChangeConfigurationRequest { changes: changes.collect(), dry_run: false };
         let reply = client.write(async |mut admin| admin.change_configuration(request.clone()).await).await;
-        let reply = reply.map_err(|failure| stopped(failure, plan, index))?;
+        let reply = reply.map_err(|failure| stopped(failure, plan, together.first().map_or(0, |(index, _)| *index)))?;
         for written in reply.results.into_iter().filter_map(|result| result.write) {
             made.revisions.push(written.revision);
             made.written.revision = written.revision;
@@ -255,11 +257,12 @@ pub(super) async fn make(client: &mut Client, console: &Console, plan: &Plan, ma
             made.written.warnings.extend(written.warnings.into_iter().filter(|warning| is_news(warning)));
             made.written.gains.extend(written.gains);
         }
-        let left = steps_left.entry(id).or_default();
-        *left = left.saturating_sub(1);
-        if *left == 0 && matches!(console.out.format, Format::Table | Format::Wide) {
-            let change = plan.objects.iter().find(|object| object.id == *id).map_or("changed", |object| object.change);
-            output::text(&format!("{:<width$}   {change}\n", called(id)))?;
+        for (_, Step { id, .. }) in together {
+            let left = steps_left.entry(id).or_default();
+            *left = left.saturating_sub(1);
+            if *left == 0 && matches!(console.out.format, Format::Table | Format::Wide) {
+                output::text(&format!("{:<width$}   {}\n", called(id), kinds.get(id).unwrap_or(&"changed")))?;
+            }
         }
     }
     Ok(())

@@ -90,6 +90,8 @@ pub(super) struct Plan {
     pub(super) objects: Vec<Planned>,
     /// In the order in which they are made.
     pub(super) steps: Vec<Step>,
+    /// Places of the steps that the cluster makes in one change with the step before. The trial finds them.
+    pub(super) joined: BTreeSet<usize>,
     /// What only the cluster has, and stays.
     pub(super) left: Vec<String>,
     /// New objects without a secret.

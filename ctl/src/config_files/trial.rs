@@ -88,7 +88,7 @@ async fn ask(
 
 fn settle(plan: &mut Plan, results: Vec<Option<ConfigurationChangeResult>>) -> Tried {
     let mut tried = Tried::default();
-    let mut steps = Vec::new();
+    let (mut steps, mut revision) = (Vec::new(), None);
     for (step, result) in std::mem::take(&mut plan.steps).into_iter().zip(results) {
         let ConfigurationChangeResult { write, problem } = result.unwrap_or_default();
         if let Some(problem) = problem {
@@ -97,6 +97,9 @@ fn settle(plan: &mut Plan, results: Vec<Option<ConfigurationChangeResult>>) -> T
         if let Some(write) = write {
             if !write.changed {
                 continue;
+            }
+            if revision.replace(write.revision) == Some(write.revision) {
+                plan.joined.insert(steps.len());
             }
             tried.warnings.extend(write.warnings.into_iter().filter(|warning| is_news(warning)));
             tried.gains.extend(write.gains);

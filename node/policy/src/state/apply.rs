@@ -14,7 +14,6 @@ use super::changes::connectors::{
 use super::changes::members::{
     add_front, add_member, put_identity_key, remove_member, set_member, set_member_state, update_member,
 };
-use super::changes::narrow;
 use super::changes::queue_rules;
 use super::changes::refresh_token;
 use super::changes::removed;
@@ -23,6 +22,7 @@ use super::changes::sign_ins;
 use super::changes::{address_maps, administrators};
 use super::changes::{alerts, dkim};
 use super::changes::{directories, fronts};
+use super::changes::{many_connectors, narrow};
 use super::history;
 use super::refusals::{denied, exists, invalid, not_found, revision_moved, uninitialised};
 use super::settings;
@@ -130,6 +130,7 @@ impl Change {
             Self::PutConnector { create, connector, ranges } => {
                 put_connector(state, command, revision, *create, connector, ranges.as_deref())
             }
+            Self::CreateConnectors { connectors } => many_connectors::create(state, command, revision, connectors),
             Self::DeleteConnector { name } => delete_connector(state, command, name),
             Self::AddAllowlistEntries { connector, entries } => {
                 add_allowlist_entries(state, command, revision, connector, entries)

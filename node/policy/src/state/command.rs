@@ -86,6 +86,10 @@ pub enum Change {
         /// The whole set of ranges.
         ranges: Option<Vec<RemoteIpRange>>,
     },
+    /// Creates all of these connectors with their ranges, or none.
+    CreateConnectors {
+        connectors: Vec<(ReceiveConnector, Vec<RemoteIpRange>)>,
+    },
     /// Deletes a connector and its ranges.
     DeleteConnector {
         name: String,

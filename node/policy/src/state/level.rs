@@ -120,6 +120,7 @@ impl Change {
             | Self::PutAddressRules { .. }
             | Self::AdmitBySecret(_)
             | Self::AllowAgain { .. }
+            | Self::CreateConnectors { .. }
             | Self::CreateCredentials { .. }
             | Self::Undo { .. }
             | Self::PutSignIn(_)

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use posthouse_policy::state::{Change, ClusterState, StateView};
+use posthouse_policy::state::{Change, ClusterState, HISTORY_OBJECTS_PER_CHANGE_MAX, StateView};
 use posthouse_proto::v1::{self, configuration_change::Change as Requested};
 use tonic::Status;
 
@@ -13,6 +13,12 @@ use crate::admin::context::Context;
 use crate::admin::problem::{carried, reject};
 use crate::admin::rights::Right;
 use crate::admin::write::{Actor, Trial, write};
+
+/// So many new connectors in a row share a change, because each change takes time for all connectors of the cluster.
+/// Fewer get a revision each.
+const TOGETHER_MIN: usize = 50;
+/// The connectors of one change are compared with each other.
+const TOGETHER_MAX: usize = 250;
 
 /// The right that a request needs: to try new ranges, the same as to add them.
 pub(in crate::admin) fn right_for(view: &StateView, request: &v1::ChangeConfigurationRequest) -> Right {
@@ -39,22 +45,38 @@ pub(in crate::admin) async fn change(
     }
     let mut results = Vec::with_capacity(request.changes.len());
     let mut about_state = BTreeSet::new();
-    for change in request.changes {
-        results.push(match one(context, &actor, change.change).await {
+    let mut alone_until = 0;
+    while let Some(rest @ [next, ..]) = request.changes.get(results.len()..) {
+        let together = if results.len() < alone_until { Vec::new() } else { new_connectors(context, rest) };
+        let written = match together.is_empty() {
+            true => one(context, &actor, next.change.clone()).await,
+            false => connector::create_all(context, &actor, &together).await,
+        };
+        match written {
             Ok(write) => {
                 if request.dry_run && !write.warnings.is_empty() {
                     let holding = lasting_warnings(&actor.view(context).state);
                     about_state.extend(write.warnings.iter().filter(|warning| holding.contains(*warning)).cloned());
                 }
-                v1::ConfigurationChangeResult { write: Some(write), problem: None }
+                let (revision, changed, dry_run) = (write.revision, write.changed, write.dry_run);
+                let others = together.iter().skip(1).map(|_| v1::WriteReply {
+                    revision,
+                    changed,
+                    dry_run,
+                    ..Default::default()
+                });
+                let writes = std::iter::once(write).chain(others);
+                results.extend(writes.map(|write| v1::ConfigurationChangeResult { write: Some(write), problem: None }));
             }
-            Err(status) if request.dry_run => {
+            Err(status) if !request.dry_run => return Err(status),
+            // Finds out which of them are refused.
+            Err(_) if !together.is_empty() => alone_until = results.len() + together.len(),
+            Err(status) => {
                 let problem = carried(&status)
                     .unwrap_or_else(|| v1::Problem { message: status.message().to_owned(), ..v1::Problem::default() });
-                v1::ConfigurationChangeResult { write: None, problem: Some(problem) }
+                results.push(v1::ConfigurationChangeResult { write: None, problem: Some(problem) });
             }
-            Err(status) => return Err(status),
-        });
+        }
         // A trial has no other point at which it waits.
         tokio::task::yield_now().await;
     }
@@ -66,6 +88,23 @@ pub(in crate::admin) async fn change(
         write.warnings.retain(|warning| !outdated_warnings.contains(warning));
     }
     Ok(v1::ChangeConfigurationReply { results, outdated_warnings })
+}
+
+/// The first of `changes` if they are new connectors that share a change: no more than the history can undo.
+fn new_connectors<'a>(context: &Context, changes: &'a [v1::ConfigurationChange]) -> Vec<&'a v1::PutConnectorRequest> {
+    let (mut found, mut objects) = (Vec::<&v1::PutConnectorRequest>::new(), 0);
+    for change in changes.iter().take(TOGETHER_MAX) {
+        let Some(Requested::PutConnector(request)) = &change.change else { break };
+        let ranges = request.connector.as_ref().and_then(|connector| connector.remote_ip_ranges.as_ref());
+        objects += 1 + ranges.map_or(0, |ranges| ranges.values.len());
+        let is_alike = found.first().is_none_or(|first| first.options == request.options);
+        if !request.create || !is_alike || objects > HISTORY_OBJECTS_PER_CHANGE_MAX {
+            break;
+        }
+        found.push(request);
+    }
+    let is_supported = || context.view().state.supports(&Change::CreateConnectors { connectors: Vec::new() });
+    if found.len() >= TOGETHER_MIN && is_supported() { found } else { Vec::new() }
 }
 
 /// The warnings that describe a state, and not the change that led to it.

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use posthouse_policy::connector::ReceiveConnector;
-use posthouse_policy::state::Change;
+use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
+use posthouse_policy::state::{Change, ClusterState};
 use posthouse_proto::v1;
 use tonic::Status;
 
 use super::connector_fields;
 use crate::admin::context::Context;
 use crate::admin::convert;
-use crate::admin::write::{Actor, merged_write};
+use crate::admin::write::{Actor, merged_write, write};
 
 /// Creates a connector, or changes the parameters that the request names.
 pub(in crate::admin) async fn put(
@@ -20,25 +20,55 @@ pub(in crate::admin) async fn put(
 ) -> Result<v1::WriteReply, Status> {
     let v1::PutConnectorRequest { connector, create, options } = request;
     let from = connector.unwrap_or_default();
-    let ranges = match &from.remote_ip_ranges {
-        Some(list) => Some(convert::ranges(&list.values)?),
-        None => None,
-    };
     merged_write!(context, actor, options, |view| {
-        let found = view.state.connectors.get(&from.name);
-        let base = match found {
-            Some(found) if !create => (*found.value).clone(),
-            _ => ReceiveConnector::new(from.name.clone()),
-        };
-        let mut connector = Box::new(connector_fields::merge_connector(base, &from)?);
-        if let Some(wanted) = from.tls_certificate_name.as_deref().filter(|wanted| !wanted.is_empty()) {
-            connector.tls_certificate_name = Some(super::tls::certificate_name(&view.state, wanted)?);
-        }
-        let (ranges, mut warnings) = ranges.clone().map_or((None, vec![]), |(ranges, said)| (Some(ranges), said));
-        warnings.extend(from.fqdn.as_deref().and_then(|fqdn| name_of_client(context, fqdn)));
-        let revision = found.filter(|_| !create).map(|found| found.revision);
-        (Change::PutConnector { create, connector, ranges }, revision, warnings)
+        let found = view.state.connectors.get(&from.name).filter(|_| !create);
+        let Merged { connector, ranges, warnings } = merge(context, &view.state, found.map(|old| &*old.value), &from)?;
+        let change = Change::PutConnector { create, connector: Box::new(connector), ranges };
+        (change, found.map(|found| found.revision), warnings)
     })
+}
+
+/// Creates all connectors in one change, or none. The requests have the same options.
+pub(super) async fn create_all(
+    context: &Context,
+    actor: &Actor,
+    requests: &[&v1::PutConnectorRequest],
+) -> Result<v1::WriteReply, Status> {
+    let (view, mut connectors, mut all_warnings) = (actor.view(context), Vec::new(), Vec::new());
+    for request in requests {
+        let from = request.connector.clone().unwrap_or_default();
+        let Merged { connector, ranges, warnings } = merge(context, &view.state, None, &from)?;
+        connectors.push((connector, ranges.unwrap_or_default()));
+        all_warnings.extend(warnings);
+    }
+    let options = requests.first().and_then(|request| request.options.clone());
+    write(context, actor, options, Change::CreateConnectors { connectors }, all_warnings).await
+}
+
+/// A connector as a request wants it.
+struct Merged {
+    connector: ReceiveConnector,
+    /// `None` keeps its ranges.
+    ranges: Option<Vec<RemoteIpRange>>,
+    warnings: Vec<String>,
+}
+
+/// Sets the parameters that `from` names on `found`, or on a new connector.
+fn merge(
+    context: &Context,
+    state: &ClusterState,
+    found: Option<&ReceiveConnector>,
+    from: &v1::Connector,
+) -> Result<Merged, Status> {
+    let ranges = from.remote_ip_ranges.as_ref().map(|list| convert::ranges(&list.values)).transpose()?;
+    let base = found.cloned().unwrap_or_else(|| ReceiveConnector::new(from.name.clone()));
+    let mut connector = connector_fields::merge_connector(base, from)?;
+    if let Some(wanted) = from.tls_certificate_name.as_deref().filter(|wanted| !wanted.is_empty()) {
+        connector.tls_certificate_name = Some(super::tls::certificate_name(state, wanted)?);
+    }
+    let (ranges, mut warnings) = ranges.map_or((None, vec![]), |(ranges, said)| (Some(ranges), said));
+    warnings.extend(from.fqdn.as_deref().and_then(|fqdn| name_of_client(context, fqdn)));
+    Ok(Merged { connector, ranges, warnings })
 }
 
 /// Warns if a client has the name that a connector is about to use. Mail servers refuse a server with their own name,

@@ -77,6 +77,29 @@ fn apply_names_the_limit_of_connectors_at_once() {
     assert!(code == 1 && refusal.contains("10001 connectors") && refusal.contains("limit is 10000"), "{refusal}");
 }
 
+#[test]
+fn many_new_connectors_share_changes_and_pass_the_guard() {
+    let cluster = TestCluster::start();
+    let file = cluster.path().join("many.toml");
+    let apply = ["apply", "-f", file.to_str().unwrap(), "--yes"];
+    let connector = |n: u32| format!("[connector.c{n:03}]\nfrom = \"10.0.{}.{}\"\n", n / 256, n % 256);
+    let many: String = (0..310).map(connector).collect();
+    let open = "[connector.c100-open]\nfrom = \"8.0.0.0/8\"\ntemplate = \"anonymous-relay\"\n";
+    std::fs::write(&file, format!("{many}{open}")).unwrap();
+    let (_, refusal) = cluster.ctl.fails(&apply);
+    assert!(refusal.contains("c100-open") && refusal.contains("open relay"), "{refusal}");
+    assert!(!refusal.contains("also refused"), "{refusal}");
+
+    std::fs::write(&file, many).unwrap();
+    assert_eq!(cluster.ctl.ok(&apply).lines().filter(|line| line.ends_with("   created")).count(), 310);
+    cluster.ctl.ok(&["diff", "-f", apply[2]]);
+    let history = cluster.ctl.ok(&["history", "list", "--limit", "2"]);
+    assert!(history.contains("created 250 connectors") && history.contains("created 60 connectors"), "{history}");
+    cluster.ctl.ok(&["history", "undo", "last", "--yes"]);
+    cluster.ctl.ok(&["connector", "show", "c249"]);
+    cluster.ctl.fails(&["connector", "show", "c250"]);
+}
+
 /// Imports into `relay.d`, and returns the words of the task's command that has `part`.
 fn advice(cluster: &TestCluster, import: &[&str], part: &str) -> Vec<String> {
     let out = cluster.path().join("relay.d");

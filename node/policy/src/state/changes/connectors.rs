@@ -47,13 +47,8 @@ pub(in crate::state) fn put_connector(
             format!("choose one of posthousectl domain list, or first: posthousectl domain add {domain}"),
         ));
     }
-    if create && state.connectors.len() >= CONNECTORS_MAX {
-        return Err(denied(
-            "PH-CONN-006",
-            "the cluster has too many connectors",
-            format!("the limit is {CONNECTORS_MAX}"),
-            "delete an unused one, or add the addresses to a connector with the same settings",
-        ));
+    if create {
+        check_count(state.connectors.len() + 1)?;
     }
     let old = state.allowlist.get(name).cloned().unwrap_or_default();
     let mut entries = old.clone();
@@ -131,6 +126,19 @@ pub(in crate::state) fn put_connector(
     warnings.extend(lost_rights);
     let verb = if create { "created" } else { "changed" };
     Ok(Done { touched, warnings, gains: gained, what: format!("{verb} connector {name}"), assigned: None })
+}
+
+/// Refuses a change after which the cluster would have so many connectors, if they are too many.
+pub(super) fn check_count(connectors: usize) -> Result<(), Refusal> {
+    if connectors <= CONNECTORS_MAX {
+        return Ok(());
+    }
+    Err(denied(
+        "PH-CONN-006",
+        "the cluster has too many connectors",
+        format!("the limit is {CONNECTORS_MAX}"),
+        "delete an unused one, or add the addresses to a connector with the same settings",
+    ))
 }
 
 /// Checks the connector by itself and its certificate.

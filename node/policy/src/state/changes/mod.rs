@@ -8,6 +8,7 @@ pub(super) mod connectors;
 pub(super) mod directories;
 pub(super) mod dkim;
 pub(super) mod fronts;
+pub(super) mod many_connectors;
 pub(super) mod members;
 pub(super) mod narrow;
 pub(super) mod queue_rules;
