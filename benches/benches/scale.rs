@@ -64,14 +64,12 @@ impl Bench<'_> {
         began.elapsed().as_secs_f64()
     }
 
-    /// Applies configuration files to a new node.
-    fn configured(&self, texts: &[String], change: &str) -> Result<Figures> {
+    /// Applies a configuration file to a new node.
+    fn configured(&self, text: &str, change: &str) -> Result<Figures> {
         let (node, file) = (self.node()?, self.dir.join("configuration.toml"));
-        let (before, mut seconds) = (megabytes(&node), 0.0);
-        for text in texts {
-            std::fs::write(&file, text)?;
-            seconds += self.command(&format!("apply --yes -f {}", file.display()));
-        }
+        std::fs::write(&file, text)?;
+        let before = megabytes(&node);
+        let seconds = self.command(&format!("apply --yes -f {}", file.display()));
         Ok(vec![
             ("apply, s", seconds),
             ("more memory, MB", megabytes(&node) - before),
@@ -110,23 +108,18 @@ fn connections(bench: &Bench<'_>, count: u32) -> Result<Figures> {
 fn connectors(bench: &Bench<'_>, count: u32) -> Result<Figures> {
     let table =
         |number| format!("[connector.c{number}]\nfrom = [\"{}/29\"]\n", Ipv4Addr::from((10 << 24) + number * 8));
-    let tables: Vec<String> = (0..count).map(table).collect();
-    // All at once would take longer than posthousectl waits.
-    bench.configured(
-        &tables.chunks(1_000).map(<[String]>::concat).collect::<Vec<_>>(),
-        "connector set c7 --max-size 5MB",
-    )
+    bench.configured(&(0..count).map(table).collect::<String>(), "connector set c7 --max-size 5MB")
 }
 
 fn aliases(bench: &Bench<'_>, count: u32) -> Result<Figures> {
     let lines: String =
         (0..count).map(|number| format!("\"u{number}@old.example\" = \"u{number}@corp.example\"\n")).collect();
-    bench.configured(&[format!("[alias]\n{lines}")], "alias remove u7@old.example")
+    bench.configured(&format!("[alias]\n{lines}"), "alias remove u7@old.example")
 }
 
 fn devices(bench: &Bench<'_>, count: u32) -> Result<Figures> {
     let node = bench.node()?;
-    bench.command("allowlist add devices 127.1.0.0/16 --yes");
+    bench.command("allowlist add devices 127.1.0.0/16 --yes --accept-risk --reason bench");
     let (before, began) = (megabytes(&node), Instant::now());
     std::thread::scope(|scope| {
         for first in 0..SENDERS {
