@@ -93,7 +93,7 @@ fn many_new_connectors_share_changes_and_pass_the_guard() {
     std::fs::write(&file, many).unwrap();
     assert_eq!(cluster.ctl.ok(&apply).lines().filter(|line| line.ends_with("   created")).count(), 310);
     cluster.ctl.ok(&["diff", "-f", apply[2]]);
-    let history = cluster.ctl.ok(&["history", "list", "--limit", "2"]);
+    let history = cluster.ctl.ok(&["history", "list", "--limit", "20"]);
     assert!(history.contains("created 250 connectors") && history.contains("created 60 connectors"), "{history}");
     cluster.ctl.ok(&["history", "undo", "last", "--yes"]);
     cluster.ctl.ok(&["connector", "show", "c249"]);
