@@ -247,7 +247,7 @@ pub(super) async fn make(client: &mut Client, console: &Console, plan: &Plan, ma
     let steps: Vec<(usize, &Step)> = plan.steps.iter().enumerate().collect();
     for together in steps.chunk_by(|_, (index, _)| plan.joined.contains(index)) {
         let changes = together.iter().map(|(_, step)| ConfigurationChange { change: Some(step.change.clone()) });
-        let request = ChangeConfigurationRequest { changes: changes.collect(), dry_run: false };
+        let request = ChangeConfigurationRequest { changes: changes.collect(), dry_run: false, share_revisions: true };
         let reply = client.write(async |mut admin| admin.change_configuration(request.clone()).await).await;
         let reply = reply.map_err(|failure| stopped(failure, plan, together.first().map_or(0, |(index, _)| *index)))?;
         for written in reply.results.into_iter().filter_map(|result| result.write) {

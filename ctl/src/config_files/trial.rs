@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use posthouse_proto::v1::configuration_change::Change;
 use posthouse_proto::v1::{
     ChangeConfigurationRequest, ConfigurationChange, ConfigurationChangeResult, Problem, RelayGain,
 };
@@ -19,6 +20,8 @@ use crate::error::Failure;
 const REQUEST_BYTES_MAX: usize = 3 << 20;
 /// More time for each change: a password takes 20 ms to hash.
 const STEP_TIME: Duration = Duration::from_millis(50);
+/// So many new connectors share revisions, because each revision takes time for all connectors of the cluster.
+const SHARING_CONNECTORS_MIN: usize = 50;
 
 /// What the cluster said to a plan.
 #[derive(Debug, Default)]
@@ -79,7 +82,9 @@ async fn ask(
     if changes.is_empty() {
         return Ok((vec![None; steps.len()], Vec::new()));
     }
-    let request = ChangeConfigurationRequest { changes, dry_run: true };
+    let new_connectors = steps.iter().filter(|step| matches!(&step.change, Change::PutConnector(put) if put.create));
+    let share_revisions = new_connectors.count() >= SHARING_CONNECTORS_MIN;
+    let request = ChangeConfigurationRequest { changes, dry_run: true, share_revisions };
     let reply = client.read(async |mut admin| admin.change_configuration(request.clone()).await).await?;
     let mut results = reply.results.into_iter();
     let results = is_tried.into_iter().map(|is_tried| if is_tried { results.next() } else { None }).collect();

@@ -279,7 +279,11 @@ async fn try_all(
         .map(|request| ConfigurationChange { change: Some(configuration_change::Change::AddAllowlistEntries(request)) })
         .peekable();
     while changes.peek().is_some() {
-        let request = ChangeConfigurationRequest { changes: changes.by_ref().take(TRIED_MAX).collect(), dry_run: true };
+        let request = ChangeConfigurationRequest {
+            changes: changes.by_ref().take(TRIED_MAX).collect(),
+            dry_run: true,
+            share_revisions: false,
+        };
         client.set_timeout(console.global.timeout.max(TRIAL_TIME));
         let reply = client.read(async |mut admin| admin.change_configuration(request.clone()).await).await;
         client.set_timeout(console.global.timeout);

@@ -14,10 +14,7 @@ use crate::admin::problem::{carried, reject};
 use crate::admin::rights::Right;
 use crate::admin::write::{Actor, Trial, write};
 
-/// So many new connectors in a row share a change, because each change takes time for all connectors of the cluster.
-/// Fewer get a revision each.
-const TOGETHER_MIN: usize = 50;
-/// The connectors of one change are compared with each other.
+/// New connectors that share a change, at most. They are compared with each other.
 const TOGETHER_MAX: usize = 250;
 
 /// The right that a request needs: to try new ranges, the same as to add them.
@@ -45,7 +42,7 @@ pub(in crate::admin) async fn change(
     }
     let mut results = Vec::with_capacity(request.changes.len());
     let mut about_state = BTreeSet::new();
-    let mut alone_until = 0;
+    let mut alone_until = if request.share_revisions { 0 } else { usize::MAX };
     while let Some(rest @ [next, ..]) = request.changes.get(results.len()..) {
         let together = if results.len() < alone_until { Vec::new() } else { new_connectors(context, rest) };
         let written = match together.is_empty() {
@@ -104,7 +101,7 @@ fn new_connectors<'a>(context: &Context, changes: &'a [v1::ConfigurationChange])
         found.push(request);
     }
     let is_supported = || context.view().state.supports(&Change::CreateConnectors { connectors: Vec::new() });
-    if found.len() >= TOGETHER_MIN && is_supported() { found } else { Vec::new() }
+    if found.len() > 1 && is_supported() { found } else { Vec::new() }
 }
 
 /// The warnings that describe a state, and not the change that led to it.

@@ -98,6 +98,14 @@ fn many_new_connectors_share_changes_and_pass_the_guard() {
     cluster.ctl.ok(&["history", "undo", "last", "--yes"]);
     cluster.ctl.ok(&["connector", "show", "c249"]);
     cluster.ctl.fails(&["connector", "show", "c250"]);
+
+    // A revision has no more objects than the history can undo.
+    let ranges = |n: u32| (0..49).map(|host| format!("10.1.{n}.{}", 2 * host)).collect::<Vec<_>>();
+    let wide: String = (0..50).map(|n| format!("[connector.w{n:02}]\nfrom = {:?}\n", ranges(n))).collect();
+    std::fs::write(&file, wide).unwrap();
+    cluster.ctl.ok(&apply);
+    let history = cluster.ctl.ok(&["history", "list", "--limit", "2"]);
+    assert!(history.contains("created 40 connectors") && history.contains("created 10 connectors"), "{history}");
 }
 
 /// Imports into `relay.d`, and returns the words of the task's command that has `part`.
