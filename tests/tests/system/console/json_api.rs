@@ -45,6 +45,7 @@ fn scripts_call_the_service_by_https() {
         the_examples_for_curl_work,
         only_tokens_are_accepted,
         a_slip_changes_nothing,
+        changes_before_a_refused_change_stay,
         every_call_has_the_rights_of_the_token,
     }
 }
@@ -95,6 +96,21 @@ fn a_slip_changes_nothing(cluster: &TestCluster) {
 }
 
 /// With an empty request each call of the table reads, is incomplete, or is above the role. None may change anything.
+fn changes_before_a_refused_change_stay(cluster: &TestCluster) {
+    let token = token(cluster, "importer", "admin");
+    let create = |n: u32| {
+        let connector = serde_json::json!({"name": format!("c{n}"), "remote_ip_ranges": [format!("10.9.0.{n}")]});
+        serde_json::json!({"change": {"put_connector": {"create": true, "connector": connector}}})
+    };
+    // The last change repeats the first.
+    let changes: Vec<Value> = (0..50).chain([0]).map(create).collect();
+    for shares in [true, false] {
+        let body = serde_json::json!({"changes": changes, "share_revisions": shares}).to_string();
+        call(cluster, &token, "ChangeConfiguration", &body).has(409, &["c0"]);
+        assert_eq!(cluster.ctl.ok(&["connector", "list"]).contains("c49"), !shares);
+    }
+}
+
 fn every_call_has_the_rights_of_the_token(cluster: &TestCluster) {
     let token = token(cluster, "reader", "viewer");
     let listed = call(cluster, &token, "", "").all("one of: ([^\"]*)").concat();
