@@ -183,17 +183,18 @@ pub(in crate::state) fn relaying_at(
 ) -> Option<(String, RemoteIpRange)> {
     let relays = state.connectors.values().map(|found| &found.value).filter(|found| found.relays_anonymously());
     relays.into_iter().find_map(|connector| {
+        // First, because the search for the winner goes through all connectors.
+        let around = state.allowlist.get(&connector.name)?.around(range)?;
         let wins = |binding: &&Binding| {
             let winner = Listening::on(state, **binding).winner(range, now_ms);
             winner.is_some_and(|(winner, relays)| relays && winner.name == connector.name)
         };
         connector.bindings.iter().filter(|binding| binding.addr.is_ipv4() == range.is_v4()).find(wins)?;
-        let around = state.allowlist.get(&connector.name)?.around(range)?;
         Some((connector.name.clone(), around.value.range))
     })
 }
 
-/// The enabled connectors that apply to one binding.
+/// The enabled connectors that apply to one binding, in the order of their names.
 pub(super) struct Listening<'a>(Vec<(&'a ReceiveConnector, &'a Entries)>);
 
 impl<'a> Listening<'a> {
@@ -227,10 +228,12 @@ impl<'a> Listening<'a> {
     /// The relaying ranges of connectors that did not apply there before: when the last connector bound to an address
     /// is removed, the wildcard applies, possibly with narrower ranges. Ranges of `name` are already known.
     fn relaying_beyond(&self, old: &Self, name: &str) -> Vec<RemoteIpRange> {
-        let listened = |connector: &ReceiveConnector| old.0.iter().any(|(before, _)| before.name == connector.name);
-        let came = self.0.iter().filter(|(connector, _)| connector.name != name && !listened(connector));
-        let relaying = came.filter(|(connector, _)| connector.relays_anonymously());
-        relaying.flat_map(|(_, entries)| entries.keys().copied()).collect()
+        let listened = |connector: &ReceiveConnector| {
+            old.0.binary_search_by(|(before, _)| before.name.cmp(&connector.name)).is_ok()
+        };
+        let relaying = self.0.iter().filter(|(connector, _)| connector.relays_anonymously());
+        let came = relaying.filter(|(connector, _)| connector.name != name && !listened(connector));
+        came.flat_map(|(_, entries)| entries.keys().copied()).collect()
     }
 
     /// The connector with the smallest range around `range`, and whether anonymous clients may relay there.
