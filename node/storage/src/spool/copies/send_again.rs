@@ -1,6 +1,7 @@
 //! Sends what lies in the spool to other nodes: messages to the one that has the copies, and copies to the one that
 //! takes them over. Each is verified first: a damaged one must not replace a whole one, nor keep it from being fetched.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,17 +28,31 @@ enum Prepared {
     NotSent,
 }
 
-/// A message of this node with its last chunk. Blocking.
-fn read_verified(store: &Store, id: MessageId) -> Result<Option<(MessageRecord, Vec<u8>)>, SpoolError> {
+/// A message with its last chunk; `None` if it is finished.
+type Verified = Result<Option<(MessageRecord, Vec<u8>)>, SpoolError>;
+
+/// Reads the first of `ids`, and more while they are small: a change of threads costs more than such a read. Blocking.
+fn read_some(store: &Store, ids: &[MessageId]) -> VecDeque<Verified> {
+    let (mut read, mut bytes) = (VecDeque::new(), 0);
+    for id in ids {
+        let found = read_verified(store, *id);
+        bytes += found.as_ref().ok().and_then(Option::as_ref).map_or(0, |(record, _)| record.length);
+        let is_enough = found.is_err() || bytes >= CHUNK_BYTES as u64;
+        read.push_back(found);
+        if is_enough {
+            break;
+        }
+    }
+    read
+}
+
+/// Reads a message of this node. Blocking.
+fn read_verified(store: &Store, id: MessageId) -> Verified {
     store.copied_record(id)?.map(|record| store.read_back(&record).map(|last| (record, last))).transpose()
 }
 
 /// The copy for `owner`, or else any record of a message, with the last chunk. Blocking.
-fn read_verified_copy(
-    store: &Store,
-    id: MessageId,
-    owner: Option<CopyOwner>,
-) -> Result<Option<(MessageRecord, Vec<u8>)>, SpoolError> {
+fn read_verified_copy(store: &Store, id: MessageId, owner: Option<CopyOwner>) -> Verified {
     let record = match owner {
         Some(owner) => store.copy(id, owner)?.map(|copy| MessageRecord::decode(&copy.record).ok()),
         None => store.records_of(id)?.into_iter().find_map(|found| found.record).map(Some),
@@ -60,8 +75,13 @@ impl Copies<'_> {
     pub async fn send(self, ids: Vec<MessageId>, finished: Vec<FinishedMessage>) -> Result<bool, SpoolError> {
         let (mut messages, mut is_everything) = (Vec::new(), true);
         let (mut bytes, mut ends) = (0, Some(finished));
-        for id in ids {
-            match self.prepare(id).await {
+        let (ids, mut read) = (Arc::new(ids), VecDeque::new());
+        for (place, &id) in ids.iter().enumerate() {
+            if read.is_empty() {
+                let (store, ids) = (Arc::clone(&self.spool.store), Arc::clone(&ids));
+                read = run_blocking(move || read_some(&store, &ids[place..])).await;
+            }
+            match self.prepare(id, read.pop_front().expect("at least one message was read")).await {
                 Ok(Prepared::Ready(message)) => {
                     // The chunks of a large message are sent, and count only with its record.
                     bytes += if message.sent_on.is_some() { CHUNK_BYTES * 2 } else { message.body.len() };
@@ -117,10 +137,9 @@ impl Copies<'_> {
         Ok(send(CopyPart::Record(copy.stored()?)).await)
     }
 
-    /// Reads a message. A large one is read twice, because each chunk that is sent overwrites the one there.
-    async fn prepare(self, id: MessageId) -> Result<Prepared, SpoolError> {
-        let store = Arc::clone(&self.spool.store);
-        let Some((record, body)) = run_blocking(move || read_verified(&store, id)).await? else {
+    /// Sends the chunks of a large message. It is read twice, because each chunk that is sent overwrites the one there.
+    async fn prepare(self, id: MessageId, read: Verified) -> Result<Prepared, SpoolError> {
+        let Some((record, body)) = read? else {
             return Ok(Prepared::Gone);
         };
         if record.chunks <= 1 {
