@@ -4,9 +4,9 @@ use crate::Error;
 
 /// Defines a type whose setters do nothing.
 macro_rules! without_effect {
-    ($name:ident: $($setter:ident($value:ty)),*) => {
+    ($name:ident: $($setter:ident($($value:ty)?)),*) => {
         impl $name {
-            $(pub fn $setter(&mut self, _: $value) {})*
+            $(pub fn $setter(&mut self $(, _: $value)?) {})*
         }
     };
 }
@@ -34,7 +34,7 @@ without_effect!(Options:
 
 #[derive(Default)]
 pub struct BlockBasedOptions(());
-without_effect!(BlockBasedOptions: set_block_cache(&Cache), set_block_size(usize));
+without_effect!(BlockBasedOptions: disable_cache(), set_block_cache(&Cache), set_block_size(usize));
 
 #[derive(Default)]
 pub struct CompactOptions(());

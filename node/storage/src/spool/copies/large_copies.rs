@@ -109,7 +109,7 @@ mod tests {
 
     fn chunks_in(spool: &Spool, property: &str) -> u64 {
         let body = spool.store.family(BODY).unwrap();
-        spool.store.db.property_int_value_cf(&body, property).unwrap().unwrap() / CHUNK_BYTES as u64
+        spool.store.db.property_int_value_cf(&body, property).unwrap().unwrap_or(0) / CHUNK_BYTES as u64
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -121,6 +121,7 @@ mod tests {
         let (id, committed) = send(&first, &body, ShadowPolicy::Require).await;
         copy_during(committed, &link, &second).await.unwrap().unwrap();
         assert_eq!(chunks_in(&second, "rocksdb.live-sst-files-size"), 2 * FILE_CHUNKS as u64);
+        assert_eq!(chunks_in(&second, "rocksdb.block-cache-usage"), 0);
         assert_eq!(second.verify().await.map(|_| second.copies().flawed()), Some(Vec::new()));
 
         // The first run is stored already. RocksDB refuses the file that would mend the second.

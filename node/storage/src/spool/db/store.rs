@@ -415,6 +415,10 @@ fn body_options() -> Options {
     options.set_enable_blob_gc(true);
     // Upkeep raises it while there is free space.
     options.set_blob_gc_age_cutoff(0.0);
+    // Content is read once. RocksDB would cache the first and the last chunk of each file that it ingests.
+    let mut blocks = BlockBasedOptions::default();
+    blocks.disable_cache();
+    options.set_block_based_table_factory(&blocks);
     options.set_max_compaction_bytes(COMPACTION_BYTES_MAX);
     options
 }
