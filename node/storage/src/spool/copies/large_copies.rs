@@ -16,12 +16,12 @@ use crate::spool::db::store::{BODY, chunk_key};
 use crate::spool::write::large_body::LargeBody;
 use crate::spool::{Copies, MessageId, SpoolError};
 
-/// Chunks of a copy that go through the log, 6 MiB.
-const LOGGED_CHUNKS: u32 = small_in_simulation(24, 2) as u32;
-/// Chunks of one file, 4 MiB.
-const FILE_CHUNKS: usize = small_in_simulation(16, 2);
+/// Chunks of a copy that go through the log, 4 MiB. So do the last chunks, which fill no file.
+const LOGGED_CHUNKS: u32 = small_in_simulation(16, 2) as u32;
+/// Chunks of one file, 2 MiB.
+const FILE_CHUNKS: usize = small_in_simulation(8, 2);
 /// Chunks of all messages that gather. Further ones go through the log.
-const GATHERED_CHUNKS_MAX: usize = 8 * FILE_CHUNKS;
+const GATHERED_CHUNKS_MAX: usize = 16 * FILE_CHUNKS;
 
 /// Chunks of one connection that are not written yet. Nothing depends on them before their record is stored.
 #[derive(Debug, Default)]
