@@ -10,4 +10,5 @@ fn the_allocator_has_its_settings() {
     let output = command.arg("--version").env("MALLOC_CONF", "stats_print:true").output();
     let said = String::from_utf8(output.unwrap().stderr).unwrap();
     assert!(said.contains("opt.background_thread: true"), "{said}");
+    assert!(said.contains("opt.oversize_threshold: 131072"), "{said}");
 }
