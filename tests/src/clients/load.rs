@@ -17,6 +17,8 @@ pub type Digest = [u8; 32];
 
 /// The first field of every message; its value is the id.
 pub const FIRST_FIELD: &str = "X-Ledger: ";
+/// Size of a message that gets a file of its own, on its node and on the shadow.
+pub const WITH_FILE_BYTES: usize = 6_700_000;
 /// Minimum rate in messages per second; a slower run is not a valid test.
 pub const MESSAGES_PER_SECOND: f64 = 50.0;
 
@@ -273,6 +275,7 @@ fn size(dice: &mut Dice) -> usize {
         0..70 => 200 + dice.roll(3_000) as usize,
         70..92 => 4_000 + dice.roll(60_000) as usize,
         92..99 => 200_000 + dice.roll(400_000) as usize,
+        _ if dice.roll(5) == 0 => WITH_FILE_BYTES,
         _ => 1_200_000 + dice.roll(1_000_000) as usize,
     }
 }

@@ -15,6 +15,8 @@ use super::write::upkeep;
 use super::*;
 
 pub(super) const NOW: i64 = 1_795_000_000_000;
+/// Size of a message that the cache does not take, so that it gets a file of its own.
+pub(super) const WITH_FILE_BYTES: usize = 26 * CHUNK_BYTES;
 
 pub(super) fn new_message(recipients: &[&str]) -> NewMessage {
     NewMessage {
@@ -313,17 +315,19 @@ fn arriving(dir: &Path) -> usize {
 async fn a_committed_large_message_survives_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let (spool, _) = open(dir.path()).await;
-    let bytes: Vec<u8> = (0..9 * CHUNK_BYTES + 17).map(|at| u8::try_from(at % 251).unwrap()).collect();
+    let bytes: Vec<u8> = (0..WITH_FILE_BYTES + 17).map(|at| u8::try_from(at % 251).unwrap()).collect();
     let id = store_message(&spool, &bytes, &["a@x.example"]).await;
-    let exact = store_message(&spool, &bytes[..6 * CHUNK_BYTES], &["a@x.example"]).await;
+    let exact = store_message(&spool, &bytes[..WITH_FILE_BYTES], &["a@x.example"]).await;
+    let logged = store_message(&spool, &bytes[..10 * CHUNK_BYTES], &["a@x.example"]).await;
     assert_eq!(arriving(dir.path()), 0, "the database took the files over");
     let copy = tempfile::tempdir().unwrap();
     copy_dir(dir.path(), copy.path());
     assert_eq!(read(&spool, id).await.unwrap(), bytes);
     let (crashed, report) = open(copy.path()).await;
-    assert_eq!((report.kept, verified(&crashed).await.abandoned), (2, 0));
-    assert_eq!(read(&crashed, id).await.unwrap(), bytes);
-    assert_eq!(read(&crashed, exact).await.unwrap(), &bytes[..6 * CHUNK_BYTES]);
+    assert_eq!((report.kept, verified(&crashed).await.abandoned), (3, 0));
+    for (id, length) in [(id, bytes.len()), (exact, WITH_FILE_BYTES), (logged, 10 * CHUNK_BYTES)] {
+        assert!(read(&crashed, id).await.unwrap() == bytes[..length], "{length} bytes");
+    }
     crashed.update(update(id, vec![outcome(0, RecipientState::Delivered)])).await.unwrap();
     assert!(crashed.open_message(id).await.unwrap().is_none());
     assert!(crashed.store.chunk(id, 7).unwrap().is_none());
@@ -334,12 +338,12 @@ async fn an_uncommitted_large_message_leaves_no_file() {
     let dir = tempfile::tempdir().unwrap();
     let (spool, _) = open(dir.path()).await;
     let mut dropped = spool.begin();
-    dropped.write(vec![8; 9 * CHUNK_BYTES]).await.unwrap();
+    dropped.write(vec![8; WITH_FILE_BYTES]).await.unwrap();
     assert_eq!(arriving(dir.path()), 1);
     drop(dropped);
     assert_eq!(arriving(dir.path()), 0);
     let mut left = spool.begin();
-    left.write(vec![7; 9 * CHUNK_BYTES]).await.unwrap();
+    left.write(vec![7; WITH_FILE_BYTES]).await.unwrap();
     store_message(&spool, b"kept", &["a@x.example"]).await;
     let copy = tempfile::tempdir().unwrap();
     copy_dir(dir.path(), copy.path());
@@ -354,7 +358,7 @@ async fn a_failed_disk_refuses_large_messages() {
     let dir = tempfile::tempdir().unwrap();
     let (spool, _) = open(dir.path()).await;
     let mut message = spool.begin();
-    message.write(vec![8; 9 * CHUNK_BYTES]).await.unwrap();
+    message.write(vec![8; WITH_FILE_BYTES]).await.unwrap();
     spool.store.break_writes.store(true, Ordering::SeqCst);
     assert!(message.commit(new_message(&["a@x.example"])).await.is_err());
     assert!(spool.failing().is_some());
@@ -371,7 +375,7 @@ async fn a_full_disk_fails_only_the_large_message() {
     assert_eq!(message.write(vec![8; 30 * CHUNK_BYTES]).await, Err(SpoolError::NoRoom));
     drop(message);
     assert_eq!((spool.failing(), arriving(dir.path())), (None, 0));
-    let bytes = vec![9; 9 * CHUNK_BYTES];
+    let bytes = vec![9; WITH_FILE_BYTES];
     let next = store_message(&spool, &bytes, &["a@x.example"]).await;
     assert!(read(&spool, next).await.unwrap() == bytes);
 }
@@ -785,12 +789,13 @@ async fn quarantined_messages_are_released_or_deleted() {
 async fn a_new_message_of_some_megabytes_is_read_from_memory() {
     let dir = tempfile::tempdir().unwrap();
     let (spool, _) = open(dir.path()).await;
-    // Through the log, with a table file, and too large for the cache.
-    for (chunks, is_cached) in [(3, true), (9, true), (33, false)] {
+    // Through the log, at once or at the end, and too large for the cache.
+    for (chunks, is_cached) in [(3, true), (24, true), (25, false)] {
         let bytes: Vec<u8> = (0..chunks).flat_map(|chunk| vec![chunk; CHUNK_BYTES]).chain(*b"end").collect();
         let id = store_message(&spool, &bytes, &["a@x.example"]).await;
         let cached = spool.open_recent(id);
         assert_eq!(cached.is_some(), is_cached, "{chunks} chunks");
+        assert_eq!(used(dir.path()) < CHUNK_BYTES as u64, is_cached, "only the largest has a file: {chunks} chunks");
         for mut reader in cached.into_iter().flat_map(|message| [message.body.share().unwrap(), message.body]) {
             let mut found = Vec::new();
             while let Some(chunk) = reader.next_chunk().await.unwrap() {
@@ -800,4 +805,23 @@ async fn a_new_message_of_some_megabytes_is_read_from_memory() {
         }
         assert!(read(&spool, id).await.unwrap() == bytes, "{chunks} chunks on disk");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_without_room_in_the_cache_gets_a_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let (spool, _) = open(dir.path()).await;
+    let bytes: Vec<u8> = (0..24).flat_map(|chunk| vec![chunk; CHUNK_BYTES]).chain(*b"end").collect();
+    // The cache is full in the middle of the eleventh message.
+    let mut open = Vec::new();
+    for number in 1..=11 {
+        let mut message = spool.begin();
+        message.write(bytes.clone()).await.unwrap();
+        assert_eq!(arriving(dir.path()), number / 11, "message {number}");
+        open.push(message);
+    }
+    let last = open.pop().unwrap();
+    let id = last.id();
+    last.commit(new_message(&["a@x.example"])).await.unwrap();
+    assert!(read(&spool, id).await.unwrap() == bytes);
 }

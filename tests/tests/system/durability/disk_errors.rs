@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use posthouse_tests::clients::load::{demand_load, message};
+use posthouse_tests::clients::load::{WITH_FILE_BYTES, demand_load, message};
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::dice::{Dice, is_full};
 use posthouse_tests::faults::on_disk::{NODE, OnDisk};
@@ -227,7 +227,7 @@ impl Scene {
         self.loaded += lasted;
         let during = format!("{name}-during");
         let bytes = match fault {
-            Fault::Table(..) => Some(1_700_000),
+            Fault::Table(..) => Some(WITH_FILE_BYTES),
             // Small enough for the log, large enough for a blob file.
             Fault::Flush(_) => Some(5_000),
             _ => None,

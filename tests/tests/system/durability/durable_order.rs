@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use posthouse_tests::clients::load::least_load;
+use posthouse_tests::clients::load::{WITH_FILE_BYTES, least_load};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::power::eat_my_data;
 use posthouse_tests::faults::strace::Strace;
@@ -89,9 +89,14 @@ fn id(number: usize) -> String {
 fn send_one(wire: &mut Wire, number: usize) {
     let envelope = ["MAIL FROM:<scan@corp.example>", "RCPT TO:<x@partner.example>"];
     let id = id(number);
-    // One message in thirty is large enough to be stored mostly outside the log.
-    let size = if number % 30 == 7 { 1_600_000 } else { [10, 3000, 40_000][number / 3 % 3] };
-    let body = format!("{id} {}\r\n", "x".repeat(40)).repeat(size / 74 + 1);
+    // A few messages are stored mostly outside the log, or reach the log only at their end.
+    let size = match number % 250 {
+        17 => WITH_FILE_BYTES,
+        7 | 108 => 1_600_000,
+        _ => [10, 3000, 40_000][number / 3 % 3],
+    };
+    let line = format!("{id} {}\r\n", "x".repeat(40));
+    let body = line.repeat(size / line.len() + 1);
     let message = format!("Message-ID: <{id}>\r\n\r\n{body}");
     match number % 3 {
         0 => {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use posthouse_tests::clients::load::WITH_FILE_BYTES;
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::dice::{Dice, is_full};
 use posthouse_tests::faults::strace::Strace;
@@ -88,7 +89,7 @@ fn a_death_at_any_system_call_loses_nothing() {
             let tracer = Strace::inject(pid, &[path(&data, *at)], calls, "signal=KILL", nth);
             let (stop, prefix, seed) = (AtomicBool::new(false), format!("p{round}-{point}"), dice.roll(u64::MAX));
             // Large messages have tables of their own, which the spool takes over.
-            let bytes = matches!(at, At::Manifest(_)).then_some(1_700_000);
+            let bytes = matches!(at, At::Manifest(_)).then_some(WITH_FILE_BYTES);
             let target = cluster.nodes[NODE].smtp;
             let load = Load { target, book: &book, prefix: &prefix, pace: Duration::from_millis(5), bytes, seed };
             std::thread::scope(|scope| {

@@ -21,8 +21,8 @@ const RECIPIENT_BYTES: usize = 256;
 const AGE_MAX_MS: u64 = 10_000;
 /// Old messages evicted for each new one.
 const EVICTED_PER_INSERT: usize = 4;
-/// Full chunks of one message, 8 MiB. A larger message is read from disk.
-const MESSAGE_CHUNKS_MAX: usize = small_in_simulation(32, 5);
+/// Full chunks of one message, 6 MiB. A larger message gets a file, and is read from disk.
+const MESSAGE_CHUNKS_MAX: usize = small_in_simulation(24, 6);
 /// Full chunks of all messages that are still arriving, 64 MiB.
 const ARRIVING_CHUNKS_MAX: usize = small_in_simulation(256, 12);
 
@@ -71,6 +71,11 @@ impl ArrivingBody {
         };
         self.room.push(room);
         self.body.push(chunk)
+    }
+
+    /// Whether it has no chunk yet, or was given up.
+    pub(in crate::spool) fn is_empty(&self) -> bool {
+        self.room.is_empty()
     }
 
     /// Takes the chunks. Their room is free once this is dropped.
@@ -163,6 +168,12 @@ impl Default for SharedRecentCache {
 }
 
 impl SharedRecentCache {
+    /// Leaves no room for arriving messages until the result is dropped.
+    #[cfg(test)]
+    pub(in crate::spool) fn take_all_room(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.arriving).try_acquire_many_owned(ARRIVING_CHUNKS_MAX as u32).ok()
+    }
+
     pub(in crate::spool) fn lock(&self) -> MutexGuard<'_, RecentCache> {
         self.messages.lock().unwrap_or_else(PoisonError::into_inner)
     }

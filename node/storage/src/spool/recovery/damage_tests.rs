@@ -92,6 +92,8 @@ async fn add_messages(dice: &mut Dice, spool: &Spool, messages: &mut BTreeMap<Me
             _ => 100 + dice.roll(3_000),
         };
         let bytes: Vec<u8> = (0..size).map(|_| u8::try_from(dice.roll(256)).unwrap()).collect();
+        // Without room in the cache, a message of this size gets a file.
+        let _full = spool.state.recent.take_all_room();
         messages.insert(store_message(spool, &bytes, &["a@x.example"]).await, bytes);
     }
     for _ in 0..2 {

@@ -1,11 +1,13 @@
-//! A message that is arriving. Memory use is bounded whatever its size: full chunks are written as they come, without a
-//! sync. A small message is written only with the batch that commits it. Of a large one, most goes to a table file of
-//! its own (`large_body.rs`). Disk, frames and the cache for delivery share each chunk.
+//! A message that is arriving. Memory use is bounded whatever its size. A small message is written only with the batch
+//! that commits it, and the first full chunks of a larger message as they come, without a sync. Later chunks wait in the
+//! cache for delivery and go through the log at the end. If the cache has no room for the message, they go to a table
+//! file of its own instead (`large_body.rs`). Disk, frames and cache share each chunk.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use posthouse_policy::connector::ShadowPolicy;
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_runtime::system::small_in_simulation;
@@ -23,8 +25,10 @@ use crate::spool::db::store::Store;
 use crate::spool::state::SpoolState;
 use crate::spool::{MessageId, MessageRecord, NewMessage, SpoolError};
 
-/// Size of a chunk, and the most content that a session needs in memory.
+/// Size of a chunk, and the most content that a session needs in memory besides the cache.
 pub const CHUNK_BYTES: usize = small_in_simulation(256 * 1024, 1024);
+/// Chunks of a message in one batch. RocksDB copies a batch, and other messages wait for it.
+const LOGGED_AT_ONCE: usize = 4;
 
 /// A message that is arriving. Dropping it without [`Append::commit`] removes it.
 pub struct Append {
@@ -36,9 +40,11 @@ pub struct Append {
     open: Option<OpenMessage>,
     buffer: Vec<u8>,
     cached: ArrivingBody,
-    /// Chunks sent to the disk. They are deleted if the message is not committed.
+    /// Chunks that may be on a disk. They are deleted if the message is not committed.
     chunks: u32,
-    /// The table file for the chunks after the first few.
+    /// Chunks that are only in the cache so far, with their numbers.
+    unwritten: Vec<(u32, Bytes)>,
+    /// The table file for the chunks after the first few, if the cache has no room for them.
     large: Option<LargeBody>,
     /// Whether another node gets the chunks as they arrive.
     shadow: ShadowPolicy,
@@ -68,6 +74,7 @@ impl Append {
             buffer: Vec::new(),
             cached: ArrivingBody::default(),
             chunks: 0,
+            unwritten: Vec::new(),
             large: None,
             shadow: ShadowPolicy::Off,
             sent_on: None,
@@ -105,7 +112,7 @@ impl Append {
         self.copy_wait_left = self.copy_wait_left.saturating_sub(began.elapsed());
     }
 
-    /// Adds content. Returns when at most [`CHUNK_BYTES`] are not written.
+    /// Adds content. Returns when at most [`CHUNK_BYTES`] are neither written nor in the cache.
     ///
     /// # Errors
     /// When the disk fails or the spool is closed.
@@ -153,23 +160,38 @@ impl Append {
         // Counted before it is sent, because from then on the chunk may be on disk.
         self.chunks = chunk.checked_add(1).ok_or(SpoolError::TooLarge)?;
         self.copy_chunk(chunk, bytes.clone()).await;
-        if chunk >= BATCHED_CHUNKS_MAX {
-            self.put_large(chunk, bytes).await?;
-        } else {
-            let (done, answer) = oneshot::channel();
-            let change = Change::Chunk { id: self.id, chunk, bytes, done };
-            self.committer.send(change).await?;
-            answer.await.map_err(|_| SpoolError::Closed)??;
+        self.unwritten.push((chunk, bytes));
+        if chunk < BATCHED_CHUNKS_MAX {
+            self.write_to_log().await?;
+        } else if self.cached.is_empty() {
+            self.write_to_file().await?;
         }
         self.sum = Some(sum);
         Ok(())
     }
 
-    async fn put_large(&mut self, chunk: u32, bytes: Bytes) -> Result<(), SpoolError> {
+    async fn write_to_log(&mut self) -> Result<(), SpoolError> {
+        for together in std::mem::take(&mut self.unwritten).chunks(LOGGED_AT_ONCE) {
+            let mut answers = Vec::new();
+            for (chunk, bytes) in together.iter().cloned() {
+                let (done, answer) = oneshot::channel();
+                self.committer.send(Change::Chunk { id: self.id, chunk, bytes, done }).await?;
+                answers.push(answer);
+            }
+            // All answers, also after an error: a chunk must not be written after the deletion of its message.
+            for answer in join_all(answers).await {
+                answer.map_err(|_| SpoolError::Closed)??;
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_to_file(&mut self) -> Result<(), SpoolError> {
         let (begun, store, id) = (self.large.take(), Arc::clone(&self.store), self.id);
+        let chunks = std::mem::take(&mut self.unwritten);
         let large = run_blocking(move || {
             let mut large = begun.map_or_else(|| LargeBody::create(store, id), Ok)?;
-            large.put(chunk, &bytes).map(|()| large)
+            chunks.into_iter().try_for_each(|(chunk, bytes)| large.put(chunk, &bytes)).map(|()| large)
         });
         self.large = Some(large.await?);
         Ok(())
@@ -200,6 +222,7 @@ impl Append {
             }
             ingest_with_retry(large, self.compaction_wait_max).await?;
         }
+        self.write_to_log().await?;
         let tail = std::mem::take(&mut self.buffer);
         let chunks = self.chunks + u32::from(!tail.is_empty());
         let needs_copy = message.shadow == ShadowPolicy::Require;

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use crate::spool::db::store::{BODY, Store, chunk_key};
 use crate::spool::{MessageId, SpoolError};
 
-/// Chunks of a message that are written in normal batches, 1 MiB in all. A file costs several syncs, which is too much
-/// for a small message.
+/// Chunks of a message that are always written in normal batches, 1 MiB in all. A file costs several syncs, which is too
+/// much for a small message.
 pub(super) const BATCHED_CHUNKS_MAX: u32 = 4;
 
 /// RocksDB's error text when it could ingest a file only under a sequence number of its own. No log contains that

@@ -233,8 +233,8 @@ pub(in crate::spool) fn compact(store: &Store, free: u64) -> Result<(), SpoolErr
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::spool::tests::{open, outcome, read, shrinks_to, store_message, update, used};
-    use crate::spool::{CHUNK_BYTES, RecipientState, Spool, VerifyReport};
+    use crate::spool::tests::{WITH_FILE_BYTES, open, outcome, read, shrinks_to, store_message, update, used};
+    use crate::spool::{RecipientState, Spool, VerifyReport};
 
     async fn deliver(spool: &Spool, id: MessageId) {
         spool.update(update(id, vec![outcome(0, RecipientState::Delivered)])).await.unwrap();
@@ -266,7 +266,7 @@ mod tests {
     async fn a_delivered_large_message_takes_no_space() {
         let dir = tempfile::tempdir().unwrap();
         let (spool, _) = open(dir.path()).await;
-        let bytes = vec![1; 24 * CHUNK_BYTES];
+        let bytes = vec![1; WITH_FILE_BYTES];
         let stays = store_message(&spool, &bytes, &["a@x.example"]).await;
         let leaves = store_message(&spool, &bytes, &["a@x.example"]).await;
         let before = used(dir.path());
