@@ -19,7 +19,8 @@ use tokio::runtime::Runtime;
 type Figures = Vec<(&'static str, f64)>;
 type Case = fn(&Bench<'_>, u32) -> Result<Figures>;
 
-const CASES: [(&str, u32, Case); 5] = [
+const CASES: [(&str, u32, Case); 6] = [
+    ("megabytes", 10, large_message),
     ("connections", 1_000, connections),
     ("aliases", 10_000, aliases),
     ("devices", 5_000, devices),
@@ -82,6 +83,26 @@ impl Bench<'_> {
 
 fn megabytes(node: &Node) -> f64 {
     node.process.resident() as f64 / 1e6
+}
+
+/// The first message of a new cluster, so that no freed memory is used again.
+fn large_message(bench: &Bench<'_>, size_mb: u32) -> Result<Figures> {
+    let nodes = cluster(&binary("posthouse"), bench.dir, bench.sink.address)?;
+    bench.command("connector set devices --max-message-size 200MB --shadow require");
+    let size = size_mb as usize * 1_000_000;
+    let load = Load { connections: 1, messages: 1, per_connection: 1, size, starttls: false, rate: None };
+    let before: Vec<u64> = nodes.iter().map(|node| node.process.resident()).collect();
+    let arrivals = bench.sink.expect(1);
+    let heard = bench.runtime.block_on(send(&load, nodes[0].smtp))?;
+    until(Duration::from_secs(120), "it arrives", || (arrivals.distinct() == 1).then_some(()));
+    let rise = |index: usize| {
+        process::resident_max(nodes[index].process.child.id()).saturating_sub(before[index]) as f64 / f64::from(1 << 20)
+    };
+    Ok(vec![
+        ("accept, s", heard.percentile(0.5).as_secs_f64()),
+        ("more memory at most, MiB", rise(0)),
+        ("the same on the shadow, MiB", rise(1).max(rise(2))),
+    ])
 }
 
 fn connections(bench: &Bench<'_>, count: u32) -> Result<Figures> {

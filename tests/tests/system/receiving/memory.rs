@@ -15,11 +15,9 @@ use posthouse_tests::{TestCluster, needs, until};
 const MIB: u64 = 1024 * 1024;
 /// The size of one message.
 const MESSAGE: u64 = 100 * MIB;
-/// Maximum rise of a node's memory during one message. Its first megabytes stay in the cache, and a few more are on their
-/// way to the other node, in buffers that the allocator keeps for some seconds.
-const RISE_MAX: u64 = MESSAGE / 4;
-/// The same for the node with the copy. A spool that writes a large message through its memtables takes 90 MiB.
-const SHADOW_RISE_MAX: u64 = MESSAGE * 6 / 10;
+/// Maximum rise of a node's memory during one message. Its first megabytes stay in the cache or in a memtable, and a few
+/// more are on their way between the nodes. The release build takes less than 16 MiB (`benches/benches/scale.rs`).
+const RISE_MAX: u64 = 20 * MIB;
 /// Maximum rise of the first node over all messages.
 const TOTAL_RISE_MAX: u64 = MESSAGE / 2;
 /// Number of messages of each kind.
@@ -125,7 +123,7 @@ fn large_messages_do_not_raise_memory() {
     for by in [By::Data, By::Bdat].repeat(MESSAGES_EACH) {
         let rise = rise_during_message(&cluster, by);
         println!("{by:?}: rises of {:?} KiB while a message of 100 MiB passed", rise.map(|one| one / 1024));
-        let is_bounded = rise[0] <= RISE_MAX && rise.iter().all(|one| *one <= SHADOW_RISE_MAX);
+        let is_bounded = rise.iter().all(|one| *one <= RISE_MAX);
         assert!(is_bounded, "{by:?}: resident memory rose by {rise:?} bytes");
     }
     let rise = resident(&cluster)[0].saturating_sub(cold[0]);
