@@ -14,7 +14,7 @@ use posthouse_runtime::shared_secret::binding;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::system::{TcpListener, TcpStream, UnixListener, UnixStream};
 use rustls::ServerConfig;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::sync::{mpsc, watch};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -32,6 +32,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const UNKNOWN_MAX: usize = 64;
 /// Finished handshakes waiting for the server task.
 const ACCEPTED_MAX: usize = 16;
+/// Bytes of one read. rustls alone reads 4 KiB at a time, and all copies of messages pass here.
+const READ_BYTES: usize = 64 << 10;
 
 /// Identifies the caller.
 #[must_use]
@@ -100,7 +102,7 @@ pub fn serve_tls(
     has_many_clients: HasManyClients,
     scope: &Scope,
 ) {
-    let (sender, receiver) = mpsc::channel::<io::Result<Conn<TlsStream<TcpStream>>>>(ACCEPTED_MAX);
+    let (sender, receiver) = mpsc::channel::<io::Result<Conn<TlsStream<BufReader<TcpStream>>>>>(ACCEPTED_MAX);
     let (accepting, is_member) = (scope.clone(), !cluster_id.is_empty());
     scope.spawn_until_ended(async move {
         let unknown = ConnectionLimit::new(UNKNOWN_MAX, has_many_clients);
@@ -121,6 +123,7 @@ pub fn serve_tls(
             let (identities, throttle) = (Arc::clone(&identities), Arc::clone(&throttle));
             accepting.spawn_until_ended(async move {
                 let _ = tcp.set_nodelay(true);
+                let tcp = BufReader::with_capacity(READ_BYTES, tcp);
                 let handshake = place.run(tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp))).await;
                 match handshake {
                     Some(Ok(Ok(stream))) => {

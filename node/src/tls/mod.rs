@@ -129,6 +129,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// before it delays an election.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(1000);
+/// Bytes of one write to a member: a chunk of a message with its framing.
+const WRITE_BYTES_MAX: usize = 272 << 10;
 
 /// Creates gRPC channels to members.
 #[derive(Clone)]
@@ -243,7 +245,8 @@ fn channel(
                 let tcp = TcpStream::connect(&address).await?;
                 tcp.set_nodelay(true)?;
                 let name = ServerName::try_from(name).map_err(std::io::Error::other)?;
-                let tls = TlsConnector::from(config).connect(name, tcp).await?;
+                let mut tls = TlsConnector::from(config).connect(name, tcp).await?;
+                tls.get_mut().1.set_buffer_limit(Some(WRITE_BYTES_MAX));
                 let certificate = tls.get_ref().1.peer_certificates().and_then(|chain| chain.first());
                 check(certificate.map(|der| der.as_ref()).unwrap_or_default())?;
                 Ok::<_, std::io::Error>(TokioIo::new(tls))
