@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::frame::{CopiedChunk, Frame, FrameBuilder};
 use crate::spool::write::change::{Answer, PendingAnswer};
-use crate::spool::{Arrival, COPY_SECONDS, MessageId};
+use crate::spool::{Arrival, CHUNK_BYTES, COPY_SECONDS, MessageId};
 
 /// How long a message may wait for its second copy. Then a message that need not have two copies is accepted with one,
 /// and later ones do not wait until the other node has caught up.
@@ -28,10 +28,13 @@ const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// The other node has caught up when fewer bytes are not confirmed. More than none, so that a slow link is never idle.
 const CAUGHT_UP_BYTES: usize = 256 << 10;
 /// Chunks of large messages wait while more is not confirmed, so that small messages behind them are copied in time.
-/// That is less than a second on a link with 20 Mbit/s, and more than a faster one has under way.
+/// That is less than a second on a link with 20 Mbit/s.
 pub(in crate::spool) const ARRIVING_BYTES_MAX: usize = 2 << 20;
 /// As above for messages that are sent again: new ones come first.
 pub(super) const AGAIN_BYTES_MAX: usize = 1 << 20;
+/// A link that confirms a chunk in this time has more than 40 Mbit/s. It may have twice as much under way, so that it is
+/// not idle while the other node syncs.
+const FAST_CHUNK_MAX: Duration = Duration::from_millis(50);
 
 /// What happens once a write is stored on both nodes.
 #[derive(Default)]
@@ -109,6 +112,8 @@ struct State {
     bytes: usize,
     /// When the other node last confirmed something, or got the first frame after it had confirmed all.
     answered: Option<Instant>,
+    /// Whether the last large frame was confirmed within [`FAST_CHUNK_MAX`].
+    is_fast: bool,
     rounds: VecDeque<Round>,
     required: Vec<RequiredCopy>,
 }
@@ -219,6 +224,7 @@ impl FrameQueue {
             {
                 let mut state = self.lock();
                 let live = state.link.filter(|live| chunk == 0 || link == Some(*live))?;
+                let bytes_max = if state.is_fast { 2 * bytes_max } else { bytes_max };
                 if state.bytes == 0 || state.bytes + bytes.len() <= bytes_max {
                     let chunks = vec![CopiedChunk { id, chunk, bytes }];
                     state.add(Frame { chunks, ..Frame::default() });
@@ -312,6 +318,9 @@ impl FrameQueue {
         state.confirmed = number.max(state.confirmed);
         while let Some(stored) = state.unconfirmed.pop_front_if(|sent| sent.number <= number) {
             state.bytes = state.bytes.saturating_sub(stored.bytes);
+            if stored.bytes >= CHUNK_BYTES {
+                state.is_fast = stored.since.elapsed() < FAST_CHUNK_MAX;
+            }
             self.seconds.get_or_init(|| metrics::histogram!(COPY_SECONDS)).record(stored.since.elapsed());
         }
         state.answered = Some(Instant::now());
@@ -445,7 +454,7 @@ impl FrameQueue {
         state.link = None;
         state.outgoing.clear();
         let ends = state.unconfirmed.drain(..).flat_map(|frame| frame.ends).collect();
-        state.bytes = 0;
+        (state.bytes, state.is_fast) = (0, false);
         self.filled.notify_one();
         self.drained.notify_waiters();
         let settled: Vec<Settled> = state.rounds.drain(..).map(|round| round.settled).collect();
@@ -483,5 +492,26 @@ impl FrameQueue {
 
     pub(in crate::spool) fn copied(&self) -> u64 {
         self.copied.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_fast_link_has_more_under_way() {
+        let frames = FrameQueue::default();
+        let ((link, _), mut sent) = (frames.open(), 0);
+        let (fast, slow) = (Instant::now() + Duration::from_secs(3600), Instant::now() - FAST_CHUNK_MAX);
+        for (expected, since) in [(7, fast), (15, slow), (7, slow)] {
+            let (before, chunk) = (sent, || (MessageId(1), 0, vec![0; CHUNK_BYTES].into()));
+            while frames.send_chunk(None, chunk(), ARRIVING_BYTES_MAX, Duration::ZERO).await.is_some() {
+                sent += 1;
+            }
+            assert_eq!(sent - before, expected);
+            frames.lock().unconfirmed.iter_mut().for_each(|frame| frame.since = since);
+            frames.confirm(link, sent);
+        }
     }
 }

@@ -95,7 +95,7 @@ async fn a_silent_connection_is_closed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_large_message_arrives_as_fast_as_its_copy() {
     /// In frames that the other node has not stored, and in the message that the client sends meanwhile.
-    const AHEAD_MAX: u64 = 3 << 20;
+    const AHEAD_MAX: u64 = 5 << 20;
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
     let link = first.copies().open_link(1).await.unwrap().unwrap();
