@@ -38,8 +38,8 @@ pub(crate) fn send_one(world: &World, host: &Host, random: &mut Random) {
     let kinds: [&[&str]; 9] =
         [&[NOW], &[NOW], &[NOW], &[LATER], &[LATER], &[LATER], &[NEVER], &[NOW, LATER], &[NEVER, LATER, NOW]];
     let (connector, domains) = (random.pick(world.plan.connectors), random.pick(&kinds));
-    // One chunk, several chunks, or a table file of its own.
-    let lines = random.pick(&[1, 1, 1, 1, 40, 40, 150]);
+    // One chunk, several chunks, chunks that wait in the cache, or a table file of its own.
+    let lines = random.pick(&[1, 1, 1, 1, 40, 128, 150]);
     let number = checks::new_message(connector, lines);
     let sender = format!("s{number}@{}", random.pick(&[NOW, LATER]));
     let recipients = domains.iter().map(|domain| format!("r{number}@{domain}")).collect();

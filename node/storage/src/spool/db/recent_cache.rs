@@ -22,7 +22,7 @@ const AGE_MAX_MS: u64 = 10_000;
 /// Old messages evicted for each new one.
 const EVICTED_PER_INSERT: usize = 4;
 /// Full chunks of one message, 6 MiB. A larger message gets a file, and is read from disk.
-const MESSAGE_CHUNKS_MAX: usize = small_in_simulation(24, 6);
+const MESSAGE_CHUNKS_MAX: usize = small_in_simulation(24, 5);
 /// Full chunks of all messages that are still arriving, 64 MiB.
 const ARRIVING_CHUNKS_MAX: usize = small_in_simulation(256, 12);
 
