@@ -474,7 +474,7 @@ impl FrameQueue {
         self.copied.fetch_add(messages as u64, Ordering::Relaxed);
     }
 
-    fn is_live(&self) -> bool {
+    pub(in crate::spool) fn is_live(&self) -> bool {
         self.is_live.load(Ordering::Relaxed)
     }
 

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::change::{Answer, Change, PendingAnswer};
-use super::group_commit::{GROUP_WAIT_MAX, GroupCommit, OpenMessage, OpenMessages};
+use super::group_commit::{GROUP_WAIT_MAX, GroupCommit, OpenMessage, OpenMessages, room_in_small_group};
 use super::inbox::Inbox;
 use super::message_update::{MessageUpdate, UpdateResult};
 use super::write_batch::{BatchBuilder, BatchTotals, Families};
@@ -285,7 +285,8 @@ impl<'a> CommitLoop<'a> {
         let mut group = ChangeGroup::new(first);
         group.take_waiting(&mut self.changes);
         if group.has_messages && !group.is_full() {
-            self.group_commit.wait();
+            let is_copied = self.state.copies.frames.is_live();
+            self.group_commit.wait(if is_copied { room_in_small_group(group.changes.len(), group.bytes) } else { 0 });
             group.take_waiting(&mut self.changes);
         }
         group

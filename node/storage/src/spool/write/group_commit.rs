@@ -2,6 +2,8 @@
 //! `commit_siblings`. A sync costs the same for one message as for fifty, and its thread takes processor time from the
 //! sessions that receive the next ones. So a message waits briefly until half of the other arriving messages are
 //! complete. A message that arrives alone never waits.
+//!
+//! With a shadow a group also costs a round trip and a second sync, so a small group waits for all of them.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -16,6 +18,16 @@ use super::committer::CHANNEL_CHANGES_MAX;
 pub(super) const GROUP_WAIT_MAX: Duration = Duration::from_millis(2);
 /// Messages that take longer to arrive may take minutes, so no commit waits for them.
 const SLOW_AFTER: Duration = Duration::from_millis(100);
+/// Messages that find the channel full wait for the committer, so they can never complete the count.
+const AWAITED_MAX: usize = CHANNEL_CHANGES_MAX / 2;
+/// Limits of a small group. For a larger group it is better that the next messages arrive while it is written.
+const SMALL_GROUP_CHANGES: usize = 32;
+const SMALL_GROUP_BYTES: usize = 256 << 10;
+
+/// How many more messages of the same size a group can take and still be small.
+pub(super) fn room_in_small_group(changes: usize, bytes: usize) -> usize {
+    (SMALL_GROUP_BYTES * changes / bytes.max(1)).min(SMALL_GROUP_CHANGES).saturating_sub(changes)
+}
 
 /// Counts the messages that are arriving and not yet with the committer.
 #[derive(Default)]
@@ -68,42 +80,49 @@ impl GroupCommit {
         Self { open, fewest: 0, since: Instant::now(), slow: 0 }
     }
 
-    /// Waits until half of the arriving messages are complete, at most [`GROUP_WAIT_MAX`].
-    pub(in crate::spool) fn wait(&mut self) {
-        let wanted = self.wanted();
-        if wanted == 0 {
-            return;
-        }
-        let until = Instant::now() + GROUP_WAIT_MAX;
-        self.open.awaited.store(wanted, Ordering::SeqCst);
-        if self.open.messages.load(Ordering::SeqCst) <= self.slow {
-            // They completed before `awaited` was set, so nothing would wake this thread.
-            self.open.awaited.store(0, Ordering::Relaxed);
-            return;
-        }
-        while self.open.awaited.load(Ordering::Acquire) > 0 {
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                // From here on no message needs to wake this thread.
-                if self.open.awaited.swap(0, Ordering::Acquire) == wanted {
-                    // None completed in time: they are slow. A fast device must not wait for them with every message.
-                    self.slow = self.open.messages.load(Ordering::Relaxed);
-                }
+    /// Waits until half of the arriving messages are complete, and for more while there is `room`, also for messages that
+    /// begin meanwhile. Takes at most [`GROUP_WAIT_MAX`].
+    pub(in crate::spool) fn wait(&mut self, room: usize) {
+        let (until, mut complete) = (Instant::now() + GROUP_WAIT_MAX, 0);
+        while let wanted @ 1.. = self.wanted(room - complete) {
+            let missing = self.wait_for(wanted, until);
+            complete += wanted - missing;
+            if complete == 0 {
+                // None completed in time: they are slow. A fast device must not wait for them with every message.
+                self.slow = self.open.messages.load(Ordering::Relaxed);
+            }
+            if missing > 0 || complete >= room {
                 return;
             }
-            thread::park_timeout(left);
         }
     }
 
-    /// How many messages to wait for. Waiting for all of them would make every device wait for the slowest.
-    fn wanted(&mut self) -> usize {
+    /// Waits until so many messages are complete. Returns how many are missing at the deadline.
+    fn wait_for(&self, wanted: usize, until: Instant) -> usize {
+        self.open.awaited.store(wanted, Ordering::SeqCst);
+        if self.open.messages.load(Ordering::SeqCst) < self.slow + wanted {
+            // Some completed before `awaited` was set, so nothing would wake this thread.
+            self.open.awaited.store(0, Ordering::Relaxed);
+        }
+        while self.open.awaited.load(Ordering::Acquire) > 0 && Instant::now() < until {
+            thread::park_timeout(until.saturating_duration_since(Instant::now()));
+        }
+        // From here on no message needs to wake this thread.
+        self.open.awaited.swap(0, Ordering::Acquire)
+    }
+
+    /// How many messages to wait for: half of them, or as many as there is `room` for.
+    fn wanted(&mut self, room: usize) -> usize {
         let messages = self.open.messages.load(Ordering::Relaxed);
         self.fewest = self.fewest.min(messages);
         if self.since.elapsed() >= SLOW_AFTER {
             (self.slow, self.fewest, self.since) = (self.fewest, messages, Instant::now());
         }
-        // Messages that find the channel full wait for the committer, so they can never complete the count.
-        (messages.saturating_sub(self.slow) / 2).min(CHANNEL_CHANGES_MAX / 2)
+        match messages.saturating_sub(self.slow) {
+            // It may be the message that has woken the committer.
+            1 => 0,
+            quick => (quick / 2).max(quick.min(room)).min(AWAITED_MAX),
+        }
     }
 }
 
@@ -128,7 +147,19 @@ mod tests {
         let mut gathering = at_once(&begun);
         for (messages, wanted) in [(0, 0), (1, 0), (2, 1), (3, 1), (6, 3), (0, 0)] {
             let _coming = begin(&begun, messages);
-            assert_eq!(gathering.wanted(), wanted, "{messages} are arriving");
+            assert_eq!(gathering.wanted(0), wanted, "{messages} are arriving");
+        }
+    }
+
+    #[test]
+    fn only_a_small_group_waits_for_more_than_half() {
+        let begun = Arc::new(OpenMessages::default());
+        let mut gathering = at_once(&begun);
+        for (bytes, messages, wanted) in
+            [(0, 1, 0), (1_000, 20, 20), (1_000, 40, 31), (1_000, 80, 40), (100_000, 20, 10)]
+        {
+            let _coming = begin(&begun, messages);
+            assert_eq!(gathering.wanted(room_in_small_group(1, bytes)), wanted, "{messages} of {bytes} bytes");
         }
     }
 
@@ -137,14 +168,14 @@ mod tests {
         let begun = Arc::new(OpenMessages::default());
         let mut gathering = GroupCommit::new(Arc::clone(&begun));
         let _slow = begin(&begun, 6);
-        assert_eq!(gathering.wanted(), 3);
+        assert_eq!(gathering.wanted(0), 3);
         for _ in 0..2 {
             gathering.since -= SLOW_AFTER;
-            gathering.wanted();
+            gathering.wanted(0);
         }
-        assert_eq!(gathering.wanted(), 0);
+        assert_eq!(gathering.wanted(0), 0);
         let _quick = begin(&begun, 4);
-        assert_eq!(gathering.wanted(), 2);
+        assert_eq!(gathering.wanted(0), 2);
     }
 
     #[test]
@@ -152,11 +183,11 @@ mod tests {
         let begun = Arc::new(OpenMessages::default());
         let mut gathering = at_once(&begun);
         let _slow = begin(&begun, 6);
-        gathering.wait();
+        gathering.wait(0);
         assert_eq!(begun.awaited.load(Ordering::Relaxed), 0, "a message would still wake the committer");
-        assert_eq!(gathering.wanted(), 0);
+        assert_eq!(gathering.wanted(0), 0);
         let _quick = begin(&begun, 4);
-        assert_eq!(gathering.wanted(), 2);
+        assert_eq!(gathering.wanted(0), 2);
     }
 
     #[test]
