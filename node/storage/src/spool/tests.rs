@@ -571,7 +571,7 @@ async fn a_spool_opens_in_one_process_only() {
 async fn a_message_is_deleted_with_its_last_recipient() {
     let dir = tempfile::tempdir().unwrap();
     let (spool, _) = open(dir.path()).await;
-    let id = store_message(&spool, &vec![1; 20 * CHUNK_BYTES], &["a@x.example", "b@y.example"]).await;
+    let id = store_message(&spool, &vec![1; WITH_FILE_BYTES], &["a@x.example", "b@y.example"]).await;
     let first = spool.update(update(id, vec![outcome(0, RecipientState::Delivered)])).await.unwrap();
     assert_eq!(first.status, Some(TrackingStatus::Deferred));
     let late = RecipientOutcome { delay_reported: true, ..outcome(1, RecipientState::Pending) };

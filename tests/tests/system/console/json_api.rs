@@ -95,7 +95,6 @@ fn a_slip_changes_nothing(cluster: &TestCluster) {
     assert_eq!((&problem["code"], &problem["exit_code"]), (&"PH-CONN-001".into(), &3.into()));
 }
 
-/// With an empty request each call of the table reads, is incomplete, or is above the role. None may change anything.
 fn changes_before_a_refused_change_stay(cluster: &TestCluster) {
     let token = token(cluster, "importer", "admin");
     let create = |n: u32| {
@@ -111,6 +110,7 @@ fn changes_before_a_refused_change_stay(cluster: &TestCluster) {
     }
 }
 
+/// With an empty request each call of the table reads, is incomplete, or is above the role. None may change anything.
 fn every_call_has_the_rights_of_the_token(cluster: &TestCluster) {
     let token = token(cluster, "reader", "viewer");
     let listed = call(cluster, &token, "", "").all("one of: ([^\"]*)").concat();

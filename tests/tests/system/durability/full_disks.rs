@@ -8,6 +8,7 @@ use std::process::Command;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use posthouse_tests::clients::load::WITH_FILE_BYTES;
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::cluster::{PATIENT, Stage};
 use posthouse_tests::dice::is_full;
@@ -105,6 +106,7 @@ fn disks_fill_and_empty() {
     if is_full() {
         fill_and_empty(1_000, 600, None);
         fill_and_empty(3_000, 2_450, Some(1_500_000));
+        fill_and_empty(3_000, 2_450, Some(WITH_FILE_BYTES));
         fill_and_empty(4_000, 3_300, Some(200_000));
         fill_and_empty(8_000, 6_000, Some(400_000));
     }

@@ -113,6 +113,7 @@ async fn copies_become_messages_of_the_successor() {
     let (first, second) = (open(dirs[0].path()).await.0, open_second(dirs[1].path()).await);
     let link = first.copies().open_link(1).await.unwrap().unwrap();
     // In one piece, in some, and in a table file of its own.
+    let _full = first.state.recent.take_all_room();
     let bodies = [1_000, 3 * CHUNK_BYTES + 10, 9 * CHUNK_BYTES + 10].map(|length| vec![b'x'; length]);
     let mut ids = Vec::new();
     for body in &bodies {

@@ -204,9 +204,9 @@ mod tests {
         let mut all: Vec<_> =
             (0..ARRIVING_CHUNKS_MAX / MESSAGE_CHUNKS_MAX).map(|_| arrive(MESSAGE_CHUNKS_MAX)).collect();
         assert!(all.iter().all(|(kept, _)| *kept == MESSAGE_CHUNKS_MAX));
-        assert_eq!(arrive(2).0, 0, "no room");
+        assert_eq!(arrive(MESSAGE_CHUNKS_MAX).0, 0, "no room");
         all.pop();
-        assert_eq!(arrive(2).0, 2);
+        assert_eq!(arrive(MESSAGE_CHUNKS_MAX).0, MESSAGE_CHUNKS_MAX);
     }
 
     #[test]
