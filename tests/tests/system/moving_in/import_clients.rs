@@ -2,6 +2,7 @@
 //! they are printed. Postfix writes its own log here; those of Exchange are written by hand.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -114,6 +115,15 @@ fn send((source, has_tls, login, recipients): Sending, target: SocketAddr, trust
     wire.command("QUIT").map(drop)
 }
 
+/// Whether each recipient was tried, and any of them twice. Postfix puts a message off for a minute if its last attempt
+/// still holds the file ("skipped, still being delivered").
+fn has_a_retry(log: &str) -> bool {
+    let attempts: Vec<_> =
+        log.lines().filter_map(|line| Some(line.split_once("]: ")?.1.split_once(", relay=")?.0)).collect();
+    let recipients: usize = DEVICES.iter().map(|(.., recipients)| recipients.len()).sum();
+    attempts.iter().collect::<BTreeSet<_>>().len() == recipients && attempts.len() > recipients
+}
+
 #[test]
 fn clients_in_the_log_of_postfix_can_move() {
     needs!(Ability::Networks, "unshare", "openssl", Postfix::program());
@@ -131,8 +141,7 @@ fn clients_in_the_log_of_postfix_can_move() {
             assert!(send(("127.81.0.1", false, "", &["a@partner.example"]), old, &trust).is_err());
         });
         let log = until(START, "Postfix has tried a message again", || {
-            Some(postfix.log())
-                .filter(|log| log.matches("to=<b@partner.example>").count() > 1 && log.matches(" quit=1").count() == 4)
+            Some(postfix.log()).filter(|log| has_a_retry(log) && log.matches(" quit=1").count() == DEVICES.len())
         });
         let path = cluster.path().join("mail.log");
         std::fs::write(&path, &log).unwrap();
@@ -157,14 +166,14 @@ fn clients_in_the_log_of_postfix_can_move() {
     assert_eq!(moves(), [true; 4]);
 }
 
-/// The smart host does not exist, so mail for other domains stays in the queue and is tried every second.
+/// The smart host does not exist, so mail for other domains stays in the queue and is tried every two seconds.
 const MAIN_CF: &str = "\
 mynetworks = 127.80.0.0/24
 mydestination = corp.example
 relayhost = [127.0.0.1]:2526
 queue_run_delay = 1s
-minimal_backoff_time = 1s
-maximal_backoff_time = 1s
+minimal_backoff_time = 2s
+maximal_backoff_time = 2s
 smtpd_tls_security_level = may
 smtpd_tls_chain_files = /etc/postfix/key.pem, /etc/postfix/certificate.pem
 smtpd_sasl_auth_enable = yes
