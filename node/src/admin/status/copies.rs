@@ -256,8 +256,12 @@ fn refusing_connectors(survey: &Survey<'_>) -> Vec<MailRisk> {
     };
     let risk = |name: &str| {
         let summary = format!("connector \"{name}\" refuses every message{place} with 451 4.4.0");
-        MailRisk::new(RiskKind::CopyRequired, summary, format!("it requires two copies, and {why}"))
-            .remedy("to accept messages with one copy", format!("posthousectl connector set {name} --shadow prefer"))
+        let risk = MailRisk::new(RiskKind::CopyRequired, summary, format!("it requires two copies, and {why}"));
+        if !survey.has_quorum() {
+            // The connector cannot be changed now. The risk of the lost quorum has the commands.
+            return risk;
+        }
+        risk.remedy("to accept messages with one copy", format!("posthousectl connector set {name} --shadow prefer"))
     };
     survey.state.connectors_requiring_copies().map(risk).collect()
 }

@@ -190,6 +190,8 @@ fn the_survivor_is_told_to_recover(cluster: &mut TestCluster) {
     });
     cluster.kill_node(1);
     until_risk(&ctl, "no_quorum");
+    let refusing = until_risk(&ctl, "copy_required");
+    assert!(!refusing.to_string().contains("connector set"), "no change can be made now: {refusing}");
     for line in ["status", "node remove n2 --yes", "cluster join-token create"] {
         let (code, text) = run(&ctl, line);
         assert!(code != 0 && text.contains("posthouse recover"), "{line}: {code}: {text}");
