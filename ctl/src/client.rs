@@ -531,7 +531,7 @@ pub(crate) fn unreachable(refused: &[String]) -> Failure {
         code::UNREACHABLE,
         "no endpoint could be reached",
         cause,
-        "check that the node is running, or give another: --endpoint HOST:PORT",
+        "check that the node is running, or give another: --endpoint HOST:PORT or --socket PATH",
     )
 }
 
