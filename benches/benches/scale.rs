@@ -91,7 +91,7 @@ fn large_message(bench: &Bench<'_>, size_mb: u32) -> Result<Figures> {
     bench.command("connector set devices --max-message-size 200MB --shadow require");
     let size = size_mb as usize * 1_000_000;
     let load = Load { connections: 1, messages: 1, per_connection: 1, size, starttls: false, rate: None };
-    let before: Vec<u64> = nodes.iter().map(|node| node.process.resident()).collect();
+    let before: Vec<u64> = nodes.iter().map(|node| process::resident(node.process.child.id())).collect();
     let arrivals = bench.sink.expect(1);
     let heard = bench.runtime.block_on(send(&load, nodes[0].smtp))?;
     until(Duration::from_secs(120), "it arrives", || (arrivals.distinct() == 1).then_some(()));
