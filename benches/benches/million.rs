@@ -87,12 +87,16 @@ impl Drop for Dir {
     }
 }
 
-/// Writes messages to the spool of a stopped node.
-async fn fill(dir: PathBuf, messages: u64) -> Result<()> {
+/// Writes messages to the spool of the stopped node with this data directory.
+async fn fill(data: PathBuf, messages: u64) -> Result<()> {
+    // With another id the node would take the messages for those of another cluster, and rewrite each at its start.
+    let identity: serde_json::Value = serde_json::from_slice(&std::fs::read(data.join("identity.json"))?)?;
+    let cluster = identity["cluster_id"].as_str().ok_or_else(|| Error::other("the node has no cluster"))?.to_owned();
+    let dir = data.join("spool");
     let scope = Scope::new();
     let within = scope.clone();
     // Opened as by the first node of a cluster.
-    let opened = run_blocking(move || Spool::open(&dir, ("bench", 1), "n1", TrackingLimits::default(), &within)).await;
+    let opened = run_blocking(move || Spool::open(&dir, (&cluster, 1), "n1", TrackingLimits::default(), &within)).await;
     let (spool, _) = opened.map_err(Error::other)?;
     let mut writers = JoinSet::new();
     for first in 0..WRITERS as u64 {
@@ -222,7 +226,7 @@ fn main() -> Result<()> {
 
     let runtime = tokio::runtime::Runtime::new()?;
     let began = Instant::now();
-    runtime.block_on(fill(dir.0.join("data/spool"), options.messages))?;
+    runtime.block_on(fill(dir.0.join("data"), options.messages))?;
     // Waits for all tasks that may still have the spool open.
     drop(runtime);
     println!("{} messages of 1 KiB written in {:.0} s", options.messages, began.elapsed().as_secs_f64());
