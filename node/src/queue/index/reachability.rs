@@ -54,6 +54,11 @@ impl QueueIndex {
         }
     }
 
+    /// How many messages wait until `destination` can be reached.
+    pub(in crate::queue) fn unreached_on(&self, destination: DestinationId) -> usize {
+        self.destinations.unreached_on(destination)
+    }
+
     /// A connection to `destination` succeeded: the messages that waited for one are due at once.
     pub(in crate::queue) fn destination_reached(&mut self, destination: DestinationId, now_ms: i64) {
         self.destinations.note_accepting(destination);

@@ -14,6 +14,13 @@ use crate::queue::route_metrics::WaitingByRoute;
 
 const NOW: i64 = 1_000_000;
 
+impl QueueIndex {
+    /// Lets ids without a message wait for `destination`.
+    pub(in crate::queue) fn pretend_unreached(&mut self, destination: DestinationId, count: u64) {
+        (0..count).for_each(|id| _ = self.destinations.add_unreached(destination, MessageId(id)));
+    }
+}
+
 fn domain(name: &str) -> Domain {
     Domain::parse(name).unwrap()
 }

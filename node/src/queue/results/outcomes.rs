@@ -75,11 +75,12 @@ pub(in crate::queue) async fn record_outcomes(
 ) -> Result<(), SpoolError> {
     let AttemptResult { next_hop, outcomes, unreached, cause, dsn_offered, still_ready, is_repeated } = result;
     let now_ms = now_ms();
+    let backlog = if unreached { shared.index().unreached_on(job.destination) } else { 0 };
     let facts = JobFacts {
         node: &shared.deps.node,
         record,
         route: job.route.as_deref(),
-        settings: shared.schedule(now_ms).on(job.route.as_deref()),
+        settings: shared.schedule(now_ms).on(job.route.as_deref()).behind(backlog),
         next_hop: &next_hop,
         unreached,
         cause: cause.as_ref(),

@@ -10,6 +10,10 @@ pub(super) const GLITCH_RETRIES: u32 = 4;
 pub(super) const TRANSIENT_FAILURE_RETRIES: u32 = 6;
 /// Random deviation of each interval, to either side: messages that were deferred together are not retried together.
 pub(super) const JITTER_PERCENT: u32 = 10;
+/// So many messages for an unreachable destination keep the usual schedule.
+const SHORT_BACKLOG_MAX: usize = 1_000;
+/// The time between retries for each further message: a hundred retries a second.
+const BACKLOG_SPACING: Duration = Duration::from_millis(10);
 
 /// The retry schedule and limits from `[queue]` in the node file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +77,19 @@ impl QueueSettings {
             message_expiration_timeout: or(route.message_expiration_timeout_secs, self.message_expiration_timeout),
             delay_notification_timeout: or(route.delay_notification_timeout_secs, self.delay_notification_timeout),
             ..*self
+        }
+    }
+
+    /// These settings for a message whose destination is unreachable, while `backlog` other messages wait for it. Each
+    /// retry is a write on two nodes, and any of them finds the next hop for all. So the early retries of a long backlog
+    /// are spread out, up to the interval of the later retries.
+    pub(in crate::queue) fn behind(self, backlog: usize) -> Self {
+        let beyond = u32::try_from(backlog.saturating_sub(SHORT_BACKLOG_MAX)).unwrap_or(u32::MAX);
+        let least = BACKLOG_SPACING.saturating_mul(beyond).min(self.outbound_connection_failure_retry_interval);
+        Self {
+            glitch_retry_interval: self.glitch_retry_interval.max(least),
+            transient_failure_retry_interval: self.transient_failure_retry_interval.max(least),
+            ..self
         }
     }
 
@@ -175,6 +192,15 @@ mod tests {
         let expected: Vec<i64> =
             [1, 1, 1, 1, 5, 5, 5, 5, 5, 5, 10, 10].iter().map(|minutes| minutes * MINUTE).collect();
         assert_eq!(waits(true, 0.5), expected, "no next hop could be reached");
+    }
+
+    #[test]
+    fn a_long_backlog_spreads_its_early_retries() {
+        for (backlog, minutes) in [(0, [1, 5, 10]), (7_000, [1, 5, 10]), (13_000, [2, 5, 10]), (usize::MAX, [10; 3])] {
+            let settings = QueueSettings::default().behind(backlog);
+            let next = [1, 5, 11].map(|attempts| after_deferral(&settings, NOW, attempts, true, NOW, 0.5));
+            assert_eq!(next, minutes.map(|minutes| AfterDeferral::RetryAt(NOW + minutes * MINUTE)), "{backlog}");
+        }
     }
 
     #[test]

@@ -72,6 +72,33 @@ async fn waiting_messages_go_when_a_next_hop_is_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_long_backlog_waits_longer_and_still_leaves() {
+    let dir = tempfile::tempdir().unwrap();
+    let scope = Scope::new();
+    let hop = FakeNextHop::start(&scope, FakeReplies { greeting: "421 4.3.2 closed", ..FakeReplies::default() }).await;
+    let mut out = outbound(None);
+    out.health = NextHopHealth::new(Duration::ZERO, Duration::ZERO);
+    let mut route = hourly(&hop);
+    route.retry.outbound_connection_failure_retry_interval_secs = Some(3 * 3600);
+    let test = TestQueue::start(dir.path(), vec![route], out).await;
+    test.put("a@corp.example", &["x@x.example"], MESSAGE).await;
+    wait("the first waits", || test.queue.index().unreached_on(0) == 1).await;
+    // Two hours' worth of retries. Real messages would take minutes to write.
+    test.queue.index().pretend_unreached(0, 721_000);
+    test.put("a@corp.example", &["y@y.example"], MESSAGE).await;
+    wait("the second waits", || test.queue.index().unreached_on(0) == 721_002).await;
+    let all = test.queue.list(&QueueFilter { all: true, ..QueueFilter::default() }, 2).await.unwrap().messages;
+    let hours = all.iter().map(|message| (message.next_attempt_at_ms - message.received_at_ms + 1_800_000) / 3_600_000);
+    assert_eq!(hours.collect::<Vec<_>>(), [1, 2]);
+    hop.replies.lock().unwrap().greeting = "220 open again";
+    test.put("a@corp.example", &["z@z.example"], MESSAGE).await;
+    test.emptied().await;
+    assert_eq!(hop.taken().len(), 3);
+    test.stop().await;
+    scope.end();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn retries_of_deferred_messages_are_spread() {
     let dir = tempfile::tempdir().unwrap();
     let scope = Scope::new();

@@ -341,6 +341,10 @@ impl Destinations {
         destination.unreached.len() == 1
     }
 
+    pub(in crate::queue) fn unreached_on(&self, id: DestinationId) -> usize {
+        self.get(id).map_or(0, |destination| destination.unreached.len())
+    }
+
     pub(in crate::queue) fn remove_unreached(&mut self, id: DestinationId, message: MessageId) {
         if self.get_mut(id).is_some_and(|destination| destination.unreached.remove(&message)) {
             self.remove_if_unused(id);
