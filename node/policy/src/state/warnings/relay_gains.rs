@@ -66,17 +66,17 @@ pub(in crate::state) fn gains(
     changed: &BTreeSet<&str>,
     now_ms: i64,
 ) -> Gains {
-    let mut found = Vec::new();
+    let mut by_binding = BTreeMap::<Binding, Vec<RemoteIpRange>>::new();
     for name in changed {
         let none = Entries::default();
         let (old, new) = (before.allowlist.get(*name).unwrap_or(&none), after.allowlist.get(*name).unwrap_or(&none));
         let added = new.keys().filter(|range| !old.contains_key(range));
         let ranges: Vec<RemoteIpRange> = old.keys().chain(added).copied().collect();
-        found.extend(gains_of(before, after, name, &ranges, now_ms).0);
+        for binding in bindings_of(before, after, name) {
+            by_binding.entry(binding).or_default().extend(&ranges);
+        }
     }
-    found.sort();
-    found.dedup();
-    Gains(found)
+    compare(before, after, by_binding, now_ms)
 }
 
 /// Compares certain ranges of the connector `name`, and ranges of connectors that replace it on a binding.
@@ -87,24 +87,35 @@ pub(in crate::state) fn gains_of(
     ranges: &[RemoteIpRange],
     now_ms: i64,
 ) -> Gains {
-    let bindings: BTreeSet<Binding> = [before, after]
-        .iter()
-        .filter_map(|state| state.connectors.get(name))
-        .flat_map(|connector| connector.value.bindings.iter().copied())
-        .collect();
+    compare(before, after, bindings_of(before, after, name).into_iter().map(|on| (on, ranges.to_vec())), now_ms)
+}
+
+/// The bindings that a connector has or had.
+fn bindings_of(before: &ClusterState, after: &ClusterState, name: &str) -> BTreeSet<Binding> {
+    let found = [before, after].into_iter().filter_map(|state| state.connectors.get(name));
+    found.flat_map(|connector| connector.value.bindings.iter().copied()).collect()
+}
+
+/// Compares the ranges of each binding, and the ranges of connectors that begin to apply there.
+fn compare(
+    before: &ClusterState,
+    after: &ClusterState,
+    by_binding: impl IntoIterator<Item = (Binding, Vec<RemoteIpRange>)>,
+    now_ms: i64,
+) -> Gains {
     let mut found = BTreeSet::new();
     // Recipient-domain lists limit anonymous clients too, so falling to a connector with wider lists is a gain.
     // Compared once per pair of connectors.
     let mut reached = BTreeMap::new();
-    for binding in bindings {
+    for (binding, mut all) in by_binding {
         let (old, new) = (Listening::on(before, binding), Listening::on(after, binding));
         if !new.relays() {
             continue;
         }
-        let mut all = new.relaying_beyond(&old, name);
-        all.extend(ranges);
+        all.extend(new.relaying_beyond(&old));
         all.retain(|range| range.is_v4() == binding.addr.is_ipv4());
         all.sort_unstable();
+        all.dedup();
         for neighbours in all.chunks(NEIGHBOURS) {
             let (old, new) = (old.near(neighbours), new.near(neighbours));
             for range in neighbours {
@@ -226,13 +237,13 @@ impl<'a> Listening<'a> {
     }
 
     /// The relaying ranges of connectors that did not apply there before: when the last connector bound to an address
-    /// is removed, the wildcard applies, possibly with narrower ranges. Ranges of `name` are already known.
-    fn relaying_beyond(&self, old: &Self, name: &str) -> Vec<RemoteIpRange> {
+    /// is removed, the wildcard applies, possibly with narrower ranges.
+    fn relaying_beyond(&self, old: &Self) -> Vec<RemoteIpRange> {
         let listened = |connector: &ReceiveConnector| {
             old.0.binary_search_by(|(before, _)| before.name.cmp(&connector.name)).is_ok()
         };
         let relaying = self.0.iter().filter(|(connector, _)| connector.relays_anonymously());
-        let came = relaying.filter(|(connector, _)| connector.name != name && !listened(connector));
+        let came = relaying.filter(|(connector, _)| !listened(connector));
         came.flat_map(|(_, entries)| entries.keys().copied()).collect()
     }
 
