@@ -65,18 +65,22 @@ impl Bench<'_> {
         began.elapsed().as_secs_f64()
     }
 
-    /// Applies a configuration file to a new node.
-    fn configured(&self, text: &str, change: &str) -> Result<Figures> {
-        let (node, file) = (self.node()?, self.dir.join("configuration.toml"));
+    /// Seconds that `apply` takes for a configuration file.
+    fn apply(&self, text: &str, flags: &str) -> Result<f64> {
+        let file = self.dir.join("configuration.toml");
         std::fs::write(&file, text)?;
-        let before = megabytes(&node);
-        let seconds = self.command(&format!("apply --yes -f {}", file.display()));
+        Ok(self.command(&format!("apply --yes {flags} -f {}", file.display())))
+    }
+
+    /// Applies a configuration file to a new node.
+    fn configured(&self, node: &Node, text: &str, change: &str) -> Result<Figures> {
+        let before = megabytes(node);
         Ok(vec![
-            ("apply, s", seconds),
-            ("more memory, MB", megabytes(&node) - before),
+            ("apply, s", self.apply(text, "")?),
+            ("more memory, MB", megabytes(node) - before),
             ("one more change, s", self.command(change)),
             ("status, s", self.command("cluster status")),
-            self.plain_message(&node)?,
+            self.plain_message(node)?,
         ])
     }
 }
@@ -127,15 +131,26 @@ fn connections(bench: &Bench<'_>, count: u32) -> Result<Figures> {
 }
 
 fn connectors(bench: &Bench<'_>, count: u32) -> Result<Figures> {
-    let table =
-        |number| format!("[connector.c{number}]\nfrom = [\"{}/29\"]\n", Ipv4Addr::from((10 << 24) + number * 8));
-    bench.configured(&(0..count).map(table).collect::<String>(), "connector set c7 --max-size 5MB")
+    let tables = |count: u32, network: u32, more: &str| -> String {
+        let range = |number| Ipv4Addr::from((10 << 24) + (network << 20) + number * 8);
+        let table = |number| {
+            format!("[connector.c{number}]\ntemplate = \"anonymous-relay\"\nfrom = \"{}/29\"\n{more}\n", range(number))
+        };
+        (0..count).map(table).collect()
+    };
+    let node = bench.node()?;
+    let mut figures = bench.configured(&node, &tables(count, 0, ""), "connector set c7 --max-size 5MB")?;
+    let size = "max_size = \"7MB\"";
+    figures.push(("change all, s", bench.apply(&tables(count, 0, size), "")?));
+    figures.push(("replace all ranges, s", bench.apply(&tables(count, 1, size), "")?));
+    figures.push(("delete all, s", bench.apply(&tables(1, 1, size), "--prune")?));
+    Ok(figures)
 }
 
 fn aliases(bench: &Bench<'_>, count: u32) -> Result<Figures> {
     let lines: String =
         (0..count).map(|number| format!("\"u{number}@old.example\" = \"u{number}@corp.example\"\n")).collect();
-    bench.configured(&format!("[alias]\n{lines}"), "alias remove u7@old.example")
+    bench.configured(&bench.node()?, &format!("[alias]\n{lines}"), "alias remove u7@old.example")
 }
 
 fn devices(bench: &Bench<'_>, count: u32) -> Result<Figures> {

@@ -4,14 +4,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use posthouse_proto::v1::configuration_change::Change;
 use posthouse_proto::v1::{
     ChangeConfigurationRequest, ConfigurationChange, ConfigurationChangeResult, Problem, RelayGain,
 };
 use prost::Message;
 
 use super::plan::{Plan, Step};
-use super::{Id, called};
+use super::{Id, Kind, called};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::Failure;
@@ -20,7 +19,7 @@ use crate::error::Failure;
 const REQUEST_BYTES_MAX: usize = 3 << 20;
 /// More time for each change: a password takes 20 ms to hash.
 const STEP_TIME: Duration = Duration::from_millis(50);
-/// So many new connectors share revisions, because each revision takes time for all connectors of the cluster.
+/// Changes of so many connectors share revisions, because each revision takes time for all connectors of the cluster.
 const SHARING_CONNECTORS_MIN: usize = 50;
 
 /// What the cluster said to a plan.
@@ -82,8 +81,8 @@ async fn ask(
     if changes.is_empty() {
         return Ok((vec![None; steps.len()], Vec::new()));
     }
-    let new_connectors = steps.iter().filter(|step| matches!(&step.change, Change::PutConnector(put) if put.create));
-    let share_revisions = new_connectors.count() >= SHARING_CONNECTORS_MIN;
+    let connectors: BTreeSet<&Id> = steps.iter().map(|step| &step.id).filter(|id| id.0 == Kind::Connector).collect();
+    let share_revisions = connectors.len() >= SHARING_CONNECTORS_MIN;
     let request = ChangeConfigurationRequest { changes, dry_run: true, share_revisions };
     let reply = client.read(async |mut admin| admin.change_configuration(request.clone()).await).await?;
     let mut results = reply.results.into_iter();

@@ -2,6 +2,7 @@
 //! object changed between read and write.
 
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use posthouse_policy::state::{Applied, Change, Command, Outcome, StateView, apply};
 use posthouse_proto::v1;
@@ -120,6 +121,7 @@ pub(super) async fn write(
 
 /// Attempts of a read-modify-write whose object keeps changing.
 pub(super) const MERGE_ATTEMPTS: usize = 20;
+pub(super) const MERGE_PAUSE: Duration = Duration::from_millis(20);
 
 /// Repeats a read-modify-write whose object changed between the read and the write. If the caller named a revision, the
 /// conflict is returned instead.
@@ -141,7 +143,7 @@ macro_rules! merged_write {
                         && !named
                         && attempt < $crate::admin::write::MERGE_ATTEMPTS =>
                 {
-                    tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+                    tokio::time::sleep($crate::admin::write::MERGE_PAUSE).await;
                 }
                 result => break result,
             }

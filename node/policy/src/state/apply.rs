@@ -121,7 +121,7 @@ fn record(state: &mut ClusterState, command: &Command, revision: u64, what: Stri
 }
 
 impl Change {
-    fn run(state: &mut ClusterState, command: &Command, revision: u64) -> Result<Done, Refusal> {
+    pub(super) fn run(state: &mut ClusterState, command: &Command, revision: u64) -> Result<Done, Refusal> {
         if state.facts.is_none() && !matches!(command.change, Self::InitCluster(_)) {
             return Err(uninitialised());
         }
@@ -130,7 +130,7 @@ impl Change {
             Self::PutConnector { create, connector, ranges } => {
                 put_connector(state, command, revision, *create, connector, ranges.as_deref())
             }
-            Self::CreateConnectors { connectors } => many_connectors::create(state, command, revision, connectors),
+            Self::ChangeConnectors { changes } => many_connectors::change(state, command, revision, changes),
             Self::DeleteConnector { name } => delete_connector(state, command, name),
             Self::AddAllowlistEntries { connector, entries } => {
                 add_allowlist_entries(state, command, revision, connector, entries)

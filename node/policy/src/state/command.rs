@@ -10,6 +10,7 @@ use super::changes::alerts::OpenWarnings;
 use super::changes::authority::NewAuthority;
 use super::changes::directories::AccountChanges;
 use super::changes::dkim::DkimDomain;
+use super::changes::many_connectors::ConnectorChange;
 use super::changes::refresh_token::RefreshToken;
 use super::changes::shadow::TakeoverReason;
 use super::changes::sign_ins::NewSignIn;
@@ -86,9 +87,9 @@ pub enum Change {
         /// The whole set of ranges.
         ranges: Option<Vec<RemoteIpRange>>,
     },
-    /// Creates all of these connectors with their ranges, or none.
-    CreateConnectors {
-        connectors: Vec<(ReceiveConnector, Vec<RemoteIpRange>)>,
+    /// Makes all of these changes, each of another connector, or none.
+    ChangeConnectors {
+        changes: Vec<ConnectorChange>,
     },
     /// Deletes a connector and its ranges.
     DeleteConnector {

@@ -91,6 +91,7 @@ impl Change {
             Self::PutAdministrator { administrator, .. } => administrator.level(),
             Self::PutRoute { route, .. } => route.level(),
             Self::PutConnector { connector, .. } => connector.level(),
+            Self::ChangeConnectors { changes } => changes.iter().map(|part| part.change.level()).fold(3, u32::max),
             Self::PutCredential { credential, .. } => credential.level(),
             Self::AddMember { replaces, public_key, .. } => {
                 if replaces.is_none() && public_key.is_empty() { FIRST } else { 2 }
@@ -120,7 +121,6 @@ impl Change {
             | Self::PutAddressRules { .. }
             | Self::AdmitBySecret(_)
             | Self::AllowAgain { .. }
-            | Self::CreateConnectors { .. }
             | Self::CreateCredentials { .. }
             | Self::Undo { .. }
             | Self::PutSignIn(_)

@@ -36,13 +36,23 @@ pub(in crate::admin) async fn add(
     actor: &Actor,
     request: v1::AddAllowlistEntriesRequest,
 ) -> Result<v1::WriteReply, Status> {
+    let view = actor.view(context);
+    let (entries, mut warnings) = requested(&view, actor, &request)?;
+    warnings.extend(moved(&view.state, &request.connector, &entries));
+    let change = Change::AddAllowlistEntries { connector: request.connector, entries };
+    write(context, actor, request.options, change, warnings).await
+}
+
+/// The entries of a request, and warnings about how they are written.
+pub(super) fn requested(
+    view: &StateView,
+    actor: &Actor,
+    request: &v1::AddAllowlistEntriesRequest,
+) -> Result<(Vec<AllowlistEntry>, Vec<String>), Status> {
     let now_ms = now_ms();
     let (entries, warnings) = match request.entries.as_slice() {
-        [] => alike(actor, &request, now_ms)?,
-        wanted => {
-            let view = actor.view(context);
-            (exactly(&view, actor, &request.connector, wanted, now_ms)?, Vec::new())
-        }
+        [] => alike(actor, request, now_ms)?,
+        wanted => (exactly(view, actor, &request.connector, wanted, now_ms)?, Vec::new()),
     };
     if entries.is_empty() {
         return Err(reject("PH-ALLOW-003", "no range was given", "there is nothing to add"));
@@ -52,10 +62,7 @@ pub(in crate::admin) async fn add(
             convert::check_text(code::RANGE_INVALID, field, text)?;
         }
     }
-    let mut warnings = warnings;
-    warnings.extend(moved(&actor.view(context).state, &request.connector, &entries));
-    let change = Change::AddAllowlistEntries { connector: request.connector, entries };
-    write(context, actor, request.options, change, warnings).await
+    Ok((entries, warnings))
 }
 
 /// What the open-relay guard counts in a `state` that has the new `entries`, for their family of addresses.
@@ -73,7 +80,7 @@ pub(in crate::admin) fn guard_count(
 
 /// The connectors that new ranges take clients from: those with the closest range around one. The ranges for all other
 /// addresses are no news.
-fn moved(state: &ClusterState, connector: &str, entries: &[AllowlistEntry]) -> Vec<String> {
+pub(super) fn moved(state: &ClusterState, connector: &str, entries: &[AllowlistEntry]) -> Vec<String> {
     let (Some(own), list) = (state.connectors.get(connector), state.allowlist.get(connector)) else {
         return Vec::new();
     };

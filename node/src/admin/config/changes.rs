@@ -4,18 +4,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use posthouse_policy::state::{Change, ClusterState, HISTORY_OBJECTS_PER_CHANGE_MAX, StateView};
+use posthouse_policy::state::{Change, ClusterState, StateView};
 use posthouse_proto::v1::{self, configuration_change::Change as Requested};
-use tonic::Status;
+use tonic::{Code, Status};
 
+use super::shared_revision::SharedRevision;
 use super::{allowlist, connector, credential, domain, route, tls};
 use crate::admin::context::Context;
 use crate::admin::problem::{carried, reject};
 use crate::admin::rights::Right;
-use crate::admin::write::{Actor, Trial, write};
-
-/// New connectors that share a change, at most. They are compared with each other.
-const TOGETHER_MAX: usize = 250;
+use crate::admin::write::{Actor, MERGE_ATTEMPTS, MERGE_PAUSE, Trial, write};
 
 /// The right that a request needs: to try new ranges, the same as to add them.
 pub(in crate::admin) fn right_for(view: &StateView, request: &v1::ChangeConfigurationRequest) -> Right {
@@ -42,12 +40,13 @@ pub(in crate::admin) async fn change(
     }
     let mut results = Vec::with_capacity(request.changes.len());
     let mut about_state = BTreeSet::new();
+    let mut attempts = 1;
     let mut alone_until = if request.share_revisions { 0 } else { usize::MAX };
     while let Some(rest @ [next, ..]) = request.changes.get(results.len()..) {
-        let together = if results.len() < alone_until { Vec::new() } else { new_connectors(context, rest) };
-        let written = match together.is_empty() {
-            true => one(context, &actor, next.change.clone()).await,
-            false => connector::create_all(context, &actor, &together).await,
+        let shared = if results.len() < alone_until { None } else { SharedRevision::gather(context, &actor, rest) };
+        let (count, written) = match shared {
+            Some(shared) => (shared.len(), shared.write(context, &actor).await),
+            None => (1, one(context, &actor, next.change.clone()).await),
         };
         match written {
             Ok(write) => {
@@ -56,18 +55,20 @@ pub(in crate::admin) async fn change(
                     about_state.extend(write.warnings.iter().filter(|warning| holding.contains(*warning)).cloned());
                 }
                 let (revision, changed, dry_run) = (write.revision, write.changed, write.dry_run);
-                let others = together.iter().skip(1).map(|_| v1::WriteReply {
-                    revision,
-                    changed,
-                    dry_run,
-                    ..Default::default()
-                });
+                let others = (1..count).map(|_| v1::WriteReply { revision, changed, dry_run, ..Default::default() });
                 let writes = std::iter::once(write).chain(others);
                 results.extend(writes.map(|write| v1::ConfigurationChangeResult { write: Some(write), problem: None }));
             }
+            // A connector may have changed between the read and the write.
+            Err(status)
+                if count > 1 && !request.dry_run && status.code() == Code::Aborted && attempts < MERGE_ATTEMPTS =>
+            {
+                attempts += 1;
+                tokio::time::sleep(MERGE_PAUSE).await;
+            }
             Err(status) if !request.dry_run => return Err(status),
             // Finds out which of them are refused.
-            Err(_) if !together.is_empty() => alone_until = results.len() + together.len(),
+            Err(_) if count > 1 => alone_until = results.len() + count,
             Err(status) => {
                 let problem = carried(&status)
                     .unwrap_or_else(|| v1::Problem { message: status.message().to_owned(), ..v1::Problem::default() });
@@ -85,23 +86,6 @@ pub(in crate::admin) async fn change(
         write.warnings.retain(|warning| !outdated_warnings.contains(warning));
     }
     Ok(v1::ChangeConfigurationReply { results, outdated_warnings })
-}
-
-/// The first of `changes` if they are new connectors that share a change: no more than the history can undo.
-fn new_connectors<'a>(context: &Context, changes: &'a [v1::ConfigurationChange]) -> Vec<&'a v1::PutConnectorRequest> {
-    let (mut found, mut objects) = (Vec::<&v1::PutConnectorRequest>::new(), 0);
-    for change in changes.iter().take(TOGETHER_MAX) {
-        let Some(Requested::PutConnector(request)) = &change.change else { break };
-        let ranges = request.connector.as_ref().and_then(|connector| connector.remote_ip_ranges.as_ref());
-        objects += 1 + ranges.map_or(0, |ranges| ranges.values.len());
-        let is_alike = found.first().is_none_or(|first| first.options == request.options);
-        if !request.create || !is_alike || objects > HISTORY_OBJECTS_PER_CHANGE_MAX {
-            break;
-        }
-        found.push(request);
-    }
-    let is_supported = || context.view().state.supports(&Change::CreateConnectors { connectors: Vec::new() });
-    if found.len() > 1 && is_supported() { found } else { Vec::new() }
 }
 
 /// The warnings that describe a state, and not the change that led to it.

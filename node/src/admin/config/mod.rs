@@ -20,4 +20,5 @@ pub(super) mod route;
 mod route_host;
 mod route_login;
 pub(super) mod settings;
+mod shared_revision;
 pub(super) mod tls;

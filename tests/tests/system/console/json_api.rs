@@ -98,14 +98,15 @@ fn a_slip_changes_nothing(cluster: &TestCluster) {
 fn changes_before_a_refused_change_stay(cluster: &TestCluster) {
     let token = token(cluster, "importer", "admin");
     let create = |n: u32| {
-        let connector = serde_json::json!({"name": format!("c{n}"), "remote_ip_ranges": [format!("10.9.0.{n}")]});
+        let connector =
+            serde_json::json!({"name": format!("c{n}"), "remote_ip_ranges": [format!("10.9.0.{}", n % 50)]});
         serde_json::json!({"change": {"put_connector": {"create": true, "connector": connector}}})
     };
-    // The last change repeats the first.
-    let changes: Vec<Value> = (0..50).chain([0]).map(create).collect();
+    // The last connector has the range of the first.
+    let changes: Vec<Value> = (0..=50).map(create).collect();
     for shares in [true, false] {
         let body = serde_json::json!({"changes": changes, "share_revisions": shares}).to_string();
-        call(cluster, &token, "ChangeConfiguration", &body).has(409, &["c0"]);
+        call(cluster, &token, "ChangeConfiguration", &body).has(400, &["PH-CONN-005", "c50"]);
         assert_eq!(cluster.ctl.ok(&["connector", "list"]).contains("c49"), !shares);
     }
 }

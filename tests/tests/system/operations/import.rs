@@ -108,6 +108,49 @@ fn many_new_connectors_share_changes_and_pass_the_guard() {
     assert!(history.contains("created 40 connectors") && history.contains("created 10 connectors"), "{history}");
 }
 
+#[test]
+fn changed_and_deleted_connectors_share_revisions() {
+    let cluster = TestCluster::start();
+    let file = cluster.path().join("many.toml");
+    let path = file.to_str().unwrap();
+    let apply = ["apply", "-f", path, "--yes", "--prune"];
+    let write = |count: u32, network: u32, more: &str| {
+        let connector = |n| format!("[connector.c{n:02}]\nfrom = \"10.0.{network}.{n}\"\n{more}\n");
+        std::fs::write(&file, (0..count).map(connector).collect::<String>()).unwrap();
+    };
+    write(60, 0, "");
+    cluster.ctl.ok(&apply);
+    for name in ["c00", "c01"] {
+        cluster.ctl.ok(&[
+            "alias",
+            "add",
+            &format!("{name}@old.example"),
+            "--to",
+            "a@corp.example",
+            "--connector",
+            name,
+        ]);
+    }
+    let aliases = || ["c00@", "c01@"].map(|alias| cluster.ctl.ok(&["alias", "list"]).contains(alias));
+
+    let size = "max_size = \"7MB\"";
+    for count in [60, 1] {
+        write(count, 1, size);
+        cluster.ctl.ok(&apply);
+        cluster.ctl.ok(&["diff", "-f", path, "--prune"]);
+    }
+    assert_eq!(aliases(), [true, false]);
+    let history = cluster.ctl.ok(&["history", "list", "--limit", "20"]);
+    for what in ["changed 60", "added ranges to 60", "removed ranges from 60", "deleted 59"] {
+        assert!(history.contains(what), "{what}: {history}");
+    }
+
+    cluster.ctl.ok(&["history", "undo", "last", "--yes"]);
+    write(60, 1, size);
+    cluster.ctl.ok(&["diff", "-f", path, "--prune"]);
+    assert_eq!(aliases(), [true, true]);
+}
+
 /// Imports into `relay.d`, and returns the words of the task's command that has `part`.
 fn advice(cluster: &TestCluster, import: &[&str], part: &str) -> Vec<String> {
     let out = cluster.path().join("relay.d");

@@ -251,7 +251,7 @@ pub(in crate::state) fn warn_of_lost_postmasters(before: &ClusterState, state: &
     stray(state).difference(&stray(before)).cloned().collect()
 }
 
-fn new_entry(range: RemoteIpRange, command: &Command) -> AllowlistEntry {
+pub(super) fn new_entry(range: RemoteIpRange, command: &Command) -> AllowlistEntry {
     AllowlistEntry {
         range,
         note: String::new(),

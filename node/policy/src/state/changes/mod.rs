@@ -12,6 +12,7 @@ pub(super) mod many_connectors;
 pub(super) mod members;
 pub(super) mod narrow;
 pub(super) mod queue_rules;
+pub(super) mod reach;
 pub(super) mod refresh_token;
 pub(super) mod removed;
 pub(super) mod shadow;
