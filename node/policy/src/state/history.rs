@@ -14,6 +14,8 @@ use super::changes::connectors::{
     check_certificate_name, check_conflicts, check_connector, guard, pass_gains, pass_virtual_addresses,
     warn_of_lost_postmasters, warn_of_missing_certificates, widens,
 };
+use super::changes::many_connectors::CONNECTORS_OF_CHANGE_MAX;
+use super::changes::reach::Reach;
 use super::changes::{address_maps, alerts, directories};
 use super::refusals::{denied, invalid, not_found};
 use super::warnings::relay_gains::gains;
@@ -291,24 +293,13 @@ fn restore(
         }
     }
     let mut warnings = Vec::new();
-    for name in &connectors {
-        let (Some(connector), entries) = (state.connectors.get(*name), state.allowlist.get(*name)) else { continue };
-        let Some(entries) = entries.filter(|entries| !entries.is_empty()) else {
-            return Err(invalid(
-                "PH-CONN-004",
-                format!("connector \"{name}\" would have no remote IP range"),
-                "without one it could never accept a connection",
-                "roll back the connector as a whole, or to another revision",
-            ));
-        };
-        check_connector(state, &connector.value)?;
-        check_conflicts(state, &connector.value, entries)?;
-        let earlier = before.connectors.get(*name).zip(before.allowlist.get(*name));
-        if earlier
-            .is_none_or(|(found, old)| widens(&before, (&found.value, old), (&connector.value, entries), command.at_ms))
-        {
-            warnings.extend(guard(state, command, &connector.value, entries)?);
+    for names in Vec::from_iter(connectors.iter().copied()).chunks(CONNECTORS_OF_CHANGE_MAX) {
+        let mut reach = Reach::default();
+        for name in names {
+            reach.add_connector(&before, name);
+            reach.add_connector(state, name);
         }
+        warnings.extend(check_restored(&reach.near(&before), &reach.near(state), command, names)?);
     }
     for key in &touched {
         if let ObjectKey::Route(name) = key
@@ -337,4 +328,34 @@ fn restore(
             .push(format!("credential \"{}\" has no directory any more: its accounts cannot log in", one.user));
     }
     Ok(done)
+}
+
+/// Checks restored connectors and their ranges. Returns the warnings of the guard.
+fn check_restored(
+    before: &ClusterState,
+    state: &ClusterState,
+    command: &Command,
+    names: &[&str],
+) -> Result<Vec<String>, Refusal> {
+    let mut warnings = Vec::new();
+    for name in names {
+        let (Some(connector), entries) = (state.connectors.get(*name), state.allowlist.get(*name)) else { continue };
+        let Some(entries) = entries.filter(|entries| !entries.is_empty()) else {
+            return Err(invalid(
+                "PH-CONN-004",
+                format!("connector \"{name}\" would have no remote IP range"),
+                "without one it could never accept a connection",
+                "roll back the connector as a whole, or to another revision",
+            ));
+        };
+        check_connector(state, &connector.value)?;
+        check_conflicts(state, &connector.value, entries)?;
+        let earlier = before.connectors.get(*name).zip(before.allowlist.get(*name));
+        if earlier
+            .is_none_or(|(found, old)| widens(before, (&found.value, old), (&connector.value, entries), command.at_ms))
+        {
+            warnings.extend(guard(state, command, &connector.value, entries)?);
+        }
+    }
+    Ok(warnings)
 }
