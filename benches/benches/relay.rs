@@ -18,7 +18,7 @@ use posthouse_benches::relay::{Run, Stage, median, postfix, process, reference a
 use posthouse_tests::binary;
 
 const OPTIONS: &str = "
-  --only SETTING     such as 10240/20, site/20 or site-dkim/20; repeat it for several
+  --only SETTING     such as 10240/20, site/20, site-ecdsa/20 or site-dkim/20; repeat it for several
   --without NAME     leaves out the relays whose names begin so: single, copied, postfix, loop
   --beside FILE      also measures another build of posthouse; two separate runs cannot show the effect of a change
   --rounds N         runs of each relay [default: 5]
@@ -66,6 +66,7 @@ fn settings() -> Vec<Setting> {
     add("single/20", load(10_240, 20, 1, false), Stage::Direct);
     add("single-starttls/20", load(10_240, 20, 1, true), Stage::Direct);
     add("site/20", load(10_240, 20, 1, true), Stage::Site);
+    add("site-ecdsa/20", load(10_240, 20, 1, true), Stage::EcdsaSite);
     add("site-dkim/20", load(10_240, 20, 1, true), Stage::SigningSite);
     all
 }
@@ -272,8 +273,13 @@ async fn measure(options: &Options, sink: &Sink, setting: &Setting, relays: &[Re
     // The bare loop is restarted for each setting, because its log only grows; it needs no time to settle.
     let mut bare_loops = Vec::new();
     for (name, has_copy) in [("loop", false), ("loop-copied", true)] {
-        if options.takes(name) && !setting.load.starttls {
-            bare_loops.push(reference(&options.fresh(name)?, sink.address, has_copy)?);
+        let applies = match setting.stage {
+            Stage::Direct => !setting.load.starttls,
+            Stage::Site | Stage::EcdsaSite => has_copy,
+            Stage::SigningSite => false,
+        };
+        if options.takes(name) && applies {
+            bare_loops.push(reference(&options.fresh(name)?, sink.address, has_copy, setting.stage)?);
         }
     }
     let mut sides: Vec<(&Relay, usize, Vec<Run>)> =
@@ -329,9 +335,15 @@ fn main() -> Result<ExitCode> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let address = |word: &String| word.parse::<SocketAddr>().map_err(Error::other);
     match &words[..] {
-        [role, listen, log, to, copy @ ..] if role == "--loop" => {
+        [role, listen, log, to, copy @ ..] if role == "--loop" || role == "--site-loop" => {
             let copy = copy.first().map(address).transpose()?;
-            runtime.block_on(bare::serve(address(listen)?, address(to)?, Path::new(log), copy))?;
+            runtime.block_on(bare::serve(
+                address(listen)?,
+                address(to)?,
+                Path::new(log),
+                copy,
+                role == "--site-loop",
+            ))?;
         }
         [role, listen, log] if role == "--copy" => bare::keep_copies(address(listen)?, Path::new(log))?,
         _ => return runtime.block_on(measure_all(&options()?)),

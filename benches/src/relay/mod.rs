@@ -18,7 +18,9 @@ pub enum Stage {
     Direct,
     /// A proxy before the relay, and STARTTLS to the next hop.
     Site,
-    /// The same, and the relay signs with DKIM.
+    /// A site whose certificate has an ECDSA key instead of RSA.
+    EcdsaSite,
+    /// A site whose relay signs with DKIM.
     SigningSite,
 }
 

@@ -133,6 +133,9 @@ pub fn copied(name: &'static str, program: &Path, dir: &Path, sink: SocketAddr, 
         return Ok(relay);
     }
     run(&ctl, "route set default --tls required");
+    if stage == Stage::EcdsaSite {
+        run(&ctl, "tls issue --smtp-name localhost --key-type ecdsa --yes");
+    }
     if stage == Stage::SigningSite {
         run(&ctl, "dkim add corp.example");
     }

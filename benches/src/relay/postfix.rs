@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::Stage;
-use super::relays::{Relay, local, wait_until_it_answers};
+use super::relays::{Relay, local, make_certificate, wait_until_it_answers};
 use crate::proxy::proxies::haproxy;
 
 /// The settings that are tried, because each is the best under some load. A delay slows clients that send faster than
@@ -16,7 +16,7 @@ use crate::proxy::proxies::haproxy;
 pub fn variants(stage: Stage) -> &'static [&'static [&'static str]] {
     match stage {
         Stage::Direct => &[&["in_flow_delay = 0s"], &["in_flow_delay = 1s"]],
-        Stage::Site | Stage::SigningSite => &[
+        Stage::Site | Stage::EcdsaSite | Stage::SigningSite => &[
             &["in_flow_delay = 0s"],
             &["in_flow_delay = 0s", "smtp_tls_connection_reuse = yes"],
             &["in_flow_delay = 1s", "smtp_tls_connection_reuse = yes"],
@@ -45,11 +45,7 @@ pub fn start(dir: &Path, sink: SocketAddr, stage: Stage, variant: &[&str]) -> Re
     for name in ["etc", "spool", "data"] {
         std::fs::create_dir_all(dir.join(name))?;
     }
-    // RSA with 2048 bits, as the certificate that a new cluster makes.
-    let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout key.pem -out cert.pem";
-    if !Command::new("openssl").args(request.split(' ')).current_dir(&config).output()?.status.success() {
-        return Err(Error::other("openssl makes no certificate"));
-    }
+    make_certificate(&config, stage)?;
     let mut more = format!("{}\n", variant.join("\n"));
     if stage != Stage::Direct {
         more.push_str(

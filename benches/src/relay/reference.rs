@@ -1,7 +1,7 @@
 //! A minimal durable relay: one log, syncs shared by all waiting messages, `250` after the sync, and pipelined
 //! delivery. It has no policy, no retries and no recovery, and shows the upper limit for a relay with the same
 //! durability. With two copies, a second process appends and syncs each round at the same time; the rounds reach it in
-//! clear text.
+//! clear text. At a site it skips a PROXY header, and uses STARTTLS on both sides.
 
 use std::fs::File;
 use std::io::{IoSlice, Read, Write};
@@ -10,11 +10,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use posthouse_runtime::client_tls::{any_name, opportunistic_client_config};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::oneshot;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::wire::{end_of_data, line};
+use super::wire::{acceptor, end_of_data, line};
 
 /// Number of connections to the next hop.
 const FORWARDERS: usize = 20;
@@ -29,11 +33,18 @@ struct Message {
     durable: oneshot::Sender<()>,
 }
 
-/// Runs until the process is killed.
+/// Runs until the process is killed. A site has `cert.pem` and `key.pem` beside its log.
 ///
 /// # Errors
 /// When the socket or the log cannot be opened.
-pub async fn serve(listen: SocketAddr, to: SocketAddr, log: &Path, copy: Option<SocketAddr>) -> std::io::Result<()> {
+pub async fn serve(
+    listen: SocketAddr,
+    to: SocketAddr,
+    log: &Path,
+    copy: Option<SocketAddr>,
+    is_site: bool,
+) -> std::io::Result<()> {
+    let tls = is_site.then(|| acceptor_beside(log)).transpose()?;
     // A backlog for all parallel clients, because a client that finds it full gets no greeting.
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
@@ -48,13 +59,19 @@ pub async fn serve(listen: SocketAddr, to: SocketAddr, log: &Path, copy: Option<
     let forward = Arc::new(tokio::sync::Mutex::new(forward));
     for _ in 0..FORWARDERS {
         let forward = Arc::clone(&forward);
-        tokio::spawn(async move { deliver(to, &forward).await });
+        tokio::spawn(async move { connect(to, is_site, &forward).await });
     }
     loop {
         let (tcp, _) = listener.accept().await?;
-        let to_log = to_log.clone();
-        tokio::spawn(async move { receive(tcp, &to_log).await });
+        let (tls, to_log) = (tls.clone(), to_log.clone());
+        tokio::spawn(async move { greet(tcp, tls, &to_log).await });
     }
+}
+
+fn acceptor_beside(log: &Path) -> std::io::Result<TlsAcceptor> {
+    let certificate = CertificateDer::from_pem_file(log.with_file_name("cert.pem")).map_err(std::io::Error::other)?;
+    let key = PrivateKeyDer::from_pem_file(log.with_file_name("key.pem")).map_err(std::io::Error::other)?;
+    acceptor(certificate, key).map_err(std::io::Error::other)
 }
 
 /// The second process: appends each round to its log, syncs and confirms it. Runs until it is killed.
@@ -128,9 +145,19 @@ fn commit(
     }
 }
 
-async fn receive(mut tcp: TcpStream, to_log: &Sender<Message>) -> Option<()> {
+async fn greet(mut tcp: TcpStream, tls: Option<TlsAcceptor>, to_log: &Sender<Message>) -> Option<()> {
     tcp.set_nodelay(true).ok()?;
+    // HAProxy sends its header in one piece, and the device waits for the greeting.
+    if tls.is_some() && tcp.read(&mut [0; 256]).await.ok()? == 0 {
+        return None;
+    }
     tcp.write_all(b"220 reference.example ESMTP\r\n").await.ok()?;
+    receive(&mut tcp, to_log).await?;
+    receive(&mut tls?.accept(tcp).await.ok()?, to_log).await
+}
+
+/// Answers commands. Returns `Some` after `STARTTLS`.
+async fn receive(tcp: &mut (impl AsyncRead + AsyncWrite + Unpin), to_log: &Sender<Message>) -> Option<()> {
     let (mut held, mut answers, mut in_data, mut looked_at) = (Vec::with_capacity(16 << 10), Vec::new(), false, 0);
     loop {
         if tcp.read_buf(&mut held).await.ok()? == 0 {
@@ -160,6 +187,7 @@ async fn receive(mut tcp: TcpStream, to_log: &Sender<Message>) -> Option<()> {
                     in_data = true;
                     b"354 go on\r\n"
                 }
+                b"STAR" => return tcp.write_all(b"220 2.0.0 ready\r\n").await.ok(),
                 b"QUIT" => return None,
                 _ => b"250 2.0.0 ok\r\n",
             });
@@ -172,14 +200,23 @@ async fn receive(mut tcp: TcpStream, to_log: &Sender<Message>) -> Option<()> {
     }
 }
 
-async fn deliver(
-    to: SocketAddr,
-    forward: &tokio::sync::Mutex<tokio::sync::mpsc::UnboundedReceiver<Vec<u8>>>,
-) -> Option<()> {
+type Forward = tokio::sync::Mutex<tokio::sync::mpsc::UnboundedReceiver<Vec<u8>>>;
+
+async fn connect(to: SocketAddr, with_tls: bool, forward: &Forward) -> Option<()> {
     let mut tcp = TcpStream::connect(to).await.ok()?;
     tcp.set_nodelay(true).ok()?;
+    hear(&mut tcp, &mut Vec::new(), 1).await?;
+    if !with_tls {
+        return deliver(tcp, forward).await;
+    }
+    tcp.write_all(b"STARTTLS\r\n").await.ok()?;
+    hear(&mut tcp, &mut Vec::new(), 1).await?;
+    let tls = TlsConnector::from(opportunistic_client_config().ok()?);
+    deliver(tls.connect(any_name(), tcp).await.ok()?, forward).await
+}
+
+async fn deliver(mut tcp: impl AsyncRead + AsyncWrite + Unpin, forward: &Forward) -> Option<()> {
     let mut held = Vec::new();
-    hear(&mut tcp, &mut held, 1).await?;
     tcp.write_all(b"EHLO reference.example\r\n").await.ok()?;
     hear(&mut tcp, &mut held, 1).await?;
     loop {
@@ -191,7 +228,7 @@ async fn deliver(
     }
 }
 
-async fn hear(tcp: &mut TcpStream, held: &mut Vec<u8>, mut replies: usize) -> Option<()> {
+async fn hear(tcp: &mut (impl AsyncRead + Unpin), held: &mut Vec<u8>, mut replies: usize) -> Option<()> {
     loop {
         while let Some(length) = line(held) {
             let is_last = held.get(3) != Some(&b'-');

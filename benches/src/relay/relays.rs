@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::free_port;
 
-use super::process;
+use super::{Stage, process};
+use crate::proxy::proxies::haproxy;
 
 /// Time limit for a relay's first answer.
 const START: Duration = Duration::from_secs(60);
@@ -79,22 +80,43 @@ pub(super) fn wait_until_it_answers(name: &str, address: SocketAddr) -> Result<(
     wait_until(&format!("{name} answers on {address}"), || TcpStream::connect(address).is_ok())
 }
 
-/// The bare loop, as a separate process of this program. With `has_copy` a second process syncs a copy.
+/// Writes `cert.pem` and `key.pem`, with a key of the same type as the cluster's certificate has.
+pub(super) fn make_certificate(dir: &Path, stage: Stage) -> Result<()> {
+    let key = if stage == Stage::EcdsaSite { "ec -pkeyopt ec_paramgen_curve:P-256" } else { "rsa:2048" };
+    let request = format!("req -x509 -newkey {key} -nodes -subj /CN=localhost -keyout key.pem -out cert.pem");
+    let made = Command::new("openssl").args(request.split(' ')).current_dir(dir).output()?;
+    if made.status.success() { Ok(()) } else { Err(Error::other("openssl makes no certificate")) }
+}
+
+/// The bare loop, as a separate process of this program. With `has_copy` a second process syncs a copy. At a site, three
+/// loops stand behind HAProxy, as three nodes stand behind a front.
 ///
 /// # Errors
 /// When it does not start.
-pub fn reference(dir: &Path, sink: SocketAddr, has_copy: bool) -> Result<Relay> {
+pub fn reference(dir: &Path, sink: SocketAddr, has_copy: bool, stage: Stage) -> Result<Relay> {
     let mut relay = Relay::new(if has_copy { "loop-copied" } else { "loop" }, local());
-    let mut command = Command::new(std::env::current_exe()?);
-    command.args(["--loop", &relay.smtp.to_string()]).arg(dir.join("log")).arg(sink.to_string());
-    if has_copy {
-        let copy = local();
-        relay
-            .spawn(Command::new(std::env::current_exe()?).args(["--copy", &copy.to_string()]).arg(dir.join("copy")))?;
-        wait_until_it_answers("the copy", copy)?;
-        command.arg(copy.to_string());
+    let (program, is_site) = (std::env::current_exe()?, stage != Stage::Direct);
+    let (role, loops) =
+        if is_site { ("--site-loop", vec![local(), local(), local()]) } else { ("--loop", vec![relay.smtp]) };
+    if is_site {
+        make_certificate(dir, stage)?;
     }
-    relay.spawn(&mut command)?;
-    wait_until_it_answers(relay.name, relay.smtp)?;
+    for (number, listen) in loops.iter().enumerate() {
+        let mut command = Command::new(&program);
+        command.args([role, &listen.to_string()]).arg(dir.join(format!("log{number}"))).arg(sink.to_string());
+        if has_copy {
+            let (copy, log) = (local(), dir.join(format!("copy{number}")));
+            relay.spawn(Command::new(&program).args(["--copy", &copy.to_string()]).arg(log))?;
+            wait_until_it_answers("the copy", copy)?;
+            command.arg(copy.to_string());
+        }
+        relay.spawn(&mut command)?;
+        wait_until_it_answers(relay.name, *listen)?;
+    }
+    if is_site {
+        let proxy = haproxy(dir, &loops)?;
+        relay.smtp = proxy.address;
+        relay.add(proxy.pid, proxy);
+    }
     Ok(relay)
 }

@@ -6,13 +6,12 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Instant;
 
 use memchr::memmem;
-use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use super::Stage;
-use super::wire::{end_of_data, line};
+use super::wire::{self, end_of_data, line};
 
 /// The header field that identifies a message.
 pub const NUMBER: &str = "X-Number: ";
@@ -177,9 +176,5 @@ impl Sink {
 
 fn acceptor() -> Result<TlsAcceptor, Box<dyn std::error::Error + Send + Sync>> {
     let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()])?;
-    let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_no_client_auth()
-        .with_single_cert(vec![made.cert.der().clone()], made.signing_key.serialize_der().try_into()?)?;
-    Ok(TlsAcceptor::from(Arc::new(config)))
+    Ok(wire::acceptor(made.cert.der().clone(), made.signing_key.serialize_der().try_into()?)?)
 }
