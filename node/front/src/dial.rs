@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use posthouse_runtime::system::bind_source;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
@@ -137,7 +138,7 @@ impl Outward {
     async fn connect_to(&self, address: SocketAddr) -> std::io::Result<TcpStream> {
         let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
         if let Some(from) = self.dial_from.filter(|from| from.is_ipv4() == address.is_ipv4()) {
-            socket.bind(SocketAddr::new(from, 0))?;
+            bind_source(&socket, from)?;
         }
         prepare(&SockRef::from(&socket));
         let stream = socket.connect(address).await?;

@@ -182,11 +182,12 @@ async fn dial(addr: SocketAddr, _: Option<IpAddr>) -> io::Result<TcpStream> {
 /// Connects from `source`, if the route has a source address.
 #[cfg(not(feature = "simulation"))]
 async fn dial(addr: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
+    use posthouse_runtime::system::bind_source;
     use tokio::net::TcpSocket;
 
     let Some(source) = source else { return TcpStream::connect(addr).await };
     let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.bind(SocketAddr::new(source, 0)).map_err(|error| {
+    bind_source(&socket, source).map_err(|error| {
         io::Error::new(
             error.kind(),
             format!("the route's source address {source} cannot be used: {}", describe(&error)),
