@@ -1163,7 +1163,7 @@ pub const ALL: &[ProblemCode] = &[
         "PH-RAFT-001",
         Exit::Unreachable,
         "The change was not made, because the cluster has no leader.",
-        "This node cannot reach a majority of the voters. New messages are still accepted and delivered.",
+        "This node cannot reach a majority of the voters. By default, new messages are still accepted and delivered.",
         "Start the nodes that are missing in posthousectl status. If they are lost for good, stop a survivor and run there: \
          sudo posthouse recover.",
     ),

@@ -84,7 +84,7 @@ pub(super) fn not_committed(error: &ProposeError) -> Status {
         ProposeError::NoLeader => reject(
             code::NO_LEADER,
             "the change was not made, because the cluster has no leader",
-            "this node cannot reach a majority of the voters; new messages are still accepted and delivered",
+            "this node cannot reach a majority of the voters; by default, new messages are still accepted and delivered",
         ),
         // With this code, clients and machines that join go on to the next member.
         ProposeError::Stopped(_) => status(problem(
