@@ -1,7 +1,7 @@
 //! Allowlist entries in the Admin API: add, remove, list and check. Lists are paged, because an allowlist may have a
 //! million entries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange, guard_counts};
 use posthouse_policy::state::lint;
@@ -168,7 +168,12 @@ fn exactly(
             created_at_ms: now_ms,
         })
     };
-    wanted.iter().map(entry).collect()
+    let mut entries = wanted.iter().rev().map(entry).collect::<Result<Vec<_>, Status>>()?;
+    // The last entry of a range counts. The digest of the state would count a repeated range twice.
+    let mut seen = BTreeSet::new();
+    entries.retain(|entry| seen.insert(entry.range));
+    entries.reverse();
+    Ok(entries)
 }
 
 pub(in crate::admin) async fn remove(

@@ -45,6 +45,7 @@ fn scripts_call_the_service_by_https() {
         the_examples_for_curl_work,
         only_tokens_are_accepted,
         a_slip_changes_nothing,
+        a_repeated_range_counts_once,
         changes_before_a_refused_change_stay,
         every_call_has_the_rights_of_the_token,
     }
@@ -93,6 +94,15 @@ fn a_slip_changes_nothing(cluster: &TestCluster) {
     let refused = call(cluster, &token, "AddAllowlistEntries", r#"{"connector":"printer","ranges":["127.0.80.1"]}"#);
     let problem: Value = serde_json::from_str(&refused.has(404, &[]).body).unwrap();
     assert_eq!((&problem["code"], &problem["exit_code"]), (&"PH-CONN-001".into(), &3.into()));
+}
+
+fn a_repeated_range_counts_once(cluster: &TestCluster) {
+    let token = token(cluster, "repeater", "admin");
+    cluster.ctl.ok(&["connector", "create", "twice", "--from", "10.8.0.1"]);
+    let entries = ["earlier", "later"].map(|note| serde_json::json!({"range": "10.8.0.1", "note": note}));
+    let body = serde_json::json!({"connector": "twice", "entries": entries}).to_string();
+    call(cluster, &token, "AddAllowlistEntries", &body).has(200, &["10.8.0.1 was listed already"]);
+    cluster.ctl.says("allowlist list twice", 0, &["later"]);
 }
 
 fn changes_before_a_refused_change_stay(cluster: &TestCluster) {
