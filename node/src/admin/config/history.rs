@@ -94,14 +94,23 @@ fn changed_settings(state: &ClusterState, oldest: u64) -> BTreeMap<u64, Vec<Stri
     let mut newer: BTreeMap<&ObjectKey, &Option<String>> = BTreeMap::new();
     for record in state.history.range(oldest..).rev().map(|(_, record)| record) {
         let is_set = state.audit.get(&record.revision).is_some_and(|audit| audit.what.starts_with("changed "));
+        // A shared revision may also create connectors, whose settings are no changes.
+        let created: BTreeSet<&String> = record
+            .replaced
+            .iter()
+            .filter_map(|object| if let (ObjectKey::Connector(name), None) = object { Some(name) } else { None })
+            .collect();
         let mut names = BTreeSet::new();
         for (key, before) in &record.replaced {
             match key {
-                ObjectKey::AllowlistEntry(..) if is_set => _ = names.insert("remote_ip_ranges".to_owned()),
+                ObjectKey::AllowlistEntry(name, _) if is_set && !created.contains(name) => {
+                    names.insert("remote_ip_ranges".to_owned());
+                }
                 ObjectKey::Connector(_) | ObjectKey::Route(_) => {
                     let after = newer.insert(key, before);
                     let after = || after.cloned().unwrap_or_else(|| state.object_json(key));
-                    let changed = is_set.then(|| difference(key, before.clone(), after())).flatten();
+                    let changed =
+                        (is_set && before.is_some()).then(|| difference(key, before.clone(), after())).flatten();
                     names.extend(changed.into_iter().flat_map(|changed| changed.fields).map(|field| field.field));
                 }
                 _ => {}

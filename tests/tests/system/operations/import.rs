@@ -118,7 +118,7 @@ fn changed_and_deleted_connectors_share_revisions() {
         let connector = |n| format!("[connector.c{n:02}]\nfrom = \"10.0.{network}.{n}\"\n{more}\n");
         std::fs::write(&file, (0..count).map(connector).collect::<String>()).unwrap();
     };
-    write(60, 0, "");
+    write(55, 0, "");
     cluster.ctl.ok(&apply);
     for name in ["c00", "c01"] {
         cluster.ctl.ok(&[
@@ -141,9 +141,15 @@ fn changed_and_deleted_connectors_share_revisions() {
     }
     assert_eq!(aliases(), [true, false]);
     let history = cluster.ctl.ok(&["history", "list", "--limit", "20"]);
-    for what in ["changed 60", "added ranges to 60", "removed ranges from 60", "deleted 59"] {
+    for what in [
+        "changed 55 and created 5 connectors, c00 first: max-message-size",
+        "added ranges to 55",
+        "removed ranges from 55",
+        "deleted 59",
+    ] {
         assert!(history.contains(what), "{what}: {history}");
     }
+    assert!(!history.contains("remote-ip-ranges"), "{history}");
 
     cluster.ctl.ok(&["history", "undo", "last", "--yes"]);
     write(60, 1, size);
