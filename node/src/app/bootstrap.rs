@@ -476,7 +476,7 @@ async fn wait_until_caught_up(node: &Node, reply: &v1::JoinReply) -> Result<(), 
     loop {
         let status = context.raft.status();
         let has_state = context.view().revision >= reply.revision;
-        let votes = status.voters.contains(&reply.node_id);
+        let votes = status.voters.contains(&reply.node_id) && !status.is_joint;
         if has_state && (votes || reply.role == "learner") {
             return Ok(());
         }

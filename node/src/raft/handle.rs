@@ -184,6 +184,8 @@ pub struct RaftStatus {
     /// `leader`, `follower`, `candidate`, `learner` or `stopped`.
     pub state: &'static str,
     pub voters: Vec<u64>,
+    /// Whether the voters are being changed, so that a quorum needs a majority of the old and of the new voters.
+    pub is_joint: bool,
     /// Members that receive the log without a vote.
     pub learners: Vec<u64>,
     /// Whether, within the last five seconds, a quorum answered this leader, or this follower was in contact with its
@@ -475,6 +477,7 @@ impl RaftHandle {
                 }
             },
             voters: membership.voter_ids().collect(),
+            is_joint: membership.get_joint_config().len() > 1,
             learners: membership.learner_ids().collect(),
             has_quorum_recently: recent && metrics.running_state.is_ok(),
             failed,
