@@ -14,6 +14,7 @@ use posthouse_simulated_machine::{Machine, Process, lock};
 use tokio::sync::oneshot;
 
 use crate::checks::places;
+use crate::faults::Kind;
 use crate::journal;
 use crate::outside::Connector;
 use crate::plan::Plan;
@@ -65,7 +66,10 @@ impl Host {
              election_timeout_min = '{election_min_ms}ms'\nelection_timeout_max = '{election_max_ms}ms'\n\
              [dns]\nservers = ['10.0.9.53']\n[queue]\n"
         );
-        for kind in ["glitch", "transient_failure", "message", "outbound_connection_failure"] {
+        // Shorter than the later intervals, or a long backlog would have no retries to spread.
+        let glitch_secs = if plan.faults.iter().any(|fault| fault.kind == Kind::HopIsDown) { 3 } else { *retry_secs };
+        text += &format!("glitch_retry_interval = '{glitch_secs}s'\n");
+        for kind in ["transient_failure", "message", "outbound_connection_failure"] {
             text += &format!("{kind}_retry_interval = '{retry_secs}s'\n");
         }
         for connector in Connector::ALL {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use posthouse_policy::route::{RetryOverride, SendConnector};
+use posthouse_runtime::system::small_in_simulation;
 
 /// Exchange's `QueueGlitchRetryCount`.
 pub(super) const GLITCH_RETRIES: u32 = 4;
@@ -11,9 +12,9 @@ pub(super) const TRANSIENT_FAILURE_RETRIES: u32 = 6;
 /// Random deviation of each interval, to either side: messages that were deferred together are not retried together.
 pub(super) const JITTER_PERCENT: u32 = 10;
 /// So many messages for an unreachable destination keep the usual schedule.
-const SHORT_BACKLOG_MAX: usize = 1_000;
+const SHORT_BACKLOG_MAX: usize = small_in_simulation(1_000, 4);
 /// The time between retries for each further message: a hundred retries a second.
-const BACKLOG_SPACING: Duration = Duration::from_millis(10);
+const BACKLOG_SPACING: Duration = Duration::from_millis(small_in_simulation(10, 1_000) as u64);
 
 /// The retry schedule and limits from `[queue]` in the node file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

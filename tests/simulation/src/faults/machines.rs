@@ -100,6 +100,7 @@ pub(super) async fn strike(strike: &mut Strike) -> bool {
         Kind::HopIsSlow => strike.with_mood(Mood::IsSlow).await,
         Kind::HopIsSilent => strike.with_mood(Mood::IsSilent).await,
         Kind::HopIsGone => strike.with_mood(Mood::IsGone).await,
+        Kind::HopIsDown => strike.with_mood(Mood::IsDown).await,
         _ => return false,
     }
     true

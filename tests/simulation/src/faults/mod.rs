@@ -46,6 +46,7 @@ kinds! {
     ClockDrifts: Nothing,
 
     Burst: Nothing, HopDefers: Nothing, HopIsSlow: Nothing, HopIsSilent: Nothing, HopIsGone: Nothing,
+    HopIsDown: Nothing,
 
     Drain: Nothing, MoveQueue: Moves, Remove: Leaves, RemoveByForce: Forgets, JoinAgain: Forgets, Recover: TurnsBack,
     Restore: TurnsBack, NewCluster: TurnsBack, DeliverAlone: Unfences, Label: Nothing, CopiesUnwanted: Nothing,

@@ -306,4 +306,10 @@ pub(crate) const STORIES: &[Story] = &[
         has_secret: true,
         ..ANY
     },
+    Story {
+        name: "a long backlog is taken over while its next hop is down",
+        steps: &[(0, HopIsDown, Hero, 40), (1, Burst, Hero, 0), (2, Burst, Hero, 0), (15, Destroy, Hero, 20)],
+        connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
 ];

@@ -23,6 +23,7 @@ pub(crate) const LATER: &str = "later.example";
 /// Refused for good, until failed messages are sent again at the end of the calm.
 pub(crate) const NEVER: &str = "never.example";
 
+const QUEUED: &str = "250 2.0.0 Queued";
 const SLOW_MS: u64 = 2_500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +36,8 @@ pub(crate) enum Mood {
     IsSilent,
     /// It takes messages, and closes the connection without a reply.
     IsGone,
+    /// It closes each connection, and greets no more.
+    IsDown,
 }
 
 thread_local! {
@@ -70,6 +73,10 @@ async fn session(stream: TcpStream, peer: SocketAddr, port: u16) -> io::Result<(
     let mut arrival = Arrival { host: host::number_of(peer.ip()).unwrap_or(0), port, ..Arrival::default() };
     let mut reply = "220 hop.example";
     loop {
+        // A message that has arrived still gets its reply.
+        if MOOD.get() == Mood::IsDown && reply != QUEUED {
+            return Ok(());
+        }
         stream.write_all(format!("{reply}\r\n").as_bytes()).await?;
         let line = read_line(&mut stream).await?;
         let address = line.split(['<', '>']).nth(1).unwrap_or_default().to_owned();
@@ -90,7 +97,7 @@ async fn session(stream: TcpStream, peer: SocketAddr, port: u16) -> io::Result<(
                 tokio::time::sleep(Duration::from_millis(delay_ms())).await;
                 stream.write_all(b"354 Go on\r\n").await?;
                 take_message(&mut stream, &mut arrival).await?;
-                "250 2.0.0 Queued"
+                QUEUED
             }
             "QUIT" => return stream.write_all(b"221 2.0.0 Bye\r\n").await,
             _ => "250 2.0.0 OK",
