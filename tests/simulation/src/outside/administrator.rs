@@ -197,12 +197,18 @@ fn shadow_policy(connector: &str) -> String {
 pub(crate) async fn change_connectors(world: &'static World, change: impl Fn(&mut v1::Connector)) -> Result<(), Error> {
     let host = member(world).await?;
     checks::connectors_may_differ();
+    let mut changes = Vec::new();
     for known in admin!(world, host, list_connectors, v1::ListRequest::default())?.connectors {
         let mut connector = v1::Connector { name: known.name, ..Default::default() };
         change(&mut connector);
         let request = v1::PutConnectorRequest { connector: Some(connector), create: false, options: options() };
-        admin!(world, host, put_connector, request)?;
+        changes.push(v1::ConfigurationChange { change: Some(v1::configuration_change::Change::PutConnector(request)) });
     }
+    let request = v1::ChangeConfigurationRequest { changes, dry_run: false, share_revisions: world.plan.seed % 8 < 4 };
+    let results = admin!(world, host, change_configuration, request)?.results;
+    let changed: Vec<_> = results.into_iter().filter_map(|one| one.write).filter(|write| write.changed).collect();
+    let is_shared = changed.windows(2).any(|pair| pair[0].revision == pair[1].revision);
+    journal::count("changes of several connectors in one revision", u64::from(is_shared));
     Ok(())
 }
 
