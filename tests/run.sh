@@ -80,7 +80,7 @@ quick() {
     # These tests wait half of their time.
     run_tests $(($(nproc) * 2))
     step "simulation: each story once, and as many seeds without a story"
-    with_lints tests/simulation/run.sh --count 86
+    with_lints tests/simulation/run.sh --count 88
 }
 
 check_licences() {

@@ -163,9 +163,8 @@ impl Round<'_> {
         let are_all = answers.iter().filter(|answer| answer.is_current).count() + 1 == state.members.len();
         let mut disposals = Vec::new();
         for (index, mut own) in all_own.into_iter().enumerate().filter(|(_, own)| !own.found.records.is_empty()) {
-            // An end is true under any assignments. The report of this node's own end is stored here.
-            let counts = |answer: &&Answer| answer.is_current || answer.standings[index].claim == Claim::Ended;
-            let others: Vec<Standing> = answers.iter().filter(counts).map(|answer| answer.standings[index]).collect();
+            let others: Vec<Standing> = answers.iter().map(|answer| answer.standing(index)).collect();
+            // The report of this node's own end is stored here.
             if own.standing.claim == Claim::Ending {
                 own.standing.claim = Claim::Ended;
             }

@@ -27,12 +27,24 @@ pub(super) struct Own {
 /// The answer of one member.
 pub(super) struct Answer {
     /// In the order of the question.
-    pub(super) standings: Vec<Standing>,
+    standings: Vec<Standing>,
     /// Whether it was given under the assignments of the question.
     pub(super) is_current: bool,
     pub(super) is_settled: bool,
     /// Below this id the member cannot know of an end. `None`: a member of version 0.2.0, which does not tell.
     pub(super) tracked_from: Option<MessageId>,
+}
+
+impl Answer {
+    /// What counts of the answer about one message. An end and whole content are true under any assignments, unlike a
+    /// role. A node whose Raft log is on a failed disk never learns of new assignments, and may have the last content.
+    pub(super) fn standing(&self, index: usize) -> Standing {
+        let standing = self.standings[index];
+        if self.is_current || standing.claim == Claim::Ended {
+            return standing;
+        }
+        Standing { claim: Claim::Parked, ..standing }
+    }
 }
 
 impl Shared {

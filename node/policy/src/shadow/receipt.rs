@@ -64,8 +64,8 @@ pub enum Verdict {
 }
 
 /// Decides about one message. `has_leftover`: this node has a record that the state does not list. `others` are the
-/// answers under the same assignments as `own`, and `are_all` tells whether each member gave one: silence is never
-/// "unknown".
+/// answers, with roles only if given under the same assignments as `own`. `are_all` tells whether each member answered
+/// under these assignments: silence is never "unknown".
 ///
 /// At most one node adopts, because each needs the answers of all and they choose the same record.
 #[must_use]

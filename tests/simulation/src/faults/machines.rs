@@ -51,6 +51,7 @@ pub(super) async fn strike(strike: &mut Strike) -> bool {
         }
         Kind::SyncsHang => strike.with_stores(Health::SyncsHang, Health::SyncsHang).await,
         Kind::RaftFails => strike.with_stores(Health::Well, Health::ReadOnly).await,
+        Kind::BothStoresFail => strike.with_stores(Health::ReadOnly, Health::ReadOnly).await,
         Kind::DiskIsFull => strike.with_drive(|drive, is_on| drive.free_bytes = is_on.then_some(0)).await,
         // More than the node needs for its own messages, and too little for copies.
         Kind::DiskIsLow => strike.with_drive(|drive, is_on| drive.free_bytes = is_on.then_some(700 << 20)).await,

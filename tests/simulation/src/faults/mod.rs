@@ -38,9 +38,10 @@ kinds! {
     Suspend: Interrupts,
 
     DiskFails: FailsWrites, DiskDies: Interrupts, DiskHangs: Interrupts, DiskIsFull: Interrupts, DiskIsLow: Interrupts,
-    DiskIsSlow: Interrupts, SyncsHang: Interrupts, RaftFails: Interrupts, MessageRots: Nothing, BadSector: Nothing,
-    CopyRots: Nothing, FileRots: Nothing, RecordRots: Forgets, Destroy: Forgets, NewSpool: Forgets,
-    Repair: Forgets, IgnoredSyncs: TurnsBack, OldSpool: TurnsBack, OldDirectory: TurnsBack, Clone: TurnsBack,
+    DiskIsSlow: Interrupts, SyncsHang: Interrupts, RaftFails: Interrupts, BothStoresFail: FailsWrites,
+    MessageRots: Nothing, BadSector: Nothing, CopyRots: Nothing, FileRots: Nothing, RecordRots: Forgets,
+    Destroy: Forgets, NewSpool: Forgets, Repair: Forgets,
+    IgnoredSyncs: TurnsBack, OldSpool: TurnsBack, OldDirectory: TurnsBack, Clone: TurnsBack,
 
     Cut: InterruptsAll, Isolate: Interrupts, Reset: Interrupts, SlowLink: InterruptsAll, ClockJumps: Nothing,
     ClockDrifts: Nothing,

@@ -312,4 +312,10 @@ pub(crate) const STORIES: &[Story] = &[
         connectors: Some(&[Prefer, Require]),
         ..ANY
     },
+    Story {
+        name: "copies rot, and the disk with their messages and its Raft log fails for good",
+        steps: &[(0, Burst, Hero, 0), (4, BothStoresFail, Hero, FOR_GOOD), (5, FileRots, Shadow, 0)],
+        connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
 ];
