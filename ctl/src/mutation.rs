@@ -222,6 +222,7 @@ fn report(out: Out, reply: &WriteReply, deed: &Deed, waited: Option<&AwaitRevisi
         if reply.dry_run {
             object.extend([
                 ("differences".to_owned(), json!(reply.differences)),
+                ("has_more_differences".to_owned(), json!(reply.has_more_differences)),
                 ("guard".to_owned(), json!(reply.guard)),
             ]);
         }

@@ -275,6 +275,9 @@ async fn undo(args: UndoArgs, console: &Console) -> Result<Exit, Failure> {
     let mut deed = Deed::new("history-undo", "revision", &revision.to_string(), "undone");
     deed.object = format!("change {revision}");
     deed.more = describe(&HistoryDiffReply { objects: reply.differences.clone(), ..HistoryDiffReply::default() });
+    if reply.has_more_differences {
+        deed.more += &format!("and more; the whole change: posthousectl history show {revision}\n");
+    }
     if !write.dry_run {
         confirm_gains(console, &reply, &format!("undoing revision {revision}"))?;
         reply = client.write(async |mut admin| admin.undo(request.clone()).await).await?;

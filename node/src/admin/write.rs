@@ -88,7 +88,7 @@ pub(super) async fn write(
     if matches!(command.change, Change::Rollback { .. } | Change::Undo { .. }) && !command.accept_risk {
         super::config::public_suffix::check_rollback(&context.view(), &command)?;
     }
-    let (mut differences, mut guard) = (Vec::new(), None);
+    let (mut differences, mut has_more_differences, mut guard) = (Vec::new(), false, None);
     let (revision, outcome) = if let Some(trial) = &actor.trial {
         trial.apply(&command)
     } else if options.dry_run {
@@ -99,7 +99,7 @@ pub(super) async fn write(
         }
         let mut state = view.state.clone();
         let Applied { outcome, touched } = apply(&mut state, &command, view.revision + 1);
-        differences = super::config::history::differences(&view.state, &state, &touched);
+        (differences, has_more_differences) = super::config::history::differences(&view.state, &state, &touched);
         if let Change::AddAllowlistEntries { connector, entries } = &command.change {
             guard = super::config::allowlist::guard_count(&state, connector, entries);
         }
@@ -113,7 +113,7 @@ pub(super) async fn write(
             warnings.extend(more);
             let gains = gains.iter().map(convert::gain_out).collect();
             let dry_run = options.dry_run || actor.trial.is_some();
-            Ok(v1::WriteReply { revision, warnings, dry_run, changed, gains, differences, guard })
+            Ok(v1::WriteReply { revision, warnings, dry_run, changed, gains, differences, guard, has_more_differences })
         }
         Outcome::Refused(refusal) => Err(refused(refusal)),
     }

@@ -174,7 +174,10 @@ fn effects(plan: &Plan, outcome: &Outcome, has_done: bool) -> Markup {
             )),
         }
         @match outcome {
-            Outcome::Written(write, _) => (differences(&write.differences)),
+            Outcome::Written(write, _) => {
+                (differences(&write.differences))
+                @if write.has_more_differences { p { "More would change than these " (write.differences.len()) " objects." } }
+            }
             Outcome::Messages(reply) => (gap(&reply.unreachable, "Its messages are not included.")),
         }
         @if !(own.0.is_empty() && checks.0.is_empty()) { ul.checks { (own) (checks) } }

@@ -147,14 +147,14 @@ pub(in crate::admin) fn diff(
     Ok(v1::HistoryDiffReply { objects: objects.collect(), from: request.from, to })
 }
 
-/// What a change of these objects makes of the state `before`.
+/// What a change of these objects makes of the state `before`, and whether that is only the first part.
 pub(in crate::admin) fn differences(
     before: &ClusterState,
     after: &ClusterState,
     keys: &[ObjectKey],
-) -> Vec<v1::ObjectDiff> {
-    let found = keys.iter().filter_map(|key| difference(key, before.object_json(key), after.object_json(key)));
-    found.take(DIFFERENCES_SHOWN).collect()
+) -> (Vec<v1::ObjectDiff>, bool) {
+    let mut found = keys.iter().filter_map(|key| difference(key, before.object_json(key), after.object_json(key)));
+    (found.by_ref().take(DIFFERENCES_SHOWN).collect(), found.next().is_some())
 }
 
 /// When the leniencies of a connector were switched on, as far as the history reaches.

@@ -165,6 +165,14 @@ fn an_undo_takes_back_one_change(site: &Site) {
     change("allowlist add yard 127.0.51.2");
     undo(created, 1, &["has ranges that were added later"]);
     undo(change("credential create gone@corp.example --own-domain --generate"), 1, &["never that of logins"]);
+    for (count, is_cut) in [(50, false), (51, true)] {
+        let ranges: String = (1..=count).map(|number| format!(" 127.0.52.{}", number * 2)).collect();
+        let added = change(&format!("allowlist add yard{ranges}")).to_string();
+        let review = site.step("review", "undo", &[("revision", &added)]);
+        assert_eq!(review.all("(More would change than these 50)").len(), usize::from(is_cut));
+        assert_eq!(ctl.json(&["history", "undo", &added, "--dry-run"])["has_more_differences"], is_cut);
+        assert_eq!(ctl.ok(&["history", "undo", &added, "--yes"]).contains("and more;"), is_cut);
+    }
     undo(1_000_000, 3, &["history list"]);
     // An undo that opens the relay passes the guard like any change.
     change("allowlist add hall 10.0.0.0/8 --accept-risk --reason test");
