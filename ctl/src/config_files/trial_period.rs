@@ -87,21 +87,22 @@ impl TrialPeriod {
         if !self.lasting.is_empty() {
             output::note(&format!("What cannot be rolled back, and stays: {}", self.lasting.join(", ")));
         }
-        if self.is_confirmed().await {
+        let Some(cause) = self.await_refusal().await else {
             output::note("The changes are kept.");
             return Ok(());
-        }
+        };
         self.roll_back(console, revisions).await?;
         Err(Failure::new(
             Exit::Usage,
             code::CONFIRM,
             format!("the changes were rolled back to revision {}", self.before),
-            format!("they were not confirmed within {length}"),
+            cause,
             "to keep them, answer yes in time",
         ))
     }
 
-    async fn is_confirmed(&mut self) -> bool {
+    /// Why the changes are not kept; `None` if they are confirmed.
+    async fn await_refusal(&mut self) -> Option<String> {
         let (sender, answer) = tokio::sync::oneshot::channel();
         // Nothing can interrupt the reading, so the thread ends with the process.
         std::thread::spawn(move || {
@@ -117,12 +118,13 @@ impl TrialPeriod {
             Ok(())
         });
         let [interrupt, terminate, hangup] = &mut self.ends;
+        let length = humantime::format_duration(self.length);
         tokio::select! {
-            answer = answer => answer.unwrap_or(false),
-            () = tokio::time::sleep(self.length) => false,
-            _ = interrupt.recv() => false,
-            _ = terminate.recv() => false,
-            _ = hangup.recv() => false,
+            answer = answer => (answer != Ok(true)).then(|| "the answer was no".to_owned()),
+            () = tokio::time::sleep(self.length) => Some(format!("they were not confirmed within {length}")),
+            _ = interrupt.recv() => Some("the command was interrupted".to_owned()),
+            _ = terminate.recv() => Some("the command was told to end".to_owned()),
+            _ = hangup.recv() => Some("the terminal was closed".to_owned()),
         }
     }
 

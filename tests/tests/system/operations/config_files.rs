@@ -282,14 +282,16 @@ fn rolled_back_unless_confirmed(cluster: &Small, file: &Path) {
         assert_eq!(comment(), "on trial");
         (child, said)
     };
-    let (mut child, _said) = start("5s");
+    let (mut child, said) = start("5s");
+    assert!(std::io::read_to_string(said).unwrap().contains("not confirmed within 5s"));
     assert_eq!(child.wait().unwrap().code(), Some(2), "nobody answers");
     assert_eq!(comment(), "");
 
     // Changes that others make meanwhile stay.
-    let (mut child, _said) = start("10m");
+    let (mut child, said) = start("10m");
     cluster.ok("domain add other.example");
     child.stdin.take().unwrap().write_all(b"no\n").unwrap();
+    assert!(std::io::read_to_string(said).unwrap().contains("the answer was no"));
     assert_eq!(child.wait().unwrap().code(), Some(2));
     assert_eq!(comment(), "");
     cluster.ok("domain show other.example");
