@@ -288,7 +288,7 @@ async fn check(console: &Console, client: &mut Client, domain: String) -> Result
         }
         rows
     })?;
-    complete(&reply.unreachable, "their name servers were not asked")?;
+    complete(&reply.unreachable, "its name servers were not asked")?;
     // Only keys that sign need a record.
     let is_good = reply.keys.iter().all(|key| key.found || !key.signs);
     Ok(if is_good { Exit::Done } else { Exit::No })

@@ -21,6 +21,10 @@ fn a_silent_node_may_have_changed_its_messages() {
     let told = "2 messages returned to their senders\n1 message without a sender left alone; ";
     assert!(ran.out.starts_with(told), "{}", ran.out);
     assert_eq!(bench.run("queue bounce --domain x.example -y -o json").exits(5).json()["left"], 1);
+    let two = QueueChangeReply { unreachable: vec!["n2".into(), "n3".into()], ..QueueChangeReply::default() };
+    bench.fake.says("queue_hold", Ok(two));
+    let ran = bench.run("queue hold --domain x.example -y").exits(5);
+    assert!(ran.err.contains("n2, n3 did not answer: their messages may"), "{}", ran.err);
     // The error of a node is quoted.
     let failed = QueueChangeReply {
         unreachable: vec!["n2".into(), "n3".into()],

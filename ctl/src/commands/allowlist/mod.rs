@@ -181,7 +181,7 @@ async fn lint(console: &Console, name: String) -> Result<Exit, Failure> {
     if reply.found > shown && !console.out.format.is_json() {
         output::note(&format!("{shown} of {} shown", parse::grouped(reply.found)));
     }
-    complete(&reply.unreachable, "addresses that only this node has seen are missing")?;
+    complete(&reply.unreachable, "addresses that were seen only there are missing")?;
     Ok(if reply.found == 0 { Exit::Done } else { Exit::No })
 }
 

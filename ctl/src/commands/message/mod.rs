@@ -173,7 +173,7 @@ pub(super) async fn events(id: &str, console: &Console) -> Result<Vec<TraceEvent
 async fn show(args: ShowArgs, console: &Console) -> Result<Exit, Failure> {
     let reply = one(&args.id, console).await?;
     let Some(message) = reply.messages.first() else {
-        complete(&reply.unreachable, "it may have this message")?;
+        complete(&reply.unreachable, "the message may be there")?;
         return Err(Failure::new(
             Exit::NotFound,
             code::MESSAGE_MISSING,

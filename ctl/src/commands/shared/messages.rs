@@ -6,7 +6,7 @@ use crate::output;
 
 /// What is missing because a node did not answer, and a common reason for it.
 pub(crate) fn reads_first(what: &str) -> String {
-    format!("{what} (a node that has just started reads its queue first)")
+    format!("{what} (a node that has just started reads the queue first)")
 }
 
 /// Says whose messages may be missing because no queue has them at the moment.

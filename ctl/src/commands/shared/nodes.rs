@@ -23,6 +23,12 @@ pub(crate) fn of_which_node(console: &Console, is_selected: bool) -> Result<(), 
     }
 }
 
+/// A consequence that is worded for one node, for all of `nodes`.
+fn said_of(nodes: &[String], what: &str) -> String {
+    let words = what.split(' ').map(|word| if word == "its" && nodes.len() > 1 { "their" } else { word });
+    words.collect::<Vec<_>>().join(" ")
+}
+
 /// Reports the nodes that did not answer, after the answers of the others were printed. `what` is the consequence.
 ///
 /// # Errors
@@ -34,7 +40,7 @@ pub(crate) fn complete(unreachable: &[String], what: &str) -> Result<Exit, Failu
     Err(Failure::new(
         Exit::Unreachable,
         code::PARTIAL,
-        format!("{} did not answer: {what}", unreachable.join(", ")),
+        format!("{} did not answer: {}", unreachable.join(", "), said_of(unreachable, what)),
         "each node has its own messages and sessions",
         "posthousectl cluster status, then repeat the command",
     ))
@@ -56,7 +62,7 @@ pub(crate) fn complete_change(
     Err(Failure::new(
         Exit::Unreachable,
         code::PARTIAL,
-        format!("{} did not confirm the change: {what}", unreachable.join(", ")),
+        format!("{} did not confirm the change: {}", unreachable.join(", "), said_of(unreachable, what)),
         unreachable.iter().map(why).collect::<Vec<_>>().join("\n"),
         "posthousectl cluster status, then repeat the command",
     ))

@@ -70,6 +70,7 @@ pub(crate) fn gap(unreachable: &[String], missing: &str) -> Markup {
     let mut names = unreachable.to_vec();
     names.sort();
     names.dedup();
+    let missing = &if names.len() > 1 { missing.replace("Its ", "Their ") } else { missing.to_owned() };
     html! { @if !names.is_empty() { (answer(Tone::Warning, &format!("{} did not answer.", names.join(" and ")), missing)) } }
 }
 
