@@ -140,10 +140,11 @@ fn connectors(bench: &Bench<'_>, count: u32) -> Result<Figures> {
     };
     let node = bench.node()?;
     let mut figures = bench.configured(&node, &tables(count, 0, ""), "connector set c7 --max-size 5MB")?;
-    let size = "max_size = \"7MB\"";
-    figures.push(("change all, s", bench.apply(&tables(count, 0, size), "")?));
-    figures.push(("replace all ranges, s", bench.apply(&tables(count, 1, size), "")?));
-    figures.push(("delete all, s", bench.apply(&tables(1, 1, size), "--prune")?));
+    let before = administrator(bench.dir).json(&["history", "list"])["records"][0]["revision"].clone();
+    figures.push(("change all, s", bench.apply(&tables(count, 0, "max_size = \"7MB\""), "")?));
+    figures.push(("roll all back, s", bench.command(&format!("history rollback {before} --yes"))));
+    figures.push(("replace all ranges, s", bench.apply(&tables(count, 1, ""), "")?));
+    figures.push(("delete all, s", bench.apply(&tables(1, 1, ""), "--prune")?));
     Ok(figures)
 }
 
