@@ -257,6 +257,9 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
                 journal::count("excuse: the only copy of a report is damaged", 1);
                 with_message(number, |message| message.recipients.iter_mut().for_each(|one| one.is_reported = true));
             }
+            _ if was_returned_as_damaged(&before) => {
+                journal::count("excuse: a removed machine brings a message that was returned as damaged", 1)
+            }
             _ if is_recent(after.receipt_struck_ms) && is_deletion(&before, &after) => {
                 journal::count("excuse: a disk is lost while its receipt is under way", 1)
             }
@@ -289,6 +292,13 @@ fn is_expired_report(before: &super::Message, after: &super::Message) -> bool {
     let has_ended =
         |(key, record): (_, &Record)| record.is_report && record.is_queued && !after.records.contains_key(key);
     Machine::running().state().wall_clock_ahead_ms > 5 * 86_400_000 && before.records.iter().any(has_ended)
+}
+
+/// The sender was told to send it again, because the last whole record was on a machine that was no member then.
+fn was_returned_as_damaged(message: &super::Message) -> bool {
+    message.untold().is_empty()
+        && message.records.values().any(|record| !record.is_report && record.is_beyond_repair)
+        && repeats::any_since(0, &[repeats::Effect::Forgets])
 }
 
 fn has_aged(before: &super::Message, after: &super::Message) -> bool {
