@@ -18,7 +18,8 @@ pub enum Claim {
     Keeps(u64),
     /// The state does not list the member's record.
     Leftover,
-    /// The same, and the member does not queue it: it waits for an administrator, or the disk has failed.
+    /// The same, and the member does not queue it: it waits for an administrator, or the disk has failed. Also stands
+    /// for any role under other assignments.
     Parked,
     /// A member of version 0.2.0 has it or has finished it, and tells no more.
     Known,
@@ -86,7 +87,8 @@ pub fn judge(own: &Standing, has_leftover: bool, others: &[Standing], are_all: b
     if has_leftover && (owner.is_some_and(is_safe) || any(Claim::Known)) {
         return Verdict::Delete(Receipt::Whole);
     }
-    let source = all().find(|one| one.is_whole);
+    // A failed disk comes last: it may fail each time that it is read for a fetch.
+    let source = all().filter(|one| one.is_whole).min_by_key(|one| one.claim == Claim::Parked);
     match source {
         Some(source) if is_listed(own) && !own.is_whole => return Verdict::MendFrom(source.node),
         Some(_) if owner.is_some() || is_listed(own) => return Verdict::Rest,
@@ -146,6 +148,8 @@ mod tests {
     fn damage_is_mended_or_reported() {
         for (own, others, are_all, verdict) in [
             (Owns, vec![whole(3, Leftover)], false, MendFrom(3)),
+            (Owns, vec![whole(1, Parked)], false, MendFrom(1)),
+            (Owns, vec![whole(1, Parked), whole(3, Leftover)], false, MendFrom(3)),
             (Shadows(1), vec![whole(1, Owns)], false, MendFrom(1)),
             (Owns, vec![damaged(3, Shadows(2))], false, Wait),
             (Owns, vec![damaged(3, Known)], true, Wait),
