@@ -23,6 +23,8 @@ use crate::outside::number_in;
 const RECEIPT_MS: u64 = 10_000;
 
 thread_local! {
+    /// When each machine was last told to join.
+    static JOINED_MS: RefCell<BTreeMap<usize, u64>> = const { RefCell::new(BTreeMap::new()) };
     static SPOOLS: RefCell<BTreeMap<usize, Arc<Mutex<Stored>>>> = const { RefCell::new(BTreeMap::new()) };
     /// The message that an id belongs to, itself or as its report.
     static NUMBERS: RefCell<BTreeMap<u64, usize>> = const { RefCell::new(BTreeMap::new()) };
@@ -257,7 +259,7 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
                 journal::count("excuse: the only copy of a report is damaged", 1);
                 with_message(number, |message| message.recipients.iter_mut().for_each(|one| one.is_reported = true));
             }
-            _ if was_returned_as_damaged(&before) => {
+            _ if was_returned_as_damaged(&before, host) && is_deletion(&before, &after) => {
                 journal::count("excuse: a removed machine brings a message that was returned as damaged", 1)
             }
             _ if is_recent(after.receipt_struck_ms) && is_deletion(&before, &after) => {
@@ -294,11 +296,16 @@ fn is_expired_report(before: &super::Message, after: &super::Message) -> bool {
     Machine::running().state().wall_clock_ahead_ms > 5 * 86_400_000 && before.records.iter().any(has_ended)
 }
 
+pub(crate) fn on_join(host: usize) {
+    JOINED_MS.with_borrow_mut(|joined| joined.insert(host, true_ms()));
+}
+
 /// The sender was told to send it again, because the last whole record was on a machine that was no member then.
-fn was_returned_as_damaged(message: &super::Message) -> bool {
+fn was_returned_as_damaged(message: &super::Message, host: usize) -> bool {
     message.untold().is_empty()
         && message.records.values().any(|record| !record.is_report && record.is_beyond_repair)
-        && repeats::any_since(0, &[repeats::Effect::Forgets])
+        && message.records.iter().any(|(key, record)| key.0 == host && record.copies > 0)
+        && JOINED_MS.with_borrow(|joined| joined.get(&host).copied()) > message.acknowledged_ms
 }
 
 fn has_aged(before: &super::Message, after: &super::Message) -> bool {

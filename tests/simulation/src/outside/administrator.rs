@@ -248,6 +248,7 @@ pub(crate) async fn join(world: &'static World, host: &Host) -> Result<(), Error
     let token = admin!(world, member, create_join_token, request)?.token;
     let replaces = status.members.into_iter().map(|one| one.name).find(|name| *name == host.name).unwrap_or_default();
     checks::rights::forget(host.number);
+    checks::places::on_join(host.number);
     local!(world, host, join_cluster, v1::JoinClusterRequest { token, replaces, ..Default::default() }).map(drop)
 }
 
