@@ -252,6 +252,7 @@ fn add_up(written: &mut WriteReply, reply: WriteReply) {
     written.revision = reply.revision;
     written.dry_run = reply.dry_run;
     written.changed |= reply.changed;
+    written.has_more_differences |= reply.dry_run && reply.changed;
     for warning in reply.warnings {
         // The guard repeats its warning for each batch, with a larger number.
         const GUARD: &str = "open-relay guard";

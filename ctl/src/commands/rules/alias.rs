@@ -179,7 +179,8 @@ async fn add(
         })?;
         added += if reply.dry_run { 0 } else { request.put.len() };
         let warnings = [all.warnings, reply.warnings.clone()].concat();
-        all = WriteReply { changed: all.changed || reply.changed, warnings, ..reply };
+        let has_more_differences = reply.has_more_differences || reply.dry_run && all.changed;
+        all = WriteReply { changed: all.changed || reply.changed, warnings, has_more_differences, ..reply };
     }
     let schema = if kind == MapKind::Alias { "alias-add" } else { "rewrite-add" };
     let mut deed = Deed::new(schema, noun, &rules.keys().next().map(ToString::to_string).unwrap_or_default(), "set");

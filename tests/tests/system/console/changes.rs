@@ -173,6 +173,7 @@ fn an_undo_takes_back_one_change(site: &Site) {
         assert_eq!(ctl.json(&["history", "undo", &added, "--dry-run"])["has_more_differences"], is_cut);
         assert_eq!(ctl.ok(&["history", "undo", &added, "--yes"]).contains("and more;"), is_cut);
     }
+    assert_eq!(ctl.json(&["allowlist", "add", "yard", "127.0.52.1", "--dry-run"])["has_more_differences"], true);
     undo(1_000_000, 3, &["history list"]);
     // An undo that opens the relay passes the guard like any change.
     change("allowlist add hall 10.0.0.0/8 --accept-risk --reason test");
