@@ -60,7 +60,7 @@ pub(crate) async fn run(command: QuotaCommand, console: &Console) -> Result<Exit
             output::text(&format!("{name} counts from 0 again, after {} recipients\n", grouped(count.into())))?
         }
     }
-    complete(&reply.unreachable, "what it has counted may come back")
+    complete(&reply.unreachable, "its counts may come back")
 }
 
 fn rows(reply: &ListQuotasReply) -> Rows {

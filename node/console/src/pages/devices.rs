@@ -64,7 +64,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
                 a href=(url("/devices", &[("state", state)])) aria-current=[(state == tab).then_some("page")] { (name) " " span { (grouped(number)) } }
             }
         }
-        (gap(&listed.unreachable, "Devices that only it has seen are missing, and no device counts as silent."))
+        (gap(&listed.unreachable, "Devices that were seen only there are missing, and no device counts as silent."))
         div.split {
             section.card aria-label="List of devices" {
                 header { h2 { (heading) } @if tab == "all" { (find(visit, "Address, name or note", &["state"])) } }

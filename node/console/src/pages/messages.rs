@@ -201,7 +201,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
         @match &searched {
             Ok(None) => div.narrow { (detail) },
             Ok(Some(found)) => {
-                (gap(&found.unreachable, "Messages that it accepted or delivered are missing here. Do not ask for them to be sent again yet."))
+                (gap(&found.unreachable, "Messages that were accepted or delivered there are missing. Do not ask for them to be sent again yet."))
                 div.split { (list(visit, &search, found, shown)) (detail) }
                 (search.commands())
             },

@@ -51,7 +51,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
         div.row { h1 { "Queue" } @if kept > 0 { a.button.end href="/messages?status=kept" { (count(kept, "failed message")) " kept" } } }
         div.stack #queue data-live {
             (verdict(&shape, queued))
-            (gap(&[shape.unreachable.as_slice(), &listed.unreachable].concat(), "Its messages are not shown. Another node takes them over if it stays away."))
+            (gap(&[shape.unreachable.as_slice(), &listed.unreachable].concat(), "Its messages are not shown. The messages of a node that stays away are taken over."))
             @if !shape.arriving.is_empty() { (answer(Tone::Warning, &format!("Messages of {} may be missing.", shape.arriving.join(" and ")), "Another node is taking them over.")) }
             @if !shape.rows.is_empty() { (domains(visit, &shape)) }
             @if !listed.messages.is_empty() || !domain.is_empty() || !places.is_empty() {
