@@ -140,8 +140,7 @@ impl TrialPeriod {
                 Ok(()) => return Ok(()),
                 Err(failure) => failure,
             };
-            let is_passing = [Exit::Unreachable as u8, Exit::TimedOut as u8].contains(&failure.exit_code());
-            if !is_passing || tries == TRIES {
+            if !is_passing(&failure) || tries == TRIES {
                 let fix = format!("THE CHANGES ARE STILL IN USE: posthousectl history rollback {}", self.before);
                 return Err(failure.not_to_be_repeated(&fix));
             }
@@ -170,12 +169,22 @@ impl TrialPeriod {
     }
 
     async fn restore(&self, client: &mut Client, object: String) -> Result<(), Failure> {
-        // The guard had accepted this state before.
-        let reason = "apply --try: not confirmed".to_owned();
-        let options = WriteOptions { reason, accept_risk: true, ..WriteOptions::default() };
-        let request = RollbackRequest { to: self.before, object, options: Some(options) };
-        client.write(async |mut admin| admin.rollback(request.clone()).await).await.map(|_| ())
+        let mut send = async |accept_risk| {
+            let reason = "apply --try: not confirmed".to_owned();
+            let options = WriteOptions { reason, accept_risk, ..WriteOptions::default() };
+            let request = RollbackRequest { to: self.before, object: object.clone(), options: Some(options) };
+            client.write(async |mut admin| admin.rollback(request.clone()).await).await.map(|_| ())
+        };
+        match send(false).await {
+            // The risk of this state was accepted before. The history records each override, so only now.
+            Err(failure) if !is_passing(&failure) => send(true).await,
+            result => result,
+        }
     }
+}
+
+fn is_passing(failure: &Failure) -> bool {
+    [Exit::Unreachable as u8, Exit::TimedOut as u8].contains(&failure.exit_code())
 }
 
 fn listen(kind: SignalKind) -> Result<Signal, Failure> {

@@ -286,6 +286,8 @@ fn rolled_back_unless_confirmed(cluster: &Small, file: &Path) {
     assert!(std::io::read_to_string(said).unwrap().contains("not confirmed within 5s"));
     assert_eq!(child.wait().unwrap().code(), Some(2), "nobody answers");
     assert_eq!(comment(), "");
+    let is_override = || cluster.ctl.json(&["history", "list"])["records"][0]["accepted_risk"] == true;
+    assert!(!is_override());
 
     // Changes that others make meanwhile stay.
     let (mut child, said) = start("10m");
@@ -301,4 +303,13 @@ fn rolled_back_unless_confirmed(cluster: &Small, file: &Path) {
     assert_eq!(child.wait().unwrap().code(), Some(0));
     std::thread::sleep(Duration::from_millis(200));
     assert_eq!(comment(), "on trial");
+
+    // A risk that was accepted does not stop the way back.
+    cluster.ok("connector create risky --template anonymous-relay --from 11.0.0.0/8 --accept-risk --reason test --yes");
+    std::fs::write(file, "[connector.risky]\ntemplate = 'anonymous-relay'\nfrom = '11.0.0.0/8'\nenabled = false\n")
+        .unwrap();
+    let (mut child, _said) = start("1s");
+    assert_eq!(child.wait().unwrap().code(), Some(2));
+    assert_eq!(cluster.ctl.json(&["connector", "show", "risky"])["enabled"], true);
+    assert!(is_override());
 }
