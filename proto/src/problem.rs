@@ -253,7 +253,7 @@ pub const ALL: &[ProblemCode] = &[
         "PH-AUTH-002",
         Exit::NotPermitted,
         "The caller is not a front of this cluster.",
-        "Only fronts that joined with a token may read the list of nodes.",
+        "Only fronts that have joined the cluster may read the list of nodes.",
         "posthousectl cluster join-token create --role front, then on that machine: posthousectl front add.",
     ),
     row(

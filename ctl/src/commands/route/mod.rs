@@ -64,7 +64,7 @@ struct RouteFlags {
     settings: Given<SendConnector>,
     #[command(flatten)]
     login: LoginFlags,
-    /// With --tls verified: PEM file with the trusted CAs; empty: those of the machine
+    /// With --tls verified: PEM file with the trusted CAs; empty: those of the machine and the cluster
     #[arg(help_heading = Group::Security.title(), long, value_name = "FILE")]
     // clap's own parser of paths refuses an empty one.
     #[arg(value_parser = OsStringValueParser::new().map(PathBuf::from))]

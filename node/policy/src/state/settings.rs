@@ -81,7 +81,7 @@ settings! {
         // Not checked here: machines know different zones, and all must apply a change alike.
         /// zone of the times that are typed into posthousectl and shown by it, such as Europe/Berlin; files and JSON have UTC
         time_zone: String = "UTC".to_owned() => row(21, Text, General).bounds(1, 64).level(3);
-        /// HTTP proxy for OAuth2 tokens, OpenID Connect and MTA-STS policies: HOST:PORT, or USER@HOST:PORT with --password-file
+        /// HTTP proxy for OAuth2 tokens, OpenID Connect, MTA-STS and alerts: HOST:PORT, or USER@HOST:PORT with --password-file
         https_proxy: Option<HttpProxy> = None => row(30, Text, General).level(3);
         /// The password of its user, encrypted with the cluster's data key; empty: none.
         sealed_proxy_password: String = String::new(), sparse;
