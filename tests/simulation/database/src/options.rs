@@ -28,8 +28,9 @@ without_effect!(Options:
     set_keep_log_file_num(usize), set_log_level(LogLevel), set_max_background_jobs(i32), set_max_compaction_bytes(u64),
     set_max_log_file_size(usize), set_max_open_files(i32), set_max_total_wal_size(u64),
     set_max_write_buffer_number(i32), set_min_blob_size(u64), set_min_level_to_compress(i32), set_paranoid_checks(bool),
-    set_recycle_log_file_num(usize), set_stats_dump_period_sec(u32), set_wal_bytes_per_sync(u64),
-    set_wal_recovery_mode(DBRecoveryMode), set_writable_file_max_buffer_size(u64), set_write_buffer_size(usize)
+    set_recycle_log_file_num(usize), set_stats_dump_period_sec(u32), set_target_file_size_base(u64),
+    set_wal_bytes_per_sync(u64), set_wal_recovery_mode(DBRecoveryMode), set_writable_file_max_buffer_size(u64),
+    set_write_buffer_size(usize)
 );
 
 #[derive(Default)]

@@ -37,6 +37,9 @@ const MIB: usize = 1024 * 1024;
 const MEMTABLES_MAX: i32 = 4;
 /// Tracking is read in order, mostly by compaction, and each block is one read.
 const TRACKING_BLOCK_BYTES: usize = 32 * 1024;
+/// New tracking overlaps the newest table, so each compaction rewrites that table. RocksDB's default of 64 MiB would hold
+/// more than a million messages.
+const TRACKING_TABLE_BYTES: u64 = 2 * MIB as u64;
 /// Smooths writeback: the longest stall of a commit fell from 29-54 ms to 5-17 ms.
 const WAL_BYTES_PER_SYNC: u64 = 512 * 1024;
 /// Logs that RocksDB keeps for recycling.
@@ -435,8 +438,42 @@ fn tracking_options() -> Options {
     options.set_compression_type(DBCompressionType::Lz4);
     // The newest files are soon rewritten.
     options.set_min_level_to_compress(1);
+    options.set_target_file_size_base(TRACKING_TABLE_BYTES);
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_size(TRACKING_BLOCK_BYTES);
     options.set_block_based_table_factory(&blocks);
     options
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use xxhash_rust::xxh3::xxh3_64;
+
+    use super::*;
+
+    #[test]
+    fn new_tracking_rewrites_little_of_the_old() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(dir.path(), 1, "n1").unwrap();
+        for name in [TRACKING, RETAINED] {
+            let family = store.family(name).unwrap();
+            // Returns the family's tables after the compaction of what was added.
+            let add = |ids: std::ops::Range<u64>| {
+                for id in ids.clone() {
+                    // 8 KiB that cannot be compressed.
+                    let words = (id << 10..(id + 1) << 10).map(|word| xxh3_64(&word.to_be_bytes()).to_be_bytes());
+                    store.db.put_cf(&family, key(MessageId(id)), words.flatten().collect::<Vec<u8>>()).unwrap();
+                }
+                store.db.compact_range_cf(&family, Some(key(MessageId(ids.start))), None::<&[u8]>);
+                let tables = store.db.live_files().unwrap().into_iter().filter(|one| one.column_family_name == name);
+                tables.map(|one| (one.name, one.size)).collect::<BTreeSet<_>>()
+            };
+            // A first table is only moved. Each addition overlaps the one before, as the delivery of a message does.
+            add(0..1);
+            let (before, after) = (add(0..2000), add(1999..2010));
+            let rewritten: usize = after.difference(&before).map(|(_, size)| size).sum();
+            assert!((1..5 * MIB).contains(&rewritten), "{name}: {rewritten} bytes of {after:?}");
+        }
+    }
 }
