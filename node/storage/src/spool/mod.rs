@@ -219,7 +219,7 @@ impl Spool {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn arrived(&self) {
-        self.state.arrivals.arrived.notified().await;
+        self.state.arrivals.wait().await;
     }
 
     /// Reads a message's record and opens its body. `None` if the message is not in the queue.

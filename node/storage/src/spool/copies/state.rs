@@ -144,7 +144,7 @@ impl CopyState {
     pub(super) fn release_settled(&self, all: impl IntoIterator<Item = Settled>) {
         for Settled { answers, arrivals, patient } in all {
             let has_arrivals = !arrivals.is_empty();
-            self.arrivals.add(arrivals);
+            self.arrivals.add_copied(arrivals);
             answers.into_iter().chain(patient).for_each(PendingAnswer::succeed);
             if has_arrivals {
                 self.arrivals.arrived.notify_one();

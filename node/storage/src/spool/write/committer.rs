@@ -370,6 +370,9 @@ fn write(
     let started = Instant::now();
     // Before the write, so that both disks work at the same time.
     let ticket = frame.and_then(|frame| state.copies.send_frame(frame));
+    if totals.commits > 0 {
+        state.arrivals.resume();
+    }
     let written = if batch.is_empty() {
         Ok(store.db.latest_sequence_number())
     } else {
