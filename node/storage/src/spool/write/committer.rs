@@ -284,9 +284,10 @@ impl<'a> CommitLoop<'a> {
     fn collect_group(&mut self, first: Change) -> ChangeGroup {
         let mut group = ChangeGroup::new(first);
         group.take_waiting(&mut self.changes);
-        if group.has_messages && !group.is_full() {
+        if group.messages > 0 && !group.is_full() {
             let is_copied = self.state.copies.frames.is_live();
-            self.group_commit.wait(if is_copied { room_in_small_group(group.changes.len(), group.bytes) } else { 0 });
+            let room = if is_copied { room_in_small_group(group.changes.len(), group.bytes) } else { 0 };
+            self.group_commit.wait(group.messages, room);
             group.take_waiting(&mut self.changes);
         }
         group
@@ -342,6 +343,7 @@ impl<'a> CommitLoop<'a> {
         self.batch_capacity = (batch.batch.size_in_bytes() * 5 / 4).clamp(BATCH_CAPACITY_MIN, BATCH_CAPACITY_MAX);
 
         write(self.store, self.state, batch, &mut self.changes, &mut self.watermark, &self.metrics);
+        self.group_commit.note_written(group.messages);
         self.overlay.end_batch();
         if let Err(error) = self.watermark.sync_if_due() {
             self.store.fail(&error.to_string());
@@ -463,20 +465,20 @@ fn write_when_there_is_room(
 struct ChangeGroup {
     changes: Vec<Change>,
     bytes: usize,
-    /// Whether a complete message is among them.
-    has_messages: bool,
+    /// Complete messages among them.
+    messages: usize,
 }
 
 impl ChangeGroup {
     fn new(first: Change) -> Self {
-        let mut group = Self { changes: Vec::new(), bytes: 0, has_messages: false };
+        let mut group = Self { changes: Vec::new(), bytes: 0, messages: 0 };
         group.push(first);
         group
     }
 
     fn push(&mut self, change: Change) {
         self.bytes += change.content_bytes();
-        self.has_messages |= matches!(change, Change::Commit { .. });
+        self.messages += usize::from(matches!(change, Change::Commit { .. }));
         self.changes.push(change);
     }
 

@@ -3,7 +3,8 @@
 //! sessions that receive the next ones. So a message waits briefly until half of the other arriving messages are
 //! complete. A message that arrives alone never waits.
 //!
-//! With a shadow a group also costs a round trip and a second sync, so a small group waits for all of them.
+//! With a shadow a group also costs a round trip and a second sync, so a small group waits for all of them. It also
+//! waits for the clients of the last group, whose next messages count as arriving only from `DATA` on.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -16,6 +17,10 @@ use super::committer::CHANNEL_CHANGES_MAX;
 
 /// The longest wait.
 pub(super) const GROUP_WAIT_MAX: Duration = Duration::from_millis(2);
+/// The part of it in which the clients of the last group may send their next messages.
+const RETURN_WAIT_MAX: Duration = Duration::from_millis(1);
+/// The clients of an older group are not expected.
+const RETURN_WITHIN: Duration = Duration::from_millis(4);
 /// Messages that take longer to arrive may take minutes, so no commit waits for them.
 const SLOW_AFTER: Duration = Duration::from_millis(100);
 /// Messages that find the channel full wait for the committer, so they can never complete the count.
@@ -71,19 +76,32 @@ pub(in crate::spool) struct GroupCommit {
     since: Instant,
     /// The value of `fewest` for the period before: that many are slow, and no commit waits for them.
     slow: usize,
+    /// Messages of the last group that had any, and when it was written.
+    last_group: (usize, Instant),
 }
 
 impl GroupCommit {
     /// Call it on the committer's thread.
     pub(in crate::spool) fn new(open: Arc<OpenMessages>) -> Self {
         open.committer.get_or_init(thread::current);
-        Self { open, fewest: 0, since: Instant::now(), slow: 0 }
+        Self { open, fewest: 0, since: Instant::now(), slow: 0, last_group: (0, Instant::now()) }
     }
 
-    /// Waits until half of the arriving messages are complete, and for more while there is `room`, also for messages that
-    /// begin meanwhile. Takes at most [`GROUP_WAIT_MAX`].
-    pub(in crate::spool) fn wait(&mut self, room: usize) {
+    /// Notes a group with so many new messages, after its write.
+    pub(in crate::spool) fn note_written(&mut self, messages: usize) {
+        if messages > 0 {
+            self.last_group = (messages, Instant::now());
+        }
+    }
+
+    /// Lets a group of `messages` wait until half of the arriving messages are complete, and for more while there is
+    /// `room`, also for messages that begin meanwhile. Takes at most [`GROUP_WAIT_MAX`].
+    pub(in crate::spool) fn wait(&mut self, messages: usize, mut room: usize) {
         let (until, mut complete) = (Instant::now() + GROUP_WAIT_MAX, 0);
+        if let expected @ 1.. = self.expected(messages, room) {
+            self.open.awaited.store(expected, Ordering::SeqCst);
+            room -= expected - self.park(Instant::now() + RETURN_WAIT_MAX);
+        }
         while let wanted @ 1.. = self.wanted(room - complete) {
             let missing = self.wait_for(wanted, until);
             complete += wanted - missing;
@@ -104,11 +122,22 @@ impl GroupCommit {
             // Some completed before `awaited` was set, so nothing would wake this thread.
             self.open.awaited.store(0, Ordering::Relaxed);
         }
+        self.park(until)
+    }
+
+    /// Sleeps while messages are awaited. Returns how many are missing at the deadline.
+    fn park(&self, until: Instant) -> usize {
         while self.open.awaited.load(Ordering::Acquire) > 0 && Instant::now() < until {
             thread::park_timeout(until.saturating_duration_since(Instant::now()));
         }
         // From here on no message needs to wake this thread.
         self.open.awaited.swap(0, Ordering::Acquire)
+    }
+
+    /// How many messages a group lacks to be as large as the last group, as far as there is `room`.
+    fn expected(&self, messages: usize, room: usize) -> usize {
+        let (last, written) = self.last_group;
+        if written.elapsed() < RETURN_WITHIN { last.saturating_sub(messages).min(room) } else { 0 }
     }
 
     /// How many messages to wait for: half of them, or as many as there is `room` for.
@@ -163,6 +192,21 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn the_clients_of_the_last_group_are_expected() {
+        let mut gathering = GroupCommit::new(Arc::default());
+        for (last, messages, room, expected) in
+            [(20, 1, 31, 19), (20, 1, 5, 5), (20, 1, 0, 0), (20, 25, 7, 0), (1, 1, 31, 0)]
+        {
+            gathering.note_written(last);
+            gathering.note_written(0);
+            assert_eq!(gathering.expected(messages, room), expected, "{messages} after {last}, room for {room}");
+        }
+        gathering.note_written(20);
+        tokio::time::advance(RETURN_WITHIN).await;
+        assert_eq!(gathering.expected(1, 31), 0, "a device that comes later does not wait");
+    }
+
     #[test]
     fn no_commit_waits_for_slow_messages() {
         let begun = Arc::new(OpenMessages::default());
@@ -183,7 +227,7 @@ mod tests {
         let begun = Arc::new(OpenMessages::default());
         let mut gathering = at_once(&begun);
         let _slow = begin(&begun, 6);
-        gathering.wait(0);
+        gathering.wait(1, 0);
         assert_eq!(begun.awaited.load(Ordering::Relaxed), 0, "a message would still wake the committer");
         assert_eq!(gathering.wanted(0), 0);
         let _quick = begin(&begun, 4);
