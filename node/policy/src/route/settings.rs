@@ -45,7 +45,7 @@ settings! {
         /// Next hops as HOST:PORT, with =WEIGHT for a share; those without a weight are tried last, in this order; --to
         smart_hosts: Vec<SmartHost> = Vec::new()
             => row(4, List, General).bounds(0, LIST_MAX).aliases(&["to"]).reach(Reach::Files);
-        /// TLS to the next hop; if it fails, opportunistic sends in clear text, and required or verified waits
+        /// TLS to the next hop; if it fails, messages go in clear text with "opportunistic", and otherwise stay queued
         tls: SendTls = SendTls::Opportunistic => row(6, Choice(TLS), Security).value_name("TLS");
         /// Whether TLS begins before the greeting: yes or no; empty: only on ports 465 and 2465
         tls_on_connect: Option<bool> = None => row(10, OptionalSwitch, Security).level(2);
@@ -74,8 +74,8 @@ settings! {
         rate_per_hour_total: Option<u32> = None => row(25, Limit, Limits).bounds(1, RATE_MAX).level(2);
         /// Recipients per message, or unlimited; the others follow in another copy
         max_recipients_per_message: Option<u32> = None => row(26, Limit, Limits).bounds(1, 1000).level(2);
-        /// Connect from this address; at most one IPv4 and one IPv6; empty: the machine decides. With a single address,
-        /// the other IP version is used only for next hops that need it
+        /// Connect from this address; at most one IPv4 and one IPv6; empty: the machine decides. Every node must have
+        /// the address. With only an IPv4 address, IPv6 is used only for next hops without IPv4, and the reverse
         source_addresses: Vec<IpAddr> = Vec::new()
             => row(27, List, Protocol).value_name("IP").aliases(&["source-address"]);
         /// Name in EHLO; empty: the node's name
