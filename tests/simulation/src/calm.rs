@@ -102,6 +102,7 @@ impl Calm {
     async fn end_absence(&self, host: &Host) {
         let world = self.world;
         self.act(&format!("{} returns", host.name));
+        let mut needs_restart = false;
         if world.plan.seed.is_multiple_of(3)
             && let Ok(member) = administrator::member(world).await
         {
@@ -113,8 +114,14 @@ impl Calm {
                 v1::RemoveNodeRequest { node: host.name.clone(), force: true, options: None }
             );
             self.wait_for(CLEAN_MS, |status| self.clean(status)).await;
+            // A node whose Raft has stopped does not learn that it was removed, and `status` no longer lists it.
+            needs_restart =
+                world.plan.has_secret && matches!(host.machine.state().drive.raft, Health::ReadOnly | Health::Dead);
         }
         self.mend(host);
+        if needs_restart && host.is_running() {
+            self.restart(host);
+        }
     }
 
     fn present(&self) -> impl Iterator<Item = &'static Host> {
