@@ -63,10 +63,40 @@ set_build_environment() {
         export CCACHE_DIR="${CCACHE_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/posthouse-ccache}" CCACHE_MAXSIZE=2G
         mkdir -p "$CCACHE_DIR"
     else
-        # jemalloc asks for debug information by itself. aws-lc measures the processor's jitter for 40 ms in each new
-        # process; without that, its entropy comes from the kernel.
-        export CFLAGS=-g0 AWS_LC_SYS_NO_JITTER_ENTROPY=1
+        # aws-lc measures the processor's jitter for 40 ms in each new process; without that, its entropy comes from the
+        # kernel.
+        export AWS_LC_SYS_NO_JITTER_ENTROPY=1
+        use_packaged_jemalloc
+        share_libraries
     fi
     rocksdb=$(bash "$(dirname "${BASH_SOURCE[0]}")/rocksdb.sh" "$level") || rocksdb=
     [ -z "$rocksdb" ] || export ROCKSDB_LIB_DIR=$rocksdb ROCKSDB_STATIC=1
+}
+
+# The crate's own jemalloc takes minutes to compile, and is slow without optimisation.
+use_packaged_jemalloc() {
+    local library
+    install_packages libjemalloc-dev >&2 || return 0
+    library=$(dpkg-query --listfiles libjemalloc-dev | grep '/libjemalloc_pic\.a$') || return 0
+    export JEMALLOC_OVERRIDE=$library
+}
+
+# Lets the quickstart, the tests and the older releases use one build of each library. Clones take turns with it.
+share_libraries() {
+    local clone shared last
+    clone=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
+    shared=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/posthouse-target}")
+    last=$shared/last-clone
+    if ! mkdir -p "$shared" || [ -n "$(find "$shared" -maxdepth 3 -type d ! -writable -print -quit)" ]; then
+        echo "warning  $shared is not writable, perhaps after tests as root. To use it again: sudo chown -R $(id -u) $shared" >&2
+        return 0
+    fi
+    export CARGO_BUILD_BUILD_DIR=$shared
+    # The copy of tests/simulation/mistakes.py keeps its crates apart by itself.
+    [[ $clone != "$shared"/* ]] || return 0
+    [ "$(cat "$last" 2>/dev/null)" != "$clone" ] || return 0
+    # Cargo compares only the times of files, so it would use the crates of another clone that was built later.
+    [ ! -e "$last" ] || (cd "$clone" && cargo clean --quiet --locked --workspace --profile first-look)
+    rm -f "$last"
+    echo "$clone" >"$last"
 }

@@ -50,7 +50,8 @@ install_build_tools
 install_packages curl
 set_build_environment quick
 # Quick to build, not to run: install and measure what cargo build --release makes.
-(cd "$root" && cargo build --locked --profile first-look --no-default-features -p posthouse-node -p posthouse-ctl)
+# With the workspace and a test, the libraries get the features that they have in tests/run.sh, and are built once.
+(cd "$root" && cargo build --locked --profile first-look --workspace --bins --test allocator)
 programs=${CARGO_TARGET_DIR:-$root/target}/first-look
 posthouse=$programs/posthouse
 posthousectl=$programs/posthousectl

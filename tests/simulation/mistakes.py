@@ -68,7 +68,9 @@ def build(texts: dict[str, str]) -> str:
                 (copy / name).parent.mkdir(parents=True, exist_ok=True)
                 (copy / name).write_bytes(content)
     command = ["bash", str(copy / "tests/simulation/run.sh"), "--count=0"]
-    subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=os.environ | {"CARGO_TARGET_DIR": str(target)})
+    # Cargo keeps the crates of each wrapper apart, so no other build gets these mistakes.
+    variables = {"CARGO_TARGET_DIR": str(target), "RUSTC_WORKSPACE_WRAPPER": "/usr/bin/env"}
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=os.environ | variables)
     return str(shutil.copy(target / "first-look/simulation", copy / "simulation"))
 
 

@@ -145,7 +145,7 @@ fn expect_silence(device: &TcpStream) {
 }
 
 /// A device's connection. The state for finding a backend is freed when one is found, so idle sessions are small.
-#[expect(clippy::large_enum_variant, reason = "the small variant is short-lived")]
+#[allow(clippy::large_enum_variant, reason = "the small variant is short-lived")]
 enum Session {
     Beginning(Pin<Box<dyn Future<Output = Option<Carried>> + Send>>),
     Carried(Carried),
