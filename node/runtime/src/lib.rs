@@ -15,4 +15,5 @@ pub mod shutdown;
 pub mod system;
 pub mod text_file;
 pub mod text_lines;
+pub mod tick;
 mod variables;

@@ -12,6 +12,7 @@ use posthouse_outbound::{
 use posthouse_policy::route::{HttpProxy, SendConnector};
 use posthouse_policy::state::{ClusterState, SealedSecret, StateView};
 use posthouse_runtime::shutdown::Scope;
+use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{RetentionLimits, Spool};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -181,7 +182,7 @@ pub(super) async fn deliver_while_member(raft: RaftHandle, shadows: Shadows, que
         queue.begin_attempts();
     }
     while !raft.status().is_removed {
-        tokio::time::sleep(REMOVAL_INTERVAL).await;
+        tick(REMOVAL_INTERVAL).await;
     }
     queue.stop_new_attempts(REMOVAL_PATIENCE).await;
 }

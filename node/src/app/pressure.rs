@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use metrics::gauge;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{SpaceNeeds, Spool};
 use tokio::time::Instant;
 
@@ -16,6 +17,8 @@ use crate::health::{DiskProbe, Level, Pressure, PressureFlip, PressureSettings, 
 
 /// How often disk and memory are read. Exchange polls every two seconds, in which another program can fill a disk.
 const POLL: Duration = Duration::from_millis(250);
+/// How often the limit of memory is read, which is in a dozen files and seldom changes.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(5);
 const MIB: u64 = 1 << 20;
 /// How often it is checked whether a test write is needed.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,6 +40,8 @@ struct Readings {
     disk: Mutex<DiskReading>,
     inodes: AtomicU64,
     memory: AtomicU64,
+    /// The bytes that this process may use, and when that was read.
+    memory_limit: Mutex<Option<(u64, Instant)>>,
 }
 
 /// The spool's disk. Only what the spool can free counts as used: with other data on the disk, the share of all used
@@ -77,8 +82,9 @@ impl PressureWatch {
         scope.spawn_until_ended(async move {
             loop {
                 let (dir, readings, needs) = (spool_dir.clone(), Arc::clone(&readings), asked.space());
-                run_blocking(move || readings.read(&dir, needs, size_max)).await;
-                tokio::time::sleep(POLL).await;
+                let now = Instant::now();
+                run_blocking(move || readings.read(&dir, needs, size_max, now)).await;
+                tick(POLL).await;
             }
         });
         let pressure = Arc::clone(&self.pressure);
@@ -101,13 +107,18 @@ impl PressureWatch {
             if let Some(flip) = pressure.observe(settings, resource, value) {
                 tell(flip, settings.of(resource).medium_to_low, needed_mib);
             }
-            publish(resource, pressure.of(resource));
         }
         let trouble = pressure.trouble()?;
         Some(match pressure.worst().1 {
             Some((Resource::DiskSpace, _)) => format!("{trouble} and {needed_mib} MiB free"),
             _ => trouble,
         })
+    }
+
+    /// Publishes levels and values as metrics.
+    pub(super) fn publish_gauges(&self) {
+        let pressure = self.pressure.lock().unwrap_or_else(PoisonError::into_inner);
+        Resource::ALL.into_iter().for_each(|resource| publish(resource, pressure.of(resource)));
     }
 
     /// Records whether the published readiness included back pressure.
@@ -155,7 +166,7 @@ fn tell(flip: PressureFlip, low_at: u64, needed_mib: u64) {
 async fn probe_when_needed(pressure: Arc<Mutex<Pressure>>, disk: DiskProbe, spool: Spool) {
     let mut known = 0;
     loop {
-        tokio::time::sleep(PROBE_INTERVAL).await;
+        tick(PROBE_INTERVAL).await;
         let errors = spool.background_errors().await;
         let level = |resource| pressure.lock().unwrap_or_else(PoisonError::into_inner).of(resource).0;
         // After a failure for lack of space, wait until there is some. Trying earlier would close the spool.
@@ -174,7 +185,7 @@ impl Readings {
     }
 
     /// Blocking. The space counts as no larger than `size_max` bytes.
-    fn read(&self, dir: &Path, needs: SpaceNeeds, size_max: u64) {
+    fn read(&self, dir: &Path, needs: SpaceNeeds, size_max: u64, now: Instant) {
         if let Ok(disk) = posthouse_runtime::system::statvfs(dir) {
             let free = disk.f_bavail.saturating_mul(disk.f_frsize);
             *self.disk.lock().unwrap_or_else(PoisonError::into_inner) = DiskReading { free, needs, size_max };
@@ -182,9 +193,18 @@ impl Readings {
             // File systems without fixed inodes report 0.
             self.inodes.store(percent(used, disk.f_files), Ordering::Relaxed);
         }
-        if let (Some(own), Some(all)) = (resident_bytes(), memory_bytes()) {
+        if let (Some(own), Some(all)) = (resident_bytes(), self.memory_limit(now)) {
             self.memory.store(percent(own, all), Ordering::Relaxed);
         }
+    }
+
+    /// Blocking.
+    fn memory_limit(&self, now: Instant) -> Option<u64> {
+        let mut limit = self.memory_limit.lock().unwrap_or_else(PoisonError::into_inner);
+        if limit.is_none_or(|(_, read_at)| now.saturating_duration_since(read_at) >= LIMIT_INTERVAL) {
+            *limit = memory_bytes().map(|bytes| (bytes, now));
+        }
+        limit.map(|(bytes, _)| bytes)
     }
 }
 
@@ -260,7 +280,7 @@ mod tests {
         let readings = Readings::default();
         // A different start value, because 0 % is a possible result.
         readings.memory.store(u64::MAX, Ordering::Relaxed);
-        readings.read(Path::new("/"), SpaceNeeds::default(), u64::MAX);
+        readings.read(Path::new("/"), SpaceNeeds::default(), u64::MAX, Instant::now());
         assert!(readings.memory.load(Ordering::Relaxed) <= 100);
         assert!(readings.disk().free > 0);
         assert!(readings.inodes.load(Ordering::Relaxed) <= 100);

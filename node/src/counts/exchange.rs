@@ -11,8 +11,9 @@ use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::counts_client::CountsClient;
 use posthouse_proto::v1::counts_server::{Counts as CountsRpc, CountsServer};
 use posthouse_runtime::shutdown::Scope;
+use posthouse_runtime::tick::{TICK, tick};
 use tokio::sync::watch;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::wire::{ENTRIES_MAX, from_wire, to_wire};
@@ -20,7 +21,7 @@ use super::{Counts, EXCHANGES, KEYS};
 use crate::pki::{PeerIdentity, PeerInfo};
 use crate::tls::Dialer;
 
-/// Interval of reports to a member.
+/// Interval of reports to a member while counts change.
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Time limit for sending a report.
 const DEADLINE: Duration = Duration::from_secs(1);
@@ -36,7 +37,7 @@ pub fn start(counts: &Counts, views: watch::Receiver<Arc<StateView>>, dialer: Di
     let sweeping = counts.clone();
     scope.spawn_until_ended(async move {
         loop {
-            tokio::time::sleep(SWEEP_INTERVAL).await;
+            tick(SWEEP_INTERVAL).await;
             let now_ms = sweeping.now_ms();
             let mut table = sweeping.lock();
             table.sweep(now_ms);
@@ -68,8 +69,7 @@ pub fn start(counts: &Counts, views: watch::Receiver<Arc<StateView>>, dialer: Di
 
 /// Sends reports to one member until it leaves the cluster.
 async fn talk(counts: &Counts, views: watch::Receiver<Arc<StateView>>, dialer: &Dialer, id: u64) {
-    let mut ticks = tokio::time::interval(INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut period = Duration::ZERO;
     // The last version that the member certainly has; `None` if it needs everything.
     let mut told: Option<u64> = None;
     let mut their_epoch = 0;
@@ -77,7 +77,7 @@ async fn talk(counts: &Counts, views: watch::Receiver<Arc<StateView>>, dialer: &
     let mut urgent = counts.shared.urgent.subscribe();
     loop {
         tokio::select! {
-            _ = ticks.tick() => {}
+            () = tick(period) => {}
             // A member that does not answer would get everything each time.
             _ = urgent.changed(), if told.is_some() => {}
         }
@@ -90,6 +90,7 @@ async fn talk(counts: &Counts, views: watch::Receiver<Arc<StateView>>, dialer: &
         let Some((address, name)) = address else { return };
         let now_ms = counts.now_ms();
         let report = counts.lock().report(told.unwrap_or(0), ENTRIES_MAX, now_ms);
+        period = if report.entries.is_empty() { TICK } else { INTERVAL };
         if report.entries.is_empty() && told.is_some() && last_told.elapsed() < ALIVE_INTERVAL {
             continue;
         }

@@ -1,5 +1,5 @@
 //! Cluster-wide counts of open sessions and messages per minute, and of what routes with totals use. Each node counts
-//! its own in memory and sends changes to the others five times a second. The limits belong to connectors and routes,
+//! its own in memory and sends changes to the others within a quarter second. Limits belong to connectors and routes,
 //! and the counting itself is in `posthouse_policy::limits`.
 //!
 //! Limits can be exceeded briefly: the other nodes learn of a message one exchange and one network round trip later, at

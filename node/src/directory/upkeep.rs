@@ -8,6 +8,7 @@ use posthouse_policy::connector::quoted;
 use posthouse_policy::credential::{Directory, DirectoryKind, LdapUrl, LoginName};
 use posthouse_policy::state::{AccountChanges, StateView};
 use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::tick::tick;
 use tokio::time::{Instant, sleep};
 
 use super::cache::renewed;
@@ -35,7 +36,7 @@ impl Directories {
             if views.wait_for(|view| !view.state.directories.is_empty()).await.is_err() {
                 return;
             }
-            sleep(TICK).await;
+            tick(TICK).await;
             let (view, is_due) = (self.0.raft.current_view(), Instant::now() >= due);
             if is_due {
                 due = Instant::now() + READING_INTERVAL;

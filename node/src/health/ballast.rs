@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_runtime::system::{fallocate, statvfs};
+use posthouse_runtime::tick::tick;
 use rustix::fs::FallocateFlags;
 
 /// File name in the data directory.
@@ -39,7 +40,7 @@ impl Ballast {
         ballast.clone().look().await;
         scope.spawn_until_ended(async move {
             loop {
-                tokio::time::sleep(INTERVAL).await;
+                tick(INTERVAL).await;
                 ballast.clone().look().await;
             }
         });

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_runtime::tick::tick;
 use tokio::time::Instant;
 
 /// Limits for a healthy disk.
@@ -59,7 +60,7 @@ impl DiskProbe {
                     let mut state = this.state();
                     (state.began, state.trouble, state.is_full) = (None, trouble, is_full);
                 }
-                tokio::time::sleep(limits.interval).await;
+                tick(limits.interval).await;
             }
         });
         probe

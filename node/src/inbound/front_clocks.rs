@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use posthouse_runtime::durable_file::{self, Access};
 use posthouse_runtime::shutdown::run_blocking;
+use posthouse_runtime::tick::tick;
 
 /// Milliseconds by which a front's clock is ahead of ours, by key.
 type Ahead = BTreeMap<String, i64>;
@@ -99,7 +100,7 @@ impl FrontClocks {
     pub(super) async fn keep(self: Arc<Self>) {
         let mut written = self.now();
         loop {
-            tokio::time::sleep(WRITE_INTERVAL).await;
+            tick(WRITE_INTERVAL).await;
             let now = self.now();
             if now == written {
                 continue;

@@ -361,10 +361,12 @@ impl RaftHandle {
         *self.inner.lag.lock().unwrap_or_else(PoisonError::into_inner) = ApplyLag::new(Instant::now(), timeout);
         self.inner.scope.spawn_until_ended(async move {
             let mut gate = ElectionGate::new(interval, Instant::now());
+            // openraft calls an election at a tick, at least the shortest timeout after the gate may open.
+            let mut heartbeats = handle.heartbeats(Duration::ZERO, interval.saturating_mul(2));
             loop {
                 let may = gate.may_call_election(handle.leader_contact_within(timeout), Instant::now());
                 handle.inner.raft.runtime_config().elect(may && !handle.must_catch_up() && !handle.is_removed());
-                tokio::time::sleep(interval).await;
+                heartbeats.next().await;
             }
         });
     }

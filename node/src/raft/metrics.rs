@@ -5,6 +5,7 @@ use std::time::Duration;
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use openraft::{RaftMetrics, ServerState};
 use posthouse_runtime::clock::uptime_ms;
+use posthouse_runtime::tick::{TICK, ticks};
 use tokio::sync::watch;
 
 use super::handle::{QUORUM_RECENT, RaftHandle, RaftStatus};
@@ -29,9 +30,6 @@ pub const PROPOSALS_TOTAL: &str = "posthouse_raft_proposals_total";
 
 /// Values of the label `result` of [`PROPOSALS_TOTAL`].
 pub(crate) const PROPOSAL_RESULTS: [&str; 5] = ["applied", "refused", "no_leader", "unknown", "failed"];
-
-/// Interval at which the gauges are updated.
-const INTERVAL: Duration = Duration::from_millis(200);
 
 fn describe() {
     describe_gauge!(IS_LEADER, "1 on the Raft leader.");
@@ -89,21 +87,17 @@ impl LeaderChanges {
     }
 }
 
-/// Interval at which the process checks whether it was paused.
-const PAUSE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
 /// Records how old openraft's metrics are, and when this member's quorum last answered while it leads.
 pub(crate) async fn track_quorum_answers(handle: RaftHandle) {
     let mut metrics = handle.inner.raft.metrics();
-    let mut ticks = tokio::time::interval(PAUSE_CHECK_INTERVAL);
-    // A pause of the whole process is no hang.
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    // A pause of the whole process is one tick, and so no hang.
+    let mut ticks = ticks(TICK);
     let age = || handle.inner.metrics_age.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     loop {
         tokio::select! {
             _ = ticks.tick() => {
                 handle.inner.peers.staleness().tick(uptime_ms());
-                *age() += PAUSE_CHECK_INTERVAL;
+                *age() += TICK;
                 continue;
             }
             changed = metrics.changed() => if changed.is_err() {
@@ -128,17 +122,9 @@ pub(crate) async fn report(handle: RaftHandle) {
     let mut last_leader = None;
     let mut had_leader = false;
     let mut failed = false;
-    let mut ticks = tokio::time::interval(INTERVAL);
+    let mut ticks = ticks(TICK);
     let mut leader_changes = handle.leader_changes();
     loop {
-        // Leader changes are reported at once, everything else at the next tick.
-        tokio::select! {
-            _ = ticks.tick() => {}
-            changed = leader_changes.next() => if !changed {
-                // The core has stopped; the next tick reports it.
-                ticks.tick().await;
-            }
-        }
         let status = handle.status();
         gauge!(IS_LEADER).set(f64::from(u8::from(status.is_leader())));
         gauge!(HAS_LEADER).set(f64::from(u8::from(status.has_quorum_recently)));
@@ -171,6 +157,14 @@ pub(crate) async fn report(handle: RaftHandle) {
         {
             failed = true;
             tracing::error!(%reason, "raft has stopped; this node no longer takes part in the cluster");
+        }
+        // Leader changes are reported at once, everything else at the next tick.
+        tokio::select! {
+            _ = ticks.tick() => {}
+            changed = leader_changes.next() => if !changed {
+                // The core has stopped; the next tick reports it.
+                ticks.tick().await;
+            }
         }
     }
 }

@@ -5,6 +5,7 @@
 mod apply_lag;
 mod codec;
 mod handle;
+mod heartbeats;
 mod membership;
 mod metrics;
 mod network;
@@ -25,6 +26,7 @@ pub use handle::{
     DataKeyFn, ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, HEARTBEAT, LocalFacts, LocalFactsFn, LogLimits, RaftError,
     RaftHandle, RaftOptions, RaftStatus, create_store,
 };
+pub use heartbeats::Heartbeats;
 pub use metrics::{APPLIED_INDEX, HAS_LEADER, IS_LEADER, LAG_ENTRIES, LEADER_CHANGES_TOTAL, PROPOSALS_TOTAL, TERM};
 pub use network::client::Dial;
 pub use network::clones::CloneProbe;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::durable_file::{self, Access};
 use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_runtime::tick::tick;
 use serde::{Deserialize, Serialize};
 
 use super::refusals::Refusal;
@@ -106,7 +107,7 @@ impl Devices {
             let mut due = tokio::time::Instant::now();
             while !ended.is_ended() {
                 tokio::select! {
-                    () = tokio::time::sleep(WRITE_INTERVAL) => {}
+                    () = tick(WRITE_INTERVAL) => {}
                     () = ended.ended() => {}
                 }
                 kept.0.offset_secs.store(offset_secs(), Ordering::Relaxed);

@@ -8,12 +8,14 @@ use std::time::Duration;
 use posthouse_policy::shadow::{PrimaryFacts, SilenceWatch, primary_change, wants_copies};
 use posthouse_policy::state::{Change, ClusterState};
 use posthouse_runtime::clock::uptime_ms;
+use posthouse_runtime::tick::{TICK, tick, tick_or_change};
 use posthouse_storage::spool::MessageId;
 use tokio::time::Instant;
 
 use super::Shared;
 use super::placement::Placement;
 
+/// How often messages are checked while some wait for their second copy.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 const DECISION_INTERVAL: Duration = Duration::from_millis(250);
 /// Time for a synced write before a takeover is proposed.
@@ -32,8 +34,11 @@ const QUORUM_SILENCE_MAX: Duration = Duration::from_millis(1_500);
 
 /// Lets no message wait too long for its second copy.
 pub(super) async fn expire(shared: Arc<Shared>) {
+    let mut views = shared.deps.raft.view();
     loop {
-        tokio::time::sleep(EXPIRY_INTERVAL).await;
+        // A wait that begins meanwhile may last longer than a tick.
+        let period = if shared.deps.spool.copies().are_settled() { TICK } else { EXPIRY_INTERVAL };
+        tick_or_change(period, &mut views).await;
         let has_shadow = shared.status().shadow.is_some();
         shared.deps.spool.copies().set_wanted(has_shadow);
         shared.deps.spool.copies().expire(Instant::now(), has_shadow).await;
@@ -47,7 +52,7 @@ pub(super) async fn decide(shared: Arc<Shared>) {
     let mut proposed_on: Option<u64> = None;
     let (mut placement, mut copied) = (Placement::new(), CopiedMessages::new());
     loop {
-        tokio::time::sleep(DECISION_INTERVAL).await;
+        tick(DECISION_INTERVAL).await;
         let has_copied_messages = copied.exist(&shared).await;
         let view = shared.deps.raft.current_view();
         let (id, link, spool) = (shared.node_id(), &shared.link, &shared.deps.spool);
@@ -177,7 +182,7 @@ impl Shared {
 pub(super) async fn watch_members(shared: Arc<Shared>) {
     let mut watch: Option<(u64, SilenceWatch)> = None;
     loop {
-        tokio::time::sleep(DECISION_INTERVAL).await;
+        tick(DECISION_INTERVAL).await;
         let now_ms = uptime_ms();
         // A proposal without a quorum would take effect when the others return, and silence counts from then.
         let has_quorum = shared.deps.raft.state_age().confirmed_ago <= QUORUM_SILENCE_MAX;

@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use posthouse_policy::shadow::{DELIVERY_LEASE, has_delivery_lease};
 use posthouse_runtime::clock::uptime_ms;
+use posthouse_runtime::tick::{TICK, tick_or_change};
 
 use super::Shared;
 
+/// How often a node without a lease tries to get one.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// No other node can take over messages.
 const ALWAYS: u64 = u64::MAX;
@@ -35,9 +37,11 @@ impl Lease {
 
 /// Renews the lease.
 pub(super) async fn keep(shared: Arc<Shared>) {
+    let mut views = shared.deps.raft.view();
     loop {
         shared.renew_lease().await;
-        tokio::time::sleep(INTERVAL).await;
+        let period = if shared.deps.lease.is_valid() { TICK } else { INTERVAL };
+        tick_or_change(period, &mut views).await;
     }
 }
 

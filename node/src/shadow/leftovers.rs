@@ -9,6 +9,7 @@ use posthouse_policy::shadow::{Claim, DELIVERY_LEASE, Standing, Verdict, assignm
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1 as pb;
 use posthouse_runtime::system::small_in_simulation;
+use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{
     BEYOND_REPAIR, CopyOwner, Disposal, FROM_ANOTHER_CLUSTER, MessageFate, MessageId, OLDER_THAN_TRACKING, RecordKey,
     SpoolError,
@@ -75,7 +76,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let (mut hopeless_since, mut known) = (BTreeMap::new(), None);
     let (mut pause, mut due_at) = (CHECK_INTERVAL, Instant::now());
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tick(CHECK_INTERVAL).await;
         let (view, spool, began) = (shared.deps.raft.current_view(), &shared.deps.spool, Instant::now());
         let (state, epoch) = (&view.state, spool.copies().epoch());
         let reasons = Some((assignment_digest(state), spool.copies().flawed(), spool.stats().quarantined));

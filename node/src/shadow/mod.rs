@@ -27,6 +27,7 @@ use posthouse_policy::shadow::assignment_digest;
 use posthouse_policy::state::{ClusterState, Command};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::Scope;
+use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{Spool, SpoolError};
 use tokio::sync::Notify;
 
@@ -352,6 +353,6 @@ async fn publish_gauges(shared: Arc<Shared>) {
         gauge!(COMPLETE).set(f64::from(u8::from(status.is_complete)));
         let takeovers = shared.deps.raft.current_view().state.takeovers().count();
         gauge!(TAKEOVERS).set(u32::try_from(takeovers).unwrap_or(u32::MAX));
-        tokio::time::sleep(GAUGES_INTERVAL).await;
+        tick(GAUGES_INTERVAL).await;
     }
 }

@@ -10,6 +10,7 @@ use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_server::{Shadow, ShadowServer};
 use posthouse_runtime::system::small_in_simulation;
+use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{CopyOwner, FrameStream, MessageId, SpoolError};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -276,7 +277,7 @@ async fn store(
             && shared.deps.spool.hangs_for() < HANG_MAX
             && shared.is_receiving(owner.node_id, connection)
         {
-            tokio::time::sleep(DISK_CHECK_INTERVAL).await;
+            tick(DISK_CHECK_INTERVAL).await;
         }
     };
     tokio::select! {

@@ -9,6 +9,7 @@ use posthouse_policy::shadow::DELIVERY_LEASE;
 use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_client::ShadowClient;
 use posthouse_runtime::clock::uptime_ms;
+use posthouse_runtime::tick::{TICK, tick, tick_or_change};
 use posthouse_storage::spool::{CopyLink, CopyOwner};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -25,8 +26,6 @@ const CONNECT_MAX: Duration = Duration::from_secs(4);
 const PAUSE: Duration = Duration::from_millis(200);
 /// Pause before a node is tried again that had no room.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
-/// How often the assignment and the lease are checked.
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Frames that may wait in the connection.
 const FRAMES_AHEAD: usize = 4;
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -56,6 +55,7 @@ enum Ended {
 }
 
 pub(super) async fn run(shared: Arc<Shared>) {
+    let mut views = shared.deps.raft.view();
     loop {
         if let Some(target) = shared.target() {
             let ended = copy_to(&shared, &target).await;
@@ -68,8 +68,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 // Another node may get the copies meanwhile.
                 let _ = tokio::time::timeout(REFUSED_PAUSE, until_replaced(&shared, &target)).await;
             }
+            tokio::time::sleep(PAUSE).await;
+        } else {
+            tick_or_change(TICK, &mut views).await;
         }
-        tokio::time::sleep(PAUSE).await;
     }
 }
 
@@ -155,7 +157,11 @@ async fn keep_reconciled(shared: &Shared, target: &Target, link: &CopyLink, mut 
             if is_due && !spool.copies().are_behind() {
                 break;
             }
-            let _ = tokio::time::timeout(REASON_INTERVAL, shared.compare_again.notified()).await;
+            tokio::select! {
+                biased;
+                () = shared.compare_again.notified() => {}
+                () = tick(REASON_INTERVAL) => {}
+            }
         }
     }
     Ok(())
@@ -195,7 +201,8 @@ async fn exchange(
 
 /// Returns when another node is to have the copies, or the lease has ended.
 async fn until_replaced(shared: &Shared, target: &Target) {
+    let mut views = shared.deps.raft.view();
     while shared.target().as_ref() == Some(target) {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tick_or_change(TICK, &mut views).await;
     }
 }

@@ -10,6 +10,7 @@ use posthouse_policy::shadow::{Claim, Receipt, TakeoverTimer, deliverer_of, has_
 use posthouse_policy::state::{Change, ClusterState};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::system::small_in_simulation;
+use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{CopyOwner, Disposal, MessageId, RecordKey, SpoolError};
 use tokio::time::Instant;
 
@@ -51,7 +52,7 @@ pub(super) async fn give_up(shared: Arc<Shared>) {
                 Err(error) => tracing::error!(%error, "messages that were taken over are still queued here"),
             }
         }
-        tokio::time::sleep(INTERVAL).await;
+        tick(INTERVAL).await;
     }
 }
 
@@ -95,7 +96,7 @@ async fn give_up_before(shared: &Shared, epoch: u64) -> Result<u64, SpoolError> 
 pub(super) async fn adopt(shared: Arc<Shared>) {
     let mut timer = TakeoverTimer::new();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tick(INTERVAL).await;
         let (view, epoch) = (shared.deps.raft.current_view(), shared.deps.spool.copies().epoch());
         let due = timer.due(&view.state, shared.node_id(), uptime_ms());
         shared.adopted().retain(|takeover| due.contains(takeover));
@@ -122,7 +123,7 @@ pub(super) async fn adopt(shared: Arc<Shared>) {
 pub(super) async fn collect(shared: Arc<Shared>) {
     let mut progress = Progress::default();
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tick(INTERVAL).await;
         let (view, epoch) = (shared.deps.raft.current_view(), shared.deps.spool.copies().epoch());
         if !shared.may_take_over(&view.state, epoch) {
             continue;

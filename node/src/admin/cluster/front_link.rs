@@ -13,6 +13,7 @@ use posthouse_proto::problem::Exit;
 use posthouse_proto::v1::{self, front_link_server::FrontLink};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::Scope;
+use posthouse_runtime::tick::tick;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -134,7 +135,7 @@ impl FrontLink for FrontLinkService {
                 tokio::select! {
                     changed = views.changed() => if changed.is_err() { return },
                     changed = readiness.changed() => if changed.is_err() { return },
-                    () = tokio::time::sleep(HEARTBEAT) => {}
+                    () = tick(HEARTBEAT) => {}
                     () = sender.closed() => return,
                 }
             }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use posthouse_policy::state::{Change, ClusterState, Command, Member};
+use posthouse_policy::state::{Change, ClusterState, Command, Member, StateView};
 
 use crate::admin::context::Context;
 
@@ -14,7 +14,10 @@ const PUBLISHED_WAIT: Duration = Duration::from_secs(1);
 
 /// Keeps the note true, also if the node gets messages again. Runs until the scope ends.
 pub async fn note_handed_over(context: Arc<Context>) {
-    loop {
+    let mut views = context.raft.view();
+    let moves_queue =
+        |view: &Arc<StateView>| view.state.members.get(&context.node_id).is_some_and(|own| own.value.moves_queue());
+    while views.wait_for(moves_queue).await.is_ok() {
         tokio::time::sleep(INTERVAL).await;
         let view = context.view();
         let Some(own) = view.state.members.get(&context.node_id).filter(|own| own.value.moves_queue()) else {

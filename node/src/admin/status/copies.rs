@@ -8,6 +8,7 @@ use posthouse_policy::shadow::{has_delivery_lease, wants_copies};
 use posthouse_policy::state::{Change, ClusterState, Member, MemberState};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{MessageId, SpoolError};
 use tokio::time::Instant;
 use tonic::Status;
@@ -79,7 +80,7 @@ pub async fn watch_copies(context: Arc<Context>, report: CopyReport) {
         #[expect(clippy::cast_precision_loss, reason = "a gauge of some millions at most")]
         metrics::gauge!(SINGLE_MESSAGES).set(latest.single as f64);
         latest.clone_into(&mut report.0.lock().unwrap_or_else(PoisonError::into_inner));
-        tokio::time::sleep(INTERVAL).await;
+        tick(INTERVAL).await;
     }
 }
 

@@ -253,6 +253,7 @@ fn pages(node: &Arc<Node>, metrics: PrometheusHandle) -> Pages {
         before_metrics: Arc::new(move || {
             gauges.publish_checks();
             if let Some(context) = gauges.slot.get() {
+                gauges.pressure.publish_gauges();
                 context.queue.publish_gauges();
                 publish_certificate_expiry(context);
             }

@@ -17,8 +17,10 @@ use crate::health::{AgentState, Readiness, assess};
 use crate::inbound::{Admission, STATE_FRESH};
 use crate::raft::ApplyProgress;
 
-/// How often readiness is computed. Fronts learn of a change within this time plus a network round trip.
-const READINESS_INTERVAL: Duration = Duration::from_millis(50);
+/// Bounds of the pause between two computations of readiness. A member computes it with each heartbeat of Raft, by
+/// default after 75 ms, and at once when the state changes. Fronts learn of a change a network round trip later.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// 1 while a check of `/readyz?verbose` has a problem.
 const CHECK_FAILING: &str = "posthouse_ready_check_failing";
 
@@ -34,7 +36,7 @@ impl Node {
                     return;
                 }
                 tokio::select! {
-                    () = tokio::time::sleep(READINESS_INTERVAL) => {}
+                    () = node.until_readiness_is_due() => {}
                     () = node.scope.ended() => {
                         node.publish_readiness();
                         return;
@@ -42,6 +44,16 @@ impl Node {
                 }
             }
         });
+    }
+
+    async fn until_readiness_is_due(&self) {
+        let Some(context) = self.slot.get() else { return tokio::time::sleep(PAUSE_MIN).await };
+        let (mut heartbeats, mut views) = (context.raft.heartbeats(PAUSE_MIN, PAUSE_MAX), context.raft.view());
+        views.mark_unchanged();
+        tokio::select! {
+            () = heartbeats.next() => {}
+            Ok(()) = views.changed() => {}
+        }
     }
 
     /// Computes readiness and publishes it: to the SMTP sockets as admission, to fronts as [`PushedReadiness`].

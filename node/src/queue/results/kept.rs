@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{CopyMark, FailedTotals, SpoolError};
 
 use crate::queue::QueueHandle;
@@ -35,7 +36,7 @@ pub(in crate::queue) fn describe() {
 /// Runs until the queue's scope ends.
 pub(in crate::queue) async fn run(shared: Arc<QueueShared>) {
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tick(INTERVAL).await;
         if let Err(error) = delete_excess(&shared).await {
             tracing::debug!(%error, "failed messages were not deleted");
         }

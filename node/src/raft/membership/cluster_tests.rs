@@ -73,9 +73,9 @@ fn a_dead_learner_gets_no_vote() {
     wait_for_revision(std::slice::from_ref(&n2), last);
     wait_until("n2 is a learner", || n1.handle.status().learners == [2]);
     n2.kill();
-    std::thread::sleep(super::CONTACT_MAX + super::INTERVAL);
+    std::thread::sleep(super::CONTACT_MAX + super::TICK);
     applied(&n1, set_role(MemberRole::Voter));
-    std::thread::sleep(super::INTERVAL * 3);
+    std::thread::sleep(super::TICK * 3);
     assert_eq!(n1.handle.status().voters, [1]);
     applied(&n1, put_domain("after.example"));
 }

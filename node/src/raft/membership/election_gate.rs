@@ -15,7 +15,7 @@ const LATE_INTERVALS: u32 = 5;
 /// starts again no more often than this.
 const LEADER_WAIT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The state between two checks, which are made every `interval`.
+/// The state between two checks, which are at most two heartbeat `interval`s apart.
 #[derive(Debug)]
 pub(in crate::raft) struct ElectionGate {
     interval: Duration,

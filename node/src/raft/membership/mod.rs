@@ -14,12 +14,12 @@ use std::time::Duration;
 use openraft::{ChangeMembers, RaftMetrics, ServerState};
 use posthouse_policy::state::{ClusterState, MemberRole};
 use posthouse_runtime::clock::uptime_ms;
+use posthouse_runtime::tick::{TICK, tick};
 use tokio::time::Instant;
 
 use super::handle::RaftHandle;
 use super::types::{Membership, RaftNode};
 
-const INTERVAL: Duration = Duration::from_millis(200);
 /// The longest pause after failed steps.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Deadline of one membership change. It needs a quorum of the new voters, too.
@@ -195,12 +195,13 @@ impl RaftHandle {
 /// Runs until the handle's scope ends.
 pub(crate) async fn reconcile(handle: RaftHandle) {
     let mut view = handle.view();
-    let mut pause = INTERVAL;
+    let mut pause = TICK;
     let mut last_failed: Option<Step> = None;
     let mut waiting_since: Option<Instant> = None;
     loop {
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = tick(TICK), if last_failed.is_none() => {}
+            () = tokio::time::sleep(pause), if last_failed.is_some() => {}
             // After a failure the pause is kept, because a change of the state does not help.
             changed = view.changed(), if last_failed.is_none() => {
                 if changed.is_err() {
@@ -213,7 +214,7 @@ pub(crate) async fn reconcile(handle: RaftHandle) {
             next => {
                 // A new leader waits from the beginning.
                 waiting_since = (next == Next::Wait).then(|| waiting_since.unwrap_or_else(Instant::now));
-                (pause, last_failed) = (INTERVAL, None);
+                (pause, last_failed) = (TICK, None);
                 continue;
             }
         };
@@ -224,7 +225,7 @@ pub(crate) async fn reconcile(handle: RaftHandle) {
         match handle.take_step(step.clone()).await {
             Ok(()) => {
                 tracing::info!(%step, "raft membership changed");
-                pause = INTERVAL;
+                pause = TICK;
                 last_failed = None;
             }
             Err(reason) => {

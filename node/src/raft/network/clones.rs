@@ -13,6 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use posthouse_proto::v1::peer_client::PeerClient;
 use posthouse_proto::v1::{self as pb, NodeProcess};
 use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::tick::tick;
 use tokio::time::Instant;
 
 use super::client::Dial;
@@ -147,7 +148,7 @@ impl RaftHandle {
         let clones = &self.inner.clones;
         let mut former_at = Instant::now();
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            tick(INTERVAL).await;
             if let Some(address) = clones.outranked_by.get() {
                 return address.clone();
             }

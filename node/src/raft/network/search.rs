@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use posthouse_proto::v1 as pb;
+use posthouse_runtime::tick::tick;
 
 use crate::raft::handle::RaftHandle;
 
@@ -21,7 +22,7 @@ const DEADLINE: Duration = Duration::from_secs(1);
 pub(crate) async fn run(handle: RaftHandle) {
     let mut alone = Duration::ZERO;
     loop {
-        tokio::time::sleep(INTERVAL).await;
+        tick(INTERVAL).await;
         handle.note_removal().await;
         if handle.is_in_contact(PATIENCE) {
             alone = Duration::ZERO;

@@ -18,6 +18,7 @@ use metrics::{counter, describe_counter, describe_gauge, gauge};
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_runtime::tick::tick;
 use posthouse_smtp::smtp::Leniency;
 
 use file::UsageFile;
@@ -135,7 +136,7 @@ impl UsageTracker {
         scope.spawn(async move {
             while !ended.is_ended() {
                 tokio::select! {
-                    () = tokio::time::sleep(WRITE_INTERVAL) => {}
+                    () = tick(WRITE_INTERVAL) => {}
                     () = ended.ended() => {}
                 }
                 let (usages, exists) = (kept.clone(), Arc::clone(&exists));

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_runtime::system::thread;
+use posthouse_runtime::tick::tick;
 use rocksdb::{CompactOptions, IteratorMode, WriteBatch};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -48,7 +49,11 @@ pub(in crate::spool) async fn run(
 ) {
     let mut last_round = Instant::now();
     loop {
-        let is_wanted = tokio::time::timeout(LOOK_INTERVAL, wanted.notified()).await.is_ok();
+        let is_wanted = tokio::select! {
+            biased;
+            () = wanted.notified() => true,
+            () = tick(LOOK_INTERVAL) => false,
+        };
         let (Some(store), Some(state)) = (store.upgrade(), state.upgrade()) else { return };
         let since = last_round.elapsed();
         let is_due = run_blocking(move || {
