@@ -2,8 +2,6 @@
 //! With the feature `simulation` the same names refer to a simulated machine (`docs/internals/simulation.md`).
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::net::TcpSocket;
@@ -20,20 +18,6 @@ pub use {
     std::thread,
     tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream},
 };
-
-/// [`Receiver::recv_timeout`]. A simulated thread cannot block on a channel, so it sleeps for the whole time.
-///
-/// # Errors
-/// When nothing arrives in time, or all senders are gone.
-pub fn recv_timeout<T>(receiver: &Receiver<T>, timeout: Duration) -> Result<T, RecvTimeoutError> {
-    if !cfg!(feature = "simulation") {
-        return receiver.recv_timeout(timeout);
-    }
-    receiver.try_recv().or_else(|_| {
-        thread::sleep(timeout);
-        receiver.recv_timeout(Duration::ZERO)
-    })
-}
 
 /// Sets the source address of a connection, and leaves the choice of the port to `connect` (ip(7):
 /// `IP_BIND_ADDRESS_NO_PORT`). A port that `bind` chooses serves no other destination, until a minute after the

@@ -9,7 +9,7 @@ use posthouse_policy::credential::{Directory, DirectoryKind, LdapUrl, LoginName}
 use posthouse_policy::state::{AccountChanges, StateView};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::tick::tick;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::cache::renewed;
 use super::login::failures_max;

@@ -6,3 +6,4 @@ pub mod protocol_log;
 pub mod refusals;
 pub mod sessions;
 pub mod usage;
+mod writer_task;

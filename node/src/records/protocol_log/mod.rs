@@ -9,16 +9,19 @@ mod transcript;
 mod writer;
 
 use std::path::PathBuf;
-use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::time::Duration;
 
 use metrics::{counter, describe_counter};
-use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_runtime::shutdown::Scope;
+use tokio::sync::mpsc;
 
 pub use live::{LiveLine, LiveListener, LiveLog};
 pub use record::{Event, Format, Record};
 pub use search::search;
 pub use transcript::{Transcript, TranscriptLevel};
+
+use super::writer_task;
+use writer::Writer;
 
 /// Records that may wait for the writer: some seconds of a busy node, a few megabytes.
 const WAITING_MAX: usize = 8192;
@@ -42,7 +45,7 @@ pub struct ProtocolLogSettings {
 /// Accepts records from all sessions.
 #[derive(Clone)]
 pub struct ProtocolLog {
-    records: SyncSender<Record>,
+    records: mpsc::Sender<Record>,
     live: LiveLog,
 }
 
@@ -54,9 +57,8 @@ impl ProtocolLog {
         for result in ["written", "dropped", "failed"] {
             counter!(RECORDS, "result" => result).absolute(0);
         }
-        let (records, waiting) = sync_channel(WAITING_MAX);
-        let ended = scope.clone();
-        scope.spawn(async move { run_blocking(move || writer::run(settings, &waiting, || ended.is_ended())).await });
+        let mut writer = Writer::new(settings);
+        let records = writer_task::start(scope, WAITING_MAX, move |batch| writer.write(&batch));
         Self { records, live: LiveLog::default() }
     }
 
@@ -67,12 +69,8 @@ impl ProtocolLog {
     }
 
     fn record(&self, record: Record) {
-        match self.records.try_send(record) {
-            Ok(()) => {}
-            // The writer ends only when the node stops.
-            Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {
-                counter!(RECORDS, "result" => "dropped").increment(1);
-            }
+        if self.records.try_send(record).is_err() {
+            counter!(RECORDS, "result" => "dropped").increment(1);
         }
     }
 }

@@ -194,14 +194,14 @@ impl Drop for Transcript {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use std::sync::mpsc::{Receiver, sync_channel};
+    use tokio::sync::mpsc::{Receiver, channel};
 
     use super::*;
     use crate::records::protocol_log::{LiveLine, LiveLog};
 
     #[tokio::test]
     async fn live_listener_gets_a_session_that_is_not_logged() {
-        let (records, waiting) = sync_channel(1000);
+        let (records, mut waiting) = channel(1000);
         let live = LiveLog::default();
         let log = ProtocolLog { records, live: live.clone() };
         let (local, remote) = ("127.0.0.1:25".parse().unwrap(), "127.0.31.7:5000".parse().unwrap());
@@ -225,41 +225,43 @@ mod tests {
             }
         }
         assert_eq!(received, [(Event::Receive, "EHLO device".to_owned()), (Event::Disconnect, String::new())]);
-        assert_eq!(written(&waiting), []);
+        assert_eq!(written(&mut waiting), []);
     }
 
     fn begin(level: TranscriptLevel) -> (Transcript, Receiver<Record>) {
-        let (records, waiting) = sync_channel(1000);
+        let (records, waiting) = channel(1000);
         let (local, remote) = ("127.0.0.1:25".parse().unwrap(), "127.0.31.7:5000".parse().unwrap());
         let log = ProtocolLog { records, live: LiveLog::default() };
         (Transcript::begin(log, Some(level), "n1\\printers".into(), "0A1B".into(), local, remote), waiting)
     }
 
-    fn written(waiting: &Receiver<Record>) -> Vec<(u64, Event, String)> {
-        waiting.try_iter().map(|record| (record.sequence, record.event, record.data)).collect()
+    fn written(waiting: &mut Receiver<Record>) -> Vec<(u64, Event, String)> {
+        std::iter::from_fn(|| waiting.try_recv().ok())
+            .map(|record| (record.sequence, record.event, record.data))
+            .collect()
     }
 
     #[test]
     fn level_errors_logs_only_sessions_with_a_refusal() {
-        let (mut good, waiting) = begin(TranscriptLevel::Errors);
+        let (mut good, mut waiting) = begin(TranscriptLevel::Errors);
         good.sent(b"220 hello\r\n");
         good.received(b"QUIT");
         drop(good);
-        assert_eq!(written(&waiting), []);
+        assert_eq!(written(&mut waiting), []);
 
-        let (mut refused, waiting) = begin(TranscriptLevel::Errors);
+        let (mut refused, mut waiting) = begin(TranscriptLevel::Errors);
         refused.sent(b"220 hello\r\n");
         refused.received(b"NOSUCH");
         refused.sent(b"500 5.3.3 Unrecognized command\r\n");
         drop(refused);
-        let events: Vec<_> = written(&waiting).into_iter().map(|(sequence, event, _)| (sequence, event)).collect();
+        let events: Vec<_> = written(&mut waiting).into_iter().map(|(sequence, event, _)| (sequence, event)).collect();
         let expected = [Event::Connect, Event::Send, Event::Receive, Event::Send, Event::Disconnect];
         assert_eq!(events, (0..).zip(expected).collect::<Vec<_>>());
     }
 
     #[test]
     fn changed_level_applies_to_open_sessions() {
-        let (mut transcript, waiting) = begin(TranscriptLevel::Errors);
+        let (mut transcript, mut waiting) = begin(TranscriptLevel::Errors);
         transcript.received(b"EHLO a");
         transcript.set_level(Some(TranscriptLevel::Verbose));
         transcript.received(b"EHLO b");
@@ -267,25 +269,25 @@ mod tests {
         transcript.received(b"EHLO c");
         transcript.sent(b"550 no\r\n");
         drop(transcript);
-        let data: Vec<String> = written(&waiting).into_iter().map(|(_, _, data)| data).collect();
+        let data: Vec<String> = written(&mut waiting).into_iter().map(|(_, _, data)| data).collect();
         assert_eq!(data, ["", "EHLO a", "EHLO b"]);
     }
 
     #[test]
     fn held_records_are_limited() {
-        let (mut transcript, waiting) = begin(TranscriptLevel::Errors);
+        let (mut transcript, mut waiting) = begin(TranscriptLevel::Errors);
         for _ in 0..5000 {
             transcript.received(b"NOOP");
         }
         transcript.sent(b"421 4.7.0 enough\r\n");
-        assert!(written(&waiting).len() <= HELD_MAX + 1);
+        assert!(written(&mut waiting).len() <= HELD_MAX + 1);
     }
 
     #[test]
     fn reply_lines_are_records_and_challenges_masked() {
-        let (mut transcript, waiting) = begin(TranscriptLevel::Verbose);
+        let (mut transcript, mut waiting) = begin(TranscriptLevel::Verbose);
         transcript.sent(b"250-one\r\n250 two\r\n334 cj1zZWNyZXQ=\r\n");
-        let data: Vec<String> = written(&waiting).into_iter().map(|(_, _, data)| data).collect();
+        let data: Vec<String> = written(&mut waiting).into_iter().map(|(_, _, data)| data).collect();
         assert_eq!(data, ["", "250-one", "250 two", "334 *"]);
     }
 }

@@ -1,8 +1,6 @@
 //! Writes the records of the protocol log to its files.
 
 use std::io::Result;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::Duration;
 
 use metrics::counter;
 use posthouse_runtime::clock::now_ms;
@@ -13,36 +11,16 @@ use crate::records::log_files::{LogFileSettings, LogFiles};
 
 /// Beginning of the files' names, as in Exchange.
 pub(super) const PREFIX: &str = "RECV";
-/// How long a record may stay in memory.
-const FLUSH_INTERVAL: Duration = Duration::from_millis(200);
 
-struct Writer {
+pub(super) struct Writer {
     format: Format,
     files: LogFiles,
     /// The last write failed, and that was logged.
     is_failing: bool,
 }
 
-/// Writes records until `has_ended` is true and none waits.
-pub(super) fn run(settings: ProtocolLogSettings, records: &Receiver<Record>, has_ended: impl Fn() -> bool) {
-    let mut writer = Writer::new(settings);
-    loop {
-        match posthouse_runtime::system::recv_timeout(records, FLUSH_INTERVAL) {
-            Ok(record) => writer.take(&record),
-            Err(RecvTimeoutError::Timeout) => {
-                writer.flush();
-                writer.files.clean_up_daily(now_ms());
-                if has_ended() {
-                    return;
-                }
-            }
-            Err(RecvTimeoutError::Disconnected) => return writer.flush(),
-        }
-    }
-}
-
 impl Writer {
-    fn new(settings: ProtocolLogSettings) -> Self {
+    pub(super) fn new(settings: ProtocolLogSettings) -> Self {
         let ProtocolLogSettings { format, directory, max_file_bytes, max_directory_bytes, max_age } = settings;
         let files = LogFiles::new(LogFileSettings {
             directory,
@@ -60,6 +38,17 @@ impl Writer {
             max_age,
         });
         Self { format, files, is_failing: false }
+    }
+
+    /// Writes records so that a search finds them at once; false if that fails. Blocking.
+    pub(super) fn write(&mut self, records: &[Record]) -> bool {
+        self.files.clean_up_daily(now_ms());
+        records.iter().for_each(|record| self.take(record));
+        // After an error no file is open, and a flush would succeed.
+        if !self.is_failing {
+            self.flush();
+        }
+        records.is_empty() || !self.is_failing
     }
 
     fn take(&mut self, record: &Record) {
@@ -89,6 +78,8 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use std::time::Duration;
+
     use super::*;
     use crate::records::protocol_log::Event;
 

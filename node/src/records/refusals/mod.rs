@@ -6,7 +6,6 @@ mod search;
 
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -14,11 +13,13 @@ use metrics::{counter, describe_counter};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
 
 pub use search::RefusalFilter;
 
 use crate::records::devices::Devices;
 use crate::records::log_files::{LogFileSettings, LogFiles};
+use crate::records::writer_task;
 use flood::Flood;
 
 /// Records that may wait for the writer.
@@ -27,8 +28,6 @@ const WAITING_MAX: usize = 4096;
 const FILE_BYTES_MAX: u64 = 8 << 20;
 /// Size of all files: some hundred thousand refusals.
 const DIRECTORY_BYTES_MAX: u64 = 96 << 20;
-/// How often the writer looks for old files and for its end.
-const WRITER_INTERVAL: Duration = Duration::from_millis(200);
 /// Refusals, by `result`: kept, flood (of an address or in a second too many), dropped (the disk is too slow or fails).
 const REFUSALS: &str = "posthouse_refusals_total";
 const PREFIX: &str = "REFUSED";
@@ -99,7 +98,7 @@ fn is_zero(number: &u32) -> bool {
 /// The refusals of this node. Clones share them.
 #[derive(Clone)]
 pub struct Refusals {
-    records: SyncSender<Refusal>,
+    records: mpsc::Sender<Refusal>,
     flood: Arc<Mutex<Flood>>,
     directory: Arc<PathBuf>,
     devices: Devices,
@@ -113,7 +112,7 @@ impl Refusals {
         for result in ["kept", "flood", "dropped"] {
             counter!(REFUSALS, "result" => result).absolute(0);
         }
-        let files = LogFiles::new(LogFileSettings {
+        let mut files = LogFiles::new(LogFileSettings {
             directory: directory.clone(),
             prefix: PREFIX,
             suffix: "jsonl",
@@ -122,9 +121,8 @@ impl Refusals {
             max_directory_bytes: DIRECTORY_BYTES_MAX,
             max_age,
         });
-        let (records, waiting) = sync_channel(WAITING_MAX);
-        let ended = scope.clone();
-        scope.spawn(async move { run_blocking(move || write(files, &waiting, || ended.is_ended())).await });
+        let mut is_failing = false;
+        let records = writer_task::start(scope, WAITING_MAX, move |batch| write(&mut files, &batch, &mut is_failing));
         Self { records, flood: Arc::default(), directory: Arc::new(directory), devices }
     }
 
@@ -154,11 +152,7 @@ impl Refusals {
             left_out,
             "refused"
         );
-        let result = match self.records.try_send(refusal) {
-            Ok(()) => "kept",
-            // The writer ends only when the node stops.
-            Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => "dropped",
-        };
+        let result = if self.records.try_send(refusal).is_ok() { "kept" } else { "dropped" };
         counter!(REFUSALS, "result" => result).increment(1);
     }
 
@@ -172,40 +166,29 @@ impl Refusals {
     }
 }
 
-/// Writes records until `has_ended` is true and none waits. Each is readable at once, because somebody may look for it.
-fn write(mut files: LogFiles, records: &Receiver<Refusal>, has_ended: impl Fn() -> bool) {
-    let mut is_failing = false;
-    loop {
-        match posthouse_runtime::system::recv_timeout(records, WRITER_INTERVAL) {
-            Ok(refusal) => {
-                let (mut stored, mut count) = (Ok(()), 0);
-                for refusal in std::iter::once(refusal).chain(records.try_iter().take(WAITING_MAX)) {
-                    let line = serde_json::to_string(&refusal).unwrap_or_default() + "\n";
-                    let written = files.write(refusal.at_ms, line.as_bytes());
-                    if stored.is_ok() {
-                        stored = written;
-                    }
-                    count += 1;
-                }
-                let stored = stored.and_then(|()| files.flush());
-                if let Err(error) = &stored {
-                    counter!(REFUSALS, "result" => "dropped").increment(count);
-                    if !is_failing {
-                        let directory = files.settings.directory.display();
-                        tracing::error!(%error, %directory, "refusals cannot be kept, mail is not affected");
-                    }
-                }
-                is_failing = stored.is_err();
-            }
-            Err(RecvTimeoutError::Timeout) => {
-                files.clean_up_daily(now_ms());
-                if has_ended() {
-                    return;
-                }
-            }
-            Err(RecvTimeoutError::Disconnected) => return,
+/// Writes refusals so that a search finds them at once; false if that fails. `is_failing`: the last write failed, and
+/// that was logged.
+fn write(files: &mut LogFiles, refusals: &[Refusal], is_failing: &mut bool) -> bool {
+    files.clean_up_daily(now_ms());
+    if refusals.is_empty() {
+        return true;
+    }
+    let mut stored = Ok(());
+    for refusal in refusals {
+        let line = serde_json::to_string(refusal).unwrap_or_default() + "\n";
+        let written = files.write(refusal.at_ms, line.as_bytes());
+        stored = stored.and(written);
+    }
+    let stored = stored.and_then(|()| files.flush());
+    if let Err(error) = &stored {
+        counter!(REFUSALS, "result" => "dropped").increment(refusals.len() as u64);
+        if !*is_failing {
+            let directory = files.settings.directory.display();
+            tracing::error!(%error, %directory, "refusals cannot be kept, mail is not affected");
         }
     }
+    *is_failing = stored.is_err();
+    stored.is_ok()
 }
 
 #[cfg(test)]
