@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use posthouse_proto::v1::{FrontReport, WatchRequest};
+use posthouse_runtime::tick::tick;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -316,7 +317,7 @@ impl Front {
         let alarmed = Arc::clone(&shared.pool);
         background.spawn_until_ended(async move {
             loop {
-                tokio::time::sleep(ALARM_INTERVAL).await;
+                tick(ALARM_INTERVAL).await;
                 alarmed.say_alarms();
             }
         });

@@ -509,6 +509,24 @@ async fn a_client_hello_is_said_again_to_the_next_backend() {
     scope.end();
 }
 
+/// The next regular handshake is due only after `PATIENCE`.
+#[tokio::test]
+async fn a_failure_on_port_25_brings_the_next_handshake_forward() {
+    let scope = Scope::new();
+    let node = Fake::start("n1", Manner::Good, &scope).await;
+    let house = House::open_as(vec![node.known("active")], 1, "", |config| {
+        (config.check.inter, config.check.fall) = (PATIENCE / 10, 1);
+    })
+    .await;
+    // Both services have had their handshakes.
+    let before = node.checks();
+    eventually("the services are settled", || node.checks() >= before + 4).await;
+    node.behave(Manner::Refuses421);
+    let is_down = || house.handle.status().backends[0].services.iter().all(|service| !service.up);
+    eventually("port 465 is down too", is_down).await;
+    scope.end();
+}
+
 #[tokio::test]
 async fn a_device_that_does_not_say_hello_is_not_the_nodes_fault() {
     let scope = Scope::new();

@@ -1,11 +1,10 @@
 //! Active checks: one task for each service of each backend. It checks more often while the state is changing, and at
 //! once after a failed device connection. One service of each backend gets a full probe ([`super::probe`]), the others
-//! only up to the greeting, because the node behind them is the same.
+//! only up to the greeting, because the node behind them is the same. While a service is settled, few probes use TLS.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use rand::Rng;
+use posthouse_runtime::tick::tick;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::debug;
@@ -116,51 +115,63 @@ pub(crate) async fn run(pool: Arc<Pool>, outward: Arc<Outward>, config: CheckSec
     }
 }
 
-/// Every fourth probe uses TLS.
-const TLS_EVERY: u32 = 4;
+/// A handshake costs more than the rest of a probe, and a certificate seldom changes. So a settled service gets TLS
+/// with one probe of this many.
+const TLS_EVERY: u32 = 20;
+/// The same with a deep probe, which needs TLS.
+const DEEP_EVERY: u32 = 4;
 
 async fn check_forever(node: String, port: u16, pool: Arc<Pool>, outward: Arc<Outward>, config: CheckSection) {
     let known = pool.known();
     let Some(check_now) = pool.check_signal(&node, port) else { return };
     let tls = if config.starttls { tls::certificate_probe_config().ok() } else { None };
+    // Probes since the service was last in doubt.
     let mut turn = 0u32;
+    let mut has_failed = false;
     loop {
         let Some(backend) = find(&known, &node) else { return };
         let Some(service) = backend.service(port) else { return };
         let is_whole = backend.fully_probed_service() == Some(port);
-        // A handshake is expensive and a certificate seldom changes, so only every fourth probe of a settled backend
-        // uses TLS. With implicit TLS there is no greeting without it.
-        let inside = tls.as_ref().filter(|_| service.implicit_tls || turn.is_multiple_of(TLS_EVERY));
-        let inside = inside.map(|tls| Inside { tls, deep: config.deep.as_ref() });
-        let depth = if is_whole { ProbeDepth::Full(inside) } else { ProbeDepth::Banner(tls.as_ref()) };
+        let tls = tls.as_ref().filter(|_| uses_tls(turn, is_whole, service.implicit_tls, config.deep.is_some()));
+        let inside = tls.map(|tls| Inside { tls, deep: config.deep.as_ref() });
+        let depth = if is_whole { ProbeDepth::Full(inside) } else { ProbeDepth::Banner(tls) };
         let limits = Limits {
             connect: pool.connect_deadline(outward.connect_timeout()),
             walk: pool.check_deadline(config.timeout),
         };
         let result = probe(&backend.node, service, &outward, depth, limits).await;
+        let is_changing = pool.checked(&node, port, is_whole, &result);
         if let Err(failure) = &result {
             debug!(backend = %node, service = port, reason = %failure, "check failed");
         }
-        let is_changing = pool.checked(&node, port, is_whole, &result);
+        let had_failed = std::mem::replace(&mut has_failed, result.is_err());
+        if is_whole && has_failed && !had_failed {
+            // Without a handshake, a probe of implicit TLS sees only that the port is open.
+            let unproven = backend.services.iter().filter(|other| other.implicit_tls && other.port != port);
+            unproven.for_each(|other| pool.check_soon(&node, other.port));
+        }
         turn = if is_changing || result.is_err() { 0 } else { turn.wrapping_add(1) };
-        let pause = jittered(if is_changing { config.fastinter } else { config.inter });
+        // All settled services are probed after one wake-up. Each front has its own moments.
+        let pause = async { if is_changing { sleep(config.fastinter).await } else { tick(config.inter).await } };
         tokio::select! {
-            () = sleep(pause) => {}
+            () = pause => {}
             () = check_now.notified() => {
+                turn = 0;
                 // Many failed connections must not cause many checks.
-                sleep(config.fastinter.min(pause)).await;
+                sleep(config.fastinter.min(config.inter)).await;
             }
         }
     }
 }
 
-fn find(known: &watch::Receiver<Arc<KnownSet>>, node: &str) -> Option<Known> {
-    known.borrow().backends.iter().find(|backend| backend.node == node).cloned()
+/// Whether the probe with this `turn` makes a handshake.
+fn uses_tls(turn: u32, is_whole: bool, implicit_tls: bool, is_deep: bool) -> bool {
+    // With implicit TLS there is no greeting without a handshake, and one service of a backend must greet each time.
+    is_whole && implicit_tls || turn.is_multiple_of(if is_whole && is_deep { DEEP_EVERY } else { TLS_EVERY })
 }
 
-/// Adds up to 10 % of jitter, so that several fronts do not check at the same time.
-fn jittered(pause: Duration) -> Duration {
-    pause.mul_f64(rand::rng().random_range(0.9..1.1))
+fn find(known: &watch::Receiver<Arc<KnownSet>>, node: &str) -> Option<Known> {
+    known.borrow().backends.iter().find(|backend| backend.node == node).cloned()
 }
 
 #[cfg(test)]
@@ -168,10 +179,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jitter_is_at_most_a_tenth() {
-        let pauses: Vec<_> = (0..1000).map(|_| jittered(Duration::from_secs(10)).as_secs_f64()).collect();
-        assert!(pauses.iter().all(|pause| (9.0..=11.0).contains(pause)), "{pauses:?}");
-        let (short, long) = (pauses.iter().any(|pause| *pause < 9.5), pauses.iter().any(|pause| *pause > 10.5));
-        assert!(short && long, "{pauses:?}");
+    fn handshakes_are_rare_unless_a_greeting_needs_them() {
+        let handshakes = |is_whole, implicit_tls, is_deep| {
+            assert!(uses_tls(0, is_whole, implicit_tls, is_deep), "a service in doubt");
+            (0..40).filter(|turn| uses_tls(*turn, is_whole, implicit_tls, is_deep)).count()
+        };
+        assert_eq!([handshakes(true, false, false), handshakes(false, true, false)], [2, 2]);
+        assert_eq!([handshakes(true, false, true), handshakes(false, true, true)], [10, 2]);
+        assert_eq!(handshakes(true, true, false), 40);
     }
 }

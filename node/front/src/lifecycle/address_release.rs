@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use posthouse_runtime::tick::tick;
 use socket2::{SockFilter, SockRef};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -98,7 +99,7 @@ impl AddressRelease {
     /// while it drops SYNs.
     async fn keep_unblocked(&self, is_serving: &AtomicBool) {
         loop {
-            sleep(UNBLOCK_INTERVAL).await;
+            tick(UNBLOCK_INTERVAL).await;
             if is_serving.load(Ordering::Acquire) && !self.is_leaving.load(Ordering::Acquire) {
                 self.unblock_syn();
             }

@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
+use posthouse_runtime::tick::tick;
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
@@ -116,7 +117,7 @@ impl Idle {
         let left = async {
             let mut gone = BTreeSet::new();
             loop {
-                sleep(ADDRESS_INTERVAL).await;
+                tick(ADDRESS_INTERVAL).await;
                 gone = self.look_for_addresses(&gone, is_here);
             }
         };

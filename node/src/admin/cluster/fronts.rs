@@ -18,7 +18,7 @@ use crate::admin::problem::{internal, not_found, problem, reject, status as fail
 use crate::admin::write::{Actor, write};
 use crate::pki::front_key_context;
 
-/// Age at which a report is ignored. Fronts report about twice a second.
+/// Age at which a report is ignored. Fronts report a change within half a second, and otherwise every 1.5 s.
 const REPORT_VALID: Duration = Duration::from_secs(5);
 /// More fronts than a cluster has; further reports are ignored.
 const FRONTS_MAX: usize = 256;

@@ -10,9 +10,10 @@ use std::time::Duration;
 use posthouse_proto::v1::front_link_client::FrontLinkClient;
 use posthouse_proto::v1::{FrontReport, FrontView, WatchRequest};
 use posthouse_runtime::durable_file::{self, Access};
+use posthouse_runtime::tick::tick;
 use rand::Rng;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tracing::{debug, info, warn};
 
@@ -63,8 +64,10 @@ pub(crate) struct Watching {
 
 /// Four heartbeats of a node.
 pub(crate) const SILENCE: Duration = Duration::from_secs(1);
-/// How often a front sends its status to each node.
+/// How often a front sends a changed status to each node.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// An unchanged status is sent again at the first interval after this time. Nodes ignore a report after five seconds.
+const REPORT_AGE_MAX: Duration = Duration::from_millis(1250);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Keeps a stream to every node until `scope` ends.
@@ -149,15 +152,25 @@ async fn watch_forever(watching: Arc<Watching>, node: String, address: String) {
 /// Sends this front's status until a successor does. It is only shown to administrators.
 async fn report_forever(watching: Arc<Watching>, node: String, address: String) {
     let mut client = FrontLinkClient::new(watching.dial.channel(&address, &node));
+    let mut received: Option<(FrontReport, Instant)> = None;
     loop {
-        sleep(jittered(REPORT_INTERVAL)).await;
+        tick(REPORT_INTERVAL).await;
         if watching.is_succeeded.load(Ordering::Acquire) {
             return;
         }
         let report = (watching.report)();
-        if let Ok(Err(status)) = timeout(REPORT_TIMEOUT, client.report(report)).await {
-            debug!(backend = %node, error = status.message(), "this front's report was not heard");
+        if received.as_ref().is_some_and(|(last, at)| *last == report && at.elapsed() < REPORT_AGE_MAX) {
+            continue;
         }
+        let sent_at = Instant::now();
+        received = match timeout(REPORT_TIMEOUT, client.report(report.clone())).await {
+            Ok(Ok(_)) => Some((report, sent_at)),
+            Ok(Err(status)) => {
+                debug!(backend = %node, error = status.message(), "this front's report was not heard");
+                None
+            }
+            Err(_) => None,
+        };
     }
 }
 

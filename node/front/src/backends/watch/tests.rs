@@ -171,7 +171,7 @@ async fn a_drain_arrives_at_once_and_an_old_view_does_not_undo_it() {
     eventually("both are known", || pool.status().len() == 2).await;
     one.says(|view| view.revision = 9);
     one.says(set_of(&[("n1", &one, "active"), ("n2", &two, "draining")]));
-    let began = tokio::time::Instant::now();
+    let began = Instant::now();
     eventually("n2 drains", || status(&pool, "n2").is_some_and(|of| of.state == "draining")).await;
     assert!(began.elapsed() < Duration::from_secs(1));
     two.says(set_of(&[("n1", &one, "active"), ("n2", &two, "active")]));
