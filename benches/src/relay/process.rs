@@ -30,6 +30,17 @@ pub fn cpu_of_all() -> Duration {
     Duration::from_secs(busy) / TICKS
 }
 
+/// How often the living threads of a process have gone to sleep.
+#[must_use]
+pub fn wake_ups(pid: u32) -> u64 {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let texts = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("status")).ok());
+    let count = |text: String| {
+        text.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse::<u64>().ok())
+    };
+    texts.filter_map(count).sum()
+}
+
 /// Resident memory in bytes.
 #[must_use]
 pub fn resident(pid: u32) -> u64 {
