@@ -8,6 +8,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 releases=(
     0.1.0:613e8bbeadf9045221e118da01ea39766418609c
     0.2.0:75dc478bc13601b887f60294791e6a3af7031638
+    0.3.0:d572d17595ad51f18a02b462a6c06b7880be7e77
 )
 
 cache="${XDG_CACHE_HOME:-$HOME/.cache}/posthouse-previous"
@@ -25,11 +26,13 @@ for release in "${releases[@]}"; do
         mkdir -p "$cache/$commit"
         work=$(mktemp -d "$cache/$commit/XXXXXX")
         git archive "$commit" | tar -x -m -C "$work"
-        # In the usual target directory, whose libraries it shares.
-        target=${CARGO_TARGET_DIR:-$work/target}
-        (cd "$work" && CARGO_TARGET_DIR=$target cargo build --locked --quiet -p posthouse-node --bin posthouse) >&2
+        # With today's profiles, the workspace and a test, most libraries are those that the tests have built.
+        sed -i '/^\[profile/,$d' "$work/Cargo.toml"
+        sed -n '/^\[profile/,$p' Cargo.toml >>"$work/Cargo.toml"
+        (cd "$work" && cargo build --locked --quiet --profile first-look --target-dir target --workspace \
+            --bin posthouse --test layering) >&2
         # By a rename, so that an interrupted run leaves no partial program.
-        cp "$target/debug/posthouse" "$work/"
+        cp "$work/target/first-look/posthouse" "$work/"
         mv "$work/posthouse" "$cache/$commit/"
         rm -rf "$work"
     fi

@@ -38,7 +38,8 @@ pub fn binary(name: &str) -> PathBuf {
 const PORTS: std::ops::Range<u16> = 15_000..32_000;
 const BLOCK: u16 = 100;
 /// The blocks with the ports of the quickstart, which the clusters in `tests/released` have in their state.
-const FIXED_BLOCKS: [u16; 10] = [22_400, 22_500, 23_400, 23_500, 24_400, 24_500, 25_400, 25_500, 27_100, 29_100];
+const FIXED_BLOCKS: [u16; 13] =
+    [22_400, 22_500, 23_400, 23_500, 24_400, 24_500, 25_400, 25_500, 27_100, 28_400, 29_100, 29_500, 29_600];
 
 /// Port blocks locked by this process, and the unused ports of the last block.
 static OWN_PORTS: Mutex<(Vec<File>, std::ops::Range<u16>)> = Mutex::new((Vec::new(), 0..0));
@@ -182,17 +183,24 @@ impl Drop for Proc {
 pub struct Ctl {
     base: Vec<String>,
     netns: Option<String>,
+    under: Vec<String>,
 }
 
 impl Ctl {
     pub fn new(base: &[&str]) -> Self {
-        Self { base: base.iter().map(|&word| word.to_owned()).collect(), netns: None }
+        Self { base: base.iter().map(|&word| word.to_owned()).collect(), netns: None, under: Vec::new() }
     }
 
     /// Runs all later commands in this network namespace.
     #[must_use]
     pub fn within(self, netns: Option<String>) -> Self {
         Self { netns, ..self }
+    }
+
+    /// Runs all later commands behind these words, as [`NodeAddresses::under`].
+    #[must_use]
+    pub fn under(self, under: Vec<String>) -> Self {
+        Self { under, ..self }
     }
 
     /// Runs the command, and repeats it if its answer was lost.
@@ -220,8 +228,14 @@ impl Ctl {
 
     /// The command, not yet run.
     pub fn command(&self, args: &[&str]) -> Command {
-        let mut command = in_namespace(self.netns.as_deref(), &binary("posthousectl"));
-        command.args(&self.base).args(args).env_remove("POSTHOUSECTL_CONFIG_DIR").stdin(Stdio::null());
+        let words: Vec<PathBuf> = self.under.iter().map(PathBuf::from).chain([binary("posthousectl")]).collect();
+        let mut command = in_namespace(self.netns.as_deref(), &words[0]);
+        command
+            .args(&words[1..])
+            .args(&self.base)
+            .args(args)
+            .env_remove("POSTHOUSECTL_CONFIG_DIR")
+            .stdin(Stdio::null());
         command
     }
 

@@ -50,6 +50,12 @@ pub fn days_later(dir: &Path, days: u32) -> Vec<String> {
     [moved_clock(dir), vec![format!("CLOCK_OFFSET={}", days * 86_400)]].concat()
 }
 
+/// Like [`days_later`], with a wall clock that shows `time` now.
+pub fn at_time(dir: &Path, time: jiff::Timestamp) -> Vec<String> {
+    let offset = time.as_second() - jiff::Timestamp::now().as_second();
+    [moved_clock(dir), vec![format!("CLOCK_OFFSET={offset}")]].concat()
+}
+
 /// Moves the clocks of programs that run.
 pub struct Clocks {
     file: PathBuf,

@@ -15,7 +15,7 @@ struct Release {
     digest: &'static str,
 }
 
-const RELEASES: [Release; 2] = [
+const RELEASES: [Release; 3] = [
     Release {
         version: "0.1.0",
         objects: include_str!("../../../../tests/released/0.1.0/objects.txt"),
@@ -27,6 +27,12 @@ const RELEASES: [Release; 2] = [
         objects: include_str!("../../../../tests/released/0.2.0/objects.txt"),
         log: include_str!("../../../../tests/released/0.2.0/log.txt"),
         digest: "031e2f79f28e3535",
+    },
+    Release {
+        version: "0.3.0",
+        objects: include_str!("../../../../tests/released/0.3.0/objects.txt"),
+        log: include_str!("../../../../tests/released/0.3.0/log.txt"),
+        digest: "abe200b0d4d2bec8",
     },
 ];
 

@@ -10,6 +10,7 @@ mod persistence;
 mod planned_work;
 mod procedures;
 mod released;
+mod released_console;
 mod rolling_upgrade;
 mod sick_nodes;
 mod wrong_clock;

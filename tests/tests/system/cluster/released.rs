@@ -7,8 +7,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Command;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use jiff::Timestamp;
 use posthouse_tests::cluster::{PATIENT, START, is_report, lock_fixed_ports};
+use posthouse_tests::tools::at_time;
 use posthouse_tests::{Ctl, Device, Outcome, Proc, Trust, Wire, binary, needs, repository, until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -36,6 +38,23 @@ fn data_of_0_2_0_opens_whole() {
     cluster.backup_restores();
 }
 
+#[test]
+fn data_of_0_3_0_opens_whole() {
+    needs!("zstd", "curl");
+    let mut cluster = Released::unpack("0.3.0");
+    cluster.start_unchanged();
+    cluster.both_passwords_log_in();
+    cluster.logs_in("mfp", "Kept.Directory.Password.1");
+    cluster.user_and_token_are_viewers();
+    cluster.exported_files_change_nothing();
+    cluster.calls_take_their_fields();
+    cluster.calls_answer_with_their_fields();
+    cluster.console_addresses_answer();
+    cluster.held_and_failed_messages_leave_unchanged();
+    cluster.stop();
+    cluster.backup_restores();
+}
+
 /// `n2` has 15 of the 16 messages, and `n1` has their copies.
 #[test]
 fn copies_of_0_2_0_are_taken_over() {
@@ -50,7 +69,8 @@ fn copies_of_0_2_0_are_taken_over() {
 
 #[test]
 fn released_flags_of_posthouse_are_accepted() {
-    let lists = ["0.1.0", "0.2.0"].map(|version| std::fs::read_to_string(released(version, "posthouse.txt")).unwrap());
+    let lists =
+        ["0.1.0", "0.2.0", "0.3.0"].map(|version| std::fs::read_to_string(released(version, "posthouse.txt")).unwrap());
     for line in lists.iter().flat_map(|list| list.lines()) {
         let mut words = line.split(' ');
         let command = words.next().unwrap();
@@ -63,14 +83,16 @@ fn released_flags_of_posthouse_are_accepted() {
     }
 }
 
-fn released(version: &str, name: &str) -> PathBuf {
+pub(super) fn released(version: &str, name: &str) -> PathBuf {
     repository().join("tests/released").join(version).join(name)
 }
 
 /// The cluster of a released version, run by the programs of this build. It keeps its ports, which are in its state.
-struct Released {
+pub(super) struct Released {
     nodes: Vec<Proc>,
     ctl: Ctl,
+    /// The words before each program, which may set its clock.
+    under: Vec<String>,
     dir: TempDir,
     /// The last field, so that the processes end before the next test starts its own.
     _ports: File,
@@ -95,17 +117,20 @@ impl Released {
             }
             std::fs::write(file, text).unwrap();
         }
-        let ctl = Ctl::new(&["--config-dir", &format!("{root}/ctl"), "--context", "quickstart"]);
-        Self { nodes: Vec::new(), ctl, dir, _ports: ports }
+        let under = if version == "0.3.0" { at_time(dir.path(), STOPPED_0_3_0.parse().unwrap()) } else { Vec::new() };
+        let ctl = Ctl::new(&["--config-dir", &format!("{root}/ctl"), "--context", "quickstart"]).under(under.clone());
+        Self { nodes: Vec::new(), ctl, under, dir, _ports: ports }
     }
 
-    fn path(&self, name: &str) -> String {
+    pub(super) fn path(&self, name: &str) -> String {
         self.dir.path().join(name).display().to_string()
     }
 
     fn run(&self, name: &str, args: &[&str]) -> Proc {
-        let args: Vec<String> = args.iter().map(|&word| word.to_owned()).collect();
-        Proc::start(name, self.dir.path(), &binary("posthouse"), &args)
+        let program = binary("posthouse").display().to_string();
+        let mut words = [&self.under[..], &[program]].concat();
+        words.extend(args.iter().map(|&word| word.to_owned()));
+        Proc::start(name, self.dir.path(), words[0].as_ref(), &words[1..])
     }
 
     fn start(&mut self, names: &[&str]) {
@@ -135,6 +160,11 @@ impl Released {
     fn start_unchanged(&mut self) {
         self.start(&["n1", "n2", "n3"]);
         self.wait_ready(3);
+        until(START, "every node has its lease", || {
+            let listed = self.ctl.try_json(&["queue", "list"])?;
+            let waits = listed["messages"].as_array()?.iter().any(|message| message["awaits_quorum"] == true);
+            (!waits && !listed["mail_risks"].to_string().contains("waits_for_quorum")).then_some(())
+        });
         let files: Vec<_> =
             std::fs::read_dir(self.path("expected")).unwrap().map(|file| file.unwrap().path()).collect();
         assert!(files.len() >= 18, "{files:?}");
@@ -160,21 +190,24 @@ impl Released {
             return;
         }
         let words: Vec<&str> = name.split('_').map(|word| if word == "1h" { "30000d" } else { word }).collect();
-        assert_kept(&self.ctl.json(&words), &then, name);
+        assert_kept(&self.ctl.json(&words), &then, name, self.under.is_empty());
     }
 
     fn both_passwords_log_in(&self) {
+        self.logs_in("app@corp.example", "Kept.Password.1");
+        self.logs_in("app@corp.example", "Kept.Password.2");
+    }
+
+    fn logs_in(&self, user: &str, password: &str) {
         let trust = Trust::of(&self.dir.path().join("ca.pem"));
-        for password in ["Kept.Password.1", "Kept.Password.2"] {
-            let mut wire = until(START, "TLS begins", || {
-                let mut wire = Wire::greeted("127.0.0.1", SUBMISSION).ok()?;
-                wire.expect_to("EHLO app.example", "250").ok()?;
-                wire.starttls(&trust).ok()
-            });
-            wire.expect_to("EHLO app.example", "250").unwrap();
-            let reply = wire.auth_plain("app@corp.example", password).unwrap();
-            assert!(reply.starts_with("235"), "{password}: {reply}");
-        }
+        let mut wire = until(START, "TLS begins", || {
+            let mut wire = Wire::greeted("127.0.0.1", SUBMISSION).ok()?;
+            wire.expect_to("EHLO app.example", "250").ok()?;
+            wire.starttls(&trust).ok()
+        });
+        wire.expect_to("EHLO app.example", "250").unwrap();
+        let reply = wire.auth_plain(user, password).unwrap();
+        assert!(reply.starts_with("235"), "{user}, {password}: {reply}");
     }
 
     fn user_and_token_are_viewers(&self) {
@@ -206,6 +239,47 @@ impl Released {
         self.assert_delivered_once(&[queued_ids(), vec!["<today@device.example>".to_owned()]].concat());
     }
 
+    /// Makes what nodes keep only in memory: a front's report, a counted quota, the size limit of a next hop, and a
+    /// session. Returns the front and the session.
+    pub(super) fn make_traffic(&self) -> (Proc, Wire) {
+        let front = self.run("front", &["front", "--config", &self.path("front/front.toml")]);
+        let _sink = self.run("sink", &["sink", "--listen", SINK, "--maildir", &self.path("traffic")]);
+        let session = until(START, "the front has a node", || Wire::greeted("127.0.31.7", FRONT).ok());
+        until(START, "the sink listens", || std::net::TcpStream::connect(SINK).ok());
+        let outcome = Device::new("127.0.43.5", FRONT).send("traffic", "x@partner.example");
+        assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
+        until(START, "the message is delivered", || {
+            let trace = ["message", "trace", "--message-id", "<traffic@device.example>"];
+            (self.ctl.try_json(&trace)?["messages"][0]["status"] == "delivered").then_some(())
+        });
+        until(START, "n1 has the front's report", || {
+            let fronts = self.ctl.try_json(&["front", "list", "--endpoint", "127.0.0.1:27101"])?;
+            fronts["fronts"][0]["report"]["backends"][0].is_object().then_some(())
+        });
+        (front, session)
+    }
+
+    /// Sends every message that is queued, held or kept to the sink, and compares its body with `messages.txt`.
+    fn held_and_failed_messages_leave_unchanged(&self) {
+        let list = std::fs::read_to_string(self.path("messages.txt")).unwrap();
+        let waiting =
+            list.lines().map(|line| line.split_once(' ').unwrap()).filter(|(id, _)| !id.starts_with("<sent-"));
+        let hashes: BTreeMap<&str, &str> = waiting.collect();
+        assert_eq!(hashes.len(), 26);
+        self.ctl.ok(&["queue", "rules", "cancel", "39"]);
+        self.ctl.ok(&["queue", "release", "--all", "--yes"]);
+        self.ctl.ok(&["route", "set", "refusing.example", "--to", SINK]);
+        let _sink = self.deliver_queue();
+        self.ctl.ok(&["message", "resend", "--status", "kept", "--since", "1h", "--yes"]);
+        self.assert_delivered_once(&hashes.keys().map(|&id| id.to_owned()).collect::<Vec<_>>());
+        for (id, message) in self.delivered() {
+            let body = message.split_once("\r\n\r\n").unwrap().1;
+            let hash: String =
+                digest(&SHA256, body.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+            assert_eq!(hash, hashes[id.as_str()], "{id}");
+        }
+    }
+
     /// Starts the sink and waits until it has the queued messages. The rule that held three of them has expired, so
     /// the sink must not run before the queue has been compared.
     fn deliver_queue(&self) -> Proc {
@@ -234,15 +308,19 @@ impl Released {
     /// How often the sink has each `Message-ID`.
     fn arrived(&self) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();
-        for file in std::fs::read_dir(self.path("maildir/new")).into_iter().flatten() {
-            let bytes = std::fs::read(file.unwrap().path()).unwrap();
-            let message = String::from_utf8_lossy(&bytes);
-            if !is_report(&message) {
-                let id = message.lines().find_map(|line| line.strip_prefix("Message-ID: ")).unwrap();
-                *counts.entry(id.to_owned()).or_default() += 1;
-            }
-        }
+        self.delivered().for_each(|(id, _)| *counts.entry(id).or_default() += 1);
         counts
+    }
+
+    /// The messages in the sink that are not reports, each with its `Message-ID`.
+    fn delivered(&self) -> impl Iterator<Item = (String, String)> {
+        let files = std::fs::read_dir(self.path("maildir/new")).into_iter().flatten();
+        files.filter_map(|file| {
+            let message = std::fs::read_to_string(file.unwrap().path()).unwrap();
+            let header: Vec<&str> = message.lines().take_while(|line| !line.is_empty()).collect();
+            let id = header.iter().find_map(|line| line.strip_prefix("Message-ID: ")).unwrap().to_owned();
+            (!is_report(&header.concat())).then_some((id, message))
+        })
     }
 
     /// Restores the backup on a node that has lost its disk, while all nodes are stopped.
@@ -252,8 +330,8 @@ impl Released {
         self.ctl.ok(&["backup", "verify", &backup, "--passphrase-file", &passphrase]);
         std::fs::remove_dir_all(self.path("n1/data")).unwrap();
         let restore = ["restore", &backup, "--config", &self.path("n1/node.toml"), "--passphrase-file", &passphrase];
-        let output = Command::new(binary("posthouse")).args(restore).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let mut restoring = self.run("restore", &restore);
+        assert!(restoring.child.wait().unwrap().success(), "{}", restoring.log_text());
         self.start(&["n1"]);
         self.wait_ready(1);
         for kind in ["connector", "allowlist", "domain", "route", "credential", "settings", "dkim", "user"] {
@@ -263,6 +341,9 @@ impl Released {
         self.stop();
     }
 }
+
+/// Just after the cluster of 0.3.0 was killed. Its programs run at this time, because much of its data expires.
+const STOPPED_0_3_0: &str = "2026-12-29T18:03:00Z";
 
 const FRONT: SocketAddr = local(22_525);
 /// Port 587 of `n1`.
@@ -284,17 +365,18 @@ fn queued_ids() -> Vec<String> {
     queued.chain(held).chain(["<queued-large@kept.example>".to_owned()]).collect()
 }
 
-/// Checks that everything in `then` is still in `now`. Later versions may add fields.
-fn assert_kept(now: &Value, then: &Value, place: &str) {
+/// Checks that everything in `then` is still in `now`. Later versions may add fields. `is_aged`: the cluster runs at
+/// today's time.
+fn assert_kept(now: &Value, then: &Value, place: &str, is_aged: bool) {
     match then {
         Value::Object(fields) => {
             for (name, then) in fields.iter().filter(|(name, _)| !is_volatile(place, name)) {
-                assert_kept(&now[name], then, &format!("{place}.{name}"));
+                assert_kept(&now[name], then, &format!("{place}.{name}"), is_aged);
             }
         }
         Value::Array(items) => {
             // Join tokens and queue rules are listed until they expire.
-            let ages = place.ends_with(".tokens") || place.ends_with(".rules");
+            let ages = is_aged && (place.ends_with(".tokens") || place.ends_with(".rules"));
             let items: Vec<&Value> = items.iter().filter(|item| !(ages && has_expired(item))).collect();
             // Later versions have more settings.
             let is_open = place.ends_with(".settings");
@@ -303,7 +385,7 @@ fn assert_kept(now: &Value, then: &Value, place: &str) {
             for (index, then) in items.into_iter().enumerate() {
                 let same = |now: &&Value| now["key"] == then["key"];
                 let found = if is_open { now.as_array().into_iter().flatten().find(same) } else { now.get(index) };
-                assert_kept(found.unwrap_or(&Value::Null), then, &format!("{place}[{index}]"));
+                assert_kept(found.unwrap_or(&Value::Null), then, &format!("{place}[{index}]"), is_aged);
             }
         }
         _ => assert_eq!(now, then, "{place}"),
@@ -324,7 +406,11 @@ fn is_volatile(place: &str, field: &str) -> bool {
         "node" if field.contains("copies") || field == "shadow" => return true,
         "node" => &["applied", "digest", "lag", "level", "ready", "reason", "role", "sessions", "version"],
         "queue" => &["attempts", "by_state", "last_error", "next_attempt_at", "oldest_age_secs", "state"],
+        // Nodes count in memory.
+        "quota" => &["clients", "quotas"],
         "settings" => &["meaning"],
+        // A restored cluster has no sign-ins. `user show` has them before that.
+        "user" if place.starts_with("user_list") => &["sessions"],
         // The cluster renews its own certificate.
         "tls" if place.ends_with("[1]") => &["not_after"],
         _ => &[],

@@ -39,6 +39,14 @@ fn upgrade_from_0_2_0_fails_no_device() {
     upgrade_under_load(&old, 2);
 }
 
+#[test]
+#[ignore = "extended: needs an older release"]
+fn upgrade_from_0_3_0_fails_no_device() {
+    let old = released_program("0.3.0");
+    needs!(old);
+    upgrade_under_load(&old, 3);
+}
+
 /// Until `cluster upgrade finish`, the guarantees of 0.2.0 hold.
 #[test]
 #[ignore = "extended: needs an older release"]
@@ -106,21 +114,14 @@ fn upgrade_under_load(old: &Path, level: u32) {
             let (code, said) = cluster.ctl.fails(&label);
             assert!(code != 0 && said.contains("cluster upgrade finish"), "a new change too early: {code}: {said}");
         }
-        let url = cluster.path().join("url");
-        std::fs::write(&url, "https://localhost:1/").unwrap();
-        for change in [
-            "alias add root --to ops@corp.example",
-            "rewrite add a@corp.example --to b@corp.example",
-            "connector set printers --recipients-per-day 5",
-            "credential set scanner@corp.example --recipients-per-hour 5",
-            &format!("alert add ops --url-file {}", url.display()),
-            &format!(
-                "directory add a --server ldaps://localhost:1 --user a --offline-for 1h --password-file {}",
-                url.display()
-            ),
-        ] {
-            let (code, said) = cluster.ctl.line(&format!("{change} --endpoint {}", cluster.nodes[order[0]].rpc));
-            assert!(code != 0 && said.contains("cluster upgrade finish"), "{change} too early: {code}: {said}");
+        if level < 3 {
+            // Otherwise this change would need a server.
+            let directory = "directory add a --server ldaps://localhost:1 --user a --offline-for 1h --password-file";
+            let directory = format!("{directory} {}", cluster.path().join("url").display());
+            for change in changes_of_level_3(&cluster, 0).lines().chain([directory.as_str()]) {
+                let (code, said) = cluster.ctl.line(&format!("{change} --endpoint {}", cluster.nodes[order[0]].rpc));
+                assert!(code != 0 && said.contains("cluster upgrade finish"), "{change} too early: {code}: {said}");
+            }
         }
         order[1..].iter().for_each(|index| change_program(&mut cluster, *index, &new));
         let back = if is_full() || level >= 2 { &order[..] } else { &order[..1] };
@@ -131,7 +132,7 @@ fn upgrade_under_load(old: &Path, level: u32) {
         cluster.ctl.ok(&["node", "set", "n1", "--label", "site=north"]);
         until(SOON, "all members have the same state", || cluster.agrees().then_some(()));
         upgrade_front(&mut cluster, &new);
-        change_everything(&cluster, leader, restarts + 1, 2);
+        change_everything(&cluster, leader, restarts + 1, 3);
     });
     let took = ran_since(began);
     let (ledger, failed) = (tally.ledger.into_inner().unwrap(), tally.failed.into_inner().unwrap());
@@ -270,6 +271,9 @@ fn change_everything(cluster: &TestCluster, index: usize, number: usize, level: 
             cluster.path().display()
         );
     }
+    if level >= 3 {
+        changes = format!("{changes}\n{}", changes_of_level_3(cluster, number));
+    }
     let (ctl, endpoint) = (&cluster.ctl, node.rpc.to_string());
     std::thread::scope(|scope| {
         for change in changes.lines() {
@@ -278,6 +282,20 @@ fn change_everything(cluster: &TestCluster, index: usize, number: usize, level: 
         }
     });
     until(SOON, "all members have the same state", || cluster.agrees().then_some(()));
+}
+
+/// Changes that need feature level 3, one on each line. None of them affects the mail of the devices.
+fn changes_of_level_3(cluster: &TestCluster, number: usize) -> String {
+    let file = cluster.path().join("url");
+    std::fs::write(&file, "https://localhost:1/").unwrap();
+    let file = file.display();
+    format!(
+        "alias add root{number} --to ops@corp.example
+         rewrite add a{number}@corp.example --to b@corp.example
+         connector set submission --recipients-per-day 5{number}
+         credential set scanner@corp.example --recipients-per-hour 5{number}
+         alert add ops{number} --url-file {file}"
+    )
 }
 
 /// Starts the new program beside the running front, as `systemctl reload` does.
