@@ -157,7 +157,7 @@ fn a_frozen_disk_is_not_taken_for_a_lost_quorum() {
     let ctl = cluster.own_ctl(0);
     disk.freeze();
     let _thaws = Thaws(&disk);
-    until(SOON, "a change is made without n3", || (run(&ctl, "node set n1 --label rack=1").0 == 0).then_some(()));
+    until(SOON, "a change is made without n3", || (run(&ctl, "node set n1 --label rack=1 --no-wait").0 == 0).then_some(()));
     let listed = until(SOON, "n3 misses the quorum", || {
         ctl.try_json(&["queue", "list"]).filter(|listed| listed["mail_risks"][0]["node"] == "n3")
     });
