@@ -621,6 +621,7 @@ async fn stopping_lets_sessions_finish_and_takes_no_new_ones() {
     let mut refused = refused.await;
     while refused.is_ok() {
         assert!(Instant::now() < until, "a stopping front accepts");
+        tokio::time::sleep(Duration::from_millis(10)).await;
         refused = tokio::net::TcpStream::connect(house.address(25)).await;
     }
     assert_eq!(quit(device).await, "221 bye\r\n");
