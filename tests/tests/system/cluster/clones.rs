@@ -59,6 +59,7 @@ fn until_refuses(cluster: &TestCluster, own: &Ctl, refusing: &str, serving: Sock
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn one_of_two_machines_runs_as_a_node() {
     let mut cluster = TestCluster::start();
     cluster.wait_healthy();

@@ -12,6 +12,7 @@ const NO_LEADER_FOR: Duration = Duration::from_secs(5);
 const SOON: Duration = Duration::from_secs(30);
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn lost_raft_data_undo_no_change() {
     let mut cluster = TestCluster::start();
     claims! {

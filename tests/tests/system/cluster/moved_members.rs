@@ -16,6 +16,7 @@ use rustix::process::Signal;
 const FOUND_WITHIN: Duration = Duration::from_secs(60);
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn silent_and_moved_members_on_one_cluster() {
     let mut cluster = TestCluster::start();
     claims! {

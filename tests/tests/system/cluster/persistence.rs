@@ -42,6 +42,7 @@ fn repaired(node: &NodeAddresses) -> u64 {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_stopped_cluster_starts_as_it_was() {
     needs!(Ability::Tracing);
     let mut cluster = TestCluster::start_with("[queue]\nglitch_retry_interval = \"1s\"\n");
@@ -149,6 +150,7 @@ fn damage(node: &NodeAddresses, word: &str) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_damaged_message_is_replaced_by_its_copy() {
     let mut cluster = TestCluster::start();
     // The node is away for a moment only.
@@ -179,6 +181,7 @@ fn a_damaged_message_is_replaced_by_its_copy() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn damaged_messages_go_to_quarantine() {
     let mut cluster = TestCluster::start();
     // Otherwise their copies replace them.
@@ -241,6 +244,7 @@ fn damaged_messages_go_to_quarantine() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_permanent_failure_sends_one_report() {
     let cluster = TestCluster::start();
     // The sink refuses this recipient with 550; the report is sent to the sender through the same route.

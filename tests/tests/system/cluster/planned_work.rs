@@ -10,6 +10,7 @@ use posthouse_tests::{Device, Outcome, TestCluster, claims, until};
 use serde_json::{Value, json};
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn planned_work_on_one_cluster() {
     let mut cluster = TestCluster::start();
     cluster.join_learner("n4");

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn data_of_0_1_0_opens_whole() {
     needs!("zstd");
     let mut cluster = Released::unpack("0.1.0");
@@ -26,6 +27,7 @@ fn data_of_0_1_0_opens_whole() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn data_of_0_2_0_opens_whole() {
     needs!("zstd");
     let mut cluster = Released::unpack("0.2.0");
@@ -57,6 +59,7 @@ fn data_of_0_3_0_opens_whole() {
 
 /// `n2` has 15 of the 16 messages, and `n1` has their copies.
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn copies_of_0_2_0_are_taken_over() {
     needs!("zstd");
     let mut cluster = Released::unpack("0.2.0");

@@ -12,6 +12,7 @@ const SOON: Duration = Duration::from_secs(30);
 const SIX_DAYS: Duration = Duration::from_secs(6 * 86_400);
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn one_wrong_clock_lets_nothing_expire() {
     let mut cluster =
         TestCluster::start_with("[queue]\nglitch_retry_interval = \"1s\"\ntransient_failure_retry_interval = \"1s\"\n");

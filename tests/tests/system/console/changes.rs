@@ -26,6 +26,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn the_console_and_its_commands_agree() {
     needs!("curl");
     let cluster = TestCluster::start_with(CONSOLE);

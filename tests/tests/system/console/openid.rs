@@ -37,6 +37,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn the_provider_names_person_and_role() {
     needs!("curl", "openssl");
     let mut cluster = TestCluster::start_with(CONSOLE);

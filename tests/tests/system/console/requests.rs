@@ -16,6 +16,7 @@ struct Site {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn the_console_is_safe_and_names_its_gaps() {
     needs!("curl");
     let cluster = TestCluster::start_with(CONSOLE);

@@ -17,6 +17,7 @@ struct Site {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn each_role_has_its_rights() {
     needs!("curl");
     let cluster = TestCluster::start_with(CONSOLE);

@@ -11,6 +11,7 @@ use posthouse_tests::{TestCluster, Wire, claims, needs, until};
 use super::site::{restart_under, token};
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn people_sign_in_on_every_node() {
     needs!("curl");
     let mut cluster = TestCluster::start_with(CONSOLE);

@@ -194,6 +194,7 @@ fn rotation_waits_for_the_record(cluster: &TestCluster, records: &mut Records) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_short_key_is_refused_with_the_way_out() {
     needs!("openssl");
     let cluster = TestCluster::start();

@@ -46,6 +46,7 @@ impl Site {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn an_unknown_block_loses_nothing() {
     block(Duration::ZERO);
 }

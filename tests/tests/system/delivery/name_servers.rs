@@ -21,6 +21,7 @@ fn local() -> SocketAddr {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_dead_name_server_is_named_in_time() {
     let silent = UdpSocket::bind(local()).unwrap();
     let dns = silent.local_addr().unwrap();

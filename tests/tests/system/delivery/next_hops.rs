@@ -164,6 +164,7 @@ fn fail_at_each_step(cluster: &TestCluster, sink: &Path) -> Vec<Failing> {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn postfix_smtp_sink_takes_messages() {
     needs!(third_party("usr/sbin/smtp-sink"));
     let sink = third_party("usr/sbin/smtp-sink");
@@ -217,6 +218,7 @@ fn postfix_smtp_sink_takes_messages() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn aiosmtpd_takes_messages_with_tls_and_login() {
     needs!("openssl", "/usr/lib/python3/dist-packages/aiosmtpd", tools().join("scram/scramp"));
     // Debian's package is for Debian's Python, which need not be the first in `PATH`.

@@ -131,6 +131,7 @@ fn device_mail_leaves_with_a_token_of_each_node() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn refusals_of_the_provider_are_explained() {
     needs!("openssl");
     let cloud = Cloud::start();
@@ -210,6 +211,7 @@ fn refusals_of_the_provider_are_explained() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn other_secrets_are_used_as_they_are() {
     needs!("openssl");
     let cloud = Cloud::start();
@@ -251,6 +253,7 @@ fn other_secrets_are_used_as_they_are() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn replaced_refresh_tokens_reach_all_nodes() {
     needs!("openssl");
     let mut cloud = Cloud::start();
@@ -290,6 +293,7 @@ fn replaced_refresh_tokens_reach_all_nodes() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn tls_begins_by_port_or_by_setting() {
     needs!(Ability::Root, "openssl");
     let cloud = Cloud::start();
@@ -330,6 +334,7 @@ fn tls_begins_by_port_or_by_setting() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_pfx_file_is_a_secret() {
     needs!("openssl");
     let cloud = Cloud::start();
@@ -357,6 +362,7 @@ fn a_pfx_file_is_a_secret() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn an_empty_trust_store_is_named() {
     needs!("openssl");
     let mut cloud = Cloud::start();
@@ -382,6 +388,7 @@ fn an_empty_trust_store_is_named() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_proxy_gets_its_login() {
     needs!("openssl");
     let (cloud, proxy, password) = (Cloud::start(), HttpProxy::start(), "p@ss: w0rd/of-the-proxy");

@@ -65,6 +65,7 @@ fn add_program(cluster: &TestCluster, dir: &Path) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn pages_lead_to_a_delivered_scan() {
     needs!(Ability::Root, "openssl");
     let dns = SocketAddr::from(([127, 0, 0, 1], free_port()));

@@ -84,6 +84,7 @@ fn connections_adapt_to_what_a_provider_takes() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn quotas_and_wrong_senders_lose_nothing() {
     let cluster = TestCluster::start();
     cluster.make_no_copies();
@@ -171,6 +172,7 @@ fn quotas_and_wrong_senders_lose_nothing() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn totals_hold_for_the_whole_cluster() {
     let cluster = TestCluster::start();
     cluster.make_no_copies();
@@ -200,6 +202,7 @@ fn totals_hold_for_the_whole_cluster() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn unknown_recipients_are_refused_at_once() {
     let mut cluster = TestCluster::start();
     // Two refusals count only if some minutes are between them.

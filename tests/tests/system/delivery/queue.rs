@@ -69,6 +69,7 @@ fn messages_are_counted_over_all_nodes(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn queued_messages_are_changed_on_every_node() {
     let mut cluster = TestCluster::start_with(HOURLY);
     let messages = one_on_each(&mut cluster);
@@ -147,6 +148,7 @@ fn export<'a>(to: &'a str, more: &[&'a str]) -> Vec<&'a str> {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn queued_messages_are_exported_and_stay() {
     let mut cluster = TestCluster::start_with(HOURLY);
     let messages = one_on_each(&mut cluster);
@@ -209,6 +211,7 @@ fn queued_messages_are_exported_and_stay() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_returning_node_uses_current_routes() {
     let mut cluster = TestCluster::start_with("[queue]\nglitch_retry_interval = \"1s\"\n");
     cluster.wait_healthy();
@@ -384,6 +387,7 @@ fn remembered(cluster: &TestCluster) -> Option<Vec<String>> {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn tracking_deletes_the_oldest_first() {
     let mut cluster = TestCluster::start_with(&format!("{HOURLY}[tracking]\nmax_size_mib = 1\n"));
     cluster.wait_healthy();
@@ -421,6 +425,7 @@ fn tracking_deletes_the_oldest_first() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn an_unreachable_node_is_named() {
     let mut cluster = TestCluster::start_with(HOURLY);
     cluster.wait_healthy();

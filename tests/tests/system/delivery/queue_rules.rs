@@ -19,6 +19,7 @@ fn in_queue(cluster: &TestCluster, state: &str, messages: u64) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn queue_rules_apply_on_every_node() {
     let cluster = TestCluster::start();
     cluster.wait_healthy();
@@ -81,6 +82,7 @@ fn queue_rules_apply_on_every_node() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn sent_messages_can_be_resent() {
     let cluster = TestCluster::start();
     cluster.wait_healthy();

@@ -32,6 +32,7 @@ fn until_empty(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_loop_ends_with_one_report() {
     let cluster = TestCluster::start_with("[queue]\nglitch_retry_interval = \"1s\"\n");
     cluster.wait_healthy();
@@ -114,6 +115,7 @@ fn whoever_runs_the_relay_hears(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn report_without_a_next_hop_quotes_no_server() {
     let cluster = TestCluster::start();
     cluster.wait_healthy();
@@ -136,6 +138,7 @@ fn report_without_a_next_hop_quotes_no_server() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn two_clusters_notice_a_loop_between_them() {
     let clusters = ["one.example", "other.example"].map(|name| {
         let cluster = TestCluster::start();

@@ -13,6 +13,7 @@ use posthouse_tests::{Device, Outcome, TestCluster, claims, free_port, needs, un
 const SOON: Duration = Duration::from_secs(30);
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn route_commands_on_one_cluster() {
     needs!("openssl", "script");
     let mut cluster = TestCluster::start();

@@ -33,6 +33,7 @@ fn send(node: SocketAddr, device: &str, from: &str, to: &str, id: &str) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn messages_take_the_most_specific_route() {
     let cluster = TestCluster::start();
     cluster.ctl.ok(&["connector", "create", "scanners", "--template", "anonymous-relay", "--from", "127.0.57.7"]);
@@ -187,6 +188,7 @@ const NAMES: &[(&str, Fact)] = &[
 
 /// Uses separate machines, because mail servers listen on port 25 and not on loopback. Needs root.
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn mx_routes_avoid_the_cluster_itself() {
     needs!(Ability::Networks, "sysctl");
     let mut lab = Lab::new();

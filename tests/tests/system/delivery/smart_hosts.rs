@@ -32,6 +32,7 @@ const NAMES: &[(&str, Fact)] = &[
 ];
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn smart_hosts_on_one_cluster() {
     needs!("openssl");
     let dns = local();

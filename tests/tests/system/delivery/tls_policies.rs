@@ -24,6 +24,7 @@ use serde_json::Value;
 const SOON: Duration = Duration::from_secs(150);
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn route_test_says_what_a_domain_demands() {
     needs!("dnssec-keygen", "dnssec-signzone");
     let dir = tempfile::tempdir().unwrap();

@@ -53,6 +53,7 @@ fn at_the_end(plan: &Plan, id: &str, promise: &mut dyn FnMut()) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_death_after_250_sends_at_most_twice() {
     let rounds = if is_full() { 34 } else { 3 };
     let mut dice = Dice::seeded("CRASH POINTS");

@@ -57,6 +57,7 @@ fn until_given_away(cluster: &TestCluster, messages: usize) {
 
 /// The second copies are not all that another node gets: what only this disk has is read from it, without a restart.
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_failed_disk_gives_away_what_can_be_read() {
     needs!(Ability::Disks);
     let OnDisk { cluster, hop, disk } = OnDisk::start(512, "");
@@ -77,6 +78,7 @@ fn a_failed_disk_gives_away_what_can_be_read() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn copies_leave_a_failed_disk() {
     needs!(Ability::Disks);
     let OnDisk { cluster, hop, disk } = OnDisk::start(512, "");
@@ -143,6 +145,7 @@ fn copies_leave_a_disk_that_fills_under_load() {
 
 /// The failed disk could not record the takeover. After its repair, the node accepts messages before it learns of it.
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn mail_accepted_after_an_unknown_takeover_is_kept() {
     needs!(Ability::Disks);
     let OnDisk { mut cluster, hop, disk } = OnDisk::start(512, "");

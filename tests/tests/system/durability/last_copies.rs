@@ -17,6 +17,7 @@ pub(super) fn shadow_and_third(cluster: &TestCluster) -> (usize, usize) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn copies_on_a_machine_that_joins_after_a_recovery_are_delivered() {
     let (mut cluster, hop) = cluster("require");
     hop.greets(false);
@@ -48,6 +49,7 @@ fn copies_on_a_machine_that_joins_after_a_recovery_are_delivered() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn messages_keep_their_copies_when_no_connector_wants_any() {
     let (mut cluster, hop) = cluster("require");
     hop.greets(false);
@@ -65,6 +67,7 @@ fn messages_keep_their_copies_when_no_connector_wants_any() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_spool_that_has_lost_its_newest_messages_gets_them_back() {
     let (mut cluster, hop) = cluster("require");
     hop.greets(false);
@@ -87,6 +90,7 @@ fn a_spool_that_has_lost_its_newest_messages_gets_them_back() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_takeover_ends_on_a_cluster_of_one() {
     let (cluster, hop) = cluster("prefer");
     cluster.ctl.ok(&["route", "set", "default", "--to", &format!("127.0.0.1:{}", free_port())]);

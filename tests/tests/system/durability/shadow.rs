@@ -76,6 +76,7 @@ pub(crate) fn load<'a>(cluster: &TestCluster, index: usize, book: &'a Book, pref
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_destroyed_node_loses_no_message() {
     let (mut cluster, hop) = cluster("require");
     let (losses, devices) = if is_full() { (10, 8) } else { (1, 8) };
@@ -134,6 +135,7 @@ pub(super) fn shadow_of(cluster: &TestCluster, index: usize) -> Option<usize> {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_destroyed_shadow_is_replaced_with_all_copies() {
     let (mut cluster, hop) = cluster("require");
     hop.greets(false);
@@ -159,6 +161,7 @@ fn a_destroyed_shadow_is_replaced_with_all_copies() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn the_node_with_the_last_copies_is_not_removed() {
     let (mut cluster, _hop) = cluster("require");
     cluster.ctl.ok(&["settings", "set", "shadow_takeover_secs=3600"]);
@@ -175,6 +178,7 @@ fn the_node_with_the_last_copies_is_not_removed() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_paused_node_delivers_nothing_that_was_taken_over() {
     let (cluster, hop) = cluster("require");
     hop.greets(false);
@@ -195,6 +199,7 @@ fn a_paused_node_delivers_nothing_that_was_taken_over() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_node_that_returns_gives_its_messages_away() {
     let (mut cluster, hop) = cluster("off");
     // Without copies, the messages wait for the disk of their node.
@@ -236,6 +241,7 @@ fn a_node_that_returns_gives_its_messages_away() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_machine_that_joins_again_delivers_nothing_twice() {
     let (mut cluster, hop) = cluster("off");
     hop.greets(false);
@@ -265,6 +271,7 @@ fn a_machine_that_joins_again_delivers_nothing_twice() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn an_administrator_lets_the_last_node_deliver() {
     let (mut cluster, hop) = cluster("require");
     hop.greets(false);
@@ -324,6 +331,7 @@ fn member(status: &Value, name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_drained_node_moves_its_queue_and_can_be_switched_off() {
     let (mut cluster, hop) = cluster("prefer");
     // Nothing listens there, so all messages wait.
@@ -348,6 +356,7 @@ fn a_drained_node_moves_its_queue_and_can_be_switched_off() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_silent_next_hop_does_not_hold_up_a_drain() {
     let mut cluster = TestCluster::start_on(&stage());
     cluster.sink.kill();
@@ -393,6 +402,7 @@ fn a_silent_next_hop_does_not_hold_up_a_drain() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_queue_without_copies_moves_across_a_restart() {
     let (mut cluster, hop) = cluster("off");
     let nowhere = format!("127.0.0.1:{}", free_port());
@@ -428,6 +438,7 @@ fn a_queue_without_copies_moves_across_a_restart() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn status_names_messages_with_one_copy_and_those_of_a_lost_node() {
     let (mut cluster, hop) = cluster("require");
     hop.greets(false);
@@ -489,6 +500,7 @@ fn a_message_that_was_taken_over_has_one_story() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn copies_follow_the_sites_of_the_nodes() {
     let (cluster, hop) = cluster("require");
     hop.greets(false);

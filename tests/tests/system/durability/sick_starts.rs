@@ -39,6 +39,7 @@ fn until_unready(cluster: &TestCluster, word: &str) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_node_starts_on_a_full_disk() {
     needs!(Ability::Disks);
     let OnDisk { mut cluster, hop, disk } = OnDisk::start(512, "");
@@ -77,6 +78,7 @@ fn a_node_starts_on_a_full_disk() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn an_unreadable_disk_damages_no_message() {
     needs!(Ability::Disks, Ability::Tracing);
     let OnDisk { mut cluster, hop, disk } = OnDisk::start(512, "");
@@ -121,6 +123,7 @@ fn an_unreadable_disk_damages_no_message() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn messages_are_refused_while_inodes_are_short() {
     needs!(Ability::Disks);
     let OnDisk { cluster, hop, disk } = OnDisk::start(512, "");

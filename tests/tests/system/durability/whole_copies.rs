@@ -83,6 +83,7 @@ fn allow_takeovers(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_former_shadow_keeps_the_only_whole_copy() {
     let (mut cluster, hop, book) = with_held_messages();
     let (shadow, third) = shadow_and_third(&cluster);
@@ -99,6 +100,7 @@ fn a_former_shadow_keeps_the_only_whole_copy() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_damaged_copy_is_mended_before_it_is_the_last() {
     let (mut cluster, hop, book) = with_held_messages();
     let (shadow, third) = shadow_and_third(&cluster);
@@ -120,6 +122,7 @@ fn a_damaged_copy_is_mended_before_it_is_the_last() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_message_beyond_repair_is_named_and_returned() {
     let (mut cluster, hop, book) = with_held_messages();
     let (shadow, third) = shadow_and_third(&cluster);
@@ -142,6 +145,7 @@ fn a_message_beyond_repair_is_named_and_returned() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn what_a_repair_has_quarantined_goes_when_another_node_has_delivered_it() {
     let (mut cluster, hop, book) = with_held_messages();
     cluster.kill_node(0);
@@ -162,6 +166,7 @@ fn what_a_repair_has_quarantined_goes_when_another_node_has_delivered_it() {
 
 /// No delivery finds the damage before the successor has compared its copies with the first node's messages.
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_damaged_copy_does_not_replace_the_whole_message() {
     let (mut cluster, hop, book) = with_held_messages();
     let (shadow, _) = shadow_and_third(&cluster);

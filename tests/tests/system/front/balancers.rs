@@ -142,6 +142,7 @@ fn until_used(target: SocketAddr, node: &str) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn haproxy_follows_drains_and_deaths() {
     needs!("/usr/sbin/haproxy");
     let (mut cluster, agent_port) = start();
@@ -248,6 +249,7 @@ fn drain_behind_haproxy(cluster: &TestCluster, target: SocketAddr, haproxy: &Pro
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn nginx_works_with_version_1_headers() {
     needs!("/usr/sbin/nginx", "/usr/lib/nginx/modules/ngx_stream_module.so");
     let (cluster, _) = start();

@@ -143,6 +143,7 @@ fn a_front_upgrade_refuses_no_connection() {
 /// A new version that fails with its first messages. The service manager sees only the end of its own children, and the
 /// new process becomes one when the old process ends.
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_front_that_fails_after_a_reload_restarts() {
     let mut cluster = TestCluster::start();
     cluster.wait_healthy();
@@ -231,6 +232,7 @@ fn until_ready(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn successors_on_one_cluster() {
     let mut cluster = TestCluster::start();
     claims! {
@@ -349,6 +351,7 @@ fn stopping_a_front_early_loses_no_connection(cluster: &mut TestCluster) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_signing_key_rotates_under_load() {
     let cluster = TestCluster::start();
     cluster.wait_healthy();
@@ -443,6 +446,7 @@ fn a_signing_key_rotates_under_load() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn operations_on_one_cluster() {
     needs!("/usr/sbin/haproxy", "/usr/sbin/keepalived");
     let mut cluster = TestCluster::start();
@@ -569,6 +573,7 @@ fn the_open_file_limit_is_raised_or_reported(cluster: &mut TestCluster) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn the_deep_probe_finds_failing_logins() {
     let mut cluster = TestCluster::start();
     cluster.wait_healthy();

@@ -26,6 +26,7 @@ fn send(source: &str, target: std::net::SocketAddr, helo: &str, sender: &str) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn shared_addresses_are_reported() {
     let cluster = TestCluster::start_with("[proxy_protocol]\ntrusted = [\"127.0.62.9\"]\n");
     cluster.wait_healthy();

@@ -253,6 +253,7 @@ fn a_certificate_opens_what_its_role_needs(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn one_id_finds_a_session_in_every_log() {
     needs!("curl");
     let debug = "[log]\nlevel = \"debug\"\n";
@@ -311,6 +312,7 @@ fn one_id_finds_a_session_in_every_log() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn implicit_tls_survives_sick_nodes() {
     // Without slow start, each node has its full share from the first device.
     let front_lines = "[check]\nslowstart = \"0s\"\n";

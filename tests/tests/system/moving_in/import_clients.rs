@@ -125,6 +125,7 @@ fn has_a_retry(log: &str) -> bool {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn clients_in_the_log_of_postfix_can_move() {
     needs!(Ability::Networks, "unshare", "openssl", Postfix::program());
     let (mut lab, tables) = (Lab::new(), tempfile::tempdir().unwrap());

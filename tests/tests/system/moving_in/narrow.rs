@@ -37,6 +37,7 @@ fn json(cluster: &TestCluster, line: &str) -> Value {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn narrowing_keeps_who_sent_and_can_be_undone() {
     let (cluster, narrow) = with_wide_range();
     let ctl = &cluster.ctl;
@@ -72,6 +73,7 @@ fn narrowing_keeps_who_sent_and_can_be_undone() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn narrowing_refuses_incomplete_records() {
     let (mut cluster, narrow) = with_wide_range();
     let narrow = format!("{narrow} --yes");
@@ -99,6 +101,7 @@ fn narrowing_refuses_incomplete_records() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn narrowing_never_lists_a_balancer() {
     let (cluster, narrow) = with_wide_range();
     assert!(sends(&cluster, 0, "127.70.0.1", OUTSIDE));
@@ -116,6 +119,7 @@ fn narrowing_never_lists_a_balancer() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn devices_are_listed_by_connector_and_time() {
     let (cluster, _) = with_wide_range();
     assert!(["127.70.0.1", "127.70.0.2", "127.0.31.7"].iter().all(|source| sends(&cluster, 0, source, OUTSIDE)));

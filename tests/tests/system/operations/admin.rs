@@ -4,6 +4,7 @@
 use posthouse_tests::TestCluster;
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn errors_name_cause_and_fix() {
     let mut cluster = TestCluster::start();
     let ctl = cluster.ctl.clone();

@@ -187,6 +187,7 @@ fn notepad(text: &str) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn files_by_hand_are_applied_or_refused_as_a_whole() {
     let dir = tempfile::Builder::new().prefix("posthouse-test-").tempdir().unwrap();
     let cluster = Small::start(dir.path(), "one");

@@ -8,6 +8,7 @@ use posthouse_tests::{Device, Outcome, TestCluster, Wire, claims, needs};
 use serde_json::json;
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn daily_questions_have_a_command() {
     let mut cluster = TestCluster::start();
     cluster.ctl.ok(&["log", "protocol", "printers", "verbose"]);
@@ -131,6 +132,7 @@ fn one_device_is_blocked_as_advised(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn slips_are_caught_and_errors_lead_on() {
     needs!("script", "openssl");
     let mut cluster = TestCluster::start();

@@ -83,6 +83,7 @@ fn lines(ctl: &Ctl, args: &[&str]) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn output_for_scripts_is_complete() {
     let cluster = TestCluster::start();
     cluster.wait_healthy();

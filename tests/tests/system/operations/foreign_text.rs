@@ -9,6 +9,7 @@ use posthouse_tests::{TestCluster, Wire, until};
 const PATIENCE: Duration = Duration::from_secs(10);
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn text_from_outside_stays_text() {
     let cluster = TestCluster::start();
     let ctl = &cluster.ctl;
@@ -60,6 +61,7 @@ fn text_from_outside_stays_text() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_long_list_is_added_whole_or_not_at_all() {
     let cluster = TestCluster::start();
     let ctl = &cluster.ctl;

@@ -24,6 +24,7 @@ impl<'a> Device<'a> {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn devices_keep_their_rights_after_an_import_from_exchange() {
     let cluster = TestCluster::start();
     let fixtures = repository().join("ctl/tests/import/exchange");
@@ -67,6 +68,7 @@ fn devices_keep_their_rights_after_an_import_from_exchange() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn apply_names_the_limit_of_connectors_at_once() {
     let cluster = TestCluster::start();
     // With the four of the cluster they are one too many.
@@ -78,6 +80,7 @@ fn apply_names_the_limit_of_connectors_at_once() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn many_new_connectors_share_changes_and_pass_the_guard() {
     let cluster = TestCluster::start();
     let file = cluster.path().join("many.toml");
@@ -109,6 +112,7 @@ fn many_new_connectors_share_changes_and_pass_the_guard() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn changed_and_deleted_connectors_share_revisions() {
     let cluster = TestCluster::start();
     let file = cluster.path().join("many.toml");

@@ -69,6 +69,7 @@ impl Drop for Listening {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn sessions_can_be_followed_without_secrets() {
     let mut cluster = TestCluster::start();
     cluster.wait_healthy();
@@ -138,6 +139,7 @@ fn sessions_can_be_followed_without_secrets() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_slow_reader_loses_lines_not_mail() {
     let mut cluster = TestCluster::start();
     cluster.wait_healthy();

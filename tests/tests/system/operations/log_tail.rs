@@ -23,6 +23,7 @@ fn lines(cluster: &TestCluster, args: &[&str]) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn logs_of_all_nodes_are_merged() {
     let mut cluster = TestCluster::start();
     cluster.wait_healthy();

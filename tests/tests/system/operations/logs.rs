@@ -188,6 +188,7 @@ impl Logged {
 
 /// The test is the syslog daemon. It fills its own socket first, so that not one line of the nodes fits into a buffer.
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn mail_goes_on_while_the_server_hangs() {
     const MESSAGES: usize = 10;
     let directory = TempDir::new().unwrap();
@@ -226,6 +227,7 @@ fn examples() -> Vec<Line> {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn events_look_like_their_examples() {
     needs!("/usr/sbin/rsyslogd");
     let mut logged = Logged::start();

@@ -56,6 +56,7 @@ fn requiring_copies() -> TestCluster {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_night_of_three_nodes() {
     let mut cluster = requiring_copies();
     claims! {
@@ -143,6 +144,7 @@ impl Drop for Thaws<'_> {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_frozen_disk_is_not_taken_for_a_lost_quorum() {
     needs!(Ability::Disks);
     let disk = Disk::new(512);
@@ -157,7 +159,9 @@ fn a_frozen_disk_is_not_taken_for_a_lost_quorum() {
     let ctl = cluster.own_ctl(0);
     disk.freeze();
     let _thaws = Thaws(&disk);
-    until(SOON, "a change is made without n3", || (run(&ctl, "node set n1 --label rack=1 --no-wait").0 == 0).then_some(()));
+    until(SOON, "a change is made without n3", || {
+        (run(&ctl, "node set n1 --label rack=1 --no-wait").0 == 0).then_some(())
+    });
     let listed = until(SOON, "n3 misses the quorum", || {
         ctl.try_json(&["queue", "list"]).filter(|listed| listed["mail_risks"][0]["node"] == "n3")
     });
@@ -170,6 +174,7 @@ fn a_frozen_disk_is_not_taken_for_a_lost_quorum() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_night_of_two_nodes() {
     let mut cluster = requiring_copies();
     cluster.ctl.ok(&["node", "remove", "n3", "--yes"]);

@@ -48,6 +48,7 @@ fn session(node: &NodeAddresses, source: &str, lines: &[&str]) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn protocol_logging_follows_the_connector() {
     let cluster = TestCluster::start();
     let node = &cluster.nodes[0];
@@ -116,6 +117,7 @@ fn protocol_logging_follows_the_connector() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn hostile_names_forge_no_log_records() {
     let snapshots = format!("{PATIENT}snapshot_count = 3\n");
     let cluster = TestCluster::start_on(&Stage { cluster_lines: &snapshots, ..Stage::loopback() });

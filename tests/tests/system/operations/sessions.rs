@@ -46,6 +46,7 @@ fn last_words(wire: &mut Wire) -> String {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn sessions_on_one_cluster() {
     let mut cluster = TestCluster::start();
     claims! {
@@ -171,6 +172,7 @@ fn found_id(cluster: &TestCluster, source: &str) -> String {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_killed_session_still_answers_its_message() {
     needs!(Ability::Disks);
     let disk = Disk::new(512);

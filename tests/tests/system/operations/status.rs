@@ -41,6 +41,7 @@ fn send_to_two_domains(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn status_names_what_stops_mail() {
     let mut cluster = TestCluster::start();
     cluster.wait_healthy();

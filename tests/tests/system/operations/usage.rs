@@ -38,6 +38,7 @@ fn count(cluster: &TestCluster, range: &str) -> u64 {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn usage_is_counted_and_survives_restarts() {
     let mut cluster = TestCluster::start();
     cluster.wait_healthy();

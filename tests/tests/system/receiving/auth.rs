@@ -26,6 +26,7 @@ fn secret(cluster: &TestCluster, password: &str) -> String {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn revoked_passwords_end_open_sessions() {
     needs!("python3");
     let cluster = TestCluster::start();

@@ -200,6 +200,7 @@ fn check(client: &Client, run: &Run, filed: &Filed) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn eight_clients_relay_and_submit() {
     needs!(
         "swaks",

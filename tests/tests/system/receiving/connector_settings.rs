@@ -83,6 +83,7 @@ const NO_SETTINGS: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn connector_settings_are_kept_as_typed() {
     let cluster = TestCluster::start();
     let ctl = &cluster.ctl;

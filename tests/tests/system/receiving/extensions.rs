@@ -41,6 +41,7 @@ fn metric(http: SocketAddr, series: &str) -> Option<u64> {
 const CONFIG: &str = "[xclient]\ntrusted = [\"127.0.7.0/30\"]\n[protocol_log]\nformat = \"json\"\n";
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn extensions_on_one_cluster() {
     let mut cluster = TestCluster::start_with(CONFIG);
     claims! {

@@ -62,6 +62,7 @@ fn log_in(source: &str, target: std::net::SocketAddr, tries: impl Iterator<Item 
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn limits_on_one_cluster() {
     let mut cluster = TestCluster::start_with("[xclient]\ntrusted = [\"127.0.7.1\"]\n");
     claims! {

@@ -29,6 +29,7 @@ print(smtp.sock.version(), smtp.sendmail('scan@corp.example', 'a@partner.example
 ";
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn old_devices_are_served_or_told_why_not() {
     needs!("openssl");
     let mut cluster = TestCluster::start();
@@ -160,6 +161,7 @@ fn malformed_commands_have_a_cause(cluster: &TestCluster) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn the_recipes_for_old_tls_keep_the_address_of_a_device() {
     needs!("stunnel4", "/usr/sbin/nginx", NGINX_MAIL, "openssl", "python3");
     // nginx cannot choose the address that it connects from.

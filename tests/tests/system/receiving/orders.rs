@@ -252,6 +252,7 @@ fn closes(wire: &mut Wire, beginnings: &[&str]) -> Result<()> {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn illegal_command_orders_send_nothing() {
     needs!("openssl");
     let cluster = TestCluster::start();

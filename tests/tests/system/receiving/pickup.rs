@@ -16,6 +16,7 @@ const SOON: Duration = Duration::from_secs(60);
 const FILES: usize = 60;
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn files_are_sent_once_although_the_node_is_killed() {
     let folder = tempfile::tempdir().unwrap();
     let lines = format!("[[pickup]]\ndirectory = \"{}\"\nconnector = \"printers\"\n", folder.path().display());
@@ -73,6 +74,7 @@ impl Shared {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn programs_of_windows_fill_a_folder() {
     let folder = tempfile::tempdir().unwrap();
     fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o3770)).unwrap();
@@ -90,6 +92,7 @@ fn programs_of_windows_fill_a_folder() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_file_that_cannot_be_moved_holds_up_no_other() {
     needs!(Ability::Root, "chattr");
     let folder = tempfile::tempdir().unwrap();

@@ -10,6 +10,7 @@ use posthouse_tests::{Ability, Device, Ledger, Outcome, TestCluster, http_get, n
 const SOON: Duration = Duration::from_secs(20);
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn back_pressure_drains_then_refuses() {
     let cluster = TestCluster::start();
     cluster.wait_healthy();
@@ -62,6 +63,7 @@ fn back_pressure_drains_then_refuses() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_slow_disk_refuses_messages() {
     needs!(Ability::Tracing);
     let cluster = TestCluster::start();
@@ -96,6 +98,7 @@ fn a_slow_disk_refuses_messages() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn settings_are_validated() {
     let cluster = TestCluster::start();
     let value = |key: &str| cluster.ctl.json(&["settings", "show", key])["value"].as_str().unwrap().to_owned();

@@ -338,6 +338,7 @@ fn whose(peer: &str, node: SocketAddr, vector: &Vector, pace: Pace, subject: &st
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn proxy_headers_count_exactly_as_listed() {
     let mut cluster = TestCluster::start_with(&format!(
         "[proxy_protocol]\ntrusted = [\"127.0.7.0/30\"]\nheader_timeout = \"{}s\"\n",

@@ -62,6 +62,7 @@ fn trace(cluster: &TestCluster, id: &str) -> Value {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn clients_relay_as_permitted() {
     needs!("python3", "swaks");
     let cluster = TestCluster::start();

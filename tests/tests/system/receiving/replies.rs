@@ -336,6 +336,7 @@ fn must(told: Result<String>, words: &str) {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn refusals_have_the_documented_text() {
     let mut cluster = TestCluster::start_with(PROXIES);
     let ctl = |line: &str| cluster.ctl.ok(&line.split_ascii_whitespace().collect::<Vec<_>>());

@@ -33,6 +33,7 @@ fn shown(target: SocketAddr, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn tls_on_one_cluster() {
     needs!("openssl", "python3");
     let mut cluster = TestCluster::start_with("[proxy_protocol]\ntrusted = [\"127.0.60.0/24\"]\n");

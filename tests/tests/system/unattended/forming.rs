@@ -13,6 +13,7 @@ use rustix::process::Signal;
 use super::{FRONT, Farm, new_secret, output, succeeds};
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_cluster_forms_and_heals_by_itself() {
     needs!("openssl", "/usr/sbin/haproxy");
     let mut farm = Farm::formed(4);
