@@ -8,15 +8,45 @@ usage() {
     cat <<'END'
 Usage: tests/run.sh [--extended]
 
-Checks format and lints, and runs the quick tests and the simulation. Without root it names the tests that it skipped.
+Checks format and lints, and runs all unit tests and the quick system tests. Without root it names the tests that it
+skipped. It ends with the minutes of each step, and the ten slowest tests.
 
-  --extended   run the rest instead, as root: booted machines, older releases, large servers, a browser, measured
-               times, long runs under load, documentation, licences and the quickstart
+  --extended   run the rest instead, as root: the other system tests, the simulation, booted machines, older releases,
+               large servers, a browser, measured times, long runs under load, documentation, licences and the quickstart
   -h, --help   print this help
 END
 }
 
-step() { printf '\n== [%ss] %s\n' "$SECONDS" "$*"; }
+# Lines of SECONDS and NAME: when each step began.
+steps=
+step() {
+    steps+="$SECONDS $*"$'\n'
+    printf '\n== [%ss] %s\n' "$SECONDS" "$*"
+}
+
+# The job that builds beside the extended tests.
+background=
+
+# Ends the run, also a failed one, with what was skipped and where the time went.
+finish() {
+    local status=$? junit=$work/default/junit.xml
+    [ -z "$background" ] || kill -- "-$background" 2>/dev/null || true
+    printf '\n== %s\n' "$([ $status = 0 ] && echo passed || echo FAILED)"
+    sort "$POSTHOUSE_GATE"
+    echo "Minutes"
+    printf '%s%s\n' "$steps" "$SECONDS" | awk '
+        NR > 1 { printf "%7.1f  %s\n", ($1 - began) / 60, name }
+        { began = $1; name = substr($0, length($1) + 2) }
+        END { printf "%7.1f  in all\n", began / 60 }'
+    if [ -e "$junit" ]; then
+        echo "The slowest tests, in seconds"
+        sed -n 's/^ *<testcase name="\([^"]*\)".* time="\([0-9.]*\)".*/\2 \1/p' "$junit" | sort -rn |
+            awk 'NR <= 10 { printf "%7.0f  %s\n", $1, $2 }'
+    elif [ $status = 0 ]; then
+        echo "The slowest tests are listed only with nextest: cargo install --locked cargo-nextest"
+    fi
+    rm -rf "$work"
+}
 
 # Outside the clone, so that a machine that built once stays quick.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}
@@ -28,6 +58,13 @@ by_hand=(for_five_minutes for_ten_minutes of_six_thousand a_million_entries ever
 
 # prepare [--extended]
 prepare() {
+    work=$(mktemp -d)
+    # tests/src/needs.rs lists skipped tests here, and fails a test whose program is missing.
+    export POSTHOUSE_GATE=$work/skipped
+    touch "$POSTHOUSE_GATE"
+    trap finish EXIT
+    trap 'exit 130' INT
+    trap 'exit 143' TERM HUP
     step "tools"
     install_build_tools
     tests/install.sh "$tools" "$@"
@@ -42,9 +79,18 @@ with_lints() {
     RUSTC_WORKSPACE_WRAPPER=$tools/clippy.sh "$@"
 }
 
+has_nextest() {
+    cargo nextest --version >/dev/null 2>&1
+}
+
 build() {
     step "build and clippy"
     with_lints cargo build --locked --workspace --all-targets --profile first-look --keep-going
+    # With this list nextest does not call cargo, and so does not wait for another build.
+    if has_nextest; then
+        with_lints cargo nextest list --locked --workspace --cargo-profile first-look --cargo-quiet \
+            --list-type binaries-only --message-format json >"$work/binaries.json"
+    fi
 }
 
 # run_tests THREADS [ARGUMENTS]: runs the tests that these arguments of libtest select, so many at a time.
@@ -52,13 +98,11 @@ run_tests() {
     local threads=$1
     shift
     step "tests"
-    # tests/src/needs.rs lists skipped tests here, and fails a test whose program is missing.
-    POSTHOUSE_GATE=$(mktemp)
-    export POSTHOUSE_GATE
-    trap 'sort "$POSTHOUSE_GATE"; rm -f "$POSTHOUSE_GATE"' EXIT
-    if cargo nextest --version >/dev/null 2>&1; then
-        with_lints cargo nextest run --locked --workspace --cargo-profile first-look --no-fail-fast \
-            --config-file tests/nextest.toml --test-threads "$threads" -- "$@"
+    if has_nextest; then
+        # The times of the tests are written into its store.
+        printf '[store]\ndir = "%s"\n' "$work" | cat - tests/nextest.toml >"$work/nextest.toml"
+        cargo nextest run --binaries-metadata "$work/binaries.json" --no-fail-fast \
+            --config-file "$work/nextest.toml" --test-threads "$threads" -- "$@"
     else
         # Only nextest can run some tests alone and others side by side.
         [ $# -eq 0 ] || threads=1
@@ -79,8 +123,6 @@ quick() {
     build
     # These tests wait half of their time.
     run_tests $(($(nproc) * 2))
-    step "simulation: each story once, and as many seeds without a story"
-    with_lints tests/simulation/run.sh --count 88
 }
 
 check_licences() {
@@ -95,34 +137,59 @@ check_licences() {
     cargo deny --offline --locked check --hide-inclusion-graph bans licenses sources
 }
 
+# What the extended checks compile besides the tests.
+build_the_rest() {
+    with_lints tests/simulation/run.sh --count 0
+    RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet --profile first-look
+    # Not of the workspace, and built from its sources: what they need must be there too.
+    cargo check --locked --quiet --manifest-path tests/fuzz/Cargo.toml
+}
+
+# Runs it on processors that the tests leave unused: many tests wait, or run alone. The job has its own process group.
+start_building_the_rest() {
+    set -m
+    {
+        chrt --idle --pid 0 "$BASHPID" || true
+        build_the_rest
+    } </dev/null >"$work/rest.log" 2>&1 &
+    background=$!
+    set +m
+}
+
 extended() {
     [ "$(id -u)" = 0 ] || { echo 'error  the extended tests need root: sudo -E env "PATH=$PATH" tests/run.sh --extended' >&2; exit 2; }
     prepare --extended
     install_packages debhelper lintian mmdebstrap podman rpm runc systemd-container \
         podman-compose netavark aardvark-dns iptables
 
-    step "older releases"
-    tests/previous_release.sh >/dev/null
-
     step "a machine for the packages"
     POSTHOUSE_MACHINE=$(tests/machine.sh)
     export POSTHOUSE_MACHINE
 
     build
-    local name skipped=()
+    step "older releases"
+    tests/previous_release.sh >/dev/null
+
+    start_building_the_rest
+    local name skipped=() status=0
     for name in "${by_hand[@]}"; do skipped+=(--skip "$name"); done
     run_tests $((($(nproc) * 3 + 1) / 2)) --ignored "${skipped[@]}"
+
+    step "the rest of building the simulation, documentation and fuzz targets"
+    wait "$background" || status=$?
+    background=
+    cat "$work/rest.log"
+    [ "$status" = 0 ]
+
+    step "simulation: each story once, and as many seeds without a story"
+    with_lints tests/simulation/run.sh --count 88
 
     step "licences, sources, bans"
     check_licences
 
-    step "documentation and fuzz targets"
-    RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet --profile first-look
-    # Not of the workspace, and built from its sources: what they need must be there too.
-    cargo check --locked --quiet --manifest-path tests/fuzz/Cargo.toml
-
     step "the README's first command"
-    tests/quickstart.sh
+    # With the compiler of the tests it finds everything built.
+    with_lints tests/quickstart.sh
 }
 
 case "$*" in
@@ -131,4 +198,3 @@ case "$*" in
     -h | --help) usage; exit 0 ;;
     *) echo "error  unknown argument $*" >&2; usage >&2; exit 2 ;;
 esac
-step "done"
