@@ -225,7 +225,7 @@ impl Site {
         let page = self.machine(0).run(&format!(
             r#"link=$(sudo posthousectl console --user anna)
                sudo curl -fsSL --cacert /var/lib/posthouse/ca.crt --cookie '' -H 'Origin: https://{SHARED}:8443' \
-                   --data-urlencode "link=$link" -d next=/devices "${{link%#*}}""#
+                   --data-urlencode "link=$link" --data-urlencode 'next=/devices?state=all' "${{link%#*}}""#
         ));
         assert!(page.contains(PRINTER), "{page}");
     }
