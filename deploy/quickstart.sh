@@ -45,7 +45,7 @@ dir=$(cd "$dir" && pwd)
 rm -f "$dir/cluster.env"
 
 # ---- Build --------------------------------------------------------------------------------------------------------
-say "1/5 build (the first one takes up to ten minutes on two cores)"
+say "1/5 build (the first one takes about 13 minutes on two cores)"
 install_build_tools
 install_packages curl
 set_build_environment quick
