@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use posthouse_benches::pages::slower_than;
 use posthouse_benches::relay::nodes::{NODE_FILE, administrator, node, start_node};
 use posthouse_benches::relay::process;
-use posthouse_node::queue::MESSAGES;
+use posthouse_core::queue::MESSAGES;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_smtp::mail::{Envelope, ForwardPath, ReversePath};

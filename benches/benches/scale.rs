@@ -11,7 +11,7 @@ use posthouse_benches::relay::generator::{Load, send};
 use posthouse_benches::relay::nodes::{Node, administrator, cluster, node, run};
 use posthouse_benches::relay::sink::Sink;
 use posthouse_benches::relay::{Stage, process};
-use posthouse_node::queue::MESSAGES;
+use posthouse_core::queue::MESSAGES;
 use posthouse_tests::{Device, Outcome, binary, free_port, until};
 use tokio::runtime::Runtime;
 

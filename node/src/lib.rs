@@ -1,23 +1,5 @@
-//! The modules of the program `posthouse`. ARCHITECTURE.md has their jobs and rules.
+//! Joins the parts of the program `posthouse`. ARCHITECTURE.md has their jobs and rules.
 #![forbid(unsafe_code)]
 
-#[cfg(feature = "simulation")]
-extern crate posthouse_simulated_database as rocksdb;
-
-pub mod accept;
-pub mod admin;
 pub mod app;
-pub mod config;
-pub mod counts;
-pub mod directory;
-pub mod health;
-pub mod inbound;
-pub mod pickup;
-pub mod pki;
-pub mod queue;
-pub mod raft;
-pub mod records;
-pub mod shadow;
 pub mod sink;
-pub mod telemetry;
-pub mod tls;

@@ -17,10 +17,11 @@ use std::time::Duration;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+use posthouse_core::config::{LogSection, NodeConfig};
+use posthouse_core::{telemetry, tls};
 use posthouse_front::FrontConfig;
-use posthouse_node::config::{LogSection, NodeConfig};
+use posthouse_node::app;
 use posthouse_node::sink::{SinkConfig, run as run_sink};
-use posthouse_node::{app, telemetry, tls};
 use posthouse_runtime::shutdown::Scope;
 use tokio::signal::unix::{SignalKind, signal};
 

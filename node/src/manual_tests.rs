@@ -11,8 +11,8 @@ use std::path::Path;
 
 use clap::Parser;
 use clap::error::ErrorKind;
+use posthouse_core::config::NodeConfig;
 use posthouse_front::FrontConfig;
-use posthouse_node::config::NodeConfig;
 use posthouse_runtime::config_file::{ConfigError, parse_toml};
 use serde::de::DeserializeOwned;
 

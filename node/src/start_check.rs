@@ -7,10 +7,10 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
+use posthouse_core::config::NodeConfig;
+use posthouse_core::pki::Identity;
 use posthouse_front::FrontConfig;
 use posthouse_node::app::AppError;
-use posthouse_node::config::NodeConfig;
-use posthouse_node::pki::Identity;
 use posthouse_outbound::check_trust_anchors;
 use posthouse_runtime::join_section::JoinSection;
 use socket2::{Domain, Socket, Type};

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
-CRATE_ROOTS = ["node/src/lib.rs", "node/policy/src/lib.rs", "node/storage/src/lib.rs"]
+CRATE_ROOTS = [f"node/{crate}src/lib.rs" for crate in ["", "admin/", "core/", "policy/", "storage/"]]
 # It tells when it is first asked: a seed that never asks is the same with the mistake and without it.
 SWITCH = """
 pub(crate) fn is_made(name: &'static str) -> bool {

@@ -93,7 +93,7 @@ const BREAKS: &[Break] = &[
     Break {
         what: "copies",
         name: "a delivery ends although another node has taken the message over",
-        file: "node/src/queue/attempt/fence.rs",
+        file: "node/core/src/queue/attempt/fence.rs",
         old: "let may_end = !self.all.has_given_up(self.id) && ",
         new: "let may_end = ",
         package: NODE,
@@ -184,7 +184,7 @@ const BREAKS: &[Break] = &[
     Break {
         what: "raft store",
         name: "the last purged entry stays in the log",
-        file: "node/src/raft/storage/log_store.rs",
+        file: "node/core/src/raft/storage/log_store.rs",
         old: "log_id.index.saturating_add(1).to_be_bytes()",
         new: "log_id.index.to_be_bytes()",
         package: NODE,
@@ -202,7 +202,7 @@ const BREAKS: &[Break] = &[
     Break {
         what: "changes at once",
         name: "a change is sent again that its leader may still make",
-        file: "node/src/raft/propose.rs",
+        file: "node/core/src/raft/propose.rs",
         old: "(last.leader_id.term, last.leader_id.node_id) > leader",
         new: "(last.leader_id.term, last.leader_id.node_id) >= leader",
         package: NODE,
@@ -229,7 +229,7 @@ const BREAKS: &[Break] = &[
     Break {
         what: "revocation",
         name: "a node that was stopped takes what its leader said before for news",
-        file: "node/src/raft/staleness.rs",
+        file: "node/core/src/raft/staleness.rs",
         old: "if now < self.contact_since + SETTLING_MS || as_of < self.contact_since {",
         new: "if now < self.contact_since + SETTLING_MS {",
         package: NODE,
@@ -238,7 +238,7 @@ const BREAKS: &[Break] = &[
     Break {
         what: "membership",
         name: "the last voter removes itself",
-        file: "node/src/raft/membership/mod.rs",
+        file: "node/core/src/raft/membership/mod.rs",
         old: "(Some(&voter), None) if voters.len() > 1 =>",
         new: "(Some(&voter), None) =>",
         package: NODE,
@@ -247,7 +247,7 @@ const BREAKS: &[Break] = &[
     Break {
         what: "snapshots",
         name: "a snapshot is current that was not installed to its end",
-        file: "node/src/raft/storage/state_machine.rs",
+        file: "node/core/src/raft/storage/state_machine.rs",
         old: "|meta| meta.last_log_id <= last && meta.last_log_id >= purged",
         new: "|meta| meta.last_log_id >= purged",
         package: NODE,
@@ -347,7 +347,7 @@ const BREAKS: &[Break] = &[
     Break {
         what: "proxy headers",
         name: "who is listed as a balancer needs no signature at the address of a front",
-        file: "node/src/inbound/header.rs",
+        file: "node/core/src/inbound/header.rs",
         old: "if is_front_address(view, peer) {\n        ProxyHeaderPolicy::Signed\n    } else if \
               shared.options.proxy.trusted.iter().any(|trusted| trusted.contains(peer)) {\n        \
               ProxyHeaderPolicy::Required",
@@ -378,7 +378,7 @@ const BREAKS: &[Break] = &[
     Break {
         what: "reports",
         name: "a report has a sender, and can be answered with another report",
-        file: "node/src/queue/results/dsn.rs",
+        file: "node/core/src/queue/results/dsn.rs",
         old: "..Envelope::new(ReversePath::Null, paths)",
         new: "..Envelope::new(ReversePath::Mailbox(to.clone()), paths)",
         package: NODE,
@@ -423,7 +423,7 @@ const BREAKS: &[Break] = &[
     Break {
         what: "identities",
         name: "the certificate of any member speaks for every other",
-        file: "node/src/raft/network/service.rs",
+        file: "node/core/src/raft/network/service.rs",
         old: "(Some(member), _) => member.value.name == caller.name && member.value.has_key(&caller.key),",
         new: "(Some(_), _) => true,",
         package: NODE,
@@ -432,11 +432,11 @@ const BREAKS: &[Break] = &[
     Break {
         what: "identities",
         name: "a front's certificate, and none at all, open the administrator's services",
-        file: "node/src/admin/rights.rs",
+        file: "node/admin/src/rights.rs",
         old: "| PeerIdentity::Anonymous => None,",
         new: "| PeerIdentity::Anonymous => everything(),",
         package: NODE,
-        test: "admin::access_tests::a_certificate_opens_what_its_role_needs_and_nothing_else",
+        test: "access_tests::a_certificate_opens_what_its_role_needs_and_nothing_else",
     },
     Break {
         what: "repairs",
@@ -450,7 +450,7 @@ const BREAKS: &[Break] = &[
     Break {
         what: "snapshots",
         name: "the log goes before the state of a received snapshot is there",
-        file: "node/src/raft/storage/log_store.rs",
+        file: "node/core/src/raft/storage/log_store.rs",
         old: "store.expects_snapshot() &&",
         new: "false &&",
         package: NODE,
@@ -459,7 +459,7 @@ const BREAKS: &[Break] = &[
     Break {
         what: "old copies",
         name: "a member that led leads on from an old copy of its data",
-        file: "node/src/raft/storage/log_store.rs",
+        file: "node/core/src/raft/storage/log_store.rs",
         old: "Some(vote) if vote.committed && vote.leader_id.node_id == node_id => {",
         new: "Some(vote) if !vote.committed && vote.leader_id.node_id == node_id => {",
         package: NODE,
@@ -468,7 +468,7 @@ const BREAKS: &[Break] = &[
     Break {
         what: "upgrades",
         name: "a member passes over a change that only newer versions know",
-        file: "node/src/raft/storage/state_machine.rs",
+        file: "node/core/src/raft/storage/state_machine.rs",
         old: "let command = Command::decode(&proposal.0)?;",
         new: "let Ok(command) = Command::decode(&proposal.0) else { continue };",
         package: NODE,

@@ -12,45 +12,25 @@ use regex::Regex;
 type Layers = &'static [(&'static str, &'static [&'static str])];
 
 /// The exact imports in each crate with several layers. A new import needs an entry here and a reason in the commit.
-/// The front, the runtime and outbound have one layer each.
 const IMPORTS: &[(&str, Layers)] = &[
     (
-        "node/src",
+        "node/core/src",
         &[
             ("accept", &[]),
             ("config", &[]),
-            ("health_check", &[]),
             ("pki", &[]),
             ("queue", &[]),
             ("records", &[]),
-            ("sink", &[]),
-            ("start_check", &[]),
             ("health", &["accept"]),
             ("pickup", &["config", "counts"]),
-            ("raft", &["pki"]),
+            ("raft", &["pki", "tls"]),
             ("telemetry", &["config"]),
             ("tls", &["pki"]),
             ("counts", &["pki", "tls"]),
             ("shadow", &["pki", "queue", "raft", "tls"]),
             ("directory", &["pki", "raft"]),
             ("inbound", &["config", "counts", "directory", "pki", "records", "telemetry", "tls"]),
-            (
-                "admin",
-                &[
-                    "accept",
-                    "config",
-                    "counts",
-                    "directory",
-                    "inbound",
-                    "pki",
-                    "queue",
-                    "raft",
-                    "records",
-                    "shadow",
-                    "telemetry",
-                    "tls",
-                ],
-            ),
+            ("rpc", &["accept", "pki", "telemetry"]),
         ],
     ),
     ("node/storage/src", &[("disk", &[]), ("spool", &["disk"])]),
@@ -73,7 +53,7 @@ const IMPORTS: &[(&str, Layers)] = &[
     ("node/smtp/src", &[("mail", &[]), ("proxy_protocol", &[]), ("smtp", &["mail"])]),
 ];
 
-/// Libraries that only one module of `node/src` may use.
+/// Libraries that only one module of `node/core/src` may use.
 const OWNS: &[(&str, &str)] = &[("openraft::", "raft"), ("rocksdb::", "raft")];
 
 /// The files that rename. All others replace or move a file with `posthouse_runtime::durable_file`.
@@ -94,8 +74,7 @@ fn modules_import_what_the_table_lists() {
     for (root, layers) in IMPORTS {
         let mut found = Graph::new();
         for (module, imported) in imports(&sources(root)) {
-            // These modules connect the others.
-            let Some(top) = module.first().filter(|top| *top != "app") else { continue };
+            let Some(top) = module.first() else { continue };
             let others = imported.iter().filter_map(|path| path.first()).filter(|other| *other != top);
             found.entry(vec![top.clone()]).or_default().extend(others.map(|other| vec![other.clone()]));
         }
@@ -114,11 +93,22 @@ fn modules_import_what_the_table_lists() {
 
 #[test]
 fn libraries_stay_in_the_module_that_names_them() {
-    for (module, code) in sources("node/src") {
+    for (module, code) in sources("node/core/src") {
         for (library, owner) in OWNS {
             let is_owner = module.first().is_some_and(|top| top == owner);
             assert!(is_owner || !code.contains(library), "{}: {library} belongs to {owner}", module.join("::"));
         }
+    }
+}
+
+#[test]
+fn the_sink_uses_no_part_of_a_node() {
+    for file in files(&repository().join("node/src/sink")) {
+        let code = code(&file);
+        assert!(
+            !["posthouse_core", "posthouse_admin", "crate::app"].iter().any(|part| code.contains(part)),
+            "{file:?}"
+        );
     }
 }
 

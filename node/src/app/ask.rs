@@ -6,6 +6,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use posthouse_admin::carried;
+use posthouse_core::pki::Identity;
+use posthouse_core::tls::any_name;
 use posthouse_policy::state::MachineKind;
 use posthouse_proto::v1::{self, formation_client::FormationClient};
 use posthouse_runtime::join_section::{JOIN_ADDRESSES_MAX, JoinSection};
@@ -18,9 +21,6 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use super::bootstrap::{Joined, deepest};
-use crate::admin::carried;
-use crate::pki::Identity;
-use crate::tls::any_name;
 
 /// Pause between two rounds of questions.
 pub(super) const ASK_INTERVAL: Duration = Duration::from_secs(1);
@@ -162,9 +162,17 @@ mod tests {
     async fn an_answer_without_the_secret_is_no_answer() {
         let (listener, scope) = (tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(), Scope::new());
         let address = listener.local_addr().unwrap().to_string();
-        let tls = tokio::sync::watch::channel(crate::tls::waiting_server_config().unwrap()).1;
+        let tls = tokio::sync::watch::channel(posthouse_core::tls::waiting_server_config().unwrap()).1;
         let router = tonic::transport::Server::builder().add_service(FormationServer::new(Impostor));
-        crate::admin::serve_tls(listener, tls, String::new(), Arc::default(), router, Arc::new(|_| false), &scope);
+        posthouse_core::rpc::serve_tls(
+            listener,
+            tls,
+            String::new(),
+            Arc::default(),
+            router,
+            Arc::new(|_| false),
+            &scope,
+        );
         let join = serde_json::from_str(r#"{"cluster": "mail", "secret_file": "", "founders": []}"#).unwrap();
         let asker =
             Asker { join: &join, kind: MachineKind::Node, name: "n1", secrets: vec![Secret::of_hash("secret")] };

@@ -5,12 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_admin::{Backup, Context};
+use posthouse_core::config::BackupSection;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::durable_file::{self, Access};
 use posthouse_runtime::shutdown::run_blocking;
-
-use crate::admin::{Backup, Context};
-use crate::config::BackupSection;
 
 const INTERVAL_MS: i64 = 24 * 3_600_000;
 /// How often the time is checked, and a failed backup is tried again.

@@ -4,6 +4,13 @@
 use std::path::Path;
 use std::time::Duration;
 
+use posthouse_admin::{carried, failure};
+use posthouse_core::pki::{
+    Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, JoinTokenText, KeyType, Redacted,
+    SUBMISSION_CERTIFICATE_NAME, chain_public_key, server_names, sha256_hex,
+};
+use posthouse_core::raft::{ProposeError, RaftHandle, create_store};
+use posthouse_core::tls::{self, Dialer, issue_certificate};
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
 use posthouse_policy::state::{
     Administrator, AdministratorRole, Change, ClusterFacts, Command, LEVEL, Member, MemberRole, MemberState,
@@ -19,13 +26,6 @@ use tokio::time::Instant;
 use tonic::{Code, Request, Status};
 
 use super::node::Node;
-use crate::admin::{carried, failure};
-use crate::pki::{
-    Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, JoinTokenText, KeyType, Redacted,
-    SUBMISSION_CERTIFICATE_NAME, chain_public_key, server_names, sha256_hex,
-};
-use crate::raft::{ProposeError, RaftHandle, create_store};
-use crate::tls::{self, Dialer, issue_certificate};
 
 /// The first node's id.
 const FIRST_NODE_ID: u64 = 1;
@@ -93,7 +93,7 @@ async fn create(
     let config = &node.config;
     let default = config.join.as_ref().map_or("posthouse", |join| &join.cluster);
     let name = if request.cluster.is_empty() { default.to_owned() } else { request.cluster };
-    crate::config::is_name(&name).then_some(()).ok_or_else(|| {
+    posthouse_core::config::is_name(&name).then_some(()).ok_or_else(|| {
         failure(
             Exit::Invalid,
             "PH-RAFT-006",

@@ -1,8 +1,7 @@
 //! Finds certificates for clients that are missing or have expired.
 
+use posthouse_core::pki::SUBMISSION_CERTIFICATE_NAME;
 use posthouse_policy::state::{CertificateName, StateView};
-
-use crate::pki::SUBMISSION_CERTIFICATE_NAME;
 
 /// Names a connector whose certificate has gone, for example because a renewed one has another issuer. A cluster
 /// without any certificate has no TLS on purpose.

@@ -5,6 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_core::config::NodeConfig;
+use posthouse_core::pki::{DataKey, Identity, PROXY_PASSWORD_CONTEXT, dkim_key_context, route_password_context};
+use posthouse_core::queue::{DkimKeys, QueueHandle};
+use posthouse_core::raft::RaftHandle;
+use posthouse_core::shadow::Shadows;
+use posthouse_core::tls::{self, DeviceTls, TlsError};
 use posthouse_outbound::{
     ClusterAddresses, Deadlines, Dns, DnsSettings, FindCertificate, FindProxy, LOOKUP_DEADLINE, Learned, MxRules,
     NextHopHealth, Outbound, PolicySettings, Proxy, TlsConfigs, TlsPolicies, Tokens,
@@ -19,12 +25,6 @@ use tokio::time::Instant;
 
 use super::AppError;
 use super::refresh_tokens::ClusterRefreshTokens;
-use crate::config::NodeConfig;
-use crate::pki::{DataKey, Identity, PROXY_PASSWORD_CONTEXT, dkim_key_context, route_password_context};
-use crate::queue::{DkimKeys, QueueHandle};
-use crate::raft::RaftHandle;
-use crate::shadow::Shadows;
-use crate::tls::{self, DeviceTls, TlsError};
 
 /// How recently a quorum must have confirmed the state; the same limit as for sessions.
 const STATE_FRESH: Duration = Duration::from_secs(5);

@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use metrics_exporter_prometheus::PrometheusHandle;
+use posthouse_admin::{Lifecycle, LocalService, failure, http::Pages};
+use posthouse_core::pki::{Identity, IdentityRole};
+use posthouse_core::rpc::{bind_local, serve_local};
+use posthouse_core::tls::Dialer;
 use posthouse_front::{
     Front as Proxy, FrontConfig, FrontHandle, FrontOptions, Handover, Inherited, Predecessor, renew, take_over,
     tell_serving, until_succeeded,
@@ -28,9 +32,6 @@ use super::ask::{ASK_INTERVAL, Asker, REFUSED_PAUSE, WaitLog, in_words};
 use super::identity_renewal::renew_front;
 use super::node::make_data_dir;
 use super::{AppError, bootstrap};
-use crate::admin::{Lifecycle, LocalService, bind_local, failure, http::Pages, serve_local};
-use crate::pki::{Identity, IdentityRole};
-use crate::tls::Dialer;
 
 /// Time limit for closing the HTTP and administration sockets.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -118,7 +119,7 @@ pub async fn run_front(
     let (accepting, connections) = (answering.clone(), edges.clone());
     let answer: Answering = Box::new(move || {
         serve_local(local, router, &accepting);
-        crate::admin::http::serve(http, pages, &accepting, &connections);
+        posthouse_admin::http::serve(http, pages, &accepting, &connections);
     });
 
     let dir = front.config.front.data_dir.clone();

@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_admin::Context;
+use posthouse_core::pki::{Authority, Identity, is_renewal_due};
+use posthouse_core::tls::{self, Dialer};
 use posthouse_front::FrontHandle;
 use posthouse_policy::state::ClusterFacts;
 use posthouse_proto::v1::{RenewIdentityRequest, front_link_client::FrontLinkClient};
@@ -14,10 +17,6 @@ use rustls::ServerConfig;
 use time::OffsetDateTime;
 use tokio::sync::watch;
 use tonic::Request;
-
-use crate::admin::Context;
-use crate::pki::{Authority, Identity, is_renewal_due};
-use crate::tls::{self, Dialer};
 
 /// How often the date is checked, and a failed renewal is tried again.
 const INTERVAL: Duration = Duration::from_secs(600);
@@ -120,7 +119,7 @@ pub(super) async fn renew_front(handle: FrontHandle, dialer: Dialer, mut identit
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::pki::{IdentityRole, Redacted};
+    use posthouse_core::pki::{IdentityRole, Redacted};
 
     #[test]
     fn a_certificate_is_renewed_in_time_and_for_other_authorities() {

@@ -58,13 +58,13 @@ pub enum AppError {
     Refused(String),
     /// The machine's identity cannot be read.
     #[error(transparent)]
-    Identity(#[from] crate::pki::IdentityError),
+    Identity(#[from] posthouse_core::pki::IdentityError),
     /// A certificate cannot be used.
     #[error(transparent)]
-    Tls(#[from] crate::tls::TlsError),
+    Tls(#[from] posthouse_core::tls::TlsError),
     /// The Raft store cannot be opened.
     #[error(transparent)]
-    Raft(#[from] crate::raft::RaftError),
+    Raft(#[from] posthouse_core::raft::RaftError),
     /// The spool cannot be opened.
     #[error(transparent)]
     Spool(#[from] posthouse_storage::spool::SpoolError),
@@ -100,20 +100,4 @@ pub enum AppError {
     /// No running front hands over its sockets.
     #[error(transparent)]
     Handover(#[from] posthouse_front::HandoverError),
-}
-
-impl crate::raft::Dial for crate::tls::Dialer {
-    fn channel(&self, address: &str, node: &str) -> tonic::transport::Channel {
-        Self::channel(self, address, node)
-    }
-}
-
-impl posthouse_front::Dial for crate::tls::Dialer {
-    fn channel(&self, address: &str, node: &str) -> tonic::transport::Channel {
-        Self::channel(self, address, node)
-    }
-
-    fn trust(&self) -> String {
-        Self::trust(self)
-    }
 }

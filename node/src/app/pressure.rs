@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::gauge;
+use posthouse_core::health::{DiskProbe, Level, Pressure, PressureFlip, PressureSettings, Resource};
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{SpaceNeeds, Spool};
 use tokio::time::Instant;
 
 use super::node::FRONTS_NOTICE;
-use crate::health::{DiskProbe, Level, Pressure, PressureFlip, PressureSettings, Resource};
 
 /// How often disk and memory are read. Exchange polls every two seconds, in which another program can fill a disk.
 const POLL: Duration = Duration::from_millis(250);

@@ -6,6 +6,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use posthouse_core::config::NodeConfig;
+use posthouse_core::pki::{Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, Redacted, chain_public_key};
+use posthouse_core::raft::{LogPosition, Salvaged, decode_backup, salvage, write_rebuilt};
 use posthouse_policy::backup::{BackupHeader, open};
 use posthouse_policy::state::{AuditRecord, ClusterState, Member, MemberRole, MemberState};
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -13,9 +16,6 @@ use posthouse_storage::disk::set_owner;
 use time::OffsetDateTime;
 
 use super::{AppError, RAFT_WATERMARK, leave};
-use crate::config::NodeConfig;
-use crate::pki::{Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, Redacted, chain_public_key};
-use crate::raft::{LogPosition, Salvaged, decode_backup, salvage, write_rebuilt};
 
 /// The rebuilt data before they take their place.
 const NEW: &str = "raft.new";

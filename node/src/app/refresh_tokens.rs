@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use posthouse_core::pki::{DataKey, refresh_token_context, sha256_hex};
+use posthouse_core::raft::RaftHandle;
 use posthouse_outbound::{KeptToken, RefreshTokens};
 use posthouse_policy::state::{Change, Command, Outcome, RefreshToken, RefusalKind};
 use posthouse_runtime::shutdown::Scope;
-
-use crate::pki::{DataKey, refresh_token_context, sha256_hex};
-use crate::raft::RaftHandle;
 
 /// Time until this node has its own change.
 const PUBLISHED_WITHIN: Duration = Duration::from_secs(5);

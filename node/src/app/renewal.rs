@@ -4,14 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_core::pki::{Authority, DataKey, KeyType, PkiError, certificate_details, is_issued_by};
+use posthouse_core::raft::{ProposeError, RaftHandle};
+use posthouse_core::tls::issue_certificate;
 use posthouse_policy::state::{Certificate, Change, ClusterState, Command, Outcome, Refusal};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use time::OffsetDateTime;
-
-use crate::pki::{Authority, DataKey, KeyType, PkiError, certificate_details, is_issued_by};
-use crate::raft::{ProposeError, RaftHandle};
-use crate::tls::issue_certificate;
 
 /// Time left when a certificate is renewed. `status` warns at 30 days, which is then the sign of a failure.
 const RENEW_BEFORE_MS: i64 = 60 * 24 * 3600 * 1000;
@@ -105,8 +104,9 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use posthouse_policy::state::{Versioned, apply};
 
+    use posthouse_core::raft::fake::init_cluster;
+
     use super::*;
-    use crate::raft::fixtures::init_cluster;
 
     const DAY_MS: i64 = 24 * 3600 * 1000;
     /// The CA's certificate is valid for 20 years.

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use metrics_exporter_prometheus::PrometheusBuilder;
+use posthouse_core::config::NodeConfig;
 use posthouse_node::app::{self, AppError};
-use posthouse_node::config::NodeConfig;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_simulated_database::stored;
 use posthouse_simulated_machine::{Machine, Process, lock};

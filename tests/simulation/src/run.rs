@@ -24,7 +24,7 @@ pub(crate) fn one_seed(arguments: &Arguments) -> ! {
     random::seed_delays(arguments.seed);
     journal::start(arguments.verbose);
     journal::note(format!("{plan}"));
-    posthouse_node::tls::install_provider();
+    posthouse_core::tls::install_provider();
     posthouse_simulated_database::stored::set_observer(checks::places::on_write);
     checks::set_story_alone(plan.is_story_alone);
     checks::set_keeps_failed(plan.keeps_failed);

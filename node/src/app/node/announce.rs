@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_admin::Context;
+use posthouse_core::pki::Identity;
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_policy::state::{Change, Command, KeyHolder, Member, MemberService, Outcome};
 use posthouse_runtime::clock::now_ms;
@@ -11,8 +13,6 @@ use posthouse_runtime::shutdown::Scope;
 use tokio::time::Instant;
 
 use super::Node;
-use crate::admin::Context;
-use crate::pki::Identity;
 
 /// Without contact to a leader for this long, the record here may be older than the leader's.
 const UNHEARD: Duration = Duration::from_secs(5);

@@ -4,11 +4,12 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use posthouse_core::pki::Identity;
+use posthouse_core::raft::CloneProbe;
+use posthouse_core::tls::Dialer;
+
 use super::{Node, Refused};
 use crate::app::AppError;
-use crate::pki::Identity;
-use crate::raft::CloneProbe;
-use crate::tls::Dialer;
 
 /// How often a node without a cluster checks whether it has joined one.
 const MEMBER_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,6 +6,10 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use posthouse_admin::{Phase, failure};
+use posthouse_core::pki::Identity;
+use posthouse_core::rpc::serve_tls;
+use posthouse_core::tls;
 use posthouse_policy::formation::{Answer, Asked, Membership, Own, Source, Standing, Step, next_step};
 use posthouse_policy::state::MachineKind;
 use posthouse_proto::problem::Exit;
@@ -18,11 +22,8 @@ use tonic::Status;
 use tonic::transport::Server;
 
 use super::Node;
-use crate::admin::{Phase, failure, serve_tls};
 use crate::app::ask::{ASK_INTERVAL, Asker, REFUSED_PAUSE, WaitLog, addresses_of, in_words};
 use crate::app::{AppError, bootstrap, leave};
-use crate::pki::Identity;
-use crate::tls;
 
 /// How long open questions may delay the start of the member.
 const ANSWERS_TIMEOUT: Duration = Duration::from_secs(1);

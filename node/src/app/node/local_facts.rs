@@ -4,18 +4,17 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use posthouse_admin::{CopyReport, LastBackup, PushedReadiness};
+use posthouse_core::directory::ServerHealth;
+use posthouse_core::pickup::PickupReport;
+use posthouse_core::queue::{QueueHandle, RouteTrouble, WeakQueueHandle};
+use posthouse_core::raft::LocalFacts;
+use posthouse_core::records::usage::UsageTracker;
+use posthouse_core::tls::Dialer;
 use posthouse_proto::v1::{self, MailFacts, SeenAddress, SharedAddress};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use tokio::sync::watch;
-
-use crate::admin::{CopyReport, LastBackup, PushedReadiness};
-use crate::directory::ServerHealth;
-use crate::pickup::PickupReport;
-use crate::queue::{QueueHandle, RouteTrouble, WeakQueueHandle};
-use crate::raft::LocalFacts;
-use crate::records::usage::UsageTracker;
-use crate::tls::Dialer;
 
 /// Where the facts come from. Raft needs them first, so the parts that start later are added later.
 pub(super) struct FactSources {

@@ -5,10 +5,27 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use posthouse_admin::{AdminService, Context, FrontLinkService, FrontReports, JoinService, console};
+use posthouse_core::config::{ConsoleSection, NodeConfig, ProtocolLogFormat};
+use posthouse_core::counts::{Counts, CountsService, Quotas};
+use posthouse_core::directory::Directories;
+use posthouse_core::inbound::{Inbound, InboundOptions, Sockets};
+use posthouse_core::pickup::PickupOptions;
+use posthouse_core::pki::{DataKey, Identity, SeenIdentities};
+use posthouse_core::queue::{NodeFacts, OtherClocks, QueueDeps, QueueHandle, QueueManager, QueueSettings};
+use posthouse_core::raft::{CloneProbe, LogLimits, RaftHandle, RaftOptions};
+use posthouse_core::records::devices::Devices;
+use posthouse_core::records::protocol_log::{self, ProtocolLog};
+use posthouse_core::records::refusals::Refusals;
+use posthouse_core::records::sessions::Sessions;
+use posthouse_core::records::usage::{UsageKey, UsageTracker};
+use posthouse_core::rpc::serve_tls;
+use posthouse_core::shadow::{self, Lease, ShadowDeps, Shadows};
+use posthouse_core::tls::{self, DeviceTls, Dialer, FailedHandshakes};
 use posthouse_outbound::Outbound;
 use posthouse_policy::state::{Command, StateView};
 use posthouse_proto::v1::formation_server::FormationServer;
-use posthouse_proto::v1::{admin_server::AdminServer, front_link_server::FrontLinkServer, join_server::JoinServer};
+use posthouse_proto::v1::{front_link_server::FrontLinkServer, join_server::JoinServer};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_runtime::system::{TcpListener, small_in_simulation};
@@ -20,26 +37,8 @@ use tonic::transport::Server;
 
 use super::local_facts::FactSources;
 use super::{Node, Running};
-use crate::admin::{
-    AdminService, Context, FrontLinkService, FrontReports, JoinService, SeenIdentities, console, serve_tls,
-};
 use crate::app::identity_renewal::renew_node;
 use crate::app::{AppError, backup, bootstrap, delivery, renewal};
-use crate::config::{ConsoleSection, NodeConfig, ProtocolLogFormat};
-use crate::counts::{Counts, CountsService, Quotas};
-use crate::directory::Directories;
-use crate::inbound::{Inbound, InboundOptions, Sockets};
-use crate::pickup::PickupOptions;
-use crate::pki::{DataKey, Identity};
-use crate::queue::{NodeFacts, OtherClocks, QueueDeps, QueueHandle, QueueManager, QueueSettings};
-use crate::raft::{CloneProbe, LogLimits, RaftHandle, RaftOptions};
-use crate::records::devices::Devices;
-use crate::records::protocol_log::{self, ProtocolLog};
-use crate::records::refusals::Refusals;
-use crate::records::sessions::Sessions;
-use crate::records::usage::{UsageKey, UsageTracker};
-use crate::shadow::{self, Lease, ShadowDeps, Shadows};
-use crate::tls::{self, DeviceTls, Dialer, FailedHandshakes};
 
 /// Pause between attempts to start on a full disk.
 const ROOM_INTERVAL: Duration = Duration::from_secs(2);
@@ -204,7 +203,7 @@ impl Node {
         });
         let outbound = delivery::outbound(&self.config, identity, fqdn, own, raft, data_key.clone(), scope)?;
         posthouse_storage::spool::describe_metrics();
-        crate::queue::describe_metrics();
+        posthouse_core::queue::describe_metrics();
         posthouse_outbound::describe_metrics();
         tls::describe_metrics();
         let (outbound, counts) = (Arc::new(outbound), Counts::new());
@@ -303,11 +302,11 @@ impl Node {
             own_uid: self.own_uid,
         });
         let _ = self.slot.set(Arc::clone(&context));
-        scope.spawn_until_ended(crate::admin::watch_divergence(Arc::clone(&context)));
-        scope.spawn_until_ended(crate::admin::watch_alerts(Arc::clone(&context)));
-        scope.spawn_until_ended(crate::admin::watch_clocks(Arc::clone(&context)));
-        scope.spawn_until_ended(crate::admin::watch_copies(Arc::clone(&context), facts.copies.clone()));
-        scope.spawn_until_ended(crate::admin::note_handed_over(Arc::clone(&context)));
+        scope.spawn_until_ended(posthouse_admin::watch_divergence(Arc::clone(&context)));
+        scope.spawn_until_ended(posthouse_admin::watch_alerts(Arc::clone(&context)));
+        scope.spawn_until_ended(posthouse_admin::watch_clocks(Arc::clone(&context)));
+        scope.spawn_until_ended(posthouse_admin::watch_copies(Arc::clone(&context), facts.copies.clone()));
+        scope.spawn_until_ended(posthouse_admin::note_handed_over(Arc::clone(&context)));
         scope.spawn_until_ended(backup::daily(Arc::clone(&context), self.config.backup.clone()));
         Ok((context, protocol_log))
     }
@@ -321,13 +320,12 @@ impl Node {
         rpc: TcpListener,
     ) -> Result<(), AppError> {
         let (Starting { identity, dir, data_key, scope, .. }, raft) = (starting, &context.raft);
-        crate::counts::start(&delivery.counts, raft.view(), context.dialer.clone(), identity.node_id, scope);
+        posthouse_core::counts::start(&delivery.counts, raft.view(), context.dialer.clone(), identity.node_id, scope);
         let router = Server::builder()
             .max_frame_size(HTTP2_FRAME_BYTES)
             .add_service(raft.peer_server())
             .add_service(CountsService::server(&delivery.counts, raft.view()))
             .add_service(delivery.shadows.server())
-            .add_service(AdminServer::new(AdminService::new(Arc::clone(&self.slot))))
             .add_service(JoinServer::new(JoinService::new(Arc::clone(&self.slot))))
             .add_service(FormationServer::new(self.formation.clone()))
             .add_service(FrontLinkServer::new(FrontLinkService::new(
@@ -335,6 +333,7 @@ impl Node {
                 self.readiness.subscribe(),
                 scope.clone(),
             )));
+        let router = AdminService::new(Arc::clone(&self.slot)).add_to(router);
         let (renewed, server) = watch::channel(tls::member_server_config(identity)?);
         scope.spawn_until_ended(renew_node(Arc::clone(context), identity.clone(), renewed, dir.clone()));
         let (cluster_id, identities) = (identity.cluster_id.clone(), Arc::clone(&context.identities));
@@ -407,7 +406,7 @@ impl Node {
                 }),
             },
         );
-        crate::pickup::start(&self.config.pickup, &pickup, scope);
+        posthouse_core::pickup::start(&self.config.pickup, &pickup, scope);
         inbound
     }
 

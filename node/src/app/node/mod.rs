@@ -14,8 +14,18 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use metrics_exporter_prometheus::PrometheusHandle;
+use posthouse_admin::{
+    AdminService, ContextSlot, FormationService, Lifecycle, LocalService, PushedReadiness, failure, http::Pages,
+    publish_certificate_expiry,
+};
+use posthouse_core::accept::HasManyClients;
+use posthouse_core::config::NodeConfig;
+use posthouse_core::health::{self, Ballast, DiskLimits, DiskProbe, Facts};
+use posthouse_core::inbound::{Admission, Inbound, is_front_address};
+use posthouse_core::pki::{Identity, IdentityRole};
+use posthouse_core::rpc::{bind_local, serve_local};
 use posthouse_proto::problem::{Exit, code};
-use posthouse_proto::v1::{self, admin_server::AdminServer, local_server::LocalServer};
+use posthouse_proto::v1::{self, local_server::LocalServer};
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_runtime::system::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -24,15 +34,6 @@ use tonic::transport::Server;
 
 use super::pressure::PressureWatch;
 use super::{AppError, bootstrap, leave};
-use crate::accept::HasManyClients;
-use crate::admin::{
-    AdminService, ContextSlot, FormationService, Lifecycle, LocalService, PushedReadiness, bind_local, failure,
-    http::Pages, publish_certificate_expiry, serve_local,
-};
-use crate::config::NodeConfig;
-use crate::health::{self, Ballast, DiskLimits, DiskProbe, Facts};
-use crate::inbound::{Admission, Inbound, is_front_address};
-use crate::pki::{Identity, IdentityRole};
 
 /// How long fronts need to notice that a node is stopping or lacks a resource.
 pub(super) const FRONTS_NOTICE: Duration = Duration::from_millis(300);
@@ -169,11 +170,9 @@ async fn run_once(
         facts: Mutex::default(),
         own_uid: rustix::process::geteuid().as_raw(),
     });
-    let router = Server::builder()
-        .add_service(LocalServer::new(LocalService::new(Arc::clone(&node), node.own_uid)))
-        .add_service(AdminServer::new(AdminService::new(Arc::clone(&node.slot))));
-    serve_local(local, router, &edges);
-    crate::admin::http::serve(http, pages(&node, metrics), &edges, &edges);
+    let router = Server::builder().add_service(LocalServer::new(LocalService::new(Arc::clone(&node), node.own_uid)));
+    serve_local(local, AdminService::new(Arc::clone(&node.slot)).add_to(router), &edges);
+    posthouse_admin::http::serve(http, pages(&node, metrics), &edges, &edges);
     if let Some(listener) = agent {
         let asked = Arc::clone(&node);
         health::agent::serve(listener, Arc::new(move || asked.agent_state()), node.has_many_clients(), &edges);

@@ -5,17 +5,17 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use posthouse_admin::PushedReadiness;
+use posthouse_core::health::{AgentState, Readiness, assess};
+use posthouse_core::inbound::{Admission, STATE_FRESH};
+use posthouse_core::raft::ApplyProgress;
 use posthouse_policy::state::{MemberState, OnQuorumLoss, Settings, StateAge};
 use posthouse_proto::v1::MailFacts;
 use posthouse_runtime::clock::now_ms;
 use tokio::time::Instant;
 
 use super::Node;
-use crate::admin::PushedReadiness;
 use crate::app::certificates;
-use crate::health::{AgentState, Readiness, assess};
-use crate::inbound::{Admission, STATE_FRESH};
-use crate::raft::ApplyProgress;
 
 /// Bounds of the pause between two computations of readiness. A member computes it with each heartbeat of Raft, by
 /// default after 75 ms, and at once when the state changes. Fronts learn of a change a network round trip later.

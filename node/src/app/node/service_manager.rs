@@ -3,11 +3,10 @@
 
 use std::time::Duration;
 
+use posthouse_admin::PushedReadiness;
 use posthouse_front::tell_serving;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
-
-use crate::admin::PushedReadiness;
 
 /// How long a member may refuse sessions after its start, while it reads the newest state. Some causes last.
 const SERVING_PATIENCE: Duration = Duration::from_secs(10);

@@ -1,0 +1,130 @@
+//! Looks at the cluster and tells the receivers. The leader does it; without a leader, each node tells only that.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use metrics::{counter, describe_counter};
+use posthouse_policy::route::Alert;
+use posthouse_policy::state::{Change, OpenWarnings};
+use posthouse_proto::v1;
+use tokio::time::{Instant, sleep};
+
+use super::events::{Event, EventState, Pace, Seen};
+use crate::Context;
+use crate::cluster::status_with_risks;
+use crate::status::quotas;
+use crate::status::warnings::Warnings;
+
+/// Requests to receivers of alerts, by result.
+const ALERTS: &str = "posthouse_alerts_total";
+/// Pause between two looks at the quotas, and between two requests to a receiver.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Time between two looks at the whole cluster, which search the queues of all nodes.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What this node knows of one receiver.
+#[derive(Default)]
+struct Receiver {
+    pace: Pace,
+    /// While this node leads: what the receiver was told. The state follows it.
+    open: Option<OpenWarnings>,
+    /// What this node has told the receiver without a leader.
+    own: OpenWarnings,
+}
+
+/// Runs until the node stops.
+pub async fn watch(context: Arc<Context>) {
+    describe_counter!(ALERTS, "Requests to receivers of alerts, by result.");
+    for result in ["sent", "failed"] {
+        counter!(ALERTS, "result" => result).absolute(0);
+    }
+    let (mut receivers, mut views) = (BTreeMap::<String, Receiver>::new(), context.raft.view());
+    let (mut own, mut led) = (Seen::new(Instant::now()), None::<(u64, Seen, Instant)>);
+    loop {
+        if views.wait_for(|view| !view.state.alerts.is_empty()).await.is_err() {
+            return;
+        }
+        sleep(PAUSE).await;
+        let raft = context.raft.status();
+        let is_alone = !(context.is_removed() || raft.has_leader && raft.has_quorum_recently);
+        own.note(is_alone.then(|| without_leader(&context.node_name)), Instant::now());
+        let term = raft.leads_in().filter(|_| !is_alone);
+        if term != led.as_ref().map(|(term, ..)| *term) {
+            led = term.map(|term| (term, Seen::new(Instant::now()), Instant::now()));
+            receivers.values_mut().for_each(|receiver| receiver.open = None);
+        }
+        if let Some((_, seen, survey_at)) = &mut led {
+            let is_due = Instant::now() >= *survey_at;
+            seen.note(look(&context, is_due).await, Instant::now());
+            if is_due {
+                *survey_at = Instant::now() + SURVEY_INTERVAL;
+            }
+        }
+        let view = context.view();
+        receivers.retain(|name, _| view.state.alerts.contains_key(name));
+        view.state.alerts.keys().for_each(|name| _ = receivers.entry(name.clone()).or_default());
+        let (seen, now) = (led.as_ref().map(|(_, seen, _)| seen), Instant::now());
+        let each = receivers.values_mut().zip(view.state.alerts.values());
+        join_all(each.map(|(receiver, alert)| serve(&context, &alert.value, receiver, (&own, seen), now))).await;
+    }
+}
+
+fn without_leader(node: &str) -> Event {
+    let text = format!("{node} has no leader: it cannot reach a majority of the voters");
+    Event::began(format!("no_leader:{node}"), &text, "posthousectl status".to_owned())
+}
+
+/// The present warnings: all, or only those of quotas.
+async fn look(context: &Arc<Context>, at_all: bool) -> Vec<Event> {
+    let mut status = v1::ClusterStatusReply::default();
+    if at_all {
+        status = status_with_risks(context).await;
+    } else {
+        let mut warnings = Warnings::default();
+        quotas::warn(context, &mut warnings);
+        warnings.move_to(&mut status);
+    }
+    status.mail_risks.iter().map(Event::of_risk).chain(status.warning_details.iter().map(Event::of_warning)).collect()
+}
+
+/// Sends a receiver at most one event. `seen` has the warnings of the cluster if this node leads.
+async fn serve(
+    context: &Context,
+    alert: &Alert,
+    receiver: &mut Receiver,
+    (own, seen): (&Seen, Option<&Seen>),
+    now: Instant,
+) {
+    let stored =
+        context.view().state.open_warnings.get(&alert.name).map(|found| found.value.clone()).unwrap_or_default();
+    let Receiver { pace, open, own: told_alone } = receiver;
+    if let Some(event) = own.next(told_alone, now) {
+        return tell(context, alert, pace, told_alone, event).await;
+    }
+    let Some(seen) = seen else { return };
+    let open = open.get_or_insert_with(|| stored.clone());
+    if let Some(event) = seen.next(open, now) {
+        tell(context, alert, pace, open, event).await;
+    }
+    if *open != stored {
+        // After a failure the next turn tries again.
+        let change = Change::PutOpenWarnings { alert: alert.name.clone(), warnings: open.clone() };
+        _ = context.raft.propose(context.raft.own_command(change)).await;
+    }
+}
+
+async fn tell(context: &Context, alert: &Alert, pace: &mut Pace, open: &mut OpenWarnings, event: Event) {
+    if !pace.allows(Instant::now()) {
+        return;
+    }
+    let sent = super::send(context, alert, &event).await;
+    pace.note(sent.is_ok(), Instant::now());
+    counter!(ALERTS, "result" => if sent.is_ok() { "sent" } else { "failed" }).increment(1);
+    match (sent, event.state) {
+        (Err(error), _) => tracing::warn!(alert = %alert.name, %error, "an alert could not be sent"),
+        (Ok(()), EventState::Ended) => _ = open.remove(&event.key),
+        (Ok(()), _) => _ = open.insert(event.key, event.text),
+    }
+}

@@ -1,0 +1,147 @@
+//! Administrators in the Admin API. Their certificate or token is returned once; the cluster keeps only hashes.
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use posthouse_core::config::is_name;
+use posthouse_core::pki::{IdentityRole, chain_public_key, random, sha256_hex};
+use posthouse_policy::state::{Administrator, AdministratorRole, Change, ClusterState, SignInKind, Versioned};
+use posthouse_proto::TOKEN_PREFIX;
+use posthouse_proto::problem::code;
+use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use time::OffsetDateTime;
+use tonic::Status;
+
+use super::join::authority;
+use crate::context::Context;
+use crate::problem::{internal, not_found, reject};
+use crate::write::{Actor, write};
+
+const NAME_CHARS_MAX: usize = 128;
+
+fn role(text: &str) -> Result<AdministratorRole, Status> {
+    AdministratorRole::ALL.into_iter().find(|role| role.as_str() == text).ok_or_else(|| {
+        reject("PH-USER-004", "the role is not valid", format!("\"{text}\" is not viewer, helpdesk, operator or admin"))
+    })
+}
+
+/// Accepts the names that directories have, such as `first.last@corp.example`. A name is also that of a file.
+pub(crate) fn check_name(name: &str) -> Result<(), Status> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._@".contains(c);
+    if (1..=NAME_CHARS_MAX).contains(&name.len()) && name.chars().all(is_allowed) && !name.starts_with('.') {
+        return Ok(());
+    }
+    let cause =
+        format!("\"{name}\" is not 1 to {NAME_CHARS_MAX} letters a to z, digits and - . _ @, or begins with a dot");
+    Err(reject("PH-USER-005", "the name is not valid", cause))
+}
+
+/// Creates or changes an administrator, with a new certificate or token if requested.
+pub(crate) async fn put(
+    context: &Context,
+    actor: &Actor,
+    request: v1::PutAdministratorRequest,
+) -> Result<v1::PutAdministratorReply, Status> {
+    check_name(&request.name)?;
+    let view = context.view();
+    let found = view.state.administrators.get(&request.name);
+    let mut administrator = match found {
+        Some(found) => found.value.clone(),
+        None if !request.create => return Err(not_found(code::USER_NOT_FOUND, "user", &request.name)),
+        None => Administrator {
+            name: request.name.clone(),
+            created_by: actor.who.clone(),
+            created_at_ms: now_ms(),
+            ..Administrator::default()
+        },
+    };
+    if !request.certificate.is_empty() {
+        if found.is_some() && !request.create || !is_name(&request.certificate) {
+            let cause = "a new token names one certificate, by 1 to 63 letters, digits or hyphens";
+            return Err(reject("PH-USER-004", "the certificate of the token is not valid", cause));
+        }
+        administrator.certificate.clone_from(&request.certificate);
+    }
+    let has_role = !request.role.is_empty() && (request.certificate.is_empty() || request.role != "certificate");
+    if !administrator.certificate.is_empty() && (has_role || request.new_certificate) {
+        let cause = format!(
+            "{} may only replace certificate {}; create another token",
+            request.name, administrator.certificate
+        );
+        return Err(reject("PH-USER-004", "the token has no role", cause));
+    }
+    if has_role {
+        administrator.role = role(&request.role)?;
+    }
+    administrator.disabled = request.disabled.unwrap_or(administrator.disabled);
+    match request.expires_in_secs {
+        None => {}
+        Some(0) => administrator.expires_at_ms = None,
+        Some(secs) => {
+            let ms = i64::try_from(secs).ok().and_then(|secs| secs.checked_mul(1000));
+            administrator.expires_at_ms = ms.and_then(|ms| now_ms().checked_add(ms));
+        }
+    }
+    let mut reply = v1::PutAdministratorReply::default();
+    if request.new_certificate {
+        let issued = authority(context)?
+            .issue_identity(IdentityRole::Admin, &request.name, OffsetDateTime::now_utc())
+            .map_err(|error| internal("the certificate cannot be made", error))?;
+        administrator.public_key = chain_public_key(&issued.chain_pem);
+        (reply.cert_pem, reply.key_pem) = (issued.chain_pem, issued.key_pem);
+    }
+    if request.new_token {
+        reply.token = format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(random::<32>()));
+        administrator.token_sha256 = sha256_hex(reply.token.as_bytes());
+    }
+    if let Some(facts) = &view.state.facts {
+        (reply.cluster, reply.ca_pem) = (facts.name.clone(), facts.ca_pem.clone());
+    }
+    reply.endpoints = view.state.members.values().map(|found| found.value.rpc_address.clone()).collect();
+    reply.role = administrator.role_name().to_owned();
+    let change = Change::PutAdministrator { create: request.create, administrator };
+    // The whole person is stored, so a password that was changed meanwhile would come back.
+    let mut options = request.options.unwrap_or_default();
+    options.if_revision = options.if_revision.or_else(|| found.map(|found| found.revision));
+    reply.written = Some(write(context, actor, Some(options), change, vec![]).await?);
+    Ok(reply)
+}
+
+pub(crate) fn list(context: &Context) -> v1::ListAdministratorsReply {
+    let view = context.view();
+    let administrators =
+        view.state.administrators.values().map(|found| administrator_out(&view.state, found)).collect();
+    v1::ListAdministratorsReply { administrators, revision: view.revision }
+}
+
+fn administrator_out(cluster: &ClusterState, found: &Versioned<Administrator>) -> v1::Administrator {
+    let one = &found.value;
+    let state = match (one.disabled, one.is_active(now_ms())) {
+        (true, _) => "disabled",
+        (false, true) => "active",
+        (false, false) => "expired",
+    };
+    let sessions = cluster.sign_ins.values().map(|found| &found.value).filter(|session| {
+        session.user == one.name && session.kind == SignInKind::Session && session.expires_at_ms > now_ms()
+    });
+    let sessions = sessions.map(|session| v1::ConsoleSession {
+        from: session.from.clone(),
+        created_at: rfc3339(session.created_at_ms),
+        expires_at: rfc3339(session.expires_at_ms),
+    });
+    v1::Administrator {
+        has_password: !one.password_phc.is_empty(),
+        has_oidc: !one.oidc_subject.is_empty(),
+        sessions: sessions.collect(),
+        name: one.name.clone(),
+        role: one.role_name().to_owned(),
+        certificate: one.certificate.clone(),
+        state: state.to_owned(),
+        has_certificate: !one.public_key.is_empty(),
+        has_token: !one.token_sha256.is_empty(),
+        expires_at: one.expires_at_ms.map(rfc3339).unwrap_or_default(),
+        created_by: one.created_by.clone(),
+        created_at: rfc3339(one.created_at_ms),
+        revision: found.revision,
+    }
+}

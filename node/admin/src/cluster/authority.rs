@@ -1,0 +1,249 @@
+//! The cluster's CA: renews certificates that it signed, and is replaced itself without an outage.
+//!
+//! A rotation has three steps. First every machine trusts the old and the new CA, then the new one signs, and at last
+//! the old one is dropped and all secrets are sealed with a new data key. Machines notice a change of the trusted CAs
+//! and renew their certificates; the next step waits for all of them.
+
+use std::sync::Arc;
+
+use posthouse_core::pki::{
+    Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, OIDC_SECRET_CONTEXT, PROXY_PASSWORD_CONTEXT, PeerInfo,
+    PkiError, alert_url_context, chain_public_key, directory_password_context, dkim_key_context, first_certificate,
+    front_key_context, route_password_context, sha256_hex,
+};
+use posthouse_core::tls::certificate_context;
+use posthouse_policy::state::{
+    Change, ClusterFacts, ClusterState, FrontSigningKey, Member, NewAuthority, Resealed, SealedSecret,
+};
+use posthouse_proto::problem::{Exit, code};
+use posthouse_proto::v1;
+use posthouse_runtime::shutdown::run_blocking;
+use time::OffsetDateTime;
+use tonic::{Request, Status};
+
+use super::join::authority;
+use super::member_status;
+use crate::context::Context;
+use crate::peers::ask;
+use crate::problem::{internal, problem, reject, status};
+use crate::write::{Actor, write};
+
+/// Signs a new certificate for the key of the caller's present one.
+pub(crate) fn renew(
+    context: &Context,
+    peer: &PeerInfo,
+    certificate_pem: &str,
+    role: IdentityRole,
+    name: &str,
+) -> Result<(String, String), Status> {
+    if peer.key.is_empty() || chain_public_key(certificate_pem) != peer.key {
+        let cause = "the certificate in the request is not the one of this connection";
+        return Err(reject("PH-TLS-008", "the certificate cannot be renewed", cause));
+    }
+    let chain_pem = authority(context)?
+        .renew_identity(certificate_pem, role, name, OffsetDateTime::now_utc())
+        .map_err(|error| internal("the certificate cannot be made", error))?;
+    let view = context.view();
+    let ca_pem = view.state.facts.as_ref().map(|facts| facts.ca_pem.clone()).unwrap_or_default();
+    Ok((chain_pem, ca_pem))
+}
+
+fn trusts_two(facts: &ClusterFacts) -> bool {
+    first_certificate(&facts.ca_pem).trim() != facts.ca_pem.trim()
+}
+
+/// Warns of a rotation that is not finished.
+pub(super) fn warning(facts: &ClusterFacts) -> Option<String> {
+    let rest = match facts.next_ca_key {
+        Some(_) => "the new one does not sign yet   posthousectl tls ca rotate",
+        None => {
+            "run status once with every context, or it loses its access at the end   posthousectl tls ca rotate --finish"
+        }
+    };
+    trusts_two(facts).then(|| format!("the CA is being replaced, and the old one is still trusted; {rest}"))
+}
+
+/// Machines that do not trust the CAs with this hash yet.
+async fn behind(context: &Context, trust: &str) -> Vec<String> {
+    let view = context.view();
+    let members: Vec<Member> = view.state.members.values().map(|found| found.value.clone()).collect();
+    let answers = futures_util::future::join_all(members.iter().map(|member| member_status(context, member))).await;
+    let nodes = members.iter().zip(answers).filter(|(_, answer)| answer.as_ref().is_none_or(|one| one.trust != trust));
+    let mut behind: Vec<String> = nodes.map(|(member, _)| member.name.clone()).collect();
+    let fronts = super::fronts::list(&view, &context.fronts).into_iter();
+    let fronts = fronts.filter(|front| front.report.as_ref().is_none_or(|report| report.trust != trust));
+    behind.extend(fronts.map(|front| front.name));
+    behind
+}
+
+/// Takes the next step of a rotation, if every machine has followed the last one.
+pub(crate) async fn rotate(
+    context: &Arc<Context>,
+    actor: &Actor,
+    request: v1::RotateAuthorityRequest,
+) -> Result<v1::RotateAuthorityReply, Status> {
+    let v1::RotateAuthorityRequest { finish, options } = request;
+    let view = context.view();
+    let facts = view.state.facts.clone().ok_or_else(|| internal("the state is empty", "cluster init has not run"))?;
+    let step = match (&facts.next_ca_key, trusts_two(&facts)) {
+        (Some(_), _) => "trusted",
+        (None, true) => "signing",
+        (None, false) => "none",
+    };
+    let answer = |step: &str, waiting: Vec<String>, written: v1::WriteReply| {
+        Ok(v1::RotateAuthorityReply { step: step.to_owned(), waiting, written: Some(written) })
+    };
+    let waiting = behind(context, &sha256_hex(facts.ca_pem.as_bytes())).await;
+    let unchanged = v1::WriteReply { revision: view.revision, ..v1::WriteReply::default() };
+    let (next, new) = match (step, finish) {
+        ("none", true) => {
+            return Err(status(problem(
+                Exit::No,
+                "PH-TLS-009",
+                "there is no rotation to finish",
+                "the cluster has one CA",
+                "begin one: posthousectl tls ca rotate",
+            )));
+        }
+        _ if !waiting.is_empty() => return answer(step, waiting, unchanged),
+        ("none", false) => ("trusted", begin(context, &facts)?),
+        ("trusted", _) => ("signing", sign_with_new(context, &facts)?),
+        (_, false) => return answer(step, waiting, unchanged),
+        (_, true) => ("finished", finish_rotation(context, &view.state, &facts, view.revision).await?),
+    };
+    let written = write(context, actor, options, Change::PutAuthority(Box::new(new)), vec![]).await?;
+    answer(next, Vec::new(), written)
+}
+
+/// A new CA that all machines trust beside the old one.
+fn begin(context: &Context, facts: &ClusterFacts) -> Result<NewAuthority, Status> {
+    let (next, key) = Authority::create(&facts.name, &facts.id, OffsetDateTime::now_utc())
+        .map_err(|error| internal("the authority cannot be made", error))?;
+    let sealed = context.data_key.seal(CA_KEY_CONTEXT, &key);
+    Ok(NewAuthority {
+        ca_pem: format!("{}{}", facts.ca_pem, next.ca_pem()),
+        sealed_ca_key: facts.sealed_ca_key.clone(),
+        next_ca_key: Some(sealed.map_err(|error| internal("a secret cannot be sealed", error))?),
+        ca_bridge: facts.ca_bridge.clone(),
+        what: "created a new CA; all machines trust it beside the old one".to_owned(),
+        resealed: Vec::new(),
+        base: 0,
+    })
+}
+
+/// The new CA comes first.
+fn sign_with_new(context: &Context, facts: &ClusterFacts) -> Result<NewAuthority, Status> {
+    let unusable = |error: PkiError| internal("the new CA cannot sign", error);
+    let old_pem = first_certificate(&facts.ca_pem);
+    let new_pem = facts.ca_pem.strip_prefix(old_pem).unwrap_or_default();
+    let next_ca_key = facts.next_ca_key.clone().unwrap_or_else(|| facts.sealed_ca_key.clone());
+    let old = Authority::of_cluster(facts, &context.data_key).map_err(unusable)?;
+    let key = context.data_key.open(CA_KEY_CONTEXT, &next_ca_key).map_err(|error| unusable(error.into()))?;
+    let new = Authority::load(new_pem, &key, &facts.id).map_err(unusable)?;
+    Ok(NewAuthority {
+        ca_pem: format!("{new_pem}{old_pem}"),
+        sealed_ca_key: next_ca_key,
+        next_ca_key: None,
+        ca_bridge: old.bridge_to(&new, &facts.name, OffsetDateTime::now_utc()).map_err(unusable)?,
+        what: "the new CA signs".to_owned(),
+        resealed: Vec::new(),
+        base: 0,
+    })
+}
+
+/// Gives every member a new data key, and seals all secrets with it.
+async fn finish_rotation(
+    context: &Arc<Context>,
+    state: &ClusterState,
+    facts: &ClusterFacts,
+    base: u64,
+) -> Result<NewAuthority, Status> {
+    let keys = context.data_key.with_new_key();
+    let request = v1::AddDataKeyRequest { data_keys: keys.to_bytes() };
+    let (_, unreachable) = ask(context, "", |mut client| {
+        let request = request.clone();
+        async move { client.add_data_key(Request::new(request)).await }
+    })
+    .await;
+    if !unreachable.is_empty() {
+        let cause = format!("{} did not store the new data key", unreachable.join(", "));
+        return Err(reject(code::PARTIAL, "the rotation is not finished; nothing was changed", cause));
+    }
+    store_data_keys(context, &keys).await?;
+    let resealed = reseal(state, &keys).map_err(|error| internal("a secret cannot be sealed again", error))?;
+    let ca_key = keys
+        .open(CA_KEY_CONTEXT, &facts.sealed_ca_key)
+        .and_then(|key| keys.seal(CA_KEY_CONTEXT, &key))
+        .map_err(|error| internal("the key of the CA cannot be sealed again", error))?;
+    Ok(NewAuthority {
+        ca_pem: first_certificate(&facts.ca_pem).to_owned(),
+        sealed_ca_key: ca_key,
+        next_ca_key: None,
+        ca_bridge: facts.ca_bridge.clone(),
+        what: "dropped the old CA, and sealed all secrets with a new data key".to_owned(),
+        resealed,
+        base,
+    })
+}
+
+/// All secrets of the state, sealed with the newest of `keys`.
+fn reseal(state: &ClusterState, keys: &DataKey) -> Result<Vec<Resealed>, posthouse_core::pki::SealError> {
+    let again = |context: &str, sealed: &SealedSecret| keys.seal(context, &keys.open(context, sealed)?);
+    let mut all = Vec::new();
+    for certificate in state.certificates.values().map(|found| &found.value) {
+        let name = certificate.name.clone();
+        all.push(Resealed::Certificate { key: again(&certificate_context(&name), &certificate.sealed_key)?, name });
+    }
+    for front in state.fronts.values().map(|found| &found.value) {
+        for FrontSigningKey { id, sealed_key } in &front.keys {
+            let key = again(&front_key_context(&front.name, id), sealed_key)?;
+            all.push(Resealed::FrontKey { front: front.name.clone(), id: id.clone(), key });
+        }
+    }
+    for route in state.routes.values().map(|found| &found.value) {
+        if let Some(auth) = &route.auth {
+            let sealed = SealedSecret(auth.sealed_password.clone());
+            let SealedSecret(password) = again(&route_password_context(&route.name), &sealed)?;
+            all.push(Resealed::RoutePassword { route: route.name.clone(), password });
+        }
+    }
+    for dkim in state.dkim.values().map(|found| &found.value) {
+        for known in &dkim.keys {
+            let key = again(&dkim_key_context(&dkim.domain, &known.selector), &known.sealed_key)?;
+            all.push(Resealed::DkimKey { domain: dkim.domain.clone(), selector: known.selector.clone(), key });
+        }
+    }
+    for (alert, found) in state.alerts.iter() {
+        let url = again(&alert_url_context(alert), &SealedSecret(found.value.sealed_url.clone()))?.0;
+        all.push(Resealed::AlertUrl { alert: alert.clone(), url });
+    }
+    for (directory, found) in state.directories.iter() {
+        let sealed = SealedSecret(found.value.sealed_password.clone());
+        let password = again(&directory_password_context(directory), &sealed)?.0;
+        all.push(Resealed::DirectoryPassword { directory: directory.clone(), password });
+    }
+    if !state.settings.sealed_oidc_secret.is_empty() {
+        let sealed = SealedSecret(state.settings.sealed_oidc_secret.clone());
+        all.push(Resealed::OidcSecret { secret: again(OIDC_SECRET_CONTEXT, &sealed)?.0 });
+    }
+    if !state.settings.sealed_proxy_password.is_empty() {
+        let sealed = SealedSecret(state.settings.sealed_proxy_password.clone());
+        all.push(Resealed::ProxyPassword { password: again(PROXY_PASSWORD_CONTEXT, &sealed)?.0 });
+    }
+    Ok(all)
+}
+
+/// Stores the data keys that another member sends, which include all that this one has.
+pub(crate) async fn add_data_key(context: &Context, request: &v1::AddDataKeyRequest) -> Result<(), Status> {
+    let keys = DataKey::from_bytes(&request.data_keys).map_err(|error| internal("these are no data keys", error))?;
+    store_data_keys(context, &keys).await
+}
+
+async fn store_data_keys(context: &Context, keys: &DataKey) -> Result<(), Status> {
+    let (dir, stored) = (context.data_dir.clone(), keys.clone());
+    run_blocking(move || Identity::save_data_key(&dir, &stored))
+        .await
+        .map_err(|error| internal("the data key cannot be stored", error))?;
+    context.data_key.replace(keys);
+    Ok(())
+}

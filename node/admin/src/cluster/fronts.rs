@@ -1,0 +1,252 @@
+//! Fronts in the Admin API: their status, draining, and rotation of their signing keys. Status reports of fronts are
+//! only kept in memory, on every node that a front is connected to.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use posthouse_core::pki::front_key_context;
+use posthouse_policy::state::{Change, FrontSigningKey, MemberState, StateView};
+use posthouse_proto::problem::{Exit, code};
+use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::context::Context;
+use crate::peers::await_revision;
+use crate::problem::{internal, not_found, problem, reject, status as failed};
+use crate::write::{Actor, write};
+
+/// Age at which a report is ignored. Fronts report a change within half a second, and otherwise every 1.5 s.
+const REPORT_VALID: Duration = Duration::from_secs(5);
+/// More fronts than a cluster has; further reports are ignored.
+const FRONTS_MAX: usize = 256;
+/// Time limit for all nodes to apply a new key.
+const PUBLISH_TIMEOUT_MS: u64 = 10_000;
+/// Time limit for a front to sign with a new key.
+const SIGN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often the front's report is checked meanwhile.
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long headers signed with the old key may still arrive: one connect and one write.
+const IN_FLIGHT: Duration = Duration::from_secs(2);
+
+/// The latest report of each front.
+#[derive(Default)]
+pub struct FrontReports {
+    said: Mutex<BTreeMap<String, Report>>,
+    /// Fronts that connect from an address that the cluster does not accept, with the reason.
+    shut_out: Mutex<BTreeMap<String, String>>,
+}
+
+struct Report {
+    said: v1::FrontReport,
+    at: Instant,
+    at_ms: i64,
+}
+
+impl FrontReports {
+    pub(crate) fn keep(&self, front: &str, said: v1::FrontReport) {
+        let mut reports = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        if reports.len() < FRONTS_MAX || reports.contains_key(front) {
+            reports.insert(front.to_owned(), Report { said, at: Instant::now(), at_ms: now_ms() });
+        }
+    }
+
+    /// The id of the key that a front reports to sign with.
+    pub(super) fn signs_with(&self, front: &str) -> Option<String> {
+        self.of(front).map(|(report, _)| report.signing_key_id)
+    }
+
+    /// Whether every front that reports has taken the node out of rotation.
+    pub(crate) fn all_avoid(&self, node: &str) -> bool {
+        let reports = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = reports.values().filter(|report| report.at.elapsed() < REPORT_VALID).peekable();
+        recent.peek().is_some()
+            && recent.all(|report| report.said.backends.iter().all(|backend| backend.node != node || !backend.eligible))
+    }
+
+    /// Records why a front's source address is not trusted; `None` if it is trusted or the front is gone.
+    pub(super) fn shut_out(&self, front: &str, why: Option<String>) {
+        let mut shut_out = self.shut_out.lock().unwrap_or_else(PoisonError::into_inner);
+        match why {
+            Some(why) => drop(shut_out.insert(front.to_owned(), why)),
+            None => drop(shut_out.remove(front)),
+        }
+    }
+
+    fn why_shut_out(&self, front: &str) -> String {
+        self.shut_out.lock().unwrap_or_else(PoisonError::into_inner).get(front).cloned().unwrap_or_default()
+    }
+
+    /// A front's report and its time, unless it is too old.
+    fn of(&self, front: &str) -> Option<(v1::FrontReport, i64)> {
+        let reports = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        let report = reports.get(front)?;
+        (report.at.elapsed() < REPORT_VALID).then(|| (report.said.clone(), report.at_ms))
+    }
+}
+
+/// All joined fronts, with their latest reports.
+pub(crate) fn list(view: &StateView, reports: &FrontReports) -> Vec<v1::Front> {
+    let fronts = view.state.fronts.values().map(|found| {
+        let front = &found.value;
+        let (report, at_ms) = reports.of(&front.name).unzip();
+        v1::Front {
+            name: front.name.clone(),
+            source_addresses: front.source_addresses.iter().map(ToString::to_string).collect(),
+            key_id: front.signing_key_id().to_owned(),
+            state: front.state.as_str().to_owned(),
+            http_address: front.http_address.clone(),
+            revision: found.revision,
+            report,
+            reported_at: at_ms.map(rfc3339).unwrap_or_default(),
+            key_ids: front.keys.iter().map(|key| key.id.clone()).collect(),
+            shut_out: reports.why_shut_out(&front.name),
+        }
+    });
+    fronts.collect()
+}
+
+/// For each virtual address, the fronts whose machines hold it.
+pub(crate) fn virtual_addresses(view: &StateView, fronts: &[v1::Front]) -> Vec<v1::VirtualAddress> {
+    let holds = |front: &&v1::Front, address: &String| {
+        front.report.as_ref().is_some_and(|report| report.virtual_addresses.contains(address))
+    };
+    let known = view.state.settings.virtual_addresses.iter().map(ToString::to_string);
+    let found = known.map(|address| {
+        let holding = fronts.iter().filter(|front| holds(front, &address)).map(|front| front.name.clone());
+        v1::VirtualAddress { fronts: holding.collect(), address }
+    });
+    found.collect()
+}
+
+/// Warns of virtual addresses that several machines hold. One that no machine holds is a mail risk.
+pub(super) fn address_warnings(addresses: &[v1::VirtualAddress]) -> Vec<String> {
+    let warning = |found: &v1::VirtualAddress| match found.fronts.as_slice() {
+        [] | [_] => None,
+        several => Some(format!("{} have {} at once: do they hear each other?", several.join(" and "), found.address)),
+    };
+    addresses.iter().filter_map(warning).collect()
+}
+
+/// Drains or resumes a front.
+pub(crate) async fn set_state(
+    context: &Context,
+    actor: &Actor,
+    request: v1::SetFrontStateRequest,
+) -> Result<v1::WriteReply, Status> {
+    let state = match request.state.as_str() {
+        "active" => MemberState::Active,
+        "draining" => MemberState::Draining,
+        other => {
+            let cause = format!("\"{other}\" is not active or draining");
+            return Err(reject("PH-FRONT-011", "the front state is not valid", cause));
+        }
+    };
+    let change = Change::SetFrontState { name: request.front, state };
+    write(context, actor, request.options, change, vec![]).await
+}
+
+/// Rotates a front's signing key: add the new key, wait until all nodes have it, let the front sign with it, remove the
+/// old one. An interrupted rotation continues where it stopped.
+pub(crate) async fn rotate_key(
+    context: &Context,
+    actor: &Actor,
+    request: v1::RotateFrontKeyRequest,
+) -> Result<v1::RotateFrontKeyReply, Status> {
+    let v1::RotateFrontKeyRequest { name, options, skip_unreachable } = request;
+    let view = context.view();
+    let front = view.state.fronts.get(&name).map(|found| found.value.clone());
+    let front = front.ok_or_else(|| not_found(code::FRONT_NOT_FOUND, "front", &name))?;
+    let signs_with = front.signing_key_id().to_owned();
+    let pending = front.keys.iter().find(|key| key.id != signs_with);
+    // The front already signs with the newest key, and older ones are still accepted: only the last step is missing.
+    let is_signing = pending.is_some() && front.keys.last().is_some_and(|key| key.id == signs_with);
+    let (old_key_id, new_key_id) = match pending {
+        Some(old) if is_signing => (old.id.clone(), signs_with),
+        Some(new) => (signs_with, new.id.clone()),
+        None => {
+            let id: String = posthouse_core::pki::random::<8>().iter().map(|byte| format!("{byte:02x}")).collect();
+            let sealed_key = context
+                .data_key
+                .seal(&front_key_context(&name, &id), &posthouse_core::pki::random::<32>())
+                .map_err(|error| internal("the signing key cannot be sealed", error))?;
+            let key = FrontSigningKey { id: id.clone(), sealed_key };
+            let change = Change::AddFrontKey { name: name.clone(), key };
+            let written = write(context, actor, options.clone(), change, vec![]).await?;
+            if written.dry_run {
+                return Ok(v1::RotateFrontKeyReply {
+                    old_key_id: signs_with,
+                    new_key_id: id,
+                    revision: written.revision,
+                    skipped: vec![],
+                });
+            }
+            (signs_with, id)
+        }
+    };
+    let mut options = options.unwrap_or_default();
+    // The revision in the request only applied to the first step.
+    options.if_revision = None;
+    let mut skipped = Vec::new();
+    if !is_signing {
+        skipped = unaware(context, context.view().revision).await;
+        if !skipped.is_empty() && !skip_unreachable {
+            return Err(not_everywhere(&name, &skipped));
+        }
+        let change = Change::SignWithFrontKey { name: name.clone(), id: new_key_id.clone() };
+        write(context, actor, Some(options.clone()), change, vec![]).await?;
+    }
+    signs(context, &name, &new_key_id).await?;
+    tokio::time::sleep(IN_FLIGHT).await;
+    let change = Change::RetireFrontKeys { name: name.clone(), keep: new_key_id.clone() };
+    let written = write(context, actor, Some(options), change, vec![]).await?;
+    Ok(v1::RotateFrontKeyReply { old_key_id, new_key_id, revision: written.revision, skipped })
+}
+
+/// Waits until every node has applied `revision`. Returns those that have not in time; they would refuse headers signed
+/// with the new key, also after a start without the others.
+async fn unaware(context: &Context, revision: u64) -> Vec<String> {
+    let request = v1::AwaitRevisionRequest { revision, timeout_ms: PUBLISH_TIMEOUT_MS };
+    let v1::AwaitRevisionReply { missing, absent, .. } = await_revision(context, &request).await;
+    [missing, absent].concat()
+}
+
+fn not_everywhere(front: &str, missing: &[String]) -> Status {
+    failed(problem(
+        Exit::TimedOut,
+        "PH-FRONT-012",
+        format!("some nodes do not have the new key of front {front} yet"),
+        format!("{} did not confirm it, so the front still signs with the old key", missing.join(", ")),
+        &format!(
+            "when they answer, repeat posthousectl front rotate-key {front}; if the old key has leaked, add \
+             --skip-unreachable now"
+        ),
+    ))
+}
+
+/// Waits until the front reports that it signs with `id`.
+async fn signs(context: &Context, front: &str, id: &str) -> Result<(), Status> {
+    let until = Instant::now() + SIGN_TIMEOUT;
+    loop {
+        let said = context.fronts.of(front);
+        if said.as_ref().is_some_and(|(report, _)| report.signing_key_id == id) {
+            return Ok(());
+        }
+        if Instant::now() >= until {
+            let cause = match said {
+                Some((report, _)) => format!("it says that it signs with {}", report.signing_key_id),
+                None => "it does not watch the node that was asked".to_owned(),
+            };
+            return Err(failed(problem(
+                Exit::TimedOut,
+                "PH-FRONT-013",
+                format!("front {front} does not sign with its new key yet"),
+                format!("{cause}; nodes accept both keys until it does"),
+                &format!("when it is connected, repeat posthousectl front rotate-key {front}"),
+            )));
+        }
+        tokio::time::sleep(LOOK_INTERVAL).await;
+    }
+}

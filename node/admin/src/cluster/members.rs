@@ -1,0 +1,297 @@
+//! Removes, replaces and changes nodes, and counts first whether the cluster keeps its quorum. How the Raft group
+//! follows the state is decided in [`posthouse_core::raft`].
+
+use std::time::Duration;
+
+use posthouse_policy::state::{Change, ClusterState, Member, MemberRole};
+use posthouse_proto::problem::{Exit, code};
+use posthouse_proto::v1;
+use tonic::Status;
+
+use super::{can_vote, member_status};
+use crate::context::Context;
+use crate::problem::{not_found, problem, reject, status};
+use crate::write::{Actor, write};
+
+/// How long this node may need to learn what another one knows.
+const PUBLISHED_WAIT: Duration = Duration::from_secs(2);
+
+/// After a change of copies, a node needs a moment to find out whether others have its records.
+const ASKING_ROUNDS: usize = 12;
+const ASKING_PAUSE: Duration = Duration::from_millis(250);
+
+/// The voters without one node.
+struct Others {
+    voters: usize,
+    answering: Vec<String>,
+}
+
+impl Others {
+    fn quorum(&self) -> usize {
+        self.voters / 2 + 1
+    }
+
+    fn have_quorum(&self) -> bool {
+        self.answering.len() >= self.quorum()
+    }
+
+    /// `2 voters remain, 2 of them are needed, and only n1 answers`.
+    fn numbers(&self) -> String {
+        let answering = match self.answering.as_slice() {
+            [] => "none answers".to_owned(),
+            names => format!("only {} answers", names.join(" and ")),
+        };
+        format!("{} voters remain, {} of them are needed, and {answering}", self.voters, self.quorum())
+    }
+}
+
+/// Asks every voter except `id` whether it answers.
+async fn others(context: &Context, id: u64) -> Others {
+    let view = context.view();
+    let voters = view.state.members.values().map(|found| &found.value);
+    let voters: Vec<Member> = voters.filter(|one| one.id != id && one.role == MemberRole::Voter).cloned().collect();
+    let answers = futures_util::future::join_all(voters.iter().map(|voter| member_status(context, voter))).await;
+    let mut others = Others { voters: voters.len(), answering: Vec::new() };
+    let answering = voters.into_iter().zip(answers).filter(|(_, answer)| answer.as_ref().is_some_and(can_vote));
+    others.answering.extend(answering.map(|(voter, _)| voter.name));
+    others
+}
+
+fn find(context: &Context, name: &str) -> Result<Member, Status> {
+    let found = context.view().state.member_named(name).cloned();
+    found.ok_or_else(|| not_found(code::NODE_NOT_FOUND, "node", name))
+}
+
+/// Removes a node. Without `force` it must be drained and have an empty queue, because its messages leave with it.
+pub(crate) async fn remove(
+    context: &Context,
+    actor: &Actor,
+    request: v1::RemoveNodeRequest,
+) -> Result<v1::WriteReply, Status> {
+    let v1::RemoveNodeRequest { node, force, options } = request;
+    let member = find(context, &node)?;
+    let (others, mut answer) = (others(context, member.id).await, member_status(context, &member).await);
+    let is_asking = |answer: &Option<v1::MemberStatusReply>| {
+        answer.iter().flat_map(|one| &one.copies).any(|copies| copies.is_asking)
+    };
+    for _ in 0..ASKING_ROUNDS {
+        if force || !is_asking(&answer) {
+            break;
+        }
+        tokio::time::sleep(ASKING_PAUSE).await;
+        answer = member_status(context, &member).await;
+    }
+    if !others.have_quorum() {
+        return Err(status(problem(
+            Exit::No,
+            "PH-NODE-015",
+            format!("without {node} the cluster would have no quorum"),
+            others.numbers(),
+            "start the others first; if they are lost for good, see posthouse recover --help",
+        )));
+    }
+    match answer {
+        _ if force => {}
+        // The removal is a change, and needs a quorum of the voters so far.
+        None if member.role == MemberRole::Voter && others.answering.len() <= others.voters.div_ceil(2) => {
+            return Err(status(problem(
+                Exit::No,
+                "PH-NODE-016",
+                format!("{node} does not answer, and without it there is no quorum that could remove it"),
+                format!("{} of {} voters answer", others.answering.len(), others.voters + 1),
+                "start it; if it is lost for good, stop a survivor and run there: sudo posthouse recover",
+            )));
+        }
+        None => {
+            return Err(reject(
+                "PH-NODE-016",
+                format!("{node} does not answer, and messages that only {node} has are lost with it"),
+                format!("nothing shows how many there are, because {node} has their tracking too"),
+            ));
+        }
+        Some(answer) if answer.queued + answer.quarantined + answer.sessions > 0 => {
+            return Err(reject(
+                "PH-NODE-017",
+                format!("{node} still has messages or sessions"),
+                format!(
+                    "queued: {}, quarantined: {}, open sessions: {}",
+                    answer.queued, answer.quarantined, answer.sessions
+                ),
+            ));
+        }
+        Some(v1::MemberStatusReply { mail: Some(mail), .. }) if mail.kept > 0 => {
+            return Err(status(problem(
+                Exit::No,
+                "PH-NODE-017",
+                format!("{node} still keeps failed messages"),
+                format!("kept: {}", mail.kept),
+                &format!("let another node take them: posthousectl node remove {node} --move-queue"),
+            )));
+        }
+        Some(v1::MemberStatusReply { copies: Some(copies), .. }) if copies.unclaimed > 0 => {
+            return Err(reject(
+                "PH-NODE-017",
+                format!("{node} still has messages that no other node may have"),
+                format!("{} wait until all members have told whether they took them over", copies.unclaimed),
+            ));
+        }
+        Some(v1::MemberStatusReply { copies: Some(copies), .. }) if copies.is_asking => {
+            let cause = "it is asking the members about its copies; try again in a minute";
+            return Err(reject("PH-NODE-017", format!("{node} may have messages that no other node has"), cause));
+        }
+        Some(answer) => {
+            // A takeover that the node has applied may be unknown here.
+            context.raft.await_published(answer.applied, PUBLISHED_WAIT).await;
+            if let Some(successor) = reader(&context.view().state, member.id) {
+                return Err(reject(
+                    "PH-NODE-017",
+                    format!("{node} still has messages that another node takes over"),
+                    format!("{successor} fetches what it lacks; posthousectl status shows when that is over"),
+                ));
+            }
+            check_copies(context, &member).await?;
+        }
+    }
+    write(context, actor, options, Change::RemoveMember { name: node }, vec![]).await
+}
+
+/// Refuses while the copies on a node may be all that is left of the messages of another one.
+async fn check_copies(context: &Context, member: &Member) -> Result<(), Status> {
+    let view = context.view();
+    let holds = |primary: &&Member| {
+        view.state.shadow_assignment(primary.id).is_some_and(|found| found.holders().any(|holder| holder == member.id))
+    };
+    let primaries: Vec<&Member> = view.state.members.values().map(|found| &found.value).filter(holds).collect();
+    let answers = futures_util::future::join_all(primaries.iter().map(|one| member_status(context, one))).await;
+    let silent = primaries.iter().zip(&answers).find(|(_, answer)| answer.is_none());
+    let may_lack = |(_, answer): &(_, &Option<v1::MemberStatusReply>)| {
+        answer.iter().flat_map(|one| &one.copies).any(|copies| copies.damaged > 0)
+    };
+    let lacking = primaries.iter().zip(&answers).find(may_lack);
+    // After the answers, because the takeover may have begun meanwhile.
+    let takes_over = context.view().state.takeovers().any(|(_, takeover)| takeover.successor == member.id);
+    let cause = match silent {
+        Some((primary, _)) => format!("{} does not answer, and its messages are not taken over yet", primary.name),
+        None if takes_over => {
+            "it takes them over; start or remove the nodes that this waits for in posthousectl status".to_owned()
+        }
+        None => match lacking {
+            Some((primary, _)) => format!("{} has damaged messages, and is fetching them", primary.name),
+            None => return Ok(()),
+        },
+    };
+    Err(reject(
+        "PH-NODE-017",
+        format!("{} has copies that may be the last of another node's messages", member.name),
+        cause,
+    ))
+}
+
+/// The name of a node that may still fetch messages from this one.
+fn reader(state: &ClusterState, id: u64) -> Option<String> {
+    let (_, takeover) = state.takeovers().find(|(_, takeover)| takeover.other_holders.contains(&id))?;
+    let found = state.members.get(&takeover.successor);
+    Some(found.map_or_else(|| "another node".to_owned(), |successor| successor.value.name.clone()))
+}
+
+/// Changes role and labels of a node.
+pub(crate) async fn set(
+    context: &Context,
+    actor: &Actor,
+    request: v1::SetNodeRequest,
+) -> Result<v1::WriteReply, Status> {
+    let v1::SetNodeRequest { node, role, labels, options } = request;
+    let role = match role.as_str() {
+        "" => None,
+        "voter" => Some(MemberRole::Voter),
+        "learner" => Some(MemberRole::Learner),
+        other => {
+            let cause = format!("\"{other}\" is not voter or learner");
+            return Err(reject("PH-NODE-018", "the role is not valid", cause));
+        }
+    };
+    let member = find(context, &node)?;
+    if role == Some(MemberRole::Learner) && member.role == MemberRole::Voter {
+        let others = others(context, member.id).await;
+        if !others.have_quorum() {
+            return Err(status(problem(
+                Exit::No,
+                "PH-NODE-015",
+                format!("without the vote of {node} the cluster would have no quorum"),
+                others.numbers(),
+                "start the others first",
+            )));
+        }
+    }
+    let is_promoted = role == Some(MemberRole::Voter) && member.role == MemberRole::Learner;
+    if is_promoted && member_status(context, &member).await.is_none() {
+        let cause = format!("it does not answer at {}, and as a voter it could cost the quorum", member.rpc_address);
+        return Err(reject("PH-NODE-021", format!("{node} cannot become a voter now"), cause));
+    }
+    let labels = labels.into_iter().map(|one| (one.key, one.value)).collect();
+    write(context, actor, options, Change::SetMember { name: node, role, labels }, vec![]).await
+}
+
+/// Refuses to replace a node that answers: its messages and its vote would be lost without need.
+pub(super) async fn check_replaced(context: &Context, name: &str) -> Result<(), Status> {
+    let member = find(context, name)?;
+    if member_status(context, &member).await.is_some() {
+        return Err(reject(
+            "PH-NODE-014",
+            format!("{name} is alive and cannot be replaced"),
+            format!("it answers at {}", member.rpc_address),
+        ));
+    }
+    Ok(())
+}
+
+impl Context {
+    /// Refuses if the others still need this node: it leaves without being removed.
+    ///
+    /// # Errors
+    /// When the remaining voters are no quorum of all.
+    pub async fn may_leave(&self) -> Result<(), Status> {
+        let view = self.view();
+        let Some(own) = view.state.members.get(&self.node_id).filter(|_| !self.raft.status().is_removed) else {
+            return Ok(());
+        };
+        let others = others(self, self.node_id).await;
+        let voters = others.voters + usize::from(own.value.role == MemberRole::Voter);
+        if others.answering.len() > voters / 2 {
+            return Ok(());
+        }
+        let name = &self.node_name;
+        Err(status(problem(
+            Exit::No,
+            "PH-NODE-019",
+            format!("the cluster needs {name}"),
+            format!(
+                "it has {voters} voters, and {} others answer: without {name} no configuration can be changed",
+                others.answering.len()
+            ),
+            "remove the node first, on any member: posthousectl node remove NAME; to give up the cluster, add --force",
+        )))
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::sync::Arc;
+
+    use posthouse_policy::state::Versioned;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_node_is_needed_while_another_one_reads_from_it() {
+        let takeover = json!({"epoch": 1, "successor": 3, "other_holders": [2, 4]});
+        let assignment = json!({"primary": 2, "epoch": 2, "takeovers": [takeover]});
+        let mut state = ClusterState::default();
+        let value = serde_json::from_value(assignment).unwrap();
+        Arc::make_mut(&mut state.shadows).insert(2, Versioned { revision: 1, value });
+        let readers = [1, 2, 3, 4].map(|id| reader(&state, id));
+        assert_eq!(readers, [None, Some("another node".to_owned()), None, Some("another node".to_owned())]);
+    }
+}

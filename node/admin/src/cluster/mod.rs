@@ -1,0 +1,398 @@
+//! Requests about the cluster. This file has member status, join tokens, draining nodes, and waiting until every node
+//! uses a change; its modules have members, fronts, administrators, the CA, backups and upgrades.
+
+pub(super) mod administrators;
+pub(super) mod authority;
+pub(super) mod backup;
+pub(super) mod formation;
+pub(super) mod front_link;
+pub(super) mod fronts;
+pub(super) mod handed_over;
+pub(super) mod join;
+pub(super) mod local;
+pub(super) mod members;
+pub(super) mod upgrade;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use posthouse_core::pki::{JoinTokenText, sha256_hex};
+use posthouse_core::records::usage::is_shared;
+use posthouse_policy::state::{Change, JoinRole, JoinToken, Member, MemberRole, MemberState, StateView};
+use posthouse_proto::problem::code;
+use posthouse_proto::v1::{self, peer_client::PeerClient};
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use tonic::{Request, Status};
+
+use super::context::Context;
+use super::problem::{internal, reject};
+use super::status::warnings::Warnings;
+use super::status::{copies, expiry, failures, risks, waiting};
+use super::write::{Actor, write};
+
+/// Time limit for a member's answer in `cluster status`.
+const MEMBER_TIMEOUT: Duration = Duration::from_millis(800);
+/// Shared addresses that `status` shows; `allowlist lint` has all.
+const SHARED_SHOWN: usize = 3;
+/// Default lifetime of a join token. k3s and kubeadm allow up to a day; an hour is enough to type it.
+const TOKEN_TTL_SECS: u64 = 3600;
+/// Longest lifetime of a join token. A longer one would amount to a password.
+const TOKEN_TTL_SECS_MAX: u64 = 7 * 24 * 3600;
+
+pub(super) async fn member_status(context: &Context, member: &Member) -> Option<v1::MemberStatusReply> {
+    if member.id == context.node_id {
+        return Some(context.raft.member_status());
+    }
+    let mut client = PeerClient::new(context.dialer.channel(&member.rpc_address, &member.name));
+    let call =
+        client.member_status(Request::new(v1::MemberStatusRequest { from: context.node_id, ..Default::default() }));
+    Some(context.silent.call(member, MEMBER_TIMEOUT, call).await?.ok()?.into_inner())
+}
+
+/// Asks every member for its status; `None` for those that do not answer.
+pub(super) async fn member_statuses(context: &Context, members: &[Member]) -> Vec<Option<v1::MemberStatusReply>> {
+    futures_util::future::join_all(members.iter().map(|member| member_status(context, member))).await
+}
+
+/// Addresses that many devices seem to share, combined from all members, and the members that did not answer.
+pub(super) async fn shared_addresses(context: &Context) -> (Vec<v1::SharedAddress>, Vec<String>) {
+    let members: Vec<Member> = context.view().state.members.values().map(|found| found.value.clone()).collect();
+    let answers = member_statuses(context, &members).await;
+    let silent = members.into_iter().zip(&answers).filter(|(_, answer)| answer.is_none());
+    (merged(&answers), silent.map(|(member, _)| member.name).collect())
+}
+
+fn merged(answers: &[Option<v1::MemberStatusReply>]) -> Vec<v1::SharedAddress> {
+    let mut found: BTreeMap<&str, v1::SharedAddress> = BTreeMap::new();
+    // The devices behind one address are spread over all nodes.
+    let mut seen = BTreeMap::<&str, (&v1::SeenAddress, BTreeSet<u64>, BTreeSet<u64>)>::new();
+    for one in answers.iter().flatten().flat_map(|answer| &answer.seen_addresses) {
+        let (_, names, senders) = seen.entry(&one.address).or_insert_with(|| (one, BTreeSet::new(), BTreeSet::new()));
+        names.extend(&one.names);
+        senders.extend(&one.senders);
+    }
+    for (address, (one, names, senders)) in seen {
+        if is_shared(names.len(), senders.len()) {
+            let count = |all: BTreeSet<u64>| u32::try_from(all.len()).unwrap_or(u32::MAX);
+            let shared = v1::SharedAddress {
+                address: address.to_owned(),
+                connector: one.connector.clone(),
+                range: one.range.clone(),
+                names: count(names),
+                senders: count(senders),
+            };
+            found.insert(address, shared);
+        }
+    }
+    for told in answers.iter().flatten().flat_map(|answer| &answer.shared_addresses) {
+        let known = found.entry(&told.address).or_insert_with(|| told.clone());
+        (known.names, known.senders) = (known.names.max(told.names), known.senders.max(told.senders));
+    }
+    found.into_values().collect()
+}
+
+fn shared_warnings(shared: &[v1::SharedAddress]) -> Vec<String> {
+    let words = |one: &v1::SharedAddress| {
+        format!(
+            "{} looks like many devices: {} names in HELO, {} senders within a day   posthousectl allowlist lint",
+            one.address, one.names, one.senders
+        )
+    };
+    let mut warnings: Vec<String> = shared.iter().take(SHARED_SHOWN).map(words).collect();
+    if shared.len() > SHARED_SHOWN {
+        warnings.push(format!("so do {} more addresses   posthousectl allowlist lint", shared.len() - SHARED_SHOWN));
+    }
+    warnings
+}
+
+/// Collects the status of the cluster and of every member, without mail risks.
+pub(super) async fn status(context: &Context) -> v1::ClusterStatusReply {
+    survey(context, &context.view()).await.0
+}
+
+/// Collects the status, and looks at the queues for mail risks.
+pub(super) async fn status_with_risks(context: &Arc<Context>) -> v1::ClusterStatusReply {
+    let view = context.view();
+    let ((mut status, answers), waiting) = tokio::join!(survey(context, &view), waiting::count(context));
+    risks::add(&view.state, &answers, waiting.risks, &mut status);
+    let mut warnings = Warnings::default();
+    warnings.add("waiting", waiting.warnings);
+    warnings.add("failed", failures::warnings(&view.state, &answers));
+    super::status::quotas::warn(context, &mut warnings);
+    warnings.add("held", super::status::quotas::held_warning(&view.state, &answers));
+    warnings.move_to(&mut status);
+    status
+}
+
+/// The status, and the answers of the members that it is made of.
+async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply, Vec<Option<v1::MemberStatusReply>>) {
+    let raft = context.raft.status();
+    let members: Vec<Member> = view.state.members.values().map(|found| found.value.clone()).collect();
+    let answers = member_statuses(context, &members).await;
+    // Lag is measured against the leader's own log.
+    let leader_log = answers
+        .iter()
+        .flatten()
+        .find(|answer| Some(answer.id) == raft.leader)
+        .map_or(raft.last_log, |answer| answer.last_log);
+    let mut warnings = Warnings::default();
+    let mut out = Vec::new();
+    for (member, answer) in members.iter().zip(&answers) {
+        let is_leader = raft.leader == Some(member.id) && answer.is_some();
+        let voter = raft.voters.contains(&member.id);
+        let role = match (is_leader, voter) {
+            (true, _) => "leader",
+            (false, true) => "follower",
+            (false, false) => "learner",
+        };
+        let answered = answer.clone().unwrap_or_default();
+        let object = || format!("node/{}", member.name);
+        if answer.is_none() {
+            warnings.about("node", object(), &format!("{} does not answer at {}", member.name, member.rpc_address));
+        }
+        if member.role == MemberRole::Voter && !voter {
+            warnings.about(
+                "node",
+                object(),
+                &format!("{} does not vote yet: it copies the configuration", member.name),
+            );
+        }
+        out.push(v1::Member {
+            name: member.name.clone(),
+            id: member.id,
+            role: role.to_owned(),
+            state: member.state.as_str().to_owned(),
+            reachable: answer.is_some(),
+            raft_has_stopped: answer.as_ref().is_some_and(|answer| !can_vote(answer)),
+            applied: answered.applied,
+            lag: if answer.is_some() { leader_log.saturating_sub(answered.applied) } else { 0 },
+            digest: answered.digest,
+            version: if answer.is_some() { answered.version } else { member.version.clone() },
+            address: member.rpc_address.clone(),
+            ready: answered.ready,
+            reason: if answer.is_some() { answered.reason } else { "does not answer".to_owned() },
+            sessions: answered.sessions,
+            queued: answered.queued,
+            quarantined: answered.quarantined,
+            kept: answered.mail.as_ref().map_or(0, |mail| mail.kept),
+            voter,
+            level: if answer.is_some() { answered.level.max(1) } else { 0 },
+            labels: member.labels.clone().into_iter().collect(),
+            weight: member.weight,
+            refused_fronts: answered.mail.map(|mail| mail.refused_fronts).unwrap_or_default(),
+            services: member
+                .services
+                .iter()
+                .map(|service| v1::ServiceAddress {
+                    port: u32::from(service.port),
+                    address: service.address.clone(),
+                    implicit_tls: service.implicit_tls,
+                })
+                .collect(),
+            ..v1::Member::default()
+        });
+    }
+    copies::describe(&view.state, &mut out, &answers);
+    let digests_differ = super::status::divergence::is_divided(&out);
+    if digests_differ {
+        warnings.add("node", [super::status::divergence::advice(&out)]);
+    }
+    warnings.add("clock", super::status::clocks::warnings(&answers));
+    warnings.add("upgrade", upgrade::warning(view.state.level(), &out));
+    warnings.add("certificate", view.state.facts.as_deref().and_then(authority::warning));
+    let backed_up_ms = answers.iter().flatten().map(|answer| answer.backup_at_ms).max().unwrap_or_default();
+    let created_at_ms = view.state.facts.as_ref().map_or(0, |facts| facts.created_at_ms);
+    warnings.add("backup", backup::warning(created_at_ms, backed_up_ms, now_ms()));
+    let endings = expiry::endings(view, &context.identities);
+    expiry::warn(&endings, now_ms(), &mut warnings);
+    warnings.add("certificate", view.state.missing_certificates());
+    warnings.add("connector", view.state.unencrypted_logins());
+    warnings.add("certificate", super::status::address_names::status_warnings(&view.state));
+    super::config::directory::warn(&view.state, &answers, &mut warnings);
+    warnings.add("settings", view.state.postmaster_warning());
+    warnings.add("route", super::status::sending::warnings(&view.state, &answers));
+    warnings.add("shared_address", shared_warnings(&merged(&answers)));
+    warnings.add("connector", view.state.own_addresses_that_relay(now_ms()));
+    let fronts = fronts::list(view, &context.fronts);
+    let virtual_addresses = fronts::virtual_addresses(view, &fronts);
+    warnings.add("front", fronts::address_warnings(&virtual_addresses));
+    let voters = raft.voters.len();
+    let quorum = voters / 2 + 1;
+    let alive = out.iter().filter(|member| member.voter && member.reachable).count();
+    let stopped = out.iter().filter(|member| member.voter && member.raft_has_stopped).count();
+    let is_served = out.iter().any(|member| member.reachable && member.ready);
+    if !is_served {
+        warnings.add("node", ["no node is ready for new connections".to_owned()]);
+    }
+    let leader = raft.leader.filter(|_| alive >= quorum);
+    let leader = leader.and_then(|id| members.iter().find(|member| member.id == id)).map(|m| m.name.clone());
+    let is_well = |(member, told): (&Member, &v1::Member)| {
+        let votes = told.voter || member.role == MemberRole::Learner;
+        told.reachable && votes && (told.ready || member.state == MemberState::Draining)
+    };
+    let healthy = leader.is_some() && is_served && !digests_differ && members.iter().zip(&out).all(is_well);
+    let facts = view.state.facts.as_deref();
+    let mut status = v1::ClusterStatusReply {
+        cluster: facts.map(|facts| facts.name.clone()).unwrap_or_default(),
+        cluster_id: facts.map(|facts| facts.id.clone()).unwrap_or_default(),
+        leader,
+        takeovers: copies::takeovers(&view.state, &out),
+        term: raft.term,
+        revision: view.revision,
+        voters: u32::try_from(voters).unwrap_or(u32::MAX),
+        quorum: u32::try_from(quorum).unwrap_or(u32::MAX),
+        may_lose: u32::try_from(alive.saturating_sub(stopped + quorum)).unwrap_or(0),
+        healthy,
+        answered_by: context.node_name.clone(),
+        members: out,
+        fronts,
+        virtual_addresses,
+        level: view.state.level(),
+        ca_pem: facts.map(|facts| facts.ca_pem.clone()).unwrap_or_default(),
+        certificates: expiry::expiries_out(&endings),
+        queue_rules: super::messages::queue_rules::list(view).rules.into_iter().map(|rule| rule.what).collect(),
+        ..v1::ClusterStatusReply::default()
+    };
+    warnings.move_to(&mut status);
+    (status, answers)
+}
+
+/// Creates a join token and the command that uses it.
+pub(super) async fn create_join_token(
+    context: &Context,
+    actor: &Actor,
+    request: v1::CreateJoinTokenRequest,
+) -> Result<v1::CreateJoinTokenReply, Status> {
+    let role = match request.role.as_str() {
+        "" | "voter" => JoinRole::Voter,
+        "learner" => JoinRole::Learner,
+        "front" => JoinRole::Front,
+        other => {
+            let cause = format!("\"{other}\" is not voter, learner or front");
+            return Err(reject(code::JOIN_TOKEN_INVALID, "the role is not valid", cause));
+        }
+    };
+    let ttl_secs = if request.ttl_secs == 0 { TOKEN_TTL_SECS } else { request.ttl_secs };
+    if ttl_secs > TOKEN_TTL_SECS_MAX {
+        return Err(reject(code::JOIN_TOKEN_INVALID, "the lifetime is too long", "a join token lives at most 7 days"));
+    }
+    let view = context.view();
+    let facts = view.state.facts.clone().ok_or_else(|| internal("the state is empty", "cluster init has not run"))?;
+    let ca_sha256 = ca_sha256(&facts.ca_pem)?;
+    let (id, secret) = (hex(&posthouse_core::pki::random::<6>()), hex(&posthouse_core::pki::random::<32>()));
+    let expires_at_ms = now_ms() + i64::try_from(ttl_secs).unwrap_or(i64::MAX / 2000) * 1000;
+    let token = JoinToken {
+        id: id.clone(),
+        secret_sha256: sha256_hex(secret.as_bytes()),
+        role,
+        uses_left: request.uses.max(1),
+        expires_at_ms,
+        created_by: actor.who.clone(),
+    };
+    let written = write(context, actor, request.options, Change::CreateJoinToken { token }, vec![]).await?;
+    let endpoints = view.state.members.values().map(|found| found.value.rpc_address.clone()).collect();
+    let token = JoinTokenText { id: id.clone(), secret, ca_sha256, endpoints, role: role.as_str().to_owned() }.encode();
+    let noun = if role == JoinRole::Front { "front" } else { "node" };
+    Ok(v1::CreateJoinTokenReply {
+        id,
+        command: format!("posthousectl {noun} add --token {token}"),
+        token,
+        expires_at: rfc3339(expires_at_ms),
+        revision: written.revision,
+    })
+}
+
+/// The hash by which a joining machine recognises the cluster.
+pub(super) fn ca_sha256(ca_pem: &str) -> Result<String, Status> {
+    use rustls::pki_types::CertificateDer;
+    use rustls::pki_types::pem::PemObject;
+    let der = CertificateDer::from_pem_slice(ca_pem.as_bytes())
+        .map_err(|error| internal("the authority's certificate cannot be read", error))?;
+    Ok(sha256_hex(&der))
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Lists the tokens that are still valid.
+pub(super) fn list_join_tokens(context: &Context) -> v1::ListJoinTokensReply {
+    let (view, now_ms) = (context.view(), now_ms());
+    let tokens = view.state.join_tokens.values();
+    let tokens = tokens.filter(|found| found.value.uses_left > 0 && found.value.expires_at_ms > now_ms);
+    let tokens = tokens.map(|found| v1::JoinToken {
+        id: found.value.id.clone(),
+        role: found.value.role.as_str().to_owned(),
+        uses_left: found.value.uses_left,
+        expires_at: rfc3339(found.value.expires_at_ms),
+        created_by: found.value.created_by.clone(),
+        revision: found.revision,
+    });
+    v1::ListJoinTokensReply { tokens: tokens.collect() }
+}
+
+/// Drains or resumes a node.
+pub(super) async fn set_node_state(
+    context: &Context,
+    actor: &Actor,
+    request: v1::SetNodeStateRequest,
+) -> Result<v1::WriteReply, Status> {
+    let state = match request.state.as_str() {
+        "active" => MemberState::Active,
+        "draining" => MemberState::Draining,
+        other => {
+            let cause = format!("\"{other}\" is not active or draining");
+            return Err(reject("PH-NODE-006", "the node state is not valid", cause));
+        }
+    };
+    if state == MemberState::Draining && !request.force {
+        must_leave_one(context, &request.node).await?;
+    }
+    let (node, moves_queue) = (request.node, request.move_queue && state == MemberState::Draining);
+    if moves_queue {
+        copies::check_move(context, &node).await?;
+    }
+    let mut options = request.options;
+    let noted = copies::note_move(context, actor, &node, moves_queue, options.clone()).await?;
+    if let (Some(_), Some(options)) = (&noted, &mut options) {
+        // The node has another revision now.
+        options.if_revision = None;
+    }
+    let change = Change::SetMemberState { name: node, state, force: request.force };
+    let written = write(context, actor, options, change, vec![]).await?;
+    Ok(v1::WriteReply { changed: written.changed || noted.is_some(), ..written })
+}
+
+/// Refuses to drain the last node that can serve. The replicated state only has the wanted state, so the members are
+/// asked whether they are ready. If the node itself is not ready, another one that answers is enough, because fronts
+/// then use the least bad ones.
+async fn must_leave_one(context: &Context, node: &str) -> Result<(), Status> {
+    let view = context.view();
+    let is_active = |member: &&Member| member.state == MemberState::Active;
+    let members: Vec<Member> =
+        view.state.members.values().map(|found| &found.value).filter(is_active).cloned().collect();
+    let answers = futures_util::future::join_all(members.iter().map(|member| member_status(context, member))).await;
+    let asked: Vec<_> = members.iter().zip(&answers).collect();
+    let Some((_, own)) = asked.iter().find(|(member, _)| member.name == node) else {
+        // The node does not exist or is already draining; the replicated state handles both.
+        return Ok(());
+    };
+    let own_ready = own.as_ref().is_some_and(|answer| answer.ready);
+    let others = || asked.iter().filter(|(member, _)| member.name != node);
+    if others().filter_map(|(_, answer)| answer.as_ref()).any(|answer| answer.ready || !own_ready) {
+        return Ok(());
+    }
+    let others = others().map(|(member, answer)| match answer {
+        Some(answer) => format!("{} is not ready ({})", member.name, answer.reason),
+        None => format!("{} does not answer", member.name),
+    });
+    let others = others.collect::<Vec<_>>().join(", ");
+    let cause = if others.is_empty() { "no other node is active".to_owned() } else { others };
+    Err(reject(code::LAST_ACTIVE_NODE, format!("{node} is the last node that accepts connections"), cause))
+}
+
+/// A member whose Raft store hangs or has failed still answers, and counts for no quorum.
+fn can_vote(answer: &v1::MemberStatusReply) -> bool {
+    answer.raft_state != "stopped"
+}

@@ -1,0 +1,131 @@
+//! Several changes in one call, for `posthousectl apply`: made one after another, or tried on a copy of the state, so
+//! that refusals are known before anything is changed.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use posthouse_policy::state::{Change, ClusterState, StateView};
+use posthouse_proto::v1::{self, configuration_change::Change as Requested};
+use tonic::{Code, Status};
+
+use super::shared_revision::SharedRevision;
+use super::{allowlist, connector, credential, domain, route, tls};
+use crate::context::Context;
+use crate::problem::{carried, reject};
+use crate::rights::Right;
+use crate::write::{Actor, MERGE_ATTEMPTS, MERGE_PAUSE, Trial, write};
+
+/// The right that a request needs: to try new ranges, the same as to add them.
+pub(crate) fn right_for(view: &StateView, request: &v1::ChangeConfigurationRequest) -> Right {
+    if let (true, [v1::ConfigurationChange { change: Some(Requested::AddAllowlistEntries(add)) }]) =
+        (request.dry_run, request.changes.as_slice())
+    {
+        return Right::to_add(view, add);
+    }
+    let is_of_ranges = |change: &v1::ConfigurationChange| {
+        matches!(change.change, Some(Requested::AddAllowlistEntries(_) | Requested::RemoveAllowlistEntries(_)))
+    };
+    let is_trial = request.dry_run && request.changes.iter().all(is_of_ranges);
+    if is_trial { Right::Operate } else { Right::Administer }
+}
+
+/// Makes or tries the changes in their order.
+pub(crate) async fn change(
+    context: &Arc<Context>,
+    mut actor: Actor,
+    request: v1::ChangeConfigurationRequest,
+) -> Result<v1::ChangeConfigurationReply, Status> {
+    if request.dry_run {
+        actor.trial = Some(Arc::new(Trial::new(context.view())));
+    }
+    let mut results = Vec::with_capacity(request.changes.len());
+    let mut about_state = BTreeSet::new();
+    let mut attempts = 1;
+    let mut alone_until = if request.share_revisions { 0 } else { usize::MAX };
+    while let Some(rest @ [next, ..]) = request.changes.get(results.len()..) {
+        let shared = if results.len() < alone_until { None } else { SharedRevision::gather(context, &actor, rest) };
+        let (count, written) = match shared {
+            Some(shared) => (shared.len(), shared.write(context, &actor).await),
+            None => (1, one(context, &actor, next.change.clone()).await),
+        };
+        match written {
+            Ok(write) => {
+                if request.dry_run && !write.warnings.is_empty() {
+                    let holding = lasting_warnings(&actor.view(context).state);
+                    about_state.extend(write.warnings.iter().filter(|warning| holding.contains(*warning)).cloned());
+                }
+                let (revision, changed, dry_run) = (write.revision, write.changed, write.dry_run);
+                let others = (1..count).map(|_| v1::WriteReply { revision, changed, dry_run, ..Default::default() });
+                let writes = std::iter::once(write).chain(others);
+                results.extend(writes.map(|write| v1::ConfigurationChangeResult { write: Some(write), problem: None }));
+            }
+            // A connector may have changed between the read and the write.
+            Err(status)
+                if count > 1 && !request.dry_run && status.code() == Code::Aborted && attempts < MERGE_ATTEMPTS =>
+            {
+                attempts += 1;
+                tokio::time::sleep(MERGE_PAUSE).await;
+            }
+            Err(status) if !request.dry_run => return Err(status),
+            // Finds out which of them are refused.
+            Err(_) if count > 1 => alone_until = results.len() + count,
+            Err(status) => {
+                let problem = carried(&status)
+                    .unwrap_or_else(|| v1::Problem { message: status.message().to_owned(), ..v1::Problem::default() });
+                results.push(v1::ConfigurationChangeResult { write: None, problem: Some(problem) });
+            }
+        }
+        // A trial has no other point at which it waits.
+        tokio::task::yield_now().await;
+    }
+    let mut outdated_warnings = Vec::new();
+    if !about_state.is_empty() {
+        outdated_warnings.extend(about_state.difference(&lasting_warnings(&actor.view(context).state)).cloned());
+    }
+    for write in results.iter_mut().filter_map(|result| result.write.as_mut()) {
+        write.warnings.retain(|warning| !outdated_warnings.contains(warning));
+    }
+    Ok(v1::ChangeConfigurationReply { results, outdated_warnings })
+}
+
+/// The warnings that describe a state, and not the change that led to it.
+fn lasting_warnings(state: &ClusterState) -> BTreeSet<String> {
+    state.route_warnings().into_iter().chain(state.missing_certificates()).chain(state.unencrypted_logins()).collect()
+}
+
+async fn one(context: &Arc<Context>, actor: &Actor, change: Option<Requested>) -> Result<v1::WriteReply, Status> {
+    let delete = async |request: v1::NameRequest, change: fn(String) -> Change| {
+        write(context, actor, request.options, change(request.name), vec![]).await
+    };
+    match change {
+        Some(Requested::PutConnector(request)) => connector::put(context, actor, request).await,
+        Some(Requested::DeleteConnector(request)) => delete(request, |name| Change::DeleteConnector { name }).await,
+        Some(Requested::AddAllowlistEntries(request)) => allowlist::add(context, actor, request).await,
+        Some(Requested::RemoveAllowlistEntries(request)) => allowlist::remove(context, actor, request).await,
+        Some(Requested::PutDomain(request)) => domain::put(context, actor, request).await,
+        Some(Requested::DeleteDomain(request)) => domain::delete(context, actor, request).await,
+        Some(Requested::PutRoute(request)) => route::put(context, actor, request).await,
+        Some(Requested::DeleteRoute(request)) => delete(request, |name| Change::DeleteRoute { name }).await,
+        Some(Requested::PutCredential(request)) => {
+            credential::put(context, actor, request).await.map(|reply| reply.write.unwrap_or_default())
+        }
+        Some(Requested::DeleteCredential(request)) => {
+            delete(request, |name| Change::DeleteCredential { user: name.trim().to_lowercase() }).await
+        }
+        Some(Requested::ImportCertificate(request)) => tls::import(context, actor, request).await,
+        Some(Requested::DeleteCertificate(request)) => delete(request, |name| Change::DeleteCertificate { name }).await,
+        Some(Requested::PutClientAuthorities(request)) => tls::put_client_authorities(context, actor, request).await,
+        Some(Requested::SetSettings(request)) => super::settings::set(context, actor, request, Vec::new()).await,
+        Some(Requested::PutAddressRules(request)) => super::address_maps::put(context, actor, request).await,
+        Some(Requested::PutAlert(request)) => crate::alerts::put(context, actor, request).await,
+        Some(Requested::DeleteAlert(request)) => delete(request, |name| Change::DeleteAlert { name }).await,
+        Some(Requested::PutDirectory(request)) => super::directory::put(context, actor, request).await,
+        Some(Requested::DeleteDirectory(request)) => delete(request, |name| Change::DeleteDirectory { name }).await,
+        Some(Requested::RestoreObject(request)) => super::restore::restore(context, actor, request).await,
+        None => Err(reject(
+            posthouse_proto::problem::code::INTERNAL,
+            "the change is not known here",
+            "posthousectl is newer than this node",
+        )),
+    }
+}

@@ -1,0 +1,65 @@
+//! Receive connectors in the Admin API: create, change and list.
+
+use std::sync::Arc;
+
+use posthouse_policy::connector::ReceiveConnector;
+use posthouse_policy::state::{Change, ClusterState};
+use posthouse_proto::v1;
+use tonic::Status;
+
+use super::connector_fields;
+use crate::context::Context;
+use crate::convert;
+use crate::write::{Actor, merged_write};
+
+/// Creates a connector, or changes the parameters that the request names.
+pub(crate) async fn put(
+    context: &Context,
+    actor: &Actor,
+    request: v1::PutConnectorRequest,
+) -> Result<v1::WriteReply, Status> {
+    merged_write!(context, actor, request.options, |view| { merge(context, &view.state, &request)? })
+}
+
+/// Sets the parameters that the request names on its connector, or on a new connector. Returns the change, the revision
+/// that it is based on, and warnings.
+pub(super) fn merge(
+    context: &Context,
+    state: &ClusterState,
+    request: &v1::PutConnectorRequest,
+) -> Result<(Change, Option<u64>, Vec<String>), Status> {
+    let unnamed = v1::Connector::default();
+    let (from, create) = (request.connector.as_ref().unwrap_or(&unnamed), request.create);
+    let found = state.connectors.get(&from.name).filter(|_| !create);
+    let ranges = from.remote_ip_ranges.as_ref().map(|list| convert::ranges(&list.values)).transpose()?;
+    let base = found.map_or_else(|| ReceiveConnector::new(from.name.clone()), |old| (*old.value).clone());
+    let mut connector = connector_fields::merge_connector(base, from)?;
+    if let Some(wanted) = from.tls_certificate_name.as_deref().filter(|wanted| !wanted.is_empty()) {
+        connector.tls_certificate_name = Some(super::tls::certificate_name(state, wanted)?);
+    }
+    let (ranges, mut warnings) = ranges.map_or((None, vec![]), |(ranges, said)| (Some(ranges), said));
+    warnings.extend(from.fqdn.as_deref().and_then(|fqdn| name_of_client(context, fqdn)));
+    let change = Change::PutConnector { create, connector: Box::new(connector), ranges };
+    Ok((change, found.map(|found| found.revision), warnings))
+}
+
+/// Warns if a client has the name that a connector is about to use. Mail servers refuse a server with their own name,
+/// because they take it for themselves.
+fn name_of_client(context: &Context, fqdn: &str) -> Option<String> {
+    let client = context.usages.addresses().client_named(fqdn).filter(|_| !fqdn.is_empty())?;
+    Some(format!(
+        "{client} calls itself {fqdn} too; a mail server then refuses to relay here: \"mail loops back to myself\""
+    ))
+}
+
+/// Lists the connectors, with usage if the request asks for it.
+pub(crate) async fn list(context: &Arc<Context>, request: &v1::ListRequest) -> v1::ListConnectorsReply {
+    let view = context.view();
+    let connectors = view.state.connectors.values().map(|found| connector_fields::connector_out(&view, found));
+    let mut connectors: Vec<v1::Connector> = connectors.collect();
+    let usage = match request.with_usage {
+        true => Some(crate::records::usage::of_connectors(context, &mut connectors).await),
+        false => None,
+    };
+    v1::ListConnectorsReply { connectors, revision: view.revision, usage }
+}

@@ -1,0 +1,62 @@
+//! Receive connectors in the API: the settings of their table, and what a request or an answer has beside them.
+
+use posthouse_policy::connector::{Principal, ReceiveConnector, Right, effective_rights};
+use posthouse_policy::setting::Record;
+use posthouse_policy::state::{StateView, Versioned};
+use posthouse_proto::v1;
+use posthouse_runtime::clock::now_ms;
+use tonic::Status;
+
+use crate::convert::{merge_settings, strings};
+
+const INVALID: &str = "PH-CONN-003";
+/// Ranges of one connector in an answer, because a million would exceed gRPC's message size. `allowlist list` has all.
+const RANGES_SHOWN: usize = 1000;
+
+/// Changes the parameters that a request names and keeps the others.
+pub(super) fn merge_connector(
+    mut connector: ReceiveConnector,
+    from: &v1::Connector,
+) -> Result<ReceiveConnector, Status> {
+    merge_settings(INVALID, &mut connector, from)?;
+    // The node that takes the request turns a duration into a time, because `apply` has no clock.
+    if let Some(secs) = from.protocol_logging_for_secs {
+        let millis = i64::try_from(secs).unwrap_or(i64::MAX).saturating_mul(1000);
+        connector.protocol_logging_until_ms = (secs > 0).then(|| now_ms().saturating_add(millis));
+    }
+    Ok(connector)
+}
+
+/// A connector with every parameter present.
+pub(super) fn connector_out(view: &StateView, found: &Versioned<std::sync::Arc<ReceiveConnector>>) -> v1::Connector {
+    let connector = &found.value;
+    let anonymous = effective_rights(connector, Principal::Anonymous);
+    let authenticated = effective_rights(connector, Principal::Authenticated);
+    let relay = match (anonymous.contains(Right::AcceptAnyRecipient), anonymous.contains(Right::Submit)) {
+        (true, true) => "external",
+        (false, true) => "internal",
+        _ => "none",
+    };
+    let served = view.state.members.values().flat_map(|member| &member.value.services);
+    let ports: Vec<u16> = served.map(|service| service.port).collect();
+    let unserved = connector.bindings.iter().filter(|binding| !ports.contains(&binding.port));
+    let mut warnings: Vec<String> = unserved.map(|binding| format!("no node serves {binding}")).collect();
+    warnings.dedup();
+    if connector.offers_tls() && !view.state.has_certificate(connector) {
+        let wanted = connector.tls_certificate_name.as_deref().unwrap_or_default();
+        warnings.push(format!("no TLS: the cluster has no certificate {wanted}").trim_end().to_owned());
+    }
+    if view.state.has_unencrypted_logins(connector) {
+        warnings.push("passwords can be read on the network; to prevent it: --tls required".to_owned());
+    }
+    v1::Connector {
+        name: connector.name.clone(),
+        remote_ip_ranges: strings(view.state.ranges_of(&connector.name).take(RANGES_SHOWN).map(|entry| entry.range)),
+        range_count: view.state.allowlist.get(&connector.name).map_or(0, |entries| entries.len() as u64),
+        revision: found.revision,
+        effective_rights: vec![format!("anonymous: {anonymous}"), format!("authenticated: {authenticated}")],
+        relay: relay.to_owned(),
+        warnings,
+        ..connector.message()
+    }
+}

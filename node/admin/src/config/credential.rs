@@ -1,0 +1,300 @@
+//! Credentials in the Admin API. Passwords are hashed, and generated if requested, on this node, so that no password in
+//! clear text enters the Raft log.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use posthouse_policy::connector::{Domains, quoted};
+use posthouse_policy::credential::{
+    self, Alphabet, Credential, NewSecret, Recipe, ScramKeys, verify_any, verify_dummy,
+};
+use posthouse_policy::state::{Change, StateView, Versioned};
+use posthouse_proto::problem::code;
+use posthouse_proto::v1;
+use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::run_blocking;
+use posthouse_smtp::mail::Domain;
+use tonic::Status;
+
+use super::{directory, password_advice};
+use crate::context::Context;
+use crate::convert;
+use crate::problem::{carried, invalid, reject, status};
+use crate::write::{Actor, merged_write, write};
+
+/// How long the old password works during a rotation, unless the request says otherwise. A week leaves time to update
+/// every device, and no second command is needed.
+const KEEP_OLD_SECS: u64 = 7 * 24 * 3600;
+/// Credentials of one change. Hashing their passwords takes 20 seconds.
+const CREATED_MAX: usize = 1000;
+
+/// What a request does with a credential's secrets.
+enum Secrets {
+    /// Keeps them.
+    Kept,
+    /// Replaces all by this one.
+    Set(NewSecret),
+    /// Adds this one. The previous one is accepted until the given time, or until the rotation is finished if there is
+    /// none.
+    Rotate(NewSecret, Option<i64>),
+    /// Keeps only the newest.
+    Finish,
+}
+
+fn not_found(user: &str) -> Status {
+    crate::problem::not_found(code::CREDENTIAL_NOT_FOUND, "credential", user)
+}
+
+fn recipe(request: &v1::PutCredentialRequest) -> Result<Recipe, Status> {
+    let fix = "--alphabet readable, letters, digits, mixed or hex; --length 8 to 64";
+    let bad = |error| invalid(code::PASSWORD_INVALID, "the password cannot be generated", error, fix);
+    let alphabet = match request.generate_alphabet.as_str() {
+        "" => Alphabet::default(),
+        word => word.parse().map_err(bad)?,
+    };
+    Recipe::try_new(alphabet, usize::try_from(request.generate_length).unwrap_or(usize::MAX)).map_err(bad)
+}
+
+/// Creates or changes a credential, or begins or ends a rotation.
+pub(crate) async fn put(
+    context: &Arc<Context>,
+    actor: &Actor,
+    request: v1::PutCredentialRequest,
+) -> Result<v1::PutCredentialReply, Status> {
+    let Prepared { user, from, secrets, generated, warnings } = prepare(context, actor, &request).await?;
+    let (create, options) = (request.create, request.options.clone());
+    let written = merged_write!(context, actor, options, |view| {
+        let found = view.state.credentials.get(&user);
+        let base = match found {
+            Some(found) if !create => (*found.value).clone(),
+            _ => Credential::new(user.clone()),
+        };
+        let mut credential = convert::merge_credential(base, &from)?;
+        directory::find_group(context, &view.state, &mut credential, &request).await?;
+        if request.scram == Some(false) {
+            credential.forget_scram();
+        }
+        change_secrets(&mut credential, &secrets, now_ms())?;
+        let revision = found.filter(|_| !create).map(|found| found.revision);
+        (Change::PutCredential { create, credential }, revision, warnings.clone())
+    });
+    Ok(v1::PutCredentialReply { write: Some(written?), generated_password: generated })
+}
+
+/// Creates all credentials, or none.
+pub(crate) async fn create_all(
+    context: &Arc<Context>,
+    actor: &Actor,
+    request: v1::CreateCredentialsRequest,
+) -> Result<v1::CreateCredentialsReply, Status> {
+    if request.credentials.len() > CREATED_MAX {
+        let cause = format!("one change creates at most {CREATED_MAX}");
+        return Err(invalid("PH-CRED-003", "these are too many credentials", cause, "split the list"));
+    }
+    let (mut credentials, mut generated_passwords, mut warnings) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for one in request.credentials {
+        let user = one.credential.as_ref().map(|credential| credential.user.clone()).unwrap_or_default();
+        let made = async {
+            let one = v1::PutCredentialRequest { create: true, rotate: false, options: request.options.clone(), ..one };
+            let prepared = prepare(context, actor, &one).await?;
+            let mut credential = convert::merge_credential(Credential::new(prepared.user.clone()), &prepared.from)?;
+            directory::find_group(context, &actor.view(context).state, &mut credential, &one).await?;
+            change_secrets(&mut credential, &prepared.secrets, now_ms())?;
+            Ok((credential, prepared))
+        };
+        let (credential, prepared) = made.await.map_err(|refusal: Status| match carried(&refusal) {
+            Some(problem) => status(v1::Problem { message: format!("{user}: {}", problem.message), ..problem }),
+            None => refusal,
+        })?;
+        credentials.push(credential);
+        generated_passwords.push(prepared.generated);
+        warnings.extend(prepared.warnings);
+    }
+    let change = Change::CreateCredentials { credentials };
+    let written = write(context, actor, request.options, change, warnings.into_iter().collect()).await?;
+    Ok(v1::CreateCredentialsReply { write: Some(written), generated_passwords })
+}
+
+/// A request that was checked, with its password hashed.
+struct Prepared {
+    user: String,
+    from: v1::Credential,
+    secrets: Secrets,
+    /// The password, if it was generated.
+    generated: String,
+    warnings: Vec<String>,
+}
+
+async fn prepare(context: &Context, actor: &Actor, request: &v1::PutCredentialRequest) -> Result<Prepared, Status> {
+    let from = request.credential.clone().unwrap_or_default();
+    let (create, user) = (request.create, from.user.trim().to_lowercase());
+    if create && !from.own_addresses() && from.senders.as_ref().is_none_or(|senders| senders.values.is_empty()) {
+        return Err(reject(
+            "PH-CRED-004",
+            "no sender address is allowed",
+            "a login needs the addresses that it may send as",
+        ));
+    }
+    let patterns = from.senders.iter().flat_map(|senders| &senders.values);
+    for pattern in patterns.clone() {
+        // Older versions stored them. They match only an address with an asterisk in it.
+        if pattern.contains('*') && pattern.trim() != "*" && !pattern.trim().starts_with("*@") {
+            return Err(reject(
+                "PH-CRED-009",
+                format!("\"{pattern}\" is no sender address"),
+                "an asterisk stands for every address, and not for a part of one",
+            ));
+        }
+    }
+    let mut warnings = Vec::new();
+    if create {
+        let view = actor.view(context);
+        warnings.extend(patterns.filter_map(|pattern| foreign_domain(&view, pattern)));
+    }
+    if let Some(password) = &request.password {
+        warnings.extend(password_advice::warnings(&user, password));
+    }
+    let generated = if request.generate {
+        let recipe = recipe(request)?;
+        warnings.extend(recipe.warning());
+        Some(recipe.generate(&posthouse_core::pki::random()))
+    } else {
+        None
+    };
+    let now_ms = now_ms();
+    let found = actor.view(context).state.credentials.get(&user).cloned();
+    if found.is_none() && !create {
+        return Err(not_found(&user));
+    }
+    let secrets = match generated.clone().or_else(|| request.password.clone()) {
+        Some(password) => {
+            let secret = hash(request, found.as_ref(), password, now_ms).await?;
+            match request.rotate {
+                false => Secrets::Set(secret),
+                true => Secrets::Rotate(secret, kept_until(request.keep_old_secs, now_ms)),
+            }
+        }
+        None if request.finish_rotation => Secrets::Finish,
+        None if create && from.certificates.as_ref().is_some_and(|list| !list.values.is_empty()) => Secrets::Kept,
+        None if create && !(from.directory().is_empty() && from.group().is_empty()) => Secrets::Kept,
+        None if create || request.rotate => {
+            return Err(reject("PH-CRED-005", "a credential needs a password", "none was given"));
+        }
+        None if request.scram == Some(true) => {
+            return Err(reject(
+                "PH-CRED-008",
+                "SCRAM keys need the password",
+                "they cannot be made from the stored hash",
+            ));
+        }
+        None => Secrets::Kept,
+    };
+    Ok(Prepared { user, from, secrets, generated: generated.unwrap_or_default(), warnings })
+}
+
+/// Warns of a domain that is not the cluster's: some devices append the server's name to their user name.
+fn foreign_domain(view: &StateView, pattern: &str) -> Option<String> {
+    let domain = Domain::parse_utf8(pattern.trim().strip_prefix('@')?).ok()?;
+    view.accepted(&domain).is_none().then(|| {
+        format!("{domain} is no accepted domain; a client that sends as another one needs it: --sender @DOMAIN")
+    })
+}
+
+/// Until when the old password is accepted. 0: not at all; absent: the default; the largest number: until the rotation
+/// is finished.
+fn kept_until(keep_old_secs: Option<u64>, now_ms: i64) -> Option<i64> {
+    match keep_old_secs.unwrap_or(KEEP_OLD_SECS) {
+        u64::MAX => None,
+        secs => Some(now_ms.saturating_add(i64::try_from(secs).unwrap_or(i64::MAX).saturating_mul(1000))),
+    }
+}
+
+fn change_secrets(credential: &mut Credential, secrets: &Secrets, now_ms: i64) -> Result<(), Status> {
+    match secrets {
+        Secrets::Kept => {}
+        Secrets::Set(secret) => credential.set_secret(secret.clone()),
+        Secrets::Rotate(secret, until) => {
+            credential.rotate(secret.clone(), *until, now_ms).map_err(|error| {
+                invalid(
+                    "PH-CRED-007",
+                    format!("credential \"{}\" is being rotated already", credential.user),
+                    error,
+                    &format!("first: posthousectl credential rotate {} --finish", quoted(&credential.user)),
+                )
+            })?;
+        }
+        Secrets::Finish => {
+            credential.finish_rotation();
+        }
+    }
+    Ok(())
+}
+
+/// Hashes a password on a blocking thread. Derives SCRAM keys if the request asks for them or the credential already
+/// has them.
+async fn hash(
+    request: &v1::PutCredentialRequest,
+    found: Option<&Versioned<Arc<Credential>>>,
+    password: String,
+    created_at_ms: i64,
+) -> Result<NewSecret, Status> {
+    let before = found.filter(|_| !request.create).and_then(|found| found.value.scram(created_at_ms).cloned());
+    let wanted = request.scram.unwrap_or_else(|| before.is_some());
+    let made = run_blocking(move || {
+        let phc = credential::hash(password.as_bytes(), &posthouse_core::pki::random())?;
+        let scram = match (wanted, before) {
+            (false, _) => None,
+            // The same salt, because a SCRAM challenge carries one salt and both passwords of a rotation must match it.
+            (true, Some(before)) => Some(before.derive_beside(password.as_bytes())?),
+            (true, None) => Some(ScramKeys::derive(password.as_bytes(), &posthouse_core::pki::random())?),
+        };
+        Ok::<_, credential::HashError>((phc, scram))
+    })
+    .await;
+    let (phc, scram) = made.map_err(|error| reject(code::PASSWORD_INVALID, "the password cannot be used", error))?;
+    Ok(NewSecret { phc, scram, created_at_ms })
+}
+
+/// Checks a password without sending mail. Unlike a device, the administrator gets the reason for a failure.
+pub(crate) async fn test(
+    context: &Arc<Context>,
+    request: v1::TestCredentialRequest,
+) -> Result<v1::TestCredentialReply, Status> {
+    let user = Credential::canonical_user(&request.user);
+    let (view, now_ms) = (context.view(), now_ms());
+    let source = match request.source.as_str() {
+        "" => None,
+        text => Some(text.parse().map_err(|_| {
+            reject("PH-CRED-003", format!("\"{text}\" is not an address"), "write one IPv4 or IPv6 address")
+        })?),
+    };
+    let connector = Some(request.connector.as_str()).filter(|name| !name.is_empty());
+    if view.state.is_for_directory(&user) {
+        return Ok(directory::test_login(context, &user, &request.password, (source, connector)).await);
+    }
+    let found = view.state.credentials.get(&user).cloned();
+    let password = request.password;
+    let live: Vec<_> = found.iter().flat_map(|found| found.value.live_verifiers(now_ms)).cloned().collect();
+    let newest = live.iter().map(|verifier| verifier.id).max();
+    let known = found.is_some();
+    let matched = run_blocking(move || {
+        if known {
+            verify_any(password.as_bytes(), live.iter().map(|verifier| (verifier.id, verifier.phc.as_str())))
+        } else {
+            verify_dummy(password.as_bytes());
+            None
+        }
+    })
+    .await;
+    let Some(found) = found else { return Err(not_found(&user)) };
+    let Some(id) = matched else {
+        return Ok(v1::TestCredentialReply { reason: "the password is wrong".to_owned(), ..Default::default() });
+    };
+    let usable = found.value.allows(source, connector, now_ms);
+    Ok(v1::TestCredentialReply {
+        ok: usable.is_ok(),
+        reason: usable.err().map(|refusal| refusal.to_string()).unwrap_or_default(),
+        old_password: Some(id) != newest,
+        ..Default::default()
+    })
+}

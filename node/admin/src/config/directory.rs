@@ -1,0 +1,199 @@
+//! Directories in the Admin API, the groups of credentials, and the warnings of `status` about them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use posthouse_core::directory::Attempt;
+use posthouse_core::pki::directory_password_context;
+use posthouse_core::raft::ProposeError;
+use posthouse_policy::credential::{Credential, Directory};
+use posthouse_policy::setting::Record;
+use posthouse_policy::state::{Change, ClusterState, StateView};
+use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use tonic::Status;
+
+use crate::peers::test_everywhere;
+use crate::problem::{internal, not_committed, not_found, reject};
+use crate::status::warnings::Warnings;
+use crate::write::{Actor, merged_write, write};
+use crate::{Context, convert};
+
+const INVALID: &str = "PH-DIR-003";
+pub(crate) const AWAY: &str = "PH-DIR-005";
+pub(crate) const UNKNOWN: &str = "PH-DIR-006";
+const ADDRESSES_SHOWN: usize = 10;
+
+fn find<'a>(state: &'a ClusterState, name: &str) -> Result<&'a Directory, Status> {
+    state.directories.get(name).map(|found| &*found.value).ok_or_else(|| not_found("PH-DIR-001", "directory", name))
+}
+
+pub(crate) async fn put(
+    context: &Context,
+    actor: &Actor,
+    request: v1::PutDirectoryRequest,
+) -> Result<v1::WriteReply, Status> {
+    let v1::PutDirectoryRequest { directory, create, password, options } = request;
+    let from = directory.unwrap_or_default();
+    let name = from.name.trim();
+    let wrong = |cause: String| reject(INVALID, format!("directory \"{name}\" is not valid"), cause);
+    let sealed = match password.as_deref() {
+        None if !create => None,
+        None | Some("") => return Err(wrong("its account needs a password".to_owned())),
+        Some(password) => {
+            let sealed = context.data_key.seal(&directory_password_context(name), password.as_bytes());
+            Some(sealed.map_err(|error| internal("the password cannot be sealed", error))?.0)
+        }
+    };
+    merged_write!(context, actor, options, |view| {
+        let found = view.state.directories.get(name).filter(|_| !create);
+        let before = if create {
+            Directory { name: name.to_owned(), ..Directory::default() }
+        } else {
+            find(&view.state, name)?.clone()
+        };
+        let mut directory = before.clone();
+        convert::merge_settings(INVALID, &mut directory, &from)?;
+        convert::check_authorities(INVALID, &directory.tls_ca)?;
+        directory.sealed_password = sealed.clone().unwrap_or(directory.sealed_password);
+        directory.check().map_err(wrong)?;
+        let (needed, level) = (Change::DeleteDirectory { name: String::new() }.level(), view.state.level());
+        if level < needed {
+            return Err(not_committed(&ProposeError::Level { needed, level }));
+        }
+        // These two can be changed while the directory is away.
+        let Directory { offline_for_secs, failures_max, .. } = directory;
+        if directory != (Directory { offline_for_secs, failures_max, ..before }) {
+            let domain = context.directories.read_domain(&directory).await;
+            directory.domain =
+                domain.map_err(|cause| reject(AWAY, format!("directory \"{name}\" cannot be asked"), cause))?;
+        }
+        (Change::PutDirectory { create, directory: Box::new(directory) }, found.map(|found| found.revision), vec![])
+    })
+}
+
+/// Looks up the group of a credential, if the request names one.
+pub(super) async fn find_group(
+    context: &Context,
+    state: &ClusterState,
+    credential: &mut Credential,
+    request: &v1::PutCredentialRequest,
+) -> Result<(), Status> {
+    if request.credential.as_ref().is_none_or(|from| from.group.is_none() && from.directory.is_none()) {
+        return Ok(());
+    }
+    credential.group_id.clear();
+    let (name, group) = (&credential.directory, credential.group.trim());
+    if name.is_empty() || group.is_empty() {
+        return Ok(());
+    }
+    let found = context.directories.find_groups(find(state, name)?, group).await;
+    let found = found.map_err(|cause| reject(AWAY, format!("directory \"{name}\" cannot be asked"), cause))?;
+    let [found] = found.as_slice() else {
+        let cause =
+            if found.is_empty() { "has no security group with this name" } else { "has several: name it by its DN" };
+        return Err(reject(UNKNOWN, format!("group \"{group}\" not found"), format!("directory {name} {cause}")));
+    };
+    if found.has_everyone() && !request.options.as_ref().is_some_and(|options| options.accept_risk) {
+        let cause = "each of them could send through the cluster, and its password could be guessed there";
+        return Err(reject("PH-DIR-007", format!("nearly every account is in the group {}", found.name), cause));
+    }
+    credential.group_id.clone_from(&found.id);
+    Ok(())
+}
+
+/// Checks the password of an account as a login does.
+pub(super) async fn test_login(
+    context: &Context,
+    user: &str,
+    password: &str,
+    place: (Option<IpAddr>, Option<&str>),
+) -> v1::TestCredentialReply {
+    let (view, attempt) = (context.view(), Attempt { user, password: password.as_bytes(), place, is_fresh: true });
+    match context.directories.log_in(&view, attempt).await {
+        Err(refusal) => v1::TestCredentialReply { reason: refusal.to_string(), ..Default::default() },
+        Ok(login) => {
+            let credential = view.state.credential_of(&login.account, place, now_ms()).map(|found| found.user.clone());
+            let (account, credential) = (login.account.user.clone(), credential.unwrap_or_default());
+            v1::TestCredentialReply { ok: true, account, credential, ..Default::default() }
+        }
+    }
+}
+
+pub(crate) fn list(view: &StateView) -> v1::ListDirectoriesReply {
+    let directories = view.state.directories.iter().map(|(name, found)| v1::Directory {
+        name: name.clone(),
+        domain: found.value.domain.short_name.to_uppercase(),
+        accounts: view.state.accounts_of(name).count() as u64,
+        revision: found.revision,
+        ..found.value.message()
+    });
+    v1::ListDirectoriesReply { directories: directories.collect(), revision: view.revision }
+}
+
+pub(crate) fn accounts(view: &StateView, name: &str) -> Result<v1::ListDirectoryAccountsReply, Status> {
+    let state = &view.state;
+    let offline_ms = i64::try_from(find(state, name)?.offline_for_secs).unwrap_or_default().saturating_mul(1000);
+    let accounts = state.accounts_of(name).map(|cached| {
+        let confirmed_ms = state.confirmed_at_ms(cached);
+        v1::DirectoryAccount {
+            user: cached.account.user.clone(),
+            credentials: state.credentials_of(&cached.account).map(|found| found.user.clone()).collect(),
+            addresses: cached.account.addresses.iter().take(ADDRESSES_SHOWN).map(|address| address.text()).collect(),
+            last_login: rfc3339(cached.used_at_ms),
+            confirmed_at: rfc3339(confirmed_ms),
+            offline_until: cached.sealed_hash.as_ref().map(|_| rfc3339(confirmed_ms + offline_ms)).unwrap_or_default(),
+        }
+    });
+    let mut accounts: Vec<_> = accounts.collect();
+    accounts.sort_by(|one, other| one.user.cmp(&other.user));
+    Ok(v1::ListDirectoryAccountsReply { accounts })
+}
+
+pub(crate) async fn forget(
+    context: &Context,
+    actor: &Actor,
+    request: v1::DirectoryAccountsRequest,
+) -> Result<v1::WriteReply, Status> {
+    let v1::DirectoryAccountsRequest { directory, account, options } = request;
+    let account = (!account.is_empty()).then(|| Credential::canonical_user(&account));
+    write(context, actor, options, Change::ForgetAccounts { directory, account }, vec![]).await
+}
+
+pub(crate) async fn test(context: &Context, request: v1::TestRequest) -> Result<v1::TestReply, Status> {
+    let view = context.view();
+    let directory = find(&view.state, &request.name)?;
+    let here = async {
+        let (results, warnings) = context.directories.test(&view, directory, !request.this_node_only).await;
+        let results = directory.servers.iter().zip(results).map(|(server, result)| v1::TestResult {
+            node: context.node_name.clone(),
+            server: server.to_string(),
+            ok: result.is_ok(),
+            detail: result.err().unwrap_or_else(|| "TLS, the account for searches and its rights are fine".to_owned()),
+        });
+        v1::TestReply { results: results.collect(), warnings, unreachable: Vec::new() }
+    };
+    Ok(test_everywhere(context, &request, here, |mut client, asked| async move { client.test_directory(asked).await })
+        .await)
+}
+
+/// Names the servers that nodes cannot use. `answers` are in the order of the members.
+pub(crate) fn warn(state: &ClusterState, answers: &[Option<v1::MemberStatusReply>], warnings: &mut Warnings) {
+    let mut failing = BTreeMap::<(&str, &str), (&str, BTreeSet<&str>)>::new();
+    for (member, answer) in state.members.values().zip(answers) {
+        for one in answer.iter().flat_map(|answer| &answer.mail).flat_map(|mail| &mail.directories) {
+            failing
+                .entry((&one.directory, &one.server))
+                .or_insert_with(|| (&one.cause, BTreeSet::new()))
+                .1
+                .insert(&member.value.name);
+        }
+    }
+    for ((name, server), (cause, nodes)) in failing {
+        let nodes = Vec::from_iter(nodes).join(", ");
+        let sentence =
+            format!("{nodes} cannot use {server} of directory {name}: {cause}   posthousectl directory test {name}");
+        warnings.about("directory", format!("directory/{name}/{server}"), &sentence);
+    }
+    warnings.add("directory", state.scram_warnings());
+}

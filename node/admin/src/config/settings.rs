@@ -1,0 +1,31 @@
+//! The settings of the cluster in the Admin API: checks that not every node could make alike, and their secrets.
+
+use posthouse_policy::state::Change;
+use posthouse_proto::v1;
+use tonic::Status;
+
+use crate::console::oidc_settings;
+use crate::context::Context;
+use crate::convert;
+use crate::write::{Actor, write};
+
+/// Changes all settings of the request, or none.
+pub(crate) async fn set(
+    context: &Context,
+    actor: &Actor,
+    request: v1::SetSettingsRequest,
+    mut warnings: Vec<String>,
+) -> Result<v1::WriteReply, Status> {
+    let (v1::SetSettingsRequest { mut values, options, proxy_password, oidc_secret }, view) =
+        (request, actor.view(context));
+    convert::check_settings(&view, &values)?;
+    warnings.extend(super::https_proxy::complete(
+        context,
+        &view.state.settings,
+        &mut values,
+        proxy_password.as_deref(),
+    )?);
+    warnings.extend(oidc_settings::complete(context, &view.state.settings, &mut values, oidc_secret.as_deref())?);
+    let values = values.into_iter().map(|one| (one.key, one.value)).collect();
+    write(context, actor, options, Change::SetSettings { values }, warnings).await
+}

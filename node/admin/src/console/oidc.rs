@@ -1,0 +1,196 @@
+//! Signing in at an OpenID provider: the code flow with PKCE. `state`, `nonce` and the verifier follow from one secret in
+//! a cookie of the browser, so the node that finishes a sign-in need not be the node that began it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use posthouse_core::pki::{DataKey, OIDC_SECRET_CONTEXT, random, sha256_hex};
+use posthouse_outbound::Outbound;
+use posthouse_policy::route::HttpsUrl;
+use posthouse_policy::state::{AdministratorRole, SealedSecret, Settings};
+use posthouse_proto::v1;
+use posthouse_runtime::clock::now_ms;
+use serde_json::Value;
+use tokio::sync::{Mutex, Semaphore};
+use tokio::time::Instant;
+
+use super::id_token::{Expected, verify};
+use super::oidc_settings::{mapping, missing};
+
+/// Where the provider sends the browser back to.
+const RETURN_PATH: &str = "/sign-in/oidc/return";
+/// How long the provider's description is kept, and the failure to get it. Anyone can begin a sign-in.
+const DESCRIPTION_KEPT: Duration = Duration::from_secs(300);
+const FAILURE_KEPT: Duration = Duration::from_secs(2);
+/// Sign-ins that are finished at once.
+const RETURNS_MAX: usize = 8;
+
+pub(super) struct Provider {
+    outbound: Arc<Outbound>,
+    description: Mutex<Option<Description>>,
+    returns: Semaphore,
+}
+
+struct Description {
+    issuer: String,
+    until: Instant,
+    result: Result<Arc<Value>, String>,
+}
+
+/// A person as the provider describes them.
+pub(super) struct Person {
+    /// Issuer and subject. Only these never change, and never pass to another person.
+    pub(super) subject: String,
+    pub(super) name: String,
+    pub(super) role: Option<AdministratorRole>,
+}
+
+impl Provider {
+    pub(super) fn new(outbound: Arc<Outbound>) -> Self {
+        Self { outbound, description: Mutex::default(), returns: Semaphore::new(RETURNS_MAX) }
+    }
+
+    pub(super) async fn begin(&self, settings: &Settings) -> Result<v1::BeginOidcReply, String> {
+        let description = self.description(settings).await?;
+        endpoint(&description, "authorization_endpoint")?;
+        let (base, flow) = (
+            description["authorization_endpoint"].as_str().unwrap_or_default(),
+            URL_SAFE_NO_PAD.encode(random::<32>()),
+        );
+        let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, derived("verifier", &flow).as_bytes()));
+        let query = form(&[
+            ("response_type", "code"),
+            ("scope", "openid profile email"),
+            ("client_id", &settings.oidc_client_id),
+            ("redirect_uri", &return_url(settings)),
+            ("state", &derived("state", &flow)),
+            ("nonce", &derived("nonce", &flow)),
+            ("code_challenge", &challenge),
+            ("code_challenge_method", "S256"),
+        ]);
+        Ok(v1::BeginOidcReply { url: format!("{base}{}{query}", if base.contains('?') { '&' } else { '?' }), flow })
+    }
+
+    /// Exchanges the code of a browser that [`has_begun`] for an ID token, and checks it.
+    pub(super) async fn finish(
+        &self,
+        settings: &Settings,
+        data_key: &DataKey,
+        back: &v1::OidcReturn,
+    ) -> Result<Person, String> {
+        let _turn = self.returns.try_acquire().map_err(|_| "too many sign-ins are under way")?;
+        let description = self.description(settings).await?;
+        let secret = match settings.sealed_oidc_secret.as_str() {
+            "" => Vec::new(),
+            sealed => data_key
+                .open(OIDC_SECRET_CONTEXT, &SealedSecret(sealed.to_owned()))
+                .map_err(|error| error.to_string())?,
+        };
+        let request = form(&[
+            ("grant_type", "authorization_code"),
+            ("code", &back.code),
+            ("redirect_uri", &return_url(settings)),
+            ("code_verifier", &derived("verifier", &back.flow)),
+            ("client_id", &settings.oidc_client_id),
+            ("client_secret", &String::from_utf8_lossy(&secret)),
+        ]);
+        let tokens = self.json(&endpoint(&description, "token_endpoint")?, Some(request)).await?;
+        // Never kept, so that a new key works at once and a withdrawn key does not.
+        let keys = self.json(&endpoint(&description, "jwks_uri")?, None).await?;
+        let nonce = derived("nonce", &back.flow);
+        let expected = Expected {
+            issuer: &settings.oidc_issuer,
+            client_id: &settings.oidc_client_id,
+            nonce: &nonce,
+            now_secs: now_ms() / 1000,
+        };
+        let claims = verify(tokens["id_token"].as_str().unwrap_or_default(), &keys, &expected)
+            .map_err(|error| error.to_string())?;
+        Ok(person(settings, &claims))
+    }
+
+    /// OpenID Connect Discovery §4.
+    async fn description(&self, settings: &Settings) -> Result<Arc<Value>, String> {
+        if let Some(key) = missing(settings) {
+            return Err(format!("the setting {key} is empty"));
+        }
+        let (issuer, mut kept) = (&settings.oidc_issuer, self.description.lock().await);
+        if let Some(kept) = kept.as_ref().filter(|kept| kept.issuer == *issuer && Instant::now() < kept.until) {
+            return kept.result.clone();
+        }
+        let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+        let result =
+            self.json(&url.parse::<HttpsUrl>().map_err(|error| error.to_string())?, None).await.and_then(|found| {
+                match &found["issuer"] {
+                    own if own == issuer => Ok(Arc::new(found)),
+                    own => {
+                        Err(format!("the provider calls itself {own}; the setting oidc_issuer must be exactly that"))
+                    }
+                }
+            });
+        let until = Instant::now() + if result.is_ok() { DESCRIPTION_KEPT } else { FAILURE_KEPT };
+        *kept = Some(Description { issuer: issuer.clone(), until, result: result.clone() });
+        result
+    }
+
+    async fn json(&self, url: &HttpsUrl, form: Option<String>) -> Result<Value, String> {
+        let (status, body) = self.outbound.request_json(url, form).await?;
+        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
+        if status == 200 && answer.is_object() {
+            return Ok(answer);
+        }
+        let said = ["error_description", "error"].iter().find_map(|name| answer[*name].as_str()).unwrap_or("no JSON");
+        Err(format!(
+            "{} answered {status}: {}",
+            url.host,
+            said.lines().next().unwrap_or_default().chars().take(300).collect::<String>()
+        ))
+    }
+}
+
+/// Whether the browser that comes back began this sign-in.
+pub(super) fn has_begun(back: &v1::OidcReturn) -> bool {
+    !back.flow.is_empty() && back.state == derived("state", &back.flow)
+}
+
+fn return_url(settings: &Settings) -> String {
+    format!("{}{RETURN_PATH}", settings.console_url.trim_end_matches('/'))
+}
+
+fn derived(purpose: &str, flow: &str) -> String {
+    sha256_hex(format!("{purpose} {flow}").as_bytes())
+}
+
+/// Empty fields are left out.
+fn form(fields: &[(&str, &str)]) -> String {
+    form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(fields.iter().filter(|(_, value)| !value.is_empty()))
+        .finish()
+}
+
+fn endpoint(description: &Value, name: &str) -> Result<HttpsUrl, String> {
+    description[name]
+        .as_str()
+        .and_then(|url| url.parse().ok())
+        .ok_or_else(|| format!("the provider has no {name} with https"))
+}
+
+fn person(settings: &Settings, claims: &Value) -> Person {
+    let values = match &claims[&settings.oidc_role_claim] {
+        Value::Array(all) => all.as_slice(),
+        one => std::slice::from_ref(one),
+    };
+    let mappings = settings.oidc_roles.iter().filter_map(|entry| mapping(entry));
+    let role = mappings.filter(|(value, _)| values.iter().any(|own| own == value)).map(|(_, role)| role).max();
+    let name = ["preferred_username", "email", "sub"]
+        .iter()
+        .find_map(|claim| claims[*claim].as_str().filter(|name| !name.is_empty()));
+    let name = name
+        .unwrap_or_default()
+        .to_ascii_lowercase()
+        .replace(|c: char| !c.is_ascii_alphanumeric() && !"-._@".contains(c), "_");
+    Person { subject: format!("{} {}", settings.oidc_issuer, claims["sub"].as_str().unwrap_or_default()), name, role }
+}

@@ -1,0 +1,85 @@
+//! The settings of OpenID Connect. The client secret is encrypted here, before it is proposed.
+
+use posthouse_core::pki::OIDC_SECRET_CONTEXT;
+use posthouse_policy::route::HttpsUrl;
+use posthouse_policy::state::{AdministratorRole, OIDC_SECRET_KEY, SettingKey, Settings};
+use posthouse_proto::problem::code;
+use posthouse_proto::v1::SettingValue;
+use tonic::Status;
+
+use crate::context::Context;
+use crate::problem::{internal, invalid, not_found};
+
+const SECRET_BYTES_MAX: usize = 1024;
+const EXAMPLE: &str =
+    "posthousectl settings set oidc_issuer=URL oidc_client_id=ID oidc_roles=VALUE=helpdesk --oidc-secret-file FILE";
+
+/// An entry of `oidc_roles`: the value of the claim, and its role. The name of a group may have `=` itself.
+pub(super) fn mapping(entry: &str) -> Option<(&str, AdministratorRole)> {
+    let (value, name) = entry.rsplit_once('=').filter(|(value, _)| !value.trim().is_empty())?;
+    Some((value.trim(), AdministratorRole::ALL.into_iter().find(|role| role.as_str() == name.trim())?))
+}
+
+/// The first setting that a sign-in by OpenID Connect needs and lacks.
+pub(super) fn missing(settings: &Settings) -> Option<&'static str> {
+    let needed = [
+        ("oidc_issuer", settings.oidc_issuer.is_empty()),
+        ("oidc_client_id", settings.oidc_client_id.is_empty()),
+        ("oidc_roles", settings.oidc_roles.is_empty()),
+        ("console_url", settings.console_url.is_empty()),
+    ];
+    needed.into_iter().find(|(_, is_missing)| *is_missing).map(|(key, _)| key)
+}
+
+/// Checks a change of the settings `before`, and adds the sealed secret. Returns a warning if nobody can sign in yet.
+pub(crate) fn complete(
+    context: &Context,
+    before: &Settings,
+    values: &mut Vec<SettingValue>,
+    secret: Option<&str>,
+) -> Result<Option<String>, Status> {
+    if values.iter().any(|one| one.key == OIDC_SECRET_KEY) {
+        return Err(not_found(code::SETTING_NOT_FOUND, "setting", OIDC_SECRET_KEY));
+    }
+    let wrong = |key: &str, cause: &str| {
+        invalid(code::SETTING_INVALID, format!("setting \"{key}\" is not valid"), cause, EXAMPLE)
+    };
+    let mut after = before.clone();
+    for (key, one) in values.iter().filter_map(|one| Some((SettingKey::find(&one.key)?, one))) {
+        // The state refuses what cannot be read.
+        let _ = key.set(&mut after, &one.value.clone().unwrap_or_else(|| key.default_value()));
+    }
+    if !after.oidc_issuer.is_empty()
+        && (after.oidc_issuer.parse::<HttpsUrl>().is_err() || after.oidc_issuer.contains(['?', ' ']))
+    {
+        return Err(wrong("oidc_issuer", "it must be the provider's issuer, which begins with https://"));
+    }
+    if let Some(entry) = after.oidc_roles.iter().find(|entry| mapping(entry).is_none()) {
+        return Err(wrong(
+            "oidc_roles",
+            &format!("\"{entry}\" is not VALUE=ROLE with viewer, helpdesk, operator or admin"),
+        ));
+    }
+    if let Some(secret) = secret {
+        if !values.iter().any(|one| one.key == "oidc_client_id") || after.oidc_issuer.is_empty() {
+            return Err(wrong("oidc_client_id", "a secret is set together with its client id, and needs oidc_issuer"));
+        }
+        if !(1..=SECRET_BYTES_MAX).contains(&secret.len()) || secret.contains(char::is_control) {
+            return Err(wrong("oidc_client_id", "its secret has 1 to 1024 bytes on one line"));
+        }
+        let sealed = context.data_key.seal(OIDC_SECRET_CONTEXT, secret.as_bytes());
+        let sealed = sealed.map_err(|error| internal("the secret cannot be sealed", error))?;
+        values.push(SettingValue { key: OIDC_SECRET_KEY.to_owned(), value: Some(sealed.0) });
+    }
+    let loses_secret =
+        secret.is_none() && !before.sealed_oidc_secret.is_empty() && before.oidc_issuer != after.oidc_issuer;
+    Ok(match missing(&after) {
+        Some("oidc_issuer") => None,
+        Some(key) => {
+            Some(format!("a sign-in by OpenID Connect also needs {key}   posthousectl settings set {key}=VALUE"))
+        }
+        None => {
+            loses_secret.then(|| format!("the client secret belonged to the issuer before, and is deleted   {EXAMPLE}"))
+        }
+    })
+}

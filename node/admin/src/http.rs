@@ -1,0 +1,103 @@
+//! Serves `/livez`, `/readyz` and `/metrics`, on nodes and fronts. Monitoring reads the status code; `?verbose` adds
+//! text. `/livez` only shows that the process answers, because a lost quorum must not make a supervisor restart nodes.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{Method, Request, Response, StatusCode};
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use metrics_exporter_prometheus::PrometheusHandle;
+use posthouse_core::accept::{ConnectionLimit, HasManyClients};
+use posthouse_core::telemetry::{READY, render_metrics};
+use posthouse_runtime::shutdown::Scope;
+use posthouse_runtime::system::TcpListener;
+
+/// Connections at once; monitoring needs a handful.
+const CONNECTIONS_MAX: usize = 64;
+/// Longest life of a connection; a scrape takes milliseconds.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time limit for a request's header.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+pub struct Pages {
+    /// Renders `/metrics`.
+    pub metrics: PrometheusHandle,
+    /// Whether the process is ready, and the text of all checks. The argument: only for `?serving`.
+    pub readiness: Arc<dyn Fn(bool) -> (bool, String) + Send + Sync>,
+    /// Updates gauges before they are rendered.
+    pub before_metrics: Arc<dyn Fn() + Send + Sync>,
+    /// The addresses whose connections are not counted together.
+    pub has_many_clients: HasManyClients,
+}
+
+/// Accepts connections until `accepting` ends. Open ones then get one more answer, at most until `scope` ends.
+pub fn serve(listener: TcpListener, pages: Pages, accepting: &Scope, scope: &Scope) {
+    let (tasks, until) = (scope.clone(), accepting.clone());
+    accepting.spawn_until_ended(async move {
+        let connections = ConnectionLimit::new(CONNECTIONS_MAX, Arc::clone(&pages.has_many_clients));
+        loop {
+            let Ok((stream, peer)) = listener.accept().await else {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                continue;
+            };
+            let mut place = connections.admit(peer.ip());
+            let (pages, until) = (pages.clone(), until.clone());
+            tasks.spawn_until_ended(async move {
+                let service = service_fn(move |request| {
+                    let mut answer = answer(&pages, &request);
+                    if until.is_ended() {
+                        // The next request must reach the process that accepts now.
+                        let close = http::HeaderValue::from_static("close");
+                        answer.headers_mut().insert(http::header::CONNECTION, close);
+                    }
+                    async move { Ok::<_, Infallible>(answer) }
+                });
+                let mut http = http1::Builder::new();
+                http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+                let connection = http.serve_connection(TokioIo::new(stream), service);
+                // Errors only mean that the client has left.
+                let _ = place.run(tokio::time::timeout(CONNECTION_TIMEOUT, connection)).await;
+            });
+        }
+    });
+}
+
+fn answer(pages: &Pages, request: &Request<Incoming>) -> Response<Full<Bytes>> {
+    if request.method() != Method::GET && request.method() != Method::HEAD {
+        return page(StatusCode::METHOD_NOT_ALLOWED, "only GET\n".to_owned());
+    }
+    let has = |flag| request.uri().query().is_some_and(|query| query.split('&').any(|word| word.starts_with(flag)));
+    let verbose = has("verbose");
+    match request.uri().path() {
+        "/livez" if verbose => page(StatusCode::OK, "[+]process ok\nlivez check passed\n".to_owned()),
+        "/livez" => page(StatusCode::OK, "ok\n".to_owned()),
+        "/readyz" => {
+            let (ready, text) = (pages.readiness)(has("serving"));
+            let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+            match (verbose, ready) {
+                (true, _) | (_, false) => page(status, text),
+                (false, true) => page(status, "ok\n".to_owned()),
+            }
+        }
+        "/metrics" => {
+            (pages.before_metrics)();
+            metrics::gauge!(READY).set(f64::from(u8::from((pages.readiness)(false).0)));
+            page(StatusCode::OK, render_metrics(&pages.metrics))
+        }
+        _ => page(StatusCode::NOT_FOUND, "there are /livez, /readyz and /metrics\n".to_owned()),
+    }
+}
+
+fn page(status: StatusCode, text: String) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::new(Bytes::from(text)));
+    *response.status_mut() = status;
+    let kind = http::HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+    response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
+    response
+}

@@ -1,0 +1,45 @@
+//! The administration interface of a node: gRPC services, conversion between API and domain types, and the HTTP pages
+//! for monitoring. It makes no decisions about mail or cluster state; it proposes changes and shows results.
+#![forbid(unsafe_code)]
+
+#[cfg(test)]
+mod access_tests;
+mod alerts;
+mod cluster;
+mod config;
+pub mod console;
+mod context;
+mod convert;
+pub mod http;
+mod messages;
+mod peers;
+mod problem;
+mod records;
+mod rights;
+mod service;
+mod status;
+mod write;
+
+use posthouse_proto::problem::Exit;
+
+pub use alerts::watch as watch_alerts;
+pub use cluster::backup::{Backup, LastBackup};
+pub use cluster::formation::{FormationService, Phase};
+pub use cluster::front_link::{FrontLinkService, PushedReadiness, ReadinessWatch};
+pub use cluster::fronts::FrontReports;
+pub use cluster::handed_over::note_handed_over;
+pub use cluster::join::JoinService;
+pub use cluster::local::{Lifecycle, LocalService};
+pub use context::{Context, ContextSlot};
+pub use problem::carried;
+pub use service::AdminService;
+pub use status::clocks::watch as watch_clocks;
+pub use status::copies::{CopyReport, watch_copies};
+pub use status::divergence::{STATE_DIFFERS, watch as watch_divergence};
+pub use status::expiry::publish_certificate_expiry;
+
+/// Makes the status of a failed call from exit code, stable code, and what failed, why, and how to fix it.
+#[must_use]
+pub fn failure(exit: Exit, code: &str, message: impl ToString, cause: impl ToString, fix: &str) -> tonic::Status {
+    problem::status(problem::problem(exit, code, message, cause, fix))
+}

@@ -1,0 +1,128 @@
+//! What next hops refuse, as deliveries of all nodes have shown: listed, forgotten, and explained for one device.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use posthouse_core::directory::AccountRefusal;
+use posthouse_policy::credential::Credential;
+use posthouse_proto::problem::code;
+use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use tokio::time::timeout;
+use tonic::{Request, Status};
+
+use crate::config::directory;
+use crate::config::explain::explain_ip;
+use crate::context::Context;
+use crate::peers::ask;
+use crate::problem::{not_found, reject};
+
+/// Wait for the other nodes when a device is explained. Usually they know nothing more.
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(1);
+
+fn known_route(context: &Context, route: &str) -> Result<(), Status> {
+    let is_known = context.view().state.routes.contains_key(route);
+    if is_known { Ok(()) } else { Err(not_found(code::ROUTE_NOT_FOUND, "route", route)) }
+}
+
+/// The refusals of all nodes, or those of one route.
+pub(crate) async fn list(
+    context: &Arc<Context>,
+    request: v1::ListLearnedRefusalsRequest,
+) -> Result<v1::ListLearnedRefusalsReply, Status> {
+    let route = Some(request.route.as_str()).filter(|route| !route.is_empty());
+    if let Some(route) = route {
+        known_route(context, route)?;
+    }
+    let here = context.queue.learned_refusals(route).into_iter().map(|one| v1::LearnedRefusal {
+        node: context.node_name.clone(),
+        route: one.route,
+        recipient: one.recipient.unwrap_or_default(),
+        size_max: one.size_max,
+        until: one.applies_for.map(|time| rfc3339(now_ms().saturating_add(millis(time)))).unwrap_or_default(),
+        detail: one.detail,
+    });
+    let mut reply = v1::ListLearnedRefusalsReply { refusals: here.collect(), unreachable: Vec::new() };
+    if !request.this_node_only {
+        let asked = v1::ListLearnedRefusalsRequest { this_node_only: true, ..request.clone() };
+        let (came, unreachable) = ask(context, "", |mut client| {
+            let asked = asked.clone();
+            async move { client.list_learned_refusals(Request::new(asked)).await }
+        })
+        .await;
+        reply.refusals.extend(came.into_iter().flat_map(|other| other.refusals));
+        reply.refusals.sort_by(|a, b| (&a.route, &a.recipient, &a.node).cmp(&(&b.route, &b.recipient, &b.node)));
+        reply.unreachable = unreachable;
+    }
+    Ok(reply)
+}
+
+fn millis(time: Duration) -> i64 {
+    i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Lets the next message go to the next hop again, on all nodes.
+pub(crate) async fn forget(
+    context: &Arc<Context>,
+    request: v1::ForgetLearnedRefusalsRequest,
+) -> Result<v1::ForgetLearnedRefusalsReply, Status> {
+    known_route(context, &request.route)?;
+    let recipient = request.recipient.trim().trim_start_matches('<').trim_end_matches('>');
+    let recipient = Some(recipient).filter(|recipient| !recipient.is_empty());
+    let forgotten = context.queue.forget_refusals(&request.route, recipient) as u64;
+    let mut reply = v1::ForgetLearnedRefusalsReply { forgotten, unreachable: Vec::new() };
+    if !request.this_node_only {
+        let asked = v1::ForgetLearnedRefusalsRequest { this_node_only: true, ..request.clone() };
+        let (came, unreachable) = ask(context, "", |mut client| {
+            let asked = asked.clone();
+            async move { client.forget_learned_refusals(Request::new(asked)).await }
+        })
+        .await;
+        reply.forgotten += came.iter().map(|other| other.forgotten).sum::<u64>();
+        reply.unreachable = unreachable;
+    }
+    Ok(reply)
+}
+
+/// Explains what would happen to mail from a device, on whichever node it connects to. Their configuration is the same,
+/// what their deliveries have shown is not.
+pub(crate) async fn explain(
+    context: &Arc<Context>,
+    request: v1::ExplainIpRequest,
+) -> Result<v1::ExplainIpReply, Status> {
+    let (view, user) = (context.view(), Credential::canonical_user(&request.user));
+    // The name of a group's credential stands for a member without addresses.
+    let account = match !user.is_empty()
+        && !view.state.credentials.contains_key(&user)
+        && view.state.is_for_directory(&user)
+    {
+        true => Some(context.directories.account(&view, &user).await.map_err(|refusal| {
+            let code =
+                if matches!(refusal, AccountRefusal::Unavailable(_)) { directory::AWAY } else { directory::UNKNOWN };
+            reject(
+                code,
+                format!("\"{}\" is no credential, and the directory does not confirm it", request.user),
+                refusal,
+            )
+        })?),
+        false => None,
+    };
+    let reply = explain_ip(&view, &request, account.as_deref(), &context.quotas, &|route, recipient, size| {
+        context.queue.next_hop_refusal(route, recipient, size)
+    })?;
+    if reply.verdict != "accept" || request.recipients.is_empty() || request.this_node_only {
+        return Ok(reply);
+    }
+    let asked = v1::ExplainIpRequest { this_node_only: true, ..request };
+    let (came, _) = ask(context, "", |mut client| {
+        let asked = asked.clone();
+        async move {
+            let answer = timeout(OTHERS_TIMEOUT, client.explain_ip(Request::new(asked))).await;
+            answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
+        }
+    })
+    .await;
+    // A node that does not have the newest configuration yet may refuse for another reason.
+    let refused = came.into_iter().find(|other| other.verdict != "accept" && other.refused_by_next_hop);
+    Ok(refused.unwrap_or(reply))
+}

@@ -1,0 +1,99 @@
+//! Lists, releases and deletes quarantined messages on all nodes.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_storage::spool::QuarantinedMessage;
+use tonic::{Request, Status};
+
+use super::queue::ids;
+use crate::context::Context;
+use crate::peers::ask_some;
+use crate::problem::{internal, reject};
+use crate::write::Actor;
+
+/// Lists quarantined messages, returns them to the queue, or deletes them.
+pub(crate) async fn decide(
+    context: &Arc<Context>,
+    actor: &Actor,
+    request: v1::QuarantineRequest,
+) -> Result<v1::QuarantineReply, Status> {
+    let wanted = ids(&request.ids)?;
+    let goes_on = match request.verb.as_str() {
+        "" => None,
+        "release" => Some(true),
+        "delete" => Some(false),
+        other => {
+            return Err(reject(
+                "PH-QUEUE-009",
+                format!("\"{other}\" cannot be done to a quarantined message"),
+                "it can only be released or deleted",
+            ));
+        }
+    };
+    if goes_on.is_some() && wanted.is_empty() {
+        return Err(reject(
+            "PH-QUEUE-010",
+            "no message id was given",
+            "quarantined messages are released or deleted by their ids only",
+        ));
+    }
+    let options = request.options.clone().unwrap_or_default();
+    let failed = |error| internal("messages that were set aside cannot be read or changed", error);
+    let mut here = context.spool.quarantine().list().await.map_err(failed)?;
+    here.retain(|message| wanted.is_empty() || wanted.contains(&message.id));
+    if let Some(goes_on) = goes_on.filter(|_| !options.dry_run) {
+        let who = if actor.is_member && !options.reason.is_empty() { "" } else { actor.who.as_str() };
+        let by = format!("{who} {}", options.reason).trim().to_owned();
+        for message in &here {
+            context.spool.quarantine().resolve(message.id, now_ms(), goes_on, &by).await.map_err(failed)?;
+            tracing::info!(message.id = %message.id, goes_on, %by, "a person decided about a message that was set aside");
+        }
+    }
+    let mut reply = v1::QuarantineReply {
+        messages: here.into_iter().map(|message| message_out(&context.node_name, message)).collect(),
+        unreachable: Vec::new(),
+        dry_run: options.dry_run,
+        errors: HashMap::new(),
+    };
+    if !request.this_node_only {
+        let mut said = options;
+        said.reason = format!("{} {}", actor.who, said.reason).trim().to_owned();
+        let asked = v1::QuarantineRequest { this_node_only: true, options: Some(said), ..request };
+        let (came, unreachable, errors) = ask_some(
+            context,
+            |_| true,
+            |mut client| {
+                let asked = asked.clone();
+                async move { client.queue_quarantine(Request::new(asked)).await }
+            },
+        )
+        .await;
+        reply.messages.extend(came.into_iter().flat_map(|other| other.messages));
+        (reply.unreachable, reply.errors) = (unreachable, errors);
+    }
+    reply.messages.sort_by(|a, b| a.id.cmp(&b.id));
+    Ok(reply)
+}
+
+fn message_out(node: &str, message: QuarantinedMessage) -> v1::QuarantinedMessage {
+    let known = v1::QuarantinedMessage {
+        id: message.id.to_string(),
+        node: node.to_owned(),
+        reason: message.reason,
+        ..Default::default()
+    };
+    let Some(record) = message.record else { return known };
+    v1::QuarantinedMessage {
+        sender: record.reverse_path.to_string(),
+        recipients: record.pending().map(|(_, recipient)| recipient.path.to_string()).collect(),
+        connector: record.connector,
+        client_ip: record.source_addr.to_string(),
+        size: record.length,
+        received_at: rfc3339(record.received_at_ms),
+        message_id: record.message_id,
+        ..known
+    }
+}

@@ -1,0 +1,575 @@
+//! Queue commands of the Admin API. Each node knows only its own messages, so every node is asked and the answers are
+//! combined. Nodes that do not answer are named, because the result is incomplete without them.
+
+use std::collections::{BTreeMap, HashMap};
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::OptionFuture;
+use posthouse_core::queue::{
+    AWAITS_QUORUM, MessageState, QueueError, QueueFilter, QueueHandle, QueueList, QueueSpan, QueuedMessage,
+};
+use posthouse_policy::connector::RemoteIpRange;
+use posthouse_policy::route::SmartHost;
+use posthouse_proto::problem::{Exit, code};
+use posthouse_proto::v1::{self, admin_client::AdminClient};
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_smtp::mail::{AddressError, AddressFilter, Domain};
+use posthouse_storage::spool::MessageId;
+use tokio::time::Instant;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+
+use crate::context::Context;
+use crate::peers::{ask_queues, includes_us, unknown_node};
+use crate::problem::{internal, problem, reject, status};
+use crate::status::quorum;
+use crate::write::Actor;
+
+/// Rows returned by default.
+const LIMIT_DEFAULT: usize = 100;
+/// Most rows returned.
+const LIMIT_MAX: usize = 10_000;
+/// Most messages that one call changes on each node, so that it answers well within the time limit of a node's answer.
+/// The caller continues from the position in the reply.
+const CHANGES_MAX: usize = 1000;
+/// A node that takes longer for them ends the page early, so that the caller gets an answer before its time limit.
+const CHANGE_TIME: Duration = Duration::from_secs(2);
+/// Messages changed between two looks at the clock.
+const CHANGES_PER_STEP: usize = 128;
+
+/// The change to make to matching messages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verb {
+    Retry,
+    Delete,
+    Hold,
+    Release,
+    Bounce,
+    Redirect,
+}
+
+/// Searches this node's queue and asks the other nodes at the same time. Returns this node's result first. A request
+/// with positions to continue from only goes to the nodes that it names.
+pub(crate) async fn ask_all<O, T, F>(
+    context: &Context,
+    request: &v1::QueueRequest,
+    search: impl Future<Output = Result<O, QueueError>>,
+    call: impl Fn(AdminClient<Channel>) -> F,
+) -> Result<(Option<O>, Vec<T>, Vec<String>), Status>
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
+    let node = request.node.as_str();
+    let goes_on = |name: &str| request.after.is_empty() || request.after.contains_key(name);
+    let here = includes_us(context, node) && goes_on(&context.node_name);
+    let here = OptionFuture::from(here.then_some(search));
+    let wanted = |name: &str| !request.this_node_only && (node.is_empty() || name == node) && goes_on(name);
+    let others = ask_queues(context, wanted, call);
+    let (here, (came, silent, _)) = tokio::join!(here, others);
+    let mut unreachable = Vec::new();
+    let found = here.map(|answer| own(context, answer, &mut unreachable)).transpose()?.flatten();
+    unreachable.extend(silent);
+    Ok((found, came, unreachable))
+}
+
+/// Unwraps this node's own result. While the queue is still loading after a start, this node counts as one that did not
+/// answer.
+pub(crate) fn own<T>(
+    context: &Context,
+    answer: Result<T, QueueError>,
+    unreachable: &mut Vec<String>,
+) -> Result<Option<T>, Status> {
+    match answer {
+        Ok(answer) => Ok(Some(answer)),
+        Err(QueueError::StillReading) => {
+            unreachable.push(context.node_name.clone());
+            Ok(None)
+        }
+        Err(error) => Err(internal("the queue cannot be read", error)),
+    }
+}
+
+pub(crate) fn ids(texts: &[String]) -> Result<Vec<MessageId>, Status> {
+    texts
+        .iter()
+        .map(|text| {
+            text.parse().map_err(|_| {
+                reject("PH-QUEUE-002", format!("\"{text}\" is not a message id"), "an id has 13 letters and digits")
+            })
+        })
+        .collect()
+}
+
+/// Reads the sender filter, if there is one.
+pub(crate) fn senders(text: &str) -> Result<Option<AddressFilter>, Status> {
+    let example = "name scan@corp.example, @corp.example for everybody there, or '<>' for reports";
+    addresses(text, AddressFilter::sender, example)
+}
+
+/// Reads the recipient filter, if there is one.
+pub(crate) fn recipients(text: &str) -> Result<Option<AddressFilter>, Status> {
+    addresses(text, AddressFilter::recipient, "name a@partner.example, or @partner.example for everybody there")
+}
+
+/// Refuses invalid text: it would match no message and look like an empty result.
+fn addresses(
+    text: &str,
+    read: impl Fn(&str) -> Result<AddressFilter, AddressError>,
+    example: &str,
+) -> Result<Option<AddressFilter>, Status> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    read(text).map(Some).map_err(|error| {
+        let message = format!("\"{text}\" is neither an address nor @DOMAIN");
+        status(problem(Exit::Usage, "PH-QUEUE-014", message, error, example))
+    })
+}
+
+pub(crate) fn filter(request: &v1::QueueRequest) -> Result<QueueFilter, Status> {
+    let some = |text: &String| (!text.is_empty()).then(|| text.clone());
+    let state = match some(&request.state) {
+        None => None,
+        Some(word) => Some(MessageState::parse(&word).ok_or_else(|| {
+            let cause = format!("\"{word}\" is not ready, retry, active or held");
+            reject("PH-QUEUE-003", "the state is not valid", cause)
+        })?),
+    };
+    let domain = match some(&request.domain) {
+        None => None,
+        Some(name) => Some(
+            Domain::parse_utf8(&name)
+                .map_err(|error| reject("PH-QUEUE-004", format!("\"{name}\" is not a domain"), error))?,
+        ),
+    };
+    let client = match some(&request.client_ip) {
+        None => None,
+        Some(text) => Some(
+            text.parse::<RemoteIpRange>()
+                .map_err(|error| reject("PH-QUEUE-007", format!("\"{text}\" is not an address or a range"), error))?,
+        ),
+    };
+    let now = now_ms();
+    let ago = |secs: u64| now.saturating_sub(i64::try_from(secs).unwrap_or(i64::MAX).saturating_mul(1000));
+    Ok(QueueFilter {
+        ids: ids(&request.ids)?,
+        domain,
+        sender: senders(&request.sender)?,
+        recipient: recipients(&request.recipient)?,
+        connector: some(&request.connector),
+        client,
+        credential: some(&request.credential),
+        accepted_before_ms: request.older_than_secs.map(ago),
+        accepted_since_ms: request.younger_than_secs.map(ago),
+        error: some(&request.error),
+        before: None,
+        state,
+        all: request.all || !request.node.is_empty(),
+    })
+}
+
+/// The messages of this node that a request covers: all that match, or the next page.
+pub(super) fn stretch(
+    context: &Context,
+    request: &v1::QueueRequest,
+    filter: QueueFilter,
+) -> Result<(QueueFilter, QueueSpan), Status> {
+    if !request.in_pages {
+        return Ok((filter, QueueSpan::WHOLE));
+    }
+    let (after, before) = begun(context, request)?;
+    Ok((as_begun(filter, before), QueueSpan::after(after)))
+}
+
+/// Fixes the filter to the time of the first page, because a long queue takes minutes. Messages that arrived after
+/// `before` are excluded, and age limits are moved back by the time since.
+fn as_begun(filter: QueueFilter, before: MessageId) -> QueueFilter {
+    let lasts_ms = now_ms().saturating_sub(before.made_at_ms()).max(0);
+    let then = |at_ms: i64| at_ms.saturating_sub(lasts_ms);
+    QueueFilter {
+        accepted_before_ms: filter.accepted_before_ms.map(then),
+        accepted_since_ms: filter.accepted_since_ms.map(then),
+        before: Some(before),
+        ..filter
+    }
+}
+
+/// The position of this node for the next request, after its message `next`.
+pub(crate) fn more(context: &Context, filter: &QueueFilter, next: Option<MessageId>) -> Option<(String, String)> {
+    let (after, before) = (next?, filter.before?);
+    Some((context.node_name.clone(), format!("{after}.{before}")))
+}
+
+fn forward(request: &v1::QueueRequest) -> v1::QueueRequest {
+    v1::QueueRequest { this_node_only: true, ..request.clone() }
+}
+
+/// Counts the messages of all nodes.
+pub(crate) async fn summary(
+    context: &Arc<Context>,
+    request: v1::QueueRequest,
+) -> Result<v1::QueueSummaryReply, Status> {
+    let (filter, stretch) = stretch(context, &request, filter(&request)?)?;
+    if !request.node.is_empty() {
+        unknown_node(context, &request.node)?;
+    }
+    // Before the search: what arrives meanwhile may be missing from it.
+    let arriving = context.arriving();
+    let asked = forward(&request);
+    let (own, came, unreachable) = ask_all(context, &request, context.queue.summary(&filter, stretch), |mut client| {
+        let asked = asked.clone();
+        async move { client.queue_summary(Request::new(asked)).await }
+    })
+    .await?;
+    let mut reply = v1::QueueSummaryReply { unreachable, ..Default::default() };
+    if let Some((own, next)) = own {
+        reply.arriving = arriving;
+        reply.more.extend(more(context, &filter, next));
+        reply.messages = own.messages;
+        reply.bytes = own.bytes;
+        reply.by_state = own.by_state.into_iter().collect();
+        reply.by_domain = own.by_domain.into_iter().collect();
+        reply.oldest_age_secs = u64::try_from(own.oldest_age_ms / 1000).unwrap_or(0);
+        reply.by_node.insert(context.node_name.clone(), own.messages);
+    }
+    for other in came {
+        reply.messages += other.messages;
+        reply.bytes += other.bytes;
+        reply.oldest_age_secs = reply.oldest_age_secs.max(other.oldest_age_secs);
+        add(&mut reply.by_state, other.by_state);
+        add(&mut reply.by_node, other.by_node);
+        add(&mut reply.by_domain, other.by_domain);
+        reply.arriving.extend(other.arriving);
+        reply.unreachable.extend(other.unreachable);
+        reply.more.extend(other.more);
+    }
+    for state in ["ready", "active", "retry", "held"] {
+        reply.by_state.entry(state.to_owned()).or_default();
+    }
+    Ok(reply)
+}
+
+fn add(sums: &mut HashMap<String, u64>, more: HashMap<String, u64>) {
+    for (key, count) in more {
+        *sums.entry(key).or_default() += count;
+    }
+}
+
+/// Lists the messages of all nodes, oldest first.
+pub(crate) async fn list(context: &Arc<Context>, request: v1::QueueRequest) -> Result<v1::QueueListReply, Status> {
+    let (filter, stretch) = stretch(context, &request, filter(&request)?)?;
+    if !request.node.is_empty() {
+        unknown_node(context, &request.node)?;
+    }
+    let limit = limit(request.limit);
+    let asked = forward(&request);
+    let arriving = context.arriving();
+    let search = async {
+        if !request.in_pages {
+            return Ok::<_, QueueError>((context.queue.list(&filter, limit).await?, None));
+        }
+        let (messages, next) = context.queue.list_span(&filter, stretch, limit).await?;
+        Ok((QueueList { matched: messages.len() as u64, messages }, next))
+    };
+    let (own, came, unreachable) = ask_all(context, &request, search, |mut client| {
+        let asked = asked.clone();
+        async move { client.queue_list(Request::new(asked)).await }
+    })
+    .await?;
+    let mut reply = v1::QueueListReply { unreachable, ..Default::default() };
+    if let Some((found, next)) = own {
+        reply.arriving = arriving;
+        reply.more.extend(more(context, &filter, next));
+        reply.matched = found.matched;
+        reply.mail_risks.extend(quorum::own_risk(context));
+        reply.messages = found.messages.into_iter().map(message_out).collect();
+    }
+    for other in came {
+        reply.matched += other.matched;
+        reply.mail_risks.extend(other.mail_risks.into_iter().map(|risk| quorum::relayed_risk(context, risk)));
+        reply.messages.extend(other.messages);
+        reply.arriving.extend(other.arriving);
+        reply.unreachable.extend(other.unreachable);
+        reply.more.extend(other.more);
+    }
+    reply.messages.sort_by(|a, b| a.received_at.cmp(&b.received_at).then_with(|| a.id.cmp(&b.id)));
+    // A node that returns has messages for a moment that another one has taken over.
+    let all = reply.messages.len();
+    reply.messages.dedup_by(|a, b| a.id == b.id);
+    reply.matched = reply.matched.saturating_sub((all - reply.messages.len()) as u64);
+    // Pages are not cut, because each node continues after all rows that it returned.
+    if !request.in_pages {
+        reply.messages.truncate(limit);
+    }
+    Ok(reply)
+}
+
+pub(crate) fn limit(wanted: u32) -> usize {
+    match wanted {
+        0 => LIMIT_DEFAULT,
+        wanted => (wanted as usize).min(LIMIT_MAX),
+    }
+}
+
+pub(super) fn message_out(message: QueuedMessage) -> v1::QueuedMessage {
+    v1::QueuedMessage {
+        id: message.id.to_string(),
+        node: message.node,
+        state: message.state.as_str().to_owned(),
+        sender: message.sender,
+        recipients: message.recipients,
+        connector: message.connector,
+        client_ip: message.client_ip.to_string(),
+        size: message.size,
+        received_at: rfc3339(message.received_at_ms),
+        next_attempt_at: rfc3339(message.next_attempt_at_ms),
+        attempts: message.attempts,
+        awaits_quorum: message.last_error == AWAITS_QUORUM,
+        last_error: message.last_error,
+        message_id: message.message_id,
+    }
+}
+
+/// Retries, deletes, holds, releases, returns or redirects matching messages on all nodes, up to [`CHANGES_MAX`] on
+/// each. The caller continues from the positions in the reply.
+pub(crate) async fn change(
+    context: &Arc<Context>,
+    actor: &Actor,
+    request: v1::QueueRequest,
+    verb: Verb,
+) -> Result<v1::QueueChangeReply, Status> {
+    let (filter, to) = check_change(context, &request, verb)?;
+    let options = request.options.clone().unwrap_or_default();
+    // The reason that is forwarded to other nodes includes the administrator's name, which senders must not see.
+    let tell = match request.tell_sender.as_str() {
+        "" if !request.this_node_only => options.reason.clone(),
+        told => told.to_owned(),
+    };
+    let goes_on = |name: &str| request.after.is_empty() || request.after.contains_key(name);
+    let mut reply = v1::QueueChangeReply { dry_run: options.dry_run, ..Default::default() };
+    if includes_us(context, &request.node) && goes_on(&context.node_name) {
+        let who = if actor.is_member && !options.reason.is_empty() { String::new() } else { actor.who.clone() };
+        let detail = format!("{who} {}", options.reason).trim().to_owned();
+        change_here(context, &request, Order { verb, filter, to, tell: tell.clone(), detail }, &mut reply).await?;
+    }
+    if !request.this_node_only {
+        let mut asked = forward(&request);
+        let mut said = options;
+        said.reason = format!("{} {}", actor.who, said.reason).trim().to_owned();
+        asked.options = Some(said);
+        asked.tell_sender = tell;
+        let wanted = |name: &str| (request.node.is_empty() || name == request.node) && goes_on(name);
+        change_elsewhere(context, &asked, verb, wanted, &mut reply).await;
+    }
+    Ok(reply)
+}
+
+/// Refuses a change without a filter, and a redirection that is not possible. Returns the filter and the new next hop.
+fn check_change(
+    context: &Arc<Context>,
+    request: &v1::QueueRequest,
+    verb: Verb,
+) -> Result<(QueueFilter, Option<SmartHost>), Status> {
+    let filter = filter(request)?;
+    if !filter.is_chosen() {
+        return Err(reject(
+            "PH-QUEUE-001",
+            "no filter was given",
+            "without one, this would change every message of the cluster",
+        ));
+    }
+    if !request.node.is_empty() {
+        unknown_node(context, &request.node)?;
+    }
+    let to = match (verb, request.to.as_str()) {
+        (Verb::Redirect, text) if !text.is_empty() => Some(
+            text.parse::<SmartHost>()
+                .map_err(|error| reject(code::NEXT_HOP_INVALID, format!("\"{text}\" is not a next hop"), error))?,
+        ),
+        _ => None,
+    };
+    let is_bare = filter.recipient.as_ref().is_some_and(|whom| whom.domain().is_none());
+    if verb == Verb::Redirect && filter.domain.is_none() && is_bare {
+        return Err(reject(
+            "PH-QUEUE-015",
+            "mail to postmaster cannot be redirected alone",
+            "redirects work per recipient domain, and postmaster has none",
+        ));
+    }
+    Ok((filter, to))
+}
+
+/// Changes the messages of this node.
+async fn change_here(
+    context: &Context,
+    request: &v1::QueueRequest,
+    mut order: Order,
+    reply: &mut v1::QueueChangeReply,
+) -> Result<(), Status> {
+    let (after, before) = begun(context, request)?;
+    order.filter = as_begun(order.filter, before);
+    let failed = |error| internal("the queue cannot be changed", error);
+    let arriving = context.arriving();
+    let began = Instant::now();
+    let (chosen, mut next) = context.queue.choose(&order.filter, after, CHANGES_MAX).await.map_err(failed)?;
+    let (order, mut changed) = (Arc::new(order), Vec::new());
+    let mut partly = BTreeMap::new();
+    let mut steps = chosen.chunks(CHANGES_PER_STEP).peekable();
+    while let Some(step) = steps.next() {
+        let (ids, left) = match order.verb {
+            Verb::Bounce => context.queue.returnable(step.to_vec(), &order.filter),
+            _ => (step.to_vec(), 0),
+        };
+        reply.left += left;
+        if matches!(order.verb, Verb::Delete | Verb::Bounce) {
+            partly.extend(context.queue.partly_matched(&ids, &order.filter).await.map_err(failed)?);
+        }
+        changed.extend(if reply.dry_run {
+            ids
+        } else {
+            let changing = do_here(context.queue.clone(), Arc::clone(&order), ids);
+            let stopping = || Status::unavailable("this node is stopping");
+            context.queue.run_to_completion(changing).await.ok_or_else(stopping)?.map_err(failed)?
+        });
+        if steps.peek().is_some() && began.elapsed() >= CHANGE_TIME {
+            next = step.last().copied();
+            break;
+        }
+    }
+    reply.more.extend(more(context, &order.filter, next));
+    reply.changed = changed.len() as u64;
+    for recipients in changed.iter().filter_map(|id| partly.get(id)) {
+        reply.staying += 1;
+        reply.recipients += recipients;
+    }
+    if order.verb == Verb::Retry {
+        reply.awaiting_quorum = changed.iter().filter(|id| context.queue.awaits_lease(**id)).count() as u64;
+        reply.mail_risks.extend(quorum::own_risk(context));
+    }
+    reply.ids = changed.iter().map(ToString::to_string).collect();
+    reply.arriving = arriving;
+    Ok(())
+}
+
+/// Has the wanted other nodes change their messages.
+async fn change_elsewhere(
+    context: &Context,
+    asked: &v1::QueueRequest,
+    verb: Verb,
+    wanted: impl Fn(&str) -> bool,
+    reply: &mut v1::QueueChangeReply,
+) {
+    let (came, unreachable, errors) = ask_queues(context, wanted, |mut client| {
+        let asked = asked.clone();
+        async move {
+            match verb {
+                Verb::Retry => client.queue_retry(Request::new(asked)).await,
+                Verb::Delete => client.queue_delete(Request::new(asked)).await,
+                Verb::Bounce => client.queue_bounce(Request::new(asked)).await,
+                Verb::Redirect => client.queue_redirect(Request::new(asked)).await,
+                Verb::Hold => client.queue_hold(Request::new(asked)).await,
+                Verb::Release => client.queue_release(Request::new(asked)).await,
+            }
+        }
+    })
+    .await;
+    for other in came {
+        reply.changed += other.changed;
+        reply.left += other.left;
+        reply.staying += other.staying;
+        reply.recipients += other.recipients;
+        reply.awaiting_quorum += other.awaiting_quorum;
+        reply.mail_risks.extend(other.mail_risks.into_iter().map(|risk| quorum::relayed_risk(context, risk)));
+        reply.arriving.extend(other.arriving);
+        reply.ids.extend(other.ids);
+        reply.more.extend(other.more);
+    }
+    (reply.unreachable, reply.errors) = (unreachable, errors);
+}
+
+/// The position to continue after, if any, and the id at which the first page ended the search: later messages are
+/// excluded.
+fn begun(context: &Context, request: &v1::QueueRequest) -> Result<(Option<MessageId>, MessageId), Status> {
+    match request.after.get(&context.node_name) {
+        Some(text) => place(text).map(|(after, before)| (Some(after), before)),
+        None => Ok((None, context.queue.now())),
+    }
+}
+
+/// Parses a position that this node returned earlier.
+fn place(text: &str) -> Result<(MessageId, MessageId), Status> {
+    let read = || {
+        let (after, before) = text.split_once('.')?;
+        Some((after.parse().ok()?, before.parse().ok()?))
+    };
+    read().ok_or_else(|| {
+        reject(
+            "PH-QUEUE-012",
+            format!("\"{text}\" is not a position to continue from"),
+            "it must be the one in the answer before",
+        )
+    })
+}
+
+/// A change to messages of this node.
+struct Order {
+    verb: Verb,
+    filter: QueueFilter,
+    to: Option<SmartHost>,
+    /// Text for the senders in non-delivery reports.
+    tell: String,
+    /// The administrator and the reason, for the log.
+    detail: String,
+}
+
+/// Applies the change. Returns the messages that were changed.
+async fn do_here(queue: QueueHandle, order: Arc<Order>, chosen: Vec<MessageId>) -> Result<Vec<MessageId>, QueueError> {
+    let Order { verb, filter, to, tell, detail } = &*order;
+    let (word, changed) = match verb {
+        Verb::Retry => ("retried", queue.retry(&chosen)),
+        Verb::Delete => ("deleted", queue.delete(&chosen, filter, detail).await?),
+        Verb::Hold => ("held", queue.hold(&chosen, true, detail).await?),
+        Verb::Bounce => ("returned", queue.bounce(&chosen, filter, tell, detail).await?),
+        Verb::Redirect => {
+            // Redirects work per domain, so only the domain of the filter is redirected and other recipients keep their
+            // route.
+            let domains: Vec<Domain> = match (&filter.domain, &filter.recipient) {
+                (Some(domain), _) => vec![domain.clone()],
+                (None, Some(whom)) => whom.domain().cloned().into_iter().collect(),
+                (None, None) => Vec::new(),
+            };
+            ("redirected", queue.redirect(&chosen, to.as_ref(), &domains, detail).await?)
+        }
+        Verb::Release => ("released", queue.hold(&chosen, false, detail).await?),
+    };
+    if !changed.is_empty() {
+        tracing::info!(verb = word, count = changed.len(), %detail, "queue changed by an administrator");
+    }
+    Ok(changed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_becomes_old_enough_or_too_old_while_a_change_goes_on() {
+        const MINUTE_MS: i64 = 60_000;
+        let now = now_ms();
+        let hour_ago = Some(now - 60 * MINUTE_MS);
+        let asked = QueueFilter { accepted_before_ms: hour_ago, accepted_since_ms: hour_ago, ..QueueFilter::default() };
+        for minutes in [0, 7] {
+            let before = MessageId::first_at(now - minutes * MINUTE_MS);
+            let meant = as_begun(asked.clone(), before);
+            let since = meant.accepted_since_ms.unwrap_or_default();
+            // Time has passed since `now`.
+            let expected = now - (60 + minutes) * MINUTE_MS;
+            assert!((expected - MINUTE_MS..=expected).contains(&since), "{minutes}: {since} {expected}");
+            assert_eq!((meant.accepted_before_ms, meant.before), (Some(since), Some(before)));
+        }
+        // A clock that was set back must not move the age limits.
+        assert_eq!(as_begun(asked.clone(), MessageId::first_at(now + 60 * MINUTE_MS)).accepted_since_ms, hour_ago);
+    }
+}

@@ -1,0 +1,239 @@
+//! Sends messages again that the nodes still store, delivered or failed ones, and purges failed messages.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use posthouse_proto::v1;
+use posthouse_runtime::clock::now_ms;
+use posthouse_storage::spool::{
+    MessageId, RESENDS_MAX, RetainedPage, RetainedPosition, Spool, SpoolError, TrackingFilter, TrackingStatus,
+};
+use tonic::{Request, Status};
+
+use super::tracking::messages;
+use crate::context::Context;
+use crate::peers::{ask_some, unknown_node};
+use crate::problem::{internal, reject};
+use crate::write::Actor;
+
+/// Most messages that one call sends again on each node. The caller continues from the position in the reply.
+const MESSAGES_MAX: usize = 256;
+/// How long one call starts further messages. They may be large, and a node that asks another one gives up after five
+/// seconds, without learning what was sent or where to continue.
+const BEGINS_FOR: Duration = Duration::from_secs(1);
+
+/// The result of one call on one node.
+#[derive(Default)]
+pub(crate) struct SentAgain {
+    pub(crate) messages: Vec<MessageId>,
+    /// Position to continue after, if there may be more.
+    pub(crate) next: Option<RetainedPosition>,
+    /// The first error of a message, or why no more messages can be found.
+    trouble: Option<SpoolError>,
+}
+
+/// What is done with which messages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Work {
+    ResendDelivered,
+    ResendFailed,
+    Purge,
+}
+
+impl Work {
+    async fn page(
+        self,
+        spool: &Spool,
+        filter: &TrackingFilter,
+        (window, after): ((i64, i64), Option<RetainedPosition>),
+        messages_max: usize,
+    ) -> Result<RetainedPage, SpoolError> {
+        match self {
+            Self::ResendDelivered => spool.tracking().retained(filter.clone(), window, after, messages_max).await,
+            Self::ResendFailed | Self::Purge => spool.failed().page(filter.clone(), window, after, messages_max).await,
+        }
+    }
+
+    /// Returns whether the message was still there.
+    async fn on(self, spool: &Spool, id: MessageId, filter: &TrackingFilter, by: &str) -> Result<bool, SpoolError> {
+        let at_ms = now_ms();
+        Ok(match self {
+            Self::ResendDelivered => spool.tracking().resend(id, at_ms, filter.recipient.as_ref(), by).await?.is_some(),
+            Self::ResendFailed => spool.failed().resend(id, at_ms, filter, by).await?.is_some(),
+            Self::Purge => spool.failed().purge(vec![id], at_ms, filter, by).await? > 0,
+        })
+    }
+
+    fn participle(self) -> &'static str {
+        if self == Self::Purge { "purged" } else { "sent again" }
+    }
+}
+
+/// Sends the next matching messages of every node again, or purges them.
+pub(crate) async fn resend(
+    context: &Arc<Context>,
+    actor: &Actor,
+    request: v1::MessageResendRequest,
+    purges: bool,
+) -> Result<v1::QueueChangeReply, Status> {
+    let is_filtered = request.letters.clone().unwrap_or_default() != v1::LetterFilter::default();
+    if !is_filtered && request.node.is_empty() && !request.all {
+        return Err(reject(
+            "PH-SENT-001",
+            "no filter was given",
+            "without one, this would concern every message that is still stored",
+        ));
+    }
+    if !request.node.is_empty() {
+        unknown_node(context, &request.node)?;
+    }
+    let filter = messages(request.letters.as_ref())?;
+    let work = match filter.is_kept || filter.status == Some(TrackingStatus::Failed) {
+        _ if purges => Work::Purge,
+        true => Work::ResendFailed,
+        false => Work::ResendDelivered,
+    };
+    if work == Work::ResendDelivered && !request.this_node_only && context.view().state.settings.keep_sent_hours == 0 {
+        return Err(reject("PH-SENT-002", "delivered messages are not stored", "keep_sent_hours is 0"));
+    }
+    let options = request.options.clone().unwrap_or_default();
+    let is_meant = |name: &str| request.node.is_empty() || name == request.node;
+    let goes_on = |name: &str| is_meant(name) && (request.after.is_empty() || request.after.contains_key(name));
+    let mut reply = v1::QueueChangeReply { dry_run: options.dry_run, ..Default::default() };
+    if goes_on(&context.node_name) {
+        let begun = request.after.get(&context.node_name).map(|text| place(text)).transpose()?;
+        // Resent messages are stored again, with a time after `until_ms`, so the search does not find them.
+        let until_ms = begun.map_or_else(|| request.until_ms.min(now_ms()), |(_, until_ms)| until_ms);
+        let failed = |error| internal("the stored messages cannot be read", error);
+        let (window, after) = ((request.since_ms, until_ms), begun.map(|(place, _)| place));
+        let who = if actor.is_member && !options.reason.is_empty() { "" } else { actor.who.as_str() };
+        let by = format!("{who} {}", options.reason).trim().to_owned();
+        let SentAgain { messages: sent, next, trouble } = if options.dry_run {
+            let page = work.page(&context.spool, &filter, (window, after), MESSAGES_MAX).await.map_err(failed)?;
+            SentAgain { messages: page.messages, next: page.next, trouble: None }
+        } else if work != Work::ResendDelivered && context.queue.kept().messages > 0 && !context.queue.may_end_kept() {
+            SentAgain { trouble: Some(SpoolError::NoLease), ..SentAgain::default() }
+        } else {
+            let spool = context.spool.clone();
+            // Between the new message and the end of the old one, a caller that goes away must not interrupt it.
+            let next = async move { send_next(work, &spool, &filter, window, after, &by, BEGINS_FOR).await };
+            context.queue.run_to_completion(next).await.ok_or_else(|| Status::unavailable("this node is stopping"))?
+        };
+        if let Some(error) = trouble {
+            reply.unreachable.push(context.node_name.clone());
+            let why = format!("not every message was {} (its log says more): {error}", work.participle());
+            reply.errors.insert(context.node_name.clone(), why);
+        }
+        reply.changed = sent.len() as u64;
+        reply.ids = sent.iter().map(ToString::to_string).collect();
+        let next = next.map(|(at_ms, id)| (context.node_name.clone(), format!("{at_ms}.{id}.{until_ms}")));
+        reply.more.extend(next);
+    }
+    if !request.this_node_only {
+        let mut said = options;
+        said.reason = format!("{} {}", actor.who, said.reason).trim().to_owned();
+        let asked = v1::MessageResendRequest { this_node_only: true, options: Some(said), ..request.clone() };
+        let (came, unreachable, errors) = ask_some(context, goes_on, |mut client| {
+            let asked = asked.clone();
+            async move {
+                let asked = Request::new(asked);
+                if purges { client.message_purge(asked).await } else { client.message_resend(asked).await }
+            }
+        })
+        .await;
+        for other in came {
+            reply.changed += other.changed;
+            reply.ids.extend(other.ids);
+            reply.more.extend(other.more);
+            reply.unreachable.extend(other.unreachable);
+            reply.errors.extend(other.errors);
+        }
+        reply.unreachable.extend(unreachable);
+        reply.errors.extend(errors);
+        if work != Work::ResendDelivered {
+            reply.arriving = context.arriving();
+        }
+    }
+    Ok(reply)
+}
+
+/// Works on the matching messages after `after`, starting new ones for at most `time`.
+pub(crate) async fn send_next(
+    work: Work,
+    spool: &Spool,
+    filter: &TrackingFilter,
+    window: (i64, i64),
+    after: Option<RetainedPosition>,
+    by: &str,
+    time: Duration,
+) -> SentAgain {
+    let (mut all, began) = (SentAgain { next: after, ..SentAgain::default() }, Instant::now());
+    loop {
+        let page = match work.page(spool, filter, (window, all.next), RESENDS_MAX).await {
+            Ok(page) => page,
+            // Returns what was sent so far; without it the caller would send those messages twice.
+            Err(error) => {
+                tracing::warn!(%error, "messages that were sent cannot be found");
+                all.next = None;
+                all.trouble.get_or_insert(error);
+                break;
+            }
+        };
+        let mut is_over = false;
+        let again = page.messages.iter().map(|id| with_retry(work, spool, *id, filter, by));
+        for (id, done) in page.messages.iter().zip(join_all(again).await) {
+            match done {
+                Ok(is_done) => all.messages.extend(is_done.then_some(*id)),
+                // An error of one message does not stop the call, because the others would then be sent twice.
+                Err(error) => {
+                    tracing::warn!(message.id = %id, %error, "message was not sent again");
+                    is_over |= matches!(error, SpoolError::Tight | SpoolError::Closed | SpoolError::NotCopied);
+                    all.trouble.get_or_insert(error);
+                }
+            }
+        }
+        // A failing or nearly full disk cannot store the next ones either, and neither can a node that stops.
+        all.next = page.next.filter(|_| !is_over && !spool.is_failing());
+        if all.next.is_none() || all.messages.len() >= MESSAGES_MAX || began.elapsed() >= time {
+            break;
+        }
+    }
+    if !all.messages.is_empty() {
+        match work {
+            Work::Purge => tracing::info!(count = all.messages.len(), %by, "messages purged by an administrator"),
+            _ => tracing::info!(count = all.messages.len(), %by, "messages sent again by an administrator"),
+        }
+    }
+    all
+}
+
+/// Parses a position that this node returned earlier, with the end of the search.
+fn place(text: &str) -> Result<(RetainedPosition, i64), Status> {
+    let read = || {
+        let (at_ms, rest) = text.split_once('.')?;
+        let (id, until_ms) = rest.split_once('.')?;
+        Some(((at_ms.parse().ok()?, id.parse::<MessageId>().ok()?), until_ms.parse().ok()?))
+    };
+    read().ok_or_else(|| {
+        reject(
+            "PH-SENT-003",
+            format!("\"{text}\" is not a position to continue from"),
+            "it must be the one in the answer before",
+        )
+    })
+}
+
+/// Retries once if a compaction is in the way. The new attempt gets a newer id, which the compaction does not cover.
+async fn with_retry(
+    work: Work,
+    spool: &Spool,
+    id: MessageId,
+    filter: &TrackingFilter,
+    by: &str,
+) -> Result<bool, SpoolError> {
+    match work.on(spool, id, filter, by).await {
+        Err(SpoolError::Busy) => work.on(spool, id, filter, by).await,
+        done => done,
+    }
+}

@@ -1,0 +1,368 @@
+//! The devices of all nodes as one list, with a verdict on each: refused, silent or new.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use futures_util::future::OptionFuture;
+use posthouse_core::records::devices::{DAY_MS, DAYS, Device};
+use posthouse_policy::connector::{RemoteIpRange, SMTP_PORT};
+use posthouse_policy::state::StateView;
+use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_runtime::shutdown::run_blocking;
+use tonic::{Request, Status};
+
+use super::refusals::refusal_out;
+use super::sessions::source;
+use crate::cluster::shared_addresses;
+use crate::config::allowlist::check_connector;
+use crate::context::Context;
+use crate::messages::queue::limit;
+use crate::peers::ask;
+use crate::problem::reject;
+
+/// Days on which a device must have sent before a pause means anything.
+const REGULAR_DAYS: usize = 5;
+/// A device is new for so many days.
+const NEW_DAYS: i64 = 7;
+
+/// Lists the matching devices of all nodes, the last seen first.
+pub(crate) async fn list(
+    context: &Arc<Context>,
+    request: v1::ListDevicesRequest,
+) -> Result<v1::ListDevicesReply, Status> {
+    let range = source(&request.client_ip)?;
+    if !matches!(request.state.as_str(), "" | "refused" | "silent" | "new") {
+        let cause = format!("\"{}\" is not refused, silent or new", request.state);
+        return Err(reject("PH-DEVICE-001", "the state is not valid", cause));
+    }
+    if request.this_node_only {
+        return Ok(here(context, range).await);
+    }
+    let filter = Filter::of(&context.view(), &request)?;
+    let shared = OptionFuture::from(range.map(|_| shared_addresses(context)));
+    let ((answers, unreachable), shared) = tokio::join!(of_each_node(context, range), shared);
+    let shared: Vec<String> = shared.into_iter().flat_map(|(found, _)| found).map(|found| found.address).collect();
+    let now = Present { ms: now_ms(), day: context.devices.day(now_ms()), has_all_nodes: unreachable.is_empty() };
+    let view = context.view();
+    let reply = run_blocking(move || {
+        let mut devices = merged(answers.into_iter().flat_map(|answer| answer.devices));
+        let (new_since, refused_since) = (rfc3339(now.ms - NEW_DAYS * DAY_MS), rfc3339(now.ms - DAY_MS));
+        for device in &mut devices {
+            device.is_new = device.first_seen >= new_since;
+            device.is_refused = is_refused(device, &refused_since);
+            device.is_silent = now.has_all_nodes && is_silent(device, now);
+            device.is_shared = shared.contains(&device.address);
+        }
+        page(&view, devices, &request, &filter, now)
+    });
+    Ok(v1::ListDevicesReply { unreachable, ..reply.await })
+}
+
+/// The records that each node has of the addresses in `range`, and the nodes that did not answer.
+pub(crate) async fn of_each_node(
+    context: &Context,
+    range: Option<RemoteIpRange>,
+) -> (Vec<v1::ListDevicesReply>, Vec<String>) {
+    let client_ip = range.map(|range| range.to_string()).unwrap_or_default();
+    let asked = v1::ListDevicesRequest { this_node_only: true, client_ip, ..v1::ListDevicesRequest::default() };
+    let others = ask(context, "", |mut client| {
+        let asked = asked.clone();
+        async move { client.list_devices(Request::new(asked)).await }
+    });
+    let (here, (mut answers, unreachable)) = tokio::join!(here(context, range), others);
+    answers.insert(0, here);
+    (answers, unreachable)
+}
+
+async fn here(context: &Context, range: Option<RemoteIpRange>) -> v1::ListDevicesReply {
+    let (devices, node) = (context.devices.clone(), context.node_name.clone());
+    run_blocking(move || {
+        let found = devices.list(|address| range.is_none_or(|range| range.contains(address)));
+        let found = found.into_iter().map(|(address, device)| device_out(&node, address, device)).collect();
+        let since = rfc3339(devices.complete_since_ms());
+        let complete =
+            v1::UsageScope { since, since_node: node, answered_at: rfc3339(now_ms()), unreachable: Vec::new() };
+        v1::ListDevicesReply { devices: found, complete: Some(complete), ..Default::default() }
+    })
+    .await
+}
+
+/// The connector and the times of a request. The times are written like those of devices, so that they sort as text.
+struct Filter {
+    connector: String,
+    seen_since: String,
+    new_since: String,
+    silent_since: String,
+}
+
+impl Filter {
+    fn of(view: &StateView, request: &v1::ListDevicesRequest) -> Result<Self, Status> {
+        check_connector(view, &request.connector)?;
+        let time = |text: &str| match text {
+            "" => Ok(String::new()),
+            text => time_ms("PH-DEVICE-001", text).map(rfc3339),
+        };
+        Ok(Self {
+            connector: request.connector.clone(),
+            seen_since: time(&request.seen_since)?,
+            new_since: time(&request.new_since)?,
+            silent_since: time(&request.silent_since)?,
+        })
+    }
+
+    fn matches(&self, device: &v1::Device, now: Present) -> bool {
+        let used = device.uses.iter().map(|used| &used.connector);
+        let mut connectors =
+            used.chain([&device.connector]).chain(device.last_refusal.as_ref().map(|refusal| &refusal.connector));
+        let is_silent = now.has_all_nodes && !device.last_sent.is_empty() && device.last_sent < self.silent_since;
+        (self.connector.is_empty() || connectors.any(|connector| *connector == self.connector))
+            && device.last_seen >= self.seen_since
+            && device.first_seen >= self.new_since
+            && (self.silent_since.is_empty() || is_silent)
+    }
+}
+
+/// Parses a time of a request; `code` is that of the error.
+pub(crate) fn time_ms(code: &str, text: &str) -> Result<i64, Status> {
+    let time = text.parse::<jiff::Timestamp>();
+    time.map(jiff::Timestamp::as_millisecond).map_err(|error| reject(code, format!("\"{text}\" is not a time"), error))
+}
+
+/// When verdicts are made.
+#[derive(Clone, Copy)]
+struct Present {
+    ms: i64,
+    day: i32,
+    /// A device may send to the node that is missing.
+    has_all_nodes: bool,
+}
+
+fn device_out(node: &str, address: IpAddr, device: Device) -> v1::Device {
+    let Device { first_ms, last_ms, last_message, last_refusal, day, sent, refused, uses } = device;
+    let uses = uses.into_iter().map(|used| v1::ConnectorUse {
+        connector: used.connector,
+        last_sent: rfc3339(used.last_ms),
+        last_outside: used.outside_ms.map(rfc3339).unwrap_or_default(),
+    });
+    let counts =
+        |counts: [u32; DAYS]| counts[..counts.iter().rposition(|count| *count > 0).map_or(0, |at| at + 1)].to_vec();
+    let last_refusal = last_refusal.map(|refusal| refusal_out(node, Arc::unwrap_or_clone(refusal)));
+    let (helo, sender, connector, user, last_sent) = match (last_message, last_refusal.clone()) {
+        (Some(last), _) => (last.helo, last.sender, last.connector, last.user, rfc3339(last.at_ms)),
+        (None, Some(last)) => (last.helo, last.sender, last.connector, last.user, String::new()),
+        (None, None) => Default::default(),
+    };
+    v1::Device {
+        address: address.to_string(),
+        helo,
+        sender,
+        connector,
+        user,
+        first_seen: rfc3339(first_ms),
+        last_seen: rfc3339(last_ms),
+        last_sent,
+        last_refusal,
+        day,
+        sent: counts(sent),
+        refused: counts(refused),
+        uses: uses.collect(),
+        ..v1::Device::default()
+    }
+}
+
+/// Combines the records that nodes have of the same address. Times sort as text.
+pub(crate) fn merged(parts: impl Iterator<Item = v1::Device>) -> Vec<v1::Device> {
+    let mut all: HashMap<String, v1::Device> = HashMap::new();
+    for mut part in parts {
+        let known = match all.entry(part.address.clone()) {
+            Entry::Vacant(free) => {
+                free.insert(part);
+                continue;
+            }
+            Entry::Occupied(known) => known.into_mut(),
+        };
+        // The record with the newest message has the names.
+        if (&part.last_sent, &part.last_seen) > (&known.last_sent, &known.last_seen) {
+            std::mem::swap(known, &mut part);
+        }
+        let day = known.day.max(part.day);
+        let sum = |ours: &[u32], theirs: &[u32]| {
+            let both = on_days(ours, known.day, day).zip(on_days(theirs, part.day, day));
+            both.map(|(ours, theirs)| ours.saturating_add(theirs)).collect()
+        };
+        (known.sent, known.refused) = (sum(&known.sent, &part.sent), sum(&known.refused, &part.refused));
+        known.day = day;
+        known.first_seen = std::mem::take(&mut known.first_seen).min(part.first_seen);
+        known.last_seen = std::mem::take(&mut known.last_seen).max(part.last_seen);
+        for used in part.uses {
+            match known.uses.iter_mut().find(|known| known.connector == used.connector) {
+                Some(known) => {
+                    known.last_sent = std::mem::take(&mut known.last_sent).max(used.last_sent);
+                    known.last_outside = std::mem::take(&mut known.last_outside).max(used.last_outside);
+                }
+                None => known.uses.push(used),
+            }
+        }
+        let refusals = known.last_refusal.take().into_iter().chain(part.last_refusal);
+        known.last_refusal = refusals.max_by(|a, b| a.time.cmp(&b.time));
+    }
+    all.into_values().collect()
+}
+
+/// Counts that begin with the day `first`, as those of `day` and each of the days before.
+fn on_days(counts: &[u32], first: i32, day: i32) -> impl Iterator<Item = u32> {
+    let at = move |ago: usize| usize::try_from(i64::from(first) - i64::from(day) + ago as i64).ok();
+    (0..DAYS).map(move |ago| at(ago).and_then(|at| counts.get(at)).copied().unwrap_or(0))
+}
+
+/// A later message ends it, unless that only went to other recipients by the same connector.
+fn is_refused(device: &v1::Device, since: &str) -> bool {
+    device.last_refusal.as_ref().is_some_and(|refusal| {
+        let may_last =
+            !refusal.recipient.is_empty() && (&refusal.connector, &refusal.user) == (&device.connector, &device.user);
+        refusal.time.as_str() >= since && (refusal.time >= device.last_sent || may_last)
+    })
+}
+
+/// Whether a device has paused for twice its longest pause, and at least two days. After four weeks it counts as gone.
+fn is_silent(device: &v1::Device, now: Present) -> bool {
+    let days: Vec<usize> =
+        device.sent.iter().enumerate().filter(|(_, count)| **count > 0).map(|(ago, _)| ago).collect();
+    let longest = days.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(1) as i64;
+    let is_between = |last_sent: jiff::Timestamp| {
+        (2 * longest * DAY_MS..DAYS as i64 * DAY_MS).contains(&now.ms.saturating_sub(last_sent.as_millisecond()))
+    };
+    days.len() >= REGULAR_DAYS && device.last_sent.parse().is_ok_and(is_between)
+}
+
+/// The totals of `devices`, and those that the request asks for.
+fn page(
+    view: &StateView,
+    mut devices: Vec<v1::Device>,
+    request: &v1::ListDevicesRequest,
+    filter: &Filter,
+    now: Present,
+) -> v1::ListDevicesReply {
+    let totals = totals(&devices, now.day);
+    devices.retain(|device| filter.matches(device, now));
+    devices.retain(|device| match request.state.as_str() {
+        "refused" => device.is_refused,
+        "silent" => device.is_silent,
+        "new" => device.is_new,
+        _ => true,
+    });
+    let text = request.text.trim().to_lowercase();
+    if !text.is_empty() {
+        devices.retain(|device| {
+            let texts = [&device.address, &device.helo, &device.sender, &device.user, &note(view, device)];
+            let code = device.last_refusal.as_ref().and_then(|refusal| refusal.reply.split(' ').nth(1));
+            code == Some(&text) || texts.iter().any(|found| found.to_lowercase().contains(&text))
+        });
+    }
+    devices.sort_unstable_by(|a, b| (&b.last_seen, &a.address).cmp(&(&a.last_seen, &b.address)));
+    let matched = devices.len() as u64;
+    let devices = devices.into_iter().skip(request.skip as usize).take(limit(request.limit));
+    let devices = devices.map(|device| v1::Device { note: note(view, &device), ..device }).collect();
+    v1::ListDevicesReply { devices, matched, totals: Some(totals), ..Default::default() }
+}
+
+fn totals(devices: &[v1::Device], today: i32) -> v1::DeviceTotals {
+    let count = |is: fn(&v1::Device) -> bool| devices.iter().filter(|device| is(device)).count() as u64;
+    let mut totals = v1::DeviceTotals {
+        all: devices.len() as u64,
+        refused: count(|device| device.is_refused),
+        silent: count(|device| device.is_silent),
+        new: count(|device| device.is_new),
+        messages_by_day: vec![0; DAYS],
+        refusals_by_day: vec![0; DAYS],
+        devices_by_day: vec![0; DAYS],
+        today_by_connector: HashMap::new(),
+    };
+    for device in devices {
+        let days = on_days(&device.sent, device.day, today).zip(on_days(&device.refused, device.day, today));
+        for (ago, (sent, refused)) in days.enumerate() {
+            totals.messages_by_day[ago] += u64::from(sent);
+            totals.refusals_by_day[ago] += u64::from(refused);
+            totals.devices_by_day[ago] += u64::from(sent > 0);
+            if ago == 0 && sent > 0 {
+                *totals.today_by_connector.entry(device.connector.clone()).or_default() += 1;
+            }
+        }
+    }
+    totals
+}
+
+/// The note of the range by which a device gets its connector on port 25, or else that of its login.
+fn note(view: &StateView, device: &v1::Device) -> String {
+    let of_range = || {
+        let local = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), SMTP_PORT);
+        let found = view.table.find(local, device.address.parse().ok()?, 0)?;
+        let entry = view.state.allowlist.get(&found.connector.name)?.get(&found.range)?;
+        Some(entry.value.note.clone()).filter(|note| !note.is_empty())
+    };
+    let of_login = || Some(view.state.credentials.get(&device.user)?.value.note.clone());
+    of_range().or_else(|| of_login().filter(|_| !device.last_sent.is_empty())).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TODAY: i32 = 20_000;
+    const NOW: Present = Present { ms: TODAY as i64 * DAY_MS + DAY_MS / 2, day: TODAY, has_all_nodes: true };
+
+    /// A device that sent last `ago` days before now. `days` has an `x` for each day with a message, the last first.
+    fn sending(ago: i32, days: &str) -> v1::Device {
+        v1::Device {
+            address: "10.0.0.1".to_owned(),
+            day: TODAY - ago,
+            sent: days.chars().map(|day| u32::from(day == 'x')).collect(),
+            last_sent: rfc3339(NOW.ms - i64::from(ago) * DAY_MS),
+            ..v1::Device::default()
+        }
+    }
+
+    #[test]
+    fn silence_is_twice_the_longest_pause() {
+        for (ago, days, expected) in [
+            (1, "xxxxx", false),
+            (2, "xxxxx", true),
+            (9, "xxxx", false),
+            (5, "xxxxx..xxxxx", false),
+            (6, "xxxxx..xxxxx", true),
+            (28, "xxxxx", false),
+        ] {
+            assert_eq!(is_silent(&sending(ago, days), NOW), expected, "{ago} {days}");
+        }
+    }
+
+    #[test]
+    fn a_device_that_changed_its_node_is_not_silent() {
+        let parts = [sending(3, "xxxxx"), v1::Device { helo: "newest".to_owned(), ..sending(0, "xxx") }];
+        for parts in [parts.to_vec(), parts.iter().rev().cloned().collect()] {
+            let whole = &merged(parts.into_iter())[0];
+            assert_eq!((whole.helo.as_str(), &whole.sent[..9]), ("newest", &[1, 1, 1, 1, 1, 1, 1, 1, 0][..]));
+            assert!(!is_silent(whole, NOW));
+        }
+    }
+
+    #[test]
+    fn a_later_message_ends_a_refusal_unless_it_proves_nothing() {
+        for (time, recipient, connector, expected) in [
+            ("5", "", "default", true),
+            ("3", "", "default", false),
+            ("3", "a@partner.example", "default", true),
+            ("3", "a@partner.example", "printers", false),
+            ("1", "a@partner.example", "default", false),
+        ] {
+            let (time, recipient) = (time.to_owned(), recipient.to_owned());
+            let refusal = v1::Refusal { time, recipient, connector: "default".to_owned(), ..Default::default() };
+            let (last_sent, connector) = ("4".to_owned(), connector.to_owned());
+            let device = v1::Device { last_sent, connector, last_refusal: Some(refusal), ..Default::default() };
+            assert_eq!(is_refused(&device, "2"), expected, "{device:?}");
+        }
+    }
+}

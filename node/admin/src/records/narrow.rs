@@ -1,0 +1,166 @@
+//! `allowlist narrow`: finds the addresses that have sent through a range, in the device records of all nodes, and
+//! replaces the range by them. Nothing is changed while the records may lack a device.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use posthouse_policy::connector::{Principal, ReceiveConnector, RemoteIpRange, Right, effective_rights, quoted};
+use posthouse_policy::state::{AllowlistEntry, Change, ClusterState, StateView};
+use posthouse_proto::problem::{Exit, code};
+use posthouse_proto::v1;
+use posthouse_runtime::clock::rfc3339;
+use tonic::Status;
+
+use super::devices::{merged, of_each_node, time_ms};
+use crate::cluster::shared_addresses;
+use crate::context::Context;
+use crate::problem::{not_found, problem, reject, status};
+use crate::write::{Actor, write};
+
+const USE_UNKNOWN: &str = "PH-ALLOW-011";
+
+pub(crate) async fn narrow(
+    context: &Arc<Context>,
+    actor: &Actor,
+    request: v1::NarrowAllowlistEntryRequest,
+) -> Result<v1::NarrowAllowlistEntryReply, Status> {
+    let (view, name) = (context.view(), &request.connector);
+    let connector =
+        view.state.connectors.get(name).ok_or_else(|| not_found(code::CONNECTOR_NOT_FOUND, "connector", name))?;
+    let parsed = RemoteIpRange::parse(request.range.trim());
+    let range = parsed.map_err(|error| reject(code::RANGE_INVALID, "the range is not valid", error))?.range;
+    let Some(entry) = view.state.allowlist.get(name).and_then(|entries| entries.get(&range)) else {
+        let (message, fix) = (
+            format!("connector \"{name}\" has no range {range}"),
+            format!("posthousectl allowlist list {}", quoted(name)),
+        );
+        return Err(status(problem(Exit::NotFound, "PH-ALLOW-001", message, "a range is narrowed whole", &fix)));
+    };
+    let (connector, entry) = (&connector.value, &entry.value);
+    let since = rfc3339(time_ms(code::RANGE_INVALID, &request.since)?);
+    let expires_at_ms = match request.expires_at.as_deref() {
+        None => entry.expires_at_ms,
+        Some("") => None,
+        Some(at) => Some(time_ms(code::RANGE_INVALID, at)?),
+    };
+
+    let ((answers, mut unreachable), (shared, silent)) =
+        tokio::join!(of_each_node(context, Some(range)), shared_addresses(context));
+    unreachable.extend(silent);
+    if let Some(node) = unreachable.first() {
+        let (message, fix) = (
+            format!("{node} did not answer: {range} was not narrowed"),
+            "posthousectl cluster status, then repeat the command",
+        );
+        return Err(status(problem(
+            Exit::Unreachable,
+            USE_UNKNOWN,
+            message,
+            "each node has its own records of devices",
+            fix,
+        )));
+    }
+    let (known_since, cause) = known_since(&view.state, entry, &answers);
+    if since < known_since {
+        let message = format!("it is unknown which addresses used {range} before {known_since}");
+        let fix = format!(
+            "wait, or accept a shorter time: posthousectl allowlist narrow {} {range} --since {known_since} --dry-run",
+            quoted(name)
+        );
+        return Err(status(problem(Exit::No, USE_UNKNOWN, message, cause, &fix)));
+    }
+
+    let (mut found, mut kept) = (Vec::new(), Vec::new());
+    for device in merged(answers.into_iter().flat_map(|answer| answer.devices)) {
+        let used = device.uses.into_iter().find(|used| used.connector == *name && used.last_sent >= since);
+        let (Some(used), Ok(address)) = (used, device.address.parse::<IpAddr>()) else { continue };
+        let result = if !decides(&view, connector, &range, address) {
+            "moved"
+        } else if request.outside_only && used.last_outside < since {
+            "inside_only"
+        } else if shared.iter().any(|shared| shared.address == device.address) {
+            "shared"
+        } else {
+            kept.push(address);
+            "kept"
+        };
+        let v1::ConnectorUse { last_sent, last_outside, .. } = used;
+        let (helo, result) = (device.helo, result.to_owned());
+        found.push((address, v1::NarrowedAddress { address: device.address, helo, last_sent, last_outside, result }));
+    }
+    found.sort_unstable_by_key(|(address, _)| *address);
+    kept.sort_unstable();
+    if let Some((address, _)) = found.iter().find(|(_, found)| found.result == "shared" && !request.drop_shared) {
+        return Err(status(problem(
+            Exit::No,
+            "PH-ALLOW-012",
+            format!("{address} looks like many devices: {range} was not narrowed"),
+            "it has used many EHLO names and senders, like a load balancer or source NAT. Listing it would give its rights to every device behind it",
+            "let the balancer send PROXY headers, or those devices log in; to take their rights away, add --drop-shared",
+        )));
+    }
+
+    let change = Change::NarrowAllowlistEntry { connector: name.clone(), range, addresses: kept, expires_at_ms };
+    Ok(v1::NarrowAllowlistEntryReply {
+        write: Some(write(context, actor, request.options.clone(), change, Vec::new()).await?),
+        addresses: found.into_iter().map(|(_, found)| found).collect(),
+        consequences: consequences(&view.state, connector, &range),
+        expires_at: expires_at_ms.map(rfc3339).unwrap_or_default(),
+    })
+}
+
+/// The time from which every use of the entry is in the answers of the nodes, and why not earlier. Times sort as text.
+fn known_since(state: &ClusterState, entry: &AllowlistEntry, answers: &[v1::ListDevicesReply]) -> (String, String) {
+    let of_entry = (rfc3339(entry.created_at_ms), "the range was added then".to_owned());
+    let of_nodes = answers.iter().filter_map(|answer| answer.complete.as_ref()).map(|scope| {
+        (scope.since.clone(), format!("the records of {} are complete only since then", scope.since_node))
+    });
+    // The text of the audit log is part of the state, and stays as it is.
+    let removed = state.audit.values().rev().find(|record| record.what.starts_with("removed node "));
+    let of_removed =
+        removed.map(|record| (rfc3339(record.at_ms), "a node was removed then, with its records".to_owned()));
+    of_nodes.chain(of_removed).fold(of_entry, Ord::max)
+}
+
+/// Whether the address gets its connector by this range, and not by a narrower one.
+fn decides(view: &StateView, connector: &ReceiveConnector, range: &RemoteIpRange, address: IpAddr) -> bool {
+    let locals = connector.bindings.iter().map(|binding| SocketAddr::new(binding.addr, binding.port));
+    let mut found = locals.filter_map(|local| view.table.find(local, address, 0));
+    found.any(|found| found.connector.name == connector.name && found.range == *range)
+}
+
+/// What the addresses of `range` may do without it, for each port of the connector.
+fn consequences(state: &ClusterState, connector: &ReceiveConnector, range: &RemoteIpRange) -> Vec<String> {
+    let bindings = connector.bindings.iter().filter(|binding| binding.addr.is_ipv4() == range.first().is_ipv4());
+    let sentences = bindings.map(|binding| {
+        let others = state.connectors.values().map(|found| &found.value);
+        let wider = others.filter(|other| other.enabled && other.bindings.contains(binding)).filter_map(|other| {
+            let mut entries = state.allowlist.get(&other.name)?.clone();
+            entries.remove(range);
+            Some((entries.around(range)?.value.range.size(), other))
+        });
+        let then = match wider.min_by_key(|(size, _)| *size) {
+            Some((_, next)) => format!("get connector {}, where they {}", next.name, rights_in_words(next)),
+            None => "cannot connect".to_owned(),
+        };
+        format!(
+            "On port {}, the other addresses of {range} {} now; then they {then}.",
+            binding.port,
+            rights_in_words(connector)
+        )
+    });
+    sentences.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+fn rights_in_words(connector: &ReceiveConnector) -> &'static str {
+    if connector.relays_anonymously() {
+        "may send anywhere"
+    } else if effective_rights(connector, Principal::Anonymous).contains(Right::Submit) {
+        "may send to accepted domains only"
+    } else if connector.offers_auth(true) {
+        "must log in"
+    } else {
+        "may not send"
+    }
+}

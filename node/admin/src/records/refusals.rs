@@ -1,0 +1,83 @@
+//! Finds refusals of clients on all nodes.
+
+use std::sync::Arc;
+
+use posthouse_core::records::refusals::{Refusal, RefusalFilter};
+use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use tonic::{Request, Status};
+
+use super::sessions::source;
+use crate::context::Context;
+use crate::messages::queue::limit;
+use crate::messages::tracking::addresses;
+use crate::peers::ask;
+use crate::problem::internal;
+
+const DAY_MS: i64 = 24 * 3600 * 1000;
+
+/// The newest refusals of all nodes that match, newest first.
+pub(crate) async fn list(
+    context: &Arc<Context>,
+    request: v1::ListRefusalsRequest,
+) -> Result<v1::ListRefusalsReply, Status> {
+    let limit = limit(request.limit);
+    let (sender, recipient) = addresses(&request.sender, &request.recipient)?;
+    let filter = RefusalFilter {
+        sender,
+        recipient,
+        client: source(&request.client_ip)?.map(|range| (range.first(), range.last())),
+        session_id: request.session_id.trim_matches(['[', ']']).to_owned(),
+        user: request.user.clone(),
+        connector: request.connector.clone(),
+        since_ms: request.since_ms.unwrap_or_else(|| now_ms().saturating_sub(DAY_MS)),
+        until_ms: request.until_ms,
+        limit,
+    };
+    let others = async {
+        if request.this_node_only {
+            return (Vec::new(), Vec::new());
+        }
+        let asked = v1::ListRefusalsRequest { this_node_only: true, ..request.clone() };
+        ask(context, "", |mut client| {
+            let asked = asked.clone();
+            async move { client.list_refusals(Request::new(asked)).await }
+        })
+        .await
+    };
+    // Searches here and asks the other nodes at the same time.
+    let (here, (came, unreachable)) = tokio::join!(context.refusals.search(filter), others);
+    let here = here.map_err(|error| internal("the refusals cannot be read", error))?;
+    let mut refusals: Vec<_> = here.into_iter().map(|refusal| refusal_out(&context.node_name, refusal)).collect();
+    // A node of version 0.2.0 does not know these filters.
+    let (sender, recipient) = addresses(&request.sender, &request.recipient)?;
+    let others = came.into_iter().flat_map(|other| other.refusals);
+    refusals.extend(others.filter(|other| {
+        sender.as_ref().is_none_or(|wanted| wanted.means(&other.sender))
+            && recipient.as_ref().is_none_or(|wanted| wanted.means(&other.recipient))
+    }));
+    refusals.sort_by(|a, b| b.time.cmp(&a.time));
+    refusals.truncate(limit);
+    Ok(v1::ListRefusalsReply { refusals, unreachable })
+}
+
+pub(super) fn refusal_out(node: &str, refusal: Refusal) -> v1::Refusal {
+    v1::Refusal {
+        time: rfc3339(refusal.at_ms),
+        node: node.to_owned(),
+        kind: refusal.kind.as_str().to_owned(),
+        client_ip: refusal.source.to_string(),
+        session_id: refusal.session_id,
+        port: refusal.port.into(),
+        connector: refusal.connector,
+        front: refusal.front,
+        helo: refusal.helo,
+        user: refusal.user,
+        sender: refusal.sender,
+        recipient: refusal.recipient,
+        reply: refusal.reply,
+        cause: refusal.cause,
+        left_out: refusal.left_out,
+        is_tls: refusal.is_tls,
+    }
+}

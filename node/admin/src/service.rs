@@ -1,0 +1,890 @@
+//! The Admin service checks who may call and passes each request to the module that handles it. Requests become
+//! commands for the cluster (`write`); answers are read from the replicated state. What only one node knows (its queue,
+//! message tracking, sessions) is collected from all nodes.
+
+use std::sync::Arc;
+
+use posthouse_core::pki::{IdentityRole, PeerIdentity};
+use posthouse_core::rpc::peer;
+use posthouse_policy::state::{Change, MachineKind};
+use posthouse_proto::problem::{Exit, code};
+use posthouse_proto::v1;
+use posthouse_proto::v1::admin_server::{Admin, AdminServer};
+use posthouse_runtime::clock::now_ms;
+use tonic::transport::server::Router;
+use tonic::{Request, Response, Status};
+
+use super::context::{Context, ContextSlot};
+use super::convert;
+use super::problem::{problem, reject, status};
+use super::rights::{Right, authorize, bearer};
+use super::write::{Actor, write};
+
+#[derive(Clone)]
+pub struct AdminService {
+    slot: ContextSlot,
+}
+
+impl AdminService {
+    /// The service works once `slot` has a context. Until then every call fails and names the command to run first.
+    #[must_use]
+    pub fn new(slot: ContextSlot) -> Self {
+        Self { slot }
+    }
+
+    /// Mounts the service. As a function of this crate, it has the code of all calls compiled here and only once.
+    #[must_use]
+    pub fn add_to(self, router: Router) -> Router {
+        router.add_service(AdminServer::new(self))
+    }
+
+    /// Admits callers with this `right`.
+    fn open<T>(&self, request: &Request<T>, right: Right) -> Result<(Arc<Context>, Actor), Status> {
+        let context = self.slot.get().cloned().ok_or_else(|| {
+            reject(code::NO_CLUSTER, "this node is not in a cluster yet", "it has neither created nor joined one")
+        })?;
+        let actor = authorize(&context, request, right)?;
+        // Clients ask another member then.
+        if context.is_removed() && !matches!(peer(request).identity, PeerIdentity::Local { .. }) {
+            return Err(status(problem(
+                Exit::Other,
+                code::NO_CLUSTER,
+                format!("{} was removed from the cluster", context.node_name),
+                "it does not have the present configuration",
+                "connect to another node: --endpoint HOST:PORT",
+            )));
+        }
+        Ok((context, actor))
+    }
+}
+
+#[tonic::async_trait]
+impl Admin for AdminService {
+    async fn cluster_status(
+        &self,
+        request: Request<v1::ClusterStatusRequest>,
+    ) -> Result<Response<v1::ClusterStatusReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::cluster::status_with_risks(&context).await))
+    }
+
+    async fn create_join_token(
+        &self,
+        request: Request<v1::CreateJoinTokenRequest>,
+    ) -> Result<Response<v1::CreateJoinTokenReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::cluster::create_join_token(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_join_tokens(
+        &self,
+        request: Request<v1::ListRequest>,
+    ) -> Result<Response<v1::ListJoinTokensReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::cluster::list_join_tokens(&context)))
+    }
+
+    async fn revoke_join_token(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let v1::NameRequest { name, options } = request.into_inner();
+        let change = Change::RevokeJoinToken { id: name };
+        Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
+    }
+
+    async fn set_node_state(
+        &self,
+        request: Request<v1::SetNodeStateRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::cluster::set_node_state(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_nodes(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListNodesReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        let reply = super::cluster::status(&context).await;
+        let unreachable = reply.members.iter().filter(|member| !member.reachable).map(|member| member.name.clone());
+        let unreachable = unreachable.collect();
+        Ok(Response::new(v1::ListNodesReply { nodes: reply.members, unreachable }))
+    }
+
+    async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::cluster::members::remove(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn set_node(&self, request: Request<v1::SetNodeRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::cluster::members::set(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn finish_upgrade(
+        &self,
+        request: Request<v1::FinishUpgradeRequest>,
+    ) -> Result<Response<v1::FinishUpgradeReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::cluster::upgrade::finish(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn rotate_authority(
+        &self,
+        request: Request<v1::RotateAuthorityRequest>,
+    ) -> Result<Response<v1::RotateAuthorityReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::cluster::authority::rotate(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn renew_certificate(
+        &self,
+        request: Request<v1::RenewCertificateRequest>,
+    ) -> Result<Response<v1::RenewCertificateReply>, Status> {
+        let (context, actor) = self.open(&request, Right::View)?;
+        let (peer, certificate_pem) = (peer(&request), &request.get_ref().certificate_pem);
+        let (chain_pem, ca_pem) =
+            super::cluster::authority::renew(&context, &peer, certificate_pem, IdentityRole::Admin, &actor.who)?;
+        Ok(Response::new(v1::RenewCertificateReply { chain_pem, ca_pem }))
+    }
+
+    async fn add_data_key(
+        &self,
+        request: Request<v1::AddDataKeyRequest>,
+    ) -> Result<Response<v1::AddDataKeyReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        if !actor.is_member {
+            return Err(reject("PH-AUTH-001", "not permitted", "only members give each other data keys"));
+        }
+        super::cluster::authority::add_data_key(&context, request.get_ref()).await?;
+        Ok(Response::new(v1::AddDataKeyReply {}))
+    }
+
+    async fn create_backup(
+        &self,
+        request: Request<v1::CreateBackupRequest>,
+    ) -> Result<Response<v1::CreateBackupReply>, Status> {
+        let (context, _) = self.open(&request, Right::Administer)?;
+        super::cluster::backup::create(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn put_administrator(
+        &self,
+        request: Request<v1::PutAdministratorRequest>,
+    ) -> Result<Response<v1::PutAdministratorReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::cluster::administrators::put(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn create_console_link(
+        &self,
+        request: Request<v1::CreateConsoleLinkRequest>,
+    ) -> Result<Response<v1::CreateConsoleLinkReply>, Status> {
+        let (context, actor) = self.open(&request, Right::View)?;
+        let is_local = matches!(peer(&request).identity, PeerIdentity::Local { .. }) && bearer(&request).is_none();
+        super::console::links::create(&context, &actor, is_local, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn delete_administrator(
+        &self,
+        request: Request<v1::NameRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let v1::NameRequest { name, options } = request.into_inner();
+        let change = Change::DeleteAdministrator { name };
+        Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
+    }
+
+    async fn list_administrators(
+        &self,
+        request: Request<v1::ListRequest>,
+    ) -> Result<Response<v1::ListAdministratorsReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::cluster::administrators::list(&context)))
+    }
+
+    async fn put_connector(
+        &self,
+        request: Request<v1::PutConnectorRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::connector::put(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn delete_connector(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let v1::NameRequest { name, options } = request.into_inner();
+        let change = Change::DeleteConnector { name };
+        Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
+    }
+
+    async fn list_connectors(
+        &self,
+        request: Request<v1::ListRequest>,
+    ) -> Result<Response<v1::ListConnectorsReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::config::connector::list(&context, request.get_ref()).await))
+    }
+
+    async fn add_allowlist_entries(
+        &self,
+        request: Request<v1::AddAllowlistEntriesRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Help)?;
+        actor.needs(Right::to_add(&context.view(), request.get_ref()))?;
+        super::config::allowlist::add(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn remove_allowlist_entries(
+        &self,
+        request: Request<v1::RemoveAllowlistEntriesRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::config::allowlist::remove(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_allowlist_entries(
+        &self,
+        request: Request<v1::ListAllowlistEntriesRequest>,
+    ) -> Result<Response<v1::ListAllowlistEntriesReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        let request = request.into_inner();
+        let mut reply = super::config::allowlist::list(&context.view(), &request)?;
+        if request.with_usage {
+            reply.usage =
+                Some(super::records::usage::of_entries(&context, &mut reply.entries, &request.without).await?);
+        }
+        Ok(Response::new(reply))
+    }
+
+    async fn narrow_allowlist_entry(
+        &self,
+        request: Request<v1::NarrowAllowlistEntryRequest>,
+    ) -> Result<Response<v1::NarrowAllowlistEntryReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::records::narrow::narrow(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn lint_allowlist(
+        &self,
+        request: Request<v1::LintAllowlistRequest>,
+    ) -> Result<Response<v1::LintAllowlistReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::config::allowlist::lint(&context, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn connector_overlaps(
+        &self,
+        request: Request<v1::ConnectorOverlapsRequest>,
+    ) -> Result<Response<v1::ConnectorOverlapsReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::config::allowlist::overlaps(&context.view())))
+    }
+
+    async fn put_domain(&self, request: Request<v1::PutDomainRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::domain::put(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn delete_domain(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::domain::delete(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_domains(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListDomainsReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        let view = context.view();
+        let domains = view.state.domains.values().map(convert::domain_out).collect();
+        Ok(Response::new(v1::ListDomainsReply { domains, revision: view.revision }))
+    }
+
+    async fn put_route(&self, request: Request<v1::PutRouteRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::route::put(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn delete_route(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let v1::NameRequest { name, options } = request.into_inner();
+        let change = Change::DeleteRoute { name };
+        Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
+    }
+
+    async fn list_routes(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListRoutesReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        let view = context.view();
+        let routes = view.state.routes.values().map(super::config::route::route_out).collect();
+        Ok(Response::new(v1::ListRoutesReply { routes, revision: view.revision }))
+    }
+
+    async fn test_route(&self, request: Request<v1::TestRouteRequest>) -> Result<Response<v1::TestRouteReply>, Status> {
+        let (context, _) = self.open(&request, Right::operate_if(request.get_ref().connect))?;
+        Ok(Response::new(super::config::route::test(&context, request.into_inner()).await?))
+    }
+
+    async fn list_learned_refusals(
+        &self,
+        request: Request<v1::ListLearnedRefusalsRequest>,
+    ) -> Result<Response<v1::ListLearnedRefusalsReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::messages::learned::list(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn forget_learned_refusals(
+        &self,
+        request: Request<v1::ForgetLearnedRefusalsRequest>,
+    ) -> Result<Response<v1::ForgetLearnedRefusalsReply>, Status> {
+        let (context, _) = self.open(&request, Right::Operate)?;
+        super::messages::learned::forget(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn add_dkim_key(
+        &self,
+        request: Request<v1::AddDkimKeyRequest>,
+    ) -> Result<Response<v1::AddDkimKeyReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::dkim::add(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn finish_dkim_rotation(
+        &self,
+        request: Request<v1::FinishDkimRotationRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::dkim::finish_rotation(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn delete_dkim_key(
+        &self,
+        request: Request<v1::DeleteDkimKeyRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::dkim::delete(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_dkim_keys(
+        &self,
+        request: Request<v1::ListRequest>,
+    ) -> Result<Response<v1::ListDkimKeysReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        let view = context.view();
+        Ok(Response::new(super::config::dkim::list(&view.state, view.revision)))
+    }
+
+    async fn check_dkim_keys(
+        &self,
+        request: Request<v1::CheckDkimKeysRequest>,
+    ) -> Result<Response<v1::CheckDkimKeysReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::config::dkim::check(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn put_credential(
+        &self,
+        request: Request<v1::PutCredentialRequest>,
+    ) -> Result<Response<v1::PutCredentialReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::credential::put(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn create_credentials(
+        &self,
+        request: Request<v1::CreateCredentialsRequest>,
+    ) -> Result<Response<v1::CreateCredentialsReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::credential::create_all(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn test_credential(
+        &self,
+        request: Request<v1::TestCredentialRequest>,
+    ) -> Result<Response<v1::TestCredentialReply>, Status> {
+        let (context, _) = self.open(&request, Right::Operate)?;
+        super::config::credential::test(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn delete_credential(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let v1::NameRequest { name, options } = request.into_inner();
+        let change = Change::DeleteCredential { user: name.trim().to_lowercase() };
+        Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
+    }
+
+    async fn list_credentials(
+        &self,
+        request: Request<v1::ListRequest>,
+    ) -> Result<Response<v1::ListCredentialsReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        let (view, now_ms) = (context.view(), now_ms());
+        let credentials = view.state.credentials.values().map(|found| convert::credential_out(found, now_ms));
+        let mut credentials: Vec<v1::Credential> = credentials.collect();
+        let usage = match request.get_ref().with_usage {
+            true => Some(super::records::usage::of_credentials(&context, &mut credentials).await),
+            false => None,
+        };
+        Ok(Response::new(v1::ListCredentialsReply { credentials, revision: view.revision, usage }))
+    }
+
+    async fn put_address_rules(
+        &self,
+        request: Request<v1::PutAddressRulesRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::address_maps::put(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_address_rules(
+        &self,
+        request: Request<v1::ListAddressRulesRequest>,
+    ) -> Result<Response<v1::ListAddressRulesReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::config::address_maps::list(&context.view(), request.get_ref()).map(Response::new)
+    }
+
+    async fn list_quotas(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListQuotasReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::status::quotas::list(&context)))
+    }
+
+    async fn reset_quota(
+        &self,
+        request: Request<v1::ResetQuotaRequest>,
+    ) -> Result<Response<v1::ResetQuotaReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::status::quotas::reset(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn put_alert(&self, request: Request<v1::PutAlertRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::alerts::put(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn delete_alert(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let v1::NameRequest { name, options } = request.into_inner();
+        Ok(Response::new(write(&context, &actor, options, Change::DeleteAlert { name }, vec![]).await?))
+    }
+
+    async fn list_alerts(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListAlertsReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::alerts::list(&context.view())))
+    }
+
+    async fn test_alert(&self, request: Request<v1::TestRequest>) -> Result<Response<v1::TestReply>, Status> {
+        let (context, _) = self.open(&request, Right::Operate)?;
+        super::alerts::test(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn put_directory(
+        &self,
+        request: Request<v1::PutDirectoryRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::directory::put(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn delete_directory(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let v1::NameRequest { name, options } = request.into_inner();
+        Ok(Response::new(write(&context, &actor, options, Change::DeleteDirectory { name }, vec![]).await?))
+    }
+
+    async fn list_directories(
+        &self,
+        request: Request<v1::ListRequest>,
+    ) -> Result<Response<v1::ListDirectoriesReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::config::directory::list(&context.view())))
+    }
+
+    async fn test_directory(&self, request: Request<v1::TestRequest>) -> Result<Response<v1::TestReply>, Status> {
+        let (context, _) = self.open(&request, Right::Operate)?;
+        super::config::directory::test(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_directory_accounts(
+        &self,
+        request: Request<v1::DirectoryAccountsRequest>,
+    ) -> Result<Response<v1::ListDirectoryAccountsReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::config::directory::accounts(&context.view(), &request.get_ref().directory).map(Response::new)
+    }
+
+    async fn forget_directory_accounts(
+        &self,
+        request: Request<v1::DirectoryAccountsRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::config::directory::forget(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn allow_again(&self, request: Request<v1::AllowAgainRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let v1::AllowAgainRequest { name, is_front, options } = request.into_inner();
+        let change = Change::AllowAgain { kind: if is_front { MachineKind::Front } else { MachineKind::Node }, name };
+        Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
+    }
+
+    async fn list_certificates(
+        &self,
+        request: Request<v1::ListRequest>,
+    ) -> Result<Response<v1::ListCertificatesReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::config::tls::list(&context.view())))
+    }
+
+    async fn import_certificate(
+        &self,
+        request: Request<v1::ImportCertificateRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Await)?;
+        actor.may_import(&context.view().state, &request.get_ref().name)?;
+        super::config::tls::import(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn issue_certificate(
+        &self,
+        request: Request<v1::IssueCertificateRequest>,
+    ) -> Result<Response<v1::IssueCertificateReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::tls::issue(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn delete_certificate(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let v1::NameRequest { name, options } = request.into_inner();
+        let change = Change::DeleteCertificate { name };
+        Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
+    }
+
+    async fn put_client_authorities(
+        &self,
+        request: Request<v1::PutClientAuthoritiesRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::config::tls::put_client_authorities(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_failed_handshakes(
+        &self,
+        request: Request<v1::ListFailedHandshakesRequest>,
+    ) -> Result<Response<v1::ListFailedHandshakesReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::config::tls::failed_handshakes(&context, request.into_inner()).await))
+    }
+
+    async fn list_fronts(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListFrontsReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(v1::ListFrontsReply {
+            fronts: super::cluster::fronts::list(&context.view(), &context.fronts),
+        }))
+    }
+
+    async fn set_front_state(
+        &self,
+        request: Request<v1::SetFrontStateRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::cluster::fronts::set_state(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn rotate_front_key(
+        &self,
+        request: Request<v1::RotateFrontKeyRequest>,
+    ) -> Result<Response<v1::RotateFrontKeyReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::cluster::fronts::rotate_key(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn set_node_weight(
+        &self,
+        request: Request<v1::SetNodeWeightRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        let v1::SetNodeWeightRequest { node, weight, options } = request.into_inner();
+        let change = Change::SetMemberWeight { name: node, weight };
+        Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
+    }
+
+    async fn remove_front(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let v1::NameRequest { name, options } = request.into_inner();
+        let change = Change::RemoveFront { name };
+        Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
+    }
+
+    async fn list_settings(
+        &self,
+        request: Request<v1::ListRequest>,
+    ) -> Result<Response<v1::ListSettingsReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(convert::settings_out(&context.view().state.settings)))
+    }
+
+    async fn set_settings(&self, request: Request<v1::SetSettingsRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let warnings = super::status::address_names::change_warnings(&context.view().state, &request.get_ref().values);
+        super::config::settings::set(&context, &actor, request.into_inner(), warnings).await.map(Response::new)
+    }
+
+    async fn await_revision(
+        &self,
+        request: Request<v1::AwaitRevisionRequest>,
+    ) -> Result<Response<v1::AwaitRevisionReply>, Status> {
+        let (context, _) = self.open(&request, Right::Await)?;
+        Ok(Response::new(super::peers::await_revision(&context, request.get_ref()).await))
+    }
+
+    async fn explain_ip(&self, request: Request<v1::ExplainIpRequest>) -> Result<Response<v1::ExplainIpReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::messages::learned::explain(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn queue_summary(
+        &self,
+        request: Request<v1::QueueRequest>,
+    ) -> Result<Response<v1::QueueSummaryReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::messages::queue::summary(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn queue_list(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueListReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::messages::queue::list(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn queue_retry(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
+        let (context, actor) = self.open(&request, Right::to_retry(request.get_ref()))?;
+        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Retry)
+            .await
+            .map(Response::new)
+    }
+
+    async fn queue_shape(
+        &self,
+        request: Request<v1::QueueShapeRequest>,
+    ) -> Result<Response<v1::QueueShapeReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::messages::queue_view::shape(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn queue_show(&self, request: Request<v1::QueueShowRequest>) -> Result<Response<v1::QueueShowReply>, Status> {
+        let (context, actor) = self.open(&request, Right::View)?;
+        let mut reply = super::messages::queue_view::show(&context, request.into_inner()).await?;
+        if actor.right < Right::for_subjects(&context.view().state) {
+            (reply.subject, reply.header) = Default::default();
+        }
+        Ok(Response::new(reply))
+    }
+
+    type QueueReadStream = super::messages::queue_export::Parts;
+
+    async fn queue_read(
+        &self,
+        request: Request<v1::QueueReadRequest>,
+    ) -> Result<Response<Self::QueueReadStream>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::messages::queue_export::read(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn queue_bounce(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Bounce)
+            .await
+            .map(Response::new)
+    }
+
+    async fn queue_redirect(
+        &self,
+        request: Request<v1::QueueRequest>,
+    ) -> Result<Response<v1::QueueChangeReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Redirect)
+            .await
+            .map(Response::new)
+    }
+
+    async fn queue_quarantine(
+        &self,
+        request: Request<v1::QuarantineRequest>,
+    ) -> Result<Response<v1::QuarantineReply>, Status> {
+        let (context, actor) = self.open(&request, Right::operate_if(!request.get_ref().verb.is_empty()))?;
+        super::messages::quarantine::decide(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn add_queue_rule(
+        &self,
+        request: Request<v1::AddQueueRuleRequest>,
+    ) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::messages::queue_rules::add(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn cancel_queue_rule(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::messages::queue_rules::cancel(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_queue_rules(
+        &self,
+        request: Request<v1::ListRequest>,
+    ) -> Result<Response<v1::ListQueueRulesReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::messages::queue_rules::list(&context.view())))
+    }
+
+    async fn queue_hold(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Hold)
+            .await
+            .map(Response::new)
+    }
+
+    async fn queue_release(
+        &self,
+        request: Request<v1::QueueRequest>,
+    ) -> Result<Response<v1::QueueChangeReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Release)
+            .await
+            .map(Response::new)
+    }
+
+    async fn queue_delete(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Delete)
+            .await
+            .map(Response::new)
+    }
+
+    async fn list_leniencies(
+        &self,
+        request: Request<v1::ListLenienciesRequest>,
+    ) -> Result<Response<v1::ListLenienciesReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::records::usage::leniencies(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn read_log(&self, request: Request<v1::ReadLogRequest>) -> Result<Response<v1::ReadLogReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::records::log::read(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn read_usage(&self, request: Request<v1::ReadUsageRequest>) -> Result<Response<v1::ReadUsageReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::records::usage::read(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    type LogSessionStream = super::records::dialogue::Lines;
+
+    async fn log_session(
+        &self,
+        request: Request<v1::LogSessionRequest>,
+    ) -> Result<Response<Self::LogSessionStream>, Status> {
+        let (context, _) = self.open(&request, Right::Operate)?;
+        super::records::dialogue::listen(&context, request.into_inner()).map(Response::new)
+    }
+
+    async fn read_sessions(
+        &self,
+        request: Request<v1::ReadSessionsRequest>,
+    ) -> Result<Response<v1::ReadSessionsReply>, Status> {
+        let (context, _) = self.open(&request, Right::Operate)?;
+        super::records::dialogue::read(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn session_list(
+        &self,
+        request: Request<v1::SessionRequest>,
+    ) -> Result<Response<v1::SessionListReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::records::sessions::list(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn session_kill(
+        &self,
+        request: Request<v1::SessionRequest>,
+    ) -> Result<Response<v1::SessionKillReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::records::sessions::kill(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_refusals(
+        &self,
+        request: Request<v1::ListRefusalsRequest>,
+    ) -> Result<Response<v1::ListRefusalsReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::records::refusals::list(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_devices(
+        &self,
+        request: Request<v1::ListDevicesRequest>,
+    ) -> Result<Response<v1::ListDevicesReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::records::devices::list(&context, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn message_trace(
+        &self,
+        request: Request<v1::MessageTraceRequest>,
+    ) -> Result<Response<v1::MessageTraceReply>, Status> {
+        let (context, actor) = self.open(&request, Right::View)?;
+        super::messages::tracking::trace(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn message_export(
+        &self,
+        request: Request<v1::MessageExportRequest>,
+    ) -> Result<Response<v1::MessageExportReply>, Status> {
+        let (context, actor) = self.open(&request, Right::View)?;
+        super::messages::tracking::export(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn message_resend(
+        &self,
+        request: Request<v1::MessageResendRequest>,
+    ) -> Result<Response<v1::QueueChangeReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::messages::resend::resend(&context, &actor, request.into_inner(), false).await.map(Response::new)
+    }
+
+    async fn message_purge(
+        &self,
+        request: Request<v1::MessageResendRequest>,
+    ) -> Result<Response<v1::QueueChangeReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Operate)?;
+        super::messages::resend::resend(&context, &actor, request.into_inner(), true).await.map(Response::new)
+    }
+
+    async fn list_audit(&self, request: Request<v1::ListAuditRequest>) -> Result<Response<v1::ListAuditReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        Ok(Response::new(super::config::history::list(&context.view().state, request.get_ref())))
+    }
+
+    async fn history_diff(
+        &self,
+        request: Request<v1::HistoryDiffRequest>,
+    ) -> Result<Response<v1::HistoryDiffReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::config::history::diff(&context.view(), request.get_ref()).map(Response::new)
+    }
+
+    async fn rollback(&self, request: Request<v1::RollbackRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let v1::RollbackRequest { to, object, options } = request.into_inner();
+        let object = (!object.is_empty()).then_some(object);
+        let change = Change::Rollback { to, object };
+        Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
+    }
+
+    async fn undo(&self, request: Request<v1::UndoRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Help)?;
+        super::config::history::undo(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn change_configuration(
+        &self,
+        request: Request<v1::ChangeConfigurationRequest>,
+    ) -> Result<Response<v1::ChangeConfigurationReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Help)?;
+        actor.needs(super::config::changes::right_for(&context.view(), request.get_ref()))?;
+        super::config::changes::change(&context, actor, request.into_inner()).await.map(Response::new)
+    }
+}

@@ -1,0 +1,136 @@
+//! Warns of virtual addresses that the certificates lack. Clients that are configured with such an address, and check
+//! the certificate, refuse the connection.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use posthouse_core::pki::is_issued_by;
+use posthouse_core::tls::{Wanted, certificate_without_sni};
+use posthouse_policy::state::ClusterState;
+use posthouse_proto::v1::SettingValue;
+
+/// The setting that lists them.
+const SETTING: &str = "virtual_addresses";
+
+/// A certificate that clients of an address get, and that is not for this address.
+struct Lacking {
+    certificate: String,
+    address: IpAddr,
+    /// Whether the cluster can issue it again.
+    own_ca: bool,
+}
+
+/// Warnings for `status`: certificates of the cluster's own CA, because one command adds the address. Other CAs rarely
+/// sign addresses, and then clients use the name.
+pub(crate) fn status_warnings(state: &ClusterState) -> Vec<String> {
+    lacking(state, &state.settings.virtual_addresses).iter().filter(|lacking| lacking.own_ca).map(words).collect()
+}
+
+/// Warnings for a change of settings that adds virtual addresses.
+pub(crate) fn change_warnings(state: &ClusterState, values: &[SettingValue]) -> Vec<String> {
+    let texts = values.iter().filter(|one| one.key == SETTING).filter_map(|one| one.value.as_deref());
+    let addresses = texts.flat_map(|text| text.split(',')).filter_map(|text| text.trim().parse::<IpAddr>().ok());
+    let added: Vec<IpAddr> = addresses.filter(|address| !state.settings.virtual_addresses.contains(address)).collect();
+    lacking(state, &added).iter().map(words).collect()
+}
+
+fn lacking(state: &ClusterState, addresses: &[IpAddr]) -> Vec<Lacking> {
+    let connectors = state.connectors.values().map(|found| &found.value);
+    let used = connectors.filter(|connector| connector.enabled && connector.offers_tls()).filter_map(|connector| {
+        let (certificate, fqdn) = (connector.tls_certificate_name.as_deref(), connector.fqdn.as_deref());
+        certificate_without_sni(state, Wanted { certificate, fqdn, client_certificates: false })
+    });
+    let used: BTreeSet<String> = used.map(|certificate| certificate.name.clone()).collect();
+    let ca_pem = state.facts.as_ref().map(|facts| facts.ca_pem.as_str()).unwrap_or_default();
+    let mut lacking = Vec::new();
+    for certificate in used.iter().filter_map(|name| state.certificates.get(name)).map(|found| &found.value) {
+        let names: BTreeSet<IpAddr> = certificate.names.iter().filter_map(|name| name.parse().ok()).collect();
+        lacking.extend(addresses.iter().filter(|address| !names.contains(address)).map(|address| Lacking {
+            certificate: certificate.name.clone(),
+            address: *address,
+            own_ca: is_issued_by(&certificate.chain_pem, ca_pem),
+        }));
+    }
+    lacking
+}
+
+fn words(lacking: &Lacking) -> String {
+    let Lacking { certificate, address, own_ca } = lacking;
+    let problem =
+        format!("certificate \"{certificate}\" is not for {address}, so clients that use this address refuse it");
+    if *own_ca {
+        format!("{problem}   posthousectl tls issue {certificate}")
+    } else {
+        format!(
+            "{problem}: give them one of its names, import a certificate with the address, or turn TLS off for them \
+             (posthousectl connector create NAME --like CONNECTOR --from ADDRESS --tls off)"
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::sync::Arc;
+
+    use posthouse_core::pki::{Authority, DataKey};
+    use posthouse_core::tls::issue_certificate;
+    use posthouse_policy::connector::ReceiveConnector;
+    use posthouse_policy::state::{ClusterFacts, SealedSecret, Versioned};
+    use time::OffsetDateTime;
+
+    use super::*;
+
+    /// A cluster whose certificate is for 10.20.0.25, and which is signed by its own CA or by another.
+    fn state(own_ca: bool) -> ClusterState {
+        let now = OffsetDateTime::now_utc();
+        let ((ours, _), (other, _)) =
+            (Authority::create("ours", "id", now).unwrap(), Authority::create("other", "id", now).unwrap());
+        let names = ["smtp.corp.example".to_owned(), "10.20.0.25".to_owned()];
+        let signer = if own_ca { &ours } else { &other };
+        let certificate = issue_certificate(
+            signer,
+            &DataKey::generate(),
+            "default",
+            &names,
+            posthouse_core::pki::KeyType::Ecdsa,
+            now,
+        )
+        .unwrap();
+        let facts = ClusterFacts {
+            name: "test".to_owned(),
+            id: "id".to_owned(),
+            ca_pem: ours.ca_pem().to_owned(),
+            sealed_ca_key: SealedSecret(String::new()),
+            next_node_id: 1,
+            created_at_ms: 0,
+            level: 2,
+            generation: 0,
+            next_ca_key: None,
+            ca_bridge: String::new(),
+            removed: Vec::new(),
+        };
+        let mut state = ClusterState { facts: Some(Arc::new(facts)), ..ClusterState::default() };
+        let certificate = Versioned { revision: 1, value: Arc::new(certificate) };
+        Arc::make_mut(&mut state.certificates).insert("default".to_owned(), certificate);
+        let connector = Versioned { revision: 1, value: Arc::new(ReceiveConnector::default_submission()) };
+        Arc::make_mut(&mut state.connectors).insert("submission".to_owned(), connector);
+        state
+    }
+
+    #[test]
+    fn an_address_that_the_certificate_lacks_is_reported() {
+        let set = |value: &str| [SettingValue { key: SETTING.to_owned(), value: Some(value.to_owned()) }];
+        for own_ca in [true, false] {
+            let mut state = state(own_ca);
+            assert!(change_warnings(&state, &set("10.20.0.25")).is_empty());
+            let warnings = change_warnings(&state, &set("10.20.0.25, fd00::25"));
+            assert!(warnings.len() == 1 && warnings[0].contains("not for fd00::25"), "{warnings:?}");
+            let fix = if own_ca { "posthousectl tls issue default" } else { "--tls off" };
+            assert!(warnings[0].contains(fix), "{warnings:?}");
+            Arc::make_mut(&mut state.settings).virtual_addresses = vec!["10.20.0.26".parse().unwrap()];
+            assert_eq!(status_warnings(&state).len(), usize::from(own_ca));
+            assert!(change_warnings(&state, &set("10.20.0.26")).is_empty(), "it was there before");
+        }
+    }
+}

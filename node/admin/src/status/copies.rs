@@ -1,0 +1,414 @@
+//! Second copies of messages, for administrators: which messages have one copy and why, what waits for a lost node,
+//! takeovers, and the queue of a drained node that moves to another one.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use posthouse_core::shadow::{Leftovers, SINGLE_MESSAGES, ShadowStatus};
+use posthouse_policy::shadow::{has_delivery_lease, wants_copies};
+use posthouse_policy::state::{Change, ClusterState, Member, MemberState};
+use posthouse_proto::problem::code;
+use posthouse_proto::v1;
+use posthouse_runtime::tick::tick;
+use posthouse_storage::spool::{MessageId, SpoolError};
+use tokio::time::Instant;
+use tonic::Status;
+
+use super::risks::{self, MailRisk, RiskKind, START_NODE, Survey, wait};
+use crate::cluster::handed_over::has_handed_over;
+use crate::cluster::member_statuses;
+use crate::context::Context;
+use crate::problem::reject;
+use crate::write::{Actor, write};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// One copy for a shorter time, as when the other node restarts, is not reported.
+const SINGLE_SECS_MAX: u64 = 10;
+/// The same while the node has no messages.
+const EMPTY_SECS_MAX: u64 = 60;
+/// Up to this number messages with one copy are counted. Beyond it the whole queue counts.
+const COUNTED_MAX: usize = 20_000;
+const PAGE_ENTRIES: usize = 1_000;
+const COUNT_INTERVAL: Duration = Duration::from_secs(5);
+/// Pause after a count, as a multiple of its duration: it reads every record.
+const COUNT_PAUSE: u32 = 200;
+/// Messages beyond repair that `status` names; the others are counted.
+const NAMED_MAX: usize = 5;
+
+/// What this node knows of second copies. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct CopyReport(Arc<Mutex<v1::CopyStatus>>);
+
+impl CopyReport {
+    #[must_use]
+    pub fn latest(&self) -> v1::CopyStatus {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// Keeps `report` up to date, and moves this node's queue while an administrator wants it. Runs until the scope ends.
+pub async fn watch_copies(context: Arc<Context>, report: CopyReport) {
+    let mut since: Option<Instant> = None;
+    let mut count_at = Instant::now();
+    let mut latest = v1::CopyStatus::default();
+    loop {
+        let (view, raft) = (context.view(), context.raft.status());
+        let own = view.state.members.get(&context.node_id);
+        context.shadows.hand_over(own.is_some_and(|found| found.value.moves_queue()));
+
+        let is_voter = raft.voters.contains(&context.node_id);
+        let has_quorum = has_delivery_lease(context.raft.state_age().confirmed_ago, is_voter, raft.voters.len());
+        let cause = single_cause(&view.state, context.shadows.status(), has_quorum);
+        latest.awaiting_quorum = if has_quorum { 0 } else { context.queue.count_awaiting_lease() };
+        since = cause.map(|_| since.unwrap_or_else(Instant::now));
+        latest.single_secs = since.map_or(0, |since| since.elapsed().as_secs());
+        cause.unwrap_or_default().clone_into(&mut latest.cause);
+        if cause.is_none() {
+            latest.single = 0;
+        }
+        let (Leftovers { unclaimed, damaged, beyond_repair, .. }, is_current) = context.shadows.leftovers();
+        (latest.unclaimed, latest.damaged, latest.is_asking) = (unclaimed, damaged, !is_current);
+        latest.beyond_repair_count = beyond_repair.len() as u64;
+        latest.beyond_repair = beyond_repair.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+        if Instant::now() >= count_at {
+            let began = Instant::now();
+            if let Err(error) = count(&context, cause.is_some(), &mut latest).await {
+                tracing::debug!(%error, "the copies of messages could not be counted");
+            }
+            count_at = Instant::now() + COUNT_INTERVAL.max(began.elapsed() * COUNT_PAUSE);
+        }
+        #[expect(clippy::cast_precision_loss, reason = "a gauge of some millions at most")]
+        metrics::gauge!(SINGLE_MESSAGES).set(latest.single as f64);
+        latest.clone_into(&mut report.0.lock().unwrap_or_else(PoisonError::into_inner));
+        tick(INTERVAL).await;
+    }
+}
+
+async fn count(context: &Context, has_single: bool, latest: &mut v1::CopyStatus) -> Result<(), SpoolError> {
+    if has_single {
+        latest.single = count_single(context).await?;
+    }
+    latest.kept.clear();
+    if context.shadows.status().copies > 0 {
+        let kept = context.spool.copies().count().await?;
+        let kept = kept.into_iter().filter(|(owner, _)| owner.node_id != context.node_id);
+        let kept =
+            kept.map(|(owner, (messages, _))| v1::KeptCopies { node: owner.node_id, epoch: owner.epoch, messages });
+        latest.kept = kept.collect();
+    }
+    Ok(())
+}
+
+/// How many messages should have a second copy.
+async fn count_single(context: &Context) -> Result<u64, SpoolError> {
+    let (mut after, mut counted) = (MessageId(0), 0);
+    while counted < COUNTED_MAX {
+        let page = context.spool.copies().list_own(after, MessageId(u64::MAX), PAGE_ENTRIES).await?;
+        counted += page.len();
+        match page.last() {
+            Some(last) if page.len() >= PAGE_ENTRIES => after = last.id,
+            _ => return Ok(counted as u64),
+        }
+    }
+    Ok(context.queue.len() as u64)
+}
+
+/// Why messages of this node may have one copy. `None`: another node has all that it should have.
+fn single_cause(state: &ClusterState, shadow: ShadowStatus, has_quorum: bool) -> Option<&'static str> {
+    if !wants_copies(state) && shadow.shadow.is_none() || state.members.len() < 2 || shadow.is_complete {
+        return None;
+    }
+    Some(match shadow {
+        _ if !has_quorum => "no_quorum",
+        ShadowStatus { shadow: None, .. } => "no_node",
+        ShadowStatus { has_no_room: true, .. } => "no_room",
+        ShadowStatus { is_connected: true, .. } => "catching_up",
+        _ => "no_answer",
+    })
+}
+
+/// Adds what is known of copies to the status of each member. `answers` are in the same order; `None`: no answer.
+pub(crate) fn describe(state: &ClusterState, members: &mut [v1::Member], answers: &[Option<v1::MemberStatusReply>]) {
+    let moving: Vec<Vec<String>> =
+        members.iter().map(|holder| copies_to_move(state, holder, members, answers)).collect();
+    for ((member, answer), moving) in members.iter_mut().zip(answers).zip(moving) {
+        member.copies_to_move = moving;
+        let shadow = state.shadow_assignment(member.id).and_then(|assignment| assignment.shadow);
+        member.shadow = shadow.map(|id| state.node_name(id)).unwrap_or_default();
+        member.moves_queue = state.members.get(&member.id).is_some_and(|found| found.value.moves_queue());
+        if let Some(answer) = answer {
+            let copies = answer.copies.clone().unwrap_or_default();
+            member.single_copies = copies.single;
+            member.single_copies_cause = copies.cause;
+            member.single_copies_secs = copies.single_secs;
+        } else {
+            // Copies of earlier epochs belong to a takeover.
+            let epoch = state.epoch_of(member.id);
+            let kept =
+                answers.iter().flatten().filter_map(|answer| answer.copies.as_ref()).flat_map(|copies| &copies.kept);
+            let own = kept.filter(|kept| kept.node == member.id && kept.epoch == epoch);
+            // Several nodes may have the same ones.
+            member.waiting_copies = own.map(|kept| kept.messages).max().unwrap_or(0);
+        }
+    }
+}
+
+/// The members that have copies on a drained `holder`, and can move them to another node.
+fn copies_to_move(
+    state: &ClusterState,
+    holder: &v1::Member,
+    members: &[v1::Member],
+    answers: &[Option<v1::MemberStatusReply>],
+) -> Vec<String> {
+    let moves = |(primary, answer): &(&v1::Member, &Option<v1::MemberStatusReply>)| {
+        // Older versions keep a drained shadow, and report no facts about mail.
+        let is_able = answer.as_ref().and_then(|one| one.mail.as_ref()).is_some_and(|mail| mail.disk_fault.is_empty());
+        let is_held = state.shadow_assignment(primary.id).is_some_and(|one| one.holders().any(|id| id == holder.id));
+        let can_take = |other: &v1::Member| other.id != primary.id && other.state == "active" && other.ready;
+        holder.state == "draining" && is_able && is_held && members.iter().any(can_take)
+    };
+    members.iter().zip(answers).filter(moves).map(|(primary, _)| primary.name.clone()).collect()
+}
+
+/// The takeovers that are not finished, except those of a node that had no messages left when it fell silent.
+pub(crate) fn takeovers(state: &ClusterState, members: &[v1::Member]) -> Vec<v1::Takeover> {
+    let is_silent = |id: &u64| members.iter().any(|member| member.id == *id && !member.reachable);
+    let is_empty = |id: &u64| is_silent(id) && has_handed_over(state, &state.node_name(*id));
+    let out = state.takeovers().filter(|(primary, _)| !is_empty(primary)).map(|(primary, takeover)| {
+        let others = || takeover.other_holders.iter().copied().filter(|holder| *holder != takeover.successor);
+        let needed = std::iter::once(takeover.successor).chain(others());
+        v1::Takeover {
+            node: state.node_name(primary),
+            successor: state.node_name(takeover.successor),
+            holders: others().map(|id| state.node_name(id)).collect(),
+            waits_for: needed.filter(is_silent).map(|id| state.node_name(id)).collect(),
+        }
+    });
+    out.collect()
+}
+
+pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
+    let mut risks = refusing_connectors(survey);
+    for member in &survey.status.members {
+        risks.extend(one_copy(member).filter(|_| !survey.has_disk_fault(member)));
+        risks.extend(waiting_for(member, survey));
+    }
+    let silent: Vec<&str> = survey.status.members.iter().filter(|one| !one.reachable).map(|one| &*one.name).collect();
+    for (name, copies) in survey.answered().filter_map(|(member, answer)| Some((&member.name, answer.copies.as_ref()?)))
+    {
+        risks.extend(
+            [unclaimed(name, copies, &silent), damaged(name, copies, &silent), beyond_repair(name, copies)]
+                .into_iter()
+                .flatten(),
+        );
+    }
+    risks
+}
+
+/// Why no other node has all messages of this one, and the command that helps with its condition.
+fn single_words(member: &v1::Member) -> (String, String, String) {
+    let (shadow, anywhere) = (&member.shadow, String::new());
+    let (why, condition, command) = match member.single_copies_cause.as_str() {
+        "no_quorum" => {
+            ("without a quorum no other node gets the second copy".to_owned(), anywhere, "posthousectl cluster status")
+        }
+        "no_node" => ("no other node can store the second copy".to_owned(), anywhere, "posthousectl node list"),
+        "no_room" => (format!("{shadow} has no room for the second copy"), format!("make room on {shadow}"), "df -h"),
+        "catching_up" => (format!("{shadow} is still getting the second copies"), anywhere, "posthousectl status -w"),
+        _ => (format!("{shadow} does not answer"), format!("on {shadow}"), START_NODE),
+    };
+    (why, condition, command.to_owned())
+}
+
+fn one_copy(member: &v1::Member) -> Option<MailRisk> {
+    let name = &member.name;
+    let (summary, secs_max) = match member.single_copies {
+        0 => (format!("{name} accepts messages with one copy"), EMPTY_SECS_MAX),
+        some => (format!("{} of {name} may have one copy", risks::count(some)), SINGLE_SECS_MAX),
+    };
+    if member.single_copies_cause.is_empty() || member.single_copies_secs < secs_max {
+        return None;
+    }
+    let (why, condition, command) = single_words(member);
+    let risk = MailRisk::new(RiskKind::OneCopy, summary, why).on_node(name).messages(member.single_copies);
+    Some(risk.remedy(condition, command))
+}
+
+/// Connectors with `--shadow require`, while no other node stores copies.
+fn refusing_connectors(survey: &Survey<'_>) -> Vec<MailRisk> {
+    let members = &survey.status.members;
+    let has_no_shadow = |member: &&v1::Member| {
+        let is_lasting = member.single_copies_secs >= SINGLE_SECS_MAX || !survey.has_quorum();
+        member.state == "active" && is_lasting && !["", "catching_up"].contains(&member.single_copies_cause.as_str())
+    };
+    let refusing: Vec<&v1::Member> =
+        members.iter().filter(has_no_shadow).filter(|member| !survey.has_disk_fault(member)).collect();
+    let (place, why) = match refusing.first() {
+        _ if members.len() == 1 => (String::new(), "the cluster has no second node".to_owned()),
+        Some(first) => {
+            let names: Vec<&str> = refusing.iter().map(|member| member.name.as_str()).collect();
+            (format!(" on {}", names.join(" and ")), single_words(first).0)
+        }
+        None => return Vec::new(),
+    };
+    let risk = |name: &str| {
+        let summary = format!("connector \"{name}\" refuses every message{place} with 451 4.4.0");
+        let risk = MailRisk::new(RiskKind::CopyRequired, summary, format!("it requires two copies, and {why}"));
+        if !survey.has_quorum() {
+            // The connector cannot be changed now. The risk of the lost quorum has the commands.
+            return risk;
+        }
+        risk.remedy("to accept messages with one copy", format!("posthousectl connector set {name} --shadow prefer"))
+    };
+    survey.state.connectors_requiring_copies().map(risk).collect()
+}
+
+/// Messages of a member that does not answer, which no other node has taken over.
+fn waiting_for(member: &v1::Member, survey: &Survey<'_>) -> Option<MailRisk> {
+    let (name, messages, state) = (&member.name, member.waiting_copies, survey.state);
+    if has_handed_over(state, name) {
+        return None;
+    }
+    let is_silent = |id: &u64| survey.status.members.iter().any(|member| member.id == *id && !member.reachable);
+    let holders: Vec<u64> = state.shadow_assignment(member.id).into_iter().flat_map(|one| one.holders()).collect();
+    let (summary, why) = if messages > 0 {
+        let why = match (survey.status.voters, survey.has_quorum()) {
+            (..3, _) => "other nodes take over messages only if there are three voters",
+            (_, false) => "without a quorum no other node can take them over",
+            (_, true) => "another node takes them over soon",
+        };
+        (format!("{} {} for {name}", risks::count(messages), wait(messages)), why.to_owned())
+    } else if !member.reachable && !holders.is_empty() && holders.iter().all(is_silent) {
+        let names: Vec<String> = holders.into_iter().map(|id| state.node_name(id)).collect();
+        let why = format!("their copies are on {}, which does not answer either", names.join(" or "));
+        (format!("any messages that {name} has wait for it"), why)
+    } else {
+        return None;
+    };
+    let risk = MailRisk::new(RiskKind::WaitsForNode, summary, why).on_node(name).messages(messages);
+    Some(risk.remedy(format!("on {name}"), START_NODE))
+}
+
+/// Messages that no queue has. `silent` are the members that do not answer.
+fn unclaimed(name: &str, copies: &v1::CopyStatus, silent: &[&str]) -> Option<MailRisk> {
+    let summary = format!("messages on {name} wait until all members have told whether they took them over");
+    let cause = format!("{name} keeps {} outside its queue", risks::count(copies.unclaimed));
+    let risk = MailRisk::new(RiskKind::WaitsForMembers, summary, cause).on_node(name).messages(copies.unclaimed);
+    (copies.unclaimed > 0).then(|| match silent.first() {
+        None => risk,
+        Some(first) => risk.remedy(format!("on {}", silent.join(" and ")), START_NODE).remedy(
+            format!("if {first} is gone for good, although what it has delivered may then be sent again"),
+            format!("posthousectl node remove {first} --force"),
+        ),
+    })
+}
+
+fn damaged(name: &str, copies: &v1::CopyStatus, silent: &[&str]) -> Option<MailRisk> {
+    let summary = format!("{name} has damaged content of {}", risks::count(copies.damaged));
+    let risk = |cause| MailRisk::new(RiskKind::Damaged, summary, cause).on_node(name).messages(copies.damaged);
+    (copies.damaged > 0).then(|| match silent {
+        [] => risk("it is being fetched again; what no node has whole is returned to its sender within a minute"),
+        _ => risk("no member that answers has it whole").remedy(format!("on {}", silent.join(" and ")), START_NODE),
+    })
+}
+
+fn beyond_repair(name: &str, copies: &v1::CopyStatus) -> Option<MailRisk> {
+    let (first, messages) = (copies.beyond_repair.first()?, copies.beyond_repair_count);
+    let more = if messages > copies.beyond_repair.len() as u64 { ", and more" } else { "" };
+    let summary = format!("{name} has lost {}: {}{more}", risks::count(messages), copies.beyond_repair.join(", "));
+    let risk = MailRisk::new(RiskKind::BeyondRepair, summary, "damaged on all nodes, and returned to the sender")
+        .on_node(name)
+        .messages(messages)
+        .remedy("to see what it was", format!("posthousectl message show {first}"))
+        .remedy("to end this warning", format!("posthousectl queue quarantine delete {first}"));
+    Some(risk)
+}
+
+/// Refuses to move the queue of a node if no other one can take it.
+pub(crate) async fn check_move(context: &Context, node: &str) -> Result<(), Status> {
+    let view = context.view();
+    let members: Vec<Member> = view.state.members.values().map(|found| found.value.clone()).collect();
+    let answers = member_statuses(context, &members).await;
+    let (mut can_move, mut obstacles) = (false, Vec::new());
+    for (member, answer) in members.iter().zip(&answers) {
+        let name = &member.name;
+        match answer {
+            None if name == node => {
+                let cause = format!("{node} does not answer; a node that has copies takes them over by itself");
+                return Err(reject(code::NO_HEIR, format!("{node} cannot move its messages"), cause));
+            }
+            _ if name == node => {}
+            None => obstacles.push(format!("{name} does not answer")),
+            Some(_) if member.state == MemberState::Draining => obstacles.push(format!("{name} is drained")),
+            Some(_) => can_move = true,
+        }
+    }
+    if can_move {
+        return Ok(());
+    }
+    let cause = if obstacles.is_empty() { "there is no other node".to_owned() } else { obstacles.join(", ") };
+    Err(reject(code::NO_HEIR, format!("no other node can take the messages of {node}"), cause))
+}
+
+/// Notes in the state whether a node moves its queue while it is drained. `None`: it was noted so already.
+pub(crate) async fn note_move(
+    context: &Context,
+    actor: &Actor,
+    node: &str,
+    is_wanted: bool,
+    options: Option<v1::WriteOptions>,
+) -> Result<Option<v1::WriteReply>, Status> {
+    let view = context.view();
+    let Some(member) = view.state.member_named(node) else { return Ok(None) };
+    if member.labels.contains_key(Member::MOVE_QUEUE) == is_wanted {
+        return Ok(None);
+    }
+    let labels = vec![(Member::MOVE_QUEUE.to_owned(), is_wanted.then(|| Member::QUEUE_MOVES.to_owned()))];
+    let change = Change::SetMember { name: node.to_owned(), role: None, labels };
+    write(context, actor, options, change, vec![]).await.map(Some)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_time_with_one_copy_is_a_warning() {
+        let member = |single_copies, cause: &str, single_copies_secs| v1::Member {
+            name: "n1".to_owned(),
+            reachable: true,
+            shadow: "n2".to_owned(),
+            single_copies,
+            single_copies_cause: cause.to_owned(),
+            single_copies_secs,
+            ..v1::Member::default()
+        };
+        let warned = |member| one_copy(&member).map(|risk| risk.warning()).unwrap_or_default();
+        for quiet in [member(7, "no_answer", 9), member(0, "no_answer", 59), member(0, "", 0)] {
+            assert_eq!(warned(quiet), "");
+        }
+        let silent = format!("7 messages of n1 may have one copy: n2 does not answer   on n2: {START_NODE}");
+        assert_eq!(warned(member(7, "no_answer", 10)), silent);
+        assert!(warned(member(1, "catching_up", 61)).starts_with("1 message of n1 may have one copy: n2 is still"));
+        assert!(warned(member(0, "no_quorum", 600)).starts_with("n1 accepts messages with one copy: without a quorum"));
+    }
+
+    #[test]
+    fn messages_that_wait_for_a_node_are_named_with_the_reason() {
+        let lost = v1::Member { name: "n2".to_owned(), waiting_copies: 5, ..v1::Member::default() };
+        let warned = |voters, answering| {
+            let members = vec![v1::Member { voter: true, reachable: true, ..v1::Member::default() }; answering];
+            let status = v1::ClusterStatusReply { voters, quorum: 2, members, ..Default::default() };
+            let survey = Survey { state: &ClusterState::default(), status: &status, answers: &[] };
+            waiting_for(&lost, &survey).map(|risk| risk.warning()).unwrap_or_default()
+        };
+        assert!(warned(3, 2).starts_with("5 messages wait for n2: another node takes them over soon"));
+        assert!(warned(3, 1).contains("without a quorum"));
+        assert!(warned(2, 1).contains("only if there are three voters"));
+    }
+
+    #[test]
+    fn a_cluster_of_one_node_has_no_second_copies_to_miss() {
+        assert_eq!(single_cause(&ClusterState::default(), ShadowStatus::default(), true), None);
+    }
+}

@@ -1,0 +1,90 @@
+//! Members whose states differ although they have applied the same log: an alarm with advice. openraft takes everything
+//! up to the commit index as equal, so nothing repairs this by itself.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metrics::{describe_gauge, gauge};
+use posthouse_proto::v1;
+
+use crate::cluster;
+use crate::context::Context;
+
+/// 1 while members have different states at the same revision.
+pub const STATE_DIFFERS: &str = "posthouse_raft_state_differs";
+/// How often the leader compares.
+const INTERVAL: Duration = Duration::from_secs(60);
+
+/// Compares the states of all members while this node leads. Runs until the scope ends.
+pub async fn watch(context: Arc<Context>) {
+    describe_gauge!(STATE_DIFFERS, "1 while members have different states at the same revision, seen by the leader.");
+    gauge!(STATE_DIFFERS).set(0.0);
+    let mut did_differ = false;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        if !context.raft.status().is_leader() {
+            gauge!(STATE_DIFFERS).set(0.0);
+            continue;
+        }
+        let members = cluster::status(&context).await.members;
+        let differs = is_divided(&members);
+        gauge!(STATE_DIFFERS).set(f64::from(u8::from(differs)));
+        if differs && !did_differ {
+            tracing::error!("{}", advice(&members));
+        }
+        did_differ = differs;
+    }
+}
+
+/// Whether two members have applied the same entries and have different states.
+pub(crate) fn is_divided(members: &[v1::Member]) -> bool {
+    groups(members).is_some()
+}
+
+/// The members by digest, at the newest revision where they differ; the smallest group first.
+fn groups(members: &[v1::Member]) -> Option<(u64, Vec<Vec<&str>>)> {
+    let mut by_revision: BTreeMap<u64, BTreeMap<&str, Vec<&str>>> = BTreeMap::new();
+    for member in members.iter().filter(|member| member.reachable) {
+        by_revision.entry(member.applied).or_default().entry(&member.digest).or_default().push(&member.name);
+    }
+    let (revision, groups) = by_revision.into_iter().rev().find(|(_, groups)| groups.len() > 1)?;
+    let mut groups: Vec<Vec<&str>> = groups.into_values().collect();
+    groups.sort_by_key(|group| (group.len(), group.first().copied()));
+    Some((revision, groups))
+}
+
+/// What differs, and the way back.
+pub(crate) fn advice(members: &[v1::Member]) -> String {
+    let Some((revision, groups)) = groups(members) else { return String::new() };
+    let names: Vec<String> = groups.iter().map(|group| group.join(" and ")).collect();
+    let (first, other) =
+        (groups.first().and_then(|group| group.first()), groups.last().and_then(|group| group.first()));
+    let (first, other) = (first.copied().unwrap_or_default(), other.copied().unwrap_or_default());
+    format!(
+        "the states of {} differ at revision {revision}. Compare posthousectl --node {first} history list with --node \
+         {other}, repeat changes that are missing, then run on {first}: sudo posthousectl node leave, and node add \
+         --replaces {first}",
+        names.join(" and of ")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(name: &str, applied: u64, digest: &str) -> v1::Member {
+        let (name, digest) = (name.to_owned(), digest.to_owned());
+        v1::Member { name, applied, digest, reachable: true, ..v1::Member::default() }
+    }
+
+    #[test]
+    fn members_are_compared_at_the_same_revision_only() {
+        assert!(!is_divided(&[member("n1", 40, "a"), member("n2", 41, "b")]));
+        assert!(!is_divided(&[member("n1", 40, "a"), member("n2", 40, "a")]));
+        let divided = [member("n1", 40, "b"), member("n2", 40, "a"), member("n3", 40, "a")];
+        let advice = advice(&divided);
+        assert!(is_divided(&divided) && advice.contains("of n1 and of n2 and n3 differ at revision 40"), "{advice}");
+        assert!(advice.contains("run on n1"), "{advice}");
+    }
+}

@@ -1,0 +1,125 @@
+//! What clients have used of their quotas: the list, the reset, and the warnings of `status`.
+
+use std::net::IpAddr;
+
+use posthouse_policy::connector::{OverQuota, quoted};
+use posthouse_policy::credential::Credential;
+use posthouse_policy::limits::{Quota, QuotaAccount};
+use posthouse_policy::state::ClusterState;
+use posthouse_proto::v1;
+use tonic::{Request, Status};
+
+use super::warnings::Warnings;
+use crate::Context;
+use crate::peers::ask;
+use crate::problem::reject;
+use crate::write::Actor;
+
+/// The kind of the warning about a client that has used its quota.
+pub(crate) const QUOTA: &str = "quota";
+const LISTED_MAX: usize = 10_000;
+/// Clients that `status` names.
+const WARNED_MAX: usize = 10;
+
+/// The client's address and login, of which one is empty.
+fn client(account: &QuotaAccount) -> (&str, &str) {
+    let of = |kind| account.client.strip_prefix(kind).unwrap_or_default();
+    (of("address/"), of("login/"))
+}
+
+pub(crate) fn list(context: &Context) -> v1::ListQuotasReply {
+    let all = context.quotas.list(&context.view().state);
+    let quotas = all.iter().take(LISTED_MAX).map(|(account, used)| v1::QuotaUse {
+        client_ip: client(account).0.to_owned(),
+        credential: client(account).1.to_owned(),
+        set_by: account.owner.to_string(),
+        hour: used.hour,
+        recipients_per_hour: used.quota.per_hour,
+        day: used.day,
+        recipients_per_day: used.quota.per_day,
+        action: used.action().map_or("", OverQuota::as_str).to_owned(),
+    });
+    v1::ListQuotasReply { quotas: quotas.collect(), clients: all.len() as u64 }
+}
+
+pub(crate) async fn reset(
+    context: &Context,
+    actor: &Actor,
+    request: v1::ResetQuotaRequest,
+) -> Result<v1::ResetQuotaReply, Status> {
+    let client = match (request.client_ip.trim_end_matches("/64").parse::<IpAddr>(), request.credential.as_str()) {
+        (Ok(address), "") => QuotaAccount::address(address),
+        (Err(_), user) if request.client_ip.is_empty() && !user.is_empty() => {
+            QuotaAccount::login(&Credential::canonical_user(user))
+        }
+        _ => return Err(reject("PH-QUOTA-001", "the client is not valid", "it is one address, or one login")),
+    };
+    let all = context.quotas.list(&context.view().state);
+    let own = all.iter().filter(|(account, _)| *account.client == client);
+    let recipients = own.map(|(_, used)| used.day).fold(0, u32::saturating_add);
+    context.quotas.reset(&client);
+    if request.this_node_only {
+        return Ok(v1::ResetQuotaReply { recipients, unreachable: Vec::new() });
+    }
+    tracing::info!(caller = %actor.who, client, recipients, "quota reset");
+    let asked = v1::ResetQuotaRequest { this_node_only: true, ..request };
+    let (_, unreachable) = ask(context, "", |mut client| {
+        let asked = asked.clone();
+        async move { client.reset_quota(Request::new(asked)).await }
+    })
+    .await;
+    Ok(v1::ResetQuotaReply { recipients, unreachable })
+}
+
+/// Names the clients that have used their quota. It asks no other node.
+pub(crate) fn warn(context: &Context, warnings: &mut Warnings) {
+    let view = context.view();
+    let all = context.quotas.list(&view.state);
+    let reached: Vec<_> =
+        all.iter().filter_map(|(account, used)| Some((account, used.reached()?, used.action()?))).collect();
+    // Leaving out a client that an alert has named would end that alert.
+    let is_told = |key: String| view.state.open_warnings.values().any(|open| open.value.contains_key(&key));
+    let (mut named, mut more) = (0, 0);
+    for (account, words, action) in &reached {
+        if named >= WARNED_MAX && !is_told(format!("{QUOTA}:{}", account.client)) {
+            more += 1;
+            continue;
+        }
+        named += 1;
+        let (name, option) = match client(account) {
+            ("", user) => (format!("login {user}"), format!("--credential {}", quoted(user))),
+            (address, _) => (address.to_owned(), format!("--client-ip {address}")),
+        };
+        let effect = match action {
+            OverQuota::Report => "its messages are still delivered",
+            OverQuota::Hold => "its messages are held",
+            OverQuota::Defer => "its messages are deferred",
+            OverQuota::Reject => "its messages are refused",
+        };
+        let mut commands = format!("to count from 0 again: posthousectl quota reset {option}");
+        if account.quota.over == OverQuota::Hold {
+            commands = format!(
+                "to send them: posthousectl queue release {option}; to delete them: posthousectl queue delete --state \
+                 held {option}; {commands}"
+            );
+        }
+        let sentence = format!("{name} has used the quota of {}: {words}; {effect}   {commands}", account.owner);
+        warnings.about(QUOTA, account.client.to_string(), &sentence);
+    }
+    warnings.add(QUOTA, (more > 0).then(|| format!("so have {more} more clients   posthousectl quota list")));
+}
+
+/// A hold outlasts the warning about its quota, and no time ends it.
+pub(crate) fn held_warning(state: &ClusterState, answers: &[Option<v1::MemberStatusReply>]) -> Option<String> {
+    let held: u64 = answers.iter().flatten().flat_map(|answer| &answer.mail).map(|mail| mail.held).sum();
+    let of_connectors = state.connectors.values().filter_map(|found| Quota::of_connector(&found.value));
+    let of_logins = state.credentials.values().filter_map(|found| Quota::of_credential(&found.value));
+    let is_warned = held > 0 && of_connectors.chain(of_logins).any(|quota| quota.over == OverQuota::Hold);
+    is_warned.then(|| {
+        let verb = if held == 1 { "is" } else { "are" };
+        format!(
+            "{} {verb} held until released or deleted   posthousectl queue list --state held",
+            super::risks::count(held)
+        )
+    })
+}

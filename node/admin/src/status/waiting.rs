@@ -1,0 +1,165 @@
+//! Messages that wait for a next hop, with the reason in a few words. A smart host that takes none, or a missing route,
+//! is a mail risk. Some domain's MX is down on most days, so that is only a warning.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join;
+use posthouse_core::queue::AWAITS_QUORUM;
+use posthouse_policy::state::ClusterState;
+use posthouse_proto::v1;
+
+use super::risks::{MailRisk, RiskKind};
+use crate::context::Context;
+use crate::messages::queue_view::shape;
+
+/// Age from which a message that waits is reported. Most delays end sooner.
+const REPORTED_AFTER_SECS: u64 = 60;
+/// Time limit for all nodes. `status` does without these warnings if a long queue takes longer.
+const TIMEOUT: Duration = Duration::from_millis(1500);
+/// Warnings at most; `queue shape` has the others.
+const WARNINGS_MAX: usize = 3;
+/// Characters of a reason.
+const REASON_CHARS_MAX: usize = 100;
+
+/// What `status` reports about messages that wait.
+#[derive(Debug, Default)]
+pub(crate) struct Waiting {
+    pub(crate) risks: Vec<MailRisk>,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Counts the messages of all nodes that wait longer than they should.
+pub(crate) async fn count(context: &Arc<Context>) -> Waiting {
+    let waiting = |state: &str| {
+        let filter = v1::QueueRequest {
+            state: state.to_owned(),
+            older_than_secs: Some(REPORTED_AFTER_SECS),
+            in_pages: true,
+            ..Default::default()
+        };
+        shape(context, v1::QueueShapeRequest { filter: Some(filter), by: "domain".to_owned(), counts_once: true })
+    };
+    match tokio::time::timeout(TIMEOUT, try_join(waiting("retry"), waiting("ready"))).await {
+        Ok(Ok((mut retry, ready))) => {
+            // Ready messages without a reason only wait for their turn.
+            retry.rows.extend(ready.rows.into_iter().filter(|row| !row.last_error.is_empty()));
+            let (view, is_part) = (context.view(), !(retry.more.is_empty() && ready.more.is_empty()));
+            describe(&retry.rows, is_part, |next_hop| is_smart_host(&view.state, next_hop))
+        }
+        // The queue is still loading, or the nodes that do not answer have a warning of their own.
+        Ok(Err(_)) | Err(_) => Waiting::default(),
+    }
+}
+
+fn is_smart_host(state: &ClusterState, next_hop: &str) -> bool {
+    let mut hosts = state.routes.values().flat_map(|found| &found.value.smart_hosts);
+    hosts.any(|host| host.host.eq_ignore_ascii_case(next_hop) || host.address().eq_ignore_ascii_case(next_hop))
+}
+
+/// `is_part`: there are more messages than were counted.
+fn describe(rows: &[v1::QueueShapeRow], is_part: bool, is_smart_host: impl Fn(&str) -> bool) -> Waiting {
+    let mut waiting = BTreeMap::<(&str, String), u64>::new();
+    // Those that wait for the quorum are a risk of their own.
+    for row in rows.iter().filter(|row| row.last_error != AWAITS_QUORUM) {
+        let (next_hop, reason) = in_a_few_words(&row.last_error);
+        *waiting.entry((next_hop.unwrap_or(&row.key), reason)).or_default() += row.total;
+    }
+    let is_risk = |next_hop: &str, reason: &str| is_smart_host(next_hop) || reason.starts_with("no route for domain");
+    let mut waiting: Vec<_> = waiting.into_iter().collect();
+    waiting.sort_by_key(|((next_hop, reason), messages)| std::cmp::Reverse((is_risk(next_hop, reason), *messages)));
+    let number = |messages: u64| match (messages, is_part) {
+        (1, false) => "1 message waits".to_owned(),
+        (_, false) => format!("{messages} messages wait"),
+        (_, true) => format!("more than {messages} messages wait"),
+    };
+    let mut found = Waiting::default();
+    for ((next_hop, reason), messages) in waiting.iter().take(WARNINGS_MAX) {
+        let summary = format!("{} for {next_hop}", number(*messages));
+        let cause = if reason.is_empty() { "its last attempt gave no reason" } else { reason };
+        let risk = MailRisk::new(RiskKind::WaitsForNextHop, summary, cause).messages(*messages);
+        let risk = risk.remedy("", "posthousectl queue shape");
+        if is_risk(next_hop, reason) { found.risks.push(risk) } else { found.warnings.push(risk.warning()) }
+    }
+    if let Some(others) = waiting.get(WARNINGS_MAX..).filter(|others| !others.is_empty()) {
+        let messages = others.iter().map(|(_, messages)| messages).sum();
+        found.warnings.push(format!("{} for other next hops   posthousectl queue shape", number(messages)));
+    }
+    found
+}
+
+/// The next hop, if the error names one, and the reason without codes: `no next hop of route hub took the message:
+/// hub.example said 451 4.4.1 connection failed: Connection refused (os error 111)` is `hub.example` and `connection
+/// refused`.
+fn in_a_few_words(error: &str) -> (Option<&str>, String) {
+    let error = error.split_once(" took the message: ").map_or(error, |(_, rest)| rest);
+    let first = error.split("; ").next().unwrap_or_default();
+    let named = first.split_once(" said ").or_else(|| first.split_once(": "));
+    // `hub.example:25 [192.0.2.7]` is a name with its address.
+    let named = named.map(|(host, rest)| (host.split(" [").next().unwrap_or(host), rest));
+    let (next_hop, reason) = match named {
+        Some((host, rest)) if !host.contains(' ') && host.contains(['.', ':']) => (Some(host), rest),
+        _ => (None, first),
+    };
+    let is_code = |word: &str| word.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let words: Vec<&str> = reason.split(' ').skip_while(|word| is_code(word)).collect();
+    let reason = words.join(" ");
+    let reason = reason.strip_prefix("connection failed: ").unwrap_or(&reason);
+    let reason = reason.split(" (os error ").next().unwrap_or_default();
+    // The system's error texts begin with a capital letter.
+    let reason = reason.replacen("Connection ", "connection ", 1);
+    (next_hop, reason.chars().take(REASON_CHARS_MAX).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_are_shortened_to_next_hop_and_reason() {
+        let refused = "hub.example said 451 4.4.1 connection failed: Connection refused (os error 111)";
+        for (error, next_hop, reason) in [
+            (refused, Some("hub.example"), "connection refused"),
+            (
+                &*format!("no next hop of route hub took the message: {refused}; b said 451 x"),
+                Some("hub.example"),
+                "connection refused",
+            ),
+            ("10.0.0.7:25: connection refused", Some("10.0.0.7:25"), "connection refused"),
+            ("hub.example:25 [10.0.0.7]: 421 4.3.2 busy; b:25 [::1]: x", Some("hub.example:25"), "busy"),
+            ("451 4.7.1 Greylisted: try again", None, "Greylisted: try again"),
+            (
+                "smtp.office365.com:587: the provider's daily quota is used up; next attempt at 14:15",
+                Some("smtp.office365.com:587"),
+                "the provider's daily quota is used up",
+            ),
+            ("", None, ""),
+        ] {
+            assert_eq!(in_a_few_words(error), (next_hop, reason.to_owned()), "{error}");
+        }
+    }
+
+    #[test]
+    fn domains_behind_one_next_hop_are_counted_together() {
+        let row = |key: &str, total, last_error: &str| v1::QueueShapeRow {
+            key: key.to_owned(),
+            total,
+            last_error: last_error.to_owned(),
+            ..Default::default()
+        };
+        let hub = "hub.example: connection refused";
+        let rows = [row("a.example", 40, hub), row("b.example", 2, hub), row("c.example", 1, "451 4.7.1 Greylisted")];
+        let found = describe(&rows, false, |next_hop| next_hop == "hub.example");
+        let risks: Vec<String> = found.risks.iter().map(MailRisk::warning).collect();
+        assert_eq!(risks, ["42 messages wait for hub.example: connection refused   posthousectl queue shape"]);
+        assert_eq!(found.warnings, ["1 message waits for c.example: Greylisted   posthousectl queue shape"]);
+        let many: Vec<_> = (0..9).map(|number| row(&format!("{number}.example"), 2, "")).collect();
+        let others = "12 messages wait for other next hops   posthousectl queue shape";
+        assert_eq!(describe(&many, false, |_| false).warnings[3], others);
+        let unrouted = describe(&[row("a.example", 1, "451 4.4.4 no route for domain a.example")], false, |_| false);
+        assert_eq!((unrouted.risks.len(), unrouted.warnings.len()), (1, 0));
+        let fenced = describe(&[row("a.example", 1, AWAITS_QUORUM)], false, |_| true);
+        assert!(fenced.risks.is_empty() && fenced.warnings.is_empty(), "the next hop is not the cause");
+    }
+}

@@ -1,0 +1,152 @@
+//! Proposes changes to the cluster. A dry run applies the change to a copy of the state. A change is repeated if its
+//! object changed between read and write.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use posthouse_core::raft::ProposeError;
+use posthouse_policy::state::{Applied, Change, Command, Outcome, StateView, apply};
+use posthouse_proto::v1;
+use posthouse_runtime::clock::now_ms;
+use tonic::Status;
+
+use super::context::Context;
+use super::convert;
+use super::problem::{invalid, not_committed, refused};
+use super::rights::Right;
+
+/// Who requests a change, and from where.
+#[derive(Clone)]
+pub(super) struct Actor {
+    pub(super) who: String,
+    pub(super) right: Right,
+    pub(super) from: String,
+    /// The caller is a member that forwards an authenticated request.
+    pub(super) is_member: bool,
+    /// SHA-256 of the public key in an administrator's certificate.
+    pub(super) administrator_key: Option<String>,
+    /// If present, changes are tried on this copy of the state and not proposed.
+    pub(super) trial: Option<Arc<Trial>>,
+}
+
+impl Actor {
+    /// The state that the next change is made on.
+    pub(super) fn view(&self, context: &Context) -> Arc<StateView> {
+        self.trial.as_ref().map_or_else(|| context.view(), |trial| trial.view())
+    }
+}
+
+/// A copy of the state on which several changes are tried, each on the result of those before it.
+pub(super) struct Trial(Mutex<Arc<StateView>>);
+
+impl Trial {
+    pub(super) fn new(view: Arc<StateView>) -> Self {
+        Self(Mutex::new(view))
+    }
+
+    fn view(&self) -> Arc<StateView> {
+        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn apply(&self, command: &Command) -> (u64, Outcome) {
+        let mut view = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (mut state, revision) = (view.state.clone(), view.revision + 1);
+        let outcome = apply(&mut state, command, revision).outcome;
+        // Changes depend on the state only, so the lookup tables may stay old.
+        let (table, routes) = (Arc::clone(&view.table), Arc::clone(&view.routes));
+        *view = Arc::new(StateView { revision, state, table, routes });
+        (revision, outcome)
+    }
+}
+
+/// Proposes a change, or for a dry run applies it to a copy of the state.
+pub(super) async fn write(
+    context: &Context,
+    actor: &Actor,
+    options: Option<v1::WriteOptions>,
+    change: Change,
+    mut warnings: Vec<String>,
+) -> Result<v1::WriteReply, Status> {
+    let options = options.unwrap_or_default();
+    if options.accept_risk && options.reason.trim().is_empty() {
+        return Err(invalid(
+            "PH-ALLOW-008",
+            "the override of the open-relay guard needs a reason",
+            "--accept-risk is recorded in the history with its reason",
+            "add --reason TEXT",
+        ));
+    }
+    let command = Command {
+        who: actor.who.clone(),
+        from: actor.from.clone(),
+        at_ms: now_ms(),
+        reason: options.reason,
+        if_revision: options.if_revision,
+        accept_risk: options.accept_risk,
+        change,
+    };
+    if matches!(command.change, Change::Rollback { .. } | Change::Undo { .. }) && !command.accept_risk {
+        super::config::public_suffix::check_rollback(&context.view(), &command)?;
+    }
+    let (mut differences, mut has_more_differences, mut guard) = (Vec::new(), false, None);
+    let (revision, outcome) = if let Some(trial) = &actor.trial {
+        trial.apply(&command)
+    } else if options.dry_run {
+        let view = context.view();
+        if !view.state.supports(&command.change) {
+            let (needed, level) = (command.change.level(), view.state.level());
+            return Err(not_committed(&ProposeError::Level { needed, level }));
+        }
+        let mut state = view.state.clone();
+        let Applied { outcome, touched } = apply(&mut state, &command, view.revision + 1);
+        (differences, has_more_differences) = super::config::history::differences(&view.state, &state, &touched);
+        if let Change::AddAllowlistEntries { connector, entries } = &command.change {
+            guard = super::config::allowlist::guard_count(&state, connector, entries);
+        }
+        (view.revision, outcome)
+    } else {
+        let committed = context.raft.propose(command).await.map_err(|error| not_committed(&error))?;
+        (committed.revision, committed.outcome)
+    };
+    match outcome {
+        Outcome::Applied { changed, warnings: more, gains, .. } => {
+            warnings.extend(more);
+            let gains = gains.iter().map(convert::gain_out).collect();
+            let dry_run = options.dry_run || actor.trial.is_some();
+            Ok(v1::WriteReply { revision, warnings, dry_run, changed, gains, differences, guard, has_more_differences })
+        }
+        Outcome::Refused(refusal) => Err(refused(refusal)),
+    }
+}
+
+/// Attempts of a read-modify-write whose object keeps changing.
+pub(super) const MERGE_ATTEMPTS: usize = 20;
+pub(super) const MERGE_PAUSE: Duration = Duration::from_millis(20);
+
+/// Repeats a read-modify-write whose object changed between the read and the write. If the caller named a revision, the
+/// conflict is returned instead.
+macro_rules! merged_write {
+    ($context:expr, $actor:expr, $options:expr, |$view:ident| $build:block) => {{
+        let named = $options.as_ref().is_some_and(|options| options.if_revision.is_some());
+        let mut attempt = 0;
+        loop {
+            attempt += 1;
+            let $view = $actor.view($context);
+            let (change, revision, warnings): (Change, Option<u64>, Vec<String>) = $build;
+            let mut options = $options.clone().unwrap_or_default();
+            if !named {
+                options.if_revision = revision;
+            }
+            match $crate::write::write($context, $actor, Some(options), change, warnings).await {
+                Err(status)
+                    if status.code() == tonic::Code::Aborted && !named && attempt < $crate::write::MERGE_ATTEMPTS =>
+                {
+                    tokio::time::sleep($crate::write::MERGE_PAUSE).await;
+                }
+                result => break result,
+            }
+        }
+    }};
+}
+
+pub(super) use merged_write;

@@ -1,0 +1,39 @@
+//! Raft: openraft with its storage in RocksDB and gRPC between members. This module turns committed log entries into
+//! the cluster state and publishes it. What a change means is decided by [`posthouse_policy::state::apply`]. No type of
+//! openraft, RocksDB or gRPC leaves this module, except the services to mount.
+
+mod apply_lag;
+mod codec;
+mod handle;
+mod heartbeats;
+mod membership;
+mod metrics;
+mod network;
+mod pending_proposals;
+mod propose;
+mod staleness;
+mod storage;
+mod types;
+
+#[cfg(test)]
+mod cluster_tests;
+#[cfg(any(test, feature = "testing"))]
+pub mod fake;
+#[cfg(test)]
+mod fixtures;
+
+pub use apply_lag::ApplyProgress;
+pub use codec::CodecError;
+pub use handle::{
+    DataKeyFn, ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, HEARTBEAT, LocalFacts, LocalFactsFn, LogLimits, RaftError,
+    RaftHandle, RaftOptions, RaftStatus, create_store,
+};
+pub use heartbeats::Heartbeats;
+pub use metrics::{APPLIED_INDEX, HAS_LEADER, IS_LEADER, LAG_ENTRIES, LEADER_CHANGES_TOTAL, PROPOSALS_TOTAL, TERM};
+pub use network::client::Dial;
+pub use network::clones::CloneProbe;
+pub use network::service::PeerService;
+pub use propose::{Announcement, COMMAND_BYTES_MAX, Committed, PROPOSE_DEADLINE, ProposeError};
+pub use storage::rebuild::{LogPosition, Salvaged, decode_backup, salvage, write_rebuilt};
+pub use storage::snapshot_file::SnapshotFileError;
+pub use storage::store::StoreError;
