@@ -23,6 +23,7 @@ use posthouse_front::FrontConfig;
 use posthouse_node::app;
 use posthouse_node::sink::{SinkConfig, run as run_sink};
 use posthouse_runtime::shutdown::Scope;
+use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// sysexits.h EX_USAGE: the file or the flags are wrong; nothing was started.
@@ -217,7 +218,7 @@ fn run(command: Command) -> Result<(), (u8, String)> {
                 tracing::warn!(reason, "node.name is not the name of this member");
             }
             let data_dir = config.node.data_dir.clone();
-            let served = serve(|scope| async move {
+            let served = serve(Builder::new_multi_thread(), |scope| async move {
                 scope.spawn_until_ended(telemetry::upkeep(metrics.clone()));
                 start_check::ports(&config)?;
                 app::run_node(config, metrics, scope).await
@@ -233,7 +234,8 @@ fn run(command: Command) -> Result<(), (u8, String)> {
             if let Some(reason) = start_check::other_name(&config.front.data_dir, &config.front.name) {
                 tracing::warn!(reason, "front.name is not the name of this front");
             }
-            serve(|scope| async move {
+            // Clients have their own threads. For the checks, a second thread would only be woken in vain.
+            serve(Builder::new_current_thread(), |scope| async move {
                 scope.spawn_until_ended(telemetry::upkeep(metrics.clone()));
                 app::run_front(config, takeover, metrics, scope).await
             })
@@ -241,19 +243,19 @@ fn run(command: Command) -> Result<(), (u8, String)> {
         Command::Sink { listen, maildir, hostname, delay, max_message_size } => {
             telemetry::start_logging(&LogSection::default()).map_err(usage)?;
             let config = SinkConfig { listen, maildir, hostname, delay, max_message_size };
-            serve(|scope| async move { run_sink(config, &scope).await })
+            serve(Builder::new_multi_thread(), |scope| async move { run_sink(config, &scope).await })
         }
     }
 }
 
 /// Runs a part until it ends by itself or a signal ends it; a second signal stops at once.
-fn serve<F, E>(start: impl FnOnce(Scope) -> F) -> Result<(), (u8, String)>
+fn serve<F, E>(mut runtime: Builder, start: impl FnOnce(Scope) -> F) -> Result<(), (u8, String)>
 where
     F: Future<Output = Result<(), E>>,
     E: ToString,
 {
     let failed = |error: &dyn ToString| (EX_SOFTWARE, error.to_string());
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(|error| failed(&error))?;
+    let runtime = runtime.enable_all().build().map_err(|error| failed(&error))?;
     let result = runtime.block_on(async {
         let scope = Scope::new();
         let mut terminate = signal(SignalKind::terminate()).map_err(|error| failed(&error))?;
