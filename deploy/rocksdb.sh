@@ -8,7 +8,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 level=${1:-optimised}
 case "$level" in
-    optimised) optimisation=-O3 ;;
+    optimised) optimisation=-O2 ;;
     quick) optimisation=-O0 ;;
     *) echo "error  unknown level $level: use optimised or quick" >&2; exit 2 ;;
 esac
@@ -55,18 +55,26 @@ if [ ! -e "$into/librocksdb.a" ]; then
     clang++ "${flags[@]}" -Xclang -fno-pch-timestamp -fpch-instantiate-templates -x c++-header "$work/all.h" -o "$work/all.pch"
     # Files of one directory compile together, twelve at a time: parsing shared headers once halves the time.
     mkdir "$work/groups"
+    # What Posthouse never calls, calls once at its start, or what only passes a call on. These files are not optimised.
+    # They come last in their group, so that the files before them have optimised code from the headers.
+    seldom='^(utilities|tools|options|trace_replay|test_util|table/(plain|cuckoo|adaptive)|db/wide)/'
+    seldom+='|/(c|repair|experimental|forward_iterator|import_column_family_job|db_info_dumper|compacted_db_impl).cc'
+    seldom+='|/db_impl_(secondary|readonly|follower|debug|experimental)|/compaction_(picker_(fifo|universal)|service_job)'
+    seldom+='|/(mock_env|env_encryption|env_chroot|fs_remap|fs_on_demand|file_system_tracer|sst_file_dumper).cc'
     tr -s ' \n' '\n' <"$crate/rocksdb_lib_sources.txt" | grep -v '^$\|^util/build_version.cc$' |
-        awk -F/ -v groups="$work/groups" '{
+        awk -F/ -v groups="$work/groups" -v seldom="$seldom" '{
             directory = NF < 3 ? $1 : $1 "_" $2
             if (count[directory]++ % 12 == 0) part[directory]++
-            print "#include \"" $0 "\"" > (groups "/" directory "_" part[directory] ".cc")
-        }'
+            group = groups "/" directory "_" part[directory] ".cc"
+            line = "#include \"" $0 "\"\n"
+            if ($0 ~ seldom) last[group] = last[group] line; else printf "%s", line > group
+        } END { for (group in last) printf "#pragma clang optimize off\n%s", last[group] > group }'
     # The first failure ends it (xargs: 255), and the crate compiles RocksDB itself.
-    compile() { clang++ "${@:2}" -c "$1" -o "$(mktemp "$work/XXXXXXXX.o")" || exit 255; }
+    compile() { clang++ "${@:2}" -c "$1" -o "$work/${1##*/}.o" || exit 255; }
     export -f compile
     export work
-    # Largest group first, so that all processors finish together.
-    find "$work/groups" -name '*.cc' -printf '%s %p\n' | sort -rn | cut -d' ' -f2- |
+    # The groups of "db" take longest. They come first, so that all processors finish together.
+    find "$work/groups" -name '*.cc' | sort |
         xargs -P "$(nproc)" -I{} bash -c 'compile "$@"' _ {} "${flags[@]}" -include-pch "$work/all.pch"
     compile "$crate/build_version.cc" "${flags[@]}" -include cstdint
     ar crs "$work/librocksdb.a" "$work"/*.o
