@@ -187,6 +187,8 @@ fn no_250_is_sent_before_its_sync() {
     needs!(Ability::Tracing, "eatmydata");
     let messages = if is_full() { 500 } else { 120 };
     let mut cluster = TestCluster::start();
+    // The node stands still while strace prints a large write, on a busy machine for longer than a takeover waits.
+    cluster.ctl.ok(&["settings", "set", "shadow_takeover_secs=120"]);
     let shown = trace(&cluster, messages);
     let rate = messages as f64 / shown.loaded.as_secs_f64();
     println!(
