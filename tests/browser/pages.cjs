@@ -55,8 +55,9 @@ async function addresses(page) {
   return listed.map((text) => text.split(" ")[1]).flatMap((path) => queries(path).map((query) => (query ? `${path}?${query}` : path)));
 }
 
-async function findings(page, options = {}) {
-  const { violations } = await page.evaluate((options) => globalThis.axe.run(options), options);
+async function findings(page) {
+  // Otherwise axe also describes each element that passes.
+  const { violations } = await page.evaluate(() => globalThis.axe.run({ resultTypes: ["violations"] }));
   return violations.flatMap(({ id, nodes }) => nodes.slice(0, 3).map((node) => `${id}: ${node.html.slice(0, 200)} ${node.failureSummary}`));
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use posthouse_tests::repository;
 use regex::Regex;
@@ -106,8 +107,8 @@ fn cited_decisions_are_listed() {
 
 /// The value of a constant in bytes, milliseconds or units. Parses numbers with `*` and `<<`, and durations.
 fn value(name: &str, expression: &str) -> Option<u64> {
-    let duration = Regex::new(r"^Duration::from_(secs|millis)\((.*)\)$").unwrap();
-    let (unit, expression) = match duration.captures(expression) {
+    static DURATION: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"^Duration::from_(secs|millis)\((.*)\)$").unwrap());
+    let (unit, expression) = match DURATION.captures(expression) {
         Some(found) if &found[1] == "secs" => (1000, found[2].to_owned()),
         Some(found) => (1, found[2].to_owned()),
         None if name.contains("_SECS") => (1000, expression.to_owned()),

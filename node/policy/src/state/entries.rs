@@ -254,7 +254,10 @@ mod tests {
             for (range, revision) in &map {
                 prop_assert_eq!(list.get(range).unwrap().revision, *revision);
                 let rest = map.range((std::ops::Bound::Excluded(*range), std::ops::Bound::Unbounded));
-                prop_assert!(list.after(range).map(|entry| entry.revision).eq(rest.map(|(_, revision)| *revision)));
+                // All of the rest for each entry would take quadratic time.
+                let most = if revision % 50 == 0 { usize::MAX } else { 3 };
+                let after = list.after(range).map(|entry| entry.revision);
+                prop_assert!(after.take(most).eq(rest.map(|(_, revision)| *revision).take(most)));
             }
             // The shared original is unchanged.
             prop_assert!(before.values().map(|entry| entry.revision).eq(kept));
