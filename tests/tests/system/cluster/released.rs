@@ -16,7 +16,6 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 #[test]
-#[ignore = "extended: a quick test covers its subject"]
 fn data_of_0_1_0_opens_whole() {
     needs!("zstd");
     let mut cluster = Released::unpack("0.1.0");
@@ -41,6 +40,7 @@ fn data_of_0_2_0_opens_whole() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn data_of_0_3_0_opens_whole() {
     needs!("zstd", "curl");
     let mut cluster = Released::unpack("0.3.0");

@@ -48,6 +48,7 @@ const UNSIGNED: &[(&str, Fact)] = &[
 ];
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn policies_behind_a_plain_name_server() {
     needs!("openssl");
     let dns = local();

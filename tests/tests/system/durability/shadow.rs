@@ -464,6 +464,7 @@ fn status_names_messages_with_one_copy_and_those_of_a_lost_node() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_message_that_was_taken_over_has_one_story() {
     let (mut cluster, hop) = cluster("require");
     hop.greets(false);

@@ -132,6 +132,7 @@ fn revoked_passwords_end_open_sessions() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn scram_and_client_certificates_work_if_offered() {
     needs!("openssl", "python3");
     let cluster = TestCluster::start_with("[xclient]\ntrusted = [\"127.0.7.1\"]\n");
