@@ -53,19 +53,23 @@ fn until_out(cluster: &TestCluster, node: usize, kind: &str, began: Instant, bou
     assert!(took <= bound, "{kind}: out of rotation after {took:?}, more than {bound:?}");
 }
 
-/// Compares the log times of the node and the front.
-fn is_pushed(cluster: &TestCluster, node: usize) {
-    let said_at = |log: String, words: [&str; 2]| {
-        let line = log.lines().rfind(|line| words.iter().all(|word| line.contains(word))).expect(words[0]).to_owned();
-        let line: serde_json::Value = serde_json::from_str(&line).unwrap();
-        line["timestamp"].as_str().unwrap().parse::<jiff::Timestamp>().unwrap()
+/// Compares the log times of the node and the front, after a fault that `began`.
+fn is_pushed(cluster: &TestCluster, node: usize, began: Instant) {
+    let fault = jiff::Timestamp::now() - began.elapsed();
+    let times_of = |log: String, words: [&str; 2]| -> Vec<jiff::Timestamp> {
+        let lines = log.lines().filter(|line| words.iter().all(|word| line.contains(word)));
+        let lines = lines.map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+        lines.map(|line| line["timestamp"].as_str().unwrap().parse().unwrap()).collect()
     };
-    let known = said_at(cluster.procs[node].as_ref().unwrap().log_text(), ["this node is not ready", ""]);
+    let known = times_of(cluster.procs[node].as_ref().unwrap().log_text(), ["this node is not ready", ""]);
+    let known = known.into_iter().rfind(|time| *time >= fault).expect("the node logs that it is not ready");
     let backend = format!("\"{}\"", cluster.nodes[node].name);
-    let heard = said_at(cluster.front.as_ref().unwrap().log_text(), ["backend is not ready", &backend]);
+    // The front logs again when the reason changes.
+    let heard = times_of(cluster.front.as_ref().unwrap().log_text(), ["backend is not ready", &backend]);
+    let heard = heard.into_iter().find(|time| *time >= known).expect("the front logs that the node is not ready");
     let took = heard.duration_since(known).unsigned_abs();
     println!("SICK pushed to the front within {} us (bound {} ms)", took.as_micros(), PUSHED.as_millis());
-    assert!(heard >= known && took <= PUSHED, "known at {known}, heard at {heard}");
+    assert!(took <= PUSHED, "known at {known}, heard at {heard}");
 }
 
 fn until_back(cluster: &TestCluster, node: usize, kind: &str) {
@@ -131,7 +135,7 @@ fn stopped_nodes_and_bad_disks_leave_rotation() {
     let began = Instant::now();
     let filler = disk.fill();
     until_out(&cluster, 2, "full disk", began, SAID);
-    is_pushed(&cluster, 2);
+    is_pushed(&cluster, 2, began);
     mail_goes_on(&cluster, &[2]);
     // A starting front has no state of the nodes, and must check them before it serves.
     cluster.front.take().unwrap().kill();
@@ -144,7 +148,7 @@ fn stopped_nodes_and_bad_disks_leave_rotation() {
     let began = Instant::now();
     disk.freeze();
     until_out(&cluster, 2, "sync that hangs", began, SYNC);
-    is_pushed(&cluster, 2);
+    is_pushed(&cluster, 2, began);
     mail_goes_on(&cluster, &[2]);
     std::thread::sleep(Duration::from_secs(5).saturating_sub(began.elapsed()));
     assert!(line(&cluster, 2).starts_with("[!]"), "it still hangs");
@@ -154,7 +158,7 @@ fn stopped_nodes_and_bad_disks_leave_rotation() {
     let began = Instant::now();
     disk.fail();
     until_out(&cluster, 2, "read-only disk", began, SAID);
-    is_pushed(&cluster, 2);
+    is_pushed(&cluster, 2, began);
     mail_goes_on(&cluster, &[2]);
     // A direct connection makes the node detect that it cannot write; from then on it refuses.
     let lost = Device::new("127.0.31.7", cluster.nodes[2].smtp).send("to-the-broken-disk", "x@partner.example");
