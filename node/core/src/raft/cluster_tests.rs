@@ -420,3 +420,16 @@ fn a_second_bootstrap_is_refused() {
     let again = n1.run(|handle| async move { handle.bootstrap("n1", "127.0.0.1:1").await });
     assert!(matches!(again, Err(super::RaftError::AlreadyInitialised)), "{again:?}");
 }
+
+/// The queue and the streams of fronts end with the published state.
+#[test]
+fn the_state_stays_published_after_raft_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let n1 = first(dir.path(), LogLimits::default());
+    let views = n1.handle.view();
+    n1.handle.inner.raft.external_request(|_| panic!("the test stops Raft"));
+    wait_until("openraft has dropped its stores", || n1.handle.inner.store.strong_count() == 0);
+    assert!(views.has_changed().is_ok());
+    n1.stop();
+    assert!(views.has_changed().is_err());
+}

@@ -236,6 +236,9 @@ pub(crate) struct Inner {
     /// Proposals made through this member.
     pub(super) pending: PendingProposals,
     view: watch::Receiver<Arc<StateView>>,
+    /// Keeps `view` open until the shutdown. openraft drops the state machine when it fails, and the node must still
+    /// deliver its queue and tell fronts that it is not ready.
+    publisher: Mutex<Option<watch::Sender<Arc<StateView>>>>,
     /// When a leader last sent something.
     last_leader_contact: Mutex<Option<Instant>>,
     /// For how long this process has run since openraft last published metrics.
@@ -243,7 +246,7 @@ pub(crate) struct Inner {
     lag: Mutex<ApplyLag>,
     /// Heartbeat interval and longest election timeout.
     timing: (Duration, Duration),
-    store: Weak<Store>,
+    pub(super) store: Weak<Store>,
     /// Whether log entries were lost that other members may count on (see `log_store::repair_gap`).
     must_catch_up: AtomicBool,
     is_removed: AtomicBool,
@@ -317,7 +320,7 @@ impl RaftHandle {
         let stopped = |error: &dyn std::fmt::Display| RaftError::Stopped(error.to_string());
         let mut log = LogStore::new(store);
         log.require_reelection(options.node_id).await.map_err(|error| stopped(&error))?;
-        let pending = machine.pending();
+        let (pending, publisher) = (machine.pending(), machine.publisher());
         let raft =
             Raft::new(options.node_id, config, peers.clone(), log, machine).await.map_err(|error| stopped(&error))?;
         let scope = scope.child();
@@ -335,6 +338,7 @@ impl RaftHandle {
                 clones: Clones::new(&options.address, recorded),
                 pending,
                 view,
+                publisher: Mutex::new(Some(publisher)),
                 last_leader_contact: Mutex::new(None),
                 metrics_age: Mutex::default(),
                 lag: Mutex::new(ApplyLag::new(Instant::now(), options.election_timeout_max)),
@@ -392,7 +396,7 @@ impl RaftHandle {
         Ok(())
     }
 
-    /// The published state, with a notification for each change.
+    /// The published state, with a notification for each change. The channel closes at [`RaftHandle::shutdown`].
     #[must_use]
     pub fn view(&self) -> watch::Receiver<Arc<StateView>> {
         self.inner.view.clone()
@@ -676,6 +680,8 @@ impl RaftHandle {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn await_published(&self, revision: u64, timeout: Duration) -> u64 {
+        // After a failure no further state is published.
+        let timeout = if self.status().failed.is_some() { Duration::ZERO } else { timeout };
         let mut view = self.view();
         let reached = tokio::time::timeout(timeout, view.wait_for(|view| view.revision >= revision)).await;
         match reached {
@@ -694,6 +700,7 @@ impl RaftHandle {
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(%error, "raft did not shut down cleanly");
         }
+        self.inner.publisher.lock().unwrap_or_else(PoisonError::into_inner).take();
         let deadline = Instant::now() + SHUTDOWN_DEADLINE;
         if !self.inner.scope.join(SHUTDOWN_DEADLINE).await {
             tracing::warn!("raft tasks did not end in time");

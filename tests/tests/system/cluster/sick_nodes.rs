@@ -62,7 +62,7 @@ fn is_pushed(cluster: &TestCluster, node: usize, began: Instant) {
         lines.map(|line| line["timestamp"].as_str().unwrap().parse().unwrap()).collect()
     };
     let known = times_of(cluster.procs[node].as_ref().unwrap().log_text(), ["this node is not ready", ""]);
-    let known = known.into_iter().rfind(|time| *time >= fault).expect("the node logs that it is not ready");
+    let known = known.into_iter().find(|time| *time >= fault).expect("the node logs that it is not ready");
     let backend = format!("\"{}\"", cluster.nodes[node].name);
     // The front logs again when the reason changes.
     let heard = times_of(cluster.front.as_ref().unwrap().log_text(), ["backend is not ready", &backend]);
@@ -179,6 +179,15 @@ fn stopped_nodes_and_bad_disks_leave_rotation() {
     let (before, asked) = (counted("posthouse_inbound_connections_total"), checks());
     until(Duration::from_secs(10), "ten checks", || (checks() >= asked + 10).then_some(()));
     assert_eq!(counted("posthouse_inbound_connections_total"), before, "checks are counted as connections");
+    // The next log entry stops the node's Raft. The front has the reason only while the node's stream stays open.
+    cluster.ctl.run(&["connector", "create", "late", "--template", "anonymous-relay", "--from", "127.0.41.7"]);
+    until(Duration::from_secs(10), "Raft has stopped", || {
+        cluster.node_page(2, "/readyz?verbose").1.contains("[-]raft failed").then_some(())
+    });
+    mail_goes_on(&cluster, &[2]);
+    let log = cluster.front.as_ref().unwrap().log_text();
+    let closed = log.lines().filter(|line| line.contains("stream of a node ended") && line.contains("\"closed\""));
+    assert_eq!(closed.count(), 0, "the node closed its stream");
     cluster.kill_node(2);
     until(Duration::from_secs(5), "the front knows", || line(&cluster, 2).contains(" down").then_some(()));
     disk.repair();

@@ -113,6 +113,11 @@ impl StateMachine {
         lock(&self.machine).pending.clone()
     }
 
+    /// Another sender of the published state.
+    pub(crate) fn publisher(&self) -> watch::Sender<Arc<StateView>> {
+        lock(&self.machine).view.clone()
+    }
+
     async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Machine, &SnapshotStore) -> Result<T, StoreError> + Send + 'static,
