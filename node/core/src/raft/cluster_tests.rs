@@ -427,9 +427,22 @@ fn the_state_stays_published_after_raft_fails() {
     let dir = tempfile::tempdir().unwrap();
     let n1 = first(dir.path(), LogLimits::default());
     let views = n1.handle.view();
-    n1.handle.inner.raft.external_request(|_| panic!("the test stops Raft"));
-    wait_until("openraft has dropped its stores", || n1.handle.inner.store.strong_count() == 0);
+    make_raft_panic(&n1);
     assert!(views.has_changed().is_ok());
     n1.stop();
     assert!(views.has_changed().is_err());
+}
+
+#[test]
+fn a_panic_of_raft_is_a_failure() {
+    let dir = tempfile::tempdir().unwrap();
+    let n1 = first(dir.path(), LogLimits::default());
+    make_raft_panic(&n1);
+    wait_until("the failure is reported", || n1.handle.status().failed.is_some());
+    assert!(!n1.handle.status().has_leader && !n1.handle.is_in_contact(Duration::MAX));
+}
+
+fn make_raft_panic(node: &TestNode) {
+    node.handle.inner.raft.external_request(|_| panic!("the test stops Raft"));
+    wait_until("openraft has dropped its stores", || node.handle.inner.store.strong_count() == 0);
 }

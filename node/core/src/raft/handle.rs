@@ -427,6 +427,7 @@ impl RaftHandle {
     /// The state of the group as this member sees it.
     #[must_use]
     pub fn status(&self) -> RaftStatus {
+        let has_stopped = self.has_stopped();
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
@@ -439,6 +440,8 @@ impl RaftHandle {
             ServerState::Candidate | ServerState::Shutdown => false,
         };
         let failed = match &metrics.running_state {
+            // A panic publishes no last metrics.
+            Ok(()) if has_stopped => Some(Fatal::Panicked.to_string()),
             Ok(()) | Err(Fatal::Stopped) => None,
             Err(error) => Some(error.to_string()),
         };
@@ -539,9 +542,13 @@ impl RaftHandle {
         self.leader_contact_within(limit) || self.quorum_answered_within(quorum, limit)
     }
 
-    /// `ago_ms` is from openraft's metrics, which stand still while it hangs.
+    /// `ago_ms` is from openraft's metrics, which stand still while it hangs and after it has stopped.
     pub(super) fn quorum_answered_within(&self, ago_ms: Option<u64>, limit: Duration) -> bool {
-        !self.hangs() && ago_ms.is_some_and(|ms| Duration::from_millis(ms) <= limit)
+        !self.hangs() && !self.has_stopped() && ago_ms.is_some_and(|ms| Duration::from_millis(ms) <= limit)
+    }
+
+    fn has_stopped(&self) -> bool {
+        self.inner.raft.metrics().has_changed().is_err()
     }
 
     fn hangs(&self) -> bool {
