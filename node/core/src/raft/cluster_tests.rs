@@ -426,9 +426,12 @@ fn a_second_bootstrap_is_refused() {
 fn the_state_stays_published_after_raft_fails() {
     let dir = tempfile::tempdir().unwrap();
     let n1 = first(dir.path(), LogLimits::default());
-    let views = n1.handle.view();
+    let mut views = n1.handle.view();
     make_raft_panic(&n1);
-    assert!(views.has_changed().is_ok());
+    // The state machine is dropped after the database is closed.
+    let closed =
+        block_on(async { tokio::time::timeout(Duration::from_secs(1), views.wait_for(|_| false)).await.is_ok() });
+    assert!(!closed);
     n1.stop();
     assert!(views.has_changed().is_err());
 }
