@@ -8,7 +8,7 @@ Usage: deploy/packages.sh [--programs DIR] [--revision N] [--out DIR] [--rpm]
 
 Builds posthouse_VERSION-N_ARCH.deb, posthousectl_VERSION-N_ARCH.deb, and packages with their debug symbols.
 
-  --programs DIR   take both programs from DIR; without it they are built, which takes over 45 minutes on two cores
+  --programs DIR   take both programs from DIR; without it they are built, which takes about 55 minutes on two cores
   --revision N     number of these packages among those of the same version (default 1): a higher one is an upgrade
   --out DIR        where the packages go (default target/packages)
   --rpm            build .rpm packages too, for distributions with glibc and libstdc++ as new as this machine's
