@@ -106,6 +106,7 @@ async fn a_refused_sender_holds_only_its_own_messages() {
     test.put_each("foreign@corp.example", (0..20).map(|index| format!("f{index}@x.example"))).await;
     test.put_each("right@corp.example", (0..20).map(|index| format!("r{index}@x.example"))).await;
     wait("the other sender's messages arrive", || hop.taken().len() == 20).await;
+    wait("they leave the queue", || test.queue.len() == 21).await;
     wait("the wrong sender's messages wait", || test.queue.index().count(MessageState::Ready) == 20).await;
     assert_eq!(hop.received.load(Ordering::SeqCst), 21, "the provider would block the account");
     let waiting = listed(&test).await;
