@@ -126,8 +126,8 @@ async fn redirect_survives_a_restart() {
         hop.replies.lock().unwrap().after_dot = "250 ok";
     }
     let test = TestQueue::start(dir.path(), routes(), outbound(None)).await;
-    wait("the message is there", || test.queue.len() == 1).await;
-    assert_eq!(test.queue.retry(&[id]), [id]);
+    // The redirected recipient may be due at once, and a retry leaves a message alone during an attempt.
+    wait("the other recipient is retried", || test.queue.retry(&[id]) == [id] || !first.taken().is_empty()).await;
     test.emptied().await;
     assert_eq!((&other.taken()[0].to, other.taken().len()), (&vec!["x@x.example".to_owned()], 1));
     assert_eq!((&first.taken()[0].to, first.taken().len()), (&vec!["y@y.example".to_owned()], 1));
