@@ -59,7 +59,8 @@ pub(super) fn wait_for_voters(nodes: &[TestNode]) {
     wait_until("all are voters everywhere", || {
         nodes.iter().all(|node| {
             let status = node.handle.status();
-            status.voters == ids && status.learners.is_empty() && status.leader.is_some()
+            // A joint group needs a quorum of its earlier voters, too, so it may not survive the loss of a member.
+            status.voters == ids && !status.is_joint && status.learners.is_empty() && status.leader.is_some()
         })
     });
 }
