@@ -389,6 +389,10 @@ impl Stage<'_> {
 pub const PATIENT: &str =
     "heartbeat = \"250ms\"\nelection_timeout_min = \"800ms\"\nelection_timeout_max = \"1200ms\"\n";
 
+/// Retries each second, however long a test takes. The first interval alone counts for only four retries.
+pub const EVERY_SECOND: &str = "[queue]\nglitch_retry_interval = \"1s\"\ntransient_failure_retry_interval = \"1s\"\n\
+    message_retry_interval = \"1s\"\noutbound_connection_failure_retry_interval = \"1s\"\n";
+
 /// Three nodes, a front and a sink.
 pub struct TestCluster {
     pub nodes: Vec<NodeAddresses>,

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use posthouse_tests::cluster::EVERY_SECOND;
 use posthouse_tests::faults::strikes::in_rotation;
 use posthouse_tests::tools::Clocks;
 use posthouse_tests::{Device, Outcome, TestCluster, free_port, until};
@@ -14,8 +15,7 @@ const SIX_DAYS: Duration = Duration::from_secs(6 * 86_400);
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn one_wrong_clock_lets_nothing_expire() {
-    let mut cluster =
-        TestCluster::start_with("[queue]\nglitch_retry_interval = \"1s\"\ntransient_failure_retry_interval = \"1s\"\n");
+    let mut cluster = TestCluster::start_with(EVERY_SECOND);
     let clocks = Clocks::new(cluster.path());
     cluster.ctl.ok(&["route", "add", "away.example", "--to", &format!("127.0.0.1:{}", free_port())]);
     cluster.kill_node(1);

@@ -8,14 +8,13 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use posthouse_tests::clients::dialog::Dialog;
+use posthouse_tests::cluster::EVERY_SECOND;
 use posthouse_tests::faults::netns::run;
 use posthouse_tests::tools::{third_party, tools};
 use posthouse_tests::{Ability, Device, Outcome, TestCluster, cluster::free_port, needs, repository, until};
 use serde_json::Value;
 
 const DEADLINE: Duration = Duration::from_secs(60);
-const EVERY_SECOND: &str = "[queue]\nglitch_retry_interval = \"1s\"\ntransient_failure_retry_interval = \"1s\"\n\
-    message_retry_interval = \"1s\"\noutbound_connection_failure_retry_interval = \"1s\"\n";
 
 /// The steps at which Postfix's sink can fail: the name, its commands, and the queue's name for the step.
 const STEPS: [(&str, &str, &str); 6] = [

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
 
-use posthouse_tests::cluster::free_port;
+use posthouse_tests::cluster::{EVERY_SECOND, free_port};
 use posthouse_tests::stalls::ran_since;
 use posthouse_tests::{Book, Device, Load, Outcome, Proc, TestCluster, Wire, binary, until};
 use rustix::process::Signal;
@@ -213,7 +213,7 @@ fn queued_messages_are_exported_and_stay() {
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn a_returning_node_uses_current_routes() {
-    let mut cluster = TestCluster::start_with("[queue]\nglitch_retry_interval = \"1s\"\n");
+    let mut cluster = TestCluster::start_with(EVERY_SECOND);
     cluster.wait_healthy();
     let away = (cluster.leader() + 1) % 3;
     cluster.sink.kill();
