@@ -75,3 +75,22 @@ fn quarantined(member: &v1::Member, answer: &v1::MemberStatusReply) -> Option<Ma
             .remedy("", "posthousectl queue quarantine list")
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quarantine_counts_messages_without_another_risk() {
+        let warning = |damaged, beyond_repair_count| {
+            let member = v1::Member { name: "n1".to_owned(), quarantined: 5, ..v1::Member::default() };
+            let copies = Some(v1::CopyStatus { damaged, beyond_repair_count, ..v1::CopyStatus::default() });
+            let answer = v1::MemberStatusReply { copies, ..v1::MemberStatusReply::default() };
+            quarantined(&member, &answer).map(|risk| risk.warning()).unwrap_or_default()
+        };
+        assert!(warning(0, 0).starts_with("n1 has 5 messages in quarantine"));
+        assert!(warning(0, 0).ends_with("posthousectl queue quarantine list"));
+        assert!(warning(1, 2).starts_with("n1 has 2 messages in quarantine"));
+        assert_eq!(warning(3, 2), "");
+    }
+}

@@ -213,8 +213,11 @@ fn damaged_messages_go_to_quarantine() {
         let is_counted = members.iter().any(|member| member["name"] == "n1" && member["quarantined"] == 1);
         is_counted.then_some(status)
     });
-    assert!(status["warnings"].to_string().contains("posthousectl queue quarantine list"), "{status}");
-    assert!(status["mail_risks"].as_array().unwrap().iter().any(|risk| risk["kind"] == "quarantined"), "{status}");
+    // It counts as damaged once the node has asked the other members for it.
+    let names_it = |risk: &serde_json::Value| {
+        (risk["kind"] == "quarantined" || risk["kind"] == "damaged") && risk["node"] == "n1" && risk["messages"] == 1
+    };
+    assert!(status["mail_risks"].as_array().unwrap().iter().any(names_it), "{status}");
     until(SOON, "only the other one waits", || {
         (cluster.ctl.json(&["queue", "summary"])["messages"] == 1).then_some(())
     });
