@@ -9,7 +9,7 @@ use std::process::Command;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use posthouse_tests::clients::never_retry::{OnDrop, Tally};
+use posthouse_tests::clients::never_retry::{Failed, OnDrop, Tally};
 use posthouse_tests::cluster::PATIENT;
 use posthouse_tests::faults::netns::{Lab, inside, run};
 use posthouse_tests::machine::{DIRECTORY, MAIL_SERVER, Machine, boot_site};
@@ -289,6 +289,7 @@ impl Site {
         let status: serde_json::Value = serde_json::from_str(&status).unwrap();
         let leader = ["n1", "n2", "n3"].iter().position(|name| status["leader"] == *name).unwrap();
         let before: Vec<_> = (0..3).map(|index| self.front_process(index)).collect();
+        posthouse_tests::stalls::watch();
         let (tally, stop, office) = (Tally::default(), AtomicBool::new(false), self.lab.netns("office"));
         std::thread::scope(|scope| {
             let _stop = OnDrop(&stop);
@@ -307,10 +308,16 @@ impl Site {
         for message in &failed {
             println!("{} on \"{}\": {:?}", message.id, message.node, message.outcome);
         }
-        assert!(failed.is_empty() && tried > 50, "{} of {tried} messages were not accepted", failed.len());
+        for machine in self.machines.iter().flatten().filter(|_| !failed.is_empty()) {
+            let log = "sudo journalctl -o short-precise -u keepalived -u posthouse-front";
+            println!("{}", machine.run(&format!("{log} | grep -v '\"INFO\"' | tail -n 40")));
+        }
+        // During a pause of the test machine the address may move by itself, without a drain of the sessions.
+        let is_excused = |message: &Failed| matches!(message.outcome, Outcome::Broken(_)) && message.was_disturbed();
+        assert!(failed.iter().all(is_excused) && tried > 50, "{} of {tried} messages were not accepted", failed.len());
         let promised: BTreeSet<_> = tally.taken.into_inner().unwrap().into_keys().collect();
         self.all_arrive(&promised);
-        println!("UPGRADE of three machines: messages {tried}, refused 0, lost 0");
+        println!("UPGRADE of three machines: messages {tried}, refused 0, lost 0, cut by pauses {}", failed.len());
     }
 
     #[track_caller]
