@@ -310,7 +310,7 @@ impl Site {
         }
         for machine in self.machines.iter().flatten().filter(|_| !failed.is_empty()) {
             let log = "sudo journalctl -o short-precise -u keepalived -u posthouse-front";
-            println!("{}", machine.run(&format!("{log} | grep -v '\"INFO\"' | tail -n 40")));
+            println!("{}", machine.run(&format!("{log} | grep -v 'backend up' | tail -n 80")));
         }
         // During a pause of the test machine the address may move by itself, without a drain of the sessions.
         let is_excused = |message: &Failed| matches!(message.outcome, Outcome::Broken(_)) && message.was_disturbed();
