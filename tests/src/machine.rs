@@ -53,24 +53,24 @@ pub struct Machine {
 
 impl Machine {
     /// Boots a copy of `directory` in a network namespace, with these lines in `/etc/hosts`. Its changes are kept in
-    /// `dir`.
+    /// memory, and its log in `dir`.
     #[track_caller]
     pub fn boot(directory: &Path, dir: &Path, name: &str, netns: &str, hosts: &str) -> Self {
         let own = dir.join(name);
-        let (changes, work, root) = (own.join("changes"), own.join("work"), own.join("root"));
-        for path in [&changes.join("etc"), &work, &root] {
-            std::fs::create_dir_all(path).unwrap();
-        }
-        std::fs::write(changes.join("etc/hostname"), format!("{name}\n")).unwrap();
-        std::fs::write(changes.join("etc/hosts"), format!("127.0.0.1 localhost\n127.0.1.1 {name}\n{hosts}")).unwrap();
-        let layers =
-            format!("lowerdir={},upperdir={},workdir={}", directory.display(), changes.display(), work.display());
-        // The mount belongs to the container's own namespace, so it ends with it, even if the test is killed.
-        let mount_and_boot = "mount -t overlay overlay -o \"$1\" \"$2\" && exec systemd-nspawn --quiet --register=no \
-                              --keep-unit --console=pipe --capability=CAP_NET_ADMIN --network-namespace-path=\"$3\" \
-                              --machine=\"$4\" --directory=\"$2\" --boot";
-        let (root, network) = (root.display().to_string(), format!("/run/netns/{netns}"));
-        let args = ["--mount", "sh", "-c", mount_and_boot, "sh", &layers, &root, &network, name].map(str::to_owned);
+        std::fs::create_dir_all(own.join("etc")).unwrap();
+        std::fs::write(own.join("etc/hostname"), format!("{name}\n")).unwrap();
+        std::fs::write(own.join("etc/hosts"), format!("127.0.0.1 localhost\n127.0.1.1 {name}\n{hosts}")).unwrap();
+        // The mounts belong to the container's own namespace, so they end with it, even if the test is killed. On a
+        // common disk, a package that one machine installs would delay the syncs of all nodes at once.
+        let mount_and_boot = "set -e; m=$2/memory; mkdir \"$m\"; mount -t tmpfs tmpfs \"$m\"; cd \"$m\"; \
+                              mkdir changes work root; cp -r ../etc changes; \
+                              mount -t overlay overlay -o \"lowerdir=$1,upperdir=$m/changes,workdir=$m/work\" root; \
+                              exec systemd-nspawn --quiet --register=no --keep-unit --console=pipe \
+                              --capability=CAP_NET_ADMIN --network-namespace-path=\"$3\" --machine=\"$4\" \
+                              --directory=\"$m/root\" --boot";
+        let ([image, own], network) =
+            ([directory, &own].map(|path| path.display().to_string()), format!("/run/netns/{netns}"));
+        let args = ["--mount", "sh", "-c", mount_and_boot, "sh", &image, &own, &network, name].map(str::to_owned);
         let container = Proc::start(name, dir, Path::new("unshare"), &args);
         let init = until(BOOT, &format!("{name} has booted"), || {
             let pid = container.pid().as_raw_nonzero();
