@@ -4,6 +4,7 @@ use std::ffi::OsString;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, Parser, Subcommand};
+use posthouse_policy::advice::LEFT_OUT;
 use serde_json::json;
 
 use crate::commands::{
@@ -229,6 +230,21 @@ pub(crate) fn refuse_empty(command: &clap::Command, given: &ArgMatches) -> Resul
             "give a value, or leave the option out; --sender '<>' selects messages without a sender",
         )),
     }
+}
+
+/// Refuses a pasted command in which a value was left out.
+///
+/// # Errors
+/// When an argument is the word that stands for that value.
+pub(crate) fn refuse_left_out(args: &[OsString]) -> Result<(), Failure> {
+    if !args.iter().any(|argument| argument.to_string_lossy().ends_with(LEFT_OUT)) {
+        return Ok(());
+    }
+    Err(Failure::usage(
+        format!("{LEFT_OUT} is not a value"),
+        "the printed command left out a value, because a shell could take it for a command or option",
+        "check where that value comes from, and type it in the quotes of your shell",
+    ))
 }
 
 /// Runs one command. Returns the exit code.

@@ -35,7 +35,7 @@ use std::process::ExitCode;
 use clap::FromArgMatches;
 use clap::error::ErrorKind;
 
-use crate::cli::{Cli, refuse_empty};
+use crate::cli::{Cli, refuse_empty, refuse_left_out};
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 
@@ -44,6 +44,7 @@ fn main() -> ExitCode {
     let mut command = cli::command();
     let parsed = cli::parse(&mut command, &args).and_then(|given| Ok((Cli::from_arg_matches(&given)?, given)));
     let (format, done) = match parsed {
+        _ if let Err(failure) = refuse_left_out(&args) => (parser_error::format_of(&args), Err(failure)),
         Ok((cli, given)) => (cli.global.output, refuse_empty(&command, &given).and_then(|()| run(cli, &args))),
         Err(error) => match error.kind() {
             ErrorKind::DisplayVersion => error.exit(),

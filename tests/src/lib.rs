@@ -16,6 +16,7 @@ pub mod needs;
 pub mod packages;
 mod said;
 pub mod servers;
+pub mod shells;
 pub mod stalls;
 pub mod strict_log;
 pub mod tools;

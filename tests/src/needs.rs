@@ -94,6 +94,17 @@ pub fn are_met(needs: &[&dyn Need]) -> bool {
     false
 }
 
+/// The user's directory for caches.
+pub fn cache() -> PathBuf {
+    std::env::var_os("XDG_CACHE_HOME")
+        .map_or_else(|| PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache"), PathBuf::from)
+}
+
+/// Where `tests/run.sh` installs packages from PyPI, npm and conda-forge.
+pub fn tools() -> PathBuf {
+    cache().join("posthouse-test-tools")
+}
+
 /// Says that the rest of the current test does not run.
 pub fn skip(reason: &str) {
     let line = format!("SKIPPED {}: {reason}\n", std::thread::current().name().unwrap_or("a test"));

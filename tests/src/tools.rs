@@ -6,33 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::needs::Need;
+pub use crate::needs::{cache, tools};
 use crate::repository;
-
-/// The user's directory for caches.
-pub fn cache() -> PathBuf {
-    std::env::var_os("XDG_CACHE_HOME")
-        .map_or_else(|| PathBuf::from(std::env::var_os("HOME").unwrap()).join(".cache"), PathBuf::from)
-}
-
-/// Where `tests/run.sh` installs packages from PyPI and npm.
-pub fn tools() -> PathBuf {
-    cache().join("posthouse-test-tools")
-}
 
 /// Where `tests/third_party.sh` stores its downloads.
 pub fn third_party(name: &str) -> PathBuf {
     tools().join("third-party").join(name)
-}
-
-/// PowerShell, which trusts `authority` and needs only its script. No distribution has a package of it.
-pub fn powershell(authority: &Path) -> Option<Command> {
-    let places = ["pwsh".into(), tools().join("powershell/bin/pwsh")];
-    let mut shell = Command::new(places.into_iter().find(|path| path.missing().is_none())?);
-    shell.env("SSL_CERT_FILE", authority).env("DOTNET_ROOT", tools().join("powershell/lib/dotnet"));
-    shell.env("POWERSHELL_TELEMETRY_OPTOUT", "1").env("POWERSHELL_UPDATECHECK", "Off");
-    shell.args(["-NoProfile", "-Command"]);
-    Some(shell)
 }
 
 /// Builds the library that moves clocks, in `dir`. Returns the words before a command that loads it.

@@ -3,13 +3,20 @@
 #![forbid(unsafe_code)]
 
 pub mod address;
+pub mod advice;
 pub mod backup;
 pub mod connector;
 pub mod credential;
 pub mod formation;
 pub mod health;
 pub mod limits;
+#[cfg(test)]
+#[path = "../../../tests/src/needs.rs"]
+mod needs;
 pub mod route;
 pub mod setting;
 pub mod shadow;
+#[cfg(test)]
+#[path = "../../../tests/src/shells.rs"]
+mod shells;
 pub mod state;

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use posthouse_tests::clients::visitor::{CONSOLE, Page};
 use posthouse_tests::needs::skip;
-use posthouse_tests::tools::powershell;
+use posthouse_tests::shells::powershell;
 use posthouse_tests::{TestCluster, claims, needs};
 use serde_json::Value;
 
@@ -55,8 +55,8 @@ fn scripts_call_the_service_by_https() {
 #[ignore = "extended: needs PowerShell"]
 fn the_examples_for_powershell_work() {
     let cluster = TestCluster::start_with(CONSOLE);
-    match powershell(&cluster.authority()) {
-        Some(mut shell) => examples(&cluster, "powershell", &mut shell),
+    match powershell() {
+        Some(mut shell) => examples(&cluster, "powershell", shell.env("SSL_CERT_FILE", cluster.authority())),
         None => skip("needs pwsh, or micromamba to install it"),
     }
 }

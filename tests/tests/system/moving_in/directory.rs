@@ -8,7 +8,7 @@ use posthouse_tests::cluster::START;
 use posthouse_tests::faults::netns::Lab;
 use posthouse_tests::needs::skip;
 use posthouse_tests::servers::directory::{DOMAIN_DN, DomainController as Dc, PASSWORD, Slapd};
-use posthouse_tests::tools::powershell;
+use posthouse_tests::shells::powershell;
 use posthouse_tests::{Ability, TestCluster, Wire, claims, needs, until};
 use rustix::process::Signal;
 
@@ -258,7 +258,7 @@ fn files_and_console_have_the_directory(Site { cluster, .. }: &Site) {
 
 /// Sends with `Send-MailMessage` through the front.
 fn send_with_powershell(cluster: &TestCluster, subject: &str) {
-    let Some(mut shell) = powershell(&cluster.authority()) else {
+    let Some(mut shell) = powershell() else {
         return skip("needs pwsh, or micromamba to install it");
     };
     let script = format!(
@@ -267,7 +267,7 @@ fn send_with_powershell(cluster: &TestCluster, subject: &str) {
          -Subject '{subject}' -ErrorAction Stop",
         cluster.submission.port()
     );
-    let output = shell.arg(script).output().unwrap();
+    let output = shell.env("SSL_CERT_FILE", cluster.authority()).arg(script).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     arrival(cluster, subject);
 }
