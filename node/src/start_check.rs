@@ -12,6 +12,7 @@ use posthouse_core::pki::Identity;
 use posthouse_front::FrontConfig;
 use posthouse_node::app::AppError;
 use posthouse_outbound::check_trust_anchors;
+use posthouse_policy::advice::command;
 use posthouse_runtime::join_section::JoinSection;
 use socket2::{Domain, Socket, Type};
 
@@ -107,8 +108,9 @@ pub(crate) fn with_owner(error: String, data_dir: &Path, uid: u32) -> String {
     let is_denied = error.contains("Permission denied") && error.contains(&format!("{}/", data_dir.display()));
     match foreign_file(data_dir, uid).filter(|_| is_denied) {
         Some(file) => {
-            let (file, dir) = (file.display(), data_dir.display());
-            format!("{error}. {file} belongs to another user: sudo chown -R --reference={dir} {dir}")
+            let dir = data_dir.display();
+            let chown = command!("sudo chown -R").typed([format!("--reference={dir}")]).value(&dir);
+            format!("{error}. {} belongs to another user: {chown}", file.display())
         }
         None => error,
     }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use posthouse_core::pki::{PeerIdentity, PeerInfo, sha256_hex};
 use posthouse_core::rpc::peer;
+use posthouse_policy::advice::command;
 use posthouse_policy::connector::{self, Principal, RemoteIpRange, effective_rights};
 use posthouse_policy::state::{
     Administrator, AdministratorRole, ClusterState, ObjectKey, SignInKind, StateView, SubjectsFor,
@@ -186,7 +187,7 @@ impl Actor {
             Some(own) if own == certificate => Ok(()),
             Some(own) => {
                 let cause = format!("{} may only replace certificate {own}", self.who);
-                let fix = format!("posthousectl tls import {own} --cert FILE --key FILE");
+                let fix = command!("posthousectl tls import", own, "--cert FILE --key FILE").to_string();
                 Err(super::failure(Exit::NotPermitted, code::MISSING_RIGHT, "not permitted", cause, &fix))
             }
             None => self.needs(Right::Administer),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use posthouse_policy::advice::command;
 use posthouse_policy::route::{HttpsUrl, SmartHost};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -85,6 +86,7 @@ impl Proxy {
             return "it offers no Basic login: allow that there, or let the nodes through without a login".to_owned();
         }
         let cause = if self.login.is_some() { "user or password is wrong" } else { "it needs a login" };
-        format!("{cause}: posthousectl settings set https_proxy=USER@{} --password-file FILE", self.address)
+        let setting = format!("https_proxy=USER@{}", self.address);
+        format!("{cause}: {}", command!("posthousectl settings set", setting, "--password-file FILE"))
     }
 }

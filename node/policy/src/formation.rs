@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::advice::command;
+
 /// The node that decides.
 #[derive(Clone, Copy, Debug)]
 pub struct Own<'a> {
@@ -91,7 +93,8 @@ pub fn next_step(own: Own<'_>, asked: &[Asked]) -> Step {
     };
     let name = own.name;
     if cluster.is_removed {
-        return Step::Wait(format!("{name} was removed; to let it join again: posthousectl node allow {name}"));
+        let allow = command!("posthousectl node allow", name);
+        return Step::Wait(format!("{name} was removed; to let it join again: {allow}"));
     }
     // The first founder would not find this node, and could create a second cluster beside it.
     if !asked.iter().any(|one| one.source != Source::Record && one.is(own)) {
@@ -104,8 +107,8 @@ pub fn next_step(own: Own<'_>, asked: &[Asked]) -> Step {
                 format!("another machine answers at {address}, the address of {name}; give this node another name")
             } else {
                 format!(
-                    "the cluster has {name} at {address}, which does not answer and may only be cut off; if it is lost: \
-                     sudo posthousectl node add --token TOKEN --replaces {name}"
+                    "the cluster has {name} at {address}, which does not answer and may only be cut off; if it is lost: {}",
+                    command!("sudo posthousectl node add --token TOKEN --replaces", name)
                 )
             })
         }

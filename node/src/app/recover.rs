@@ -9,6 +9,7 @@ use std::path::Path;
 use posthouse_core::config::NodeConfig;
 use posthouse_core::pki::{Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, Redacted, chain_public_key};
 use posthouse_core::raft::{LogPosition, Salvaged, decode_backup, salvage, write_rebuilt};
+use posthouse_policy::advice::command;
 use posthouse_policy::backup::{BackupHeader, open};
 use posthouse_policy::state::{AuditRecord, ClusterState, Member, MemberRole, MemberState};
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -141,7 +142,8 @@ fn refusing_connectors(state: &ClusterState) -> String {
     let lines = |name: &str| {
         format!(
             "! connector \"{name}\" refuses every message until a second node joins; to accept messages with one copy, after \
-             the start:\n    sudo posthousectl connector set {name} --shadow prefer\n"
+             the start:\n    {}\n",
+            command!("sudo posthousectl connector set", name, "--shadow prefer")
         )
     };
     state.connectors_requiring_copies().map(lines).collect()
@@ -172,7 +174,7 @@ fn survey(identity: &Identity, state: &ClusterState, last: LogPosition) -> Strin
         "Only if more than half of the nodes are lost for good: run this on each survivor, and continue on the one with",
         "the highest term and, if that is equal, the highest entry:",
         "",
-        &format!("  sudo posthouse recover --yes-i-am-alone {name}"),
+        &format!("  {}", command!("sudo posthouse recover --yes-i-am-alone", name)),
         "",
         "It becomes a cluster of one. Changes that only the lost nodes had are gone, and the others are shut out until",
         "they join again.",
@@ -277,7 +279,7 @@ fn restored(identity: &Identity, header: &BackupHeader, state: &ClusterState) ->
         "{} is now the only node of cluster \"{}\", with the configuration of {} (revision {})\n\
          {}\
          Next   sudo systemctl start posthouse-node\n\
-         Contexts of administrators work again with: posthousectl --endpoint {} …\n\
+         Contexts of administrators work again with: {} …\n\
          Join more machines with: posthousectl cluster join-token create. Fronts look for the nodes where they were: if\n\
          this one has a new address, join them again, too.\n",
         identity.name,
@@ -285,7 +287,7 @@ fn restored(identity: &Identity, header: &BackupHeader, state: &ClusterState) ->
         header.created_at,
         header.revision,
         refusing_connectors(state),
-        identity.endpoints.first().map_or("HOST:PORT", String::as_str),
+        command!("posthousectl --endpoint", identity.endpoints.first().map_or("HOST:PORT", String::as_str)),
     )
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use posthouse_core::pki::{Authority, DataKey, KeyType, PkiError, certificate_details, is_issued_by};
 use posthouse_core::raft::{ProposeError, RaftHandle};
 use posthouse_core::tls::issue_certificate;
+use posthouse_policy::advice::command;
 use posthouse_policy::state::{Certificate, Change, ClusterState, Command, Outcome, Refusal};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
@@ -50,7 +51,7 @@ pub(super) async fn renew_certificates(raft: RaftHandle, data_key: DataKey) {
                     tracing::error!(
                         certificate = %name,
                         %error,
-                        next_step = %format_args!("posthousectl tls issue {name}"),
+                        next_step = %command!("posthousectl tls issue", name),
                         "a certificate could not be renewed"
                     );
                     pause = FAILURE_PAUSE;

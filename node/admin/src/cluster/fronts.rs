@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use posthouse_core::pki::front_key_context;
+use posthouse_policy::advice::command;
 use posthouse_policy::state::{Change, FrontSigningKey, MemberState, StateView};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
@@ -220,8 +221,8 @@ fn not_everywhere(front: &str, missing: &[String]) -> Status {
         format!("some nodes do not have the new key of front {front} yet"),
         format!("{} did not confirm it, so the front still signs with the old key", missing.join(", ")),
         &format!(
-            "when they answer, repeat posthousectl front rotate-key {front}; if the old key has leaked, add \
-             --skip-unreachable now"
+            "when they answer, repeat {}; if the old key has leaked, add --skip-unreachable now",
+            command!("posthousectl front rotate-key", front)
         ),
     ))
 }
@@ -244,7 +245,7 @@ async fn signs(context: &Context, front: &str, id: &str) -> Result<(), Status> {
                 "PH-FRONT-013",
                 format!("front {front} does not sign with its new key yet"),
                 format!("{cause}; nodes accept both keys until it does"),
-                &format!("when it is connected, repeat posthousectl front rotate-key {front}"),
+                &format!("when it is connected, repeat {}", command!("posthousectl front rotate-key", front)),
             )));
         }
         tokio::time::sleep(LOOK_INTERVAL).await;

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use posthouse_policy::advice::command;
 use posthouse_policy::state::{Change, ClusterState, Member, MemberRole};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
@@ -125,7 +126,7 @@ pub(crate) async fn remove(
                 "PH-NODE-017",
                 format!("{node} still keeps failed messages"),
                 format!("kept: {}", mail.kept),
-                &format!("let another node take them: posthousectl node remove {node} --move-queue"),
+                &format!("let another node take them: {}", command!("posthousectl node remove", node, "--move-queue")),
             )));
         }
         Some(v1::MemberStatusReply { copies: Some(copies), .. }) if copies.unclaimed > 0 => {

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use posthouse_core::pki::{JoinTokenText, sha256_hex};
 use posthouse_core::records::usage::is_shared;
+use posthouse_policy::advice::command;
 use posthouse_policy::state::{Change, JoinRole, JoinToken, Member, MemberRole, MemberState, StateView};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, peer_client::PeerClient};
@@ -296,7 +297,7 @@ pub(super) async fn create_join_token(
     let noun = if role == JoinRole::Front { "front" } else { "node" };
     Ok(v1::CreateJoinTokenReply {
         id,
-        command: format!("posthousectl {noun} add --token {token}"),
+        command: command!("posthousectl", noun, "add --token", token).to_string(),
         token,
         expires_at: rfc3339(expires_at_ms),
         revision: written.revision,

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use posthouse_policy::connector::{Domains, quoted};
+use posthouse_policy::advice::command;
+use posthouse_policy::connector::Domains;
 use posthouse_policy::credential::{
     self, Alphabet, Credential, NewSecret, Recipe, ScramKeys, verify_any, verify_dummy,
 };
@@ -219,7 +220,7 @@ fn change_secrets(credential: &mut Credential, secrets: &Secrets, now_ms: i64) -
                     "PH-CRED-007",
                     format!("credential \"{}\" is being rotated already", credential.user),
                     error,
-                    &format!("first: posthousectl credential rotate {} --finish", quoted(&credential.user)),
+                    &format!("first: {}", command!("posthousectl credential rotate", credential.user, "--finish")),
                 )
             })?;
         }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use posthouse_core::pki::dkim_key_context;
+use posthouse_policy::advice::command;
 use posthouse_policy::state::{Change, ClusterState, DkimDomain, DkimKey, Versioned};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
@@ -106,8 +107,10 @@ fn unusable_key(error: DkimImportError, domain: &str, rotate: bool) -> Status {
         return reject("PH-DKIM-003", what, error);
     }
     let verb = if rotate { "rotate" } else { "add" };
-    let fix =
-        format!("make a new key, and publish its DNS record beside the old one: posthousectl dkim {verb} {domain}");
+    let fix = format!(
+        "make a new key, and publish its DNS record beside the old one: {}",
+        command!("posthousectl dkim", verb, domain)
+    );
     invalid("PH-DKIM-003", what, error, &fix)
 }
 

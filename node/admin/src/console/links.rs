@@ -4,6 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use posthouse_core::pki::{random, sha256_hex};
 use posthouse_core::raft::ProposeError;
+use posthouse_policy::advice::command;
 use posthouse_policy::state::{Change, NewSignIn, SignIn, SignInKind};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
@@ -88,18 +89,17 @@ pub(crate) async fn create(
             return Err(refuse(&format!("{user} signs in by OpenID Connect"), "use the button on the sign-in page"));
         }
         Some(found) if !found.is_active(now_ms()) => {
-            let fix =
-                if found.disabled { format!("user enable {user}") } else { format!("user set {user} --expires 0") };
-            return Err(refuse(
-                &format!("{user} is disabled, or their access has ended"),
-                &format!("posthousectl {fix}"),
-            ));
+            let fix = match found.disabled {
+                true => command!("posthousectl user enable", user),
+                false => command!("posthousectl user set", user, "--expires 0"),
+            };
+            return Err(refuse(&format!("{user} is disabled, or their access has ended"), &fix.to_string()));
         }
         Some(found) if !role.is_empty() && role != found.role.as_str() => {
             let cause = format!("{user} exists with the role {}", found.role.as_str());
             return Err(refuse(
                 &cause,
-                &format!("leave the role out, or first: posthousectl user set {user} --role {role}"),
+                &format!("leave the role out, or first: {}", command!("posthousectl user set", user, "--role", role)),
             ));
         }
         Some(_) => {}

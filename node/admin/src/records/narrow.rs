@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use posthouse_policy::connector::{Principal, ReceiveConnector, RemoteIpRange, Right, effective_rights, quoted};
+use posthouse_policy::advice::command;
+use posthouse_policy::connector::{Principal, ReceiveConnector, RemoteIpRange, Right, effective_rights};
 use posthouse_policy::state::{AllowlistEntry, Change, ClusterState, StateView};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
@@ -33,7 +34,7 @@ pub(crate) async fn narrow(
     let Some(entry) = view.state.allowlist.get(name).and_then(|entries| entries.get(&range)) else {
         let (message, fix) = (
             format!("connector \"{name}\" has no range {range}"),
-            format!("posthousectl allowlist list {}", quoted(name)),
+            command!("posthousectl allowlist list", name).to_string(),
         );
         return Err(status(problem(Exit::NotFound, "PH-ALLOW-001", message, "a range is narrowed whole", &fix)));
     };
@@ -64,10 +65,8 @@ pub(crate) async fn narrow(
     let (known_since, cause) = known_since(&view.state, entry, &answers);
     if since < known_since {
         let message = format!("it is unknown which addresses used {range} before {known_since}");
-        let fix = format!(
-            "wait, or accept a shorter time: posthousectl allowlist narrow {} {range} --since {known_since} --dry-run",
-            quoted(name)
-        );
+        let shorter = command!("posthousectl allowlist narrow", name, range, "--since", known_since, "--dry-run");
+        let fix = format!("wait, or accept a shorter time: {shorter}");
         return Err(status(problem(Exit::No, USE_UNKNOWN, message, cause, &fix)));
     }
 

@@ -4,6 +4,8 @@
 //! A file is first moved into a directory of this node, under the id that its message will have. After a crash, the
 //! spool and message tracking tell by that id whether it was accepted, so that no message is lost or sent twice.
 
+use posthouse_policy::advice::command;
+
 mod accept;
 mod envelope;
 mod folder;
@@ -193,8 +195,8 @@ impl Pickup {
         } else if now_ms().saturating_sub(taken.id.made_at_ms()) > UNFINISHED_AGE_MAX_MS {
             let reason = format!(
                 "the node stopped while it accepted this file, and it is not certain whether the message was sent. Look for \
-                 it with: posthousectl message trace --id {}",
-                taken.id
+                 it with: {}",
+                command!("posthousectl message trace --id", taken.id)
             );
             self.refuse(folder, taken, &reason).await;
         } else {

@@ -24,6 +24,7 @@ use super::changes::{alerts, dkim};
 use super::changes::{directories, fronts};
 use super::changes::{many_connectors, narrow};
 use super::history;
+use super::refusals::missing_from;
 use super::refusals::{denied, exists, invalid, not_found, revision_moved, uninitialised};
 use super::settings;
 use super::warnings::routes::{warn_of_lost_routes, warn_of_missing_route, warn_of_twin_route};
@@ -31,6 +32,7 @@ use super::{
     AUDIT_RECORDS_MAX, AcceptedDomain, Administrator, AuditRecord, CertificateName, Change, ClusterState, Command,
     HISTORY_OBJECTS_PER_CHANGE_MAX, NewCluster, ObjectKey, Objects, Outcome, Refusal, RelayGain, Versioned,
 };
+use crate::advice::command;
 use crate::route::SendConnector;
 
 /// The result of a command.
@@ -306,7 +308,7 @@ pub(super) fn delete<V: Clone>(
     name: &str,
     noun: &str,
     code: &str,
-    list: &str,
+    list: &'static str,
 ) -> Result<(), Refusal> {
     let Some(found) = objects.get(name) else { return Err(not_found(code, noun, name, list)) };
     check_revision(Some(found), command, noun, name)?;
@@ -321,12 +323,18 @@ pub(super) fn check_put<V>(
     create: bool,
     noun: &str,
     name: &str,
-    (missing, taken, verb): (&str, &str, &str),
+    (missing, taken, verb): (&str, &str, &'static str),
 ) -> Result<(), Refusal> {
     // A create with `if_revision` 0 gets the clearer refusal "exists", not "has changed".
     match (create, found) {
-        (true, Some(found)) => Err(exists(taken, noun, name, found.revision, &format!("{verb} set {name}"))),
-        (false, None) => Err(not_found(missing, noun, name, &format!("{verb} list"))),
+        (true, Some(found)) => Err(exists(
+            taken,
+            noun,
+            name,
+            found.revision,
+            &command!("posthousectl").words(verb).words("set").value(name),
+        )),
+        (false, None) => Err(missing_from(missing, noun, name, &command!("posthousectl").words(verb).words("list"))),
         _ => check_revision(found, command, noun, name),
     }
 }
@@ -384,17 +392,20 @@ fn delete_certificate(state: &mut ClusterState, command: &Command, name: &str) -
     let connectors = state.connectors.values().map(|found| &found.value);
     let connectors = connectors.filter(|connector| needs(&connector.tls_certificate_name));
     let routes = state.routes.values().map(|found| &found.value).filter(|route| needs(&route.tls_certificate_name));
-    let users: Vec<String> = connectors
+    let users: Vec<(&str, &String)> = connectors
         .map(|connector| ("connector", &connector.name))
         .chain(routes.map(|route| ("route", &route.name)))
-        .map(|(noun, name)| format!("{noun} {name}"))
         .collect();
-    if let Some((noun, first)) = users.first().and_then(|user| user.split_once(' ')) {
+    if let Some((noun, first)) = users.first() {
+        let users: Vec<String> = users.iter().map(|(noun, name)| format!("{noun} {name}")).collect();
         return Err(denied(
             "PH-TLS-004",
             format!("certificate \"{name}\" is in use"),
             format!("named by {}", users.join(", ")),
-            format!("name another first: posthousectl {noun} set {first} --tls-certificate-name NAME"),
+            format!(
+                "name another first: {}",
+                command!("posthousectl", noun, "set", first, "--tls-certificate-name NAME")
+            ),
         ));
     }
     delete(&mut state.certificates, command, name, "certificate", "PH-TLS-001", "tls list")?;

@@ -1,28 +1,34 @@
 //! Builds the refusals of changes: a stable code, what failed, why, and how to fix it.
 
 use super::{Refusal, RefusalKind};
+use crate::advice::{CommandLine, command};
 
 fn refusal(kind: RefusalKind, code: &str, message: String, cause: String, fix: impl Into<String>) -> Refusal {
     Refusal { kind, code: code.to_owned(), message, cause, fix: fix.into() }
 }
 
-pub(super) fn not_found(code: &str, noun: &str, name: &str, list: &str) -> Refusal {
+/// `list` has the words after `posthousectl` that show the objects of this kind.
+pub(super) fn not_found(code: &str, noun: &str, name: &str, list: &'static str) -> Refusal {
+    missing_from(code, noun, name, &command!("posthousectl").words(list))
+}
+
+pub(super) fn missing_from(code: &str, noun: &str, name: &str, list: &CommandLine) -> Refusal {
     refusal(
         RefusalKind::NotFound,
         code,
         format!("{noun} \"{name}\" not found"),
         format!("the cluster has no {noun} of that name"),
-        format!("posthousectl {list}"),
+        list.to_string(),
     )
 }
 
-pub(super) fn exists(code: &str, noun: &str, name: &str, revision: u64, set: &str) -> Refusal {
+pub(super) fn exists(code: &str, noun: &str, name: &str, revision: u64, set: &CommandLine) -> Refusal {
     refusal(
         RefusalKind::Conflict,
         code,
         format!("{noun} \"{name}\" exists"),
         format!("it was last changed by revision {revision}"),
-        format!("change it with: posthousectl {set}"),
+        format!("change it with: {set}"),
     )
 }
 

@@ -10,6 +10,7 @@ use posthouse_admin::{Phase, failure};
 use posthouse_core::pki::Identity;
 use posthouse_core::rpc::serve_tls;
 use posthouse_core::tls;
+use posthouse_policy::advice::command;
 use posthouse_policy::formation::{Answer, Asked, Membership, Own, Source, Standing, Step, next_step};
 use posthouse_policy::state::MachineKind;
 use posthouse_proto::problem::Exit;
@@ -118,7 +119,7 @@ impl Node {
             failure(Exit::Conflict, "PH-JOIN-012", "this node has [join], and creates no cluster now", cause, fix)
         };
         if !cluster.is_empty() && cluster != join.cluster {
-            let fix = format!("posthousectl cluster init --name {}", join.cluster);
+            let fix = command!("posthousectl cluster init --name", join.cluster).to_string();
             return Err(refuse(format!("the other nodes look for cluster \"{}\"", join.cluster), &fix));
         }
         let asker = Asker::new(join, MachineKind::Node, &self.config.node.name).await;

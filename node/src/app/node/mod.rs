@@ -24,6 +24,7 @@ use posthouse_core::health::{self, Ballast, DiskLimits, DiskProbe, Facts};
 use posthouse_core::inbound::{Admission, Inbound, is_front_address};
 use posthouse_core::pki::{Identity, IdentityRole};
 use posthouse_core::rpc::{bind_local, serve_local};
+use posthouse_policy::advice::command;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, local_server::LocalServer};
 use posthouse_runtime::shutdown::{Scope, run_blocking};
@@ -232,9 +233,9 @@ pub(super) fn make_data_dir(path: &Path) -> Result<(), AppError> {
         let below = path.join("data");
         failed(std::io::Error::other(format!(
             "it belongs to user {owner}, so this process of user {own} cannot close it to others. At the root of a new \
-             volume, set data_dir = \"{}\"; otherwise: sudo chown -R {own} {}",
+             volume, set data_dir = \"{}\"; otherwise: {}",
             below.display(),
-            path.display()
+            command!("sudo chown -R", own, path.display())
         )))
     })
 }
@@ -306,9 +307,9 @@ impl Node {
         if identity.name != *name {
             tracing::warn!(
                 "this node is \"{}\" since it joined; node.name = \"{name}\" is not used. To rename it: posthousectl node \
-                 leave, then posthousectl node add --token TOKEN --replaces {}",
+                 leave, then {}",
                 identity.name,
-                identity.name
+                command!("posthousectl node add --token TOKEN --replaces", identity.name)
             );
         }
         match self.start_member(identity.clone(), None).await {
@@ -333,7 +334,7 @@ impl Node {
 
 /// The command with which a machine joins again as a new member.
 fn join_again(name: &str) -> String {
-    format!("sudo posthousectl node add --token TOKEN --replaces {name}")
+    command!("sudo posthousectl node add --token TOKEN --replaces", name).to_string()
 }
 
 #[tonic::async_trait]

@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use crate::advice::command;
 use crate::connector::{
-    self, AuthMechanism, Binding, RangeConflict, ReceiveConnector, Relation, RemoteIpRange, ShadowPolicy, quoted,
+    self, AuthMechanism, Binding, RangeConflict, ReceiveConnector, Relation, RemoteIpRange, ShadowPolicy,
 };
 use crate::credential::Credential;
 use crate::route::SendConnector;
 use crate::state::apply::{Done, check_put, check_revision, delete, one, put};
+use crate::state::refusals::missing_from;
 use crate::state::refusals::{denied, invalid, not_found};
 use crate::state::warnings::logins::warn_of_unencrypted_logins;
 use crate::state::warnings::lost_rights::warn_of_lost_rights;
@@ -44,7 +46,10 @@ pub(in crate::state) fn put_connector(
             "PH-CONN-007",
             format!("default_domain \"{domain}\" is not an accepted domain"),
             "any client may send to postmaster, and would relay to an outside address",
-            format!("choose one of posthousectl domain list, or first: posthousectl domain add {domain}"),
+            format!(
+                "choose one of posthousectl domain list, or first: {}",
+                command!("posthousectl domain add", domain)
+            ),
         ));
     }
     if create {
@@ -88,9 +93,9 @@ pub(in crate::state) fn put_connector(
     };
     if !gone.is_empty() {
         warnings.push(format!(
-            "removed {}: --remote-ip-ranges replaces all ranges; to add some: posthousectl allowlist add {}",
+            "removed {}: --remote-ip-ranges replaces all ranges; to add some: {}",
             list(gone.iter().copied()),
-            quoted(name)
+            command!("posthousectl allowlist add", name)
         ));
     }
     if connector.shadow == ShadowPolicy::Require
@@ -454,9 +459,9 @@ pub(in crate::state) fn refuse_addresses_that_relay(
             format!("{who} connects from an address that may relay"),
             refused,
             format!(
-                "take the address out of connector \"{connector}\" (posthousectl allowlist list {}), or dial \
-                 from another: front.dial_from in the front file",
-                quoted(connector)
+                "take the address out of connector \"{connector}\" ({}), or dial from another: \
+                 front.dial_from in the front file",
+                command!("posthousectl allowlist list", connector)
             ),
         )),
     }
@@ -489,9 +494,8 @@ pub(in crate::state) fn pass_virtual_addresses(
             "an address that fronts hold may relay",
             refused,
             format!(
-                "take it out of connector \"{connector}\" (posthousectl allowlist list {}), or accept it on \
-                 record: --accept-risk --reason TEXT",
-                quoted(connector)
+                "take it out of connector \"{connector}\" ({}), or accept it on record: --accept-risk --reason TEXT",
+                command!("posthousectl allowlist list", connector)
             ),
         )),
     }
@@ -641,11 +645,11 @@ pub(in crate::state) fn remove_allowlist_entries(
                 return Err(inside_a_range(name, range, &around.value.range));
             }
             let noun = format!("range of connector \"{name}\"");
-            return Err(not_found(
+            return Err(missing_from(
                 "PH-ALLOW-001",
                 &noun,
                 &range.to_string(),
-                &format!("allowlist list {}", quoted(name)),
+                &command!("posthousectl allowlist list", name),
             ));
         }
         touched.push(ObjectKey::AllowlistEntry(name.to_owned(), *range));
@@ -672,9 +676,15 @@ fn inside_a_range(connector: &str, part: &RemoteIpRange, whole: &RemoteIpRange) 
     Refusal {
         cause: format!("it is a part of {whole}, and a range is removed whole"),
         fix: format!(
-            "to block it for a time: posthousectl queue rules add reject --client-ip {part} --for 30d\nfor good: \
-             posthousectl connector create blocked --like {} --from {part} --relay none --auth none",
-            quoted(connector)
+            "to block it for a time: {}\nfor good: {}",
+            command!("posthousectl queue rules add reject --client-ip", part, "--for 30d"),
+            command!(
+                "posthousectl connector create blocked --like",
+                connector,
+                "--from",
+                part,
+                "--relay none --auth none"
+            )
         ),
         ..not_found("PH-ALLOW-001", &noun, &part.to_string(), "")
     }

@@ -6,9 +6,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::advice::command;
 use crate::connector::{AuthMechanism, quoted};
 use crate::credential::{Account, Credential, CredentialRefusal, Directory, LoginName};
 use crate::state::apply::{self, Done, check_put, one};
+use crate::state::refusals::missing_from;
 use crate::state::refusals::{denied, invalid, not_found};
 use crate::state::{ClusterState, Command, ObjectKey, Refusal, SealedSecret, Versioned};
 
@@ -187,7 +189,7 @@ pub(in crate::state) fn delete(state: &mut ClusterState, command: &Command, name
             "PH-DIR-004",
             what,
             cause,
-            format!("first: posthousectl credential delete {}", quoted(user)),
+            format!("first: {}", command!("posthousectl credential delete", user)),
         ));
     }
     let mut done = one(ObjectKey::Directory(name.to_owned()), format!("deleted directory {name}"));
@@ -280,7 +282,12 @@ pub(in crate::state) fn forget(
         account.directory == name && typed.is_none_or(is_named)
     });
     if let Some(typed) = typed.filter(|_| count == 0) {
-        return Err(not_found("PH-DIR-006", "cached account", typed, &format!("directory accounts {name}")));
+        return Err(missing_from(
+            "PH-DIR-006",
+            "cached account",
+            typed,
+            &command!("posthousectl directory accounts", name),
+        ));
     }
     apply::put(&mut state.readings, revision, name.to_owned(), reading);
     Ok(done)

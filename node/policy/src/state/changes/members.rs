@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::connectors::{refuse_addresses_that_relay, warn_of_addresses_that_relay};
 use super::removed;
 use super::shadow::forget_removed_members;
+use crate::advice::command;
 use crate::state::apply::{Done, check_revision, one, put};
 use crate::state::refusals::{denied, invalid, not_found, token_refused, uninitialised};
 use crate::state::{
@@ -403,12 +404,13 @@ pub(in crate::state) fn add_front(state: &mut ClusterState, command: &Command, r
     // A front that has lost its disk replaces itself.
     let is_same = |known: &FrontMember| source_addresses.iter().all(|one| known.source_addresses.contains(one));
     if state.fronts.get(name).is_some_and(|found| !has_secret || !is_same(&found.value)) {
-        let allow = if has_secret { format!(", and posthousectl front allow {name}") } else { String::new() };
+        let allow =
+            if has_secret { format!(", and {}", command!("posthousectl front allow", name)) } else { String::new() };
         return Err(denied(
             "PH-FRONT-003",
             format!("a front named \"{name}\" has joined already"),
             "its signing key stays valid until it is removed",
-            format!("choose another name, or first: posthousectl front remove {name}{allow}"),
+            format!("choose another name, or first: {}{allow}", command!("posthousectl front remove", name)),
         ));
     }
     refuse_addresses_that_relay(state, source_addresses, &format!("front {name}"))?;

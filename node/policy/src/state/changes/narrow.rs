@@ -5,9 +5,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::connectors::{add_ranges, check_total, guard, list, pass_gains};
-use crate::connector::{ReceiveConnector, RemoteIpRange, quoted};
+use crate::advice::command;
+use crate::connector::{ReceiveConnector, RemoteIpRange};
 use crate::state::apply::{Done, check_revision};
-use crate::state::refusals::{denied, not_found};
+use crate::state::refusals::{denied, missing_from, not_found};
 use crate::state::warnings::relay_gains::gains_of;
 use crate::state::{
     AllowlistEntry, ClusterState, Command, HISTORY_OBJECTS_PER_CHANGE_MAX, NEVER_MS, ObjectKey, Refusal,
@@ -32,7 +33,12 @@ pub(in crate::state) fn narrow(
     let mut entries = state.allowlist.get(name).cloned().unwrap_or_default();
     let Some(wide) = entries.remove(range).map(|found| found.value) else {
         let noun = format!("range of connector \"{name}\"");
-        return Err(not_found("PH-ALLOW-001", &noun, &range.to_string(), &format!("allowlist list {}", quoted(name))));
+        return Err(missing_from(
+            "PH-ALLOW-001",
+            &noun,
+            &range.to_string(),
+            &command!("posthousectl allowlist list", name),
+        ));
     };
     let singles: Vec<RemoteIpRange> = addresses.iter().copied().map(RemoteIpRange::single).collect();
     check_addresses(state, &connector, range, &singles)?;
@@ -61,12 +67,11 @@ fn check_addresses(
     range: &RemoteIpRange,
     singles: &[RemoteIpRange],
 ) -> Result<(), Refusal> {
-    let name = quoted(&connector.name);
     let refused =
         |cause: String, fix: String| Err(denied(NOT_NARROWED, format!("{range} was not narrowed"), cause, fix));
     if singles.is_empty() {
-        let fix =
-            format!("choose an earlier --since, or remove the range: posthousectl allowlist remove {name} {range}");
+        let remove = command!("posthousectl allowlist remove", connector.name, range);
+        let fix = format!("choose an earlier --since, or remove the range: {remove}");
         return refused("no address would be left of it".to_owned(), fix);
     }
     if singles.len() >= HISTORY_OBJECTS_PER_CHANGE_MAX {
@@ -81,7 +86,7 @@ fn check_addresses(
         .filter(|other| other.enabled && other.bindings.iter().any(|binding| connector.bindings.contains(binding)));
     let others: Vec<_> = others.filter_map(|other| Some((&other.name, state.allowlist.get(&other.name)?))).collect();
     for single in singles {
-        let fix = || format!("posthousectl allowlist find {single}");
+        let fix = || command!("posthousectl allowlist find", single).to_string();
         if single == range || !single.is_within(range) {
             return refused(format!("{single} is not a smaller part of it"), fix());
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::advice::command;
 use crate::state::apply::{Done, one};
 use crate::state::refusals::denied;
 use crate::state::{ClusterState, MachineKind, ObjectKey, Refusal};
@@ -50,6 +51,6 @@ pub(super) fn refuse(state: &ClusterState, kind: MachineKind, name: &str) -> Res
         "PH-JOIN-011",
         format!("{noun} {name} was removed"),
         "the secret does not admit it until an administrator allows it",
-        format!("posthousectl {noun} allow {name}"),
+        command!("posthousectl", noun, "allow", name).to_string(),
     ))
 }

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::connector::{Binding, ReceiveConnector, RemoteIpRange, quoted};
+use crate::advice::command;
+use crate::connector::{Binding, ReceiveConnector, RemoteIpRange};
 use crate::state::changes::connectors::{balancers, own_addresses};
 use crate::state::{AllowlistEntry, ClusterState, Entries};
 
@@ -94,7 +95,7 @@ pub fn allowlist(state: &ClusterState, only: Option<&str>, now_ms: i64) -> Vec<F
             let mut note = |problem: Problem, detail: String, fix: String| {
                 findings.push(Finding { connector: name.clone(), range: entry.range, problem, detail, fix });
             };
-            let remove = || format!("posthousectl allowlist remove {} {}", quoted(name), entry.range);
+            let remove = || command!("posthousectl allowlist remove", name, entry.range).to_string();
             let wide = if entry.range.is_v4() { WIDE } else { WIDE_V6 };
             if relays && entry.range.size() > wide {
                 let detail = format!("anonymous clients at {} addresses may relay to any domain", entry.range.size());
@@ -129,7 +130,7 @@ pub fn allowlist(state: &ClusterState, only: Option<&str>, now_ms: i64) -> Vec<F
                 }
                 Some(at) if at <= now_ms.saturating_add(SOON_MS) => {
                     let days = (at - now_ms) / 86_400_000;
-                    let fix = format!("posthousectl allowlist add {} {} --expires 90d", quoted(name), entry.range);
+                    let fix = command!("posthousectl allowlist add", name, entry.range, "--expires 90d").to_string();
                     note(Problem::Expiring, format!("it expires in {days} days"), fix);
                 }
                 _ => {}

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use super::relay_gains::{Listening, NEIGHBOURS};
-use crate::connector::{Principal, ReceiveConnector, RemoteIpRange, Right, Rights, effective_rights, quoted};
+use crate::advice::command;
+use crate::connector::{Principal, ReceiveConnector, RemoteIpRange, Right, Rights, effective_rights};
 use crate::state::ClusterState;
 
 /// A warning for each connector that loses some of `added` to `connector`. `before` is the state without them. If they
@@ -42,7 +43,7 @@ pub(in crate::state) fn warn_of_lost_rights(
                 .then(|| format!("{leaves}, with no loss of rights{limited}"));
         }
         let keep = if is_new {
-            format!("; if that is not meant, begin with --like {}", quoted(&other.name))
+            format!("; if that is not meant, begin with {}", command!("--like", other.name))
         } else {
             String::new()
         };
