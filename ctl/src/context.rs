@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use posthouse_policy::advice::command;
 use posthouse_runtime::durable_file::{self, Access};
 use posthouse_runtime::text_file;
 use serde::{Deserialize, Serialize};
@@ -136,7 +137,7 @@ impl ContextStore {
                 code::CONTEXT_FILE,
                 format!("{} is refused", path.display()),
                 format!("it has private keys, and with mode {mode:04o} other users may read or change it"),
-                format!("chmod 600 {}; if others may have read it, create new keys", path.display()),
+                format!("{}; if others may have read it, create new keys", command!("chmod 600", path.display())),
             ));
         }
         let text = text_file::read_toml_from(file, FILE_BYTES_MAX).map_err(|error| unusable(&path, &error))?;

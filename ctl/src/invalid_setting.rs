@@ -1,13 +1,13 @@
 //! The cluster refuses a setting by its stored name, which is right for files. This says it with the option that was
 //! typed, and corrects the command where the meaning is plain.
 
+use posthouse_policy::advice::command;
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::credential::Credential;
 use posthouse_policy::route::SendConnector;
 use posthouse_policy::setting::{Kind, Record, Setting};
 
 use crate::error::Failure;
-use crate::output::quoted;
 
 /// `failure` for the command line `typed`, which is without the program's name. Other errors are unchanged.
 pub(crate) fn as_options(failure: Failure, typed: &[String]) -> Failure {
@@ -29,8 +29,8 @@ pub(crate) fn as_options(failure: Failure, typed: &[String]) -> Failure {
         (_, None) => word.to_owned(),
     };
     let fix = match corrected(setting, &cause, typed) {
-        Some(words) => format!("posthousectl {}", words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")),
-        None => format!("correct --{}: posthousectl {noun} set --help", setting.long_flag()),
+        Some(words) => command!("posthousectl").typed(words).to_string(),
+        None => format!("correct --{}: {}", setting.long_flag(), command!("posthousectl", noun, "set --help")),
     };
     failure.with_cause(cause.split(' ').enumerate().map(option).collect::<Vec<_>>().join(" ")).with_fix(&fix)
 }

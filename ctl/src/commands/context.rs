@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use posthouse_policy::advice::command;
 use posthouse_runtime::text_file;
 use serde_json::{Value, json};
 
@@ -162,7 +163,7 @@ async fn add(args: &AddArgs, console: &Console) -> Result<Exit, Failure> {
                 code::CONTEXT_FILE,
                 format!("context \"{}\" exists", args.name),
                 "it may hold the only copy of a key",
-                format!("choose another name, or first: posthousectl context remove {}", args.name),
+                format!("choose another name, or first: {}", command!("posthousectl context remove", args.name)),
             ));
         }
         contexts.contexts.insert(args.name.clone(), context);

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::{
     AddDkimKeyRequest, CheckDkimKeysRequest, DeleteDkimKeyRequest, DkimKey, FinishDkimRotationRequest,
     ListDkimKeysReply, ListRequest,
@@ -239,8 +240,8 @@ async fn add(
     };
     let key = reply.key.unwrap_or_default();
     let (schema, next) = match rotate {
-        true => ("dkim-rotate", format!("posthousectl dkim rotate {} --finish", key.domain)),
-        false => ("dkim-add", format!("posthousectl dkim check {}", key.domain)),
+        true => ("dkim-rotate", command!("posthousectl dkim rotate", key.domain, "--finish").to_string()),
+        false => ("dkim-add", command!("posthousectl dkim check", key.domain).to_string()),
     };
     let (done, task) = if is_known { ("added", "its DNS record is") } else { ("made", "publish this DNS record") };
     let mut deed = Deed::new(schema, DKIM.name, &key.selector, done);

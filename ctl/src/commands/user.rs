@@ -9,6 +9,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use posthouse_client::parse;
 use posthouse_client::words::logins;
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::{
     CreateConsoleLinkRequest, ListAdministratorsReply, ListRequest, NameRequest, PutAdministratorReply,
     PutAdministratorRequest, WriteReply,
@@ -328,10 +329,9 @@ async fn create(
 
 fn access(name: &str, path: &Path) -> String {
     format!(
-        "{} gives access as {name}; the cluster keeps no copy of the key. To use it:\n\n  posthousectl context add NAME \
-         --from-file {}\n",
+        "{} gives access as {name}; the cluster keeps no copy of the key. To use it:\n\n  {}\n",
         path.display(),
-        path.display()
+        command!("posthousectl context add NAME --from-file", path.display())
     )
 }
 

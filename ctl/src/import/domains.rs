@@ -1,5 +1,6 @@
 //! Accepted domains of all importers, and the tasks that come with them.
 
+use posthouse_policy::advice::command;
 use posthouse_policy::connector::DomainKind;
 
 use super::findings::Findings;
@@ -15,7 +16,7 @@ pub(super) fn accepted(name: &str, kind: DomainKind, has_route: bool, findings: 
     } else if !has_route {
         findings.leave(
             format!("a route for {name} to its mail server, unless it is where all mail goes"),
-            format!("posthousectl route add '{name}' --to HOST"),
+            command!("posthousectl route add", name, "--to HOST"),
         );
     }
     Imported::domain(name, kind.as_str())

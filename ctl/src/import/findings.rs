@@ -30,6 +30,9 @@ pub(super) struct Task {
     pub(super) what: String,
     /// The command, or the line of a file.
     pub(super) command: String,
+    /// The connector that it needs; empty if none.
+    #[serde(skip)]
+    connector: String,
 }
 
 impl Findings {
@@ -38,8 +41,13 @@ impl Findings {
         self.lost.entry((what.into(), why.into())).or_default().insert(of.to_owned());
     }
 
-    pub(super) fn leave(&mut self, what: impl Into<String>, command: impl Into<String>) {
-        let task = Task { what: what.into(), command: command.into() };
+    pub(super) fn leave(&mut self, what: impl Into<String>, command: impl ToString) {
+        self.leave_for("", what, command);
+    }
+
+    /// A task that is needless if `connector` is not imported.
+    pub(super) fn leave_for(&mut self, connector: &str, what: impl Into<String>, command: impl ToString) {
+        let task = Task { what: what.into(), command: command.to_string(), connector: connector.to_owned() };
         if self.known.insert(task.clone()) {
             self.to_do.push(task);
         }
@@ -58,10 +66,10 @@ impl Findings {
         }
     }
 
-    /// Removes the tasks whose command begins with this text.
-    pub(super) fn cancel(&mut self, command: &str) {
-        self.to_do.retain(|task| !task.command.starts_with(command));
-        self.known.retain(|task| !task.command.starts_with(command));
+    /// Removes the tasks for a connector.
+    pub(super) fn cancel(&mut self, connector: &str) {
+        self.to_do.retain(|task| task.connector != connector);
+        self.known.retain(|task| task.connector != connector);
     }
 
     pub(super) fn lost(&self) -> Vec<Lost> {

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use posthouse_policy::advice::command;
 use serde::Serialize;
 
 use super::findings::{Findings, Lost, Task};
@@ -13,7 +14,7 @@ use super::versions::{Connector, Relay};
 use crate::config_files::imported::Imported;
 use crate::console::Console;
 use crate::error::Failure;
-use crate::output::{self, Cell, Format, Page, Rows, Tone, quoted};
+use crate::output::{self, Cell, Format, Page, Rows, Tone};
 
 /// Names shown in a table cell; the others are counted.
 const NAMES_SHOWN: usize = 2;
@@ -152,28 +153,31 @@ impl Report {
         }
         if !self.to_do.is_empty() && !is_short {
             page.line("\nTo do:");
-            for Task { what, command } in &self.to_do {
+            for Task { what, command, .. } in &self.to_do {
                 page.line(&format!("- {what}\n    {command}"));
             }
         }
         page.line("");
         match &self.directory {
             Some(directory) => {
-                let directory = quoted(&directory.display().to_string());
                 if is_short && !(self.not_carried.is_empty() && self.to_do.is_empty()) {
                     let (lost, tasks) = (self.not_carried.len(), self.to_do.len());
                     page.line(&format!(
                         "IMPORT.md there lists what was not carried over ({lost}) and what is left to do ({tasks})"
                     ));
                 }
-                page.line(&format!("Nothing was changed yet. Next:\n  posthousectl diff -f {directory}"));
+                page.line(&format!(
+                    "Nothing was changed yet. Next:\n  {}",
+                    command!("posthousectl diff -f", directory.display())
+                ));
             }
             None if self.decided => page.line("To write the files, add --out DIR"),
             None => {
                 let first = self.servers.first().map_or("SERVER", String::as_str);
+                let (only, with_all) = (command!("--prefer", first), command!("--prefer", format!("all,{first}")));
                 page.paint(Tone::Warning, "Nothing was written, because the servers differ.");
                 page.line(&format!(
-                    " Add\n  --prefer {first}      to use its connectors, values and ranges\n  --prefer all,{first}  to use \
+                    " Add\n  {only}      to use its connectors, values and ranges\n  {with_all}  to use \
                      its values, and the connectors and ranges of every server"
                 ));
             }

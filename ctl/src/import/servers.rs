@@ -12,7 +12,7 @@ use super::new_rights::withdraw;
 use super::versions::{Connector, Relay, Version, ports, without};
 use crate::config_files::imported::Keys;
 use crate::error::{Failure, nearest};
-use crate::output::{plain, quoted};
+use crate::output::plain;
 
 /// The connector that has all addresses on port 25. Every cluster has it.
 pub(super) const DEFAULT: &str = "default";
@@ -129,8 +129,7 @@ pub(super) fn merge(versions: &[Version], preference: &Preference, findings: &mu
 /// Names a connector that no preferred server has.
 fn leave_out(name: &str, findings: &mut Findings) {
     findings.lose(name, "the connector", format!("no preferred server has it; add {ALL} to --prefer to keep it"));
-    findings.cancel(&format!("posthousectl connector set {} ", quoted(name)));
-    findings.cancel(&format!("posthousectl route add '*' --name {} ", quoted(name)));
+    findings.cancel(name);
     if name == DEFAULT {
         findings.leave(
             "no preferred server has a connector for all addresses on port 25; the cluster has one",

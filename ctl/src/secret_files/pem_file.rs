@@ -2,15 +2,15 @@
 //! of files are refused with the command that converts them, and so is every block that would be skipped: a missing CA
 //! is noticed only when its devices are refused.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use posthouse_policy::advice::command;
 use posthouse_runtime::text_file::{self, Foreign};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::error::{Exit, Failure, code};
-use crate::output::quoted;
 
 /// The cluster has the same limit.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
@@ -63,12 +63,12 @@ pub(crate) fn certificates_in(path: &Path, bytes: &[u8]) -> Result<String, Failu
             label if label.ends_with("PRIVATE KEY") || label.ends_with("PARAMETERS") => {}
             "TRUSTED CERTIFICATE" => {
                 let cause = format!("line {line} begins a certificate in OpenSSL's own format");
-                let (from, to) = source_and_target(path);
-                return Err(refused(path, cause, format!("openssl storeutl -certs -out {to} {from}")));
+                let convert = command!("openssl storeutl -certs -out", target(path).display(), path.display());
+                return Err(refused(path, cause, convert.to_string()));
             }
             "PKCS7" | "CMS" => {
                 let cause = "it is a PKCS#7 file (.p7b)";
-                return Err(refused(path, cause, converted(path, "pkcs7 -print_certs -in", "-out")));
+                return Err(refused(path, cause, converted(path, "pkcs7 -print_certs -in")));
             }
             "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => {
                 let cause = format!("line {line} begins a certificate request, not a certificate");
@@ -117,7 +117,7 @@ pub(crate) fn private_key_in(path: &Path, bytes: &[u8]) -> Result<String, Failur
     }
     // RFC 1421 §4.6.1.1: old encrypted keys have the same label as others.
     if key.label == "ENCRYPTED PRIVATE KEY" || key.text.contains("\nProc-Type: 4,ENCRYPTED") {
-        return Err(refused(path, "the private key has a password", converted(path, "pkey -in", "-out")));
+        return Err(refused(path, "the private key has a password", converted(path, "pkey -in")));
     }
     if key.label == "OPENSSH PRIVATE KEY" {
         return Err(refused(path, "it is a key of SSH", "use the key for which the certificate was made"));
@@ -132,8 +132,7 @@ pub(crate) fn is_pkcs12(bytes: &[u8]) -> bool {
 
 /// The error for a PKCS#12 file beside another file with a key.
 pub(crate) fn has_own_key(path: &Path) -> Failure {
-    let fix =
-        format!("leave out --key, or take only the certificate: {}", converted(path, "pkcs12 -nokeys -in", "-out"));
+    let fix = format!("leave out --key, or take only the certificate: {}", converted(path, "pkcs12 -nokeys -in"));
     refused(path, "it is a PKCS#12 file (.pfx, .p12), which has its own private key", fix)
 }
 
@@ -150,43 +149,37 @@ fn refused(path: &Path, cause: impl Into<String>, fix: impl Into<String>) -> Fai
     Failure::new(Exit::Invalid, code::FILE, format!("{} cannot be used", path.display()), cause, fix)
 }
 
-/// The `openssl` command that makes a PEM file of another one.
-fn converted(path: &Path, command: &str, out: &str) -> String {
-    let (from, to) = source_and_target(path);
-    format!("openssl {command} {from} {out} {to}")
+/// The `openssl` command that makes a PEM file of another one. `words` end with the option for that other file.
+fn converted(path: &Path, words: &'static str) -> String {
+    command!("openssl").words(words).value(&path.display()).option("-out", [target(path).display()]).to_string()
 }
 
-/// The file and the PEM file beside it, as words of a shell.
-fn source_and_target(path: &Path) -> (String, String) {
+/// The PEM file beside a file.
+fn target(path: &Path) -> PathBuf {
     let mut target = path.with_extension("pem");
     if target == path {
         target = path.with_extension("new.pem");
     }
-    (quoted(&path.display().to_string()), quoted(&target.display().to_string()))
+    target
 }
 
 /// The blocks of a PEM file.
 fn blocks(path: &Path, bytes: &[u8]) -> Result<Vec<Block>, Failure> {
     if let Some(kind) = binary(bytes) {
         let (cause, fix) = match kind {
-            Binary::Certificate => {
-                ("it is a certificate in DER (.cer, .der)", converted(path, "x509 -inform der -in", "-out"))
-            }
-            Binary::PrivateKey => ("it is a private key in DER", converted(path, "pkey -inform der -in", "-out")),
+            Binary::Certificate => ("it is a certificate in DER (.cer, .der)", converted(path, "x509 -inform der -in")),
+            Binary::PrivateKey => ("it is a private key in DER", converted(path, "pkey -inform der -in")),
             Binary::EncryptedKey => {
-                ("it is a private key in DER with a password", converted(path, "pkcs8 -inform der -in", "-out"))
+                ("it is a private key in DER with a password", converted(path, "pkcs8 -inform der -in"))
             }
-            Binary::Pkcs7 => {
-                ("it is a PKCS#7 file (.p7b)", converted(path, "pkcs7 -inform der -print_certs -in", "-out"))
-            }
+            Binary::Pkcs7 => ("it is a PKCS#7 file (.p7b)", converted(path, "pkcs7 -inform der -print_certs -in")),
             Binary::Pkcs12 => {
-                let command = converted(path, "pkcs12 -nodes -in", "-out");
+                let command = converted(path, "pkcs12 -nodes -in");
                 ("it is a PKCS#12 file (.pfx, .p12)", format!("{command}; tls import --cert reads such a file itself"))
             }
             Binary::JavaKeyStore => {
-                let path = quoted(&path.display().to_string());
-                let command = "keytool -importkeystore -deststoretype pkcs12 -destkeystore new.pfx -srckeystore";
-                ("it is a Java key store", format!("{command} {path}"))
+                let convert = command!("keytool -importkeystore -deststoretype pkcs12 -destkeystore new.pfx");
+                ("it is a Java key store", convert.option("-srckeystore", [path.display()]).to_string())
             }
         };
         return Err(refused(path, cause, fix));

@@ -11,6 +11,7 @@ use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use posthouse_client::parse::{self, Expiry};
 use posthouse_client::range_list;
+use posthouse_policy::advice::command;
 use posthouse_policy::state::HISTORY_OBJECTS_MAX;
 use posthouse_proto::v1::{
     AddAllowlistEntriesRequest, ChangeConfigurationRequest, ConfigurationChange, ConfigurationChangeResult,
@@ -307,7 +308,7 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
         ranges.extend(read_ranges(path)?);
     }
     if ranges.is_empty() {
-        let fix = format!("posthousectl allowlist add {} 10.20.31.70", output::quoted(&args.connector));
+        let fix = command!("posthousectl allowlist add", args.connector, "10.20.31.70").to_string();
         return Err(Failure::usage("no range was given", "there is nothing to add", fix));
     }
     let options = args.write.options_at_risk(args.accept_risk)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use posthouse_client::parse;
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::{
     ClusterStatusReply, CreateJoinTokenRequest, InitClusterReply, InitClusterRequest, JoinToken, ListRequest,
     NameRequest, WriteReply,
@@ -151,7 +152,10 @@ async fn init(args: InitArgs, console: &Console) -> Result<Exit, Failure> {
             code::CONTEXT_FILE,
             format!("context \"{name}\" exists already"),
             "it belongs to another cluster",
-            format!("choose another name with --context NAME, or first: posthousectl context remove {name}"),
+            format!(
+                "choose another name with --context NAME, or first: {}",
+                command!("posthousectl context remove", name)
+            ),
         )),
         false => Ok(()),
     })?;
@@ -215,7 +219,8 @@ async fn init(args: InitArgs, console: &Console) -> Result<Exit, Failure> {
         output::text(&format!(
             "cluster \"{cluster}\" created   revision {revision}\n\
              context \"{name}\" written to {path}; keep this file: the cluster has no copy of the administrator's key\n\
-             Next   posthousectl --context {name} cluster join-token create\n"
+             Next   {}\n",
+            command!("posthousectl --context", name, "cluster join-token create")
         ))?;
     }
     Ok(Exit::Done)

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use jiff::Timestamp;
 use posthouse_client::parse::{self, grouped};
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::{Connector, LeniencySwitch, LeniencyUse, ListLenienciesRequest};
 use serde_json::json;
 
@@ -133,11 +134,8 @@ fn unneeded(
         let is_idle = |leniency: &str| matters(leniency) && !is_needed(leniency) && !is_new(leniency);
         for leniency in forgiven.iter().filter(|leniency| is_idle(leniency)) {
             let rest: Vec<&str> = forgiven.iter().filter(|other| !is_idle(other)).map(String::as_str).collect();
-            let fix = format!(
-                "posthousectl connector set {} --leniencies '{}'",
-                output::quoted(&connector.name),
-                rest.join(",")
-            );
+            let fix =
+                command!("posthousectl connector set", connector.name, "--leniencies", rest.join(",")).to_string();
             found.push(Unneeded { connector: connector.name.clone(), leniency: leniency.clone(), fix });
         }
     }
@@ -177,7 +175,7 @@ mod tests {
     fn exceptions_that_no_device_needs_are_found() {
         let tried_since = time("2026-11-01T00:00:00Z");
         let found = unneeded(&[printers(true)], &[&used("printers")], &[], tried_since);
-        let fix = "posthousectl connector set printers --leniencies 'space_after_colon'".to_owned();
+        let fix = "posthousectl connector set printers --leniencies space_after_colon".to_owned();
         let expected = Unneeded { connector: "printers".into(), leniency: "helo_without_domain".into(), fix };
         assert_eq!(found, [expected]);
         assert_eq!(unneeded(&[printers(true)], &[&used("other")], &[], tried_since).len(), 2);
@@ -195,7 +193,7 @@ mod tests {
             let found = unneeded(&[printers(true)], &[], &[on], time("2026-11-01T00:00:00Z"));
             found.into_iter().map(|one| (one.leniency, one.fix)).collect::<Vec<_>>()
         };
-        let fix = "posthousectl connector set printers --leniencies 'helo_without_domain'".to_owned();
+        let fix = "posthousectl connector set printers --leniencies helo_without_domain".to_owned();
         assert_eq!(found(on("2026-11-20T00:00:00Z")), [("space_after_colon".to_owned(), fix)]);
         assert_eq!(found(on("2026-10-20T00:00:00Z")).len(), 2);
     }

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use clap::{Args, Subcommand};
 use posthouse_client::parse::grouped;
 use posthouse_client::shortcuts::Template;
+use posthouse_policy::advice::command;
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
 use posthouse_proto::v1::{Connector, ListConnectorsReply, NameRequest, PutConnectorRequest};
 
@@ -24,7 +25,7 @@ use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, confirm_gains, finish};
-use crate::output::{Format, Rows, ago, or_dash, quoted, size};
+use crate::output::{Format, Rows, ago, or_dash, size};
 use flags::ConnectorFlags;
 use lookup::{CONNECTOR, find, names, with_usage};
 use wizard::Wizard;
@@ -146,7 +147,7 @@ async fn create(mut args: CreateArgs, console: &Console) -> Result<Exit, Failure
     let mut wizard = args.wizard.then(Wizard::here);
     if wizard.is_some() && names(&mut client).await?.contains(&args.name) {
         let message = format!("connector \"{}\" exists", args.name);
-        let fix = format!("choose another name, or change it: posthousectl connector set {}", quoted(&args.name));
+        let fix = format!("choose another name, or change it: {}", command!("posthousectl connector set", args.name));
         return Err(Failure::new(Exit::Conflict, "PH-CONN-002", message, "names are unique", fix));
     }
     let answered = wizard.as_mut().map(|wizard| wizard.complete(&mut args.settings)).transpose()?;
@@ -168,8 +169,8 @@ async fn create(mut args: CreateArgs, console: &Console) -> Result<Exit, Failure
     drop(wizard);
     let mut deed = Deed::new("connector-create", "connector", &args.name, "created");
     if matches!(args.settings.template, Some(Template::Authenticated)) && !args.write.dry_run {
-        let name = quoted(&args.name);
-        deed.more = format!("Next   posthousectl credential create USER --own-domain --generate --connector {name}\n");
+        let next = command!("posthousectl credential create USER --own-domain --generate --connector", args.name);
+        deed.more = format!("Next   {next}\n");
     }
     put(console, &mut client, request, &args.write, deed).await
 }
@@ -196,7 +197,7 @@ async fn set(args: SetArgs, console: &Console) -> Result<Exit, Failure> {
         return Err(Failure::usage(
             "nothing to change",
             "no setting was given",
-            format!("for example: posthousectl connector set {} --max-size 50MB", quoted(&args.name)),
+            format!("for example: {}", command!("posthousectl connector set", args.name, "--max-size 50MB")),
         ));
     }
     let what = format!("changing connector \"{}\"", args.name);
@@ -218,7 +219,7 @@ fn dropped_ranges(typed: &Connector, now: &Connector) -> Option<String> {
     let kept: BTreeSet<String> =
         typed.iter().filter_map(|text| Some(RemoteIpRange::parse(text).ok()?.range.to_string())).collect();
     let gone = values(&now.remote_ip_ranges).iter().filter(|range| !kept.contains(*range)).cloned().collect();
-    let add = format!("posthousectl allowlist add {} {}", quoted(&now.name), typed.join(" "));
+    let add = command!("posthousectl allowlist add", now.name).values(typed);
     Some(format!("{}\nTo add instead: {add}", dropped::line("from", gone)?))
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use posthouse_client::parse::grouped;
+use posthouse_policy::advice::command;
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::setting::{Kind, Record};
 use posthouse_proto::v1::Connector;
@@ -88,7 +89,7 @@ fn ranges(connector: &Connector) -> String {
     let shown = ranges.iter().take(RANGES_SHOWN).map(String::as_str).collect::<Vec<_>>().join(", ");
     match connector.range_count.max(ranges.len() as u64).saturating_sub(RANGES_SHOWN as u64) {
         0 => output::or_dash(&shown),
-        more => format!("{shown} +{} (posthousectl allowlist list {})", grouped(more), output::quoted(&connector.name)),
+        more => format!("{shown} +{} ({})", grouped(more), command!("posthousectl allowlist list", connector.name)),
     }
 }
 

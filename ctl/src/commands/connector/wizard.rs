@@ -6,11 +6,11 @@ use std::io::{self, BufRead, Read, Write};
 use clap::ValueEnum;
 use posthouse_client::parse;
 use posthouse_client::shortcuts::Template;
+use posthouse_policy::advice::command;
 use posthouse_policy::connector::RemoteIpRange;
 
 use super::flags::ConnectorFlags;
 use crate::error::{Exit, Failure, code};
-use crate::output::quoted;
 
 /// Tries per question, so that a script with wrong answers ends.
 const TRIES_MAX: usize = 5;
@@ -155,8 +155,8 @@ impl<R: BufRead, W: Write> Wizard<R, W> {
 
 /// The command line with `flags` instead of `--wizard`, for pasting into a shell.
 pub(in crate::commands) fn command(typed: impl Iterator<Item = String>, flags: &[String]) -> String {
-    let kept = typed.filter(|word| word != "--wizard").chain(flags.iter().cloned()).map(|word| quoted(&word));
-    std::iter::once("posthousectl".to_owned()).chain(kept).collect::<Vec<_>>().join(" ")
+    let kept = typed.filter(|word| word != "--wizard").chain(flags.iter().cloned());
+    command!("posthousectl").typed(kept).to_string()
 }
 
 #[cfg(test)]
@@ -196,6 +196,6 @@ mod tests {
     fn the_command_can_be_pasted() {
         let typed = ["connector", "create", "it's", "--wizard", "--comment", "3rd floor"].map(str::to_owned);
         let text = command(typed.into_iter(), &["--bind".to_owned(), "25".to_owned()]);
-        assert_eq!(text, r"posthousectl connector create 'it'\''s' --comment '3rd floor' --bind 25");
+        assert_eq!(text, r#"posthousectl connector create "it's" --comment '3rd floor' --bind 25"#);
     }
 }

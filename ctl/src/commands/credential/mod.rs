@@ -9,6 +9,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use posthouse_client::parse;
+use posthouse_policy::advice::command;
 use posthouse_policy::credential::Credential as StoredCredential;
 use posthouse_proto::v1::{
     Credential, ListCredentialsReply, ListRequest, NameRequest, PutCredentialReply, PutCredentialRequest, StringList,
@@ -24,7 +25,7 @@ use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
-use crate::output::{self, Cell, Format, Rows, Tone, due, or_dash, quoted, short_time};
+use crate::output::{self, Cell, Format, Rows, Tone, due, or_dash, short_time};
 use flags::{CreateArgs, CredentialFlags, Password, PasswordFlags, SecretFlags, request};
 
 /// `credential …`.
@@ -139,7 +140,7 @@ pub(crate) async fn run(command: CredentialCommand, console: &Console) -> Result
             let password = args.password.read(false)?;
             let nothing = credential == (Credential { user: args.user.clone(), ..Credential::default() });
             if nothing && password == Password::Kept && args.secret.scram.is_none() {
-                let fix = format!("posthousectl credential set {} --note TEXT; see --help", quoted(&args.user));
+                let fix = format!("{}; see --help", command!("posthousectl credential set", args.user, "--note TEXT"));
                 return Err(Failure::usage("nothing to change", "no option was given", fix));
             }
             if console.asks() && !args.write.dry_run {
@@ -161,10 +162,10 @@ pub(crate) async fn run(command: CredentialCommand, console: &Console) -> Result
             let done = if args.finish { "finished its rotation" } else { "rotated" };
             let exit = put(console, request, &args.write, ("credential-rotate", done)).await?;
             if !args.finish && !args.write.dry_run && args.keep_old != Some(0) && !console.out.format.is_json() {
-                let user = quoted(&args.user);
                 output::note(&format!(
-                    "The old password still works. To see until when: posthousectl credential show {user}\nTo end it now: \
-                     posthousectl credential rotate {user} --finish"
+                    "The old password still works. To see until when: {}\nTo end it now: {}",
+                    command!("posthousectl credential show", args.user),
+                    command!("posthousectl credential rotate", args.user, "--finish")
                 ));
             }
             Ok(exit)
@@ -263,7 +264,7 @@ async fn put(
     deed.extra.insert("user".to_owned(), Value::String(user.clone()));
     if !generated_password.is_empty() && !write.dry_run {
         if console.out.format == Format::Name {
-            let again = format!("posthousectl credential set {} --generate", quoted(&user));
+            let again = command!("posthousectl credential set", user, "--generate");
             output::note(&format!("warning  -o name does not show the password; for a new one: {again}"));
         }
         deed.more = format!("password  {generated_password}\nIt is shown once; the cluster stores only its hash.\n");

@@ -1,6 +1,7 @@
 //! Explains SMTP replies and settings: `explain '550 5.7.54'`, `explain connector.message-rate-limit`.
 
 use posthouse_client::replies::{Explanation, reply};
+use posthouse_policy::advice::command;
 use serde_json::json;
 
 use crate::console::Console;
@@ -25,7 +26,7 @@ fn setting(wanted: &str, tree: &clap::Command) -> Option<Explanation> {
     Some(Explanation {
         what: format!("{} of a receive connector.", long.replace('-', "_")),
         why: arg.get_help()?.to_string(),
-        fix: format!("posthousectl connector set NAME --{long} VALUE"),
+        fix: command!("posthousectl connector set NAME").typed([format!("--{long}")]).words("VALUE").to_string(),
     })
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use clap::Args;
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::Member;
 
 use super::word::check_word;
@@ -175,7 +176,7 @@ fn agent_of<'a>(
         Failure::usage(
             format!("\"{}\" is not HOST:PORT", said.unwrap_or(address)),
             format!("it is the address of the agent of {}", node.name),
-            format!("--agent {}=10.20.0.11:7181", node.name),
+            command!("--agent", format!("{}=10.20.0.11:7181", node.name)).to_string(),
         )
     })
 }

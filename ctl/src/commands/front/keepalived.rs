@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::{Front, Setting};
 
 use super::word::check_word;
@@ -117,7 +118,10 @@ pub(crate) fn render(args: &KeepalivedArgs, fronts: &[Front]) -> Result<String, 
         return Err(Failure::usage(
             format!("no --vip is of the same family as {own_address}, the address of front \"{}\"", own.name),
             "keepalived needs one of this family",
-            format!("--address {}=ADDRESS, for each front, with addresses of the same family as --vip", own.name),
+            format!(
+                "{}, for each front, with addresses of the same family as --vip",
+                command!("--address", format!("{}=ADDRESS", own.name))
+            ),
         ));
     }
     let http = own.http_address.parse().unwrap_or_else(|_| SocketAddr::from(([127, 0, 0, 1], 9190)));
@@ -266,9 +270,8 @@ pub(crate) fn unknown_addresses(args: &KeepalivedArgs, settings: &[Setting]) -> 
         let mut all = known.clone();
         all.extend(asked.iter().filter(|address| !known.contains(address)));
         format!(
-            "! this address is missing in the cluster's settings, which status and the open-relay guard use\n    \
-             posthousectl settings set virtual_addresses={}",
-            all.join(",")
+            "! this address is missing in the cluster's settings, which status and the open-relay guard use\n    {}",
+            command!("posthousectl settings set", format!("virtual_addresses={}", all.join(",")))
         )
     })
 }
@@ -295,7 +298,7 @@ fn address_of(front: &Front, args: &KeepalivedArgs) -> Result<IpAddr, Failure> {
         Failure::usage(
             format!("the address of front \"{}\" is unknown", front.name),
             "keepalived sends its advertisements to the address of each front",
-            format!("--address {}=10.20.0.21", front.name),
+            command!("--address", format!("{}=10.20.0.21", front.name)).to_string(),
         )
     })
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::Timestamp;
 use posthouse_client::parse;
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::{Connector, LogSessionRequest, ReadSessionsRequest, SessionLine};
 
 use super::shared::messages::note_period;
@@ -105,7 +106,7 @@ async fn protocol(args: ProtocolArgs, console: &Console) -> Result<Exit, Failure
             return Err(Failure::usage(
                 "--for works with verbose only",
                 "the other levels stay until they are changed",
-                format!("posthousectl log protocol {} verbose --for 15m", output::quoted(&name)),
+                command!("posthousectl log protocol", name, "verbose --for 15m").to_string(),
             ));
         }
         (ProtocolLevel::Off, None) => (Some("none"), 0),

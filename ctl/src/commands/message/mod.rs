@@ -12,6 +12,7 @@ use clap::{Args, Subcommand};
 use jiff::Timestamp;
 use posthouse_client::messages::refusals_like;
 use posthouse_client::parse;
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::{
     LetterFilter, ListRefusalsRequest, MessageTraceReply, MessageTraceRequest, TraceEvent, TracedMessage,
 };
@@ -147,11 +148,11 @@ async fn hint_at_refusals(client: &mut Client, request: ListRefusalsRequest) {
     if let Some(refusal) = found.ok().and_then(|reply| reply.refusals.into_iter().next()) {
         let (time, is_its) = (ago(&refusal.time), request.sender.is_empty() && request.recipient.is_empty());
         let who = if is_its { "it" } else { refusal.client_ip.as_str() };
-        let filter = match request.session_id.as_str() {
-            "" => format!("--client-ip {}", refusal.client_ip),
-            id => format!("--id {id}"),
+        let shown = match request.session_id.as_str() {
+            "" => command!("posthousectl session refused --client-ip", refusal.client_ip),
+            id => command!("posthousectl session refused --id", id),
         };
-        output::note(&format!("{who} was refused {time}: posthousectl session refused {filter}"));
+        output::note(&format!("{who} was refused {time}: {shown}"));
     }
 }
 
@@ -273,7 +274,10 @@ fn details(message: &TracedMessage) -> String {
     fact("client", client.trim_start_matches(", "));
     fact("session", &message.session_id);
     if message.kept {
-        fact("kept", &format!("to send it again: posthousectl message resend --status kept --id {}", message.id));
+        fact(
+            "kept",
+            &format!("to send it again: {}", command!("posthousectl message resend --status kept --id", message.id)),
+        );
     }
     format!("{text}\n{}", story(&message.events))
 }

@@ -5,6 +5,7 @@ use std::io;
 use clap::{Args, ValueEnum};
 use jiff::Timestamp;
 use posthouse_client::parse;
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::{LetterFilter, MessageResendRequest, QueueChangeReply};
 use serde_json::json;
 
@@ -213,7 +214,7 @@ async fn run(work: Work, selection: Selection, console: &Console) -> Result<Exit
             }
             _ => "it did not fail in this time or for this recipient, was sent again or purged, or is too old",
         },
-        format!("posthousectl message trace --id {id}"),
+        command!("posthousectl message trace --id", id).to_string(),
     ))
 }
 

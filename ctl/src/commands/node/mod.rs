@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use posthouse_client::parse;
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::{
     JoinClusterRequest, Label, Member, SessionRequest, SetNodeRequest, SetNodeWeightRequest, WriteOptions, WriteReply,
 };
@@ -356,7 +357,7 @@ async fn until_idle(client: &mut Client, node: &str, deadline: Duration, reason:
                 code::NO_ANSWER,
                 format!("{node} still has sessions after {}", humantime::format_duration(KILL_TIMEOUT)),
                 "a complete message is answered before its session ends, and the node's disk may be slow",
-                format!("posthousectl session list --on-node {node}"),
+                command!("posthousectl session list --on-node", node).to_string(),
             ));
         }
         if Instant::now() >= ends {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use posthouse_client::parse::{self, grouped};
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::{RemoveNodeRequest, WriteReply};
 use tokio::time::Instant;
 
@@ -118,8 +119,8 @@ async fn until_empty(client: &mut Client, name: &str, patience: Duration) -> Res
                 format!("{name} still has messages, sessions or copies, and stays a drained member"),
                 format!("their number has not fallen for {}", humantime::format_duration(patience)),
                 format!(
-                    "repeat the command with --move-queue: another node takes its messages; to see them: posthousectl queue \
-                     list --on-node {name}"
+                    "repeat the command with --move-queue: another node takes its messages; to see them: {}",
+                    command!("posthousectl queue list --on-node", name)
                 ),
             ));
         }

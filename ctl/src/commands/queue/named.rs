@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::QueueRequest;
 
 use crate::client::Client;
@@ -48,7 +49,7 @@ pub(super) async fn all_are_there(
         }
     }
     let Some(first) = missing.first() else { return Ok(Exit::Done) };
-    let fix = format!("posthousectl message trace --id {first}");
+    let fix = command!("posthousectl message trace --id", first).to_string();
     let missing: Vec<&str> = missing.iter().map(String::as_str).collect();
     Err(Failure::new(
         Exit::NotFound,

@@ -2,6 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use posthouse_client::parse::{self, grouped};
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::{QueueShapeReply, QueueShowReply, QueueShowRequest, QueuedMessage, Redirection};
 
 use super::export::beginning;
@@ -134,7 +135,7 @@ pub(crate) async fn show(args: ShowArgs, console: &Console) -> Result<Exit, Fail
             code::NOT_QUEUED,
             format!("message {} is not in the queue", args.id),
             why_missing(&reply.arriving),
-            format!("posthousectl message trace --id {}", args.id),
+            command!("posthousectl message trace --id", args.id).to_string(),
         ));
     }
     let events = if args.attempts { message::events(&args.id, console).await? } else { Vec::new() };

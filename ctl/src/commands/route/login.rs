@@ -6,13 +6,14 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use posthouse_policy::advice::command;
 use posthouse_policy::route::OAUTH_SECRET_BYTES_MAX;
 use posthouse_policy::setting::Group;
 use posthouse_proto::v1::Route;
 use posthouse_runtime::text_file::{self, Foreign};
 
 use crate::error::Failure;
-use crate::output::{printable, quoted};
+use crate::output::printable;
 use crate::secret_files::{password_file, pem_file, pfx_file};
 
 /// Where the secret of the login is.
@@ -120,8 +121,8 @@ impl ClosedPfx {
         if target == path {
             target = path.with_extension("new.pem");
         }
-        let [from, to] = [path, &target].map(|path| quoted(&path.display().to_string()));
-        Self { fix: format!("convert it, and name {to} instead: openssl pkcs12 -nodes -clcerts -in {from} -out {to}") }
+        let convert = command!("openssl pkcs12 -nodes -clcerts -in", path.display(), "-out", target.display());
+        Self { fix: format!("convert it, and name {} instead: {convert}", target.display()) }
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use posthouse_policy::advice::command;
+
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 
@@ -16,7 +18,8 @@ pub(crate) fn of_which_node(console: &Console, is_selected: bool) -> Result<(), 
             format!("--node {node} does not select messages"),
             "it selects the node that answers; the messages of every node would be changed",
             format!(
-                "for the messages of this node: --on-node {node}; for all nodes, leave out --node (POSTHOUSECTL_NODE)"
+                "for the messages of this node: {}; for all nodes, leave out --node (POSTHOUSECTL_NODE)",
+                command!("--on-node", node)
             ),
         )),
         _ => Ok(()),

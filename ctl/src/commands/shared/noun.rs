@@ -1,5 +1,7 @@
 //! Finds an object by its name, or suggests the nearest name.
 
+use posthouse_policy::advice::command;
+
 use crate::error::{Exit, Failure, nearest};
 
 /// The name of a kind of object, and its "not found" error.
@@ -26,7 +28,8 @@ impl Noun {
         let Self { name, missing, list } = self;
         let message = format!("{name} \"{wanted}\" not found");
         let cause = format!("the cluster has no {name} with this name");
-        Failure::new(Exit::NotFound, missing, message, cause, format!("posthousectl {list}")).with_suggestion(near)
+        Failure::new(Exit::NotFound, missing, message, cause, command!("posthousectl").words(list).to_string())
+            .with_suggestion(near)
     }
 }
 

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use posthouse_policy::advice::command;
 use posthouse_runtime::certificate_rule::{CertificateRule, ServerChain, client_config};
 use posthouse_runtime::client_tls::warning_time_ms;
 use rustls::client::WebPkiServerVerifier;
@@ -153,7 +154,7 @@ fn name_remedy(names: &[String], lacking: &str, own_ca: bool) -> String {
     let another = if own_ca {
         let kept = names.iter().map(String::as_str).filter(|name| !ALWAYS_ADDED.contains(name));
         let all: Vec<&str> = kept.chain([lacking]).collect();
-        format!("posthousectl tls issue --smtp-name '{}'", all.join(","))
+        command!("posthousectl tls issue --smtp-name", all.join(",")).to_string()
     } else {
         "posthousectl tls import".to_owned()
     };
@@ -326,7 +327,7 @@ mod tests {
     fn a_missing_name_has_a_remedy() {
         let names = ["smtp.corp.example", "localhost", "127.0.0.1"].map(str::to_owned);
         let own = name_remedy(&names, "10.20.0.25", true);
-        assert!(own.contains("tls issue --smtp-name 'smtp.corp.example,10.20.0.25'"), "{own}");
+        assert!(own.contains("tls issue --smtp-name smtp.corp.example,10.20.0.25"), "{own}");
         let foreign = name_remedy(&names, "10.20.0.25", false);
         assert!(foreign.contains("tls import") && foreign.contains("--tls off"), "{foreign}");
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::{
     Connector, FailedHandshake, ListCertificatesReply, ListConnectorsReply, ListFailedHandshakesReply,
     ListFailedHandshakesRequest, ListRequest,
@@ -12,7 +13,7 @@ use posthouse_proto::words::{NEEDS_ECDSA, NEEDS_RSA};
 use crate::commands::connector::lookup::connectors;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
-use crate::output::{self, Rows, ago, or_dash, quoted};
+use crate::output::{self, Rows, ago, or_dash};
 
 /// Remedies that are printed below the table.
 const REMEDIES_MAX: usize = 5;
@@ -78,25 +79,28 @@ fn other_key(connector: &Connector, key_type: &str, tls: &ListCertificatesReply)
     let price = if key_type == "rsa" { "" } else { ". Clients that know only RSA, as many printers do, fail with it" };
     let needs = format!("{needs}{price}");
     match presented.as_slice() {
-        [own] if own.own_ca => format!("{needs}:\n  posthousectl tls issue {} --key-type {key_type}", own.name),
+        [own] if own.own_ca => {
+            format!("{needs}:\n  {}", command!("posthousectl tls issue", own.name, "--key-type", key_type))
+        }
         _ => format!("{needs}. Order one from your CA, then:\n  posthousectl tls import NAME --cert FILE"),
     }
 }
 
 /// The commands after which `source` is a client of a connector like `connector` that offers no TLS.
 fn without_tls(source: &str, connector: &Connector, connectors: &[Connector]) -> Vec<String> {
-    let (name, twin) = (quoted(&connector.name), format!("{}-no-tls", connector.name));
+    let (name, twin) = (&connector.name, format!("{}-no-tls", connector.name));
     let is_listed = connector.remote_ip_ranges.iter().flat_map(|list| &list.values).any(|range| range == source);
     if is_listed && connector.range_count == 1 {
-        return vec![format!("posthousectl connector set {name} --tls off")];
+        return vec![command!("posthousectl connector set", name, "--tls off").to_string()];
     }
     let add = if connectors.iter().any(|other| other.name == twin) {
-        format!("posthousectl allowlist add {} {source}", quoted(&twin))
+        command!("posthousectl allowlist add", twin, source)
     } else {
-        format!("posthousectl connector create {} --like {name} --from {source} --tls off", quoted(&twin))
+        command!("posthousectl connector create", twin, "--like", name, "--from", source, "--tls off")
     };
     // Two connectors on one port cannot have the same range.
-    is_listed.then(|| format!("posthousectl allowlist remove {name} {source}")).into_iter().chain([add]).collect()
+    let remove = is_listed.then(|| command!("posthousectl allowlist remove", name, source));
+    remove.iter().chain([&add]).map(ToString::to_string).collect()
 }
 
 fn rows(handshakes: &[FailedHandshake]) -> Rows {

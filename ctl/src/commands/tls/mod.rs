@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use posthouse_client::parse;
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::{
     Certificate, ImportCertificateRequest, IssueCertificateReply, IssueCertificateRequest, ListCertificatesReply,
     ListRequest, NameRequest, PutClientAuthoritiesRequest,
@@ -244,7 +245,7 @@ async fn import(args: ImportArgs, console: &Console) -> Result<Exit, Failure> {
             (stem.replace(|c: char| !c.is_ascii_alphanumeric(), "-").trim_matches('-').to_owned(), file)
         }
         (None, _) => {
-            let fix = format!("posthousectl tls import {} --cert FILE", output::quoted(&args.name));
+            let fix = command!("posthousectl tls import", args.name, "--cert FILE").to_string();
             return Err(Failure::usage("missing: --cert", "no file was named", fix));
         }
     };

@@ -7,6 +7,7 @@ mod settings;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use posthouse_policy::advice::command;
 use posthouse_policy::connector::{Binding, PermissionGroup, RangeError, RemoteIpRange, Right};
 use serde_json::json;
 
@@ -18,7 +19,6 @@ use super::servers::DEFAULT;
 use super::versions::{ANONYMOUS_RELAY, Relay, Version, ports};
 use crate::config_files::imported::{Keys, connector_keys};
 use crate::error::{Failure, code};
-use crate::output::quoted;
 use rights::{Grants, Rights, anonymous_rights, server_and_name};
 use sending::{domains, routes};
 use settings::{LaterSetting, settings};
@@ -90,7 +90,8 @@ pub(super) fn read(files: &[PathBuf], findings: &mut Findings) -> Result<Found, 
     name(&mut found.versions);
     for (version, settings) in found.versions.iter().zip(later) {
         for (what, arguments) in settings {
-            findings.leave(what, format!("posthousectl connector set {} {arguments}", quoted(&version.name)));
+            let set = command!("posthousectl connector set", version.name).typed(arguments.arguments());
+            findings.leave_for(&version.name, what, set);
         }
     }
     found.objects.extend(routes(&sending, findings)?);
@@ -189,7 +190,7 @@ fn version(
     let may_gain = |grants: &&Grants| !takes_all && !grants.denied.contains(&Right::AcceptAnyRecipient);
     for user in known.filter(may_gain).into_iter().flat_map(|grants| &grants.maybe_anonymous) {
         let what = format!("the right to relay of connector {original}, if {user} is the anonymous logon (S-1-5-7)");
-        later.push((what, "--relay external".to_owned()));
+        later.push((what, command!("--relay external")));
     }
     let typed = connector_keys(&original, &keys);
     let (keys, wrong) = typed.map_err(|failure| failure.in_file(&record.place, CONNECTORS).with_code(code::IMPORT))?;

@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use posthouse_policy::advice::command;
 use posthouse_policy::connector::{PermissionGroup, Right};
 
 use crate::error::Failure;
 use crate::import::findings::Findings;
 use crate::import::record::{Record, is_list_separator};
-use crate::output::quoted;
 
 /// The anonymous logon, by its number and by its names in Windows, without the authority before it. Several languages,
 /// such as French and Spanish, have the English name.
@@ -107,7 +107,7 @@ impl Rights {
             }
             let why = "it may relay after a login, and logins are not carried over";
             findings.lose(&connector, format!("right of {user}"), why);
-            let command = format!("posthousectl credential create {} --sender ADDRESS --generate", quoted(&account));
+            let command = command!("posthousectl credential create", account, "--sender ADDRESS --generate");
             findings.leave(format!("a login for {user}, if it still sends"), command);
         }
         Ok(())

@@ -1,10 +1,11 @@
 //! The parameters of a receive connector that do not decide who may send: limits, timeouts and names.
 
+use posthouse_policy::advice::{CommandLine, command};
+
 use crate::config_files::imported::Keys;
 use crate::error::Failure;
 use crate::import::findings::Findings;
 use crate::import::record::Record;
-use crate::output::quoted;
 
 /// Parameters with the same meaning: Exchange's name, and the values that its servers have without anyone's doing where
 /// ours differ (`docs/exchange-parameters.md`).
@@ -62,7 +63,7 @@ const WITHOUT_COUNTERPART: &[(&str, &[&str], &str)] = &[
 ];
 
 /// A setting that is left to the administrator: what it is, and the arguments of `connector set NAME`.
-pub(super) type LaterSetting = (String, String);
+pub(super) type LaterSetting = (String, CommandLine);
 
 /// Adds the settings to `keys`, and returns those that are left to the administrator.
 pub(super) fn settings(
@@ -90,7 +91,7 @@ pub(super) fn settings(
                 let command = "posthousectl tls import NAME --cert FILE --key FILE";
                 findings.leave(format!("the certificate {text}, with its key"), command);
                 let what = format!("then the same certificate for connector {original}");
-                later.push((what, format!("--tls-certificate-name {}", quoted(&text))));
+                later.push((what, command!("--tls-certificate-name", text)));
                 continue;
             }
             _ => text,
@@ -106,7 +107,7 @@ pub(super) fn settings(
     }
     if let Some(domain) = record.text("DefaultDomain")? {
         let what = format!("the domain of postmaster on connector {original}, once it is an accepted domain");
-        later.push((what, format!("--default-domain {}", quoted(&domain))));
+        later.push((what, command!("--default-domain", domain)));
     }
     for &(name, idle, why) in WITHOUT_COUNTERPART {
         let text =

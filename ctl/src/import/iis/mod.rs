@@ -8,6 +8,7 @@ mod wmi;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use posthouse_policy::advice::command;
 use posthouse_policy::connector::RemoteIpRange;
 use serde_json::json;
 
@@ -20,7 +21,6 @@ use super::versions::{ANONYMOUS_RELAY, Version};
 use super::xml::Element;
 use crate::config_files::imported::{Keys, connector_keys};
 use crate::error::{Failure, code};
-use crate::output::quoted;
 use relay_list::{RelayList, parse};
 use sending::{hosts, sending};
 use server::VirtualServer;
@@ -60,10 +60,10 @@ pub(super) fn read(files: &[PathBuf], findings: &mut Findings) -> Result<Found, 
             routes.name_differences(&used, &own, &name, findings);
         }
         for Domain { name, host } in domains {
-            let command = format!("posthousectl domain add {}", quoted(&name));
+            let command = command!("posthousectl domain add", name);
             findings.leave(format!("the domain {name}, if the server takes mail for it from everyone"), command);
             if !host.is_empty() {
-                let command = format!("posthousectl route add {} --to {}", quoted(&name), quoted(&host));
+                let command = command!("posthousectl route add", name, "--to", host);
                 findings.leave(format!("the route for {name}"), command);
             }
         }
@@ -194,7 +194,7 @@ fn version(
     }
     if server.requires_tls() {
         let what = format!("TLS for clients that do not relay, as {original} requires");
-        findings.leave(what, "posthousectl connector set default --tls required");
+        findings.leave_for("default", what, "posthousectl connector set default --tls required");
     }
     if !server.is_open() {
         findings.lose(&original, "right to relay", "the server lets in only clients that log in");

@@ -1,5 +1,6 @@
 //! Where the virtual servers of IIS 6 send their messages.
 
+use posthouse_policy::advice::command;
 use serde_json::json;
 
 use super::server::VirtualServer;
@@ -8,7 +9,6 @@ use crate::error::{Failure, code};
 use crate::import::findings::Findings;
 use crate::import::record::wrong;
 use crate::import::sending::{Routes, smart_host};
-use crate::output::quoted;
 
 /// The bit of `RouteAction` for "TLS encryption" under Outbound Security.
 const ROUTE_ACTION_TLS: u64 = 4;
@@ -43,16 +43,16 @@ pub(in crate::import) fn sending(
         let (hosts, title) = (own.smart_hosts.join(","), server.title());
         let what = if hosts.is_empty() { "delivery by MX records".to_owned() } else { format!("smart host {hosts}") };
         findings.lose(&title, what, format!("the default route is that of {}", first.title()));
-        let Some(name) = connector.as_deref().map(quoted) else { continue };
-        let mut command = format!("posthousectl route add '*' --name {name} --connectors {name} ");
-        command.push_str(&if hosts.is_empty() { "--mx".to_owned() } else { format!("--to {}", quoted(&hosts)) });
+        let Some(name) = connector.as_deref() else { continue };
+        let mut command = command!("posthousectl route add * --name", name, "--connectors", name);
+        command = if hosts.is_empty() { command.words("--mx") } else { command.option("--to", [hosts]) };
         if own.requires_tls {
-            command.push_str(" --tls required");
+            command = command.words("--tls required");
         }
         if !own.user.is_empty() {
-            command.push_str(&format!(" --auth-user {} --auth-password-file FILE", quoted(&own.user)));
+            command = command.option("--auth-user", [&own.user]).words("--auth-password-file FILE");
         }
-        findings.leave(format!("a route for the clients of {title}"), command);
+        findings.leave_for(name, format!("a route for the clients of {title}"), command);
     }
     let mut keys = Keys::from([("address_spaces".to_owned(), json!(["*"]))]);
     match usual.smart_hosts.is_empty() {

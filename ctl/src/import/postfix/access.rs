@@ -60,7 +60,7 @@ pub(in crate::import) fn networks(
             if outcome == Outcome::Refused && at_best != Outcome::Refused {
                 let what =
                     "connector default refuses all messages; open it if other addresses may send to accepted domains";
-                findings.leave(what, "posthousectl connector set default --relay internal");
+                findings.leave_for("default", what, "posthousectl connector set default --relay internal");
             }
         } else if reach(&at_best) > reach(&outcome).max(best_of_everyone) {
             let list = of_clients(&lists).find(|clients| clients.step(&network).is_some());

@@ -8,6 +8,7 @@ use posthouse_client::aliases_file::is_on_the_machine;
 use posthouse_policy::address::{
     ALIAS_RESULTS_MAX, AddressMap, AddressPattern, AddressRule, LOCALHOST, MapKind, RuleKey, Target,
 };
+use posthouse_policy::advice::command;
 
 use super::address_tables::{Line, Tables};
 use super::file::Parameters;
@@ -219,7 +220,7 @@ impl Postfix {
             let in_domain = |line: &Line| line.pattern.to_string().ends_with(&format!("@{name}"));
             if is_marker && self.virtual_aliases.lines().any(in_domain) {
                 let what = format!("the domain {name}, so that every client reaches its aliases");
-                findings.leave(what, format!("posthousectl domain add {name}"));
+                findings.leave(what, command!("posthousectl domain add", name));
                 continue;
             }
             add(name.clone(), place);

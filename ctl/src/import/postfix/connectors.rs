@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use posthouse_policy::advice::command;
 use posthouse_policy::connector::RemoteIpRange;
 use serde_json::json;
 
@@ -19,7 +20,6 @@ use crate::import::found::slug;
 use crate::import::record::wrong;
 use crate::import::servers::DEFAULT;
 use crate::import::versions::{ANONYMOUS_RELAY, Version};
-use crate::output::quoted;
 
 /// Limits of each client: Postfix's name, whether its default is carried over because ours is lower, and our name.
 const LIMITS: [(&str, bool, &str); 4] = [
@@ -136,11 +136,11 @@ fn leave_right(
     findings: &mut Findings,
 ) {
     let (right, relay) = if may_relay { ("relay", "external") } else { ("send to accepted domains", "internal") };
-    let mut command = format!("posthousectl connector set {} --relay {relay}", quoted(connector));
+    let mut command = command!("posthousectl connector set", connector, "--relay", relay);
     let effect = match conditions {
         // The list would also take away accepted domains, if the clients may send there now.
         [only] if is_refused && !only.recipient_domains.is_empty() => {
-            command.push_str(&format!(" --allowed-recipient-domains {}", quoted(&only.recipient_domains.join(","))));
+            command = command.option("--allowed-recipient-domains", [only.recipient_domains.join(",")]);
             "for these domains alone"
         }
         _ => "for every message",
@@ -150,7 +150,7 @@ fn leave_right(
         "the right to {right} of connector {connector}. Postfix gives it only by {conditions}; this command gives it \
          {effect}"
     );
-    findings.leave(what, command);
+    findings.leave_for(connector, what, command);
 }
 
 /// Limits and TLS of all clients.

@@ -24,9 +24,9 @@ use super::findings::Findings;
 use super::found::Found;
 use super::sending::Routes;
 use crate::error::Failure;
-use crate::output::quoted;
 use file::{Parameters, words};
 use next_hops::Logins;
+use posthouse_policy::advice::command;
 use recipients::{Accepted, Recipients};
 use transports::Destinations;
 
@@ -101,8 +101,7 @@ fn credentials(server: &Parameters, findings: &mut Findings) -> Result<(), Failu
         }
     }
     for (user, senders) in &senders {
-        let senders: String = senders.iter().map(|sender| format!(" --sender {}", quoted(sender))).collect();
-        let command = format!("posthousectl credential create {}{senders} --generate", quoted(user));
+        let command = command!("posthousectl credential create", user).option("--sender", senders).words("--generate");
         findings.leave(format!("the login {user}; passwords are not carried over"), command);
     }
     if senders.is_empty() && server.is_on("smtpd_sasl_auth_enable")? {
