@@ -1,8 +1,10 @@
 //! `status`: the cluster on one screen, or the next step on a machine that belongs to no cluster yet.
 
 use clap::Args;
+use posthouse_client::advice::{of_status, warning_out};
 use posthouse_client::parse::grouped;
-use posthouse_client::status::{copies, front_trouble, is_repeated, node_state, taking_over};
+use posthouse_client::status::{copies, front_trouble, node_state, taking_over};
+use posthouse_policy::advice::{Warning, command};
 use posthouse_proto::v1::{CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member};
 
 use super::front;
@@ -123,19 +125,19 @@ pub(super) fn headline(page: &mut Page, reply: &ClusterStatusReply) {
 /// The cluster's warnings, and why nodes and fronts are not ready.
 pub(super) fn warnings(page: &mut Page, reply: &ClusterStatusReply) {
     let nodes = reply.members.iter().filter(|member| member.reachable && !member.ready && !member.reason.is_empty());
-    let mut all: Vec<String> = nodes.map(not_ready).collect();
-    all.extend(reply.fronts.iter().filter_map(front_trouble));
-    all.extend(reply.warnings.iter().filter(|warning| !is_repeated(warning, &reply.mail_risks)).cloned());
-    if !all.is_empty() {
-        page.line("");
+    let fronts = reply.fronts.iter().filter_map(front_trouble).map(Warning::remark);
+    let own = nodes.map(not_ready).chain(fronts).map(|warning| warning_out(&warning));
+    for (index, warning) in own.chain(of_status(reply)).enumerate() {
+        if index == 0 {
+            page.line("");
+        }
+        page.warning_with_remedies(&warning);
     }
-    all.iter().for_each(|warning| page.warning(warning));
 }
 
-fn not_ready(member: &Member) -> String {
-    let Member { name, reason, state, .. } = member;
-    let resume = if state == "draining" { format!("   posthousectl node resume {name}") } else { String::new() };
-    format!("{name} is not ready: {reason}{resume}")
+fn not_ready(Member { name, reason, state, .. }: &Member) -> Warning {
+    let warning = Warning::remark(format!("{name} is not ready")).because(reason);
+    if state == "draining" { warning.remedy("", command!("posthousectl node resume", name)) } else { warning }
 }
 
 /// When certificates end: the first one of each kind, or with `-o wide` all of them.

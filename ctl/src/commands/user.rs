@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
+use posthouse_client::advice;
 use posthouse_client::parse;
 use posthouse_client::words::logins;
-use posthouse_policy::advice::command;
+use posthouse_policy::advice::{WarningKind, command};
 use posthouse_proto::v1::{
     CreateConsoleLinkRequest, ListAdministratorsReply, ListRequest, NameRequest, PutAdministratorReply,
     PutAdministratorRequest, WriteReply,
@@ -379,9 +380,8 @@ fn confirm_no_admin(
     name: &str,
     write: &WriteFlags,
 ) -> Result<(), Failure> {
-    let warnings = tried.into_iter().flat_map(|tried| &tried.warnings);
-    match warnings.into_iter().find(|warning| warning.contains("role admin is left")) {
-        Some(warning) if !write.dry_run => console.confirm(&format!("changing user \"{name}\""), warning),
+    match tried.into_iter().flat_map(advice::of_change).find(|warning| advice::is(warning, WarningKind::NoAdmin)) {
+        Some(warning) if !write.dry_run => console.confirm(&format!("changing user \"{name}\""), &warning.text),
         _ => Ok(()),
     }
 }

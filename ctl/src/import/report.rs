@@ -143,7 +143,8 @@ impl Report {
         if doubtful > 0 {
             page.line("");
             let what = "without the rights of their clients, connectors do not relay; export them on the server";
-            page.warning(&format!("{doubtful} of {}: {what}   {RIGHTS}", self.connectors.len()));
+            page.warning(&format!("{doubtful} of {}: {what}", self.connectors.len()));
+            page.remedy(RIGHTS);
         }
         // The report has them too.
         let is_short = self.directory.is_some() && !is_wide;

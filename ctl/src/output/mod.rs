@@ -9,6 +9,8 @@ pub(crate) mod wrap;
 use std::io;
 
 use clap::ValueEnum;
+use posthouse_client::advice::remedy_words;
+use posthouse_proto::v1::Warning;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -199,15 +201,21 @@ impl Page {
         self.text.push_str(&rows.draw(self.look, self.headers, indent));
     }
 
-    /// Adds a warning. The command that helps, which the cluster writes after three spaces, gets its own line.
+    /// Adds a warning.
     pub(crate) fn warning(&mut self, text: &str) {
-        let (text, command) = text.split_once("   ").unwrap_or((text, ""));
         self.paint(Tone::Warning, "!");
         self.line(&format!(" {text}"));
-        let has_several = command.split("; ").all(|part| part.contains("posthousectl "));
-        for command in command.splitn(if has_several { usize::MAX } else { 1 }, "; ").filter(|part| !part.is_empty()) {
-            self.line(&format!("    {}", command.trim_start()));
-        }
+    }
+
+    /// Adds a warning of the cluster.
+    pub(crate) fn warning_with_remedies(&mut self, warning: &Warning) {
+        self.warning(&warning.text);
+        warning.remedies.iter().for_each(|remedy| self.remedy(&remedy_words(remedy)));
+    }
+
+    /// Adds a remedy below its warning.
+    pub(crate) fn remedy(&mut self, words: &str) {
+        self.line(&format!("    {words}"));
     }
 
     /// # Errors

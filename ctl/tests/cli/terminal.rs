@@ -1,5 +1,7 @@
 //! The output of commands in a terminal, which `script` (bsdutils) provides.
 
+use posthouse_client::advice::warning_out;
+use posthouse_policy::advice::{Warning, WarningKind};
 use posthouse_proto::v1::{
     AllowlistEntry, ExplainCandidate, ExplainIpReply, Front, FrontReport, ListAllowlistEntriesReply, QueueSummaryReply,
     VirtualAddress,
@@ -63,7 +65,9 @@ fn two_nodes() -> ClusterStatusReply {
         source_addresses: vec!["10.20.0.21".into()],
         ..Front::default()
     }];
-    reply.warnings = vec!["no postmaster address is set   posthousectl settings set postmaster=ADDRESS".into()];
+    let warning = Warning::new(WarningKind::NoPostmaster, "no postmaster address is set")
+        .remedy("", command!("posthousectl settings set postmaster=ADDRESS"));
+    (reply.warnings, reply.warning_details) = (vec![warning.to_string()], vec![warning_out(&warning)]);
     reply
 }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use posthouse_core::config::is_name;
+use posthouse_policy::advice::Warning;
 use posthouse_policy::connector::{DomainKind, RemoteIpRange, is_our_postmaster};
 use posthouse_policy::credential::{Credential, Verifier};
 use posthouse_policy::setting::{InvalidValue, Record};
@@ -57,7 +58,7 @@ pub(super) fn merge_settings(code: &str, record: &mut impl Record, from: &impl s
 }
 
 /// Reads ranges. Returns a warning for each that had host bits set.
-pub(super) fn ranges(texts: &[String]) -> Result<(Vec<RemoteIpRange>, Vec<String>), Status> {
+pub(super) fn ranges(texts: &[String]) -> Result<(Vec<RemoteIpRange>, Vec<Warning>), Status> {
     let mut ranges = Vec::with_capacity(texts.len());
     let mut seen = BTreeSet::new();
     let mut warnings = Vec::new();
@@ -66,7 +67,10 @@ pub(super) fn ranges(texts: &[String]) -> Result<(Vec<RemoteIpRange>, Vec<String
             .map_err(|error| reject(code::RANGE_INVALID, "a remote IP range is not valid", error))?;
         if parsed.host_bits_set {
             let size = parsed.range.size();
-            warnings.push(format!("{text} has host bits set; stored as {} ({size} addresses)", parsed.range));
+            warnings.push(Warning::remark(format!(
+                "{text} has host bits set; stored as {} ({size} addresses)",
+                parsed.range
+            )));
         }
         if seen.insert(parsed.range) {
             ranges.push(parsed.range);

@@ -65,7 +65,7 @@ impl Admin for AdminService {
         request: Request<v1::ClusterStatusRequest>,
     ) -> Result<Response<v1::ClusterStatusReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        Ok(Response::new(super::cluster::status_with_risks(&context).await))
+        Ok(Response::new(super::cluster::status_and_warnings(&context).await.0))
     }
 
     async fn create_join_token(

@@ -4,7 +4,9 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use posthouse_client::advice;
 use posthouse_core::raft::ProposeError;
+use posthouse_policy::advice::Warning;
 use posthouse_policy::state::{Applied, Change, Command, Outcome, StateView, apply};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
@@ -65,7 +67,7 @@ pub(super) async fn write(
     actor: &Actor,
     options: Option<v1::WriteOptions>,
     change: Change,
-    mut warnings: Vec<String>,
+    mut warnings: Vec<Warning>,
 ) -> Result<v1::WriteReply, Status> {
     let options = options.unwrap_or_default();
     if options.accept_risk && options.reason.trim().is_empty() {
@@ -108,12 +110,23 @@ pub(super) async fn write(
         let committed = context.raft.propose(command).await.map_err(|error| not_committed(&error))?;
         (committed.revision, committed.outcome)
     };
+    warnings.extend(outcome.warnings());
     match outcome {
-        Outcome::Applied { changed, warnings: more, gains, .. } => {
-            warnings.extend(more);
+        Outcome::Applied { changed, gains, .. } => {
             let gains = gains.iter().map(convert::gain_out).collect();
             let dry_run = options.dry_run || actor.trial.is_some();
-            Ok(v1::WriteReply { revision, warnings, dry_run, changed, gains, differences, guard, has_more_differences })
+            let mut reply = v1::WriteReply {
+                revision,
+                dry_run,
+                changed,
+                gains,
+                differences,
+                guard,
+                has_more_differences,
+                ..Default::default()
+            };
+            advice::set(&mut reply, warnings.iter().map(advice::warning_out));
+            Ok(reply)
         }
         Outcome::Refused(refusal) => Err(refused(refusal)),
     }
@@ -132,7 +145,7 @@ macro_rules! merged_write {
         loop {
             attempt += 1;
             let $view = $actor.view($context);
-            let (change, revision, warnings): (Change, Option<u64>, Vec<String>) = $build;
+            let (change, revision, warnings): (Change, Option<u64>, Vec<posthouse_policy::advice::Warning>) = $build;
             let mut options = $options.clone().unwrap_or_default();
             if !named {
                 options.if_revision = revision;

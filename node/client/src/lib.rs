@@ -2,6 +2,7 @@
 //! answers in words. It makes no call and prints nothing.
 #![forbid(unsafe_code)]
 
+pub mod advice;
 pub mod aliases_file;
 pub mod connector;
 pub mod devices;

@@ -69,11 +69,6 @@ pub fn front_trouble(front: &Front) -> Option<String> {
     }
 }
 
-/// Whether a warning repeats one of the risks, as it does for older clients.
-pub fn is_repeated(warning: &str, risks: &[MailRisk]) -> bool {
-    risks.iter().any(|risk| warning.strip_prefix(&risk.summary).is_some_and(|rest| rest.starts_with(':')))
-}
-
 /// What the machine is still needed for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Left {

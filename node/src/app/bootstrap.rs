@@ -11,6 +11,7 @@ use posthouse_core::pki::{
 };
 use posthouse_core::raft::{ProposeError, RaftHandle, create_store};
 use posthouse_core::tls::{self, Dialer, issue_certificate};
+use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
 use posthouse_policy::state::{
     Administrator, AdministratorRole, Change, ClusterFacts, Command, LEVEL, Member, MemberRole, MemberState,
@@ -225,7 +226,8 @@ async fn create(
         node.slot.get().and_then(|context| context.view().state.postmaster_warning())
     } else {
         let failed = set_postmaster(node, postmaster).await.err();
-        failed.map(|cause| format!("postmaster was not set ({cause})   posthousectl settings set postmaster=ADDRESS"))
+        let set = command!("posthousectl settings set postmaster=ADDRESS");
+        failed.map(|cause| Warning::remark(format!("postmaster was not set ({cause})")).remedy("", set))
     };
     let ca_pem = authority.ca_pem().to_owned();
     Ok(v1::InitClusterReply {
@@ -237,7 +239,7 @@ async fn create(
         admin_key_pem: admin.key_pem,
         endpoint: advertise,
         revision: node.slot.get().map_or(0, |context| context.view().revision),
-        warnings: warning.into_iter().collect(),
+        warnings: warning.iter().map(ToString::to_string).collect(),
     })
 }
 

@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
+use posthouse_client::advice;
 use posthouse_client::parse::{self, Expiry};
 use posthouse_client::range_list;
-use posthouse_policy::advice::command;
+use posthouse_policy::advice::{WarningKind, command};
 use posthouse_policy::state::HISTORY_OBJECTS_MAX;
 use posthouse_proto::v1::{
     AddAllowlistEntriesRequest, ChangeConfigurationRequest, ConfigurationChange, ConfigurationChangeResult,
@@ -254,16 +255,17 @@ fn add_up(written: &mut WriteReply, reply: WriteReply) {
     written.dry_run = reply.dry_run;
     written.changed |= reply.changed;
     written.has_more_differences |= reply.dry_run && reply.changed;
-    for warning in reply.warnings {
+    let mut warnings = advice::of_change(written);
+    for warning in advice::of_change(&reply) {
         // The guard repeats its warning for each batch, with a larger number.
-        const GUARD: &str = "open-relay guard";
-        if warning.starts_with(GUARD) {
-            written.warnings.retain(|known| !known.starts_with(GUARD));
+        if advice::is(&warning, WarningKind::GuardOverridden) {
+            warnings.retain(|known| known.kind != warning.kind);
         }
-        if !written.warnings.contains(&warning) {
-            written.warnings.push(warning);
+        if !warnings.contains(&warning) {
+            warnings.push(warning);
         }
     }
+    advice::set(written, warnings);
 }
 
 /// Tries the changes of a long list on a copy of the cluster's state, so that the list is added whole or not at all.
@@ -341,7 +343,8 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
     }
     if ranges.len() > TRIED_MAX * batch_size {
         let sum = whole_list::guard(&mut client, &args.connector, &ranges, args.accept_risk).await?;
-        let reply = WriteReply { warnings: sum.into_iter().collect(), ..written.clone() };
+        let mut reply = written.clone();
+        advice::set(&mut reply, sum.iter().map(advice::warning_out));
         add_up(&mut written, reply);
     }
     // The trial of a long list is its dry run.

@@ -1,6 +1,7 @@
 //! The open-relay guard for a list that is too long for one trial. The cluster then sees only a part of the list at a
 //! time, so the sum of all ranges is made here.
 
+use posthouse_policy::advice::Warning;
 use posthouse_policy::connector::{GrantedRight, PermissionGroup, ReceiveConnector, RemoteIpRange, open_relay_guard};
 use posthouse_proto::v1::{ListAllowlistEntriesRequest, ListRequest};
 
@@ -18,7 +19,7 @@ pub(super) async fn guard(
     name: &str,
     added: &[String],
     accept_risk: bool,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<Warning>, Failure> {
     let connectors = lookup::connectors(client).await?.connectors;
     let is_relaying = connectors.iter().any(|connector| connector.name == name && connector.relay == "external");
     let settings = client.read(async |mut admin| admin.list_settings(ListRequest::default()).await).await?.settings;
@@ -35,7 +36,7 @@ pub(super) async fn guard(
     relaying.rights.extend("anonymous:accept_any_recipient".parse::<GrantedRight>());
     match open_relay_guard(&relaying, &ranges, &[], &[], limit) {
         Ok(()) => Ok(None),
-        Err(refusal) if accept_risk => Ok(Some(format!("open-relay guard overridden: {refusal}"))),
+        Err(refusal) if accept_risk => Ok(Some(Warning::overridden_guard(refusal))),
         Err(refusal) => Err(Failure::new(
             Exit::No,
             "PH-ALLOW-007",

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use posthouse_client::advice::of_route_test;
 use posthouse_proto::v1::{TestRouteReply, TestRouteRequest, TestedHop};
 
 use crate::client::Client;
@@ -91,7 +92,7 @@ fn describe(page: &mut Page, reply: &TestRouteReply, connect: bool) {
     if !reply.warnings.is_empty() {
         page.line("");
     }
-    reply.warnings.iter().for_each(|warning| page.warning(warning));
+    of_route_test(reply).iter().for_each(|warning| page.warning_with_remedies(warning));
 }
 
 fn state(reply: &TestRouteReply, hop: &TestedHop, connect: bool) -> &'static str {

@@ -1,5 +1,6 @@
 //! Prints mail risks: what stops mail or endangers it, why, and the commands that help.
 
+use posthouse_client::advice::remedy_words;
 use posthouse_client::status::effect_words;
 use posthouse_proto::v1::{MailRisk, Remedy};
 
@@ -20,7 +21,7 @@ pub(crate) fn add(page: &mut Page, risks: &[MailRisk]) {
         page.line(&format!(" {}: {}", risk.summary, risk.cause));
         for remedy in &risk.remedies {
             if !printed.contains(&remedy) {
-                page.line(&line(remedy));
+                page.remedy(&remedy_words(remedy));
                 printed.push(remedy);
             }
         }
@@ -31,7 +32,7 @@ pub(crate) fn add(page: &mut Page, risks: &[MailRisk]) {
 pub(crate) fn note(risks: &[MailRisk]) {
     for risk in risks {
         output::note(&format!("! {}: {}", risk.summary, risk.cause));
-        risk.remedies.iter().for_each(|remedy| output::note(&line(remedy)));
+        risk.remedies.iter().for_each(|remedy| output::note(&format!("    {}", remedy_words(remedy))));
     }
 }
 
@@ -39,8 +40,4 @@ pub(crate) fn note(risks: &[MailRisk]) {
 pub(crate) fn merge(known: &mut Vec<MailRisk>, more: Vec<MailRisk>) {
     known.retain(|old| !more.iter().any(|new| (&new.kind, &new.node) == (&old.kind, &old.node)));
     known.extend(more);
-}
-
-fn line(Remedy { condition, command }: &Remedy) -> String {
-    if condition.is_empty() { format!("    {command}") } else { format!("    {condition}: {command}") }
 }

@@ -3,13 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use posthouse_core::pki::sha256_hex;
+use posthouse_policy::advice::{Warning, WarningKind};
 use posthouse_policy::state::{OPEN_WARNINGS_MAX, OpenWarnings};
-use posthouse_proto::v1;
 use serde::Serialize;
 use tokio::time::Instant;
-
-use crate::status::quotas::QUOTA;
 
 /// How long a warning must last before it is sent. Restarts and elections end sooner.
 const ALERT_AFTER: Duration = Duration::from_secs(60);
@@ -37,30 +34,31 @@ pub(super) struct Event {
     pub(super) state: EventState,
     pub(super) text: String,
     pub(super) fix: String,
+    /// It is sent without waiting whether it lasts.
+    is_urgent: bool,
 }
 
 impl Event {
     pub(super) fn began(key: String, text: &str, fix: String) -> Self {
-        Self { key, state: EventState::Began, text: text.chars().take(TEXT_CHARS_MAX).collect(), fix }
+        Self { key, state: EventState::Began, text: text.chars().take(TEXT_CHARS_MAX).collect(), fix, is_urgent: false }
     }
 
-    pub(super) fn of_warning(warning: &v1::Warning) -> Self {
-        let v1::Warning { kind, object, text, command } = warning;
-        // The numbers in a text change while its warning lasts.
-        let words = if command.is_empty() { text } else { command }.replace(|c: char| c.is_ascii_digit(), "");
-        let name = if object.is_empty() { sha256_hex(words.as_bytes())[..8].to_owned() } else { object.clone() };
-        Self::began(format!("{kind}:{name}"), text, command.clone())
+    /// An event that begins no warning.
+    pub(super) fn plain(key: &str, state: EventState, text: &str) -> Self {
+        Self { state, ..Self::began(key.to_owned(), text, String::new()) }
     }
 
-    pub(super) fn of_risk(risk: &v1::MailRisk) -> Self {
-        let next_hop = risk.summary.rsplit_once(" for ").filter(|_| risk.kind == "waits_for_next_hop");
-        let name = next_hop.map_or(risk.node.as_str(), |(_, next_hop)| next_hop);
-        let fix = risk.remedies.first().map(|remedy| remedy.command.clone()).unwrap_or_default();
-        Self::began(format!("{}:{name}", risk.kind), &format!("{}: {}", risk.summary, risk.cause), fix)
+    pub(super) fn of_warning(warning: &Warning) -> Self {
+        let fix = match warning.kind.severity().is_mail_risk() {
+            true => warning.remedies.first().and_then(|remedy| remedy.command.as_ref()).map(ToString::to_string),
+            false => Some(warning.remedies_in_words()),
+        };
+        let event = Self::began(warning.key(), &warning.text(), fix.unwrap_or_default());
+        Self { is_urgent: warning.kind == WarningKind::Quota, ..event }
     }
 
     pub(super) fn json(&self, cluster: &str) -> String {
-        let Self { key, state, text, fix } = self;
+        let Self { key, state, text, fix, .. } = self;
         let ended = if *state == EventState::Ended { "ended: " } else { "" };
         // Chats show only `text`. They take `<!channel>` and `<URL|name>` for markup, and a next hop's reply may have
         // it.
@@ -92,12 +90,12 @@ impl Seen {
     /// The next thing that a receiver must be told, which knows of the warnings `open`.
     pub(super) fn next(&self, open: &OpenWarnings, now: Instant) -> Option<Event> {
         let is_due = |(event, first, last): &&(Event, Instant, Instant)| {
-            let has_lasted = *last - *first >= ALERT_AFTER || event.key.split(':').next() == Some(QUOTA);
+            let has_lasted = *last - *first >= ALERT_AFTER || event.is_urgent;
             has_lasted && !open.contains_key(&event.key) && open.len() < OPEN_WARNINGS_MAX
         };
         let ended = || {
             let (key, text) = open.iter().find(|(key, _)| !self.warnings.contains_key(*key))?;
-            let event = Event { key: key.clone(), state: EventState::Ended, text: text.clone(), fix: String::new() };
+            let event = Event::plain(key, EventState::Ended, text);
             (now - self.began >= ALERT_ENDS_AFTER).then_some(event)
         };
         self.warnings.values().find(is_due).map(|(event, ..)| event.clone()).or_else(ended)
@@ -128,8 +126,8 @@ impl Pace {
 mod tests {
     use super::*;
 
-    fn warning(kind: &str, text: &str) -> Event {
-        Event::of_warning(&v1::Warning { kind: kind.into(), text: text.into(), ..Default::default() })
+    fn warning(kind: WarningKind, text: &str) -> Event {
+        Event::of_warning(&Warning::new(kind, text))
     }
 
     /// What a receiver is told at which second, if the cluster is looked at every five seconds.
@@ -151,17 +149,19 @@ mod tests {
 
     #[test]
     fn a_warning_is_told_after_a_minute_and_at_its_end() {
-        let counting = |second| warning("failed", &format!("{second} failed"));
+        let counting = |second: u64| {
+            warning(WarningKind::FailedKept, if second < 100 { "1 message is kept" } else { "2 are kept" })
+        };
         let with_gap = |second| ((10..=150).contains(&second) && second != 100).then(|| counting(second));
         assert_eq!(told(OpenWarnings::new(), with_gap), [(70, EventState::Began), (175, EventState::Ended)]);
         assert_eq!(told(OpenWarnings::new(), |second| (second < 60).then(|| counting(second))), []);
-        assert_eq!(told(OpenWarnings::new(), |_| Some(warning(QUOTA, "used"))), [(0, EventState::Began)]);
+        assert_eq!(told(OpenWarnings::new(), |_| Some(warning(WarningKind::Quota, "used"))), [(0, EventState::Began)]);
     }
 
     #[test]
     fn a_new_leader_repeats_nothing_and_tells_the_end() {
-        let open = OpenWarnings::from([(warning("node", "away").key, "away".to_owned())]);
-        assert_eq!(told(open.clone(), |second| (second > 10).then(|| warning("node", "away"))), []);
+        let open = OpenWarnings::from([(warning(WarningKind::Node, "away").key, "away".to_owned())]);
+        assert_eq!(told(open.clone(), |second| (second > 10).then(|| warning(WarningKind::Node, "away"))), []);
         assert_eq!(told(open, |_| None), [(25, EventState::Ended)]);
     }
 

@@ -75,7 +75,7 @@ pub(super) async fn test(context: &Context, request: v1::TestRequest) -> Result<
     let alert = &view.state.alerts.get(&request.name).ok_or_else(|| not_found(MISSING, "alert", &request.name))?.value;
     let here = async {
         let text = format!("this is a test from node {}", context.node_name);
-        let event = Event { key: "test".to_owned(), state: EventState::Test, text, fix: String::new() };
+        let event = Event::plain("test", EventState::Test, &text);
         let sent = tokio::time::timeout(TEST_TIMEOUT, send(context, alert, &event)).await;
         let sent = sent.unwrap_or_else(|_| Err("no answer in time".to_owned()));
         let (node, server) = (context.node_name.clone(), alert.host.clone());

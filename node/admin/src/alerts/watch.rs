@@ -8,14 +8,12 @@ use futures_util::future::join_all;
 use metrics::{counter, describe_counter};
 use posthouse_policy::route::Alert;
 use posthouse_policy::state::{Change, OpenWarnings};
-use posthouse_proto::v1;
 use tokio::time::{Instant, sleep};
 
 use super::events::{Event, EventState, Pace, Seen};
 use crate::Context;
-use crate::cluster::status_with_risks;
+use crate::cluster::status_and_warnings;
 use crate::status::quotas;
-use crate::status::warnings::Warnings;
 
 /// Requests to receivers of alerts, by result.
 const ALERTS: &str = "posthouse_alerts_total";
@@ -78,15 +76,8 @@ fn without_leader(node: &str) -> Event {
 
 /// The present warnings: all, or only those of quotas.
 async fn look(context: &Arc<Context>, at_all: bool) -> Vec<Event> {
-    let mut status = v1::ClusterStatusReply::default();
-    if at_all {
-        status = status_with_risks(context).await;
-    } else {
-        let mut warnings = Warnings::default();
-        quotas::warn(context, &mut warnings);
-        warnings.move_to(&mut status);
-    }
-    status.mail_risks.iter().map(Event::of_risk).chain(status.warning_details.iter().map(Event::of_warning)).collect()
+    let warnings = if at_all { status_and_warnings(context).await.1 } else { quotas::warnings(context) };
+    warnings.iter().map(Event::of_warning).collect()
 }
 
 /// Sends a receiver at most one event. `seen` has the warnings of the cluster if this node leads.

@@ -12,6 +12,7 @@ use posthouse_core::pki::{
     front_key_context, route_password_context, sha256_hex,
 };
 use posthouse_core::tls::certificate_context;
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::{
     Change, ClusterFacts, ClusterState, FrontSigningKey, Member, NewAuthority, Resealed, SealedSecret,
 };
@@ -53,14 +54,16 @@ fn trusts_two(facts: &ClusterFacts) -> bool {
 }
 
 /// Warns of a rotation that is not finished.
-pub(super) fn warning(facts: &ClusterFacts) -> Option<String> {
-    let rest = match facts.next_ca_key {
-        Some(_) => "the new one does not sign yet   posthousectl tls ca rotate",
-        None => {
-            "run status once with every context, or it loses its access at the end   posthousectl tls ca rotate --finish"
-        }
+pub(super) fn warning(facts: &ClusterFacts) -> Option<Warning> {
+    let (rest, next) = match facts.next_ca_key {
+        Some(_) => ("the new one does not sign yet", command!("posthousectl tls ca rotate")),
+        None => (
+            "run status once with every context, or it loses its access at the end",
+            command!("posthousectl tls ca rotate --finish"),
+        ),
     };
-    trusts_two(facts).then(|| format!("the CA is being replaced, and the old one is still trusted; {rest}"))
+    let text = format!("the CA is being replaced, and the old one is still trusted; {rest}");
+    trusts_two(facts).then(|| Warning::new(WarningKind::CaRotation, text).remedy("", next))
 }
 
 /// Machines that do not trust the CAs with this hash yet.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::backup::{BackupContents, BackupError, BackupHeader, seal};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -70,12 +71,13 @@ const BACKUP_DAYS: i64 = 7;
 const DAY_MS: i64 = 24 * 3_600_000;
 
 /// The warning of `status` if no member has made a backup lately.
-pub(crate) fn warning(created_at_ms: i64, newest_ms: i64, now_ms: i64) -> Option<String> {
+pub(crate) fn warning(created_at_ms: i64, newest_ms: i64, now_ms: i64) -> Option<Warning> {
     if now_ms - created_at_ms.max(newest_ms) < BACKUP_DAYS * DAY_MS {
         return None;
     }
     let since = if newest_ms == 0 { "yet".to_owned() } else { format!("since {}", rfc3339(newest_ms)) };
-    Some(format!("the configuration has not been backed up {since}   posthousectl backup create FILE"))
+    let warning = Warning::new(WarningKind::Backup, format!("the configuration has not been backed up {since}"));
+    Some(warning.remedy("", command!("posthousectl backup create FILE")))
 }
 
 /// When this node made its last backup. The time is kept in a file.
@@ -117,8 +119,8 @@ mod tests {
     fn an_old_or_missing_backup_is_reported() {
         let day = |days: i64| days * DAY_MS;
         assert_eq!(warning(0, 0, day(6)), None, "a new cluster");
-        assert!(warning(0, 0, day(7)).is_some_and(|text| text.contains("yet")));
+        assert!(warning(0, 0, day(7)).is_some_and(|warning| warning.summary.contains("yet")));
         assert_eq!(warning(0, day(20), day(26)), None);
-        assert!(warning(0, day(20), day(27)).is_some_and(|text| text.contains("since 1970-01-21")));
+        assert!(warning(0, day(20), day(27)).is_some_and(|warning| warning.summary.contains("since 1970-01-21")));
     }
 }

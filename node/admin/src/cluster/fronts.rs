@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use posthouse_core::pki::front_key_context;
-use posthouse_policy::advice::command;
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::{Change, FrontSigningKey, MemberState, StateView};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
@@ -123,10 +123,13 @@ pub(crate) fn virtual_addresses(view: &StateView, fronts: &[v1::Front]) -> Vec<v
 }
 
 /// Warns of virtual addresses that several machines hold. One that no machine holds is a mail risk.
-pub(super) fn address_warnings(addresses: &[v1::VirtualAddress]) -> Vec<String> {
+pub(super) fn address_warnings(addresses: &[v1::VirtualAddress]) -> Vec<Warning> {
     let warning = |found: &v1::VirtualAddress| match found.fronts.as_slice() {
         [] | [_] => None,
-        several => Some(format!("{} have {} at once: do they hear each other?", several.join(" and "), found.address)),
+        several => {
+            let text = format!("{} have {} at once: do they hear each other?", several.join(" and "), found.address);
+            Some(Warning::new(WarningKind::AddressHeldTwice, text).about("address", &found.address))
+        }
     };
     addresses.iter().filter_map(warning).collect()
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use posthouse_core::pki::{JoinTokenText, sha256_hex};
 use posthouse_core::records::usage::is_shared;
-use posthouse_policy::advice::command;
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::{Change, JoinRole, JoinToken, Member, MemberRole, MemberState, StateView};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, peer_client::PeerClient};
@@ -28,8 +28,8 @@ use tonic::{Request, Status};
 
 use super::context::Context;
 use super::problem::{internal, reject};
-use super::status::warnings::Warnings;
-use super::status::{copies, expiry, failures, risks, waiting};
+use super::status::warnings::add_to;
+use super::status::{copies, divergence, expiry, failures, quotas, risks, waiting};
 use super::write::{Actor, write};
 
 /// Time limit for a member's answer in `cluster status`.
@@ -93,41 +93,44 @@ fn merged(answers: &[Option<v1::MemberStatusReply>]) -> Vec<v1::SharedAddress> {
     found.into_values().collect()
 }
 
-fn shared_warnings(shared: &[v1::SharedAddress]) -> Vec<String> {
-    let words = |one: &v1::SharedAddress| {
-        format!(
-            "{} looks like many devices: {} names in HELO, {} senders within a day   posthousectl allowlist lint",
-            one.address, one.names, one.senders
-        )
+fn shared_warnings(shared: &[v1::SharedAddress]) -> Vec<Warning> {
+    let warning =
+        |text| Warning::new(WarningKind::SharedAddress, text).remedy("", command!("posthousectl allowlist lint"));
+    let of_address = |v1::SharedAddress { address, names, senders, .. }: &v1::SharedAddress| {
+        warning(format!("{address} looks like many devices: {names} names in HELO, {senders} senders within a day"))
+            .about("address", address)
     };
-    let mut warnings: Vec<String> = shared.iter().take(SHARED_SHOWN).map(words).collect();
-    if shared.len() > SHARED_SHOWN {
-        warnings.push(format!("so do {} more addresses   posthousectl allowlist lint", shared.len() - SHARED_SHOWN));
-    }
-    warnings
+    let more = shared.len().saturating_sub(SHARED_SHOWN);
+    let others = (more > 0).then(|| warning(format!("so do {more} more addresses")));
+    shared.iter().take(SHARED_SHOWN).map(of_address).chain(others).collect()
 }
 
 /// Collects the status of the cluster and of every member, without mail risks.
 pub(super) async fn status(context: &Context) -> v1::ClusterStatusReply {
-    survey(context, &context.view()).await.0
-}
-
-/// Collects the status, and looks at the queues for mail risks.
-pub(super) async fn status_with_risks(context: &Arc<Context>) -> v1::ClusterStatusReply {
-    let view = context.view();
-    let ((mut status, answers), waiting) = tokio::join!(survey(context, &view), waiting::count(context));
-    risks::add(&view.state, &answers, waiting.risks, &mut status);
-    let mut warnings = Warnings::default();
-    warnings.add("waiting", waiting.warnings);
-    warnings.add("failed", failures::warnings(&view.state, &answers));
-    super::status::quotas::warn(context, &mut warnings);
-    warnings.add("held", super::status::quotas::held_warning(&view.state, &answers));
-    warnings.move_to(&mut status);
+    let (mut status, _, warnings) = survey(context, &context.view()).await;
+    add_to(&mut status, &warnings);
     status
 }
 
-/// The status, and the answers of the members that it is made of.
-async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply, Vec<Option<v1::MemberStatusReply>>) {
+/// Collects the status, and looks at the queues for mail risks. Also returns the risks and warnings that it has.
+pub(super) async fn status_and_warnings(context: &Arc<Context>) -> (v1::ClusterStatusReply, Vec<Warning>) {
+    let view = context.view();
+    let ((mut status, answers, mut warnings), waiting) = tokio::join!(survey(context, &view), waiting::count(context));
+    warnings.extend(risks::all(&view.state, &answers, waiting.risks, &status));
+    warnings.extend(waiting.warnings);
+    warnings.extend(failures::warnings(&view.state, &answers));
+    warnings.extend(quotas::warnings(context));
+    warnings.extend(quotas::held_warning(&view.state, &answers));
+    add_to(&mut status, &warnings);
+    status.has_checked_mail = true;
+    (status, warnings)
+}
+
+/// The status, the answers of the members that it is made of, and the warnings about them and the configuration.
+async fn survey(
+    context: &Context,
+    view: &StateView,
+) -> (v1::ClusterStatusReply, Vec<Option<v1::MemberStatusReply>>, Vec<Warning>) {
     let raft = context.raft.status();
     let members: Vec<Member> = view.state.members.values().map(|found| found.value.clone()).collect();
     let answers = member_statuses(context, &members).await;
@@ -137,7 +140,7 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
         .flatten()
         .find(|answer| Some(answer.id) == raft.leader)
         .map_or(raft.last_log, |answer| answer.last_log);
-    let mut warnings = Warnings::default();
+    let mut warnings = Vec::new();
     let mut out = Vec::new();
     for (member, answer) in members.iter().zip(&answers) {
         let is_leader = raft.leader == Some(member.id) && answer.is_some();
@@ -148,16 +151,12 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
             (false, false) => "learner",
         };
         let answered = answer.clone().unwrap_or_default();
-        let object = || format!("node/{}", member.name);
+        let warning = |text| Warning::new(WarningKind::Node, text).about("node", &member.name);
         if answer.is_none() {
-            warnings.about("node", object(), &format!("{} does not answer at {}", member.name, member.rpc_address));
+            warnings.push(warning(format!("{} does not answer at {}", member.name, member.rpc_address)));
         }
         if member.role == MemberRole::Voter && !voter {
-            warnings.about(
-                "node",
-                object(),
-                &format!("{} does not vote yet: it copies the configuration", member.name),
-            );
+            warnings.push(warning(format!("{} does not vote yet: it copies the configuration", member.name)));
         }
         out.push(v1::Member {
             name: member.name.clone(),
@@ -195,36 +194,35 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
         });
     }
     copies::describe(&view.state, &mut out, &answers);
-    let digests_differ = super::status::divergence::is_divided(&out);
-    if digests_differ {
-        warnings.add("node", [super::status::divergence::advice(&out)]);
-    }
-    warnings.add("clock", super::status::clocks::warnings(&answers));
-    warnings.add("upgrade", upgrade::warning(view.state.level(), &out));
-    warnings.add("certificate", view.state.facts.as_deref().and_then(authority::warning));
+    let divided = divergence::warning(&out);
+    let digests_differ = divided.is_some();
+    warnings.extend(divided);
+    warnings.extend(super::status::clocks::warnings(&answers));
+    warnings.extend(upgrade::warning(view.state.level(), &out));
+    warnings.extend(view.state.facts.as_deref().and_then(authority::warning));
     let backed_up_ms = answers.iter().flatten().map(|answer| answer.backup_at_ms).max().unwrap_or_default();
     let created_at_ms = view.state.facts.as_ref().map_or(0, |facts| facts.created_at_ms);
-    warnings.add("backup", backup::warning(created_at_ms, backed_up_ms, now_ms()));
+    warnings.extend(backup::warning(created_at_ms, backed_up_ms, now_ms()));
     let endings = expiry::endings(view, &context.identities);
-    expiry::warn(&endings, now_ms(), &mut warnings);
-    warnings.add("certificate", view.state.missing_certificates());
-    warnings.add("connector", view.state.unencrypted_logins());
-    warnings.add("certificate", super::status::address_names::status_warnings(&view.state));
-    super::config::directory::warn(&view.state, &answers, &mut warnings);
-    warnings.add("settings", view.state.postmaster_warning());
-    warnings.add("route", super::status::sending::warnings(&view.state, &answers));
-    warnings.add("shared_address", shared_warnings(&merged(&answers)));
-    warnings.add("connector", view.state.own_addresses_that_relay(now_ms()));
+    warnings.extend(expiry::warnings(&endings, now_ms()));
+    warnings.extend(view.state.missing_certificates());
+    warnings.extend(view.state.unencrypted_logins());
+    warnings.extend(super::status::address_names::status_warnings(&view.state));
+    warnings.extend(super::config::directory::warnings(&view.state, &answers));
+    warnings.extend(view.state.postmaster_warning());
+    warnings.extend(super::status::sending::warnings(&view.state, &answers));
+    warnings.extend(shared_warnings(&merged(&answers)));
+    warnings.extend(view.state.own_addresses_that_relay(now_ms()));
     let fronts = fronts::list(view, &context.fronts);
     let virtual_addresses = fronts::virtual_addresses(view, &fronts);
-    warnings.add("front", fronts::address_warnings(&virtual_addresses));
+    warnings.extend(fronts::address_warnings(&virtual_addresses));
     let voters = raft.voters.len();
     let quorum = voters / 2 + 1;
     let alive = out.iter().filter(|member| member.voter && member.reachable).count();
     let stopped = out.iter().filter(|member| member.voter && member.raft_has_stopped).count();
     let is_served = out.iter().any(|member| member.reachable && member.ready);
     if !is_served {
-        warnings.add("node", ["no node is ready for new connections".to_owned()]);
+        warnings.push(Warning::new(WarningKind::NoNodeReady, "no node is ready for new connections"));
     }
     let leader = raft.leader.filter(|_| alive >= quorum);
     let leader = leader.and_then(|id| members.iter().find(|member| member.id == id)).map(|m| m.name.clone());
@@ -234,7 +232,7 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
     };
     let healthy = leader.is_some() && is_served && !digests_differ && members.iter().zip(&out).all(is_well);
     let facts = view.state.facts.as_deref();
-    let mut status = v1::ClusterStatusReply {
+    let status = v1::ClusterStatusReply {
         cluster: facts.map(|facts| facts.name.clone()).unwrap_or_default(),
         cluster_id: facts.map(|facts| facts.id.clone()).unwrap_or_default(),
         leader,
@@ -255,8 +253,7 @@ async fn survey(context: &Context, view: &StateView) -> (v1::ClusterStatusReply,
         queue_rules: super::messages::queue_rules::list(view).rules.into_iter().map(|rule| rule.what).collect(),
         ..v1::ClusterStatusReply::default()
     };
-    warnings.move_to(&mut status);
-    (status, answers)
+    (status, answers, warnings)
 }
 
 /// Creates a join token and the command that uses it.

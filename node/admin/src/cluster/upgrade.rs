@@ -1,5 +1,6 @@
 //! The end of a rolling upgrade: enables what all members support.
 
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::{Administrator, AdministratorRole, Change, LEVEL, features_after};
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1;
@@ -12,13 +13,15 @@ use crate::problem::{problem, reject, status};
 use crate::write::{Actor, write};
 
 /// The warning of `status` while an upgrade is not finished.
-pub(crate) fn warning(level: u32, members: &[v1::Member]) -> Option<String> {
+pub(crate) fn warning(level: u32, members: &[v1::Member]) -> Option<Warning> {
     let newest = members.iter().map(|member| member.level).max().filter(|newest| *newest > level)?;
     let older: Vec<&str> =
         members.iter().filter(|member| member.level < newest).map(|member| member.name.as_str()).collect();
     Some(match older.as_slice() {
-        [] => "all nodes are upgraded; to use the new features   posthousectl cluster upgrade finish".to_owned(),
-        names => format!("the upgrade is not finished: {} still to be upgraded", names.join(", ")),
+        [] => Warning::new(WarningKind::Upgrade, "all nodes are upgraded; to use the new features")
+            .remedy("", command!("posthousectl cluster upgrade finish")),
+        names => Warning::new(WarningKind::Upgrade, "the upgrade is not finished")
+            .because(format!("{} still to be upgraded", names.join(", "))),
     })
 }
 
@@ -90,9 +93,12 @@ mod tests {
     #[test]
     fn an_unfinished_upgrade_is_reported() {
         assert_eq!(warning(1, &[member("n1", 1), member("n2", 1)]), None);
-        let half = warning(1, &[member("n1", 1), member("n2", 2), member("n3", 0)]).unwrap_or_default();
+        let half = warning(1, &[member("n1", 1), member("n2", 2), member("n3", 0)])
+            .map(|warning| warning.to_string())
+            .unwrap_or_default();
         assert!(half.contains("n1, n3"), "{half}");
-        let whole = warning(1, &[member("n1", 2), member("n2", 2)]).unwrap_or_default();
+        let whole =
+            warning(1, &[member("n1", 2), member("n2", 2)]).map(|warning| warning.to_string()).unwrap_or_default();
         assert!(whole.contains("cluster upgrade finish"), "{whole}");
         assert_eq!(warning(2, &[member("n1", 2), member("n2", 0)]), None, "a dead node does not say what it runs");
     }

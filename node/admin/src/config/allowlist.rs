@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use posthouse_policy::advice::Warning;
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange, guard_counts};
 use posthouse_policy::state::lint;
 use posthouse_policy::state::{AllowlistEntry, Change, ClusterState, NEVER_MS, StateView};
@@ -38,7 +39,7 @@ pub(crate) async fn add(
 ) -> Result<v1::WriteReply, Status> {
     let view = actor.view(context);
     let (entries, mut warnings) = requested(&view, actor, &request)?;
-    warnings.extend(moved(&view.state, &request.connector, &entries));
+    warnings.extend(moved(&view.state, &request.connector, &entries).iter().map(Warning::remark));
     let change = Change::AddAllowlistEntries { connector: request.connector, entries };
     write(context, actor, request.options, change, warnings).await
 }
@@ -48,7 +49,7 @@ pub(super) fn requested(
     view: &StateView,
     actor: &Actor,
     request: &v1::AddAllowlistEntriesRequest,
-) -> Result<(Vec<AllowlistEntry>, Vec<String>), Status> {
+) -> Result<(Vec<AllowlistEntry>, Vec<Warning>), Status> {
     let now_ms = now_ms();
     let (entries, warnings) = match request.entries.as_slice() {
         [] => alike(actor, request, now_ms)?,
@@ -112,7 +113,7 @@ fn alike(
     actor: &Actor,
     request: &v1::AddAllowlistEntriesRequest,
     now_ms: i64,
-) -> Result<(Vec<AllowlistEntry>, Vec<String>), Status> {
+) -> Result<(Vec<AllowlistEntry>, Vec<Warning>), Status> {
     let (ranges, warnings) = convert::ranges(&request.ranges)?;
     let expires_at_ms = request.expires_in_secs.map(|secs| match secs {
         0 => NEVER_MS,

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use posthouse_client::advice;
 use posthouse_policy::state::{Change, ClusterState, StateView};
 use posthouse_proto::v1::{self, configuration_change::Change as Requested};
 use tonic::{Code, Status};
@@ -83,14 +84,16 @@ pub(crate) async fn change(
         outdated_warnings.extend(about_state.difference(&lasting_warnings(&actor.view(context).state)).cloned());
     }
     for write in results.iter_mut().filter_map(|result| result.write.as_mut()) {
-        write.warnings.retain(|warning| !outdated_warnings.contains(warning));
+        let warnings = advice::of_change(write).into_iter();
+        advice::set(write, warnings.filter(|warning| !outdated_warnings.contains(&advice::sentence(warning))));
     }
     Ok(v1::ChangeConfigurationReply { results, outdated_warnings })
 }
 
 /// The warnings that describe a state, and not the change that led to it.
 fn lasting_warnings(state: &ClusterState) -> BTreeSet<String> {
-    state.route_warnings().into_iter().chain(state.missing_certificates()).chain(state.unencrypted_logins()).collect()
+    let all = state.route_warnings().into_iter().chain(state.missing_certificates()).chain(state.unencrypted_logins());
+    all.map(|warning| warning.to_string()).collect()
 }
 
 async fn one(context: &Arc<Context>, actor: &Actor, change: Option<Requested>) -> Result<v1::WriteReply, Status> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use posthouse_policy::advice::Warning;
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::state::{Change, ClusterState};
 use posthouse_proto::v1;
@@ -27,7 +28,7 @@ pub(super) fn merge(
     context: &Context,
     state: &ClusterState,
     request: &v1::PutConnectorRequest,
-) -> Result<(Change, Option<u64>, Vec<String>), Status> {
+) -> Result<(Change, Option<u64>, Vec<Warning>), Status> {
     let unnamed = v1::Connector::default();
     let (from, create) = (request.connector.as_ref().unwrap_or(&unnamed), request.create);
     let found = state.connectors.get(&from.name).filter(|_| !create);
@@ -38,7 +39,7 @@ pub(super) fn merge(
         connector.tls_certificate_name = Some(super::tls::certificate_name(state, wanted)?);
     }
     let (ranges, mut warnings) = ranges.map_or((None, vec![]), |(ranges, said)| (Some(ranges), said));
-    warnings.extend(from.fqdn.as_deref().and_then(|fqdn| name_of_client(context, fqdn)));
+    warnings.extend(from.fqdn.as_deref().and_then(|fqdn| name_of_client(context, fqdn)).map(Warning::remark));
     let change = Change::PutConnector { create, connector: Box::new(connector), ranges };
     Ok((change, found.map(|found| found.revision), warnings))
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use posthouse_policy::advice::command;
+use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::connector::Domains;
 use posthouse_policy::credential::{
     self, Alphabet, Credential, NewSecret, Recipe, ScramKeys, verify_any, verify_dummy,
@@ -123,7 +123,7 @@ struct Prepared {
     secrets: Secrets,
     /// The password, if it was generated.
     generated: String,
-    warnings: Vec<String>,
+    warnings: Vec<Warning>,
 }
 
 async fn prepare(context: &Context, actor: &Actor, request: &v1::PutCredentialRequest) -> Result<Prepared, Status> {
@@ -147,7 +147,7 @@ async fn prepare(context: &Context, actor: &Actor, request: &v1::PutCredentialRe
             ));
         }
     }
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::<String>::new();
     if create {
         let view = actor.view(context);
         warnings.extend(patterns.filter_map(|pattern| foreign_domain(&view, pattern)));
@@ -190,6 +190,7 @@ async fn prepare(context: &Context, actor: &Actor, request: &v1::PutCredentialRe
         }
         None => Secrets::Kept,
     };
+    let warnings = warnings.iter().map(Warning::remark).collect();
     Ok(Prepared { user, from, secrets, generated: generated.unwrap_or_default(), warnings })
 }
 

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use posthouse_core::directory::Attempt;
 use posthouse_core::pki::directory_password_context;
 use posthouse_core::raft::ProposeError;
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::credential::{Credential, Directory};
 use posthouse_policy::setting::Record;
 use posthouse_policy::state::{Change, ClusterState, StateView};
@@ -15,7 +16,6 @@ use tonic::Status;
 
 use crate::peers::test_everywhere;
 use crate::problem::{internal, not_committed, not_found, reject};
-use crate::status::warnings::Warnings;
 use crate::write::{Actor, merged_write, write};
 use crate::{Context, convert};
 
@@ -171,14 +171,18 @@ pub(crate) async fn test(context: &Context, request: v1::TestRequest) -> Result<
             ok: result.is_ok(),
             detail: result.err().unwrap_or_else(|| "TLS, the account for searches and its rights are fine".to_owned()),
         });
-        v1::TestReply { results: results.collect(), warnings, unreachable: Vec::new() }
+        v1::TestReply {
+            results: results.collect(),
+            warnings: warnings.iter().map(ToString::to_string).collect(),
+            unreachable: Vec::new(),
+        }
     };
     Ok(test_everywhere(context, &request, here, |mut client, asked| async move { client.test_directory(asked).await })
         .await)
 }
 
 /// Names the servers that nodes cannot use. `answers` are in the order of the members.
-pub(crate) fn warn(state: &ClusterState, answers: &[Option<v1::MemberStatusReply>], warnings: &mut Warnings) {
+pub(crate) fn warnings(state: &ClusterState, answers: &[Option<v1::MemberStatusReply>]) -> Vec<Warning> {
     let mut failing = BTreeMap::<(&str, &str), (&str, BTreeSet<&str>)>::new();
     for (member, answer) in state.members.values().zip(answers) {
         for one in answer.iter().flat_map(|answer| &answer.mail).flat_map(|mail| &mail.directories) {
@@ -189,11 +193,12 @@ pub(crate) fn warn(state: &ClusterState, answers: &[Option<v1::MemberStatusReply
                 .insert(&member.value.name);
         }
     }
-    for ((name, server), (cause, nodes)) in failing {
-        let nodes = Vec::from_iter(nodes).join(", ");
-        let sentence =
-            format!("{nodes} cannot use {server} of directory {name}: {cause}   posthousectl directory test {name}");
-        warnings.about("directory", format!("directory/{name}/{server}"), &sentence);
-    }
-    warnings.add("directory", state.scram_warnings());
+    let warnings = failing.into_iter().map(|((name, server), (cause, nodes))| {
+        let text = format!("{} cannot use {server} of directory {name}", Vec::from_iter(nodes).join(", "));
+        Warning::new(WarningKind::DirectoryFails, text)
+            .because(cause)
+            .about("directory", format!("{name}/{server}"))
+            .remedy("", command!("posthousectl directory test", name))
+    });
+    warnings.chain(state.scram_warnings()).collect()
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use posthouse_core::pki::dkim_key_context;
-use posthouse_policy::advice::command;
+use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::state::{Change, ClusterState, DkimDomain, DkimKey, Versioned};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
@@ -143,11 +143,10 @@ pub(crate) async fn finish_rotation(
         for key in &mut dkim.keys {
             key.signs = if key.algorithm == kind { key.selector == new.selector } else { key.signs };
         }
-        let advice = format!(
-            "the DNS record of {} must stay until the last message signed with it has arrived: delete the key in two \
-             weeks with   posthousectl dkim delete {domain} --selector {}",
-            old.selector, old.selector
-        );
+        let text =
+            format!("the DNS record of {} must stay until the last message signed with it has arrived", old.selector);
+        let delete = command!("posthousectl dkim delete", domain, "--selector", old.selector);
+        let advice = Warning::remark(text).remedy("delete the key in two weeks", delete);
         (Change::PutDkim { dkim }, Some(found.revision), vec![advice])
     })
 }

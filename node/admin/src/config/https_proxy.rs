@@ -2,6 +2,7 @@
 //! refused here: whatever is proposed stays in the Raft log, also if it is refused then.
 
 use posthouse_core::pki::PROXY_PASSWORD_CONTEXT;
+use posthouse_policy::advice::{CommandLine, Warning};
 use posthouse_policy::route::{HttpProxy, ProxyError};
 use posthouse_policy::state::{PROXY_PASSWORD_KEY, Settings};
 use posthouse_proto::problem::code;
@@ -23,7 +24,7 @@ pub(crate) fn complete(
     before: &Settings,
     values: &mut Vec<SettingValue>,
     password: Option<&str>,
-) -> Result<Option<String>, Status> {
+) -> Result<Option<Warning>, Status> {
     if values.iter().any(|one| one.key == PROXY_PASSWORD_KEY) {
         return Err(not_found(code::SETTING_NOT_FOUND, "setting", PROXY_PASSWORD_KEY));
     }
@@ -42,7 +43,10 @@ pub(crate) fn complete(
         (None, Some(_)) => Err(wrong("a password needs a proxy with a user", WITH_LOGIN)),
         (Some(proxy), None) => {
             let keeps_one = before.https_proxy == Some(proxy) && !before.sealed_proxy_password.is_empty();
-            Ok((!keeps_one).then(|| format!("the user of {KEY} has no password   {WITH_LOGIN}")))
+            Ok((!keeps_one).then(|| {
+                Warning::remark(format!("the user of {KEY} has no password"))
+                    .remedy("", CommandLine::default().words(WITH_LOGIN))
+            }))
         }
         (Some(_), Some(password)) => {
             if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) || password.contains(char::is_control) {

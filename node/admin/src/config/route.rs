@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use posthouse_client::advice::warning_out;
+use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::route::{MessageFacts, SendConnector, SendTls, SmartHost};
 use posthouse_policy::setting::Record;
 use posthouse_policy::state::{Change, ClusterState, Versioned};
@@ -83,32 +85,35 @@ fn check_transport(route: &SendConnector, from: &v1::Route) -> Result<(), Status
 }
 
 /// Why a valid route may not work.
-fn warnings(route: &SendConnector, level: u32) -> Vec<String> {
+fn warnings(route: &SendConnector, level: u32) -> Vec<Warning> {
     let mut warnings = Vec::new();
     let on_connect = |host: &&SmartHost| route.is_tls_on_connect(host.port);
     if let Some(host) = route.smart_hosts.iter().filter(on_connect).find(|host| STARTTLS_PORTS.contains(&host.port)) {
         let port = host.port;
-        warnings
-            .push(format!("port {port} usually expects STARTTLS, not TLS from the first byte: --tls-on-connect no"));
+        warnings.push(Warning::remark(format!(
+            "port {port} usually expects STARTTLS, not TLS from the first byte: --tls-on-connect no"
+        )));
     }
     if level < 2
         && let Some(host) = route.smart_hosts.iter().find(on_connect)
     {
-        warnings.push(format!("nodes of the older version cannot send to {}", host.address()));
+        warnings.push(Warning::remark(format!("nodes of the older version cannot send to {}", host.address())));
     }
     let has_password = route.auth.as_ref().is_some_and(|auth| auth.oauth.is_none());
     if has_password && route.tls == SendTls::Off {
-        warnings.push("a password is never sent without TLS: only logins by SCRAM-SHA-256 are possible".to_owned());
+        warnings
+            .push(Warning::remark("a password is never sent without TLS: only logins by SCRAM-SHA-256 are possible"));
     }
     if route.auth.is_some() && !has_password && route.tls != SendTls::Verified {
-        warnings.push("access tokens are sent to a server whose certificate is not checked: --tls verified".to_owned());
+        warnings.push(Warning::remark(
+            "access tokens are sent to a server whose certificate is not checked: --tls verified",
+        ));
     }
     let is_microsoft = |host: &SmartHost| host.host.ends_with(".office365.com");
     if has_password && route.smart_hosts.iter().any(is_microsoft) {
-        warnings.push(
-            "Microsoft 365 takes passwords only if the tenant allows them: use OAuth2 (--preset microsoft365)"
-                .to_owned(),
-        );
+        warnings.push(Warning::remark(
+            "Microsoft 365 takes passwords only if the tenant allows them: use OAuth2 (--preset microsoft365)",
+        ));
     }
     warnings
 }
@@ -156,8 +161,11 @@ pub(crate) async fn test(context: &Context, request: v1::TestRouteRequest) -> Re
     reply.tls_rule = tested.tls_rule;
     let outbound = context.queue.outbound();
     let without_dnssec = outbound.without_dnssec().filter(|_| route.uses_dane(view.state.settings.dane));
-    reply.warnings.extend(without_dnssec.map(|servers| dane_is_off(&context.node_name, &servers)));
-    reply.warnings.extend(ehlo_warning(&view.state, route, &outbound.fqdn, &tested.verdict));
+    let dane = without_dnssec.map(|servers| dane_is_off(&context.node_name, &servers));
+    for warning in dane.into_iter().chain(ehlo_warning(&view.state, route, &outbound.fqdn, &tested.verdict)) {
+        reply.warnings.push(warning.to_string());
+        reply.warning_details.push(warning_out(&warning));
+    }
     reply.verdict = tested.verdict;
     reply.connected = tested.connected;
     let mut tls = tested.probe.tls.into_iter();
@@ -186,7 +194,7 @@ pub(crate) async fn test(context: &Context, request: v1::TestRouteRequest) -> Re
 
 /// Google's relay service recognises the customer of a message without a sender, such as a report, by the name in
 /// `EHLO`. To some names, such as `localhost`, it answers 421.
-fn ehlo_warning(state: &ClusterState, route: &SendConnector, own_name: &str, verdict: &str) -> Option<String> {
+fn ehlo_warning(state: &ClusterState, route: &SendConnector, own_name: &str, verdict: &str) -> Option<Warning> {
     if !route.smart_hosts.iter().any(SmartHost::is_google_relay) {
         return None;
     }
@@ -196,11 +204,9 @@ fn ehlo_warning(state: &ClusterState, route: &SendConnector, own_name: &str, ver
     let is_ours = domains.any(|domain| name == *domain || name.ends_with(&format!(".{domain}")));
     // A login names the customer, too.
     let is_doubtful = verdict.contains("(EHLO)") || !(is_ours || route.auth.is_some());
-    let command = route.set_command();
     is_doubtful.then(|| {
-        format!(
-            "the name in EHLO is {name}: Google needs one in a domain of your Workspace, or it refuses reports or the \
-             connection   {command} --fqdn relay.{example}"
-        )
+        Warning::remark(format!("the name in EHLO is {name}"))
+            .because("Google needs one in a domain of your Workspace, or it refuses reports or the connection")
+            .remedy("", command!("posthousectl route set", route.name, "--fqdn", format!("relay.{example}")))
     })
 }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use posthouse_outbound::{Dns, DnsFailure, MailServers};
+use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::route::SmartHost;
 use posthouse_proto::v1;
 use posthouse_smtp::mail::Domain;
@@ -20,7 +21,7 @@ const FIX: &str = "add --to HOST:25, with the value of the MX record that the Mi
                    Settings, Domains";
 
 /// Sets the smart host of `route` to that of `domain`. Returns a warning if the guess in `route` stays unchecked.
-pub(super) async fn complete(dns: &Dns, domain: &str, route: &mut v1::Route) -> Result<Option<String>, Status> {
+pub(super) async fn complete(dns: &Dns, domain: &str, route: &mut v1::Route) -> Result<Option<Warning>, Status> {
     let domain = Domain::parse(domain).map_err(|error| bad(ROUTE, "tenant", error))?;
     let guess = route.smart_hosts.iter().flat_map(|hosts| &hosts.values).find_map(|host| host.parse().ok());
     let found = timeout(LOOKUP_TIMEOUT, find(dns, &domain, guess.as_ref())).await;
@@ -32,9 +33,10 @@ pub(super) async fn complete(dns: &Dns, domain: &str, route: &mut v1::Route) -> 
         }
         (Ok(Err(DnsFailure::NoSuchName | DnsFailure::NoData)), _) => Err(unknown("no MX record names such a host")),
         (_, None) => Err(unknown("the name servers did not answer")),
-        (_, Some(SmartHost { host, .. })) => Ok(Some(format!(
-            "the name servers did not answer, so {host} is a guess: check it with   posthousectl route test a@{domain}"
-        ))),
+        (_, Some(SmartHost { host, .. })) => Ok(Some(
+            Warning::remark(format!("the name servers did not answer, so {host} is a guess"))
+                .remedy("check it", command!("posthousectl route test", format!("a@{domain}"))),
+        )),
     }
 }
 

@@ -1,5 +1,6 @@
 //! The settings of the cluster in the Admin API: checks that not every node could make alike, and their secrets.
 
+use posthouse_policy::advice::Warning;
 use posthouse_policy::state::Change;
 use posthouse_proto::v1;
 use tonic::Status;
@@ -14,7 +15,7 @@ pub(crate) async fn set(
     context: &Context,
     actor: &Actor,
     request: v1::SetSettingsRequest,
-    mut warnings: Vec<String>,
+    mut warnings: Vec<Warning>,
 ) -> Result<v1::WriteReply, Status> {
     let (v1::SetSettingsRequest { mut values, options, proxy_password, oidc_secret }, view) =
         (request, actor.view(context));

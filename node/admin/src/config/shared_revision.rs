@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
 use posthouse_policy::address::RuleKey;
+use posthouse_policy::advice::Warning;
 use posthouse_policy::state::{
     CONNECTORS_OF_CHANGE_MAX, Change, ClusterState, ConnectorChange, Entries, HISTORY_OBJECTS_PER_CHANGE_MAX, Reach,
     StateView,
@@ -21,7 +22,7 @@ use crate::write::{Actor, write};
 pub(super) struct SharedRevision {
     changes: Vec<ConnectorChange>,
     options: Option<v1::WriteOptions>,
-    warnings: Vec<String>,
+    warnings: Vec<Warning>,
 }
 
 impl SharedRevision {
@@ -65,7 +66,7 @@ impl SharedRevision {
         for change in all() {
             if let Change::AddAllowlistEntries { connector, entries } = change {
                 let near = near.get_or_insert_with(|| Reach::of(&view.state, all()).near(&view.state));
-                warnings.extend(allowlist::moved(near, connector, entries));
+                warnings.extend(allowlist::moved(near, connector, entries).iter().map(Warning::remark));
             }
         }
         write(context, actor, options, Change::ChangeConnectors { changes }, warnings).await
@@ -78,7 +79,7 @@ fn parse(
     actor: &Actor,
     view: &StateView,
     request: &Requested,
-) -> Option<(ConnectorChange, v1::WriteOptions, Vec<String>)> {
+) -> Option<(ConnectorChange, v1::WriteOptions, Vec<Warning>)> {
     let (options, (change, based_on, warnings)) = match request {
         Requested::PutConnector(put) => (&put.options, connector::merge(context, &view.state, put).ok()?),
         Requested::DeleteConnector(delete) => {

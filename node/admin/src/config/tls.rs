@@ -8,6 +8,7 @@ use posthouse_core::pki::{
     CheckedCertificate, KeyType, PkiError, SUBMISSION_CERTIFICATE_NAME, check_certificate, is_issued_by, server_names,
 };
 use posthouse_core::tls::{certificate_context, certified_key, client_authorities, issue_certificate};
+use posthouse_policy::advice::Warning;
 use posthouse_policy::state::{Certificate, CertificateName, Change, ClusterState, StateView, Versioned};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
@@ -79,7 +80,8 @@ pub(crate) async fn import(
         issuer: checked.issuer,
         not_after_ms: checked.not_after_ms,
     };
-    write(context, actor, options, Change::PutCertificate { certificate }, checked.warnings).await
+    let warnings = checked.warnings.iter().map(Warning::remark).collect();
+    write(context, actor, options, Change::PutCertificate { certificate }, warnings).await
 }
 
 /// Certificates are chosen by name or subject, so a token for one certificate could take the clients of another. It may keep

@@ -1,6 +1,7 @@
 //! The settings of OpenID Connect. The client secret is encrypted here, before it is proposed.
 
 use posthouse_core::pki::OIDC_SECRET_CONTEXT;
+use posthouse_policy::advice::{CommandLine, Warning, command};
 use posthouse_policy::route::HttpsUrl;
 use posthouse_policy::state::{AdministratorRole, OIDC_SECRET_KEY, SettingKey, Settings};
 use posthouse_proto::problem::code;
@@ -37,7 +38,7 @@ pub(crate) fn complete(
     before: &Settings,
     values: &mut Vec<SettingValue>,
     secret: Option<&str>,
-) -> Result<Option<String>, Status> {
+) -> Result<Option<Warning>, Status> {
     if values.iter().any(|one| one.key == OIDC_SECRET_KEY) {
         return Err(not_found(code::SETTING_NOT_FOUND, "setting", OIDC_SECRET_KEY));
     }
@@ -76,10 +77,12 @@ pub(crate) fn complete(
     Ok(match missing(&after) {
         Some("oidc_issuer") => None,
         Some(key) => {
-            Some(format!("a sign-in by OpenID Connect also needs {key}   posthousectl settings set {key}=VALUE"))
+            let warning = Warning::remark(format!("a sign-in by OpenID Connect also needs {key}"));
+            Some(warning.remedy("", command!("posthousectl settings set", format!("{key}=VALUE"))))
         }
-        None => {
-            loses_secret.then(|| format!("the client secret belonged to the issuer before, and is deleted   {EXAMPLE}"))
-        }
+        None => loses_secret.then(|| {
+            Warning::remark("the client secret belonged to the issuer before, and is deleted")
+                .remedy("", CommandLine::default().words(EXAMPLE))
+        }),
     })
 }

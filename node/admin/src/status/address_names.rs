@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use posthouse_core::pki::is_issued_by;
 use posthouse_core::tls::{Wanted, certificate_without_sni};
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1::SettingValue;
 
@@ -22,12 +23,12 @@ struct Lacking {
 
 /// Warnings for `status`: certificates of the cluster's own CA, because one command adds the address. Other CAs rarely
 /// sign addresses, and then clients use the name.
-pub(crate) fn status_warnings(state: &ClusterState) -> Vec<String> {
+pub(crate) fn status_warnings(state: &ClusterState) -> Vec<Warning> {
     lacking(state, &state.settings.virtual_addresses).iter().filter(|lacking| lacking.own_ca).map(words).collect()
 }
 
 /// Warnings for a change of settings that adds virtual addresses.
-pub(crate) fn change_warnings(state: &ClusterState, values: &[SettingValue]) -> Vec<String> {
+pub(crate) fn change_warnings(state: &ClusterState, values: &[SettingValue]) -> Vec<Warning> {
     let texts = values.iter().filter(|one| one.key == SETTING).filter_map(|one| one.value.as_deref());
     let addresses = texts.flat_map(|text| text.split(',')).filter_map(|text| text.trim().parse::<IpAddr>().ok());
     let added: Vec<IpAddr> = addresses.filter(|address| !state.settings.virtual_addresses.contains(address)).collect();
@@ -54,18 +55,18 @@ fn lacking(state: &ClusterState, addresses: &[IpAddr]) -> Vec<Lacking> {
     lacking
 }
 
-fn words(lacking: &Lacking) -> String {
+fn words(lacking: &Lacking) -> Warning {
     let Lacking { certificate, address, own_ca } = lacking;
     let problem =
         format!("certificate \"{certificate}\" is not for {address}, so clients that use this address refuse it");
+    let warning = Warning::new(WarningKind::CertificateLacksAddress, problem).about("certificate", certificate);
     if *own_ca {
-        format!("{problem}   posthousectl tls issue {certificate}")
-    } else {
-        format!(
-            "{problem}: give them one of its names, import a certificate with the address, or turn TLS off for them \
-             (posthousectl connector create NAME --like CONNECTOR --from ADDRESS --tls off)"
-        )
+        return warning.remedy("", command!("posthousectl tls issue", certificate));
     }
+    warning.remedy(
+        "give them one of its names, import a certificate with the address, or turn TLS off for them",
+        command!("posthousectl connector create NAME --like CONNECTOR --from ADDRESS --tls off"),
+    )
 }
 
 #[cfg(test)]
@@ -125,9 +126,9 @@ mod tests {
             let mut state = state(own_ca);
             assert!(change_warnings(&state, &set("10.20.0.25")).is_empty());
             let warnings = change_warnings(&state, &set("10.20.0.25, fd00::25"));
-            assert!(warnings.len() == 1 && warnings[0].contains("not for fd00::25"), "{warnings:?}");
+            assert!(warnings.len() == 1 && warnings[0].to_string().contains("not for fd00::25"), "{warnings:?}");
             let fix = if own_ca { "posthousectl tls issue default" } else { "--tls off" };
-            assert!(warnings[0].contains(fix), "{warnings:?}");
+            assert!(warnings[0].to_string().contains(fix), "{warnings:?}");
             Arc::make_mut(&mut state.settings).virtual_addresses = vec!["10.20.0.26".parse().unwrap()];
             assert_eq!(status_warnings(&state).len(), usize::from(own_ca));
             assert!(change_warnings(&state, &set("10.20.0.26")).is_empty(), "it was there before");

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_core::queue::OtherClocks;
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::Member;
 use posthouse_proto::v1::MemberStatusReply;
 use posthouse_runtime::clock::uptime_ms;
 use tokio::time::Instant;
 
-use super::risks::{MailRisk, RiskKind, Survey};
+use super::risks::{Survey, mail_risk};
 use crate::cluster::member_status;
 use crate::context::Context;
 use crate::peers::others;
@@ -54,7 +55,7 @@ async fn ask(context: &Context, member: &Member) -> Option<(MemberStatusReply, u
 }
 
 /// Names the nodes whose clocks differ, and the fronts that cannot use a node for that reason.
-pub(crate) fn warnings(answers: &[Option<MemberStatusReply>]) -> Vec<String> {
+pub(crate) fn warnings(answers: &[Option<MemberStatusReply>]) -> Vec<Warning> {
     let differing = differing(answers);
     let warning = |answer: &MemberStatusReply| {
         let (name, difference) = (&answer.name, differing.get(answer.name.as_str()).cloned());
@@ -65,20 +66,21 @@ pub(crate) fn warnings(answers: &[Option<MemberStatusReply>]) -> Vec<String> {
                 format!("{fronts} cannot use {name}: {cause}")
             }
         };
-        Some(format!("{words}   timedatectl status"))
+        Some(Warning::new(WarningKind::Clock, words).about("node", name).remedy("", command!("timedatectl status")))
     };
     answers.iter().flatten().filter_map(warning).collect()
 }
 
 /// Fronts that every node refuses which could serve them.
-pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
+pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
     let serving = || survey.status.members.iter().filter(|member| member.ready);
     let is_refused =
         |name: &&String| serving().next().is_some() && serving().all(|one| one.refused_fronts.contains(name));
     let risk = |name: &String| {
         let cause = "its clock and those of the nodes differ by more than a minute";
-        MailRisk::new(RiskKind::FrontClock, format!("every node refuses the clients of {name}"), cause)
-            .remedy(format!("on {name} and the nodes"), "timedatectl status")
+        mail_risk(WarningKind::FrontClock, format!("every node refuses the clients of {name}"), cause)
+            .about("front", name)
+            .remedy(format!("on {name} and the nodes"), command!("timedatectl status"))
     };
     survey.status.fronts.iter().map(|front| &front.name).filter(is_refused).map(risk).collect()
 }
@@ -109,7 +111,8 @@ mod tests {
             let answer = |(name, clock_ms): &(&str, i64)| {
                 Some(MemberStatusReply { name: (*name).to_owned(), clock_ms: *clock_ms, ..Default::default() })
             };
-            warnings(&clocks.iter().map(answer).chain([None]).collect::<Vec<_>>())
+            let warnings = warnings(&clocks.iter().map(answer).chain([None]).collect::<Vec<_>>());
+            warnings.iter().map(ToString::to_string).collect::<Vec<_>>()
         };
         let now = 1_800_000_000_000;
         assert!(told(&[("n1", now), ("n2", now + 900), ("n3", now - 4_000), ("older", 0)]).is_empty());

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use posthouse_core::shadow::{Leftovers, SINGLE_MESSAGES, ShadowStatus};
+use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
 use posthouse_policy::shadow::{has_delivery_lease, wants_copies};
 use posthouse_policy::state::{Change, ClusterState, Member, MemberState};
 use posthouse_proto::problem::code;
@@ -14,7 +15,7 @@ use posthouse_storage::spool::{MessageId, SpoolError};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::risks::{self, MailRisk, RiskKind, START_NODE, Survey, wait};
+use super::risks::{self, Survey, mail_risk, start_node, wait};
 use crate::cluster::handed_over::has_handed_over;
 use crate::cluster::member_statuses;
 use crate::context::Context;
@@ -187,7 +188,7 @@ pub(crate) fn takeovers(state: &ClusterState, members: &[v1::Member]) -> Vec<v1:
     out.collect()
 }
 
-pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
+pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
     let mut risks = refusing_connectors(survey);
     for member in &survey.status.members {
         risks.extend(one_copy(member).filter(|_| !survey.has_disk_fault(member)));
@@ -206,21 +207,27 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
 }
 
 /// Why no other node has all messages of this one, and the command that helps with its condition.
-fn single_words(member: &v1::Member) -> (String, String, String) {
+fn single_words(member: &v1::Member) -> (String, String, CommandLine) {
     let (shadow, anywhere) = (&member.shadow, String::new());
-    let (why, condition, command) = match member.single_copies_cause.as_str() {
+    match member.single_copies_cause.as_str() {
         "no_quorum" => {
-            ("without a quorum no other node gets the second copy".to_owned(), anywhere, "posthousectl cluster status")
+            let why = "without a quorum no other node gets the second copy".to_owned();
+            (why, anywhere, command!("posthousectl cluster status"))
         }
-        "no_node" => ("no other node can store the second copy".to_owned(), anywhere, "posthousectl node list"),
-        "no_room" => (format!("{shadow} has no room for the second copy"), format!("make room on {shadow}"), "df -h"),
-        "catching_up" => (format!("{shadow} is still getting the second copies"), anywhere, "posthousectl status -w"),
-        _ => (format!("{shadow} does not answer"), format!("on {shadow}"), START_NODE),
-    };
-    (why, condition, command.to_owned())
+        "no_node" => {
+            ("no other node can store the second copy".to_owned(), anywhere, command!("posthousectl node list"))
+        }
+        "no_room" => {
+            (format!("{shadow} has no room for the second copy"), format!("make room on {shadow}"), command!("df -h"))
+        }
+        "catching_up" => {
+            (format!("{shadow} is still getting the second copies"), anywhere, command!("posthousectl status -w"))
+        }
+        _ => (format!("{shadow} does not answer"), format!("on {shadow}"), start_node()),
+    }
 }
 
-fn one_copy(member: &v1::Member) -> Option<MailRisk> {
+fn one_copy(member: &v1::Member) -> Option<Warning> {
     let name = &member.name;
     let (summary, secs_max) = match member.single_copies {
         0 => (format!("{name} accepts messages with one copy"), EMPTY_SECS_MAX),
@@ -230,12 +237,12 @@ fn one_copy(member: &v1::Member) -> Option<MailRisk> {
         return None;
     }
     let (why, condition, command) = single_words(member);
-    let risk = MailRisk::new(RiskKind::OneCopy, summary, why).on_node(name).messages(member.single_copies);
+    let risk = mail_risk(WarningKind::OneCopy, summary, why).about("node", name).messages(member.single_copies);
     Some(risk.remedy(condition, command))
 }
 
 /// Connectors with `--shadow require`, while no other node stores copies.
-fn refusing_connectors(survey: &Survey<'_>) -> Vec<MailRisk> {
+fn refusing_connectors(survey: &Survey<'_>) -> Vec<Warning> {
     let members = &survey.status.members;
     let has_no_shadow = |member: &&v1::Member| {
         let is_lasting = member.single_copies_secs >= SINGLE_SECS_MAX || !survey.has_quorum();
@@ -253,18 +260,19 @@ fn refusing_connectors(survey: &Survey<'_>) -> Vec<MailRisk> {
     };
     let risk = |name: &str| {
         let summary = format!("connector \"{name}\" refuses every message{place} with 451 4.4.0");
-        let risk = MailRisk::new(RiskKind::CopyRequired, summary, format!("it requires two copies, and {why}"));
+        let risk = mail_risk(WarningKind::CopyRequired, summary, format!("it requires two copies, and {why}"))
+            .about("connector", name);
         if !survey.has_quorum() {
             // The connector cannot be changed now. The risk of the lost quorum has the commands.
             return risk;
         }
-        risk.remedy("to accept messages with one copy", format!("posthousectl connector set {name} --shadow prefer"))
+        risk.remedy("to accept messages with one copy", command!("posthousectl connector set", name, "--shadow prefer"))
     };
     survey.state.connectors_requiring_copies().map(risk).collect()
 }
 
 /// Messages of a member that does not answer, which no other node has taken over.
-fn waiting_for(member: &v1::Member, survey: &Survey<'_>) -> Option<MailRisk> {
+fn waiting_for(member: &v1::Member, survey: &Survey<'_>) -> Option<Warning> {
     let (name, messages, state) = (&member.name, member.waiting_copies, survey.state);
     if has_handed_over(state, name) {
         return None;
@@ -285,42 +293,43 @@ fn waiting_for(member: &v1::Member, survey: &Survey<'_>) -> Option<MailRisk> {
     } else {
         return None;
     };
-    let risk = MailRisk::new(RiskKind::WaitsForNode, summary, why).on_node(name).messages(messages);
-    Some(risk.remedy(format!("on {name}"), START_NODE))
+    let risk = mail_risk(WarningKind::WaitsForNode, summary, why).about("node", name).messages(messages);
+    Some(risk.remedy(format!("on {name}"), start_node()))
 }
 
 /// Messages that no queue has. `silent` are the members that do not answer.
-fn unclaimed(name: &str, copies: &v1::CopyStatus, silent: &[&str]) -> Option<MailRisk> {
+fn unclaimed(name: &str, copies: &v1::CopyStatus, silent: &[&str]) -> Option<Warning> {
     let summary = format!("messages on {name} wait until all members have told whether they took them over");
     let cause = format!("{name} keeps {} outside its queue", risks::count(copies.unclaimed));
-    let risk = MailRisk::new(RiskKind::WaitsForMembers, summary, cause).on_node(name).messages(copies.unclaimed);
+    let risk = mail_risk(WarningKind::WaitsForMembers, summary, cause).about("node", name).messages(copies.unclaimed);
     (copies.unclaimed > 0).then(|| match silent.first() {
         None => risk,
-        Some(first) => risk.remedy(format!("on {}", silent.join(" and ")), START_NODE).remedy(
+        Some(first) => risk.remedy(format!("on {}", silent.join(" and ")), start_node()).remedy(
             format!("if {first} is gone for good, although what it has delivered may then be sent again"),
-            format!("posthousectl node remove {first} --force"),
+            command!("posthousectl node remove", first, "--force"),
         ),
     })
 }
 
-fn damaged(name: &str, copies: &v1::CopyStatus, silent: &[&str]) -> Option<MailRisk> {
+fn damaged(name: &str, copies: &v1::CopyStatus, silent: &[&str]) -> Option<Warning> {
     let summary = format!("{name} has damaged content of {}", risks::count(copies.damaged));
-    let risk = |cause| MailRisk::new(RiskKind::Damaged, summary, cause).on_node(name).messages(copies.damaged);
+    let risk =
+        |cause: &str| mail_risk(WarningKind::Damaged, summary, cause).about("node", name).messages(copies.damaged);
     (copies.damaged > 0).then(|| match silent {
         [] => risk("it is being fetched again; what no node has whole is returned to its sender within a minute"),
-        _ => risk("no member that answers has it whole").remedy(format!("on {}", silent.join(" and ")), START_NODE),
+        _ => risk("no member that answers has it whole").remedy(format!("on {}", silent.join(" and ")), start_node()),
     })
 }
 
-fn beyond_repair(name: &str, copies: &v1::CopyStatus) -> Option<MailRisk> {
+fn beyond_repair(name: &str, copies: &v1::CopyStatus) -> Option<Warning> {
     let (first, messages) = (copies.beyond_repair.first()?, copies.beyond_repair_count);
     let more = if messages > copies.beyond_repair.len() as u64 { ", and more" } else { "" };
     let summary = format!("{name} has lost {}: {}{more}", risks::count(messages), copies.beyond_repair.join(", "));
-    let risk = MailRisk::new(RiskKind::BeyondRepair, summary, "damaged on all nodes, and returned to the sender")
-        .on_node(name)
+    let risk = mail_risk(WarningKind::BeyondRepair, summary, "damaged on all nodes, and returned to the sender")
+        .about("node", name)
         .messages(messages)
-        .remedy("to see what it was", format!("posthousectl message show {first}"))
-        .remedy("to end this warning", format!("posthousectl queue quarantine delete {first}"));
+        .remedy("to see what it was", command!("posthousectl message show", first))
+        .remedy("to end this warning", command!("posthousectl queue quarantine delete", first));
     Some(risk)
 }
 
@@ -383,11 +392,11 @@ mod tests {
             single_copies_secs,
             ..v1::Member::default()
         };
-        let warned = |member| one_copy(&member).map(|risk| risk.warning()).unwrap_or_default();
+        let warned = |member| one_copy(&member).map(|risk| risk.to_string()).unwrap_or_default();
         for quiet in [member(7, "no_answer", 9), member(0, "no_answer", 59), member(0, "", 0)] {
             assert_eq!(warned(quiet), "");
         }
-        let silent = format!("7 messages of n1 may have one copy: n2 does not answer   on n2: {START_NODE}");
+        let silent = format!("7 messages of n1 may have one copy: n2 does not answer   on n2: {}", start_node());
         assert_eq!(warned(member(7, "no_answer", 10)), silent);
         assert!(warned(member(1, "catching_up", 61)).starts_with("1 message of n1 may have one copy: n2 is still"));
         assert!(warned(member(0, "no_quorum", 600)).starts_with("n1 accepts messages with one copy: without a quorum"));
@@ -400,7 +409,7 @@ mod tests {
             let members = vec![v1::Member { voter: true, reachable: true, ..v1::Member::default() }; answering];
             let status = v1::ClusterStatusReply { voters, quorum: 2, members, ..Default::default() };
             let survey = Survey { state: &ClusterState::default(), status: &status, answers: &[] };
-            waiting_for(&lost, &survey).map(|risk| risk.warning()).unwrap_or_default()
+            waiting_for(&lost, &survey).map(|risk| risk.to_string()).unwrap_or_default()
         };
         assert!(warned(3, 2).starts_with("5 messages wait for n2: another node takes them over soon"));
         assert!(warned(3, 1).contains("without a quorum"));

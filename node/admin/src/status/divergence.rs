@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::{describe_gauge, gauge};
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_proto::v1;
 
 use crate::cluster;
@@ -28,18 +29,14 @@ pub async fn watch(context: Arc<Context>) {
             continue;
         }
         let members = cluster::status(&context).await.members;
-        let differs = is_divided(&members);
+        let found = warning(&members);
+        let differs = found.is_some();
         gauge!(STATE_DIFFERS).set(f64::from(u8::from(differs)));
-        if differs && !did_differ {
-            tracing::error!("{}", advice(&members));
+        if let Some(warning) = found.filter(|_| !did_differ) {
+            tracing::error!("{warning}");
         }
         did_differ = differs;
     }
-}
-
-/// Whether two members have applied the same entries and have different states.
-pub(crate) fn is_divided(members: &[v1::Member]) -> bool {
-    groups(members).is_some()
 }
 
 /// The members by digest, at the newest revision where they differ; the smallest group first.
@@ -54,19 +51,23 @@ fn groups(members: &[v1::Member]) -> Option<(u64, Vec<Vec<&str>>)> {
     Some((revision, groups))
 }
 
-/// What differs, and the way back.
-pub(crate) fn advice(members: &[v1::Member]) -> String {
-    let Some((revision, groups)) = groups(members) else { return String::new() };
+/// What differs, and the way back, if two members have applied the same entries and have different states.
+pub(crate) fn warning(members: &[v1::Member]) -> Option<Warning> {
+    let (revision, groups) = groups(members)?;
     let names: Vec<String> = groups.iter().map(|group| group.join(" and ")).collect();
     let (first, other) =
         (groups.first().and_then(|group| group.first()), groups.last().and_then(|group| group.first()));
     let (first, other) = (first.copied().unwrap_or_default(), other.copied().unwrap_or_default());
-    format!(
-        "the states of {} differ at revision {revision}. Compare posthousectl --node {first} history list with --node \
-         {other}, repeat changes that are missing, then run on {first}: sudo posthousectl node leave, and node add \
-         --replaces {first}",
-        names.join(" and of ")
-    )
+    let text = format!("the states of {} differ at revision {revision}", names.join(" and of "));
+    let warning = Warning::new(WarningKind::StatesDiffer, text)
+        .remedy("compare", command!("posthousectl --node", first, "history list"))
+        .remedy("with", command!("posthousectl --node", other, "history list"))
+        .remedy(
+            format!("repeat changes that are missing, then run on {first}"),
+            command!("sudo posthousectl node leave"),
+        )
+        .remedy("and", command!("sudo posthousectl node add --token TOKEN --replaces", first));
+    Some(warning)
 }
 
 #[cfg(test)]
@@ -80,11 +81,11 @@ mod tests {
 
     #[test]
     fn members_are_compared_at_the_same_revision_only() {
-        assert!(!is_divided(&[member("n1", 40, "a"), member("n2", 41, "b")]));
-        assert!(!is_divided(&[member("n1", 40, "a"), member("n2", 40, "a")]));
+        assert!(warning(&[member("n1", 40, "a"), member("n2", 41, "b")]).is_none());
+        assert!(warning(&[member("n1", 40, "a"), member("n2", 40, "a")]).is_none());
         let divided = [member("n1", 40, "b"), member("n2", 40, "a"), member("n3", 40, "a")];
-        let advice = advice(&divided);
-        assert!(is_divided(&divided) && advice.contains("of n1 and of n2 and n3 differ at revision 40"), "{advice}");
+        let advice = warning(&divided).map(|warning| warning.to_string()).unwrap_or_default();
+        assert!(advice.contains("of n1 and of n2 and n3 differ at revision 40"), "{advice}");
         assert!(advice.contains("run on n1"), "{advice}");
     }
 }

@@ -8,12 +8,12 @@ use posthouse_core::pki::{
     IdentityRole, SeenIdentities, SeenIdentity, certificate_details, certificate_starts_at_ms, is_issued_by,
 };
 use posthouse_core::tls::{Expiry, publish_expiry};
+use posthouse_policy::advice::{Remedy, Warning, WarningKind, command};
 use posthouse_policy::state::{ClusterState, StateView};
 use posthouse_proto::v1;
 use posthouse_runtime::client_tls::warning_time_ms;
 use posthouse_runtime::clock::rfc3339;
 
-use super::warnings::Warnings;
 use crate::context::Context;
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
@@ -122,14 +122,8 @@ pub(crate) fn expiries_out(endings: &[Ending]) -> Vec<v1::CertificateExpiry> {
 
 /// Warns 30, 14 and 3 days before a certificate expires, more urgently each time, and a year before the CA does.
 /// For a certificate with a short life, all three times are shorter.
-pub(crate) fn warn(endings: &[Ending], now_ms: i64, warnings: &mut Warnings) {
-    for ending in endings {
-        let kind = if ending.kind == Kind::Route { "route" } else { "certificate" };
-        let object = format!("{}/{}", ending.kind.role().unwrap_or("certificate"), ending.name);
-        if let Some(sentence) = ending.warning(now_ms) {
-            warnings.about(kind, object, &sentence);
-        }
-    }
+pub(crate) fn warnings(endings: &[Ending], now_ms: i64) -> Vec<Warning> {
+    endings.iter().filter_map(|ending| ending.warning(now_ms)).collect()
 }
 
 impl Kind {
@@ -147,9 +141,9 @@ impl Kind {
 }
 
 impl Ending {
-    fn warning(&self, now_ms: i64) -> Option<String> {
+    fn warning(&self, now_ms: i64) -> Option<Warning> {
         let left_ms = self.at_ms.saturating_sub(now_ms);
-        let (what, effect, fix) = self.words();
+        let (what, effect, remedies) = self.words();
         let first_ms = match self.from_ms {
             _ if self.kind == Kind::Ca => CA_WARNING_DAYS * DAY_MS,
             Some(from_ms) => warning_time_ms(from_ms, self.at_ms),
@@ -168,44 +162,60 @@ impl Ending {
             _ if left_ms < first_ms => format!("{what} expires in {left}"),
             _ => return None,
         };
-        Some(format!("{text}   {fix}"))
+        let kind = if self.kind == Kind::Route { WarningKind::SecretExpires } else { WarningKind::CertificateExpires };
+        Some(Warning {
+            remedies,
+            ..Warning::new(kind, text).about(self.kind.role().unwrap_or("certificate"), &self.name)
+        })
     }
 
     /// What it is, what happens after its end, and what helps.
-    fn words(&self) -> (String, &'static str, String) {
-        let name = &self.name;
+    fn words(&self) -> (String, &'static str, Vec<Remedy>) {
+        let (name, run) = (&self.name, |command| Remedy::run("", command));
         match self.kind {
             Kind::Server { is_own } => {
                 let fix = match is_own {
-                    true => format!("posthousectl tls issue {name}"),
-                    false => format!("posthousectl tls import {name} --cert FILE --key FILE"),
+                    true => command!("posthousectl tls issue", name),
+                    false => command!("posthousectl tls import", name, "--cert FILE --key FILE"),
                 };
-                (format!("certificate \"{name}\""), "devices that verify it refuse", fix)
+                (format!("certificate \"{name}\""), "devices that verify it refuse", vec![run(fix)])
             }
             Kind::Node => (
                 format!("the identity of node {name}"),
                 "the other members refuse it",
-                format!("sudo posthousectl node leave, then node add --token TOKEN --replaces {name}"),
+                vec![
+                    run(command!("sudo posthousectl node leave")),
+                    Remedy::run("then", command!("sudo posthousectl node add --token TOKEN --replaces", name)),
+                ],
             ),
             Kind::Front => (
                 format!("the identity of front {name}"),
                 "nodes refuse it",
-                format!("posthousectl front remove {name}, then join it again with an empty data directory"),
+                vec![
+                    run(command!("posthousectl front remove", name)),
+                    Remedy::words("then join it again with an empty data directory"),
+                ],
             ),
             Kind::Admin => (
                 format!("the certificate of administrator {name}"),
                 "nodes refuse it",
-                format!("posthousectl user remove {name}, then user add {name}"),
+                vec![
+                    run(command!("posthousectl user remove", name)),
+                    Remedy::run("then", command!("posthousectl user add", name)),
+                ],
             ),
             Kind::Ca => (
                 format!("the CA of cluster {name}"),
                 "nodes, fronts and administrators refuse each other",
-                "posthousectl tls ca rotate".to_owned(),
+                vec![run(command!("posthousectl tls ca rotate"))],
             ),
             Kind::Route => (
                 format!("the OAuth2 secret of route {name}"),
                 "the provider refuses it, and messages wait",
-                format!("create a new one there, then posthousectl route set {name} --oauth-secret-file FILE"),
+                vec![Remedy::run(
+                    "create a new one there, then",
+                    command!("posthousectl route set", name, "--oauth-secret-file FILE"),
+                )],
             ),
         }
     }
@@ -329,7 +339,7 @@ mod tests {
     }
 
     fn warnings(endings: &[Ending], now_ms: i64) -> Vec<String> {
-        endings.iter().filter_map(|ending| ending.warning(now_ms)).collect()
+        super::warnings(endings, now_ms).iter().map(ToString::to_string).collect()
     }
 
     #[test]
@@ -337,7 +347,7 @@ mod tests {
         let said = |lifetime_days: i64, left_hours: i64| {
             let (kind, at_ms) = (Kind::Server { is_own: false }, lifetime_days * DAY_MS);
             let ending = Ending { kind, name: "public".to_owned(), at_ms, from_ms: Some(0) };
-            ending.warning(at_ms - left_hours * 3_600_000).unwrap_or_default()
+            ending.warning(at_ms - left_hours * 3_600_000).map(|warning| warning.to_string()).unwrap_or_default()
         };
         // ACME clients renew when a third is left.
         assert_eq!([said(6, 48), said(45, 15 * 24), said(90, 29 * 24)], ["", "", ""]);

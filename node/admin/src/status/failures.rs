@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 
-use super::risks::{MailRisk, RiskKind, count};
+use super::risks::{count, mail_risk};
+use super::waiting::NEXT_HOP;
 
 /// Failures from which a route is reported, if they are most of its recent messages.
 const FAILURES_MIN: u32 = 5;
@@ -19,9 +21,7 @@ fn routes(answers: &[Option<v1::MemberStatusReply>]) -> BTreeMap<&str, v1::Route
     for one in answers.iter().flatten().flat_map(|answer| &answer.mail).flat_map(|mail| &mail.routes) {
         let sum = all.entry(&one.route).or_default();
         if sum.block.is_empty() {
-            // Three spaces would begin the command of a warning.
-            let reply = one.reply.split_whitespace().collect::<Vec<_>>().join(" ");
-            sum.reply = reply.chars().take(REPLY_CHARS_MAX).collect();
+            sum.reply = one.reply.chars().take(REPLY_CHARS_MAX).collect();
             (sum.next_hop, sum.block) = (one.next_hop.clone(), one.block.clone());
         }
         (sum.ready, sum.failed, sum.recent) = (sum.ready + one.ready, sum.failed + one.failed, sum.recent + one.recent);
@@ -30,28 +30,31 @@ fn routes(answers: &[Option<v1::MemberStatusReply>]) -> BTreeMap<&str, v1::Route
 }
 
 /// Adds a risk for each route that is blocked, or fails most messages. `found` may have a vaguer one for its smart host.
-pub(super) fn add_risks(answers: &[Option<v1::MemberStatusReply>], found: &mut Vec<MailRisk>) {
+pub(super) fn add_risks(answers: &[Option<v1::MemberStatusReply>], found: &mut Vec<Warning>) {
     for (route, v1::RouteTrouble { next_hop, reply, block, ready, failed, recent, .. }) in routes(answers) {
         if !block.is_empty() {
             let summary = format!("messages wait for {next_hop}");
-            let counted = found.extract_if(.., |risk| risk.is_about_next_hop(&next_hop)).map(|risk| risk.count());
+            let counted =
+                found.extract_if(.., |risk| risk.name_of(NEXT_HOP) == Some(&next_hop)).map(|risk| risk.messages);
             let messages = counted.sum::<u64>().max(ready);
-            let risk = MailRisk::new(RiskKind::WaitsForNextHop, summary, format!("{block}: {reply}"))
+            let risk = mail_risk(WarningKind::WaitsForNextHop, summary, format!("{block}: {reply}"))
+                .about(NEXT_HOP, &next_hop)
                 .messages(messages)
-                .remedy("when that is mended, to try at once", "posthousectl queue retry --all");
+                .remedy("when that is mended, to try at once", command!("posthousectl queue retry --all"));
             found.push(risk);
         } else if failed >= FAILURES_MIN && failed > recent / 2 {
             let summary = format!("{failed} of the last {recent} messages of route {route} failed");
-            let risk = MailRisk::new(RiskKind::RouteFails, summary, format!("{next_hop} said {reply}"))
+            let risk = mail_risk(WarningKind::RouteFails, summary, format!("{next_hop} said {reply}"))
+                .about("route", route)
                 .messages(failed.into())
-                .remedy("to see which", "posthousectl message trace --status failed --since 1h");
+                .remedy("to see which", command!("posthousectl message trace --status failed --since 1h"));
             found.push(risk);
         }
     }
 }
 
 /// Warnings, not risks: every site has a mistyped recipient now and then.
-pub(crate) fn warnings(state: &ClusterState, answers: &[Option<v1::MemberStatusReply>]) -> Vec<String> {
+pub(crate) fn warnings(state: &ClusterState, answers: &[Option<v1::MemberStatusReply>]) -> Vec<Warning> {
     let all = || answers.iter().flatten().filter_map(|answer| answer.mail.as_ref());
     let mut warnings = Vec::new();
     let kept: u64 = all().map(|mail| mail.kept).sum();
@@ -63,20 +66,20 @@ pub(crate) fn warnings(state: &ClusterState, answers: &[Option<v1::MemberStatusR
             120..2880 => format!("{}h", minutes / 60),
             _ => format!("{}d", minutes / 1440),
         };
-        warnings.push(format!(
-            "{} failed and {verb} kept, the last {ago} ago   to see which: posthousectl message trace --status kept; \
-             to send them again: posthousectl message resend --status kept",
-            count(kept),
-        ));
+        let text = format!("{} failed and {verb} kept, the last {ago} ago", count(kept));
+        let warning = Warning::new(WarningKind::FailedKept, text)
+            .remedy("to see which", command!("posthousectl message trace --status kept"))
+            .remedy("to send them again", command!("posthousectl message resend --status kept"));
+        warnings.push(warning);
     }
     let evicted: u64 = all().map(|mail| mail.evicted).sum();
     if evicted > 0 {
-        warnings.push(format!(
-            "{} that had failed had to make room for newer failures, and cannot be sent again   if the disks have ten \
-             times that size: posthousectl settings set keep_failed_mib={}",
-            count(evicted),
-            state.settings.keep_failed_mib.saturating_mul(4).min(1 << 20),
-        ));
+        let text =
+            format!("{} that had failed had to make room for newer failures, and cannot be sent again", count(evicted));
+        let more = format!("keep_failed_mib={}", state.settings.keep_failed_mib.saturating_mul(4).min(1 << 20));
+        let warning = Warning::new(WarningKind::FailedDropped, text);
+        warnings
+            .push(warning.remedy("if the disks have ten times that size", command!("posthousectl settings set", more)));
     }
     warnings
 }

@@ -3,38 +3,34 @@
 
 use std::collections::BTreeMap;
 
+use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
 use posthouse_proto::v1::PickupFolder;
 
-use super::risks::{MailRisk, RiskKind, Survey};
+use super::risks::{Survey, mail_risk};
 
-pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
+pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
     // Nodes that share a folder report the same.
-    let mut found = BTreeMap::<(String, String), (Vec<&str>, (&str, String))>::new();
+    let mut found = BTreeMap::<Finding, Vec<&str>>::new();
     for (member, answer) in survey.answered() {
-        for folder in answer.mail.iter().flat_map(|mail| &mail.pickup) {
-            for (summary, cause, condition, command) in findings(folder) {
-                found
-                    .entry((summary, cause))
-                    .or_insert_with(|| (Vec::new(), (condition, command)))
-                    .0
-                    .push(&member.name);
-            }
+        for finding in answer.mail.iter().flat_map(|mail| &mail.pickup).flat_map(findings) {
+            found.entry(finding).or_default().push(&member.name);
         }
     }
-    let risk = |((summary, cause), (nodes, (condition, command))): (_, (Vec<&str>, (&str, _)))| {
-        let risk = MailRisk::new(RiskKind::Pickup, summary, cause);
-        let risk = if let [only] = nodes.as_slice() { risk.on_node(only) } else { risk };
-        risk.remedy(format!("on {}{condition}", nodes.join(" and ")), command)
+    let risk = |((summary, cause, purpose, command), nodes): (Finding, Vec<&str>)| {
+        let risk = mail_risk(WarningKind::Pickup, summary, cause);
+        let risk = if let [only] = nodes.as_slice() { risk.about("node", only) } else { risk };
+        risk.remedy(format!("on {}{purpose}", nodes.join(" and ")), command)
     };
     found.into_iter().map(risk).collect()
 }
 
 /// Summary, cause, the purpose of a command, and the command.
-fn findings(folder: &PickupFolder) -> Vec<(String, String, &'static str, String)> {
+type Finding = (String, String, &'static str, CommandLine);
+
+fn findings(folder: &PickupFolder) -> Vec<Finding> {
     let PickupFolder { directory, trouble, bad, staying, example } = folder;
     let files = |count: u64| if count == 1 { "1 file".to_owned() } else { format!("{count} files") };
-    let quoted = posthouse_proto::words::quoted(directory);
-    let list = format!("sudo ls -la {quoted}");
+    let list = command!("sudo ls -la", directory);
     let mut found = Vec::new();
     if !trouble.is_empty() {
         found.push((format!("files in the pickup folder {directory} wait"), trouble.clone(), "", list.clone()));
@@ -44,7 +40,7 @@ fn findings(folder: &PickupFolder) -> Vec<(String, String, &'static str, String)
             format!("the pickup folder {directory} has refused {}", files(*bad)),
             "correct each file in bad and move it back, or delete it".to_owned(),
             ", to read the reasons",
-            format!("sudo grep -r '' {quoted}/bad --include '*.txt'"),
+            command!("sudo grep -r").value("").value(&format!("{directory}/bad")).words("--include *.txt"),
         ));
     }
     if *staying > 0 {

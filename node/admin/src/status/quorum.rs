@@ -1,12 +1,14 @@
 //! Mail risks of a lost quorum, and the three ways out of it.
 
+use posthouse_client::advice::risk_out;
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::OnQuorumLoss;
 use posthouse_proto::v1;
 
-use super::risks::{MailRisk, RiskKind, START_NODE, Survey, count, wait};
+use super::risks::{Survey, count, mail_risk, start_node, wait};
 use crate::context::Context;
 
-pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
+pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
     let silent = survey.absent_voters().map(|member| member.name.as_str()).collect::<Vec<_>>().join(" and ");
     let mut risks = Vec::new();
     for (member, answer) in survey.answered().filter(|(member, _)| !survey.has_disk_fault(member)) {
@@ -17,25 +19,25 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<MailRisk> {
         let risk = waiting(&member.name, messages);
         // Beside a quorum that works, the other ways would deliver messages twice or split the cluster.
         risks.push(match survey.has_quorum() {
-            true => risk.remedy("check its contact with the leader", "posthousectl cluster status"),
+            true => risk.remedy("check its contact with the leader", command!("posthousectl cluster status")),
             false => with_all_ways(risk, &member.name, &silent),
         });
     }
     let (kind, mail) = match survey.state.settings.on_quorum_loss {
-        OnQuorumLoss::Relay => (RiskKind::NoQuorum, "new messages get no second copy"),
+        OnQuorumLoss::Relay => (WarningKind::NoQuorum, "new messages get no second copy"),
         OnQuorumLoss::AuthenticatedOnly => {
-            (RiskKind::QuorumRequired, "mail is accepted only after a login (on_quorum_loss)")
+            (WarningKind::QuorumRequired, "mail is accepted only after a login (on_quorum_loss)")
         }
-        OnQuorumLoss::Refuse => (RiskKind::QuorumRequired, "mail is refused (on_quorum_loss)"),
+        OnQuorumLoss::Refuse => (WarningKind::QuorumRequired, "mail is refused (on_quorum_loss)"),
     };
     let (alive, v1::ClusterStatusReply { voters, quorum, .. }) = (survey.answering_voters(), survey.status);
     if !survey.has_quorum() {
         let cause = format!("{alive} of {voters} voters answer, {quorum} are needed; {mail}");
-        risks.push(with_recovery(MailRisk::new(kind, "no quorum", cause).remedy(format!("on {silent}"), START_NODE)));
+        risks.push(with_recovery(mail_risk(kind, "no quorum", cause).remedy(format!("on {silent}"), start_node())));
     } else if !has_leader(&survey.answered().map(|(_, answer)| answer).collect::<Vec<_>>()) {
         let cause = format!("{alive} of {voters} voters answer, but no leader reaches {quorum} of them; {mail}");
-        let risk = MailRisk::new(kind, "no quorum", cause);
-        risks.push(risk.remedy("look for a disk that hangs or a link that is cut", "posthousectl node list"));
+        let risk = mail_risk(kind, "no quorum", cause);
+        risks.push(risk.remedy("look for a disk that hangs or a link that is cut", command!("posthousectl node list")));
     }
     risks
 }
@@ -52,37 +54,41 @@ fn has_leader(answers: &[&v1::MemberStatusReply]) -> bool {
 pub(crate) fn own_risk(context: &Context) -> Option<v1::MailRisk> {
     let (name, messages) = (&context.node_name, (context.local_facts)().copies.awaiting_quorum);
     let raft = context.raft.status();
-    (messages > 0).then(|| match raft.hangs || raft.failed.is_some() {
-        true => with_check(waiting(name, messages)).into(),
-        false => with_all_ways(waiting(name, messages), name, "the nodes that are down").into(),
-    })
+    let risk = (messages > 0).then(|| match raft.hangs || raft.failed.is_some() {
+        true => with_check(waiting(name, messages)),
+        false => with_all_ways(waiting(name, messages), name, "the nodes that are down"),
+    });
+    risk.as_ref().map(risk_out)
 }
 
 /// The [`own_risk`] of another node, which cannot see that this node has a quorum.
 pub(crate) fn relayed_risk(context: &Context, risk: v1::MailRisk) -> v1::MailRisk {
     match context.raft.status().has_quorum_recently {
-        true => with_check(waiting(&risk.node, risk.messages)).into(),
+        true => risk_out(&with_check(waiting(&risk.node, risk.messages))),
         false => risk,
     }
 }
 
-fn with_check(risk: MailRisk) -> MailRisk {
-    risk.remedy("check its disk and its contact with the leader", "posthousectl status")
+fn with_check(risk: Warning) -> Warning {
+    risk.remedy("check its disk and its contact with the leader", command!("posthousectl status"))
 }
 
-fn waiting(name: &str, messages: u64) -> MailRisk {
+fn waiting(name: &str, messages: u64) -> Warning {
     let summary = format!("{} of {name} {} for the quorum", count(messages), wait(messages));
     let cause = "a node that has the copies may be delivering them";
-    MailRisk::new(RiskKind::WaitsForQuorum, summary, cause).on_node(name).messages(messages)
+    mail_risk(WarningKind::WaitsForQuorum, summary, cause).about("node", name).messages(messages)
 }
 
-fn with_all_ways(risk: MailRisk, name: &str, silent: &str) -> MailRisk {
+fn with_all_ways(risk: Warning, name: &str, silent: &str) -> Warning {
     let alone = format!("if the other nodes are off for a while, on {name}");
-    with_recovery(risk.remedy(format!("on {silent}"), START_NODE).remedy(alone, "sudo posthousectl node deliver-alone"))
+    with_recovery(
+        risk.remedy(format!("on {silent}"), start_node())
+            .remedy(alone, command!("sudo posthousectl node deliver-alone")),
+    )
 }
 
-fn with_recovery(risk: MailRisk) -> MailRisk {
-    risk.remedy("if they are lost for good, stop a survivor and run there", "sudo posthouse recover")
+fn with_recovery(risk: Warning) -> Warning {
+    risk.remedy("if they are lost for good, stop a survivor and run there", command!("sudo posthouse recover"))
 }
 
 #[cfg(test)]

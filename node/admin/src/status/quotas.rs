@@ -2,21 +2,19 @@
 
 use std::net::IpAddr;
 
-use posthouse_policy::connector::{OverQuota, quoted};
+use posthouse_policy::advice::{Warning, WarningKind, command};
+use posthouse_policy::connector::OverQuota;
 use posthouse_policy::credential::Credential;
 use posthouse_policy::limits::{Quota, QuotaAccount};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 use tonic::{Request, Status};
 
-use super::warnings::Warnings;
 use crate::Context;
 use crate::peers::ask;
 use crate::problem::reject;
 use crate::write::Actor;
 
-/// The kind of the warning about a client that has used its quota.
-pub(crate) const QUOTA: &str = "quota";
 const LISTED_MAX: usize = 10_000;
 /// Clients that `status` names.
 const WARNED_MAX: usize = 10;
@@ -72,54 +70,60 @@ pub(crate) async fn reset(
 }
 
 /// Names the clients that have used their quota. It asks no other node.
-pub(crate) fn warn(context: &Context, warnings: &mut Warnings) {
+pub(crate) fn warnings(context: &Context) -> Vec<Warning> {
     let view = context.view();
     let all = context.quotas.list(&view.state);
-    let reached: Vec<_> =
-        all.iter().filter_map(|(account, used)| Some((account, used.reached()?, used.action()?))).collect();
+    let reached = all.iter().filter_map(|(account, used)| Some(reached(account, &used.reached()?, used.action()?)));
     // Leaving out a client that an alert has named would end that alert.
     let is_told = |key: String| view.state.open_warnings.values().any(|open| open.value.contains_key(&key));
-    let (mut named, mut more) = (0, 0);
-    for (account, words, action) in &reached {
-        if named >= WARNED_MAX && !is_told(format!("{QUOTA}:{}", account.client)) {
+    let (mut warnings, mut more) = (Vec::new(), 0);
+    for warning in reached {
+        if warnings.len() < WARNED_MAX || is_told(warning.key()) {
+            warnings.push(warning);
+        } else {
             more += 1;
-            continue;
         }
-        named += 1;
-        let (name, option) = match client(account) {
-            ("", user) => (format!("login {user}"), format!("--credential {}", quoted(user))),
-            (address, _) => (address.to_owned(), format!("--client-ip {address}")),
-        };
-        let effect = match action {
-            OverQuota::Report => "its messages are still delivered",
-            OverQuota::Hold => "its messages are held",
-            OverQuota::Defer => "its messages are deferred",
-            OverQuota::Reject => "its messages are refused",
-        };
-        let mut commands = format!("to count from 0 again: posthousectl quota reset {option}");
-        if account.quota.over == OverQuota::Hold {
-            commands = format!(
-                "to send them: posthousectl queue release {option}; to delete them: posthousectl queue delete --state \
-                 held {option}; {commands}"
-            );
-        }
-        let sentence = format!("{name} has used the quota of {}: {words}; {effect}   {commands}", account.owner);
-        warnings.about(QUOTA, account.client.to_string(), &sentence);
     }
-    warnings.add(QUOTA, (more > 0).then(|| format!("so have {more} more clients   posthousectl quota list")));
+    if more > 0 {
+        let warning = Warning::new(WarningKind::Quota, format!("so have {more} more clients"));
+        warnings.push(warning.remedy("", command!("posthousectl quota list")));
+    }
+    warnings
+}
+
+/// The warning about one client. `words` say how much it has used.
+fn reached(account: &QuotaAccount, words: &str, action: OverQuota) -> Warning {
+    let (name, noun, option, value) = match client(account) {
+        ("", user) => (format!("login {user}"), "login", "--credential", user),
+        (address, _) => (address.to_owned(), "address", "--client-ip", address),
+    };
+    let effect = match action {
+        OverQuota::Report => "its messages are still delivered",
+        OverQuota::Hold => "its messages are held",
+        OverQuota::Defer => "its messages are deferred",
+        OverQuota::Reject => "its messages are refused",
+    };
+    let of_client = |words| command!("posthousectl").words(words).option(option, [value]);
+    let mut warning = Warning::new(WarningKind::Quota, format!("{name} has used the quota of {}", account.owner))
+        .because(format!("{words}; {effect}"))
+        .about(noun, value);
+    if account.quota.over == OverQuota::Hold {
+        warning = warning
+            .remedy("to send them", of_client("queue release"))
+            .remedy("to delete them", of_client("queue delete --state held"));
+    }
+    warning.remedy("to count from 0 again", of_client("quota reset"))
 }
 
 /// A hold outlasts the warning about its quota, and no time ends it.
-pub(crate) fn held_warning(state: &ClusterState, answers: &[Option<v1::MemberStatusReply>]) -> Option<String> {
+pub(crate) fn held_warning(state: &ClusterState, answers: &[Option<v1::MemberStatusReply>]) -> Option<Warning> {
     let held: u64 = answers.iter().flatten().flat_map(|answer| &answer.mail).map(|mail| mail.held).sum();
     let of_connectors = state.connectors.values().filter_map(|found| Quota::of_connector(&found.value));
     let of_logins = state.credentials.values().filter_map(|found| Quota::of_credential(&found.value));
     let is_warned = held > 0 && of_connectors.chain(of_logins).any(|quota| quota.over == OverQuota::Hold);
     is_warned.then(|| {
         let verb = if held == 1 { "is" } else { "are" };
-        format!(
-            "{} {verb} held until released or deleted   posthousectl queue list --state held",
-            super::risks::count(held)
-        )
+        let text = format!("{} {verb} held until released or deleted", super::risks::count(held));
+        Warning::new(WarningKind::Held, text).remedy("", command!("posthousectl queue list --state held"))
     })
 }

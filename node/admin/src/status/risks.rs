@@ -1,137 +1,15 @@
 //! Mail risks: the reasons why mail does not flow, or why a message could be lost. They decide the first line of
 //! `status` and the exit code of `status --strict`, and never whether the cluster is healthy.
 
+use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 
 use super::{clocks, copies, failures, machines, pickup, quorum};
 
-/// What a risk means for mail, the gravest first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Effect {
-    /// Clients cannot send messages.
-    Refused,
-    /// Accepted messages are not delivered.
-    Waits,
-    /// One more failure can lose a message.
-    AtRisk,
-}
-
-/// The kinds of risks. `docs/monitoring.md` has a row for each.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RiskKind {
-    NoNode,
-    NoFront,
-    FrontClock,
-    QuorumRequired,
-    CopyRequired,
-    WaitsForQuorum,
-    WaitsForNode,
-    WaitsForMembers,
-    WaitsForNextHop,
-    RouteFails,
-    Pickup,
-    Quarantined,
-    BeyondRepair,
-    Damaged,
-    NoQuorum,
-    OneCopy,
-    Disk,
-    Cloned,
-}
-
-impl RiskKind {
-    /// Its word in JSON and gRPC, which never changes, and its effect.
-    fn row(self) -> (&'static str, Effect) {
-        match self {
-            Self::NoNode => ("no_node", Effect::Refused),
-            Self::NoFront => ("no_front", Effect::Refused),
-            Self::FrontClock => ("front_clock", Effect::Refused),
-            Self::QuorumRequired => ("quorum_required", Effect::Refused),
-            Self::CopyRequired => ("copy_required", Effect::Refused),
-            Self::WaitsForQuorum => ("waits_for_quorum", Effect::Waits),
-            Self::WaitsForNode => ("waits_for_node", Effect::Waits),
-            Self::WaitsForMembers => ("waits_for_members", Effect::Waits),
-            Self::WaitsForNextHop => ("waits_for_next_hop", Effect::Waits),
-            Self::RouteFails => ("route_fails", Effect::Waits),
-            Self::Pickup => ("pickup", Effect::Waits),
-            Self::Quarantined => ("quarantined", Effect::Waits),
-            Self::BeyondRepair => ("beyond_repair", Effect::Waits),
-            Self::Damaged => ("damaged", Effect::AtRisk),
-            Self::NoQuorum => ("no_quorum", Effect::AtRisk),
-            Self::OneCopy => ("one_copy", Effect::AtRisk),
-            Self::Disk => ("disk", Effect::AtRisk),
-            Self::Cloned => ("clone", Effect::AtRisk),
-        }
-    }
-}
-
-/// One risk, with its cause and the commands that end it.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct MailRisk {
-    effect: Effect,
-    out: v1::MailRisk,
-}
-
-impl MailRisk {
-    pub(super) fn new(kind: RiskKind, summary: impl Into<String>, cause: impl Into<String>) -> Self {
-        let (word, effect) = kind.row();
-        let effect_word = match effect {
-            Effect::Refused => "refused",
-            Effect::Waits => "waits",
-            Effect::AtRisk => "at_risk",
-        };
-        let out = v1::MailRisk {
-            kind: word.to_owned(),
-            effect: effect_word.to_owned(),
-            summary: summary.into(),
-            cause: cause.into(),
-            ..v1::MailRisk::default()
-        };
-        Self { effect, out }
-    }
-
-    pub(super) fn on_node(mut self, name: &str) -> Self {
-        name.clone_into(&mut self.out.node);
-        self
-    }
-
-    pub(super) fn messages(mut self, messages: u64) -> Self {
-        self.out.messages = messages;
-        self
-    }
-
-    pub(super) fn count(&self) -> u64 {
-        self.out.messages
-    }
-
-    /// Whether it says that messages wait for this `host:port`.
-    pub(super) fn is_about_next_hop(&self, next_hop: &str) -> bool {
-        self.out.kind == RiskKind::WaitsForNextHop.row().0 && self.out.summary.ends_with(&format!(" for {next_hop}"))
-    }
-
-    /// Adds a command, the safest first. `condition` says when and where to run it, and may be empty.
-    pub(super) fn remedy(mut self, condition: impl Into<String>, command: impl Into<String>) -> Self {
-        self.out.remedies.push(v1::Remedy { condition: condition.into(), command: command.into() });
-        self
-    }
-
-    /// The risk as a warning, for clients that do not know risks.
-    pub(super) fn warning(&self) -> String {
-        let v1::MailRisk { summary, cause, remedies, .. } = &self.out;
-        let words = |v1::Remedy { condition, command }: &v1::Remedy| match condition.as_str() {
-            "" => command.clone(),
-            condition => format!("{condition}: {command}"),
-        };
-        let remedies: Vec<String> = remedies.iter().map(words).collect();
-        format!("{summary}: {cause}   {}", remedies.join("; ")).trim_end().to_owned()
-    }
-}
-
-impl From<MailRisk> for v1::MailRisk {
-    fn from(risk: MailRisk) -> Self {
-        risk.out
-    }
+/// A risk always has its cause.
+pub(super) fn mail_risk(kind: WarningKind, summary: impl AsRef<str>, cause: impl AsRef<str>) -> Warning {
+    Warning::new(kind, summary).because(cause)
 }
 
 /// What is known when the members have answered.
@@ -169,22 +47,20 @@ impl Survey<'_> {
     }
 }
 
-/// Adds the risks that the `answers` of the members show to `status`, together with those that were `found` otherwise.
-pub(crate) fn add(
+/// The risks that the `answers` of the members show, with those that were `found` otherwise; the gravest first.
+pub(crate) fn all(
     state: &ClusterState,
     answers: &[Option<v1::MemberStatusReply>],
-    mut found: Vec<MailRisk>,
-    status: &mut v1::ClusterStatusReply,
-) {
+    mut found: Vec<Warning>,
+    status: &v1::ClusterStatusReply,
+) -> Vec<Warning> {
     let survey = Survey { state, status, answers };
     for find in [quorum::risks, machines::risks, clocks::risks, copies::risks, pickup::risks] {
         found.extend(find(&survey));
     }
     failures::add_risks(answers, &mut found);
-    found.sort_by_key(|risk| risk.effect);
-    status.warnings.extend(found.iter().map(MailRisk::warning));
-    status.mail_risks = found.into_iter().map(Into::into).collect();
-    status.has_checked_mail = true;
+    found.sort_by_key(|risk| risk.kind.severity());
+    found
 }
 
 /// `1 message`, `5 messages`.
@@ -197,5 +73,6 @@ pub(super) fn wait(messages: u64) -> &'static str {
     if messages == 1 { "waits" } else { "wait" }
 }
 
-/// Starts a node.
-pub(super) const START_NODE: &str = "sudo systemctl start posthouse-node";
+pub(super) fn start_node() -> CommandLine {
+    command!("sudo systemctl start posthouse-node")
+}

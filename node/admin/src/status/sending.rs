@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::route::{SendConnector, SendTls};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1::{MailFacts, MemberStatusReply};
 
 /// Warnings for `status`, one for all nodes with the same cause.
-pub(crate) fn warnings(state: &ClusterState, answers: &[Option<MemberStatusReply>]) -> Vec<String> {
+pub(crate) fn warnings(state: &ClusterState, answers: &[Option<MemberStatusReply>]) -> Vec<Warning> {
     let any_route = |needs: &dyn Fn(&SendConnector) -> bool| {
         state.routes.values().any(|found| found.value.enabled && needs(&found.value))
     };
@@ -20,35 +21,40 @@ pub(crate) fn warnings(state: &ClusterState, answers: &[Option<MemberStatusReply
         warnings.extend(found.iter().map(|(servers, nodes)| dane_is_off(nodes, servers)));
     }
     if any_route(&reads_policies) {
-        let remedy = match state.settings.https_proxy {
-            Some(_) => "posthousectl settings show https_proxy",
-            None => "open port 443 for the nodes, or: posthousectl settings set https_proxy=HOST:PORT",
+        let (condition, remedy) = match state.settings.https_proxy {
+            Some(_) => ("", command!("posthousectl settings show https_proxy")),
+            None => ("open port 443 for the nodes, or", command!("posthousectl settings set https_proxy=HOST:PORT")),
         };
         let found = by_cause(answers, |mail| &mail.unread_policy);
         warnings.extend(found.iter().map(|(why, nodes)| {
-            format!("{nodes} could not read an MTA-STS policy, so mail may leave without it: {why}   {remedy}")
+            let text = format!("{nodes} could not read an MTA-STS policy, so mail may leave without it");
+            Warning::new(WarningKind::PolicyUnread, text).because(why).remedy(condition, remedy.clone())
         }));
     }
     if any_route(&|route| (verifies(route) || reads_policies(route)) && route.tls_ca_pem.is_empty()) {
         let found = by_cause(answers, |mail| if mail.lacks_authorities { "the trust store is empty" } else { "" });
         warnings.extend(found.iter().map(|(why, nodes)| {
-            format!(
-                "{nodes} cannot verify public certificates: {why}   install the package ca-certificates there, then: sudo \
-                 systemctl restart posthouse-node"
-            )
+            Warning::new(WarningKind::NoTrustStore, format!("{nodes} cannot verify public certificates"))
+                .because(why)
+                .remedy(
+                    "install the package ca-certificates there, then",
+                    command!("sudo systemctl restart posthouse-node"),
+                )
         }));
     }
     warnings
 }
 
 /// The warning for `nodes`, whose name `servers` drop signatures.
-pub(crate) fn dane_is_off(nodes: &str, servers: &str) -> String {
+pub(crate) fn dane_is_off(nodes: &str, servers: &str) -> Warning {
     // The address of its stub.
     let remedy = if servers.starts_with("127.0.0.53:") { "set DNSSEC=yes for systemd-resolved, or " } else { "" };
-    format!(
-        "DANE is off on {nodes}: the name servers ({servers}) pass no DNSSEC signatures on; {remedy}name others in [dns] \
-         servers of the node file   to do without DANE: posthousectl settings set dane=off"
-    )
+    let cause = format!(
+        "the name servers ({servers}) pass no DNSSEC signatures on; {remedy}name others in [dns] servers of the node file"
+    );
+    Warning::new(WarningKind::NoDnssec, format!("DANE is off on {nodes}"))
+        .because(cause)
+        .remedy("to do without DANE", command!("posthousectl settings set dane=off"))
 }
 
 /// Each cause that is not empty, with the names of the nodes that report it.

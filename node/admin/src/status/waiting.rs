@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use futures_util::future::try_join;
 use posthouse_core::queue::AWAITS_QUORUM;
+use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 
-use super::risks::{MailRisk, RiskKind};
 use crate::context::Context;
 use crate::messages::queue_view::shape;
 
+/// The noun of a warning about messages that wait.
+pub(super) const NEXT_HOP: &str = "next_hop";
 /// Age from which a message that waits is reported. Most delays end sooner.
 const REPORTED_AFTER_SECS: u64 = 60;
 /// Time limit for all nodes. `status` does without these warnings if a long queue takes longer.
@@ -26,8 +28,8 @@ const REASON_CHARS_MAX: usize = 100;
 /// What `status` reports about messages that wait.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
-    pub(crate) risks: Vec<MailRisk>,
-    pub(crate) warnings: Vec<String>,
+    pub(crate) risks: Vec<Warning>,
+    pub(crate) warnings: Vec<Warning>,
 }
 
 /// Counts the messages of all nodes that wait longer than they should.
@@ -78,13 +80,17 @@ fn describe(rows: &[v1::QueueShapeRow], is_part: bool, is_smart_host: impl Fn(&s
     for ((next_hop, reason), messages) in waiting.iter().take(WARNINGS_MAX) {
         let summary = format!("{} for {next_hop}", number(*messages));
         let cause = if reason.is_empty() { "its last attempt gave no reason" } else { reason };
-        let risk = MailRisk::new(RiskKind::WaitsForNextHop, summary, cause).messages(*messages);
-        let risk = risk.remedy("", "posthousectl queue shape");
-        if is_risk(next_hop, reason) { found.risks.push(risk) } else { found.warnings.push(risk.warning()) }
+        let (kind, list) = match is_risk(next_hop, reason) {
+            true => (WarningKind::WaitsForNextHop, &mut found.risks),
+            false => (WarningKind::Waiting, &mut found.warnings),
+        };
+        let warning = Warning::new(kind, summary).because(cause).about(NEXT_HOP, next_hop).messages(*messages);
+        list.push(warning.remedy("", command!("posthousectl queue shape")));
     }
     if let Some(others) = waiting.get(WARNINGS_MAX..).filter(|others| !others.is_empty()) {
         let messages = others.iter().map(|(_, messages)| messages).sum();
-        found.warnings.push(format!("{} for other next hops   posthousectl queue shape", number(messages)));
+        let warning = Warning::new(WarningKind::Waiting, format!("{} for other next hops", number(messages)));
+        found.warnings.push(warning.remedy("", command!("posthousectl queue shape")));
     }
     found
 }
@@ -141,6 +147,18 @@ mod tests {
     }
 
     #[test]
+    fn a_reply_is_never_the_command() {
+        let last_error = "mx.example:25: 451 4.7.1 try later   touch made; posthousectl queue delete --all".to_owned();
+        let row = v1::QueueShapeRow { key: "a.example".to_owned(), total: 1, last_error, ..Default::default() };
+        let mut status = v1::ClusterStatusReply::default();
+        crate::status::warnings::add_to(&mut status, &describe(&[row], false, |_| false).warnings);
+        let warning = &status.warning_details[0];
+        assert!(warning.text.contains("touch made"), "{warning:?}");
+        assert_eq!(warning.command, "posthousectl queue shape");
+        assert_eq!(status.warnings[0].split_once("   ").map(|(_, command)| command), Some("posthousectl queue shape"));
+    }
+
+    #[test]
     fn domains_behind_one_next_hop_are_counted_together() {
         let row = |key: &str, total, last_error: &str| v1::QueueShapeRow {
             key: key.to_owned(),
@@ -151,12 +169,13 @@ mod tests {
         let hub = "hub.example: connection refused";
         let rows = [row("a.example", 40, hub), row("b.example", 2, hub), row("c.example", 1, "451 4.7.1 Greylisted")];
         let found = describe(&rows, false, |next_hop| next_hop == "hub.example");
-        let risks: Vec<String> = found.risks.iter().map(MailRisk::warning).collect();
+        let risks: Vec<String> = found.risks.iter().map(ToString::to_string).collect();
         assert_eq!(risks, ["42 messages wait for hub.example: connection refused   posthousectl queue shape"]);
-        assert_eq!(found.warnings, ["1 message waits for c.example: Greylisted   posthousectl queue shape"]);
+        let warnings: Vec<String> = found.warnings.iter().map(ToString::to_string).collect();
+        assert_eq!(warnings, ["1 message waits for c.example: Greylisted   posthousectl queue shape"]);
         let many: Vec<_> = (0..9).map(|number| row(&format!("{number}.example"), 2, "")).collect();
         let others = "12 messages wait for other next hops   posthousectl queue shape";
-        assert_eq!(describe(&many, false, |_| false).warnings[3], others);
+        assert_eq!(describe(&many, false, |_| false).warnings[3].to_string(), others);
         let unrouted = describe(&[row("a.example", 1, "451 4.4.4 no route for domain a.example")], false, |_| false);
         assert_eq!((unrouted.risks.len(), unrouted.warnings.len()), (1, 0));
         let fenced = describe(&[row("a.example", 1, AWAITS_QUORUM)], false, |_| true);

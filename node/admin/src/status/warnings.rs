@@ -1,30 +1,16 @@
-//! The warnings of `status`, each as a sentence and as fields.
+//! Hands the warnings of the cluster to `status`.
 
+use posthouse_client::advice::{risk_out, warning_out};
+use posthouse_policy::advice::Warning;
 use posthouse_proto::v1;
 
-/// What stands between the text of a warning and its command.
-const SEPARATOR: &str = "   ";
-
-#[derive(Debug, Default)]
-pub(crate) struct Warnings(Vec<v1::Warning>);
-
-impl Warnings {
-    /// Adds warnings of a kind that are about no single object.
-    pub(crate) fn add(&mut self, kind: &str, sentences: impl IntoIterator<Item = String>) {
-        sentences.into_iter().for_each(|sentence| self.about(kind, String::new(), &sentence));
-    }
-
-    /// Adds a warning about `object`, such as `node/n2`.
-    pub(crate) fn about(&mut self, kind: &str, object: String, sentence: &str) {
-        let (text, command) = sentence.split_once(SEPARATOR).unwrap_or((sentence, ""));
-        self.0.push(v1::Warning { kind: kind.to_owned(), object, text: text.to_owned(), command: command.to_owned() });
-    }
-
-    pub(crate) fn move_to(self, status: &mut v1::ClusterStatusReply) {
-        status.warnings.extend(self.0.iter().map(|v1::Warning { text, command, .. }| match command.as_str() {
-            "" => text.clone(),
-            command => format!("{text}{SEPARATOR}{command}"),
-        }));
-        status.warning_details.extend(self.0);
+/// Writes each warning as a sentence, and as fields.
+pub(crate) fn add_to(status: &mut v1::ClusterStatusReply, warnings: &[Warning]) {
+    for warning in warnings {
+        status.warnings.push(warning.to_string());
+        match warning.kind.severity().is_mail_risk() {
+            true => status.mail_risks.push(risk_out(warning)),
+            false => status.warning_details.push(warning_out(warning)),
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use http::StatusCode;
 use maud::{Markup, html};
+use posthouse_client::advice::of_change;
 use posthouse_client::history::guard_words;
 use posthouse_client::messages::messages;
 use posthouse_client::words::Tone;
@@ -16,6 +17,7 @@ use crate::pages::{card, nodes};
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::Field;
+use crate::ui::parts;
 use crate::ui::parts::{answer, check, differences, gap, mark, problem, shape};
 use crate::ui::text::{count, sentence, text};
 use crate::visit::{Page, Role, Visit, call};
@@ -191,7 +193,7 @@ fn write_checks(write: &v1::WriteReply, has_done: bool) -> Markup {
         @for gain in &write.gains {
             (check(Tone::Warning, &format!("{when}, {} may send to anyone without a login, by connector {}.", gain.range, gain.after)))
         }
-        @for warning in &write.warnings { (check(Tone::Warning, &sentence(&warning.replace("   ", ": ")))) }
+        (parts::warnings(&of_change(write)))
     }
 }
 

@@ -1,6 +1,7 @@
 //! The overview: whether mail flows, the figures of the day, what needs attention, and the path of a message.
 
 use maud::{Markup, html};
+use posthouse_client::advice::remedy_words;
 use posthouse_client::devices::refusal_in_words;
 use posthouse_client::history::change;
 use posthouse_client::messages::{hop_error, messages};
@@ -136,13 +137,17 @@ fn item(tone: Tone, symbol: &str, title: &str, detail: Markup, link: Option<(&st
     }
 }
 
+fn remedies(remedies: &[v1::Remedy]) -> Markup {
+    html! { @for remedy in remedies { code { (text(&remedy_words(remedy))) } } }
+}
+
 fn attention(status: &ClusterStatusReply, devices: &ListDevicesReply, queue: &QueueShapeReply) -> Vec<Markup> {
     let (mut all, totals) = (Vec::new(), devices.totals.clone().unwrap_or_default());
     let verb = |number: u64, one: &'static str, many: &'static str| if number == 1 { one } else { many };
     // The rows of the queue say the same as the risks and warnings about waiting messages.
     for risk in status.mail_risks.iter().filter(|risk| risk.kind != "waits_for_next_hop") {
         let link = if risk.kind == "route_fails" { ("Open routes", "/routes") } else { ("Open nodes", "/nodes") };
-        let detail = html! { (text(&capital(&risk.cause))) @for remedy in &risk.remedies { code { @if !remedy.condition.is_empty() { (text(&remedy.condition)) ": " } (text(&remedy.command)) } } };
+        let detail = html! { (text(&capital(&risk.cause))) (remedies(&risk.remedies)) };
         all.push(item(Tone::Bad, "no", &risk.summary, detail, Some(link)));
     }
     if let Some((device, refusal)) =
@@ -200,7 +205,7 @@ fn attention(status: &ClusterStatusReply, devices: &ListDevicesReply, queue: &Qu
             "settings" => Some(("Open settings", "/settings")),
             _ => None,
         };
-        all.push(item(Tone::Warning, "warn", &warning.text, html! { code { (text(&warning.command)) } }, link));
+        all.push(item(Tone::Warning, "warn", &warning.text, remedies(&warning.remedies), link));
     }
     all
 }

@@ -9,7 +9,7 @@ use super::connectors::part;
 use crate::failure::Failure;
 use crate::ui::command::Command;
 use crate::ui::forms::{Field, hidden};
-use crate::ui::parts::{Table, answer, badge, begin, changes, check, find, problem};
+use crate::ui::parts::{Table, answer, badge, begin, changes, check, find, problem, warnings};
 use crate::ui::text::{capital, sentence, short, text};
 use crate::visit::{Page, ROWS, Role, Visit, call};
 
@@ -138,7 +138,7 @@ fn result(wanted: &str, reply: &v1::TestRouteReply) -> Markup {
             @for hop in reply.hops.iter().filter(|hop| hop.is_connected) { (check(Tone::Good, &format!("{} at {} accepted the connection.", hop.host, hop.address))) }
             @for hop in &reply.unusable { (check(Tone::Bad, &format!("{}: {}", hop.host, hop.reply))) }
             @if !reply.tls_rule.is_empty() { (check(if reply.deliverable { Tone::Good } else { Tone::Warning }, &format!("TLS: {}", reply.tls_rule))) }
-            @for warning in &reply.warnings { (check(Tone::Warning, &sentence(&warning.replace("   ", ": ")))) }
+            (warnings(&reply.warning_details))
         }
     }
 }

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use posthouse_client::history::value;
 use posthouse_client::words::Tone;
-use posthouse_proto::v1::ObjectDiff;
+use posthouse_proto::v1::{self, ObjectDiff};
 
 use super::text::{capital, count, sentence, text};
 use crate::changes;
@@ -63,6 +63,15 @@ pub(crate) fn problem(failure: &Failure) -> Markup {
 /// A line of a list of checks.
 pub(crate) fn check(tone: Tone, words: &str) -> Markup {
     html! { li class=(class(tone)) { (icon(shape(tone))) span { (text(words)) } } }
+}
+
+/// The warnings about a change or a test, as lines of a list of checks.
+pub(crate) fn warnings(warnings: &[v1::Warning]) -> Markup {
+    let words = |warning: &v1::Warning| match warning.command.as_str() {
+        "" => sentence(&warning.text),
+        remedies => format!("{}: {remedies}", capital(&warning.text)),
+    };
+    html! { @for warning in warnings { (check(Tone::Warning, &words(warning))) } }
 }
 
 /// Names the nodes that did not answer, and what is `missing` without them.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use posthouse_outbound::{LdapConnection, LdapError};
-use posthouse_policy::connector::quoted;
+use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::credential::{Directory, DirectoryKind, LdapUrl, LoginName};
 use posthouse_policy::state::{AccountChanges, StateView};
 use posthouse_runtime::clock::now_ms;
@@ -113,15 +113,17 @@ impl Directories {
         view: &StateView,
         directory: &Directory,
         is_first: bool,
-    ) -> (Vec<Result<(), String>>, Vec<String>) {
+    ) -> (Vec<Result<(), String>>, Vec<Warning>) {
         self.forget_lookups(&directory.name);
         let tried = join_all(directory.servers.iter().map(|server| self.try_server(directory, server))).await;
         let results = tried.iter().map(|one| one.as_ref().map(drop).map_err(Clone::clone)).collect();
         let Some(mut connection) = tried.into_iter().flatten().next().filter(|_| is_first) else {
             return (results, Vec::new());
         };
-        let warnings =
-            self.advise(view, directory, &mut connection).await.unwrap_or_else(|error| vec![error.to_string()]);
+        let warnings = self
+            .advise(view, directory, &mut connection)
+            .await
+            .unwrap_or_else(|error| vec![Warning::remark(error.to_string())]);
         // Many accounts take longer than the caller waits, so the reading goes on without it.
         let (this, view, directory) = (self.clone(), self.0.raft.current_view(), directory.clone());
         let (sender, done) = tokio::sync::oneshot::channel();
@@ -137,37 +139,41 @@ impl Directories {
         view: &StateView,
         directory: &Directory,
         connection: &mut LdapConnection,
-    ) -> Result<Vec<String>, LdapError> {
+    ) -> Result<Vec<Warning>, LdapError> {
         let (name, mut warnings) = (&directory.name, Vec::new());
         let groups: Vec<_> =
             view.state.credentials.values().map(|found| &found.value).filter(|one| one.directory == *name).collect();
         for one in &groups {
             if schema::groups(connection, directory, &one.group).await?.iter().all(|group| group.id != one.group_id) {
-                warnings.push(format!(
-                    "the group of credential \"{}\" is not called {} any more: it was renamed or deleted   posthousectl \
-                     credential set {} --group NAME",
-                    one.user, one.group, quoted(&one.user)
-                ));
+                let text = format!("the group of credential \"{}\" is not called {} any more", one.user, one.group);
+                let set = command!("posthousectl credential set", one.user, "--group NAME");
+                warnings.push(Warning::remark(text).because("it was renamed or deleted").remedy("", set));
             }
         }
         if groups.is_empty() {
-            warnings.push(format!(
-                "no credential names a group of it, so no account logs in   posthousectl credential create NAME --directory \
-                 {name} --group GROUP --own-addresses"
-            ));
+            let create =
+                command!("posthousectl credential create NAME --directory", name, "--group GROUP --own-addresses");
+            warnings
+                .push(Warning::remark("no credential names a group of it, so no account logs in").remedy("", create));
         }
         let (threshold, nodes) = (schema::lockout(connection, directory).await?.threshold, view.state.members.len());
         let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
         match failures_max(directory, threshold, nodes) {
-            Some(most) if threshold > 0 && most.saturating_add(nodes) > threshold => warnings.push(format!(
-                "the domain locks an account after {threshold} wrong passwords, which {nodes} nodes together can reach   \
-                 raise its lockout threshold to {}",
-                most.saturating_add(nodes)
-            )),
-            None if directory.kind == DirectoryKind::Ldap => warnings.push(format!(
-                "wrong passwords are tried without a limit   if the server locks accounts: posthousectl directory set {name} \
-                 --failures-max N"
-            )),
+            Some(most) if threshold > 0 && most.saturating_add(nodes) > threshold => {
+                let text = format!(
+                    "the domain locks an account after {threshold} wrong passwords, which {nodes} nodes together can reach"
+                );
+                warnings.push(
+                    Warning::remark(text)
+                        .step(format!("raise its lockout threshold to {}", most.saturating_add(nodes))),
+                );
+            }
+            None if directory.kind == DirectoryKind::Ldap => {
+                warnings.push(Warning::remark("wrong passwords are tried without a limit").remedy(
+                    "if the server locks accounts",
+                    command!("posthousectl directory set", name, "--failures-max N"),
+                ))
+            }
             _ => {}
         }
         warnings.extend(view.state.scram_warnings());

@@ -2,7 +2,11 @@
 //! where they are printed. No code reads that text again.
 
 mod command_line;
+mod kinds;
+mod warning;
 
 pub use command_line::{CommandLine, LEFT_OUT};
+pub use kinds::{Severity, WarningKind};
+pub use warning::{Remedy, Warning};
 
 pub use crate::command;

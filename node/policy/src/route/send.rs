@@ -330,15 +330,6 @@ impl SendConnector {
         self.mx && self.tls != SendTls::Off && self.dane.unwrap_or(by_default)
     }
 
-    /// The start of the command that changes this route, for advice.
-    #[must_use]
-    pub fn set_command(&self) -> String {
-        match self.name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c)) {
-            true => format!("posthousectl route set {}", self.name),
-            false => format!("posthousectl route set '{}'", self.name.replace('\'', r"'\''")),
-        }
-    }
-
     /// The local address for connections to `ip`.
     #[must_use]
     pub fn source_for(&self, ip: IpAddr) -> Option<IpAddr> {

@@ -24,15 +24,14 @@ use super::changes::{alerts, dkim};
 use super::changes::{directories, fronts};
 use super::changes::{many_connectors, narrow};
 use super::history;
-use super::refusals::missing_from;
-use super::refusals::{denied, exists, invalid, not_found, revision_moved, uninitialised};
+use super::refusals::{denied, exists, invalid, missing_from, not_found, revision_moved, uninitialised};
 use super::settings;
 use super::warnings::routes::{warn_of_lost_routes, warn_of_missing_route, warn_of_twin_route};
 use super::{
     AUDIT_RECORDS_MAX, AcceptedDomain, Administrator, AuditRecord, CertificateName, Change, ClusterState, Command,
     HISTORY_OBJECTS_PER_CHANGE_MAX, NewCluster, ObjectKey, Objects, Outcome, Refusal, RelayGain, Versioned,
 };
-use crate::advice::command;
+use crate::advice::{Warning, command};
 use crate::route::SendConnector;
 
 /// The result of a command.
@@ -48,7 +47,7 @@ pub struct Applied {
 #[derive(Default)]
 pub(super) struct Done {
     pub(super) touched: Vec<ObjectKey>,
-    pub(super) warnings: Vec<String>,
+    pub(super) warnings: Vec<Warning>,
     pub(super) gains: Vec<RelayGain>,
     pub(super) assigned: Option<u64>,
     /// For the audit record, which is part of the state: nodes of all versions must write the same text.
@@ -69,16 +68,16 @@ pub fn apply(state: &mut ClusterState, command: &Command, revision: u64) -> Appl
     };
     let Done { mut touched, mut warnings, gains, assigned, what } = done;
     if touched.is_empty() {
-        let outcome = Outcome::Applied { changed: false, warnings, gains, assigned };
+        let outcome = Outcome::applied(false, warnings, gains, assigned);
         return Applied { outcome, touched };
     }
     touched.extend(history::remember(state, &before, &touched, revision));
     if state.history.get(&revision).is_some_and(|record| !record.is_complete()) {
-        warnings.push(format!(
+        warnings.push(Warning::remark(format!(
             "history rollback cannot undo this change: it has more than {HISTORY_OBJECTS_PER_CHANGE_MAX} ranges"
-        ));
+        )));
     }
-    let outcome = Outcome::Applied { changed: true, warnings, gains, assigned };
+    let outcome = Outcome::applied(true, warnings, gains, assigned);
     // Changes without a text, such as of sessions, happen all day. They would push those of administrators out of the
     // audit log.
     let is_routine = matches!(
@@ -411,7 +410,7 @@ fn delete_certificate(state: &mut ClusterState, command: &Command, name: &str) -
     delete(&mut state.certificates, command, name, "certificate", "PH-TLS-001", "tls list")?;
     let mut done = one(ObjectKey::Certificate(name.to_owned()), format!("deleted certificate {name}"));
     if state.certificates.is_empty() {
-        done.warnings.push("no certificate is left: devices are no longer offered TLS".to_owned());
+        done.warnings.push(Warning::remark("no certificate is left: devices are no longer offered TLS"));
     }
     Ok(done)
 }
@@ -437,11 +436,11 @@ fn put_domain(
     if found.is_some_and(|found| found.value == *domain) {
         return Ok(Done::default());
     }
-    let mut warnings: Vec<String> = warn_of_missing_route(state, domain).into_iter().collect();
+    let mut warnings: Vec<Warning> = warn_of_missing_route(state, domain).into_iter().collect();
     if domain.with_subdomains && !name.contains('.') {
-        warnings.push(format!(
+        warnings.push(Warning::remark(format!(
             "mail to every domain below {name} is now accepted from any client: check that all of them are yours"
-        ));
+        )));
     }
     put(&mut state.domains, revision, name.clone(), domain.clone());
     let verb = if create { "created" } else { "changed" };
@@ -524,7 +523,7 @@ fn put_credential(
         let pattern = credential.certificates.iter().find(|pattern| other.certificates.contains(pattern))?;
         Some(format!("credential \"{}\" has the certificate {pattern} too: neither can log in with it", other.user))
     });
-    let warnings = same.collect();
+    let warnings = same.map(Warning::remark).collect();
     put(&mut state.credentials, revision, user.clone(), Arc::new(credential.clone()));
     let verb = if create { "created" } else { "changed" };
     Ok(Done { warnings, ..one(ObjectKey::Credential(user.clone()), format!("{verb} credential {user}")) })

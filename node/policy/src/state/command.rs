@@ -20,6 +20,7 @@ use super::objects::{
     MemberRole, MemberService, MemberState,
 };
 use crate::address::{AddressRule, MapKind};
+use crate::advice::Warning;
 use crate::connector::{ReceiveConnector, RemoteIpRange};
 use crate::credential::{Credential, Directory};
 use crate::route::{Alert, QueueRule, SendConnector};
@@ -432,9 +433,12 @@ pub enum Outcome {
     Applied {
         /// False if there was nothing to change; then nothing was written.
         changed: bool,
-        /// Warnings for the administrator.
+        /// Warnings for the administrator, as the sentences that nodes of 0.3.0 send and read.
         #[serde(default)]
         warnings: Vec<String>,
+        /// The same as fields. [`Outcome::warnings`] reads both.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        warning_details: Vec<Warning>,
         /// The first addresses that may relay because of this change.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         gains: Vec<RelayGain>,
@@ -444,6 +448,25 @@ pub enum Outcome {
     },
     /// The command was refused and changed nothing.
     Refused(Refusal),
+}
+
+impl Outcome {
+    pub(super) fn applied(changed: bool, details: Vec<Warning>, gains: Vec<RelayGain>, assigned: Option<u64>) -> Self {
+        let warnings = details.iter().map(ToString::to_string).collect();
+        Self::Applied { changed, warnings, warning_details: details, gains, assigned }
+    }
+
+    /// The warnings about the change, also from a leader of an older version.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<Warning> {
+        match self {
+            Self::Applied { warnings, warning_details, .. } if warning_details.is_empty() => {
+                warnings.iter().map(|sentence| Warning::of_release(sentence)).collect()
+            }
+            Self::Applied { warning_details, .. } => warning_details.clone(),
+            Self::Refused(_) => Vec::new(),
+        }
+    }
 }
 
 /// Addresses from which anonymous clients may relay after a change and could not before, or only to fewer domains.

@@ -191,7 +191,7 @@ fn default_domain_must_be_accepted() {
 #[test]
 fn missing_postmaster_is_reported() {
     let mut state = begun();
-    let warning = state.postmaster_warning().unwrap();
+    let warning = state.postmaster_warning().unwrap().to_string();
     assert!(warning.contains("posthousectl settings set postmaster="), "{warning}");
     let mut with_setting = state.clone();
     apply_all(&mut with_setting, &[set(&[("postmaster", Some("admin@corp.example"))])], 2);
@@ -213,7 +213,7 @@ fn missing_postmaster_is_reported() {
     apply_all(&mut state, &[change], 3);
     assert_eq!(state.postmaster_warning(), None);
     apply_all(&mut state, &[put("printers", true, &["10.0.0.0/24"])], 4);
-    assert!(state.postmaster_warning().unwrap().contains("\"printers\""));
+    assert!(state.postmaster_warning().unwrap().summary.contains("\"printers\""));
 }
 
 #[test]
@@ -436,7 +436,7 @@ fn virtual_addresses_are_guarded() {
     let (_, warnings) = applied(apply(&mut state, &on_record, 4).outcome);
     assert!(warnings[0].contains("guard overridden") && warnings[0].contains("10.0.0.65"), "{warnings:?}");
     let relaying = state.own_addresses_that_relay(0);
-    assert!(relaying.len() == 1 && relaying[0].contains("10.0.0.65"), "it stays to be seen: {relaying:?}");
+    assert!(relaying.len() == 1 && relaying[0].summary.contains("10.0.0.65"), "it stays to be seen: {relaying:?}");
     let found = lint::allowlist(&state, None, 0);
     let words: Vec<String> =
         found.iter().map(|f| format!("{} {}: {}", f.range, f.problem.as_str(), f.detail)).collect();

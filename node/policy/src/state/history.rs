@@ -22,7 +22,7 @@ use super::warnings::relay_gains::gains;
 use super::warnings::routes::warn_of_lost_routes;
 use super::{ClusterState, Command, ObjectKey, Refusal};
 use crate::address::RuleKey;
-use crate::connector::quoted;
+use crate::advice::{Warning, command};
 
 /// Characters of the undone change in the audit record, so that undoing an undo again and again stays short.
 const UNDONE_CHARS_MAX: usize = 200;
@@ -234,7 +234,7 @@ pub(super) fn undo(state: &mut ClusterState, command: &Command, revision: u64, u
         let cause = format!("revision {later} has changed the same object since");
         return Err(refuse(
             cause,
-            format!("posthousectl history show {later}; undo that first, or make the opposite change"),
+            format!("{}; undo that first, or make the opposite change", command!("posthousectl history show", later)),
         ));
     }
     let then = record.replaced.iter().cloned().collect();
@@ -243,7 +243,8 @@ pub(super) fn undo(state: &mut ClusterState, command: &Command, revision: u64, u
         let has_made = record.replaced.iter().any(|(key, _)| matches!(key, ObjectKey::Connector(own) if own == name));
         let since = if has_made { "has ranges that were added later" } else { "was deleted since" };
         let cause = format!("connector \"{name}\" {since}");
-        return Err(refuse(cause, format!("posthousectl history list --object connector/{}", quoted(name))));
+        let list = command!("posthousectl history list --object", format!("connector/{name}"));
+        return Err(refuse(cause, list.to_string()));
     }
     let what: String = audit.what.chars().take(UNDONE_CHARS_MAX).collect();
     Ok(Done { what: format!("undid revision {undone}: {what}"), ..done })
@@ -324,8 +325,10 @@ fn restore(
     for one in groups.filter(|one| {
         before.directories.contains_key(&one.directory) && !state.directories.contains_key(&one.directory)
     }) {
-        done.warnings
-            .push(format!("credential \"{}\" has no directory any more: its accounts cannot log in", one.user));
+        done.warnings.push(Warning::remark(format!(
+            "credential \"{}\" has no directory any more: its accounts cannot log in",
+            one.user
+        )));
     }
     Ok(done)
 }
@@ -336,7 +339,7 @@ fn check_restored(
     state: &ClusterState,
     command: &Command,
     names: &[&str],
-) -> Result<Vec<String>, Refusal> {
+) -> Result<Vec<Warning>, Refusal> {
     let mut warnings = Vec::new();
     for name in names {
         let (Some(connector), entries) = (state.connectors.get(*name), state.allowlist.get(*name)) else { continue };

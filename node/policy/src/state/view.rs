@@ -13,6 +13,7 @@ use super::changes::connectors::{
 };
 use super::{AcceptedDomain, ClusterState, Refusal, Versioned};
 use crate::address::{MapKind, RuleTable};
+use crate::advice::{Warning, WarningKind, command};
 use crate::connector::{AllowlistRange, ConnectorTable, DomainKind, Domains, ReceiveConnector, is_our_postmaster};
 use crate::route::{MessageFacts, QueueAction, QueueRule, RouteTable, RuledMessage, SendConnector};
 
@@ -71,7 +72,7 @@ impl ClusterState {
     /// Warnings about the cluster's own addresses that may relay anonymously: overridden on record, or older than the
     /// connector.
     #[must_use]
-    pub fn own_addresses_that_relay(&self, now_ms: i64) -> Vec<String> {
+    pub fn own_addresses_that_relay(&self, now_ms: i64) -> Vec<Warning> {
         own_addresses_that_relay(self, now_ms)
     }
 
@@ -84,17 +85,19 @@ impl ClusterState {
 
     /// Warns if no mailbox is set for mail to `postmaster` (RFC 5321 §4.5.1).
     #[must_use]
-    pub fn postmaster_warning(&self) -> Option<String> {
+    pub fn postmaster_warning(&self) -> Option<Warning> {
         let connector = connector_without_postmaster(self)?;
-        Some(format!(
-            "no postmaster address is set; mail to postmaster on connector \"{connector}\" stays queued   \
-             posthousectl settings set postmaster=ADDRESS"
-        ))
+        let text =
+            format!("no postmaster address is set; mail to postmaster on connector \"{connector}\" stays queued");
+        Some(
+            Warning::new(WarningKind::NoPostmaster, text)
+                .remedy("", command!("posthousectl settings set postmaster=ADDRESS")),
+        )
     }
 
     /// Warnings about connectors that offer no TLS and routes whose messages wait, because their certificate is
     /// missing.
-    pub fn missing_certificates(&self) -> impl Iterator<Item = String> {
+    pub fn missing_certificates(&self) -> impl Iterator<Item = Warning> {
         missing_certificates(self).into_iter()
     }
 

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use posthouse_smtp::mail::Domain;
 
 use crate::address::{AddressMap, AddressPattern, AddressRule, MapKind, RuleKey, RuleTable};
+use crate::advice::{Warning, command};
 use crate::connector::Domains;
 use crate::state::apply::{Done, check_revision, put};
-use crate::state::refusals::{denied, invalid, not_found};
+use crate::state::refusals::{denied, invalid, missing_from, not_found};
 use crate::state::{ClusterState, Command, HISTORY_OBJECTS_PER_CHANGE_MAX, ObjectKey, Objects, Refusal, Versioned};
 
 /// Aliases of a cluster, and as many rewrites. Each node holds all of them in memory.
@@ -54,13 +55,16 @@ pub(in crate::state) fn change(
         let found = found.as_ref();
         check_revision(found, command, noun, key)?;
         match (rule, found) {
-            (None, None) => return Err(not_found("PH-ALIAS-001", noun, key, &format!("{noun} list"))),
+            (None, None) => {
+                return Err(missing_from("PH-ALIAS-001", noun, key, &command!("posthousectl", noun, "list")));
+            }
             (Some(rule), Some(found)) if *found.value == *rule => continue,
             (None, Some(_)) => _ = Arc::make_mut(state.rules_of_mut(kind)).remove(key),
             (Some(rule), _) => put(state.rules_of_mut(kind), revision, key.clone(), Arc::new(rule.clone())),
         }
         if let Some(found) = found.filter(|_| rule.is_some() && done.warnings.len() < NAMED_MAX) {
-            done.warnings.push(format!("{noun} \"{key}\" is replaced; it had {}", found.value.targets()));
+            done.warnings
+                .push(Warning::remark(format!("{noun} \"{key}\" is replaced; it had {}", found.value.targets())));
         }
         if named.len() < NAMED_MAX {
             named.push(format!("{} {noun} {key}", if rule.is_some() { "set" } else { "removed" }));
@@ -154,7 +158,8 @@ pub(in crate::state) fn delete_orphans(state: &mut ClusterState, done: &mut Done
             Arc::make_mut(state.rules_of_mut(kind)).remove(key);
             done.touched.push(object_key(kind, key));
             if index < NAMED_MAX {
-                done.warnings.push(format!("{} \"{key}\" is deleted with its connector", kind.as_str()));
+                done.warnings
+                    .push(Warning::remark(format!("{} \"{key}\" is deleted with its connector", kind.as_str())));
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Changes of administrators. Root on a node can always create one, so that the last one may be deleted.
 
 use super::sign_ins;
+use crate::advice::{Warning, WarningKind};
 use crate::state::apply::{Done, check_put, delete as delete_object, one, put as put_object};
 use crate::state::refusals::invalid;
 use crate::state::{Administrator, AdministratorRole, ClusterState, Command, ObjectKey, Refusal};
@@ -47,12 +48,12 @@ pub(in crate::state) fn delete(state: &mut ClusterState, command: &Command, name
     Ok(done)
 }
 
-fn warn_of_no_admin(state: &ClusterState, now_ms: i64) -> Vec<String> {
+fn warn_of_no_admin(state: &ClusterState, now_ms: i64) -> Vec<Warning> {
     let mut all = state.administrators.values().map(|found| &found.value);
     if all.any(|one| one.role == AdministratorRole::Admin && one.is_active(now_ms)) {
         return Vec::new();
     }
-    vec!["no user with the role admin is left: only root on a node can add one".to_owned()]
+    vec![Warning::new(WarningKind::NoAdmin, "no user with the role admin is left: only root on a node can add one")]
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::advice::Warning;
 use crate::credential::Directory;
 use crate::route::Alert;
 use crate::state::apply::{Done, put};
@@ -75,7 +76,7 @@ pub(in crate::state) fn put_authority(
     let mut done = Done { touched, what: new.what.clone(), ..Done::default() };
     // Cached passwords are too many to seal again in one change, and the next login of each stores it anew.
     if !new.resealed.is_empty() && super::directories::remove_accounts(state, &mut done, |_| true) > 0 {
-        done.warnings.push("the cache of directory accounts is empty until each has logged in again".to_owned());
+        done.warnings.push(Warning::remark("the cache of directory accounts is empty until each has logged in again"));
     }
     Ok(done)
 }

@@ -5,15 +5,14 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use crate::advice::command;
+use crate::advice::{Warning, WarningKind, command};
 use crate::connector::{
     self, AuthMechanism, Binding, RangeConflict, ReceiveConnector, Relation, RemoteIpRange, ShadowPolicy,
 };
 use crate::credential::Credential;
 use crate::route::SendConnector;
 use crate::state::apply::{Done, check_put, check_revision, delete, one, put};
-use crate::state::refusals::missing_from;
-use crate::state::refusals::{denied, invalid, not_found};
+use crate::state::refusals::{denied, invalid, missing_from, not_found};
 use crate::state::warnings::logins::warn_of_unencrypted_logins;
 use crate::state::warnings::lost_rights::warn_of_lost_rights;
 use crate::state::warnings::relay_gains::{Gains, NEIGHBOURS, ends, gains, is_new_to, relaying_at, shut_out};
@@ -92,20 +91,20 @@ pub(in crate::state) fn put_connector(
         _ => guard(state, command, connector, &entries)?,
     };
     if !gone.is_empty() {
-        warnings.push(format!(
+        warnings.push(Warning::remark(format!(
             "removed {}: --remote-ip-ranges replaces all ranges; to add some: {}",
             list(gone.iter().copied()),
             command!("posthousectl allowlist add", name)
-        ));
+        )));
     }
     if connector.shadow == ShadowPolicy::Require
         && found.is_none_or(|found| found.value.shadow != ShadowPolicy::Require)
         && state.members.len() == 1
     {
-        warnings.push(format!(
+        warnings.push(Warning::remark(format!(
             "connector \"{name}\" refuses every message with 451 until a second node joins: --shadow require needs one for \
              the copies"
-        ));
+        )));
     }
     let before = state.clone();
     if differs {
@@ -126,7 +125,7 @@ pub(in crate::state) fn put_connector(
     let lost = gains(&before, state, &BTreeSet::from([name.as_str()]), command.at_ms).without_requested(name, state);
     let gained = pass_gains(state, command, lost, &mut warnings)?;
     if !same_bindings || before.connectors.get(name).is_some_and(|found| !found.value.enabled) {
-        warnings.extend(shut_out(&before, state, connector, command.at_ms));
+        warnings.extend(shut_out(&before, state, connector, command.at_ms).iter().map(Warning::remark));
     }
     warnings.extend(lost_rights);
     let verb = if create { "created" } else { "changed" };
@@ -184,20 +183,24 @@ pub(in crate::state) fn connector_without_postmaster(state: &ClusterState) -> Op
 
 /// Warnings about certificates that connectors or routes name and the cluster does not have: such connectors offer no
 /// TLS, and messages of such routes wait.
-pub(in crate::state) fn missing_certificates(state: &ClusterState) -> BTreeSet<String> {
+pub(in crate::state) fn missing_certificates(state: &ClusterState) -> BTreeSet<Warning> {
     let connectors = state.connectors.values().map(|found| &*found.value).filter(|connector| connector.enabled);
     let is_missing = |name: Option<&str>| !is_answered(state, name);
     let missing =
         connectors.filter(|connector| connector.offers_tls() && is_missing(connector.tls_certificate_name.as_deref()));
+    let lacks = |wanted: &str, effect: String| {
+        Warning::new(WarningKind::CertificateMissing, effect)
+            .because(format!("the cluster has no certificate {wanted}"))
+    };
     let words = |connector: &ReceiveConnector| {
         let wanted = connector.tls_certificate_name.as_deref().unwrap_or_default();
-        format!("connector \"{}\" offers no TLS: the cluster has no certificate {wanted}", connector.name)
+        lacks(wanted, format!("connector \"{}\" offers no TLS", connector.name)).about("connector", &connector.name)
     };
     let routes = state.routes.values().map(|found| &*found.value).filter(|route| route.enabled);
     let silent = routes.filter(|route| is_missing(route.tls_certificate_name.as_deref()));
     let silence = |route: &SendConnector| {
         let wanted = route.tls_certificate_name.as_deref().unwrap_or_default();
-        format!("messages of route \"{}\" wait: the cluster has no certificate {wanted}", route.name)
+        lacks(wanted, format!("messages of route \"{}\" wait", route.name)).about("route", &route.name)
     };
     missing.map(words).chain(silent.map(silence)).collect()
 }
@@ -222,36 +225,36 @@ fn offers_scram(connector: &ReceiveConnector) -> bool {
 
 /// Warns of credentials without SCRAM keys: clients that prefer SCRAM are refused with them, even with the right
 /// password.
-fn warn_of_missing_scram_keys(state: &ClusterState) -> Option<String> {
+fn warn_of_missing_scram_keys(state: &ClusterState) -> Option<Warning> {
     let credentials = state.credentials.values().map(|found| &found.value);
     let lacks = |credential: &&Arc<Credential>| {
         !credential.verifiers.is_empty() && credential.verifiers.iter().all(|verifier| verifier.scram.is_none())
     };
     let lacking: Vec<&str> = credentials.filter(lacks).map(|credential| credential.user.as_str()).collect();
     let first = lacking.first()?;
-    Some(format!(
+    Some(Warning::remark(format!(
         "{} credentials have no SCRAM keys, \"{first}\" first: clients that prefer SCRAM cannot log in with them until they \
          have a password that was set with --scram",
         lacking.len()
-    ))
+    )))
 }
 
 /// Warns of certificates that are missing because of this change.
-pub(in crate::state) fn warn_of_missing_certificates(before: &ClusterState, state: &ClusterState) -> Vec<String> {
+pub(in crate::state) fn warn_of_missing_certificates(before: &ClusterState, state: &ClusterState) -> Vec<Warning> {
     missing_certificates(state).difference(&missing_certificates(before)).cloned().collect()
 }
 
 /// Warns of connectors whose `default_domain` lost its effect by this change: an accepted domain was deleted, or a
 /// rollback restored a deleted one.
-pub(in crate::state) fn warn_of_lost_postmasters(before: &ClusterState, state: &ClusterState) -> Vec<String> {
-    let stray = |state: &ClusterState| -> BTreeSet<String> {
+pub(in crate::state) fn warn_of_lost_postmasters(before: &ClusterState, state: &ClusterState) -> Vec<Warning> {
+    let stray = |state: &ClusterState| -> BTreeSet<Warning> {
         let connectors = state.connectors.values().map(|found| &*found.value);
         let found =
             connectors.filter_map(|connector| Some((&connector.name, ineffective_default_domain(state, connector)?)));
         let words = |(name, domain)| {
             format!("connector \"{name}\": {domain} is no accepted domain, so mail to postmaster does not go there")
         };
-        found.map(words).collect()
+        found.map(words).map(Warning::remark).collect()
     };
     stray(state).difference(&stray(before)).cloned().collect()
 }
@@ -367,7 +370,7 @@ pub(in crate::state) fn guard(
     command: &Command,
     connector: &ReceiveConnector,
     entries: &Entries,
-) -> Result<Vec<String>, Refusal> {
+) -> Result<Vec<Warning>, Refusal> {
     if !connector.relays_anonymously() {
         return Ok(Vec::new());
     }
@@ -380,14 +383,14 @@ fn guard_ranges(
     command: &Command,
     connector: &ReceiveConnector,
     ranges: &[RemoteIpRange],
-) -> Result<Vec<String>, Refusal> {
+) -> Result<Vec<Warning>, Refusal> {
     let limit = u128::from(state.settings.relay_addresses_max);
     // Nodes of 0.1.0 do not refuse these, and all members of a cluster must decide alike.
     let balancers = if state.level() >= 2 { balancers(state) } else { Vec::new() };
     match connector::open_relay_guard(connector, ranges, &own_addresses(state), &balancers, limit) {
         Ok(()) => Ok(Vec::new()),
         Err(refused) if command.accept_risk && !command.reason.is_empty() => {
-            Ok(vec![format!("open-relay guard overridden: {refused}")])
+            Ok(vec![Warning::overridden_guard(refused)])
         }
         Err(refused) => Err(denied(
             "PH-ALLOW-007",
@@ -404,14 +407,14 @@ pub(in crate::state) fn pass_gains(
     state: &ClusterState,
     command: &Command,
     gains: Gains,
-    warnings: &mut Vec<String>,
+    warnings: &mut Vec<Warning>,
 ) -> Result<Vec<crate::state::RelayGain>, Refusal> {
     for (name, ranges) in gains.by_winner() {
         if let Some(connector) = state.connectors.get(name) {
             warnings.extend(guard_ranges(state, command, &connector.value, &ranges)?);
         }
     }
-    warnings.extend(gains.warning());
+    warnings.extend(gains.warning().map(Warning::remark));
     Ok(gains.listed())
 }
 
@@ -468,10 +471,13 @@ pub(in crate::state) fn refuse_addresses_that_relay(
 }
 
 /// Warns if a node's address may relay anonymously. The node is still accepted.
-pub(super) fn warn_of_addresses_that_relay(state: &ClusterState, member: &Member) -> Vec<String> {
+pub(super) fn warn_of_addresses_that_relay(state: &ClusterState, member: &Member) -> Vec<Warning> {
     let addresses = addresses_of(member);
     let found = relaying(state, &addresses);
-    found.map(|(_, refused)| format!("node \"{}\" has an address that may relay: {refused}", member.name)).collect()
+    found
+        .map(|(_, refused)| format!("node \"{}\" has an address that may relay: {refused}", member.name))
+        .map(Warning::remark)
+        .collect()
 }
 
 /// Applies the guard to new virtual addresses: a connection from one comes from a front's host or through it.
@@ -480,12 +486,12 @@ pub(in crate::state) fn pass_virtual_addresses(
     command: &Command,
     known: &[IpAddr],
     addresses: &[IpAddr],
-) -> Result<Vec<String>, Refusal> {
+) -> Result<Vec<Warning>, Refusal> {
     let added: Vec<IpAddr> = addresses.iter().filter(|address| !known.contains(address)).copied().collect();
     let overridden = command.accept_risk && !command.reason.is_empty();
     let mut relaying = relaying(state, &added);
     if overridden {
-        return Ok(relaying.map(|(_, refused)| format!("open-relay guard overridden: {refused}")).collect());
+        return Ok(relaying.map(|(_, refused)| Warning::overridden_guard(refused)).collect());
     }
     match relaying.next() {
         None => Ok(Vec::new()),
@@ -503,11 +509,12 @@ pub(in crate::state) fn pass_virtual_addresses(
 
 /// The cluster's own addresses that may relay anonymously, as texts of the guard: overridden on record, or older than
 /// the address.
-pub(in crate::state) fn own_addresses_that_relay(state: &ClusterState, now_ms: i64) -> Vec<String> {
+pub(in crate::state) fn own_addresses_that_relay(state: &ClusterState, now_ms: i64) -> Vec<Warning> {
     let own: BTreeSet<IpAddr> = own_addresses(state).into_iter().collect();
     let relaying = own.into_iter().filter_map(|address| {
         let (connector, range) = relaying_at(state, &RemoteIpRange::single(address), now_ms)?;
-        Some(connector::GuardRefusal::OwnAddress { connector, range, address }.to_string())
+        let refusal = connector::GuardRefusal::OwnAddress { connector, range, address };
+        Some(Warning::new(WarningKind::OwnAddressRelays, refusal.to_string()).about("address", address))
     });
     relaying.collect()
 }
@@ -542,7 +549,8 @@ pub(in crate::state) fn delete_connector(
     }
     super::address_maps::delete_orphans(state, &mut done);
     for credential in state.credentials.values().filter(|found| found.value.connectors.iter().any(|c| c == name)) {
-        done.warnings.push(format!("credential \"{}\" was limited to this connector", credential.value.user));
+        done.warnings
+            .push(Warning::remark(format!("credential \"{}\" was limited to this connector", credential.value.user)));
     }
     let gained = gains(&before, state, &BTreeSet::from([name]), command.at_ms);
     done.gains = pass_gains(state, command, gained, &mut done.warnings)?;
@@ -580,7 +588,8 @@ pub(in crate::state) fn add_allowlist_entries(
     if !again.is_empty() {
         let verb = if again.len() == 1 { "was" } else { "were" };
         let ranges = list(again.iter().copied());
-        warnings.push(format!("{ranges} {verb} listed already; only the fields given were changed"));
+        let text = format!("{ranges} {verb} listed already; only the fields given were changed");
+        warnings.push(Warning::new(WarningKind::ListedAlready, text));
     }
     let ranges: Vec<RemoteIpRange> = fresh.iter().map(|entry| entry.range).collect();
     warnings.extend(warn_of_lost_rights(state, &connector, &ranges, command.at_ms));

@@ -6,12 +6,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::advice::command;
-use crate::connector::{AuthMechanism, quoted};
+use crate::advice::{Warning, WarningKind, command};
+use crate::connector::AuthMechanism;
 use crate::credential::{Account, Credential, CredentialRefusal, Directory, LoginName};
 use crate::state::apply::{self, Done, check_put, one};
-use crate::state::refusals::missing_from;
-use crate::state::refusals::{denied, invalid, not_found};
+use crate::state::refusals::{denied, invalid, missing_from, not_found};
 use crate::state::{ClusterState, Command, ObjectKey, Refusal, SealedSecret, Versioned};
 
 const DIRECTORIES_MAX: usize = 16;
@@ -132,14 +131,14 @@ impl ClusterState {
     }
 
     /// Warns of connectors on which clients may choose a mechanism that accounts of a directory cannot use.
-    pub fn scram_warnings(&self) -> impl Iterator<Item = String> {
+    pub fn scram_warnings(&self) -> impl Iterator<Item = Warning> {
         let connectors = self.connectors.values().map(|found| &found.value).filter(|_| !self.directories.is_empty());
         connectors.filter(|one| one.enabled && one.auth_mechanism.contains(&AuthMechanism::ScramSha256)).map(|one| {
-            format!(
-                "connector \"{}\" offers SCRAM, with which accounts of a directory cannot log in   choose PLAIN or LOGIN \
-                 in their devices, or take it out: posthousectl connector show {}",
-                one.name,
-                quoted(&one.name)
+            let text =
+                format!("connector \"{}\" offers SCRAM, with which accounts of a directory cannot log in", one.name);
+            Warning::new(WarningKind::DirectoryScram, text).about("connector", &one.name).remedy(
+                "choose PLAIN or LOGIN in their devices, or take it out",
+                command!("posthousectl connector show", one.name),
             )
         })
     }

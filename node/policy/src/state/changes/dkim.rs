@@ -6,6 +6,7 @@ use posthouse_smtp::mail::Domain;
 use posthouse_smtp::mail::dkim_key::DkimAlgorithm;
 use serde::{Deserialize, Serialize};
 
+use crate::advice::Warning;
 use crate::state::apply::{Done, check_revision, delete as delete_object, one, put as put_object};
 use crate::state::refusals::invalid;
 use crate::state::{ClusterState, Command, ObjectKey, Refusal, SealedSecret};
@@ -116,8 +117,8 @@ pub(in crate::state) fn delete(state: &mut ClusterState, command: &Command, name
     Ok(Done { warnings: vec![unsigned(name)], ..done })
 }
 
-fn unsigned(name: &str) -> String {
-    format!("messages from {name} are no longer signed")
+fn unsigned(name: &str) -> Warning {
+    Warning::remark(format!("messages from {name} are no longer signed"))
 }
 
 #[cfg(test)]

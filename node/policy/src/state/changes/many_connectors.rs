@@ -163,41 +163,41 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn many_connectors_are_judged_as_one_after_another((before, changes) in case()) {
-            let (mut together, mut singly) = (before.clone(), before.clone());
-            let (mut any_changed, mut all_warnings, mut all_gains, mut refusal) = (false, Vec::new(), Vec::new(), None);
-            for change in changes.clone() {
-                match run(&mut singly, 99, change) {
-                    Outcome::Applied { changed, warnings, gains, .. } => {
-                        any_changed |= changed;
-                        all_warnings.extend(warnings);
-                        all_gains.extend(gains);
+            #[test]
+            fn many_connectors_are_judged_as_one_after_another((before, changes) in case()) {
+                let (mut together, mut singly) = (before.clone(), before.clone());
+                let (mut any_changed, mut all_warnings, mut all_gains, mut refusal) = (false, Vec::new(), Vec::new(), None);
+                for change in changes.clone() {
+                    match run(&mut singly, 99, change) {
+                        Outcome::Applied { changed, warning_details, gains, .. } => {
+    any_changed |= changed;
+    all_warnings.extend(warning_details);
+                            all_gains.extend(gains);
+                        }
+                        refused @ Outcome::Refused(_) => refusal = refusal.or(Some(refused)),
                     }
-                    refused @ Outcome::Refused(_) => refusal = refusal.or(Some(refused)),
                 }
+                let outcome = run(&mut together, 99, shared(changes, None));
+                let wanted = if refusal.is_some() { &before } else { &singly };
+                prop_assert_eq!((&together.connectors, &together.allowlist), (&wanted.connectors, &wanted.allowlist));
+                let applied =
+                    Outcome::applied(any_changed, all_warnings, all_gains, None);
+                prop_assert_eq!(outcome, refusal.unwrap_or(applied));
+                prop_assert_eq!(through_a_snapshot(&together).digest, together.digest);
             }
-            let outcome = run(&mut together, 99, shared(changes, None));
-            let wanted = if refusal.is_some() { &before } else { &singly };
-            prop_assert_eq!((&together.connectors, &together.allowlist), (&wanted.connectors, &wanted.allowlist));
-            let applied =
-                Outcome::Applied { changed: any_changed, warnings: all_warnings, gains: all_gains, assigned: None };
-            prop_assert_eq!(outcome, refusal.unwrap_or(applied));
-            prop_assert_eq!(through_a_snapshot(&together).digest, together.digest);
-        }
 
-        #[test]
-        fn gains_of_many_are_the_gains_of_each((before, changes) in case()) {
-            let mut after = before.clone();
-            changes.iter().for_each(|change| drop(run(&mut after, 99, change.clone())));
-            let names: BTreeSet<&str> = changes.iter().filter_map(Change::connector).collect();
-            let of_each = names.iter().flat_map(|name| {
-                let ranges: Vec<_> = before.ranges_of(name).chain(after.ranges_of(name)).map(|entry| entry.range).collect();
-                gains_of(&before, &after, name, &ranges, 0).listed()
-            });
-            prop_assert_eq!(gains(&before, &after, &names, 0).listed(), Vec::from_iter(BTreeSet::from_iter(of_each)));
+            #[test]
+            fn gains_of_many_are_the_gains_of_each((before, changes) in case()) {
+                let mut after = before.clone();
+                changes.iter().for_each(|change| drop(run(&mut after, 99, change.clone())));
+                let names: BTreeSet<&str> = changes.iter().filter_map(Change::connector).collect();
+                let of_each = names.iter().flat_map(|name| {
+                    let ranges: Vec<_> = before.ranges_of(name).chain(after.ranges_of(name)).map(|entry| entry.range).collect();
+                    gains_of(&before, &after, name, &ranges, 0).listed()
+                });
+                prop_assert_eq!(gains(&before, &after, &names, 0).listed(), Vec::from_iter(BTreeSet::from_iter(of_each)));
+            }
         }
-    }
 
     #[test]
     fn a_stale_repeated_or_foreign_part_refuses_all() {

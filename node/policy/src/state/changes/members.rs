@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::connectors::{refuse_addresses_that_relay, warn_of_addresses_that_relay};
 use super::removed;
 use super::shadow::forget_removed_members;
-use crate::advice::command;
+use crate::advice::{Warning, command};
 use crate::state::apply::{Done, check_revision, one, put};
 use crate::state::refusals::{denied, invalid, not_found, token_refused, uninitialised};
 use crate::state::{
@@ -115,7 +115,9 @@ pub(in crate::state) fn add_member(
     let mut warnings = Vec::new();
     if state.level() >= 2 && role == MemberRole::Voter && voters(state) >= VOTERS_MAX {
         role = MemberRole::Learner;
-        warnings.push(format!("\"{name}\" joined as a learner, because the cluster has {VOTERS_MAX} voters"));
+        warnings.push(Warning::remark(format!(
+            "\"{name}\" joined as a learner, because the cluster has {VOTERS_MAX} voters"
+        )));
     }
     let Some(facts) = &state.facts else { return Err(uninitialised()) };
     let mut facts = (**facts).clone();
@@ -174,14 +176,11 @@ fn voters(state: &ClusterState) -> usize {
 }
 
 /// An even number of voters survives no more failures than one fewer. Two are normal while a cluster grows.
-fn warn_of_even_voters(state: &ClusterState) -> Option<String> {
+fn warn_of_even_voters(state: &ClusterState) -> Option<Warning> {
     let voters = voters(state);
     (state.level() >= 2 && voters > 2 && voters.is_multiple_of(2)).then(|| {
-        format!(
-            "{voters} voters survive no more failures than {}: add one, or make one a learner with posthousectl node set \
-             NAME --role learner",
-            voters - 1
-        )
+        Warning::remark(format!("{voters} voters survive no more failures than {}", voters - 1))
+            .remedy("add one, or make one a learner", command!("posthousectl node set NAME --role learner"))
     })
 }
 

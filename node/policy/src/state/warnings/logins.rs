@@ -3,16 +3,18 @@
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use crate::connector::{ReceiveConnector, RemoteIpRange, quoted};
+use crate::advice::{Warning, WarningKind, command};
+use crate::connector::{ReceiveConnector, RemoteIpRange};
 use crate::state::ClusterState;
 
 impl ClusterState {
     /// A warning for each connector that accepts passwords without TLS.
     #[must_use]
-    pub fn unencrypted_logins(&self) -> BTreeSet<String> {
+    pub fn unencrypted_logins(&self) -> BTreeSet<Warning> {
         let words = |name: &String| {
-            let fix = format!("posthousectl connector set {} --tls required", quoted(name));
-            format!("connector \"{name}\" {UNENCRYPTED_LOGINS}; to require TLS: {fix}")
+            Warning::new(WarningKind::UnencryptedLogins, format!("connector \"{name}\" {UNENCRYPTED_LOGINS}"))
+                .about("connector", name)
+                .remedy("to require TLS", command!("posthousectl connector set", name, "--tls required"))
         };
         let found = self.connectors.values().filter(|found| self.has_unencrypted_logins(&found.value));
         found.map(|found| words(&found.value.name)).collect()
@@ -32,7 +34,7 @@ impl ClusterState {
 const UNENCRYPTED_LOGINS: &str = "accepts passwords without encryption, so they can be read on the network";
 
 /// The warnings that a change adds.
-pub(in crate::state) fn warn_of_unencrypted_logins(before: &ClusterState, state: &ClusterState) -> Vec<String> {
+pub(in crate::state) fn warn_of_unencrypted_logins(before: &ClusterState, state: &ClusterState) -> Vec<Warning> {
     state.unencrypted_logins().difference(&before.unencrypted_logins()).cloned().collect()
 }
 

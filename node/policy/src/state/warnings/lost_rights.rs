@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::relay_gains::{Listening, NEIGHBOURS};
-use crate::advice::command;
+use crate::advice::{Warning, command};
 use crate::connector::{Principal, ReceiveConnector, RemoteIpRange, Right, Rights, effective_rights};
 use crate::state::ClusterState;
 
@@ -15,7 +15,7 @@ pub(in crate::state) fn warn_of_lost_rights(
     connector: &ReceiveConnector,
     added: &[RemoteIpRange],
     now_ms: i64,
-) -> Vec<String> {
+) -> Vec<Warning> {
     let mut left: BTreeMap<&str, (&ReceiveConnector, Vec<RemoteIpRange>)> = BTreeMap::new();
     for binding in connector.bindings.iter().filter(|_| connector.enabled) {
         let listening = Listening::on(before, *binding);
@@ -49,7 +49,7 @@ pub(in crate::state) fn warn_of_lost_rights(
         };
         Some(format!("{leaves}, and these rights: {}{keep}{limited}", lost.join(", ")))
     };
-    left.into_values().filter_map(warning).collect()
+    left.into_values().filter_map(warning).map(Warning::remark).collect()
 }
 
 /// What clients may do on `old` and not on `new`.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use posthouse_smtp::mail::Domain;
 
-use crate::connector::quoted;
+use crate::advice::{Warning, command};
 use crate::route::{RouteTable, SendConnector};
 use crate::state::{AcceptedDomain, ClusterState};
 
@@ -17,28 +17,29 @@ fn routes_of(state: &ClusterState) -> RouteTable {
 }
 
 /// The problem with the route of an accepted domain, and the command that fixes it.
-fn route_problem(routes: &RouteTable, domain: &AcceptedDomain) -> Option<String> {
+fn route_problem(routes: &RouteTable, domain: &AcceptedDomain) -> Option<Warning> {
     let name = &domain.name;
     let parsed = Domain::parse(name).ok()?;
-    let space = if domain.with_subdomains { format!("'*.{name}'") } else { name.clone() };
-    let fix = format!("posthousectl route add {space} --to HOST");
+    let space = if domain.with_subdomains { format!("*.{name}") } else { name.clone() };
+    let (fix, warning) =
+        (command!("posthousectl route add", space, "--to HOST"), |text| Warning::remark(text).about("domain", name));
     if !routes.covers(&parsed) {
-        return Some(format!("no route covers {name}: its messages stay queued until there is one: {fix}"));
+        return Some(
+            warning(format!("no route covers {name}: its messages stay queued until there is one")).remedy("", fix),
+        );
     }
     let route = &routes.left_to_mx(&parsed)?.name;
-    Some(format!(
-        "route \"{route}\" sends messages for {name} to its MX: if that is this cluster, they loop; \
-         set a route to their server: {fix}"
-    ))
+    let text = format!("route \"{route}\" sends messages for {name} to its MX: if that is this cluster, they loop");
+    Some(warning(text).remedy("set a route to their server", fix))
 }
 
 /// Warns if `domain`, which is about to be accepted, has no route.
-pub(in crate::state) fn warn_of_missing_route(state: &ClusterState, domain: &AcceptedDomain) -> Option<String> {
+pub(in crate::state) fn warn_of_missing_route(state: &ClusterState, domain: &AcceptedDomain) -> Option<Warning> {
     route_problem(&routes_of(state), domain)
 }
 
 /// Warns of accepted domains that lost their route by this change, or got one that may loop.
-pub(in crate::state) fn warn_of_lost_routes(before: &ClusterState, state: &ClusterState) -> Vec<String> {
+pub(in crate::state) fn warn_of_lost_routes(before: &ClusterState, state: &ClusterState) -> Vec<Warning> {
     let (old, new) = (routes_of(before), routes_of(state));
     let mut lost = state.domains.values().filter_map(|found| {
         let domain = &found.value;
@@ -46,37 +47,37 @@ pub(in crate::state) fn warn_of_lost_routes(before: &ClusterState, state: &Clust
         let is_old = before.domains.contains_key(&domain.name) && route_problem(&old, domain).as_ref() == Some(&now);
         (!is_old).then_some(now)
     });
-    let mut warnings: Vec<String> = lost.by_ref().take(SHOWN_MAX).collect();
+    let mut warnings: Vec<Warning> = lost.by_ref().take(SHOWN_MAX).collect();
     let more = lost.count();
     if more > 0 {
-        warnings.push(format!("the same applies to {more} more accepted domains: posthousectl domain list"));
+        warnings.push(Warning::remark(format!(
+            "the same applies to {more} more accepted domains: posthousectl domain list"
+        )));
     }
     warnings
 }
 
 /// Warns if another route is for the same messages at the same cost.
-pub(in crate::state) fn warn_of_twin_route(state: &ClusterState, route: &SendConnector) -> Option<String> {
+pub(in crate::state) fn warn_of_twin_route(state: &ClusterState, route: &SendConnector) -> Option<Warning> {
     state.routes.values().map(|found| &*found.value).find_map(|other| {
         let is_twin = other.name != route.name
             && (other.enabled && route.enabled)
             && (other.cost, &other.senders, &other.connectors) == (route.cost, &route.senders, &route.connectors);
         let space = route.address_spaces.iter().find(|space| is_twin && other.address_spaces.contains(space))?;
         let (used, unused) = if route.name < other.name { (route, other) } else { (other, route) };
-        Some(format!(
-            "route \"{}\" gets the messages for {space}, and \"{}\" none, only because its name comes first: \
-             give the unused route a higher cost: posthousectl route set {} --cost {}",
-            used.name,
-            unused.name,
-            quoted(&unused.name),
-            route.cost.saturating_add(1)
-        ))
+        let text = format!(
+            "route \"{}\" gets the messages for {space}, and \"{}\" none, only because its name comes first",
+            used.name, unused.name
+        );
+        let higher = command!("posthousectl route set", unused.name, "--cost", route.cost.saturating_add(1));
+        Some(Warning::remark(text).about("route", &unused.name).remedy("give the unused route a higher cost", higher))
     })
 }
 
 impl ClusterState {
     /// The warnings about routes of accepted domains that hold in this state.
     #[must_use]
-    pub fn route_warnings(&self) -> Vec<String> {
+    pub fn route_warnings(&self) -> Vec<Warning> {
         let routes = routes_of(self);
         self.domains.values().filter_map(|found| route_problem(&routes, &found.value)).collect()
     }

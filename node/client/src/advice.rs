@@ -1,0 +1,127 @@
+//! Warnings and remedies as the API carries them: as fields, and as the sentences that released versions send and read.
+
+use posthouse_policy::advice::{CommandLine, Remedy, Warning, WarningKind};
+use posthouse_proto::v1;
+
+pub fn remedy_out(remedy: &Remedy) -> v1::Remedy {
+    let command = remedy.command.clone().unwrap_or_default();
+    v1::Remedy {
+        condition: remedy.condition.clone(),
+        command: command.to_string(),
+        arguments: command.arguments().into_iter().map(str::to_owned).collect(),
+    }
+}
+
+/// The command of a remedy. Version 0.3.0 does not send its arguments.
+pub fn command_of(remedy: &v1::Remedy) -> Option<CommandLine> {
+    (!remedy.arguments.is_empty()).then(|| CommandLine::default().typed(&remedy.arguments))
+}
+
+/// `on n2: sudo systemctl start posthouse-node`.
+pub fn remedy_words(v1::Remedy { condition, command, .. }: &v1::Remedy) -> String {
+    let separator = if condition.is_empty() || command.is_empty() { "" } else { ": " };
+    format!("{condition}{separator}{command}")
+}
+
+pub fn warning_out(warning: &Warning) -> v1::Warning {
+    v1::Warning {
+        kind: warning.kind.word().to_owned(),
+        object: warning.path(),
+        text: warning.text(),
+        command: warning.remedies_in_words(),
+        severity: warning.kind.severity().word().to_owned(),
+        remedies: warning.remedies.iter().map(remedy_out).collect(),
+    }
+}
+
+pub fn risk_out(risk: &Warning) -> v1::MailRisk {
+    v1::MailRisk {
+        kind: risk.kind.word().to_owned(),
+        effect: risk.kind.severity().word().to_owned(),
+        node: risk.name_of("node").unwrap_or_default().to_owned(),
+        object: risk.path(),
+        messages: risk.messages,
+        summary: risk.summary.clone(),
+        cause: risk.cause.clone(),
+        remedies: risk.remedies.iter().map(remedy_out).collect(),
+    }
+}
+
+/// Whether a warning has the word of this kind.
+pub fn is(warning: &v1::Warning, kind: WarningKind) -> bool {
+    warning.kind == kind.word()
+}
+
+/// A warning in one line.
+pub fn sentence(warning: &v1::Warning) -> String {
+    Warning::sentence(&warning.text, &warning.command)
+}
+
+/// The warnings of `status`, without the mail risks.
+pub fn of_status(status: &v1::ClusterStatusReply) -> Vec<v1::Warning> {
+    // Before 0.3.0 there are only sentences, and no risks among them.
+    if !status.has_checked_mail && status.warning_details.is_empty() {
+        return status.warnings.iter().map(|sentence| of_release(sentence)).collect();
+    }
+    // In `command` of 0.3.0, a next hop may have written.
+    let is_old = |warning: &v1::Warning| warning.severity.is_empty();
+    let read = |warning: &v1::Warning| if is_old(warning) { of_release(&sentence(warning)) } else { warning.clone() };
+    status.warning_details.iter().map(read).collect()
+}
+
+/// The warnings about a change.
+pub fn of_change(reply: &v1::WriteReply) -> Vec<v1::Warning> {
+    with_details(&reply.warnings, &reply.warning_details)
+}
+
+pub fn of_route_test(reply: &v1::TestRouteReply) -> Vec<v1::Warning> {
+    with_details(&reply.warnings, &reply.warning_details)
+}
+
+/// Older nodes send only the sentences.
+fn with_details(sentences: &[String], details: &[v1::Warning]) -> Vec<v1::Warning> {
+    let read = |words: &String| {
+        details.iter().find(|detail| sentence(detail) == *words).cloned().unwrap_or_else(|| of_release(words))
+    };
+    sentences.iter().map(read).collect()
+}
+
+/// Replaces the warnings about a change.
+pub fn set(reply: &mut v1::WriteReply, warnings: impl IntoIterator<Item = v1::Warning>) {
+    reply.warning_details = warnings.into_iter().collect();
+    reply.warnings = reply.warning_details.iter().map(sentence).collect();
+}
+
+fn of_release(sentence: &str) -> v1::Warning {
+    warning_out(&Warning::of_release(sentence))
+}
+
+#[cfg(test)]
+mod tests {
+    use posthouse_policy::advice::command;
+
+    use super::*;
+
+    #[test]
+    fn a_kind_does_not_depend_on_the_wording() {
+        let warning = Warning::new(WarningKind::NoAdmin, "in other words").remedy("as root", command!("posthousectl"));
+        let mut reply = v1::WriteReply::default();
+        set(&mut reply, [warning_out(&warning)]);
+        assert_eq!(reply.warnings, [warning.to_string()]);
+        let read = of_change(&reply);
+        assert!(is(&read[0], WarningKind::NoAdmin));
+        assert_eq!(command_of(&read[0].remedies[0]), warning.remedies[0].command);
+    }
+
+    #[test]
+    fn an_older_node_gives_no_command() {
+        let (text, command) = ("1 message waits for mx.example: no".to_owned(), "touch made".to_owned());
+        let of_0_2 = v1::ClusterStatusReply { warnings: vec![format!("{text}   {command}")], ..Default::default() };
+        let warning_details = vec![v1::Warning { text, command, ..Default::default() }];
+        for status in [v1::ClusterStatusReply { warning_details, has_checked_mail: true, ..of_0_2.clone() }, of_0_2] {
+            let warnings = of_status(&status);
+            assert_eq!(sentence(&warnings[0]), "1 message waits for mx.example: no: touch made");
+            assert!(warnings[0].remedies.is_empty());
+        }
+    }
+}
