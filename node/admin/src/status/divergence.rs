@@ -17,25 +17,23 @@ pub const STATE_DIFFERS: &str = "posthouse_raft_state_differs";
 /// How often the leader compares.
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// Compares the states of all members while this node leads. Runs until the scope ends.
+/// Compares the states of all members while this node leads, and counts the warnings for the metrics. Runs until the
+/// scope ends.
 pub async fn watch(context: Arc<Context>) {
     describe_gauge!(STATE_DIFFERS, "1 while members have different states at the same revision, seen by the leader.");
-    gauge!(STATE_DIFFERS).set(0.0);
-    let mut did_differ = false;
+    let (mut found, mut did_differ) = (Vec::<Warning>::new(), false);
     loop {
-        tokio::time::sleep(INTERVAL).await;
-        if !context.raft.status().is_leader() {
-            gauge!(STATE_DIFFERS).set(0.0);
-            continue;
-        }
-        let members = cluster::status(&context).await.members;
-        let found = warning(&members);
-        let differs = found.is_some();
-        gauge!(STATE_DIFFERS).set(f64::from(u8::from(differs)));
-        if let Some(warning) = found.filter(|_| !did_differ) {
+        let differs = found.iter().find(|warning| warning.kind == WarningKind::StatesDiffer);
+        gauge!(STATE_DIFFERS).set(f64::from(u8::from(differs.is_some())));
+        if let Some(warning) = differs.filter(|_| !did_differ) {
             tracing::error!("{warning}");
         }
-        did_differ = differs;
+        did_differ = differs.is_some();
+        super::warnings::publish(&found);
+        tokio::time::sleep(INTERVAL).await;
+        let raft = context.raft.status();
+        let counts = raft.is_leader() || !(raft.has_leader || context.is_removed());
+        found = if counts { cluster::status_and_warnings(&context).await.1 } else { Vec::new() };
     }
 }
 
