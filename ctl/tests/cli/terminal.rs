@@ -1,7 +1,7 @@
 //! The output of commands in a terminal, which `script` (bsdutils) provides.
 
-use posthouse_client::advice::warning_out;
-use posthouse_policy::advice::{Warning, WarningKind};
+use posthouse_client::advice::{remedy_out, warning_out};
+use posthouse_policy::advice::{Remedy, Warning, WarningKind, command};
 use posthouse_proto::v1::{
     AllowlistEntry, ExplainCandidate, ExplainIpReply, Front, FrontReport, ListAllowlistEntriesReply, QueueSummaryReply,
     VirtualAddress,
@@ -188,16 +188,18 @@ fn explain_starts_with_the_verdict() {
         addresses: addresses.into(),
         result: result.into(),
     };
+    let fixes = [
+        Remedy::run("if 10.9.9.9 should relay", command!("posthousectl allowlist add scanners 10.9.9.9")),
+        Remedy::run("if partner.example is ours", command!("posthousectl domain add partner.example")),
+    ];
     let refused = ExplainIpReply {
         connector: "default".into(),
         range: "0.0.0.0/0".into(),
         verdict: "reject".into(),
         reply: "550 5.7.54 SMTP; Unable to relay recipient in non-accepted domain".into(),
         why: "partner.example is no accepted domain".into(),
-        fixes: vec![
-            "if 10.9.9.9 should relay: posthousectl allowlist add scanners 10.9.9.9".into(),
-            "if partner.example is ours: posthousectl domain add partner.example".into(),
-        ],
+        fixes: fixes.iter().map(ToString::to_string).collect(),
+        remedies: fixes.iter().map(remedy_out).collect(),
         candidates: vec![candidate("default", "0.0.0.0/0", "4294967296", "WINS most specific")],
         ..ExplainIpReply::default()
     };
@@ -206,7 +208,8 @@ fn explain_starts_with_the_verdict() {
         range: "10.20.31.0/26".into(),
         verdict: "accept".into(),
         reply: "250 2.1.5 Recipient OK".into(),
-        next_hop: "smarthost.corp.example:25 via route \"default\"".into(),
+        destination: "smarthost.corp.example:25".into(),
+        route: "default".into(),
         candidates: vec![
             candidate("scanners", "10.20.31.0/26", "64", "WINS most specific"),
             candidate("default", "0.0.0.0/0", "4294967296", "lost wider"),

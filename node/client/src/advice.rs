@@ -86,6 +86,19 @@ fn with_details(sentences: &[String], details: &[v1::Warning]) -> Vec<v1::Warnin
     sentences.iter().map(read).collect()
 }
 
+/// The sender with which an explained message goes on, and the rule behind it, if that is another sender.
+pub fn new_sender(reply: &v1::ExplainIpReply) -> Option<String> {
+    match (reply.new_sender.as_str(), reply.rewrite.as_str()) {
+        // Version 0.3.0 has it only in a sentence.
+        ("", _) => reply
+            .steps
+            .iter()
+            .find_map(|step| Some(step.detail.split_once("; the message goes on from ")?.1.to_owned())),
+        (sender, "") => Some(sender.to_owned()),
+        (sender, rewrite) => Some(format!("{sender}, by rewrite {rewrite}")),
+    }
+}
+
 /// Replaces the warnings about a change.
 pub fn set(reply: &mut v1::WriteReply, warnings: impl IntoIterator<Item = v1::Warning>) {
     reply.warning_details = warnings.into_iter().collect();

@@ -6,7 +6,9 @@ mod words;
 use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
+use posthouse_client::advice::{command_of, new_sender};
 use posthouse_client::parse;
+use posthouse_policy::connector::{CandidateResult, StepKind};
 use posthouse_proto::problem::{self, ProblemCode};
 use posthouse_proto::v1::{ExplainIpReply, ExplainIpRequest};
 use serde_json::json;
@@ -123,20 +125,18 @@ pub(super) fn describe(page: &mut Page, request: &ExplainIpRequest, reply: &Expl
         connector => format!("gets connector {connector} (range: {range})"),
     };
     page.line(&format!("{} on port {}{local} {decides}.", request.ip, request.port));
-    for step in reply.steps.iter().filter(|_| !is_wide) {
-        if let Some((_, sender)) = step.detail.split_once("; the message goes on from ") {
-            page.line(&format!("The sender becomes {sender}"));
-        } else if step.step.starts_with("alias ") {
-            page.line(&format!("{}, by {}", step.detail, step.step));
-        }
+    if let Some(sender) = new_sender(reply).filter(|_| !is_wide) {
+        page.line(&format!("The sender becomes {sender}"));
     }
-    if is_accepted && !reply.next_hop.is_empty() {
-        // The cluster writes `HOST:PORT via route "NAME"`.
-        let next_hop = match reply.next_hop.split_once(" via route ") {
-            Some((next_hop, route)) => format!("{next_hop} (route {})", route.trim_matches('"')),
-            None => reply.next_hop.clone(),
-        };
-        page.line(&format!("Next hop: {next_hop}"));
+    for step in
+        reply.steps.iter().filter(|step| !is_wide && matches!(StepKind::parse(&step.step), Some(StepKind::Alias(_))))
+    {
+        page.line(&format!("{}, by {}", step.detail, step.step));
+    }
+    if is_accepted && !reply.route.is_empty() {
+        page.line(&format!("Next hop: {} (route {})", reply.destination, reply.route));
+    } else if is_accepted && !reply.next_hop.is_empty() {
+        page.line(&format!("Next hop: {}", reply.next_hop));
     }
     if is_accepted && request.recipients.is_empty() {
         page.line("Relaying was not checked; add --to ADDRESS.");
@@ -145,10 +145,18 @@ pub(super) fn describe(page: &mut Page, request: &ExplainIpRequest, reply: &Expl
     }
     for (index, fix) in reply.fixes.iter().enumerate() {
         let label = if index == 0 { "Fix  " } else { "     " };
-        match fix.split_once(": posthousectl ") {
-            Some((purpose, command)) => page.line(&format!("{label}{purpose}:\n       posthousectl {command}")),
-            None => page.line(&format!("{label}{fix}")),
+        // Version 0.3.0 sends only the sentences.
+        let command = reply.remedies.get(index).and_then(|remedy| Some((&remedy.condition, command_of(remedy)?)));
+        match &command {
+            Some((purpose, command)) if !purpose.is_empty() => {
+                page.line(&format!("{label}{purpose}:\n       {command}"))
+            }
+            _ => page.line(&format!("{label}{fix}")),
         }
+        command.and_then(|(_, command)| command.gap()).iter().for_each(|gap| page.line(&format!("     {gap}")));
+    }
+    if reply.remedies.len() < reply.fixes.len() {
+        page.warning("this advice is from a node of an older version: check its values before you paste it");
     }
     for note in &reply.notes {
         page.warning(note);
@@ -170,9 +178,11 @@ fn candidates(reply: &ExplainIpReply) -> Rows {
     for found in &reply.candidates {
         let range = if is_any(&found.range) { "any" } else { &found.range };
         let addresses = if is_any(&found.range) { "-".to_owned() } else { addresses(&found.range, &found.addresses) };
-        let result = match found.result.trim_start_matches("lost ") {
-            won if won.starts_with("WINS") => Cell::toned(Tone::Good, "used: the narrowest range"),
-            lost => lost.into(),
+        let result = match CandidateResult::parse(&found.result) {
+            Some(CandidateResult::Wins) => Cell::toned(Tone::Good, "used: the narrowest range"),
+            Some(CandidateResult::Wider) => "wider".into(),
+            Some(CandidateResult::Shadowed) => "shadowed by specific binding".into(),
+            Some(CandidateResult::Disabled) | None => found.result.as_str().into(),
         };
         rows.push([found.connector.as_str().into(), range.into(), addresses.into(), result]);
     }

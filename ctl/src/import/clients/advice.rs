@@ -4,16 +4,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use posthouse_policy::connector::{SenderPattern, quoted};
+use posthouse_client::advice::command_of;
+use posthouse_policy::advice::{CommandLine, command};
+use posthouse_policy::connector::{SenderPattern, StepKind};
 use posthouse_proto::v1::{Connector, ExplainIpReply, ExplainIpRequest};
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::inventory::Scope;
 use crate::error::Failure;
 
-const PROGRAM: &str = "posthousectl ";
-const SENDER: &str = " --sender ";
-const SIZE: &str = " --max-message-size ";
+const SENDER: &str = "--sender";
+const SIZE: &str = "--max-message-size";
 /// The connector that is proposed if the cluster has no relay connector, or several.
 const NEW_CONNECTOR: &str = "old-clients";
 
@@ -21,18 +22,29 @@ const NEW_CONNECTOR: &str = "old-clients";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Advice {
     pub(super) text: String,
-    /// Empty if the step is not one of `posthousectl`.
-    pub(super) command: String,
+    /// `None` if the step is not one of `posthousectl`.
+    #[serde(serialize_with = "printed")]
+    pub(super) command: Option<CommandLine>,
 }
 
 impl Advice {
     pub(super) fn words(text: impl Into<String>) -> Self {
-        Self { text: text.into(), command: String::new() }
+        Self { text: text.into(), command: None }
     }
 
-    fn command(text: impl Into<String>, arguments: &str) -> Self {
-        Self { text: text.into(), command: format!("{PROGRAM}{arguments}") }
+    fn command(text: impl Into<String>, command: CommandLine) -> Self {
+        Self { text: text.into(), command: Some(command) }
     }
+
+    /// The arguments after the program's name.
+    fn arguments(&self) -> Vec<&str> {
+        self.command.iter().flat_map(|command| command.arguments().into_iter().skip(1)).collect()
+    }
+}
+
+#[allow(clippy::ref_option, reason = "serde passes a reference to the field")]
+fn printed<S: Serializer>(command: &Option<CommandLine>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_str(&command.clone().unwrap_or_default())
 }
 
 pub(super) struct Adviser {
@@ -79,10 +91,11 @@ impl Adviser {
         if let Some(advice) = self.offer_logins(refused) {
             return vec![advice];
         }
-        let fixes = refused.reply.fixes.iter().map(|fix| match fix.split_once(PROGRAM) {
-            Some((text, arguments)) => Advice::command(text.trim_end_matches([':', ' ']), arguments),
-            None => Advice::words(fix),
-        });
+        if refused.reply.remedies.is_empty() && !refused.reply.fixes.is_empty() {
+            return vec![Advice::words("this node is too old to advise; ask an upgraded node: --node NAME")];
+        }
+        let remedies = refused.reply.remedies.iter();
+        let fixes = remedies.map(|remedy| Advice { text: remedy.condition.clone(), command: command_of(remedy) });
         let (domains, others): (Vec<Advice>, Vec<Advice>) = fixes.partition(|fix| added_domain(fix).is_some());
         // `explain` names both ways, because it cannot know whose domain it is.
         if let Some(own) =
@@ -90,13 +103,9 @@ impl Adviser {
         {
             return vec![Advice { text: "accept mail for your domain".to_owned(), ..own }];
         }
-        let concrete = |fix: Advice| match fix.command.strip_prefix(PROGRAM).unwrap_or_default() {
-            add if add.starts_with("connector create ")
-                || add.starts_with("allowlist add ") && !add.contains(" --expires ") =>
-            {
-                self.let_relay(fix, refused, scope)
-            }
-            set if set.ends_with(" NAME") => {
+        let concrete = |fix: Advice| match fix.arguments()[..] {
+            ["connector", "create", ..] | ["allowlist", "add", _, _] => self.let_relay(fix, refused, scope),
+            [.., "--tls-certificate-name", "NAME"] => {
                 Advice::words(format!("give connector {} a certificate that the cluster has", refused.reply.connector))
             }
             _ => fix,
@@ -106,19 +115,22 @@ impl Adviser {
 
     /// For a login that the connector does not offer, `explain` only advises to change the device.
     fn offer_logins(&self, Refused { request, reply, .. }: &Refused<'_>) -> Option<Advice> {
-        reply.steps.last().filter(|step| step.step == "AUTH" && step.decision == "reject")?;
+        reply
+            .steps
+            .last()
+            .filter(|step| StepKind::parse(&step.step) == Some(StepKind::Auth) && step.decision == "reject")?;
         let connector = self.connectors.iter().find(|found| found.name == reply.connector)?;
         let mut mechanisms = connector.auth_mechanism.clone().unwrap_or_default().values;
-        let set = format!("connector set {}", quoted(&connector.name));
+        let set = command!("posthousectl connector set", connector.name);
         if !mechanisms.iter().any(|mechanism| mechanism == "basic_auth") {
             return Some(Advice::command(
                 "offer logins to all clients of that connector",
-                &format!("{set} --auth optional"),
+                set.words("--auth optional"),
             ));
         }
         mechanisms.remove(mechanisms.iter().position(|name| name == "basic_auth_require_tls" && !request.tls)?);
         let text = "switch TLS on in the device, or let all clients of that connector send passwords in clear text";
-        Some(Advice::command(text, &format!("{set} --auth-mechanism {}", mechanisms.join(","))))
+        Some(Advice::command(text, set.option("--auth-mechanism", [mechanisms.join(",")])))
     }
 
     fn let_relay(&mut self, fix: Advice, refused: &Refused<'_>, scope: &Scope) -> Advice {
@@ -141,19 +153,25 @@ impl Adviser {
         }
         let port = if request.port == 25 { "" } else { ", set the device to port 25, and" };
         let text = format!("if {address} should relay{port}");
-        if !self.is_chosen && fix.command.contains(" allowlist add ") && !fix.command.contains(" add CONNECTOR ") {
+        if !self.is_chosen && matches!(fix.arguments()[..], ["allowlist", "add", name, _] if name != "CONNECTOR") {
             return Advice { text, ..fix };
         }
-        let (name, exists) = (quoted(&self.relay), self.connectors.iter().any(|found| found.name == self.relay));
+        let (name, exists) = (&self.relay, self.connectors.iter().any(|found| found.name == self.relay));
         if exists || self.first_address.get_or_insert(*address) != address {
-            return Advice::command(text, &format!("allowlist add {name} {address}"));
+            return Advice::command(text, command!("posthousectl allowlist add", name, address));
         }
-        Advice::command(text, &format!("connector create {name} --template anonymous-relay --from {address}"))
+        Advice::command(
+            text,
+            command!("posthousectl connector create", name, "--template anonymous-relay --from", address),
+        )
     }
 }
 
 fn added_domain(fix: &Advice) -> Option<&str> {
-    fix.command.strip_prefix("posthousectl domain add ")
+    match fix.arguments()[..] {
+        ["domain", "add", domain] => Some(domain),
+        _ => None,
+    }
 }
 
 fn is_private(address: IpAddr) -> bool {
@@ -184,14 +202,14 @@ pub(super) fn own_password(login: &str, senders: &BTreeSet<String>) -> Vec<Advic
         // The flag takes lists and patterns, and a sender in a log must not become one.
         let is_one =
             |sender: &&String| !sender.contains(',') && matches!(sender.parse(), Ok(SenderPattern::Address(_)));
-        let senders: String =
-            senders.iter().filter(is_one).map(|sender| format!("{SENDER}{}", quoted(sender))).collect();
+        let senders: Vec<&str> = senders.iter().filter(is_one).map(String::as_str).collect();
         let (text, senders) = match senders.is_empty() {
-            true => (", and replace '*' by its senders, which the logs do not show", format!("{SENDER}'*'")),
+            true => (", and replace '*' by its senders, which the logs do not show", vec!["*"]),
             false => ("", senders),
         };
-        let create = format!("credential create {} --password-file {file}.password{senders}", quoted(login));
-        advice.push(Advice::command(format!("write its password into the file {file}.password{text}"), &create));
+        let create = command!("posthousectl credential create", login, "--password-file", format!("{file}.password"));
+        let text = format!("write its password into the file {file}.password{text}");
+        advice.push(Advice::command(text, create.option(SENDER, senders)));
     }
     advice
 }
@@ -199,26 +217,27 @@ pub(super) fn own_password(login: &str, senders: &BTreeSet<String>) -> Vec<Advic
 /// Makes one command of those that set the same list of senders or the same size, each of which would replace the
 /// other.
 pub(super) fn unite<'a>(all: impl Iterator<Item = &'a mut Advice>) {
-    let mut groups: BTreeMap<(String, &str), Vec<&mut Advice>> = BTreeMap::new();
+    let mut groups: BTreeMap<(Vec<String>, &str), Vec<&mut Advice>> = BTreeMap::new();
     for advice in all {
-        let found =
-            [SENDER, SIZE].into_iter().find_map(|flag| Some((advice.command.split_once(flag)?.0.to_owned(), flag)));
-        if let Some(start) = found {
+        let split = |flag| Some((advice.command.as_ref()?.without(flag), flag));
+        let found = [SENDER, SIZE].into_iter().filter_map(split).find(|((_, values), _)| !values.is_empty());
+        if let Some(((rest, _), flag)) = found {
             // User names ignore case.
-            let start = (if start.1 == SENDER { start.0.to_lowercase() } else { start.0 }, start.1);
-            groups.entry(start).or_default().push(advice);
+            let key = |word: &str| if flag == SENDER { word.to_lowercase() } else { word.to_owned() };
+            groups.entry((rest.arguments().into_iter().map(key).collect(), flag)).or_default().push(advice);
         }
     }
     for ((_, flag), group) in groups {
-        let mut values: BTreeSet<&str> = group.iter().flat_map(|advice| advice.command.split(flag).skip(1)).collect();
+        let parts: Vec<_> =
+            group.iter().flat_map(|advice| &advice.command).map(|command| command.without(flag)).collect();
+        let mut values: BTreeSet<&String> = parts.iter().flat_map(|(_, values)| values).collect();
         if flag == SIZE {
             values = values.into_iter().max_by_key(|size| size.parse::<u64>().ok()).into_iter().collect();
-        } else if values.len() > 1 && group.iter().any(|advice| advice.command.contains(" create ")) {
+        } else if values.len() > 1 && group.iter().any(|advice| advice.arguments().get(1) == Some(&"create")) {
             // Another client has shown senders of this login.
-            values.remove("'*'");
+            values.retain(|sender| *sender != "*");
         }
-        let start = group.first().and_then(|advice| advice.command.split(flag).next()).unwrap_or_default();
-        let command = values.into_iter().fold(start.to_owned(), |command, value| command + flag + value);
+        let command = parts.first().map(|(rest, _)| rest.clone().option(flag, values));
         group.into_iter().for_each(|advice| advice.command.clone_from(&command));
     }
 }

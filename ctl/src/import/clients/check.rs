@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use posthouse_policy::connector::StepKind;
 use posthouse_proto::v1::{ExplainIpRequest, ListRequest};
 use serde::Serialize;
 
@@ -207,7 +208,7 @@ impl Checker {
             let refused_step = reply.steps.iter().find(|step| step.decision == "reject").map_or("", |step| &step.step);
             if way.senders.is_empty()
                 && !session.user.is_empty()
-                && refused_step == "MAIL FROM"
+                && StepKind::parse(refused_step) == Some(StepKind::MailFrom)
                 && reply.reply.contains(" 5.7.60 ")
             {
                 let advice = Advice::words("add the tracking logs, which show its senders");

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use jiff::Timestamp;
 use posthouse_client::parse::grouped;
+use posthouse_policy::advice::CommandLine;
 use posthouse_runtime::durable_file;
 use serde::Serialize;
 use serde_json::Value;
@@ -194,7 +195,7 @@ impl Report {
     }
 
     fn print_findings(&self, mut page: Page, all: &Findings) -> std::io::Result<()> {
-        let mut printed: BTreeMap<&str, IpAddr> = BTreeMap::new();
+        let mut printed: BTreeMap<&CommandLine, IpAddr> = BTreeMap::new();
         for (row, findings) in self.clients.iter().filter_map(|row| Some((row, all.get(&row.address)?))) {
             match verdict(findings) {
                 Verdict::Refused => page.paint(Tone::Bad, "REFUSED"),
@@ -208,15 +209,18 @@ impl Report {
                 for (index, step) in advice.iter().enumerate() {
                     let label = if index == 0 { "Fix  " } else { "     " };
                     let text = if step.text.is_empty() { "run" } else { &step.text };
-                    if step.command.is_empty() {
+                    let Some(command) = &step.command else {
                         page.line(&format!("{label}{text}"));
-                    } else if let Some(first) = printed.get(step.command.as_str()) {
+                        continue;
+                    };
+                    if let Some(first) = printed.get(command) {
                         page.line(&format!("{label}{text}: the same command as for {first}"));
                     } else {
-                        printed.insert(&step.command, row.address);
+                        printed.insert(command, row.address);
                         page.line(&format!("{label}{text}:"));
                         // Never broken, because it is pasted.
-                        page.push(&format!("       {}\n", step.command));
+                        page.push(&format!("       {command}\n"));
+                        command.gap().iter().for_each(|gap| page.line(&format!("     {gap}")));
                     }
                 }
             }
@@ -286,8 +290,8 @@ fn verdict(findings: &[Finding]) -> Verdict {
 
 fn commands<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<String> {
     let mut known = BTreeSet::new();
-    let all = findings.flat_map(|finding| &finding.advice).map(|advice| &advice.command);
-    all.filter(|command| !command.is_empty() && known.insert(*command)).cloned().collect()
+    let all = findings.flat_map(|finding| &finding.advice).flat_map(|advice| &advice.command);
+    all.filter(|command| known.insert(*command)).map(ToString::to_string).collect()
 }
 
 fn joined(values: impl IntoIterator<Item = impl ToString>) -> String {

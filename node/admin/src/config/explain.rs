@@ -4,11 +4,13 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use posthouse_client::advice::remedy_out;
 use posthouse_core::counts::Quotas;
+use posthouse_policy::advice::{Remedy, command};
 use posthouse_policy::connector::OverQuota;
 use posthouse_policy::connector::{
-    AllowlistRange, ConnectorTable, CredentialFacts, Explanation, Query, ReceiveConnector, RemoteIpRange, Right,
-    SMTP_PORT, Step, addressee, explain, quoted, sender_of,
+    AllowlistRange, ConnectorTable, CredentialFacts, Explanation, Query, Reason, ReceiveConnector, RemoteIpRange,
+    Right, SMTP_PORT, Step, StepKind, addressee, explain, sender_of,
 };
 use posthouse_policy::credential::{Account, Credential, Proof};
 use posthouse_policy::limits::QuotaAccount;
@@ -95,24 +97,27 @@ pub(crate) fn explain_ip(
     };
     let mut answer = explain(&view.table, view, &query);
     // A sender of the credential is a right of the whole group.
-    if let Some((account, group)) = account.zip(credential) {
-        for fix in answer.fixes.iter_mut().filter(|fix| fix.starts_with("posthousectl credential set ")) {
-            *fix = match group.own_addresses {
-                true => format!("add {sender} to the addresses of {} in the directory", account.user),
-                false => format!("let every account of the group {} send as it: {fix}", group.group),
-            };
+    let is_about_sender = matches!(answer.reason, Some(Reason::SenderNeeds(_) | Reason::NullSenderOfCredential));
+    if let Some((account, group)) = account.zip(credential).filter(|_| is_about_sender) {
+        for fix in answer.fixes.iter_mut().filter(|fix| fix.command.is_some()) {
+            match group.own_addresses {
+                true => {
+                    *fix = Remedy::words(format!("add {sender} to the addresses of {} in the directory", account.user))
+                }
+                false => fix.condition = format!("let every account of the group {} send as it", group.group),
+            }
         }
     }
     if let Some(connector) = &decides {
         let mut services = view.state.members.values().flat_map(|member| &member.value.services);
         let is_implicit = services.any(|service| service.port == port && service.implicit_tls);
-        let set = format!("posthousectl connector set {}", quoted(&connector.name));
+        let set = command!("posthousectl connector set", connector.name);
         if !view.state.has_certificate(connector) && connector.offers_tls() {
-            let fix = format!("choose one of posthousectl tls list: {set} --tls-certificate-name NAME");
+            let fix = Remedy::run("choose one of posthousectl tls list", set.words("--tls-certificate-name NAME"));
             let why = "not offered: the cluster does not have the connector's certificate";
             without_tls(&mut answer, request.tls || is_implicit, why, fix);
         } else if !connector.offers_tls() && request.tls && !is_implicit {
-            let fix = format!("switch TLS off in the device, or offer it: {set} --tls opportunistic");
+            let fix = Remedy::run("switch TLS off in the device, or offer it", set.words("--tls opportunistic"));
             without_tls(&mut answer, true, "TLS is not offered by this connector", fix);
         }
     }
@@ -140,8 +145,12 @@ pub(crate) fn explain_ip(
     if let Some(rule) = rule.filter(|_| answer.accepted) {
         (answer.accepted, answer.reply) = (false, reply::refused_by_rule());
         answer.why = format!("queue rule {} is: {rule}", rule.id);
-        answer.fixes = vec![format!("posthousectl queue rules cancel {}", rule.id)];
-        answer.steps.push(Step { step: format!("queue rule {}", rule.id), accepted: false, detail: rule.to_string() });
+        answer.fixes = vec![Remedy::run("", command!("posthousectl queue rules cancel", rule.id))];
+        answer.steps.push(Step {
+            kind: StepKind::QueueRule(rule.id.to_string()),
+            accepted: false,
+            detail: rule.to_string(),
+        });
     }
     let mut notes = Vec::new();
     let quota = answer
@@ -150,10 +159,12 @@ pub(crate) fn explain_ip(
         .and_then(|one| QuotaAccount::of(&one.connector, source, user.zip(credential.map(AsRef::as_ref))));
     if let Some(quota) = quota.filter(|_| answer.accepted) {
         if let Some((_, reply, cause)) = quotas.refusal(&quota) {
-            let client =
-                user.map_or_else(|| format!("--client-ip {source}"), |user| format!("--credential {}", quoted(user)));
-            answer.steps.push(Step { step: "quota".to_owned(), accepted: false, detail: cause.clone() });
-            answer.fixes = vec![format!("to count from 0 again: posthousectl quota reset {client}")];
+            let reset = match user {
+                Some(user) => command!("posthousectl quota reset --credential", user),
+                None => command!("posthousectl quota reset --client-ip", source),
+            };
+            answer.steps.push(Step { kind: StepKind::Quota, accepted: false, detail: cause.clone() });
+            answer.fixes = vec![Remedy::run("to count from 0 again", reset)];
             (answer.accepted, answer.reply, answer.why) = (false, reply, cause);
         } else if quotas.used(&quota).action() == Some(OverQuota::Hold) {
             notes.push(format!("the message would be held, because the quota of {} is used", quota.owner));
@@ -167,9 +178,9 @@ pub(crate) fn explain_ip(
     let refused_by = refused_by.filter(|_| answer.accepted && !is_list);
     let refused_by_next_hop = refused_by.is_some();
     if let Some((route, refusal)) = refused_by {
-        answer.steps.push(Step { step: "next hop".to_owned(), accepted: false, detail: refusal.to_string() });
+        answer.steps.push(Step { kind: StepKind::NextHop, accepted: false, detail: refusal.to_string() });
         answer.why = format!("the next hops of route {} would refuse it, as earlier messages have shown", route.name);
-        answer.fixes = vec![format!("after a correction there: posthousectl route forget {}", quoted(&route.name))];
+        answer.fixes = vec![Remedy::run("after a correction there", command!("posthousectl route forget", route.name))];
         (answer.accepted, answer.reply) = (false, refusal);
     }
     let candidates = answer.candidates.iter().map(|candidate| v1::ExplainCandidate {
@@ -179,20 +190,22 @@ pub(crate) fn explain_ip(
         addresses: candidate.range.size().to_string(),
     });
     let steps = answer.steps.iter().map(|step| v1::ExplainStep {
-        step: step.step.clone(),
+        step: step.kind.to_string(),
         decision: if step.accepted { "accept" } else { "reject" }.to_owned(),
         detail: step.detail.clone(),
     });
     let connector = answer.winner.as_ref().map_or("", |winner| winner.connector.name.as_str());
     // Mail to `postmaster` goes to the configured postmaster address.
     let reader = view.state.postmaster().map(Mailbox::domain);
-    let next_hop = match recipients.first().map(|recipient| recipient.domain().or(reader)) {
+    let domain = recipients.first().map(|recipient| recipient.domain().or(reader));
+    let route = domain.flatten().and_then(|domain| view.routes.find(MessageFacts { domain, sender, connector }));
+    let next_hop = match domain {
         None => String::new(),
         Some(None) => {
             "no postmaster address is set, so it would stay queued (posthousectl settings set postmaster=ADDRESS)"
                 .to_owned()
         }
-        Some(Some(domain)) => match view.routes.find(MessageFacts { domain, sender, connector }) {
+        Some(Some(_)) => match route {
             Some(route) => format!("{} via route \"{}\"", super::route::destination(route), route.name),
             None => "no route: it would wait (posthousectl route add)".to_owned(),
         },
@@ -230,7 +243,12 @@ pub(crate) fn explain_ip(
         rights: answer.rights.iter().map(|right| right.to_string()).collect(),
         revision: view.revision,
         why: answer.why,
-        fixes: answer.fixes,
+        fixes: answer.fixes.iter().map(ToString::to_string).collect(),
+        remedies: answer.fixes.iter().map(remedy_out).collect(),
+        new_sender: answer.new_sender.as_ref().map(|(sender, _)| sender.to_string()).unwrap_or_default(),
+        rewrite: answer.new_sender.and_then(|(_, rewrite)| rewrite).unwrap_or_default(),
+        route: route.map(|route| route.name.clone()).unwrap_or_default(),
+        destination: route.map(|route| super::route::destination(route)).unwrap_or_default(),
         next_hop,
         notes,
         refused_by_next_hop,
@@ -263,14 +281,15 @@ fn refuse_size(answer: &mut Explanation, size: Option<u64>) {
         return;
     }
     answer.why = format!("the connector accepts {} bytes", connector.max_message_size);
-    answer.fixes = vec![format!("posthousectl connector set {} --max-message-size {size}", quoted(&connector.name))];
+    answer.fixes =
+        vec![Remedy::run("", command!("posthousectl connector set", connector.name, "--max-message-size", size))];
     (answer.accepted, answer.reply) = (false, reply::message_too_large());
-    answer.steps.push(Step { step: "size".to_owned(), accepted: false, detail: answer.reply.to_string() });
+    answer.steps.push(Step { kind: StepKind::Size, accepted: false, detail: answer.reply.to_string() });
 }
 
 /// Corrects the answer for a connector that offers no TLS: a client that insists on TLS cannot send.
-fn without_tls(answer: &mut Explanation, uses_tls: bool, why: &str, fix: String) {
-    let Some(at) = answer.steps.iter().position(|step| step.step == "STARTTLS") else { return };
+fn without_tls(answer: &mut Explanation, uses_tls: bool, why: &str, fix: Remedy) {
+    let Some(at) = answer.steps.iter().position(|step| step.kind == StepKind::StartTls) else { return };
     why.clone_into(&mut answer.steps[at].detail);
     if uses_tls {
         answer.steps[at].accepted = false;

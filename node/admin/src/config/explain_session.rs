@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 use posthouse_core::inbound::{configure, default_domain};
-use posthouse_policy::connector::{Explanation, ReceiveConnector, Step, aliased_name, quoted};
+use posthouse_policy::advice::{Remedy, command};
+use posthouse_policy::connector::{Explanation, ReceiveConnector, Step, StepKind, aliased_name};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 use posthouse_smtp::mail::{ForwardPath, ReversePath};
@@ -66,21 +67,21 @@ impl Said {
     pub(super) fn add_refusals(&self, answer: &mut Explanation, connector: &ReceiveConnector) -> Option<String> {
         let mut first = None;
         for (command, reply) in &self.refused {
-            let (name, place) = match command {
-                Command::Hello => ("EHLO".to_owned(), Some(1)),
+            let (kind, place) = match command {
+                Command::Hello => (StepKind::Ehlo, Some(1)),
                 Command::Mail => {
-                    ("MAIL FROM".to_owned(), answer.steps.iter().position(|step| step.step == "MAIL FROM"))
+                    (StepKind::MailFrom, answer.steps.iter().position(|step| step.kind == StepKind::MailFrom))
                 }
                 Command::Rcpt(recipient) => {
-                    let has_sender = answer.steps.iter().any(|step| step.step == "MAIL FROM" && step.accepted);
-                    (format!("RCPT {recipient}"), has_sender.then_some(answer.steps.len()))
+                    let has_sender = answer.steps.iter().any(|step| step.kind == StepKind::MailFrom && step.accepted);
+                    (StepKind::Rcpt(recipient.clone()), has_sender.then_some(answer.steps.len()))
                 }
             };
             // The session ended before, such as with a refused login.
             let Some(place) = place else { break };
             let ends_session = !matches!(command, Command::Rcpt(_));
             answer.steps.truncate(place);
-            answer.steps.push(Step { step: name, accepted: false, detail: reply.clone() });
+            answer.steps.push(Step { kind, accepted: false, detail: reply.clone() });
             if answer.accepted || ends_session {
                 answer.accepted = false;
                 let (why, switch) = if *command == Command::Hello && connector.require_ehlo_domain {
@@ -89,7 +90,8 @@ impl Said {
                     ("the connector is strict about the form of commands (strict_syntax)", "--strict-syntax")
                 };
                 why.clone_into(&mut answer.why);
-                answer.fixes = vec![format!("posthousectl connector set {} {switch} false", quoted(&connector.name))];
+                let set = command!("posthousectl connector set", connector.name).option(switch, [false]);
+                answer.fixes = vec![Remedy::run("", set)];
                 first = Some(reply.clone());
             }
             if ends_session {

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use posthouse_client::devices::{is_about_address, refusal_in_words};
 use posthouse_client::replies;
 use posthouse_client::words::{Tone, is_any, size};
+use posthouse_policy::connector::StepKind;
 use posthouse_proto::v1::{self, Device, ExplainIpReply, ExplainIpRequest, Refusal};
 
 use crate::changes::ranges::{allow_fields, connectors_for_devices, no_connector, preview};
@@ -118,11 +119,14 @@ pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
                 (answer(tone, &first, &more))
                 (steps(&request, &explained, failed_at))
                 @if let Some(refusal) = refusal.as_ref().filter(|refusal| !refusal.reply.is_empty()) {
-                    p.muted.small { "At " (when(&refusal.time)) " the device got " samp { (text(&refusal.reply)) } }
+                    p.muted.small {
+                        "At " (when(&refusal.time)) " the device got " samp { (text(&refusal.reply)) }
+                        @if !refusal.recipient.is_empty() { " for " (text(&refusal.recipient)) }
+                    }
                 }
                 @if let Some(device) = device { (facts(device)) }
                 (mend)
-                @if is_refused_now && is_explained && !may_help { @for fix in &explained.fixes { (Command::advice(fix)) } }
+                @if is_refused_now && is_explained && !may_help { @for remedy in &explained.remedies { (Command::remedy(remedy)) } }
                 @if allow.0.is_empty() { (shown) }
             }
             (allow)
@@ -148,7 +152,7 @@ pub(super) async fn tested(visit: &Visit, request: ExplainIpRequest) -> Result<M
                 (answer(tone, &first, &more))
                 (steps(&request, &explained, None))
                 p.muted.small { "The device would get " samp { (text(&explained.reply)) } }
-                @if !may_help { @for fix in &explained.fixes { (Command::advice(fix)) } }
+                @if !may_help { @for remedy in &explained.remedies { (Command::remedy(remedy)) } }
                 @if allow.0.is_empty() { (command(&request)) }
             }
             (allow)
@@ -267,10 +271,10 @@ fn step_of(refusal: &Refusal) -> usize {
 
 /// The steps of `explained`. `failed_at` names a step that failed in the past, with its cause.
 fn steps(request: &ExplainIpRequest, explained: &ExplainIpReply, failed_at: Option<(usize, String)>) -> Markup {
-    let index = |step: &str| match step {
-        "connect" | "STARTTLS" => 0,
-        "size" | "next hop" => 3,
-        _ if step.starts_with("RCPT") || step.starts_with("queue rule") => 2,
+    let index = |step: &str| match StepKind::parse(step) {
+        Some(StepKind::Connect | StepKind::StartTls) => 0,
+        Some(StepKind::Rcpt(_) | StepKind::QueueRule(_)) => 2,
+        Some(StepKind::Size | StepKind::NextHop) => 3,
         _ => 1,
     };
     let refused = explained.steps.iter().find(|step| step.decision != "accept").map(|step| index(&step.step));

@@ -1,33 +1,36 @@
 //! The `posthousectl` command that shows or does the same as a page.
 
 use maud::{Markup, Render, html};
-use posthouse_client::words::quoted;
+use posthouse_client::advice::command_of;
+use posthouse_policy::advice::{CommandLine, command};
+use posthouse_proto::v1;
 
 use super::text::{capital, text};
 
-/// The command with its arguments, then each option.
+/// A command with a button that copies it.
 #[derive(Clone, Debug)]
-pub(crate) struct Command(Vec<String>);
+pub(crate) struct Command(CommandLine);
 
 impl Command {
+    /// `words` name a subcommand.
     pub(crate) fn new(words: &str) -> Self {
-        Self(vec![format!("posthousectl {words}")])
+        Self(command!("posthousectl").values(words.split(' ')))
     }
 
-    /// Advice of the service. Only a whole command can be copied, because words may have text of a device.
-    pub(crate) fn advice(fix: &str) -> Markup {
-        let parts = fix.split(" --").enumerate().map(|(at, part)| format!("{}{part}", if at > 0 { "--" } else { "" }));
-        html! { @if fix.starts_with("posthousectl ") { (Self(parts.collect())) } @else { p.small { (text(&capital(fix))) } } }
+    /// Advice of the service.
+    pub(crate) fn remedy(remedy: &v1::Remedy) -> Markup {
+        html! {
+            @if !remedy.condition.is_empty() { p.small { (text(&capital(&remedy.condition))) } }
+            @if let Some(command) = command_of(remedy) { (Self(command)) }
+        }
     }
 
-    pub(crate) fn argument(mut self, value: &str) -> Self {
-        self.0.push(quoted(value));
-        self
+    pub(crate) fn argument(self, value: &str) -> Self {
+        Self(self.0.value(value))
     }
 
-    pub(crate) fn switch(mut self, name: &str, is_on: bool) -> Self {
-        self.0.extend(is_on.then(|| format!("--{name}")));
-        self
+    pub(crate) fn switch(self, name: &str, is_on: bool) -> Self {
+        Self(self.0.typed(is_on.then(|| format!("--{name}"))))
     }
 
     /// An option, unless its value is empty.
@@ -36,21 +39,27 @@ impl Command {
     }
 
     /// An option whose value may be empty.
-    pub(crate) fn setting(mut self, name: &str, value: &str) -> Self {
-        // Otherwise the value would be read as the next option.
-        let separator = if value.starts_with('-') { '=' } else { ' ' };
-        self.0.push(format!("--{name}{separator}{}", quoted(value)));
-        self
+    pub(crate) fn setting(self, name: &str, value: &str) -> Self {
+        self.switch(name, true).argument(value)
     }
 }
 
 impl Render for Command {
     fn render(&self) -> Markup {
+        // A line breaks between these parts, so an option stays beside its value.
+        let mut parts: Vec<String> = Vec::new();
+        for word in self.0.printed() {
+            match parts.last_mut().filter(|last| last.starts_with("--") && !last.contains([' ', '='])) {
+                Some(option) if !word.starts_with("--") => *option = format!("{option} {word}"),
+                _ => parts.push(word),
+            }
+        }
         html! {
             div.command {
-                code { @for (index, part) in self.0.iter().enumerate() { @if index > 0 { " " } span { (part) } } }
-                button type="button" data-copy=(self.0.join(" ")) aria-label="Copy the command" hidden { "Copy" }
+                code { @for (index, part) in parts.iter().enumerate() { @if index > 0 { " " } span { (part) } } }
+                button type="button" data-copy=(self.0) aria-label="Copy the command" hidden { "Copy" }
             }
+            @if let Some(gap) = self.0.gap() { p.muted.small { (gap) "." } }
         }
     }
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use posthouse_policy::connector::StepKind;
 use posthouse_policy::connector::{
     AuthMechanism, DomainKind, GrantedRight, PermissionGroup, Query, RemoteIpRange, SenderRule, Verdict as Decided,
     explain,
@@ -372,7 +373,7 @@ proptest! {
         let named = paths.iter().zip(&recipients);
         lines.extend(named.map(|(path, text)| (format!("RCPT {path}"), format!("RCPT TO:{text}"))));
         // `connect` and `STARTTLS` have no reply of their own here.
-        let mut steps = told.steps.iter().filter(|step| !["connect", "STARTTLS"].contains(&step.step.as_str()));
+        let mut steps = told.steps.iter().filter(|step| ![StepKind::Connect, StepKind::StartTls].contains(&step.kind));
         let mut refused = None;
         for (step, line) in lines {
             let read = if line.is_empty() { device.auth() } else { device.say(&line) };
@@ -381,7 +382,7 @@ proptest! {
                 prop_assert!(refused.is_some(), "{} is not explained: {:?}", step, told);
                 break;
             };
-            prop_assert_eq!(&said.step, &step);
+            prop_assert_eq!(&said.kind.to_string(), &step);
             prop_assert_eq!(said.accepted, read.starts_with('2'), "{} read {:?}; {:?}", step, read, told);
             if !said.accepted {
                 prop_assert_eq!(&said.detail, &read);

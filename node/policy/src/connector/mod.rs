@@ -24,7 +24,7 @@ mod switches;
 
 pub use addressing::{Addressed, address, aliased_name, rewrite_of, sender_of, with_new_author};
 pub use binding::Binding;
-pub use explain::{Explanation, Query, SMTP_PORT, Step, explain, quoted};
+pub use explain::{Explanation, Query, SMTP_PORT, Step, StepKind, explain};
 pub use guard::{GuardRefusal, RELAY_ADDRESSES_MAX, check as open_relay_guard, counts as guard_counts};
 pub(crate) use names::{is_certificate_name, is_host_name, is_object_name};
 pub use parameters::ReceiveConnector;

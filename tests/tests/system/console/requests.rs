@@ -147,7 +147,8 @@ fn markup_stays_text(Site { cluster, admin }: &Site) {
         );
         for command in page.commands() {
             let (code, said) = cluster.ctl.line(&command);
-            assert!(code <= 1 && !said.contains("uid="), "{command}\n{said}");
+            let code_max = if command.contains("VALUE_LEFT_OUT") { 2 } else { 1 };
+            assert!(code <= code_max && !said.contains("uid="), "{command}\n{said}");
         }
     }
     // The session replaces what a host name cannot have.

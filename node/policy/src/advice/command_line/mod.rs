@@ -44,7 +44,7 @@ impl CommandLine {
     pub fn value<T: fmt::Display + ?Sized>(mut self, value: &T) -> Self {
         let value = value.to_string();
         match self.0.last_mut() {
-            _ if !value.starts_with('-') => self.0.push(value),
+            _ if !value.starts_with('-') || value == "-" => self.0.push(value),
             Some(option) if option.starts_with("--") && !option.contains('=') => *option = format!("{option}={value}"),
             _ => self.0.push(LEFT_OUT.to_owned()),
         }
@@ -74,6 +74,20 @@ impl CommandLine {
     #[must_use]
     pub fn arguments(&self) -> Vec<&str> {
         self.0.iter().map(String::as_str).collect()
+    }
+
+    /// Undoes [`Self::option`]: the command without this option, and the values that it had.
+    #[must_use]
+    pub fn without(&self, name: &str) -> (Self, Vec<String>) {
+        let (mut rest, mut values, mut words) = (Vec::new(), Vec::new(), self.0.iter());
+        while let Some(word) = words.next() {
+            match word.split_once('=') {
+                Some((option, value)) if option == name => values.push(value.to_owned()),
+                _ if word == name => values.extend(words.next().cloned()),
+                _ => rest.push(word.clone()),
+            }
+        }
+        (Self(rest), values)
     }
 
     /// Each word as it is printed.

@@ -32,6 +32,12 @@ fn a_value_never_becomes_an_option() {
 }
 
 #[test]
+fn the_values_of_an_option_are_taken_out_whole() {
+    let (rest, values) = (command!("posthousectl credential set erp"), ["a --sender b", "--sender", "--sender=c", ""]);
+    assert_eq!(rest.clone().option("--sender", values).without("--sender"), (rest, values.map(str::to_owned).into()));
+}
+
+#[test]
 fn bash_and_powershell_read_the_same_words() {
     let mut random = StdRng::seed_from_u64(1);
     let mut text = || hostile_text(|sides| random.random_range(0..sides));

@@ -1,21 +1,24 @@
 //! Explains how a device would be treated, and why, without sending mail. All verdicts come from
 //! [`super::ranges::table`] and [`super::permission`], as in sessions; this module only adds the texts.
 
-use std::collections::BTreeSet;
+mod fixes;
+mod step;
+
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 
 use posthouse_smtp::mail::{ForwardPath, Reply, ReversePath, reply};
 
+use self::fixes::fixes;
+pub use self::step::{Step, StepKind};
 use super::addressing::{address, rewrite_of, sender_of};
 use super::parameters::ReceiveConnector;
 use super::permission::{
     Client, CredentialFacts, Decision, Domains, Reason, Standing, Verdict, decide_auth, decide_mail,
 };
 use super::ranges::table::{Candidate, CandidateResult, ConnectorTable, Match};
-use super::recipient_domain::RecipientDomainPattern;
-use super::rights::{PermissionGroup, Principal, Rights};
+use super::rights::Rights;
+use crate::advice::Remedy;
 
 /// RFC 5321 §4.5.4.2: SMTP.
 pub const SMTP_PORT: u16 = 25;
@@ -38,17 +41,6 @@ pub struct Query<'a> {
     pub recipients: &'a [ForwardPath],
 }
 
-/// One step of a session.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
-    /// `connect`, `STARTTLS`, `AUTH`, `MAIL FROM` or `RCPT address`.
-    pub step: String,
-    /// Whether it is accepted.
-    pub accepted: bool,
-    /// The reason, or the reply if it is refused.
-    pub detail: String,
-}
-
 /// The result of [`explain`].
 #[derive(Clone, Debug)]
 pub struct Explanation {
@@ -67,40 +59,46 @@ pub struct Explanation {
     pub reply: Reply,
     /// The reason in one sentence.
     pub why: String,
-    /// Commands that would allow what was refused.
-    pub fixes: Vec<String>,
+    /// Why the connector has refused, if it has.
+    pub reason: Option<Reason>,
+    /// What would allow what was refused.
+    pub fixes: Vec<Remedy>,
+    /// The sender with which the message goes on if that is another one, and the key of the rewrite that gives it.
+    pub new_sender: Option<(ReversePath, Option<String>)>,
 }
 
 /// Collects the steps and remembers the first refusal.
+#[derive(Default)]
 struct SessionSteps {
     steps: Vec<Step>,
     recipients: Vec<ForwardPath>,
+    new_sender: Option<(ReversePath, Option<String>)>,
     refused: Option<(Reply, String, Option<Reason>, Option<ForwardPath>)>,
 }
 
 impl SessionSteps {
-    fn accept(&mut self, step: impl Into<String>, detail: impl fmt::Display) {
-        self.steps.push(Step { step: step.into(), accepted: true, detail: detail.to_string() });
+    fn accept(&mut self, kind: StepKind, detail: impl fmt::Display) {
+        self.steps.push(Step { kind, accepted: true, detail: detail.to_string() });
     }
 
-    fn refuse(&mut self, step: impl Into<String>, reply: Reply, why: String, reason: Option<Reason>) {
-        self.steps.push(Step { step: step.into(), accepted: false, detail: reply.to_string() });
+    fn refuse(&mut self, kind: StepKind, reply: Reply, why: String, reason: Option<Reason>) {
+        self.steps.push(Step { kind, accepted: false, detail: reply.to_string() });
         if self.refused.is_none() {
             self.refused = Some((reply, why, reason, None));
         }
     }
 
     /// Adds a decision. Returns whether it permits.
-    fn decide(&mut self, step: impl Into<String>, decision: &Decision) -> bool {
+    fn decide(&mut self, kind: StepKind, decision: &Decision) -> bool {
         let reason = decision.reason();
         let words = reason.map(|reason| reason.to_string()).unwrap_or_default();
         match &decision.verdict {
             Verdict::Permit => {
-                self.accept(step, words);
+                self.accept(kind, words);
                 true
             }
             Verdict::Deny(reply) => {
-                self.refuse(step, reply.clone(), words, reason);
+                self.refuse(kind, reply.clone(), words, reason);
                 false
             }
         }
@@ -111,7 +109,7 @@ impl SessionSteps {
 #[must_use]
 pub fn explain(table: &ConnectorTable, domains: &dyn Domains, query: &Query<'_>) -> Explanation {
     let candidates = table.candidates(query.local, query.source);
-    let mut steps_so_far = SessionSteps { steps: Vec::new(), recipients: Vec::new(), refused: None };
+    let mut steps_so_far = SessionSteps::default();
     let winner = table.find(query.local, query.source, query.now_ms);
     let Some(winner) = winner else {
         let why = match candidates.first().map(|candidate| candidate.result) {
@@ -121,7 +119,7 @@ pub fn explain(table: &ConnectorTable, domains: &dyn Domains, query: &Query<'_>)
             }
             _ => "no connector on this port has a range with this address",
         };
-        steps_so_far.refuse("connect", reply::service_not_available(), why.to_owned(), None);
+        steps_so_far.refuse(StepKind::Connect, reply::service_not_available(), why.to_owned(), None);
         return finish(steps_so_far, None, candidates, Rights::NONE, table, query);
     };
     let hit = table.lookup(query.local, query.source);
@@ -142,13 +140,14 @@ fn explain_session(
 ) {
     let connector = client.connector;
     let expired = if winner.expired { ", which has expired" } else { "" };
-    steps_so_far.accept("connect", format_args!("connector {:?} by range {}{expired}", connector.name, winner.range));
+    steps_so_far
+        .accept(StepKind::Connect, format_args!("connector {:?} by range {}{expired}", connector.name, winner.range));
     let tls = match (connector.offers_tls(), connector.require_tls) {
         (false, _) => "not offered",
         (true, false) => "optional",
         (true, true) => "required",
     };
-    steps_so_far.accept("STARTTLS", tls);
+    steps_so_far.accept(StepKind::StartTls, tls);
     if client.credential.is_some() {
         if !connector.offers_auth(client.tls) {
             let (why, reply) = if connector.offers_tls() && connector.offers_auth(true) {
@@ -156,14 +155,14 @@ fn explain_session(
             } else {
                 ("the connector offers no AUTH", reply::unrecognized_authentication_type())
             };
-            steps_so_far.refuse("AUTH", reply, why.to_owned(), None);
+            steps_so_far.refuse(StepKind::Auth, reply, why.to_owned(), None);
             return;
         }
-        if !steps_so_far.decide("AUTH", &decide_auth(client)) {
+        if !steps_so_far.decide(StepKind::Auth, &decide_auth(client)) {
             return;
         }
     }
-    if !steps_so_far.decide("MAIL FROM", &decide_mail(client, query.sender, domains)) {
+    if !steps_so_far.decide(StepKind::MailFrom, &decide_mail(client, query.sender, domains)) {
         return;
     }
     let sender = sender_of(connector, query.sender, domains);
@@ -171,18 +170,19 @@ fn explain_session(
         && let Some(step) = steps_so_far.steps.last_mut()
     {
         step.detail.push_str(&format!("; the message goes on from {sender}"));
-        if let Some(rule) = query.sender.mailbox().and_then(|own| rewrite_of(connector, own, domains)) {
-            step.detail.push_str(&format!(", by rewrite {}", rule.key));
-        }
+        let rule = query.sender.mailbox().and_then(|own| rewrite_of(connector, own, domains));
+        let rewrite = rule.map(|rule| rule.key.to_string());
+        step.detail.extend(rewrite.iter().map(|key| format!(", by rewrite {key}")));
+        steps_so_far.new_sender = Some((sender, rewrite));
     }
     for recipient in query.recipients {
         let before = steps_so_far.refused.is_some();
         let addressed = address(client, query.sender, recipient, domains);
         for (key, from, to) in addressed.expansion.iter().flat_map(|expansion| &expansion.steps) {
             let to: Vec<String> = to.iter().map(|mailbox| mailbox.text()).collect();
-            steps_so_far.accept(format!("alias {key}"), format_args!("{from} becomes {}", to.join(", ")));
+            steps_so_far.accept(StepKind::Alias(key.to_string()), format_args!("{from} becomes {}", to.join(", ")));
         }
-        let step = format!("RCPT {recipient}");
+        let step = StepKind::Rcpt(recipient.to_string());
         match &addressed.error {
             Some(error) => steps_so_far.refuse(step, reply::alias_error(), error.to_string(), Some(Reason::Alias)),
             None => _ = steps_so_far.decide(step, &addressed.decision),
@@ -202,10 +202,10 @@ fn finish(
     table: &ConnectorTable,
     query: &Query<'_>,
 ) -> Explanation {
-    let SessionSteps { steps, recipients, refused } = steps_so_far;
-    let accepted = refused.is_none();
+    let SessionSteps { steps, recipients, new_sender, refused } = steps_so_far;
+    let (accepted, reason) = (refused.is_none(), refused.as_ref().and_then(|(_, _, reason, _)| *reason));
     let (reply, why, fixes) = match refused {
-        Some((reply, why, reason, recipient)) => {
+        Some((reply, why, _, recipient)) => {
             let connector = winner.as_ref().map(|winner| &winner.connector);
             let fixes = fixes(reason, connector, recipient.as_ref(), &candidates, table, query);
             (reply, why, fixes)
@@ -213,193 +213,11 @@ fn finish(
         None if query.recipients.is_empty() => (reply::sender_ok(), last_detail(&steps), Vec::new()),
         None => (reply::recipient_ok(), last_detail(&steps), Vec::new()),
     };
-    Explanation { winner, candidates, rights, steps, recipients, accepted, reply, why, fixes }
+    Explanation { winner, candidates, rights, steps, recipients, accepted, reply, why, reason, fixes, new_sender }
 }
 
 fn last_detail(steps: &[Step]) -> String {
     steps.last().map(|step| step.detail.clone()).unwrap_or_default()
-}
-
-/// Connectors that a suggestion names.
-const RELAYS_SHOWN: usize = 5;
-
-/// Suggests how an anonymous client at the device's address could relay: through a relay connector on the same port, on
-/// port 25, or through a new connector.
-fn allowing(why: &str, table: &ConnectorTable, query: &Query<'_>) -> String {
-    let (source, local) = (query.source, query.local);
-    let relay_at = |local| {
-        // Skip connectors that would refuse the device for another reason.
-        let fits = |connector: &&Arc<ReceiveConnector>| {
-            connector.relays_anonymously()
-                && (query.tls || !connector.require_tls)
-                && connector.allowed_recipient_domains.is_empty()
-                && connector.denied_recipient_domains.is_empty()
-        };
-        let relays = table.connectors().filter(fits).filter(|connector| table.ranges_apply(connector, local, source));
-        relays.map(|connector| quoted(&connector.name)).collect::<Vec<_>>()
-    };
-    // One of several may be for a single device, so the administrator chooses.
-    let through = |relays: &[String], port: &str| match relays {
-        [] => None,
-        [only] => Some(format!("{why}{port}: posthousectl allowlist add {only} {source}")),
-        many => {
-            let some = many.iter().take(RELAYS_SHOWN).cloned().collect::<Vec<_>>().join(", ");
-            let more = if many.len() > RELAYS_SHOWN { ", …" } else { "" };
-            Some(format!("{why}{port}, with the rights of {some}{more}: posthousectl allowlist add CONNECTOR {source}"))
-        }
-    };
-    if let Some(fix) = through(&relay_at(local), "") {
-        return fix;
-    }
-    let there = SocketAddr::new(local.ip(), SMTP_PORT);
-    let relays = |hit: Match| !hit.expired && hit.connector.relays_anonymously();
-    if local != there && table.find(there, source, query.now_ms).is_some_and(relays) {
-        return format!("on port {SMTP_PORT} {source} may relay already, without logging in");
-    }
-    let port = if local == there { String::new() } else { format!(", on port {SMTP_PORT}") };
-    if let Some(fix) = through(&relay_at(there), &port) {
-        return fix;
-    }
-    // If connectors are bound to this address, a new one must be too.
-    let is_taken = table.bound_addresses(SMTP_PORT).any(|bound| bound == local.ip().to_canonical());
-    let bind = if is_taken { format!(" --bind {there}") } else { String::new() };
-    format!("{why}{port}: posthousectl connector create relay{bind} --from {source} --relay external")
-}
-
-/// The permission groups of a connector plus one, because the flag replaces the whole list.
-fn with_group(connector: Option<&Arc<ReceiveConnector>>, more: PermissionGroup) -> String {
-    let known = connector.into_iter().flat_map(|connector| &connector.permission_groups);
-    let groups: BTreeSet<PermissionGroup> =
-        known.copied().filter(|group| *group != PermissionGroup::None).chain([more]).collect();
-    groups.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
-}
-
-/// Commands that would permit what was refused.
-fn fixes(
-    reason: Option<Reason>,
-    connector: Option<&Arc<ReceiveConnector>>,
-    recipient: Option<&ForwardPath>,
-    candidates: &[Candidate],
-    table: &ConnectorTable,
-    query: &Query<'_>,
-) -> Vec<String> {
-    let source = query.source;
-    let name = connector.map(|connector| quoted(&connector.name)).unwrap_or_default();
-    let allow = |why: &str| allowing(why, table, query);
-    match reason {
-        Some(Reason::Alias) => vec!["remove one of these aliases: posthousectl alias list".to_owned()],
-        None => match (connector, candidates.first()) {
-            (None, Some(first)) if first.result == CandidateResult::Disabled => {
-                vec![format!("posthousectl connector enable {}", quoted(&first.connector.name))]
-            }
-            (None, _) => vec![allow(&format!("if {source} should relay"))],
-            (Some(connector), _) if connector.offers_auth(true) => {
-                vec!["let the device use TLS before it logs in".to_owned()]
-            }
-            (Some(_), _) => vec!["let the device log in on the submission port, 587 or 465".to_owned()],
-        },
-        Some(Reason::TlsRequired) => vec![
-            "let the device use STARTTLS".to_owned(),
-            format!("if it cannot: posthousectl connector set {name} --require-tls false"),
-        ],
-        Some(Reason::RangeExpired) => match candidates.first() {
-            Some(first) => vec![format!(
-                "if {source} should still be allowed: posthousectl allowlist add {name} {} --expires 90d",
-                first.range
-            )],
-            None => Vec::new(),
-        },
-        Some(Reason::CredentialUnusable) => vec!["posthousectl credential list".to_owned()],
-        Some(Reason::NoSubmit(Principal::Anonymous)) => {
-            let mut fixes = vec![allow(&format!("if {source} should relay"))];
-            if connector.is_some_and(|connector| connector.offers_auth(true)) {
-                fixes.insert(0, "let the device log in with a credential".to_owned());
-            }
-            fixes
-        }
-        Some(Reason::NoSubmit(Principal::Authenticated)) => {
-            vec![format!(
-                "if credentials should submit here: posthousectl connector set {name} --permission-groups {}",
-                with_group(connector, PermissionGroup::ExchangeUsers)
-            )]
-        }
-        Some(Reason::SenderNeeds(_) | Reason::NullSenderOfCredential) => {
-            let Some(credential) = connector.and_then(|connector| query.credential.map(|facts| facts(connector)))
-            else {
-                let groups = with_group(connector, PermissionGroup::AnonymousUsers);
-                return vec![format!("posthousectl connector set {name} --permission-groups {groups}")];
-            };
-            let sender = match query.sender {
-                ReversePath::Null => "'*'".to_owned(),
-                ReversePath::Mailbox(mailbox) => quoted(&mailbox.to_string()),
-            };
-            // The flag replaces the whole list.
-            let known = credential.senders.0.iter().map(|sender| format!("--sender {} ", quoted(&sender.to_string())));
-            let known: String = if sender == "'*'" { String::new() } else { known.collect() };
-            vec![format!("posthousectl credential set {} {known}--sender {sender}", quoted(credential.user))]
-        }
-        Some(Reason::NoRelay(_) | Reason::RoutedLocalPart) => {
-            let mut fixes = vec![allow(&format!("if {source} should relay"))];
-            if let (Some(Reason::NoRelay(_)), Some(domain)) = (reason, recipient.and_then(ForwardPath::domain))
-                && !domain.is_literal()
-            {
-                fixes.push(format!("if {domain} is ours: posthousectl domain add {domain}"));
-            }
-            fixes
-        }
-        Some(Reason::DeniedDomain) => vec![format!(
-            "take it out of the list: posthousectl connector set {name} --denied-recipient-domains {}",
-            connector.map(|connector| rest(connector, recipient)).unwrap_or_default()
-        )],
-        Some(Reason::NotAllowedDomain) => {
-            let listed = connector.map(|connector| words(&connector.allowed_recipient_domains)).unwrap_or_default();
-            let domain = recipient.and_then(ForwardPath::domain).map(ToString::to_string).unwrap_or_default();
-            vec![format!("posthousectl connector set {name} --allowed-recipient-domains {listed},{domain}")]
-        }
-        Some(Reason::RoutedPastList) => vec!["write to the recipient's own address".to_owned()],
-        Some(Reason::ReservedTopLevel) => {
-            vec![format!("posthousectl connector set {name} --reject-reserved-top-level-recipient-domains false")]
-        }
-        Some(Reason::ReservedSecondLevel) => {
-            vec![format!("posthousectl connector set {name} --reject-reserved-second-level-recipient-domains false")]
-        }
-        Some(Reason::SingleLabel) => {
-            vec![format!("posthousectl connector set {name} --reject-single-label-recipient-domains false")]
-        }
-        Some(
-            Reason::MaySubmit(_)
-            | Reason::OwnSender
-            | Reason::SenderByRight(_)
-            | Reason::NullSender
-            | Reason::Postmaster
-            | Reason::AcceptedDomain(_)
-            | Reason::MayRelay(_),
-        ) => Vec::new(),
-    }
-}
-
-/// Formats patterns as the value of a flag.
-fn words<'a>(patterns: impl IntoIterator<Item = &'a RecipientDomainPattern>) -> String {
-    let list = patterns.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    quoted(&list)
-}
-
-/// The denied domains without those that match this recipient.
-fn rest(connector: &ReceiveConnector, recipient: Option<&ForwardPath>) -> String {
-    let domain = recipient.and_then(ForwardPath::domain);
-    let matches = |pattern: &&RecipientDomainPattern| domain.is_some_and(|domain| pattern.matches(domain));
-    words(connector.denied_recipient_domains.iter().filter(|pattern| !matches(pattern)))
-}
-
-/// Quotes a word for the shell, because these commands are meant to be pasted.
-#[must_use]
-pub fn quoted(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_.@:/+,".contains(c);
-    if !word.is_empty() && !word.starts_with('-') && word.chars().all(plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }
 
 #[cfg(test)]
@@ -408,6 +226,8 @@ mod tests {
 
     use posthouse_smtp::mail::Domain;
     use proptest::prelude::*;
+
+    use std::sync::Arc;
 
     use super::*;
     use crate::connector::decide_rcpt;
@@ -459,6 +279,10 @@ mod tests {
         )
     }
 
+    fn sentences(explained: &Explanation) -> Vec<String> {
+        explained.fixes.iter().map(ToString::to_string).collect()
+    }
+
     #[test]
     fn winner_and_losing_ranges_are_listed() {
         let explained = ask(&table(), "10.20.31.7", 25, "<scan@corp.example>", &["<a@partner.example>"]);
@@ -478,13 +302,15 @@ mod tests {
         assert!(!explained.accepted);
         assert_eq!(explained.reply.to_string(), "550 5.7.54 SMTP; Unable to relay recipient in non-accepted domain");
         assert_eq!(
-            explained.fixes,
+            sentences(&explained),
             [
                 "if 10.9.8.7 should relay: posthousectl allowlist add scanners 10.9.8.7",
                 "if partner.example is ours: posthousectl domain add partner.example"
             ]
         );
-        let accepted: Vec<_> = explained.steps.iter().map(|step| (step.step.as_str(), step.accepted)).collect();
+        let names: Vec<String> = explained.steps.iter().map(|step| step.kind.to_string()).collect();
+        let accepted: Vec<_> =
+            names.iter().map(String::as_str).zip(explained.steps.iter().map(|step| step.accepted)).collect();
         assert_eq!(
             accepted,
             [
@@ -511,14 +337,14 @@ mod tests {
         );
         assert_eq!(explained.why, "the connector's allowed recipient domains do not include this one");
         assert_eq!(
-            explained.fixes,
+            sentences(&explained),
             ["posthousectl connector set scanners --allowed-recipient-domains partner.example,other.example"]
         );
         connector.allowed_recipient_domains.clear();
         connector.denied_recipient_domains = ["a.example", "*.other.example"].map(|text| text.parse().unwrap()).into();
         let explained = ask(&table(&connector), "10.20.31.7", 25, "<>", &["<a@mx.other.example>"]);
         assert_eq!(
-            explained.fixes,
+            sentences(&explained),
             ["take it out of the list: posthousectl connector set scanners --denied-recipient-domains a.example"]
         );
     }
@@ -532,7 +358,7 @@ mod tests {
         off.enabled = false;
         let table = ConnectorTable::build([(Arc::new(off), entries(&["10.0.0.0/8"]))]);
         let explained = ask(&table, "10.9.8.7", 25, "<>", &["<a@corp.example>"]);
-        assert_eq!(explained.fixes, ["posthousectl connector enable scanners"]);
+        assert_eq!(sentences(&explained), ["posthousectl connector enable scanners"]);
     }
 
     #[test]
@@ -562,17 +388,9 @@ mod tests {
             "550 5.7.60 SMTP; Client does not have permissions to send as this sender"
         );
         assert_eq!(
-            explained.fixes,
-            ["posthousectl credential set erp --sender @corp.example --sender a@other.example"]
+            sentences(&explained),
+            ["posthousectl credential set erp --sender '@corp.example' --sender a@other.example"]
         );
-    }
-
-    #[test]
-    fn a_pasted_fix_is_one_word_per_name() {
-        assert_eq!(quoted("scanners"), "scanners");
-        assert_eq!(quoted("Büro 3"), "'Büro 3'");
-        assert_eq!(quoted("a'; rm -rf b"), r"'a'\''; rm -rf b'");
-        assert_eq!(quoted("--all"), "'--all'");
     }
 
     fn any_connector() -> impl Strategy<Value = (ReceiveConnector, Vec<AllowlistRange>)> {

@@ -350,6 +350,14 @@ fn v6_range((first, last): (u128, u128)) -> RemoteIpRange {
 }
 
 /// The text in `explain`.
+impl CandidateResult {
+    /// Reads what [`fmt::Display`] writes into the API.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        [Self::Wins, Self::Wider, Self::Shadowed, Self::Disabled].into_iter().find(|result| result.to_string() == text)
+    }
+}
+
 impl fmt::Display for CandidateResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
