@@ -105,6 +105,7 @@ impl Adviser {
         }
         let concrete = |fix: Advice| match fix.arguments()[..] {
             ["connector", "create", ..] | ["allowlist", "add", _, _] => self.let_relay(fix, refused, scope),
+            ["credential", "set", ..] if !can_be_allowed(&refused.request.sender) => not_allowed(1),
             [.., "--tls-certificate-name", "NAME"] => {
                 Advice::words(format!("give connector {} a certificate that the cluster has", refused.reply.connector))
             }
@@ -199,19 +200,31 @@ pub(super) fn own_password(login: &str, senders: &BTreeSet<String>) -> Vec<Advic
         advice.push(Advice::words("a credential cannot have this name: give the device another login"));
     } else {
         let file: String = login.to_lowercase().chars().map(|c| if c.is_alphanumeric() { c } else { '_' }).collect();
-        // The flag takes lists and patterns, and a sender in a log must not become one.
-        let is_one =
-            |sender: &&String| !sender.contains(',') && matches!(sender.parse(), Ok(SenderPattern::Address(_)));
-        let senders: Vec<&str> = senders.iter().filter(is_one).map(String::as_str).collect();
-        let (text, senders) = match senders.is_empty() {
-            true => (", and replace '*' by its senders, which the logs do not show", vec!["*"]),
-            false => ("", senders),
+        let (allowed, others): (Vec<&str>, Vec<&str>) =
+            senders.iter().map(String::as_str).partition(|sender| can_be_allowed(sender));
+        advice.extend((!others.is_empty()).then(|| not_allowed(others.len())));
+        let (text, senders) = match (allowed.is_empty(), others.is_empty()) {
+            (true, true) => (", and replace '*' by its senders, which the logs do not show", vec!["*"]),
+            (true, false) => return advice,
+            (false, _) => ("", allowed),
         };
         let create = command!("posthousectl credential create", login, "--password-file", format!("{file}.password"));
         let text = format!("write its password into the file {file}.password{text}");
         advice.push(Advice::command(text, create.option(SENDER, senders)));
     }
     advice
+}
+
+/// Whether a printed command can allow this sender of a log, and no other sender with it.
+fn can_be_allowed(sender: &str) -> bool {
+    SenderPattern::is_one_address(sender) && command!("--sender", sender).gap().is_none()
+}
+
+fn not_allowed(senders: usize) -> Advice {
+    let which = if senders == 1 { "1 sender is".to_owned() } else { format!("{senders} senders are") };
+    Advice::words(format!(
+        "{which} left out: empty, a pattern, or with characters that a shell could run. Give the client a plain address"
+    ))
 }
 
 /// Makes one command of those that set the same list of senders or the same size, each of which would replace the

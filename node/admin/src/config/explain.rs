@@ -104,7 +104,10 @@ pub(crate) fn explain_ip(
                 true => {
                     *fix = Remedy::words(format!("add {sender} to the addresses of {} in the directory", account.user))
                 }
-                false => fix.condition = format!("let every account of the group {} send as it", group.group),
+                false if fix.condition.is_empty() => {
+                    fix.condition = format!("let every account of the group {} send as it", group.group)
+                }
+                false => fix.condition.push_str(&format!(" to every account of the group {}", group.group)),
             }
         }
     }

@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use posthouse_client::devices::{is_about_address, refusal_in_words};
 use posthouse_client::replies;
 use posthouse_client::words::{Tone, is_any, size};
-use posthouse_policy::connector::StepKind;
+use posthouse_policy::connector::{SenderPattern, StepKind};
 use posthouse_proto::v1::{self, Device, ExplainIpReply, ExplainIpRequest, Refusal};
 
 use crate::changes::ranges::{allow_fields, connectors_for_devices, no_connector, preview};
@@ -338,7 +338,8 @@ async fn allow(visit: &Visit, request: &ExplainIpRequest, device: Option<&Device
         call!(visit, explain_ip, as_if).await.is_ok_and(|tried| tried.verdict == "accept").then_some(connector)
     });
     let connectors: Vec<v1::Connector> = join_all(tries.collect::<Vec<_>>()).await.into_iter().flatten().collect();
-    let login = [("set.source_ranges", address.as_str()), ("set.senders", &request.sender)];
+    let sender = if SenderPattern::is_one_address(&request.sender) { request.sender.as_str() } else { "" };
+    let login = [("set.source_ranges", address.as_str()), ("set.senders", sender)];
     let Some(first) = connectors.first() else {
         return Ok(only(html! {
             @if request.port > 25 { p { "Port " (request.port) " asks for a login. Type a login into the device, or set it to port 25 and allow its address." } }

@@ -23,6 +23,15 @@ pub enum SenderPattern {
 #[serde(transparent)]
 pub struct SenderRule(pub Vec<SenderPattern>);
 
+impl SenderPattern {
+    /// Whether `sender`, which a device or a log has given, allows only itself as an entry of a list of senders.
+    /// `*@corp.example` is a valid address, too, and lists are split at commas.
+    #[must_use]
+    pub fn is_one_address(sender: &str) -> bool {
+        !sender.contains([',', '"']) && matches!(sender.parse(), Ok(Self::Address(_)))
+    }
+}
+
 impl SenderRule {
     /// The rule that allows nothing.
     pub const NONE: &'static Self = &Self(Vec::new());

@@ -12,7 +12,9 @@ use crate::advice::{Remedy, command};
 use crate::connector::parameters::ReceiveConnector;
 use crate::connector::permission::Reason;
 use crate::connector::ranges::table::{Candidate, CandidateResult, ConnectorTable, Match};
+use crate::connector::recipient_domain::RecipientDomainPattern;
 use crate::connector::rights::{PermissionGroup, Principal};
+use crate::connector::sender::SenderPattern;
 
 /// Connectors that a suggestion names.
 const RELAYS_SHOWN: usize = 5;
@@ -33,6 +35,9 @@ pub(super) fn fixes(
         }];
     };
     let (source, domain) = (query.source, recipient.and_then(ForwardPath::domain));
+    let exact = domain.filter(|domain| {
+        !domain.is_literal() && matches!(domain.as_str().parse(), Ok(RecipientDomainPattern::Exact(_)))
+    });
     let set = |option| command!("posthousectl connector set", connector.name).words(option);
     let switch_off = |option| vec![Remedy::run("", set(option).words("false"))];
     match reason {
@@ -63,15 +68,19 @@ pub(super) fn fixes(
             // The flag replaces the whole list.
             let set = command!("posthousectl credential set", credential.user);
             vec![match query.sender {
-                ReversePath::Null => Remedy::run("", set.words("--sender *")),
-                ReversePath::Mailbox(sender) => {
+                ReversePath::Null => {
+                    Remedy::words("give the device a sender: only a login for every sender may send without one")
+                }
+                ReversePath::Mailbox(sender) if SenderPattern::is_one_address(&sender.to_string()) => {
                     Remedy::run("", set.option("--sender", &credential.senders.0).option("--sender", [sender]))
                 }
+                ReversePath::Mailbox(_) => Remedy::words(
+                    "give the device another sender: in a list of senders, this address could mean others",
+                ),
             }]
         }
         Some(Reason::NoRelay(_)) => {
-            let own = domain.filter(|domain| !domain.is_literal());
-            let own = own
+            let own = exact
                 .map(|domain| Remedy::run(format!("if {domain} is ours"), command!("posthousectl domain add", domain)));
             [allowing(table, query)].into_iter().chain(own).collect()
         }
@@ -81,11 +90,10 @@ pub(super) fn fixes(
             let rest = list(denied.filter(|pattern| !domain.is_some_and(|domain| pattern.matches(domain))));
             vec![Remedy::run("take it out of the list", set("--denied-recipient-domains").value(&rest))]
         }
-        Some(Reason::NotAllowedDomain) => {
+        Some(Reason::NotAllowedDomain) => Vec::from_iter(exact.map(|domain| {
             let listed = connector.allowed_recipient_domains.iter().map(ToString::to_string);
-            let more = list(listed.chain(domain.map(ToString::to_string)));
-            vec![Remedy::run("", set("--allowed-recipient-domains").value(&more))]
-        }
+            Remedy::run("", set("--allowed-recipient-domains").value(&list(listed.chain([domain.to_string()]))))
+        })),
         Some(Reason::RoutedPastList) => vec![Remedy::words("write to the recipient's own address")],
         Some(Reason::ReservedTopLevel) => switch_off("--reject-reserved-top-level-recipient-domains"),
         Some(Reason::ReservedSecondLevel) => switch_off("--reject-reserved-second-level-recipient-domains"),
