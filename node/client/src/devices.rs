@@ -1,6 +1,7 @@
 //! Devices and their refusals in words that need no knowledge of SMTP.
 
 use posthouse_proto::v1::{Device, Refusal};
+use posthouse_smtp::mail::{Reply, reply};
 
 use crate::replies;
 use crate::words::Tone;
@@ -38,6 +39,11 @@ pub fn refusal_in_words(refusal: &Refusal) -> String {
 
 /// Whether the address of the device may be the cause, and not its password, its TLS or its message.
 pub fn is_about_address(refusal: &Refusal) -> bool {
-    let replies = ["550 5.7.54", "530 5.7.57", "421 4.3.2 Service not available"];
-    refusal.user.is_empty() && replies.iter().any(|reply| refusal.reply.starts_with(reply))
+    let lacks_right = ["550 5.7.54", "530 5.7.57"].iter().any(|codes| refusal.reply.starts_with(codes));
+    refusal.user.is_empty() && (lacks_right || has_reply(refusal, &reply::service_not_available()))
+}
+
+/// Whether the client got this reply, where several replies have the same codes. Sessions add to its text.
+pub fn has_reply(refusal: &Refusal, reply: &Reply) -> bool {
+    refusal.reply.starts_with(&reply.to_string())
 }

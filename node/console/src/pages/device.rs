@@ -3,11 +3,12 @@
 
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use posthouse_client::devices::{is_about_address, refusal_in_words};
+use posthouse_client::devices::{has_reply, is_about_address, refusal_in_words};
 use posthouse_client::replies;
 use posthouse_client::words::{Tone, is_any, size};
 use posthouse_policy::connector::{SenderPattern, StepKind};
 use posthouse_proto::v1::{self, Device, ExplainIpReply, ExplainIpRequest, Refusal};
+use posthouse_smtp::mail::reply;
 
 use crate::changes::ranges::{allow_fields, connectors_for_devices, no_connector, preview};
 use crate::failure::Failure;
@@ -19,12 +20,9 @@ use crate::visit::{Role, Visit, call};
 
 /// Connectors that are tried for a refused device.
 const TRIED_MAX: usize = 8;
-/// Ends the reply to a message that is too large for the next hop, before its limit.
-const OF_NEXT_HOP: &str = "of the next hop";
 const STEPS: [&str; 4] = ["Connection", "Sender", "Recipient", "Delivery"];
-/// The replies that follow from the configuration alone, so that `explain` can tell whether they still hold.
-const EXPLAINED: [&str; 6] =
-    ["550 5.7.54", "530 5.7.57", "550 5.7.60", "451 5.7.3", "550 5.7.1 ", "421 4.3.2 Service not available"];
+/// The codes of replies that follow from the configuration alone, so that `explain` can tell whether they still hold.
+const EXPLAINED: [&str; 5] = ["550 5.7.54", "530 5.7.57", "550 5.7.60", "451 5.7.3", "550 5.7.1 "];
 
 /// The record of an address, and the nodes that did not answer.
 pub(crate) async fn find(visit: &Visit, address: &str) -> Result<(Option<Device>, Vec<String>), Failure> {
@@ -64,8 +62,10 @@ pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
         }
     };
     let is_refused_now = explained.verdict != "accept";
-    let is_explained =
-        refusal.as_ref().is_none_or(|refusal| EXPLAINED.iter().any(|reply| refusal.reply.starts_with(reply)));
+    let is_explained = refusal.as_ref().is_none_or(|refusal| {
+        EXPLAINED.iter().any(|codes| refusal.reply.starts_with(codes))
+            || has_reply(refusal, &reply::service_not_available())
+    });
     let (tone, first, more) = match (&refusal, device) {
         (Some(refusal), _) if !is_explained => past_refusal(visit, refusal).await,
         (Some(refusal), _) if !is_refused_now => (
@@ -227,7 +227,7 @@ async fn past_refusal(visit: &Visit, refusal: &Refusal) -> (Tone, String, String
                 limit.unwrap_or_default()
             )
         }
-        _ if refusal.reply.starts_with("552 5.3.4") && refusal.reply.contains(OF_NEXT_HOP) => {
+        _ if has_reply(refusal, &reply::too_large_for_next_hop()) => {
             "The limit is that of the server that Posthouse delivers to, and can only be raised there.".to_owned()
         }
         // Without a cause of its own, a refusal has the words of its reply.
@@ -241,7 +241,7 @@ async fn past_refusal(visit: &Visit, refusal: &Refusal) -> (Tone, String, String
 }
 
 fn is_above_size_limit(refusal: &Refusal) -> bool {
-    refusal.reply.starts_with("552 5.3.4 Message size") && !refusal.reply.contains(OF_NEXT_HOP)
+    has_reply(refusal, &reply::message_too_large()) && !has_reply(refusal, &reply::too_large_for_next_hop())
 }
 
 /// The changes that end a refusal which is not about the address.

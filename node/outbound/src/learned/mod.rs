@@ -14,6 +14,7 @@ use std::time::Duration;
 use posthouse_policy::route::{SendConnector, SmartHost};
 use posthouse_policy::state::ClusterState;
 use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_smtp::mail::reply;
 use posthouse_smtp::mail::{EnhancedCode, Mailbox, Reply};
 use tokio::time::Instant;
 
@@ -243,8 +244,8 @@ impl DomainFacts {
 
 /// RFC 1870 §6.
 fn too_large(limit: u64) -> Reply {
-    let text = format!("Message size exceeds fixed maximum message size of the next hop, {limit} bytes");
-    Reply::new(552, Some(EnhancedCode::new(5, 3, 4)), text)
+    let reply = reply::too_large_for_next_hop();
+    Reply::new(reply.code.0, reply.enhanced, format!("{} {limit} bytes", reply.lines.join(" ")))
 }
 
 /// Whether a reply to `RCPT` says that the address does not exist. Exchange Online uses 5.4.1 (directory based edge

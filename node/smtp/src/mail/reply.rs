@@ -231,6 +231,12 @@ fn clean(text: Cow<'static, str>) -> Cow<'static, str> {
     }
 }
 
+/// [`message_too_large`] for the size limit of the next hop. The limit is added to its text.
+#[must_use]
+pub fn too_large_for_next_hop() -> Reply {
+    Reply::fixed(552, EnhancedCode::new(5, 3, 4), "Message size exceeds fixed maximum message size of the next hop,")
+}
+
 /// Defines one function per reply. The session adds its id to refusals when it sends them.
 macro_rules! replies {
     ($($(#[$doc:meta])+ $name:ident = $code:literal $class:literal $subject:literal $detail:literal $text:literal;)+) => {$(

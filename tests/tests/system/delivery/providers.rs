@@ -157,7 +157,10 @@ fn quotas_and_wrong_senders_lose_nothing() {
     };
     assert_eq!(explain("20000")["verdict"], "accept");
     let refused = explain("20001");
-    assert!(refused["reply"].as_str().unwrap().ends_with("of the next hop, 20000 bytes"), "{refused}");
+    assert_eq!(
+        refused["reply"],
+        "552 5.3.4 Message size exceeds fixed maximum message size of the next hop, 20000 bytes"
+    );
     let listed = cluster.ctl.json(&["route", "refused", "quota.example"]);
     assert!(listed["refusals"][0]["size_max"] == 20_000 && listed["refusals"][0]["node"] == "n1", "{listed}");
     cluster.ctl.ok(&["route", "forget", "quota.example"]);
