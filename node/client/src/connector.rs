@@ -1,5 +1,6 @@
 //! The settings of a receive connector in words.
 
+use posthouse_policy::connector::{Right, Rights};
 use posthouse_proto::v1::{Connector, StringList};
 
 use crate::parse::grouped;
@@ -28,10 +29,23 @@ pub fn bind_words(bindings: &[String]) -> String {
     or_dash(&words.join(" "))
 }
 
+/// How the entry for clients that log in begins in `effective_rights`.
+const AUTHENTICATED: &str = "authenticated: ";
+
+/// The field `effective_rights` of the API.
+pub fn rights_out(anonymous: Rights, authenticated: Rights) -> Vec<String> {
+    vec![format!("anonymous: {anonymous}"), format!("{AUTHENTICATED}{authenticated}")]
+}
+
+/// Whether clients that log in have a right. Reads what [`rights_out`] writes.
+pub fn login_has(connector: &Connector, right: Right) -> bool {
+    let rights = connector.effective_rights.iter().filter_map(|entry| entry.strip_prefix(AUTHENTICATED));
+    rights.flat_map(|rights| rights.split(", ")).any(|word| word == right.to_string())
+}
+
 /// Where clients may send: anonymous ones, or those that log in where a login is required.
 pub fn relay_word(connector: &Connector) -> &str {
-    let authenticated = connector.effective_rights.iter().find(|line| line.starts_with("authenticated:"));
-    let relays = authenticated.is_some_and(|line| line.contains("accept_any_recipient"));
+    let relays = login_has(connector, Right::AcceptAnyRecipient);
     if auth_word(connector) == "required" && relays { "external" } else { &connector.relay }
 }
 
@@ -49,5 +63,25 @@ pub fn tls_word(connector: &Connector) -> &'static str {
         "optional"
     } else {
         "off"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use posthouse_policy::connector::{PermissionGroup, Principal, ReceiveConnector, effective_rights};
+
+    use super::*;
+
+    #[test]
+    fn rights_of_logins_are_read_back() {
+        let mut connector = ReceiveConnector::new("erp");
+        connector.permission_groups = [PermissionGroup::AnonymousUsers, PermissionGroup::ExchangeUsers].into();
+        let [anonymous, authenticated] =
+            [Principal::Anonymous, Principal::Authenticated].map(|who| effective_rights(&connector, who));
+        let out = Connector { effective_rights: rights_out(anonymous, authenticated), ..Connector::default() };
+        assert!(anonymous != authenticated && !authenticated.is_empty());
+        for right in anonymous.iter().chain(authenticated.iter()) {
+            assert_eq!(login_has(&out, right), authenticated.contains(right), "{right}");
+        }
     }
 }

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use posthouse_client::connector::login_has;
 use posthouse_client::parse::grouped;
 use posthouse_policy::advice::command;
-use posthouse_policy::connector::ReceiveConnector;
+use posthouse_policy::connector::{ReceiveConnector, Right};
 use posthouse_policy::setting::{Kind, Record};
 use posthouse_proto::v1::Connector;
 use serde_json::Value;
@@ -59,15 +60,15 @@ fn summary(connector: &Connector) -> Vec<(&'static str, String)> {
         _ => "may not send",
     };
     facts.push(("anonymous clients", anonymous.to_owned()));
-    let authenticated = connector.effective_rights.iter().find_map(|line| line.strip_prefix("authenticated: "));
-    let logins = match authenticated {
+    let has = |right| login_has(connector, right);
+    let logins = match has(Right::Submit) {
         _ if auth_word(connector) == "-" => "not offered".to_owned(),
-        Some(rights) if rights.contains("submit") => {
-            let whereto = if rights.contains("accept_any_recipient") { "anywhere" } else { "to accepted domains" };
-            let sender = if rights.contains("accept_any_sender") { "any sender" } else { "their allowed senders" };
+        true => {
+            let whereto = if has(Right::AcceptAnyRecipient) { "anywhere" } else { "to accepted domains" };
+            let sender = if has(Right::AcceptAnySender) { "any sender" } else { "their allowed senders" };
             format!("may send {whereto}, as {sender}")
         }
-        _ => "offered, but they may not send".to_owned(),
+        false => "offered, but they may not send".to_owned(),
     };
     facts.push(("logins", logins));
     facts.push(("TLS", tls_word(connector).to_owned()));

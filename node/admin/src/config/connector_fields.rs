@@ -1,5 +1,6 @@
 //! Receive connectors in the API: the settings of their table, and what a request or an answer has beside them.
 
+use posthouse_client::connector::rights_out;
 use posthouse_policy::connector::{Principal, ReceiveConnector, Right, effective_rights};
 use posthouse_policy::setting::Record;
 use posthouse_policy::state::{StateView, Versioned};
@@ -54,7 +55,7 @@ pub(super) fn connector_out(view: &StateView, found: &Versioned<std::sync::Arc<R
         remote_ip_ranges: strings(view.state.ranges_of(&connector.name).take(RANGES_SHOWN).map(|entry| entry.range)),
         range_count: view.state.allowlist.get(&connector.name).map_or(0, |entries| entries.len() as u64),
         revision: found.revision,
-        effective_rights: vec![format!("anonymous: {anonymous}"), format!("authenticated: {authenticated}")],
+        effective_rights: rights_out(anonymous, authenticated),
         relay: relay.to_owned(),
         warnings,
         ..connector.message()
