@@ -4,7 +4,7 @@
 use posthouse_policy::advice::command;
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::credential::Credential;
-use posthouse_policy::route::SendConnector;
+use posthouse_policy::route::{SendConnector, SendError};
 use posthouse_policy::setting::{Kind, Record, Setting};
 
 use crate::error::Failure;
@@ -38,7 +38,7 @@ pub(crate) fn as_options(failure: Failure, typed: &[String]) -> Failure {
 /// The command line that was meant.
 fn corrected(setting: &Setting, cause: &str, typed: &[String]) -> Option<Vec<String>> {
     let mut words = typed.to_vec();
-    if cause.contains("tls_ca need") {
+    if cause == SendError::TlsNotVerified.to_string() {
         let is_typed = |word: &String| word.starts_with("--tls-ca-file") || word.starts_with("--tls-names");
         let mode = typed.iter().position(|word| word == "--tls").and_then(|at| words.get_mut(at + 1));
         match (typed.iter().any(is_typed), mode) {

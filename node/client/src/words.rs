@@ -35,6 +35,11 @@ pub fn ago(time: &str) -> String {
     since(time, Timestamp::now())
 }
 
+/// How long ago something was: `12m`.
+pub fn elapsed(time: &str) -> String {
+    seconds(time, Timestamp::now()).map_or_else(|word| word, |ahead| age(u64::try_from(-ahead).unwrap_or(0)))
+}
+
 /// When something is due: `in 12m`, or `12m ago` if the time has passed; `never` without a time.
 pub fn due(time: &str) -> String {
     until(time, Timestamp::now())

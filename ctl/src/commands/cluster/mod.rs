@@ -301,14 +301,12 @@ async fn create_token(args: CreateArgs, console: &Console) -> Result<Exit, Failu
         deed.extra.insert(key.to_owned(), Value::String(value.clone()));
     }
     deed.extra.insert("role".to_owned(), Value::String(role.to_owned()));
+    let who = if args.uses == 1 { format!("one {role}") } else { format!("{} machines ({role})", args.uses) };
     deed.more = format!(
-        "for one {role}, until {}; shown once. On the machine that joins, as root:\n\n  {}\n",
+        "for {who}, until {}; shown once. On the machine that joins, as root:\n\n  {}\n",
         short_time(&reply.expires_at),
         reply.command
     );
-    if args.uses != 1 {
-        deed.more = deed.more.replacen(&format!("one {role}"), &format!("{} machines ({role})", args.uses), 1);
-    }
     deed.instead = args.print_command.then(|| format!("{}\n", reply.command));
     let written = WriteReply { revision: reply.revision, changed: true, ..WriteReply::default() };
     finish(console, &mut client, &args.write, written, deed).await

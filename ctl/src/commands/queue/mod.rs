@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use posthouse_client::parse::{age, grouped};
+use posthouse_client::words::elapsed;
 use posthouse_proto::v1::{QueueChangeReply, QueueListReply, QueueRequest, QueueSummaryReply, QueuedMessage};
 use serde_json::json;
 
@@ -25,7 +26,7 @@ use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::MessageWriteFlags;
-use crate::output::{self, Cell, Format, Rows, Tone, ago, due, or_dash, size};
+use crate::output::{self, Cell, Format, Rows, Tone, due, or_dash, size};
 use filter::{FilterFlags, which_messages};
 use named::{all_are_there, are_all};
 use pages::Messages;
@@ -299,7 +300,7 @@ fn row(message: &QueuedMessage) -> [Cell; 12] {
     let error = Cell::with_short(&error, reason);
     [
         message.id.as_str().into(),
-        ago(&message.received_at).trim_end_matches(" ago").into(),
+        elapsed(&message.received_at).into(),
         sender(&message.sender).into(),
         recipients(&message.recipients).into(),
         next,
