@@ -5,6 +5,7 @@ mod changes;
 mod devices;
 mod json_api;
 mod openid;
+mod printed_commands;
 mod requests;
 mod rights;
 mod sign_in;
