@@ -6,14 +6,14 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::MachineKind;
-use super::changes::alerts::OpenWarnings;
 use super::changes::authority::NewAuthority;
-use super::changes::directories::AccountChanges;
 use super::changes::dkim::DkimDomain;
 use super::changes::many_connectors::ConnectorChange;
 use super::changes::refresh_token::RefreshToken;
 use super::changes::shadow::TakeoverReason;
 use super::changes::sign_ins::NewSignIn;
+use super::kinds::alerts::OpenWarnings;
+use super::kinds::directories::AccountChanges;
 use super::level::LEVEL;
 use super::objects::{
     AcceptedDomain, Administrator, AllowlistEntry, Certificate, ClusterFacts, FrontSigningKey, JoinToken, Member,

@@ -10,13 +10,14 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::apply::Done;
+use super::changes::address_maps;
 use super::changes::connectors::{
     check_certificate_name, check_conflicts, check_connector, guard, pass_gains, pass_virtual_addresses,
     warn_of_lost_postmasters, warn_of_missing_certificates, widens,
 };
 use super::changes::many_connectors::CONNECTORS_OF_CHANGE_MAX;
 use super::changes::reach::Reach;
-use super::changes::{address_maps, alerts, directories};
+use super::kinds::{alerts, directories};
 use super::refusals::{denied, invalid, not_found};
 use super::warnings::relay_gains::gains;
 use super::warnings::routes::warn_of_lost_routes;

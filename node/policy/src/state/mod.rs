@@ -9,6 +9,7 @@ mod command;
 mod connector_tests;
 mod entries;
 mod history;
+mod kinds;
 mod level;
 mod objects;
 mod rebuild;
@@ -28,10 +29,8 @@ use std::sync::Arc;
 pub use apply::{Applied, apply};
 pub use certificate_name::CertificateName;
 pub use changes::address_maps::{ADDRESS_RULES_MAX, RULES_OF_CHANGE_MAX};
-pub use changes::alerts::{OPEN_WARNINGS_MAX, OpenWarnings};
 pub use changes::authority::{NewAuthority, Resealed};
 pub use changes::connectors::{ALLOWLIST_ENTRIES_MAX, CONNECTORS_MAX};
-pub use changes::directories::{AccountChanges, CachedAccount, Reading};
 pub use changes::dkim::{DkimDomain, DkimKey};
 pub use changes::many_connectors::{CONNECTORS_OF_CHANGE_MAX, ConnectorChange};
 pub use changes::members::VOTERS_MAX;
@@ -48,6 +47,8 @@ pub use entries::Entries;
 pub use history::{
     HISTORY_OBJECTS_MAX, HISTORY_OBJECTS_PER_CHANGE_MAX, HISTORY_RECORDS_MAX, HistoryRecord, names as object_named,
 };
+pub use kinds::alerts::{OPEN_WARNINGS_MAX, OpenWarnings};
+pub use kinds::directories::{AccountChanges, CachedAccount, Reading};
 pub use level::{LEVEL, features_after};
 pub use objects::{
     AcceptedDomain, Administrator, AdministratorRole, AllowlistEntry, AuditRecord, Certificate, ClusterFacts,

@@ -9,6 +9,7 @@ use crate::advice::Warning;
 use crate::credential::Directory;
 use crate::route::Alert;
 use crate::state::apply::{Done, put};
+use crate::state::kinds::directories;
 use crate::state::refusals::{denied, uninitialised};
 use crate::state::{ClusterState, ObjectKey, Refusal, SealedSecret};
 
@@ -75,7 +76,7 @@ pub(in crate::state) fn put_authority(
     touched.dedup();
     let mut done = Done { touched, what: new.what.clone(), ..Done::default() };
     // Cached passwords are too many to seal again in one change, and the next login of each stores it anew.
-    if !new.resealed.is_empty() && super::directories::remove_accounts(state, &mut done, |_| true) > 0 {
+    if !new.resealed.is_empty() && directories::remove_accounts(state, &mut done, |_| true) > 0 {
         done.warnings.push(Warning::remark("the cache of directory accounts is empty until each has logged in again"));
     }
     Ok(done)

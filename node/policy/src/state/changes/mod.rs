@@ -2,10 +2,8 @@
 
 pub(super) mod address_maps;
 pub(super) mod administrators;
-pub(super) mod alerts;
 pub(super) mod authority;
 pub(super) mod connectors;
-pub(super) mod directories;
 pub(super) mod dkim;
 pub(super) mod fronts;
 pub(super) mod many_connectors;

@@ -1,0 +1,4 @@
+//! Kinds of objects.
+
+pub(super) mod alerts;
+pub(super) mod directories;
