@@ -9,7 +9,7 @@ use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::credential::{Credential, Directory};
 use posthouse_policy::route::{Alert, SendConnector};
 use posthouse_policy::setting::{Kind, Reach, Record, Setting};
-use posthouse_policy::state::{SettingKey, Settings};
+use posthouse_policy::state::{ObjectKind, SettingKey};
 use posthouse_proto::{problem, v1};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -94,16 +94,25 @@ fn values(setting: &Setting) -> String {
     }
 }
 
-/// The section of one table. `spelled` gives the key and the default of a row.
-fn section<R: Record>(title: &str, command: &str, spelled: fn(&Setting) -> (&str, String)) -> String {
-    let mut settings: Vec<&Setting> = R::settings().filter(|setting| setting.reach != Reach::Shown).collect();
+/// The section of one table.
+fn section(kind: ObjectKind, title: &str) -> String {
+    let command = match kind {
+        ObjectKind::Settings => "settings set KEY=VALUE".to_owned(),
+        ObjectKind::Credential => "credential set USER --FLAG VALUE".to_owned(),
+        _ => format!("{} set NAME --FLAG VALUE", kind.word()),
+    };
+    let mut settings = kind.settings();
+    settings.retain(|setting| setting.reach != Reach::Shown);
     settings.sort_by_key(|setting| setting.group);
     let mut text = format!("\n## {title}\n\nThe command is `{command}`.\n");
     for group in settings.chunk_by(|one, next| one.group == next.group) {
         let head = "| Setting | Values | Default | Level | Meaning |\n|---|---|---|---|---|";
         let _ = writeln!(text, "\n**{}**\n\n{head}", group[0].group.title());
         for setting in group {
-            let (key, default) = spelled(setting);
+            let (key, default) = match kind {
+                ObjectKind::Settings => (setting.name, SettingKey::find(setting.name).unwrap().default_value()),
+                _ => (setting.key(), typed(setting, &setting.default)),
+            };
             let short = setting.flag.or(setting.short_name).map(|name| format!(", `--{name}`")).unwrap_or_default();
             let default = if default.is_empty() { "-".to_owned() } else { format!("`{default}`") };
             let level = if setting.level > 1 { setting.level.to_string() } else { String::new() };
@@ -115,20 +124,10 @@ fn section<R: Record>(title: &str, command: &str, spelled: fn(&Setting) -> (&str
 
 #[test]
 fn the_page_of_settings_is_current() {
-    let flags: fn(&Setting) -> (&str, String) = |setting| (setting.key(), typed(setting, &setting.default));
-    let page = [
-        INTRODUCTION.to_owned(),
-        section::<ReceiveConnector>("Receive connectors", "connector set NAME --FLAG VALUE", flags),
-        section::<SendConnector>("Routes", "route set NAME --FLAG VALUE", flags),
-        section::<Credential>("Logins", "credential set USER --FLAG VALUE", flags),
-        section::<Directory>("Directories", "directory set NAME --FLAG VALUE", flags),
-        section::<Alert>("Receivers of alerts", "alert set NAME --FLAG VALUE", flags),
-        section::<Settings>("The cluster", "settings set KEY=VALUE", |setting| {
-            (setting.name, SettingKey::find(setting.name).unwrap().default_value())
-        }),
-    ]
-    .concat();
-    assert_is_current("settings.md", &page);
+    let mut kinds = ObjectKind::ALL.to_vec();
+    kinds.sort_by_key(|kind| *kind == ObjectKind::Settings);
+    let sections: String = kinds.into_iter().filter_map(|kind| Some(section(kind, kind.title()?))).collect();
+    assert_is_current("settings.md", &format!("{INTRODUCTION}{sections}"));
 }
 
 const ERRORS_INTRODUCTION: &str = "\

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use posthouse_client::history::{change, value};
+use posthouse_policy::state::ObjectKind;
 use posthouse_proto::v1::{
     AuditRecord, HistoryDiffReply, HistoryDiffRequest, ListAuditRequest, RollbackRequest, UndoRequest,
 };
@@ -45,13 +46,22 @@ pub(crate) struct ListArgs {
     /// Show at most this many
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     limit: u32,
-    /// Only this object: connector/NAME, domain/NAME, route/NAME, alias/PATTERN, rewrite/PATTERN, directory/NAME,
-    /// alert/NAME or settings
-    #[arg(long, value_name = "KIND/NAME", default_value = "", hide_default_value = true)]
+    #[arg(long, value_name = "KIND/NAME", default_value = "", hide_default_value = true, help = object_help())]
     object: String,
     /// Also changes that nodes made by themselves, such as who has copies; -o json always has them
     #[arg(long)]
     all: bool,
+}
+
+/// The help of `--object`.
+fn object_help() -> String {
+    let form = |kind: &ObjectKind| match kind {
+        ObjectKind::Settings | ObjectKind::AllowlistEntry => None,
+        ObjectKind::Connector => Some("connector/NAME with its ranges".to_owned()),
+        ObjectKind::Alias | ObjectKind::Rewrite => Some(format!("{}/PATTERN", kind.word())),
+        _ => kind.has_history().then(|| format!("{}/NAME", kind.word())),
+    };
+    format!("Only this object: {} or settings", Vec::from_iter(ObjectKind::ALL.iter().filter_map(form)).join(", "))
 }
 
 /// Options of `history diff`.
@@ -63,9 +73,7 @@ pub(crate) struct DiffArgs {
     from: u64,
     /// Second revision [default: now]
     to: Option<u64>,
-    /// Only this object: connector/NAME, domain/NAME, route/NAME, alias/PATTERN, rewrite/PATTERN, directory/NAME,
-    /// alert/NAME or settings
-    #[arg(long, value_name = "KIND/NAME", default_value = "", hide_default_value = true)]
+    #[arg(long, value_name = "KIND/NAME", default_value = "", hide_default_value = true, help = object_help())]
     object: String,
 }
 
@@ -121,16 +129,12 @@ impl Which {
 #[command(before_help = "Examples:
   posthousectl history rollback 41 --object connector/scanners --reason 'ticket 7 was wrong'
   posthousectl history rollback 41 --dry-run")]
-#[command(
-    after_help = "This restores connectors, ranges, accepted domains, routes, aliases, rewrites, alerts, directories and settings. Credentials, certificates, \
-                  tokens, nodes and fronts stay as they are, because restoring them could undo a revocation."
-)]
+#[command(after_help = "This restores all kinds of objects that --object lists. Credentials, certificates, \
+                  tokens, nodes and fronts stay as they are, because restoring them could undo a revocation.")]
 pub(crate) struct RollbackArgs {
     /// Revision to restore; later changes are undone, its own is kept
     revision: u64,
-    /// Only this object: connector/NAME with its ranges, domain/NAME, route/NAME, alias/PATTERN, rewrite/PATTERN,
-    /// directory/NAME, alert/NAME or settings
-    #[arg(long, value_name = "KIND/NAME", default_value = "", hide_default_value = true)]
+    #[arg(long, value_name = "KIND/NAME", default_value = "", hide_default_value = true, help = object_help())]
     object: String,
     /// Override the open-relay guard; needs --reason
     #[arg(long)]

@@ -1,8 +1,6 @@
 //! Changes of the configuration in words.
 
-use posthouse_policy::connector::ReceiveConnector;
-use posthouse_policy::route::SendConnector;
-use posthouse_policy::setting::Record;
+use posthouse_policy::state::ObjectKind;
 use posthouse_proto::v1::{AuditRecord, GuardCount};
 
 use crate::parse::grouped;
@@ -18,11 +16,9 @@ pub fn change(record: &AuditRecord) -> String {
 
 /// A value of a field as people write it: `50 MB`.
 pub fn value(object: &str, field: &str, stored: &str) -> String {
-    let setting = match object.split('/').next() {
-        Some("connector") => ReceiveConnector::settings().find(|setting| setting.name == field),
-        Some("route") => SendConnector::settings().find(|setting| setting.name == field),
-        _ => None,
-    };
+    // The cluster's settings are texts in the form that people type.
+    let kind = object.split('/').next().and_then(ObjectKind::find).filter(|kind| *kind != ObjectKind::Settings);
+    let setting = kind.and_then(|kind| kind.settings().into_iter().find(|setting| setting.name == field));
     let (Some(setting), Ok(number)) = (setting, stored.parse::<u64>()) else { return or_dash(stored) };
     let text = plain(&written(setting, &number.into()));
     match text.find(['K', 'M', 'G']) {

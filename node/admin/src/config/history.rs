@@ -58,7 +58,7 @@ pub(crate) fn list(state: &ClusterState, request: &v1::ListAuditRequest) -> v1::
         undo_role: Right::to_undo(state, record.revision).map_or("", Right::role).to_owned(),
         reason: record.reason.clone(),
         objects: state.history.get(&record.revision).map_or_else(Vec::new, |history| {
-            history.replaced.iter().take(OBJECTS_SHOWN).map(|(key, _)| name_of(key)).collect()
+            history.replaced.iter().take(OBJECTS_SHOWN).map(|(key, _)| key.to_string()).collect()
         }),
     });
     v1::ListAuditReply { records: records.collect() }
@@ -175,20 +175,6 @@ pub(crate) fn leniencies_switched_on(state: &ClusterState, connector: &str) -> V
     found
 }
 
-fn name_of(key: &ObjectKey) -> String {
-    match key {
-        ObjectKey::Connector(name) => format!("connector/{name}"),
-        ObjectKey::AllowlistEntry(name, range) => format!("allowlist/{name}/{range}"),
-        ObjectKey::Domain(name) => format!("domain/{name}"),
-        ObjectKey::Route(name) => format!("route/{name}"),
-        ObjectKey::Alias(name) => format!("alias/{name}"),
-        ObjectKey::Rewrite(name) => format!("rewrite/{name}"),
-        ObjectKey::Alert(name) => format!("alert/{name}"),
-        ObjectKey::Directory(name) => format!("directory/{name}"),
-        _ => "settings".to_owned(),
-    }
-}
-
 /// The fields that differ between two stored versions of an object; `None` if there are none.
 fn difference(key: &ObjectKey, before: Option<String>, after: Option<String>) -> Option<v1::ObjectDiff> {
     let change = match (&before, &after) {
@@ -209,7 +195,7 @@ fn difference(key: &ObjectKey, before: Option<String>, after: Option<String>) ->
     if change == "changed" && fields.is_empty() {
         return None;
     }
-    Some(v1::ObjectDiff { object: name_of(key), change: change.to_owned(), fields })
+    Some(v1::ObjectDiff { object: key.to_string(), change: change.to_owned(), fields })
 }
 
 fn fields(key: &ObjectKey, json: Option<String>) -> BTreeMap<String, Value> {

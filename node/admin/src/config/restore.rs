@@ -29,7 +29,9 @@ pub(crate) async fn restore(
         return Err(reject(NOT_RESTORED, "the backup is of another cluster", cause));
     }
     let mut then = ClusterState::default();
-    then.restore_object(&key, &value)
+    let key = then
+        .restore_object(&key, &value)
+        .and_then(|()| ObjectKey::from_bytes(&key))
         .map_err(|error| reject(NOT_RESTORED, "the backup has an object that this node cannot read", error))?;
     let (ranges, warnings) = match ranges.is_empty() {
         true => (None, Vec::new()),
@@ -48,16 +50,11 @@ pub(crate) async fn restore(
         Change::PutRoute { create: !now.routes.contains_key(name), route: Box::new((*found.value).clone()) }
     } else if let Some((user, found)) = then.credentials.first_key_value() {
         Change::PutCredential { create: !now.credentials.contains_key(user), credential: (*found.value).clone() }
-    } else if let Some((name, found)) = then.alerts.first_key_value() {
-        Change::PutAlert { create: !now.alerts.contains_key(name), alert: (*found.value).clone() }
-    } else if let Some((name, found)) = then.directories.first_key_value() {
-        Change::PutDirectory {
-            create: !now.directories.contains_key(name),
-            directory: Box::new((*found.value).clone()),
-        }
+    } else if let Some(change) = then.put_change(&key, now.encode_object(&key).is_none()) {
+        change
     } else if let Some(found) = then.certificates.values().next() {
         Change::PutCertificate { certificate: (*found.value).clone() }
-    } else if matches!(ObjectKey::from_bytes(&key), Ok(ObjectKey::Settings)) {
+    } else if key == ObjectKey::Settings {
         let values =
             Settings::fields().iter().map(|key| (key.name, key.value(&then.settings), key.value(&now.settings)));
         let changed = values.filter(|(_, then, now)| then != now);

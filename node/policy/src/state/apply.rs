@@ -23,7 +23,7 @@ use super::changes::{address_maps, administrators};
 use super::changes::{dkim, fronts};
 use super::changes::{many_connectors, narrow};
 use super::history;
-use super::kinds::{alerts, directories};
+use super::kinds::{self, alerts, changes_of_rows, directories};
 use super::refusals::{denied, exists, invalid, missing_from, not_found, revision_moved, uninitialised};
 use super::settings;
 use super::warnings::routes::{warn_of_lost_routes, warn_of_missing_route, warn_of_twin_route};
@@ -152,11 +152,8 @@ impl Change {
                 Ok(Done { warnings: warn_of_lost_postmasters(&before, state), ..done })
             }
             Self::PutAddressRules { kind, rules } => address_maps::change(state, command, revision, *kind, rules),
-            Self::PutAlert { create, alert } => alerts::put(state, command, revision, *create, alert),
-            Self::DeleteAlert { name } => alerts::delete(state, command, name),
+            changes_of_rows!() => kinds::run(state, command, revision),
             Self::PutOpenWarnings { alert, warnings } => alerts::put_open(state, revision, alert, warnings),
-            Self::PutDirectory { create, directory } => directories::put(state, command, revision, *create, directory),
-            Self::DeleteDirectory { name } => directories::delete(state, command, name),
             Self::PutAccounts(changes) => directories::put_accounts(state, revision, changes),
             Self::ForgetAccounts { directory, account } => {
                 directories::forget(state, revision, directory, account.as_deref())

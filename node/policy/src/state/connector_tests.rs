@@ -3,7 +3,8 @@
 
 use super::tests::{apply_all, command, init, put, refusal, relay, run, set, through_a_snapshot};
 use super::*;
-use crate::connector::{AuthMechanism, ConnectorTable, DomainKind, RemoteIpRange};
+use crate::connector::{AuthMechanism, ConnectorTable, DomainKind, ReceiveConnector, RemoteIpRange};
+use crate::credential::Credential;
 
 fn begun() -> ClusterState {
     let mut state = ClusterState::default();

@@ -1,4 +1,4 @@
-//! The history: previous versions of connectors, ranges, accepted domains, routes and settings, stored with each change
+//! The history: previous versions of the objects whose row in [`super::kinds`] asks for it, stored with each change
 //! so that differences can be shown and changes rolled back. Limited; the oldest records are deleted first.
 //!
 //! Credentials, certificates, tokens and members are left out, because restoring one would undo a revocation. Their
@@ -17,11 +17,10 @@ use super::changes::connectors::{
 };
 use super::changes::many_connectors::CONNECTORS_OF_CHANGE_MAX;
 use super::changes::reach::Reach;
-use super::kinds::{alerts, directories};
 use super::refusals::{denied, invalid, not_found};
 use super::warnings::relay_gains::gains;
 use super::warnings::routes::warn_of_lost_routes;
-use super::{ClusterState, Command, ObjectKey, Refusal};
+use super::{ClusterState, Command, ObjectKey, Refusal, kinds};
 use crate::address::RuleKey;
 use crate::advice::{Warning, command};
 
@@ -72,22 +71,6 @@ impl HistoryRecord {
     }
 }
 
-/// Whether the history includes this kind of object.
-fn is_kept(key: &ObjectKey) -> bool {
-    matches!(
-        key,
-        ObjectKey::Connector(_)
-            | ObjectKey::AllowlistEntry(..)
-            | ObjectKey::Domain(_)
-            | ObjectKey::Route(_)
-            | ObjectKey::Alias(_)
-            | ObjectKey::Rewrite(_)
-            | ObjectKey::Alert(_)
-            | ObjectKey::Directory(_)
-            | ObjectKey::Settings
-    )
-}
-
 /// Records the previous versions of `touched` and deletes records over the limits. Returns the keys of both.
 pub(super) fn remember(
     state: &mut ClusterState,
@@ -95,7 +78,7 @@ pub(super) fn remember(
     touched: &[ObjectKey],
     revision: u64,
 ) -> Vec<ObjectKey> {
-    let mut kept: BTreeSet<&ObjectKey> = touched.iter().filter(|key| is_kept(key)).collect();
+    let mut kept: BTreeSet<&ObjectKey> = touched.iter().filter(|key| key.kind().has_history()).collect();
     if kept.is_empty() {
         return Vec::new();
     }
@@ -134,19 +117,15 @@ pub(super) fn remember(
 #[must_use]
 pub fn names(object: &str, key: &ObjectKey) -> bool {
     let (kind, name) = object.split_once('/').unwrap_or((object, ""));
+    let is_of_kind = key.kind().has_history() && kind == key.kind().word();
     match key {
-        ObjectKey::Connector(found) | ObjectKey::AllowlistEntry(found, _) => kind == "connector" && found == name,
-        ObjectKey::Domain(found) => kind == "domain" && found == name,
-        ObjectKey::Route(found) => kind == "route" && found == name,
+        ObjectKey::AllowlistEntry(found, _) => kind == "connector" && found == name,
         ObjectKey::Alias(found) | ObjectKey::Rewrite(found) => {
-            let own = if matches!(key, ObjectKey::Alias(_)) { "alias" } else { "rewrite" };
-            kind == own && (name.is_empty() || found == name)
+            is_of_kind && (name.is_empty() || found == name)
                 || kind == "connector" && RuleKey::connector_of(found) == Some(name)
         }
-        ObjectKey::Alert(found) => kind == "alert" && found == name,
-        ObjectKey::Directory(found) => kind == "directory" && found == name,
-        ObjectKey::Settings => kind == "settings",
-        _ => false,
+        ObjectKey::Settings => is_of_kind,
+        _ => is_of_kind && key.name() == name,
     }
 }
 
@@ -320,8 +299,7 @@ fn restore(
     address_maps::check(&before, state, command, &touched)?;
     let mut done = Done { touched, warnings, gains: gained, ..Done::default() };
     address_maps::delete_orphans(state, &mut done);
-    alerts::delete_orphans(state, &mut done);
-    directories::delete_orphans(state, &mut done);
+    kinds::delete_orphans(state, &mut done);
     let groups = state.credentials.values().map(|found| &found.value).filter(|one| one.is_group());
     for one in groups.filter(|one| {
         before.directories.contains_key(&one.directory) && !state.directories.contains_key(&one.directory)

@@ -9,7 +9,7 @@ mod command;
 mod connector_tests;
 mod entries;
 mod history;
-mod kinds;
+pub mod kinds;
 mod level;
 mod objects;
 mod rebuild;
@@ -49,6 +49,7 @@ pub use history::{
 };
 pub use kinds::alerts::{OPEN_WARNINGS_MAX, OpenWarnings};
 pub use kinds::directories::{AccountChanges, CachedAccount, Reading};
+pub use kinds::{ClusterState, ObjectKey, ObjectKind};
 pub use level::{LEVEL, features_after};
 pub use objects::{
     AcceptedDomain, Administrator, AdministratorRole, AllowlistEntry, AuditRecord, Certificate, ClusterFacts,
@@ -59,78 +60,15 @@ pub use settings::{
     OIDC_SECRET_KEY, OnQuorumLoss, PROXY_PASSWORD_KEY, RELAY_ADDRESSES_MAX_DEFAULT, SettingKey, Settings,
     ShadowPlacement, SubjectsFor,
 };
-pub use snapshot::{ObjectKey, SnapshotError, StateDigest};
+pub use snapshot::{SnapshotError, StateDigest};
 pub use view::{StateAge, StateView};
 pub use warnings::lint;
-
-use crate::address::AddressRule;
-use crate::connector::ReceiveConnector;
-use crate::credential::{Credential, Directory};
-use crate::route::{Alert, QueueRule, SendConnector};
 
 /// Audit records kept; the oldest are deleted first.
 pub const AUDIT_RECORDS_MAX: usize = 10_000;
 
 /// A collection of objects. Clones share memory until one of them changes.
 pub type Objects<K, V> = Arc<BTreeMap<K, Versioned<V>>>;
-
-/// The replicated state of the cluster. Cloning is cheap: collections are shared until changed.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct ClusterState {
-    /// Name and keys of the cluster; `None` before `cluster init`.
-    pub facts: Option<Arc<ClusterFacts>>,
-    pub settings: Arc<Settings>,
-    /// Receive connectors by name.
-    pub connectors: Objects<String, Arc<ReceiveConnector>>,
-    /// Remote IP ranges by connector name and range.
-    pub allowlist: Arc<BTreeMap<String, Entries>>,
-    /// Accepted domains by name.
-    pub domains: Objects<String, AcceptedDomain>,
-    /// Routes by name.
-    pub routes: Objects<String, Arc<SendConnector>>,
-    /// Credentials by user name.
-    pub credentials: Objects<String, Arc<Credential>>,
-    /// Certificates by name.
-    pub certificates: Objects<String, Arc<Certificate>>,
-    /// Nodes by id.
-    pub members: Objects<u64, Member>,
-    /// Fronts by name.
-    pub fronts: Objects<String, FrontMember>,
-    /// Join tokens by id.
-    pub join_tokens: Objects<String, JoinToken>,
-    /// Audit records by revision, the newest [`AUDIT_RECORDS_MAX`].
-    pub audit: Arc<BTreeMap<u64, Arc<AuditRecord>>>,
-    /// The objects that the latest changes replaced, by revision, for rollback.
-    pub history: Arc<BTreeMap<u64, Arc<HistoryRecord>>>,
-    /// Queue rules by the revision that created them; may include expired ones.
-    pub queue_rules: Objects<u64, Arc<QueueRule>>,
-    /// Administrators by name.
-    pub administrators: Objects<String, Administrator>,
-    /// DKIM keys by domain.
-    pub dkim: Objects<String, DkimDomain>,
-    /// Refresh tokens that providers have replaced, by route.
-    pub refresh_tokens: Objects<String, RefreshToken>,
-    /// Who has the copies of a node's messages, by its id.
-    pub shadows: Objects<u64, ShadowAssignment>,
-    /// Sessions of the console and links to it, by the hash of their secret; may include expired ones.
-    pub sign_ins: Objects<String, SignIn>,
-    /// Aliases by the text of their key.
-    pub aliases: Objects<String, Arc<AddressRule>>,
-    /// Rewrites of senders by the text of their key.
-    pub rewrites: Objects<String, Arc<AddressRule>>,
-    /// Receivers of alerts by name.
-    pub alerts: Objects<String, Arc<Alert>>,
-    /// By receiver of alerts: the warnings that it was told of, and that have not ended.
-    pub open_warnings: Objects<String, OpenWarnings>,
-    /// Directories by name.
-    pub directories: Objects<String, Arc<Directory>>,
-    /// Accounts that have logged in, by [`Account::key`](crate::credential::Account::key).
-    pub accounts: Objects<String, Arc<CachedAccount>>,
-    /// By directory: when its cached accounts were last read.
-    pub readings: Objects<String, Reading>,
-    /// Hash of all objects, updated with each change, to compare nodes.
-    pub digest: StateDigest,
-}
 
 impl ClusterState {
     #[must_use]
