@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_core::config::NodeConfig;
-use posthouse_core::pki::{DataKey, Identity, PROXY_PASSWORD_CONTEXT, dkim_key_context, route_password_context};
+use posthouse_core::pki::{DataKey, Identity};
 use posthouse_core::queue::{DkimKeys, QueueHandle};
 use posthouse_core::raft::RaftHandle;
 use posthouse_core::shadow::Shadows;
@@ -16,7 +16,7 @@ use posthouse_outbound::{
     NextHopHealth, Outbound, PolicySettings, Proxy, TlsConfigs, TlsPolicies, Tokens,
 };
 use posthouse_policy::route::{HttpProxy, SendConnector};
-use posthouse_policy::state::{ClusterState, SealedSecret, StateView};
+use posthouse_policy::state::{ClusterState, SealedSecret, SecretName, StateView};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{RetentionLimits, Spool};
@@ -66,7 +66,7 @@ pub(super) fn outbound(
     let open_secret = Arc::new(move |route: &SendConnector| {
         let Some(auth) = &route.auth else { return Err(format!("route {} has no credential", route.name)) };
         let sealed = SealedSecret(auth.sealed_password.clone());
-        let opened = data_key.open(&route_password_context(&route.name), &sealed);
+        let opened = data_key.open(&SecretName::RoutePassword { route: &route.name }.context(), &sealed);
         let opened = opened.map_err(|error| format!("the login of route {}: {error}", route.name))?;
         String::from_utf8(opened).map_err(|_| format!("the login of route {} is not text", route.name))
     });
@@ -117,7 +117,8 @@ fn find_proxy(views: watch::Receiver<Arc<StateView>>, data_key: DataKey) -> Find
         if settings.sealed_proxy_password.is_empty() {
             return Ok(Some(Proxy { address, login: None }));
         }
-        let opened = data_key.open(PROXY_PASSWORD_CONTEXT, &SealedSecret(settings.sealed_proxy_password.clone()));
+        let opened = data_key
+            .open(&SecretName::ProxyPassword {}.context(), &SealedSecret(settings.sealed_proxy_password.clone()));
         let password = opened.map_err(|error| format!("the password of https_proxy: {error}"))?;
         Ok(Some(Proxy { address, login: Some((user, String::from_utf8_lossy(&password).into_owned())) }))
     })
@@ -152,7 +153,7 @@ pub(super) async fn check_name_servers(outbound: Arc<Outbound>, mut views: watch
 /// The keys that sign messages.
 pub(super) fn dkim_keys(data_key: DataKey) -> DkimKeys {
     DkimKeys::new(Arc::new(move |domain, key| {
-        let opened = data_key.open(&dkim_key_context(domain, &key.selector), &key.sealed_key);
+        let opened = data_key.open(&SecretName::DkimKey { domain, selector: &key.selector }.context(), &key.sealed_key);
         opened.map_err(|error| error.to_string())
     }))
 }

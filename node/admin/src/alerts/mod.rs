@@ -8,12 +8,10 @@ use std::time::Duration;
 
 use posthouse_policy::route::{Alert, HttpsUrl};
 use posthouse_policy::setting::Record;
-use posthouse_policy::state::{Change, SealedSecret, StateView};
+use posthouse_policy::state::{Change, SealedSecret, SecretName, StateView};
 use posthouse_proto::v1;
 use tonic::Status;
 pub use watch::watch;
-
-use posthouse_core::pki::alert_url_context;
 
 use self::events::{Event, EventState};
 use super::peers::test_everywhere;
@@ -42,7 +40,7 @@ pub(super) async fn put(
         None => None,
         Some(text) => {
             let host = text.parse::<HttpsUrl>().map_err(|_| wrong())?.authority();
-            let sealed = context.data_key.seal(&alert_url_context(name), text.as_bytes());
+            let sealed = context.data_key.seal(&SecretName::AlertUrl { alert: name }.context(), text.as_bytes());
             Some((sealed.map_err(|error| internal("the URL cannot be sealed", error))?.0, host))
         }
     };
@@ -88,7 +86,9 @@ pub(super) async fn test(context: &Context, request: v1::TestRequest) -> Result<
 }
 
 async fn send(context: &Context, alert: &Alert, event: &Event) -> Result<(), String> {
-    let url = context.data_key.open(&alert_url_context(&alert.name), &SealedSecret(alert.sealed_url.clone()));
+    let url = context
+        .data_key
+        .open(&SecretName::AlertUrl { alert: &alert.name }.context(), &SealedSecret(alert.sealed_url.clone()));
     let url = String::from_utf8(url.map_err(|error| error.to_string())?).unwrap_or_default();
     let url = url.parse().map_err(|_| "the stored URL is not valid")?;
     let cluster = context.view().state.facts.as_ref().map(|facts| facts.name.clone()).unwrap_or_default();

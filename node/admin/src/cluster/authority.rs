@@ -7,15 +7,11 @@
 use std::sync::Arc;
 
 use posthouse_core::pki::{
-    Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, OIDC_SECRET_CONTEXT, PROXY_PASSWORD_CONTEXT, PeerInfo,
-    PkiError, alert_url_context, chain_public_key, directory_password_context, dkim_key_context, first_certificate,
-    front_key_context, route_password_context, sha256_hex,
+    Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, PeerInfo, PkiError, chain_public_key,
+    first_certificate, sha256_hex,
 };
-use posthouse_core::tls::certificate_context;
 use posthouse_policy::advice::{Warning, WarningKind, command};
-use posthouse_policy::state::{
-    Change, ClusterFacts, ClusterState, FrontSigningKey, Member, NewAuthority, Resealed, SealedSecret,
-};
+use posthouse_policy::state::{Change, ClusterFacts, ClusterState, Member, NewAuthority, SealedSecret};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
 use posthouse_runtime::shutdown::run_blocking;
@@ -173,10 +169,9 @@ async fn finish_rotation(
         return Err(reject(code::PARTIAL, "the rotation is not finished; nothing was changed", cause));
     }
     store_data_keys(context, &keys).await?;
-    let resealed = reseal(state, &keys).map_err(|error| internal("a secret cannot be sealed again", error))?;
-    let ca_key = keys
-        .open(CA_KEY_CONTEXT, &facts.sealed_ca_key)
-        .and_then(|key| keys.seal(CA_KEY_CONTEXT, &key))
+    let again = |context: &str, sealed: &SealedSecret| keys.seal(context, &keys.open(context, sealed)?);
+    let resealed = state.resealed(again).map_err(|error| internal("a secret cannot be sealed again", error))?;
+    let ca_key = again(CA_KEY_CONTEXT, &facts.sealed_ca_key)
         .map_err(|error| internal("the key of the CA cannot be sealed again", error))?;
     Ok(NewAuthority {
         ca_pem: first_certificate(&facts.ca_pem).to_owned(),
@@ -187,53 +182,6 @@ async fn finish_rotation(
         resealed,
         base,
     })
-}
-
-/// All secrets of the state, sealed with the newest of `keys`.
-fn reseal(state: &ClusterState, keys: &DataKey) -> Result<Vec<Resealed>, posthouse_core::pki::SealError> {
-    let again = |context: &str, sealed: &SealedSecret| keys.seal(context, &keys.open(context, sealed)?);
-    let mut all = Vec::new();
-    for certificate in state.certificates.values().map(|found| &found.value) {
-        let name = certificate.name.clone();
-        all.push(Resealed::Certificate { key: again(&certificate_context(&name), &certificate.sealed_key)?, name });
-    }
-    for front in state.fronts.values().map(|found| &found.value) {
-        for FrontSigningKey { id, sealed_key } in &front.keys {
-            let key = again(&front_key_context(&front.name, id), sealed_key)?;
-            all.push(Resealed::FrontKey { front: front.name.clone(), id: id.clone(), key });
-        }
-    }
-    for route in state.routes.values().map(|found| &found.value) {
-        if let Some(auth) = &route.auth {
-            let sealed = SealedSecret(auth.sealed_password.clone());
-            let SealedSecret(password) = again(&route_password_context(&route.name), &sealed)?;
-            all.push(Resealed::RoutePassword { route: route.name.clone(), password });
-        }
-    }
-    for dkim in state.dkim.values().map(|found| &found.value) {
-        for known in &dkim.keys {
-            let key = again(&dkim_key_context(&dkim.domain, &known.selector), &known.sealed_key)?;
-            all.push(Resealed::DkimKey { domain: dkim.domain.clone(), selector: known.selector.clone(), key });
-        }
-    }
-    for (alert, found) in state.alerts.iter() {
-        let url = again(&alert_url_context(alert), &SealedSecret(found.value.sealed_url.clone()))?.0;
-        all.push(Resealed::AlertUrl { alert: alert.clone(), url });
-    }
-    for (directory, found) in state.directories.iter() {
-        let sealed = SealedSecret(found.value.sealed_password.clone());
-        let password = again(&directory_password_context(directory), &sealed)?.0;
-        all.push(Resealed::DirectoryPassword { directory: directory.clone(), password });
-    }
-    if !state.settings.sealed_oidc_secret.is_empty() {
-        let sealed = SealedSecret(state.settings.sealed_oidc_secret.clone());
-        all.push(Resealed::OidcSecret { secret: again(OIDC_SECRET_CONTEXT, &sealed)?.0 });
-    }
-    if !state.settings.sealed_proxy_password.is_empty() {
-        let sealed = SealedSecret(state.settings.sealed_proxy_password.clone());
-        all.push(Resealed::ProxyPassword { password: again(PROXY_PASSWORD_CONTEXT, &sealed)?.0 });
-    }
-    Ok(all)
 }
 
 /// Stores the data keys that another member sends, which include all that this one has.

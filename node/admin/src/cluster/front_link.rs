@@ -6,10 +6,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use posthouse_core::pki::{DataKey, IdentityRole, PeerIdentity, front_key_context, sha256_hex};
+use posthouse_core::pki::{DataKey, IdentityRole, PeerIdentity, sha256_hex};
 use posthouse_core::rpc::{host_of, peer};
 use posthouse_policy::state::{
-    Change, ClusterState, Command, FrontMember, KeyHolder, MemberState, Outcome, Refusal, StateView,
+    Change, ClusterState, Command, FrontMember, KeyHolder, MemberState, Outcome, Refusal, SecretName, StateView,
 };
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1::{self, front_link_server::FrontLink};
@@ -276,7 +276,7 @@ impl Announced {
 /// Decrypts the key that a front must sign with, for that front only.
 fn signing_key(data_key: &DataKey, front: &FrontMember) -> Option<Vec<u8>> {
     let key = front.keys.iter().find(|key| key.id == front.signing_key_id())?;
-    let opened = data_key.open(&front_key_context(&front.name, &key.id), &key.sealed_key);
+    let opened = data_key.open(&SecretName::FrontKey { front: &front.name, id: &key.id }.context(), &key.sealed_key);
     if opened.is_err() {
         tracing::error!(front = %front.name, key.id = %key.id, "a front's signing key cannot be opened");
     }

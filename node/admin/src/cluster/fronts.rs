@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use posthouse_core::pki::front_key_context;
 use posthouse_policy::advice::{Warning, WarningKind, command};
-use posthouse_policy::state::{Change, FrontSigningKey, MemberState, StateView};
+use posthouse_policy::state::{Change, FrontSigningKey, MemberState, SecretName, StateView};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -174,7 +173,7 @@ pub(crate) async fn rotate_key(
             let id: String = posthouse_core::pki::random::<8>().iter().map(|byte| format!("{byte:02x}")).collect();
             let sealed_key = context
                 .data_key
-                .seal(&front_key_context(&name, &id), &posthouse_core::pki::random::<32>())
+                .seal(&SecretName::FrontKey { front: &name, id: &id }.context(), &posthouse_core::pki::random::<32>())
                 .map_err(|error| internal("the signing key cannot be sealed", error))?;
             let key = FrontSigningKey { id: id.clone(), sealed_key };
             let change = Change::AddFrontKey { name: name.clone(), key };

@@ -3,9 +3,11 @@
 
 use std::net::IpAddr;
 
-use posthouse_core::pki::{Authority, IdentityRole, chain_public_key, front_key_context, sha256_hex};
+use posthouse_core::pki::{Authority, IdentityRole, chain_public_key, sha256_hex};
 use posthouse_core::rpc::{host_of, peer};
-use posthouse_policy::state::{Change, Command, FrontSigningKey, JoinRole, MachineKind, MemberService, Outcome, apply};
+use posthouse_policy::state::{
+    Change, Command, FrontSigningKey, JoinRole, MachineKind, MemberService, Outcome, SecretName, apply,
+};
 use posthouse_proto::v1::{self, join_server::Join};
 use posthouse_runtime::clock::now_ms;
 use time::OffsetDateTime;
@@ -207,7 +209,7 @@ async fn add_front(
     let key = posthouse_core::pki::random::<32>();
     let sealed_key = context
         .data_key
-        .seal(&front_key_context(&request.name, &key_id), &key)
+        .seal(&SecretName::FrontKey { front: &request.name, id: &key_id }.context(), &key)
         .map_err(|error| internal("the signing key cannot be sealed", error))?;
     let change = Change::AddFront {
         token_id: request.token_id.clone(),

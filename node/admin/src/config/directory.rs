@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use posthouse_core::directory::Attempt;
-use posthouse_core::pki::directory_password_context;
 use posthouse_core::raft::ProposeError;
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::credential::{Credential, Directory};
 use posthouse_policy::setting::Record;
-use posthouse_policy::state::{Change, ClusterState, StateView};
+use posthouse_policy::state::{Change, ClusterState, SecretName, StateView};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
@@ -41,7 +40,9 @@ pub(crate) async fn put(
         None if !create => None,
         None | Some("") => return Err(wrong("its account needs a password".to_owned())),
         Some(password) => {
-            let sealed = context.data_key.seal(&directory_password_context(name), password.as_bytes());
+            let sealed = context
+                .data_key
+                .seal(&SecretName::DirectoryPassword { directory: name }.context(), password.as_bytes());
             Some(sealed.map_err(|error| internal("the password cannot be sealed", error))?.0)
         }
     };

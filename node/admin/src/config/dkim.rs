@@ -3,9 +3,8 @@
 
 use std::sync::Arc;
 
-use posthouse_core::pki::dkim_key_context;
 use posthouse_policy::advice::{Warning, command};
-use posthouse_policy::state::{Change, ClusterState, DkimDomain, DkimKey, Versioned};
+use posthouse_policy::state::{Change, ClusterState, DkimDomain, DkimKey, SecretName, Versioned};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -84,7 +83,9 @@ pub(crate) async fn add(
             "" => new_selector(&dkim, now_ms),
             given => given.to_ascii_lowercase(),
         };
-        let sealed = context.data_key.seal(&dkim_key_context(&domain, &selector), &made.private_key);
+        let sealed = context
+            .data_key
+            .seal(&SecretName::DkimKey { domain: &domain, selector: &selector }.context(), &made.private_key);
         let key = DkimKey {
             selector,
             algorithm: kind,

@@ -1,10 +1,9 @@
 //! The setting `https_proxy` in the Admin API. Its password is encrypted here, and an address with a password in it is
 //! refused here: whatever is proposed stays in the Raft log, also if it is refused then.
 
-use posthouse_core::pki::PROXY_PASSWORD_CONTEXT;
 use posthouse_policy::advice::{CommandLine, Warning};
 use posthouse_policy::route::{HttpProxy, ProxyError};
-use posthouse_policy::state::{PROXY_PASSWORD_KEY, Settings};
+use posthouse_policy::state::{PROXY_PASSWORD_KEY, SecretName, Settings};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::SettingValue;
 use tonic::Status;
@@ -52,7 +51,7 @@ pub(crate) fn complete(
             if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) || password.contains(char::is_control) {
                 return Err(wrong("a password has 1 to 1024 bytes on one line", WITH_LOGIN));
             }
-            let sealed = context.data_key.seal(PROXY_PASSWORD_CONTEXT, password.as_bytes());
+            let sealed = context.data_key.seal(&SecretName::ProxyPassword {}.context(), password.as_bytes());
             let sealed = sealed.map_err(|error| internal("the password cannot be sealed", error))?;
             values.push(SettingValue { key: PROXY_PASSWORD_KEY.to_owned(), value: Some(sealed.0) });
             Ok(None)

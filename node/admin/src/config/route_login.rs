@@ -1,10 +1,10 @@
 //! The login of a route in the Admin API: a password, or OAuth2 with the secret of an application. Secrets are
 //! encrypted here, before they are proposed.
 
-use posthouse_core::pki::route_password_context;
 use posthouse_policy::route::{
     HttpProxy, HttpsUrl, OAuthClient, OAuthSecret, ProxyError, RouteAuth, SendConnector, SmartHost,
 };
+use posthouse_policy::state::SecretName;
 use posthouse_proto::v1;
 use tonic::Status;
 
@@ -83,7 +83,7 @@ pub(crate) fn login(
 }
 
 fn sealed(context: &Context, route: &SendConnector, secret: &str) -> Result<String, Status> {
-    let sealed = context.data_key.seal(&route_password_context(&route.name), secret.as_bytes());
+    let sealed = context.data_key.seal(&SecretName::RoutePassword { route: &route.name }.context(), secret.as_bytes());
     sealed.map(|sealed| sealed.0).map_err(|error| internal("the login cannot be sealed", error))
 }
 

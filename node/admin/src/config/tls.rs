@@ -7,9 +7,9 @@ use posthouse_core::config::is_name;
 use posthouse_core::pki::{
     CheckedCertificate, KeyType, PkiError, SUBMISSION_CERTIFICATE_NAME, check_certificate, is_issued_by, server_names,
 };
-use posthouse_core::tls::{certificate_context, certified_key, client_authorities, issue_certificate};
+use posthouse_core::tls::{certified_key, client_authorities, issue_certificate};
 use posthouse_policy::advice::Warning;
-use posthouse_policy::state::{Certificate, CertificateName, Change, ClusterState, StateView, Versioned};
+use posthouse_policy::state::{Certificate, CertificateName, Change, ClusterState, SecretName, StateView, Versioned};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -69,7 +69,7 @@ pub(crate) async fn import(
     }
     let sealed_key = context
         .data_key
-        .seal(&certificate_context(&name), &checked.key_der)
+        .seal(&SecretName::Certificate { name: &name }.context(), &checked.key_der)
         .map_err(|error| internal("the private key cannot be sealed", error))?;
     let certificate = Certificate {
         name,

@@ -7,10 +7,10 @@ use std::time::Duration;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use posthouse_core::pki::{DataKey, OIDC_SECRET_CONTEXT, random, sha256_hex};
+use posthouse_core::pki::{DataKey, random, sha256_hex};
 use posthouse_outbound::Outbound;
 use posthouse_policy::route::HttpsUrl;
-use posthouse_policy::state::{AdministratorRole, SealedSecret, Settings};
+use posthouse_policy::state::{AdministratorRole, SealedSecret, SecretName, Settings};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use serde_json::Value;
@@ -86,7 +86,7 @@ impl Provider {
         let secret = match settings.sealed_oidc_secret.as_str() {
             "" => Vec::new(),
             sealed => data_key
-                .open(OIDC_SECRET_CONTEXT, &SealedSecret(sealed.to_owned()))
+                .open(&SecretName::OidcSecret {}.context(), &SealedSecret(sealed.to_owned()))
                 .map_err(|error| error.to_string())?,
         };
         let request = form(&[

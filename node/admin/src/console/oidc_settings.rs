@@ -1,9 +1,8 @@
 //! The settings of OpenID Connect. The client secret is encrypted here, before it is proposed.
 
-use posthouse_core::pki::OIDC_SECRET_CONTEXT;
 use posthouse_policy::advice::{CommandLine, Warning, command};
 use posthouse_policy::route::HttpsUrl;
-use posthouse_policy::state::{AdministratorRole, OIDC_SECRET_KEY, SettingKey, Settings};
+use posthouse_policy::state::{AdministratorRole, OIDC_SECRET_KEY, SecretName, SettingKey, Settings};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::SettingValue;
 use tonic::Status;
@@ -68,7 +67,7 @@ pub(crate) fn complete(
         if !(1..=SECRET_BYTES_MAX).contains(&secret.len()) || secret.contains(char::is_control) {
             return Err(wrong("oidc_client_id", "its secret has 1 to 1024 bytes on one line"));
         }
-        let sealed = context.data_key.seal(OIDC_SECRET_CONTEXT, secret.as_bytes());
+        let sealed = context.data_key.seal(&SecretName::OidcSecret {}.context(), secret.as_bytes());
         let sealed = sealed.map_err(|error| internal("the secret cannot be sealed", error))?;
         values.push(SettingValue { key: OIDC_SECRET_KEY.to_owned(), value: Some(sealed.0) });
     }

@@ -8,13 +8,12 @@ use std::time::Duration;
 use metrics::{counter, describe_counter};
 use posthouse_outbound::{LdapConnection, LdapError};
 use posthouse_policy::credential::{Directory, DomainFacts, LdapUrl, LoginName};
-use posthouse_policy::state::SealedSecret;
+use posthouse_policy::state::{SealedSecret, SecretName};
 use posthouse_proto::v1;
 use tokio::time::{Instant, timeout_at};
 
 use super::schema::{self, Found, Group};
 use super::{Directories, lock};
-use crate::pki::directory_password_context;
 
 /// Connections to servers of directories, by result.
 const CONNECTIONS: &str = "posthouse_directory_connections_total";
@@ -123,7 +122,8 @@ impl Directories {
     /// Connects to one server, as the account for searches.
     pub(super) async fn open(&self, directory: &Directory, server: &LdapUrl) -> Result<LdapConnection, LdapError> {
         let sealed = SealedSecret(directory.sealed_password.clone());
-        let password = self.0.data_key.open(&directory_password_context(&directory.name), &sealed);
+        let password =
+            self.0.data_key.open(&SecretName::DirectoryPassword { directory: &directory.name }.context(), &sealed);
         let password = password.map_err(|error| LdapError::Failed(error.to_string()))?;
         let mut connection = self.0.outbound.connect_ldap(server, &directory.tls_ca).await?;
         connection.bind(&directory.user, &String::from_utf8_lossy(&password)).await?;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use posthouse_policy::state::{FrontMember, Objects, StateView};
+use posthouse_policy::state::{FrontMember, Objects, SecretName, StateView};
 use posthouse_smtp::proxy_protocol::FrontKey;
 
-use crate::pki::{DataKey, front_key_context};
+use crate::pki::DataKey;
 
 /// Keys by their id.
 pub(super) type Keys = Arc<BTreeMap<String, FrontKey>>;
@@ -34,7 +34,7 @@ impl FrontKeys {
         let mut keys = BTreeMap::new();
         for (name, front) in &*view.state.fronts {
             for key in &front.value.keys {
-                let context = front_key_context(name, &key.id);
+                let context = SecretName::FrontKey { front: name, id: &key.id }.context();
                 let secret = self.data_key.open(&context, &key.sealed_key).ok().and_then(|s| s.try_into().ok());
                 match secret {
                     Some(secret) => {

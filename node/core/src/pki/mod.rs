@@ -20,10 +20,7 @@ pub use peer::{
     PeerIdentity, PeerInfo, certificate_expires_at_ms, certificate_identity, certificate_starts_at_ms,
     public_key_sha256,
 };
-pub use seal::{
-    CA_KEY_CONTEXT, DataKey, OIDC_SECRET_CONTEXT, PROXY_PASSWORD_CONTEXT, SealError, alert_url_context,
-    directory_password_context, dkim_key_context, front_key_context, refresh_token_context, route_password_context,
-};
+pub use seal::{CA_KEY_CONTEXT, DataKey, SealError, refresh_token_context};
 pub use seen::{SeenIdentities, SeenIdentity};
 pub use server_names::server_names;
 pub use token::{JoinTokenText, TokenError};

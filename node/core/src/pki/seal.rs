@@ -1,6 +1,7 @@
 //! Encrypts ("seals") secrets with the cluster's data key (AES-256-GCM) before they are proposed, so that logs,
 //! snapshots and backups never contain them in clear text. The context, which names the secret's purpose, is
-//! authenticated too, so that one secret cannot be used in place of another.
+//! authenticated too, so that one secret cannot be used in place of another. Secrets of objects have their contexts in
+//! [`SecretName`](posthouse_policy::state::SecretName).
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -11,45 +12,11 @@ use posthouse_policy::state::SealedSecret;
 
 /// Context of the authority's private key.
 pub const CA_KEY_CONTEXT: &str = "ca-key";
-/// Context of the password of `https_proxy`.
-pub const PROXY_PASSWORD_CONTEXT: &str = "proxy-password";
-/// Context of the client secret of `oidc_client_id`.
-pub const OIDC_SECRET_CONTEXT: &str = "oidc-secret";
-
-/// Context of a front's signing key.
-#[must_use]
-pub fn front_key_context(front: &str, key_id: &str) -> String {
-    format!("front-key:{front}:{key_id}")
-}
-
-/// Context of a DKIM key.
-#[must_use]
-pub fn dkim_key_context(domain: &str, selector: &str) -> String {
-    format!("dkim-key:{domain}:{selector}")
-}
-
-/// Context of a route's password.
-#[must_use]
-pub fn route_password_context(route: &str) -> String {
-    format!("route-password:{route}")
-}
 
 /// Context of a refresh token that a provider has given for a route.
 #[must_use]
 pub fn refresh_token_context(route: &str) -> String {
     format!("refresh-token:{route}")
-}
-
-/// Context of the URL of a receiver of alerts.
-#[must_use]
-pub fn alert_url_context(alert: &str) -> String {
-    format!("alert-url:{alert}")
-}
-
-/// Context of the password with which nodes search a directory.
-#[must_use]
-pub fn directory_password_context(directory: &str) -> String {
-    format!("directory-password:{directory}")
 }
 
 /// Bytes of one key.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use posthouse_policy::state::{
-    Certificate, CertificateName, ClusterState, Objects, SealedSecret, StateView, Versioned,
+    Certificate, CertificateName, ClusterState, Objects, SealedSecret, SecretName, StateView, Versioned,
 };
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
@@ -175,7 +175,7 @@ pub fn certificate_without_sni(state: &ClusterState, wanted: Wanted<'_>) -> Opti
 }
 
 fn open(data_key: &DataKey, name: &str, sealed: &SealedSecret) -> Result<Vec<u8>, TlsError> {
-    data_key.open(&super::certificate_context(name), sealed).map_err(|_| TlsError::Sealed(name.to_owned()))
+    data_key.open(&SecretName::Certificate { name }.context(), sealed).map_err(|_| TlsError::Sealed(name.to_owned()))
 }
 
 /// Combines a chain with its private key.

@@ -1,9 +1,8 @@
 //! Creates certificates for devices that the cluster's own authority signs.
 
-use posthouse_policy::state::Certificate;
+use posthouse_policy::state::{Certificate, SecretName};
 use time::OffsetDateTime;
 
-use super::certificate_context;
 use crate::pki::{Authority, DataKey, KeyType, PkiError, certificate_details};
 
 /// Creates the certificate `name` for the host names and addresses in `names`, with a new private key, which is sealed.
@@ -22,7 +21,7 @@ pub fn issue_certificate(
     let (subject, issuer, names, not_after_ms) = certificate_details(&issued.chain_pem)?;
     Ok(Certificate {
         name: name.to_owned(),
-        sealed_key: data_key.seal(&certificate_context(name), &issued.key_der)?,
+        sealed_key: data_key.seal(&SecretName::Certificate { name }.context(), &issued.key_der)?,
         chain_pem: issued.chain_pem,
         names,
         subject,

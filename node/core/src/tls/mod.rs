@@ -306,9 +306,3 @@ pub fn next_hop_roots(identity: &Identity) -> Result<RootCertStore, TlsError> {
     roots.add_parsable_certificates(native.certs);
     Ok(roots)
 }
-
-/// The context in which a certificate's private key is encrypted.
-#[must_use]
-pub fn certificate_context(name: &str) -> String {
-    format!("certificate:{name}")
-}

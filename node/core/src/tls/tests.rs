@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 
 use posthouse_policy::credential::{CertificatePattern, X500Name};
-use posthouse_policy::state::{Certificate, ClusterState, Settings, StateView, Versioned};
+use posthouse_policy::state::{Certificate, ClusterState, SecretName, Settings, StateView, Versioned};
 use posthouse_runtime::certificate_rule::verifier;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{PrivateKeyDer, UnixTime};
@@ -31,7 +31,7 @@ impl House {
         let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
         let made = self.authority.issue_server(&names, crate::pki::KeyType::Ecdsa, OffsetDateTime::now_utc()).unwrap();
         let (subject, issuer, names, not_after_ms) = certificate_details(&made.chain_pem).unwrap();
-        let sealed_key = self.data_key.seal(&certificate_context(name), &made.key_der).unwrap();
+        let sealed_key = self.data_key.seal(&SecretName::Certificate { name }.context(), &made.key_der).unwrap();
         Certificate {
             name: name.to_owned(),
             chain_pem: made.chain_pem,

@@ -29,7 +29,7 @@ use std::sync::Arc;
 pub use apply::{Applied, apply};
 pub use certificate_name::CertificateName;
 pub use changes::address_maps::{ADDRESS_RULES_MAX, RULES_OF_CHANGE_MAX};
-pub use changes::authority::{NewAuthority, Resealed};
+pub use changes::authority::NewAuthority;
 pub use changes::connectors::{ALLOWLIST_ENTRIES_MAX, CONNECTORS_MAX};
 pub use changes::dkim::{DkimDomain, DkimKey};
 pub use changes::many_connectors::{CONNECTORS_OF_CHANGE_MAX, ConnectorChange};
@@ -49,7 +49,7 @@ pub use history::{
 };
 pub use kinds::alerts::{OPEN_WARNINGS_MAX, OpenWarnings};
 pub use kinds::directories::{AccountChanges, CachedAccount, Reading};
-pub use kinds::{ClusterState, ObjectKey, ObjectKind};
+pub use kinds::{ClusterState, ObjectKey, ObjectKind, Resealed, SecretName};
 pub use level::{LEVEL, features_after};
 pub use objects::{
     AcceptedDomain, Administrator, AdministratorRole, AllowlistEntry, AuditRecord, Certificate, ClusterFacts,

@@ -2,7 +2,8 @@
 //! objects of each released version byte for byte, including the order of fields.
 #![allow(clippy::unwrap_used)]
 
-use super::{COMMAND_VERSION, ClusterState, Command, ObjectKey, apply};
+use super::tests::{run, through_a_snapshot};
+use super::{COMMAND_VERSION, Change, ClusterState, Command, NewAuthority, ObjectKey, ObjectKind, SealedSecret, apply};
 
 /// What a cluster of a released version with all kinds of objects stored.
 struct Release {
@@ -82,5 +83,32 @@ fn released_logs_give_the_same_state() {
         }
         assert_eq!(state, released, "{version}");
         assert_eq!(state.digest.to_string(), digest, "{version}");
+    }
+}
+
+#[test]
+fn a_rotation_leaves_no_released_secret_behind() {
+    for Release { version, objects, .. } in RELEASES {
+        let (mut state, new) = (released_state(objects), || SealedSecret("new".to_owned()));
+        let authority = NewAuthority {
+            ca_pem: String::new(),
+            sealed_ca_key: new(),
+            next_ca_key: None,
+            ca_bridge: String::new(),
+            what: String::new(),
+            resealed: state.resealed(|_, _| Ok::<_, ()>(new())).unwrap(),
+            base: 9_999,
+        };
+        run(&mut state, 10_000, Change::PutAuthority(Box::new(authority)));
+        let mut count = 0;
+        // The history has earlier secrets, which earlier data keys open.
+        for key in state.object_keys().into_iter().filter(|key| key.kind() != ObjectKind::History) {
+            for field in text(&state, &key).split("\"sealed_").skip(1) {
+                assert_eq!(field.split('"').nth(2), Some("new"), "{version}: {key}");
+                count += 1;
+            }
+        }
+        assert!(count > 3, "{version}: {count}");
+        assert_eq!(through_a_snapshot(&state).digest, state.digest, "{version}");
     }
 }

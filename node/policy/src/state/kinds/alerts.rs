@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::secrets::{Holder, of_each};
 use crate::route::Alert;
 use crate::state::apply::{self, Done, check_put, one};
 use crate::state::refusals::{invalid, not_found};
-use crate::state::{ClusterState, Command, ObjectKey, Refusal};
+use crate::state::{ClusterState, Command, ObjectKey, Objects, Refusal, SecretName};
 
 const ALERTS_MAX: usize = 10;
 /// Warnings that a receiver is told of at a time.
@@ -64,4 +65,10 @@ pub(in crate::state) fn delete_orphans(state: &mut ClusterState, done: &mut Done
         Arc::make_mut(&mut state.open_warnings).remove(&name);
         done.touched.push(ObjectKey::OpenWarnings(name));
     }
+}
+
+pub(super) fn secrets(alerts: &mut Objects<String, Arc<Alert>>) -> Vec<Holder<'_>> {
+    of_each(alerts, ObjectKey::Alert, |alert, found| {
+        vec![(SecretName::AlertUrl { alert }, &mut Arc::make_mut(found).sealed_url)]
+    })
 }

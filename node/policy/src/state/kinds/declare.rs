@@ -10,18 +10,21 @@ use crate::setting::{Record, Setting};
 /// - `BYTE Kind(name: Type) in field: Store => row` is the first byte of the key, its other parts, the field of the
 ///   state, and a [`Row`].
 /// - `, rules in module { PutChange.field, DeleteChange }` is for a kind whose objects have a name and are put and
-///   deleted as a whole. The module has `put`, `delete`, and `delete_orphans` for the end of a rollback. Such objects can
-///   be restored from a backup.
+///   deleted as a whole. The module has `put`, `delete`, and `delete_orphans` for the end of a rollback. Such objects
+///   can be restored from a backup.
+/// - `, secrets in function { Secret(names) field = "purpose" }` are its sealed secrets, as variants of
+///   [`SecretName`](super::SecretName) and [`Resealed`](super::Resealed). The function finds them in the objects.
 macro_rules! kinds {
     ($(
         $(#[$doc:meta])*
         $byte:literal $kind:ident $(($($part:ident: $type:ty),+))? in $field:ident: $store:ty => $row:expr
-        $(, rules in $rules:ident { $put:ident.$object:ident, $delete:ident })?;
+        $(, rules in $rules:ident { $put:ident.$object:ident, $delete:ident })?
+        $(, secrets in $holders:path { $($secret:ident($($name:ident),*) $sealed:ident = $purpose:literal),+ })?;
     )+) => {
         use self::store::{Name, Store};
         use super::apply::Done;
         use super::snapshot::{decode, encode};
-        use super::{Change, Command, Refusal, SnapshotError, StateDigest};
+        use super::{Change, Command, Refusal, SealedSecret, SnapshotError, StateDigest};
 
         /// The replicated state of the cluster. Cloning is cheap: collections are shared until changed.
         #[derive(Clone, Debug, Default, PartialEq)]
@@ -152,6 +155,48 @@ macro_rules! kinds {
                     _ => None,
                 }
             }
+        }
+
+        /// Which secret of which object.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum SecretName<'a> {
+            $($($($secret { $($name: &'a str),* },)+)?)+
+        }
+
+        /// A secret that was sealed again, as the Raft log has it.
+        #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+        #[serde(rename_all = "snake_case")]
+        pub enum Resealed {
+            $($($($secret { $($name: String,)* $sealed: SealedSecret },)+)?)+
+        }
+
+        impl SecretName<'_> {
+            /// The associated data for sealing the secret, so that it cannot be used in place of another secret.
+            #[must_use]
+            pub fn context(self) -> String {
+                match self { $($($(Self::$secret { $($name),* } => [$purpose $(, $name)*].join(":"),)+)?)+ }
+            }
+
+            fn with(self, sealed: SealedSecret) -> Resealed {
+                match self {
+                    $($($(Self::$secret { $($name),* } => {
+                        Resealed::$secret { $($name: $name.to_owned(),)* $sealed: sealed }
+                    })+)?)+
+                }
+            }
+        }
+
+        impl Resealed {
+            pub(super) fn parts(&self) -> (SecretName<'_>, &SealedSecret) {
+                match self {
+                    $($($(Self::$secret { $($name,)* $sealed } => (SecretName::$secret { $($name),* }, $sealed),)+)?)+
+                }
+            }
+        }
+
+        /// The objects of all kinds that have secrets.
+        pub(super) fn holders(state: &mut ClusterState) -> Vec<secrets::Holder<'_>> {
+            [$($($holders(&mut state.$field),)?)+].into_iter().flatten().collect()
         }
 
         /// The pattern of the changes that rows name.

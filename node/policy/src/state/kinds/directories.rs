@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::secrets::{Holder, of_each};
 use crate::advice::{Warning, WarningKind, command};
 use crate::connector::AuthMechanism;
 use crate::credential::{Account, Credential, CredentialRefusal, Directory, LoginName};
 use crate::state::apply::{self, Done, check_put, one};
 use crate::state::refusals::{denied, invalid, missing_from, not_found};
-use crate::state::{ClusterState, Command, ObjectKey, Refusal, SealedSecret, Versioned};
+use crate::state::{ClusterState, Command, ObjectKey, Objects, Refusal, SealedSecret, SecretName, Versioned};
 
 const DIRECTORIES_MAX: usize = 16;
 /// Cached accounts of all directories.
@@ -194,6 +195,12 @@ pub(in crate::state) fn delete(state: &mut ClusterState, command: &Command, name
     let mut done = one(ObjectKey::Directory(name.to_owned()), format!("deleted directory {name}"));
     delete_orphans(state, &mut done);
     Ok(done)
+}
+
+pub(super) fn secrets(directories: &mut Objects<String, Arc<Directory>>) -> Vec<Holder<'_>> {
+    of_each(directories, ObjectKey::Directory, |directory, found| {
+        vec![(SecretName::DirectoryPassword { directory }, &mut Arc::make_mut(found).sealed_password)]
+    })
 }
 
 /// Deletes what is cached of directories that do not exist any more, or may store no hashes.

@@ -1,11 +1,12 @@
-//! The table of the kinds of objects. A row is all that disk, snapshots, backups, the digest, the history and a rotation
-//! of the CA need to know about a kind; `declare` explains its columns.
+//! The table of the kinds of objects. A row is all that disk, snapshots, backups, the digest, the history and a
+//! rotation of the CA need to know about a kind; `declare` explains its columns.
 //!
-//! Key bytes, the names of the kinds and their order are stored formats: a new row goes last, and no row is changed.
+//! Key bytes, names, words and the order of the rows are stored formats: a new row goes last, and no row is changed.
 
 pub mod alerts;
 mod declare;
 pub mod directories;
+mod secrets;
 mod store;
 
 use std::collections::BTreeMap;
@@ -29,7 +30,11 @@ kinds! {
     /// Name and keys of the cluster; none before `cluster init`.
     1 Facts in facts: Option<Arc<ClusterFacts>> => row("facts");
     /// Cluster-wide settings.
-    2 Settings in settings: Arc<Settings> => row("settings").history().table::<Settings>("The cluster");
+    2 Settings in settings: Arc<Settings> => row("settings").history().table::<Settings>("The cluster"),
+        secrets in secrets::of_settings {
+            ProxyPassword() password = "proxy-password",
+            OidcSecret() secret = "oidc-secret"
+        };
     /// Receive connectors by name.
     3 Connector(name: String) in connectors: Objects<String, Arc<ReceiveConnector>>
         => row("connector").history().table::<ReceiveConnector>("Receive connectors");
@@ -40,16 +45,19 @@ kinds! {
     5 Domain(name: String) in domains: Objects<String, AcceptedDomain> => row("domain").history();
     /// Routes by name.
     6 Route(name: String) in routes: Objects<String, Arc<SendConnector>>
-        => row("route").history().table::<SendConnector>("Routes");
+        => row("route").history().table::<SendConnector>("Routes"),
+        secrets in secrets::of_routes { RoutePassword(route) password = "route-password" };
     /// Credentials by user name.
     7 Credential(user: String) in credentials: Objects<String, Arc<Credential>>
         => row("credential").table::<Credential>("Logins");
     /// Certificates by name.
-    8 Certificate(name: String) in certificates: Objects<String, Arc<Certificate>> => row("certificate");
+    8 Certificate(name: String) in certificates: Objects<String, Arc<Certificate>> => row("certificate"),
+        secrets in secrets::of_certificates { Certificate(name) key = "certificate" };
     /// Nodes by id.
     9 Member(id: u64) in members: Objects<u64, Member> => row("node");
     /// Fronts by name.
-    10 Front(name: String) in fronts: Objects<String, FrontMember> => row("front");
+    10 Front(name: String) in fronts: Objects<String, FrontMember> => row("front"),
+        secrets in secrets::of_fronts { FrontKey(front, id) key = "front-key" };
     /// Join tokens by id.
     11 JoinToken(id: String) in join_tokens: Objects<String, JoinToken> => row("join_token");
     /// Audit records by revision, the newest [`AUDIT_RECORDS_MAX`](super::AUDIT_RECORDS_MAX).
@@ -61,7 +69,8 @@ kinds! {
     /// Administrators by name.
     15 Administrator(name: String) in administrators: Objects<String, Administrator> => row("administrator");
     /// DKIM keys by domain.
-    16 Dkim(domain: String) in dkim: Objects<String, DkimDomain> => row("dkim");
+    16 Dkim(domain: String) in dkim: Objects<String, DkimDomain> => row("dkim"),
+        secrets in secrets::of_dkim { DkimKey(domain, selector) key = "dkim-key" };
     /// Who has the copies of a node's messages, by its id.
     17 ShadowAssignment(primary: u64) in shadows: Objects<u64, ShadowAssignment> => row("shadow");
     /// Refresh tokens that providers have replaced, by route.
@@ -75,13 +84,15 @@ kinds! {
     /// Receivers of alerts by name.
     22 Alert(name: String) in alerts: Objects<String, Arc<Alert>>
         => row("alert").history().table::<Alert>("Receivers of alerts"),
-        rules in alerts { PutAlert.alert, DeleteAlert };
+        rules in alerts { PutAlert.alert, DeleteAlert },
+        secrets in alerts::secrets { AlertUrl(alert) url = "alert-url" };
     /// By receiver of alerts: the warnings that it was told of, and that have not ended.
     23 OpenWarnings(alert: String) in open_warnings: Objects<String, alerts::OpenWarnings> => row("open_warnings");
     /// Directories by name.
     24 Directory(name: String) in directories: Objects<String, Arc<Directory>>
         => row("directory").history().table::<Directory>("Directories"),
-        rules in directories { PutDirectory.directory, DeleteDirectory };
+        rules in directories { PutDirectory.directory, DeleteDirectory },
+        secrets in directories::secrets { DirectoryPassword(directory) password = "directory-password" };
     /// Accounts that have logged in, by [`Account::key`](crate::credential::Account::key).
     25 Account(account: String) in accounts: Objects<String, Arc<directories::CachedAccount>> => row("account");
     /// By directory: when its cached accounts were last read.
