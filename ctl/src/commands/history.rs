@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use posthouse_client::history::{change, value};
-use posthouse_policy::state::ObjectKind;
+use posthouse_policy::state::{AuditEvent, AuditVerb, ObjectKind};
 use posthouse_proto::v1::{
     AuditRecord, HistoryDiffReply, HistoryDiffRequest, ListAuditRequest, RollbackRequest, UndoRequest,
 };
@@ -245,14 +245,15 @@ const RECORDS_SEARCHED: u32 = 1_000;
 fn stay_deleted(records: &[AuditRecord], revision: u64) -> BTreeSet<String> {
     let (mut gone, mut new) = (BTreeSet::new(), BTreeSet::new());
     for record in records.iter().rev().filter(|record| record.revision > revision) {
-        let Some((verb, object)) = record.what.split_once(' ') else { continue };
-        if object.starts_with("credential ") || object.starts_with("certificate ") {
+        let Some(AuditEvent::Object { verb, kind, name }) = AuditEvent::parse(&record.what) else { continue };
+        if !kind.has_history() {
+            let object = format!("{} {name}", kind.word());
             match verb {
                 // What was created after `revision` is not restored anyway.
-                "deleted" if new.remove(object) => continue,
-                "deleted" => gone.insert(object.to_owned()),
-                "created" if !gone.remove(object) => new.insert(object.to_owned()),
-                _ => gone.remove(object),
+                AuditVerb::Deleted if new.remove(&object) => continue,
+                AuditVerb::Deleted => gone.insert(object),
+                AuditVerb::Created if !gone.remove(&object) => new.insert(object),
+                _ => gone.remove(&object),
             };
         }
     }

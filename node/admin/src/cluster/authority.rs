@@ -11,7 +11,7 @@ use posthouse_core::pki::{
     first_certificate, sha256_hex,
 };
 use posthouse_policy::advice::{Warning, WarningKind, command};
-use posthouse_policy::state::{Change, ClusterFacts, ClusterState, Member, NewAuthority, SealedSecret};
+use posthouse_policy::state::{AuditEvent, Change, ClusterFacts, ClusterState, Member, NewAuthority, SealedSecret};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
 use posthouse_runtime::shutdown::run_blocking;
@@ -178,7 +178,7 @@ async fn finish_rotation(
         sealed_ca_key: ca_key,
         next_ca_key: None,
         ca_bridge: facts.ca_bridge.clone(),
-        what: "dropped the old CA, and sealed all secrets with a new data key".to_owned(),
+        what: AuditEvent::DroppedCa.to_string(),
         resealed,
         base,
     })

@@ -52,7 +52,7 @@ pub(crate) fn list(state: &ClusterState, request: &v1::ListAuditRequest) -> v1::
         time: rfc3339(record.at_ms),
         who: record.who.clone(),
         from: record.from.clone(),
-        what: in_todays_words(&record.what),
+        what: record.shown(),
         settings: settings.remove(&record.revision).unwrap_or_default(),
         accepted_risk: record.accepted_risk,
         undo_role: Right::to_undo(state, record.revision).map_or("", Right::role).to_owned(),
@@ -77,19 +77,14 @@ pub(crate) async fn undo(context: &Context, actor: &Actor, request: v1::UndoRequ
     write(context, actor, options, change, vec![]).await
 }
 
-/// The state has the texts of version 0.1.0.
-fn in_todays_words(what: &str) -> String {
-    let is_of_rule = what.starts_with("made queue rule") || what.starts_with("ended queue rule");
-    if is_of_rule { what.replacen(" letter", " message", 1) } else { what.to_owned() }
-}
-
 /// For each revision from `oldest` on, the settings that it changed of connectors and routes.
 fn changed_settings(state: &ClusterState, oldest: u64) -> BTreeMap<u64, Vec<String>> {
     let mut found: BTreeMap<u64, Vec<String>> = BTreeMap::new();
     // Each object as the next newer change found it.
     let mut newer: BTreeMap<&ObjectKey, &Option<String>> = BTreeMap::new();
     for record in state.history.range(oldest..).rev().map(|(_, record)| record) {
-        let is_set = state.audit.get(&record.revision).is_some_and(|audit| audit.what.starts_with("changed "));
+        let event = state.audit.get(&record.revision).and_then(|audit| audit.event());
+        let is_set = event.is_some_and(|event| event.sets_settings());
         // A shared revision may also create connectors, whose settings are no changes.
         let created: BTreeSet<&String> = record
             .replaced

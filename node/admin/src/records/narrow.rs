@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use posthouse_policy::advice::command;
 use posthouse_policy::connector::{Principal, ReceiveConnector, RemoteIpRange, Right, effective_rights};
-use posthouse_policy::state::{AllowlistEntry, Change, ClusterState, StateView};
+use posthouse_policy::state::{AllowlistEntry, AuditEvent, Change, ClusterState, StateView};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::rfc3339;
@@ -115,8 +115,8 @@ fn known_since(state: &ClusterState, entry: &AllowlistEntry, answers: &[v1::List
     let of_nodes = answers.iter().filter_map(|answer| answer.complete.as_ref()).map(|scope| {
         (scope.since.clone(), format!("the records of {} are complete only since then", scope.since_node))
     });
-    // The text of the audit log is part of the state, and stays as it is.
-    let removed = state.audit.values().rev().find(|record| record.what.starts_with("removed node "));
+    let removed =
+        state.audit.values().rev().find(|record| matches!(record.event(), Some(AuditEvent::RemovedNode { .. })));
     let of_removed =
         removed.map(|record| (rfc3339(record.at_ms), "a node was removed then, with its records".to_owned()));
     of_nodes.chain(of_removed).fold(of_entry, Ord::max)

@@ -28,8 +28,9 @@ use super::refusals::{denied, exists, invalid, missing_from, not_found, revision
 use super::settings;
 use super::warnings::routes::{warn_of_lost_routes, warn_of_missing_route, warn_of_twin_route};
 use super::{
-    AUDIT_RECORDS_MAX, AcceptedDomain, Administrator, AuditRecord, CertificateName, Change, ClusterState, Command,
-    HISTORY_OBJECTS_PER_CHANGE_MAX, NewCluster, ObjectKey, Objects, Outcome, Refusal, RelayGain, Versioned,
+    AUDIT_RECORDS_MAX, AcceptedDomain, Administrator, AuditEvent, AuditRecord, AuditVerb, CertificateName, Change,
+    ClusterState, Command, HISTORY_OBJECTS_PER_CHANGE_MAX, NewCluster, ObjectKey, Objects, Outcome, Refusal, RelayGain,
+    Versioned,
 };
 use crate::advice::{Warning, command};
 use crate::route::SendConnector;
@@ -148,7 +149,7 @@ impl Change {
             Self::DeleteDomain { name } => {
                 let before = state.clone();
                 delete(&mut state.domains, command, name, "accepted domain", "PH-DOM-001", "domain list")?;
-                let done = one(ObjectKey::Domain(name.clone()), format!("deleted accepted domain {name}"));
+                let done = audited(AuditVerb::Deleted, ObjectKey::Domain(name.clone()));
                 Ok(Done { warnings: warn_of_lost_postmasters(&before, state), ..done })
             }
             Self::PutAddressRules { kind, rules } => address_maps::change(state, command, revision, *kind, rules),
@@ -162,19 +163,19 @@ impl Change {
             Self::DeleteRoute { name } => {
                 let before = state.clone();
                 delete(&mut state.routes, command, name, "route", "PH-ROUTE-001", "route list")?;
-                let done = one(ObjectKey::Route(name.clone()), format!("deleted route {name}"));
+                let done = audited(AuditVerb::Deleted, ObjectKey::Route(name.clone()));
                 Ok(Done { warnings: warn_of_lost_routes(&before, state), ..done })
             }
             Self::CreateCredentials { credentials } => create_credentials(state, command, revision, credentials),
             Self::PutCredential { create, credential } => put_credential(state, command, revision, *create, credential),
             Self::DeleteCredential { user } => {
                 delete(&mut state.credentials, command, user, "credential", "PH-CRED-001", "credential list")?;
-                Ok(one(ObjectKey::Credential(user.clone()), format!("deleted credential {user}")))
+                Ok(audited(AuditVerb::Deleted, ObjectKey::Credential(user.clone())))
             }
             Self::PutCertificate { certificate } => {
                 let (name, before) = (certificate.name.clone(), state.clone());
                 put(&mut state.certificates, revision, name.clone(), Arc::new(certificate.clone()));
-                let done = one(ObjectKey::Certificate(name.clone()), format!("stored certificate {name}"));
+                let done = audited(AuditVerb::Stored, ObjectKey::Certificate(name.clone()));
                 Ok(Done { warnings: warn_of_missing_certificates(&before, state), ..done })
             }
             Self::DeleteCertificate { name } => delete_certificate(state, command, name),
@@ -280,6 +281,12 @@ pub(super) fn one(key: ObjectKey, what: String) -> Done {
     Done { touched: vec![key], what, ..Done::default() }
 }
 
+/// A change of one object that the audit log names by its key.
+pub(super) fn audited(verb: AuditVerb, key: ObjectKey) -> Done {
+    let what = AuditEvent::object(verb, &key).to_string();
+    one(key, what)
+}
+
 pub(super) fn put<K: Ord + Clone, V: Clone>(objects: &mut Objects<K, V>, revision: u64, key: K, value: V) {
     Arc::make_mut(objects).insert(key, Versioned { revision, value });
 }
@@ -358,7 +365,8 @@ fn init_cluster(state: &mut ClusterState, command: &Command, revision: u64, new:
         put(&mut state.administrators, revision, administrator.name.clone(), administrator.clone());
         touched.push(ObjectKey::Administrator(administrator.name.clone()));
     }
-    Ok(Done { touched, what: format!("created cluster {} on {}", facts.name, member.name), ..Done::default() })
+    let what = AuditEvent::CreatedCluster { cluster: facts.name.clone(), node: member.name.clone() }.to_string();
+    Ok(Done { touched, what, ..Done::default() })
 }
 
 /// A cluster that has the level already stays as it is.
@@ -405,7 +413,7 @@ fn delete_certificate(state: &mut ClusterState, command: &Command, name: &str) -
         ));
     }
     delete(&mut state.certificates, command, name, "certificate", "PH-TLS-001", "tls list")?;
-    let mut done = one(ObjectKey::Certificate(name.to_owned()), format!("deleted certificate {name}"));
+    let mut done = audited(AuditVerb::Deleted, ObjectKey::Certificate(name.to_owned()));
     if state.certificates.is_empty() {
         done.warnings.push(Warning::remark("no certificate is left: devices are no longer offered TLS"));
     }
@@ -440,13 +448,7 @@ fn put_domain(
         )));
     }
     put(&mut state.domains, revision, name.clone(), domain.clone());
-    let verb = if create { "created" } else { "changed" };
-    Ok(Done {
-        touched: vec![ObjectKey::Domain(name.clone())],
-        warnings,
-        what: format!("{verb} accepted domain {name}"),
-        ..Done::default()
-    })
+    Ok(Done { warnings, ..audited(AuditVerb::of_put(create), ObjectKey::Domain(name.clone())) })
 }
 
 fn put_route(
@@ -468,8 +470,7 @@ fn put_route(
     }
     let before = state.clone();
     put(&mut state.routes, revision, name.clone(), Arc::new(route.clone()));
-    let verb = if create { "created" } else { "changed" };
-    let done = one(ObjectKey::Route(name.clone()), format!("{verb} route {name}"));
+    let done = audited(AuditVerb::of_put(create), ObjectKey::Route(name.clone()));
     let mut warnings = [warn_of_lost_routes(&before, state), warn_of_missing_certificates(&before, state)].concat();
     warnings.extend(warn_of_twin_route(state, route));
     Ok(Done { warnings, ..done })
@@ -522,6 +523,5 @@ fn put_credential(
     });
     let warnings = same.map(Warning::remark).collect();
     put(&mut state.credentials, revision, user.clone(), Arc::new(credential.clone()));
-    let verb = if create { "created" } else { "changed" };
-    Ok(Done { warnings, ..one(ObjectKey::Credential(user.clone()), format!("{verb} credential {user}")) })
+    Ok(Done { warnings, ..audited(AuditVerb::of_put(create), ObjectKey::Credential(user.clone())) })
 }

@@ -26,14 +26,6 @@ use crate::advice::{Warning, command};
 
 /// Characters of the undone change in the audit record, so that undoing an undo again and again stays short.
 const UNDONE_CHARS_MAX: usize = 200;
-/// How the audit records of changes begin that touch kept objects, and whose essence is not in them. Undoing a rotation of
-/// the CA would only put secrets back under the old data key.
-const NEVER_UNDONE: [&str; 4] = [
-    "created cluster ",
-    "dropped the old CA",
-    "cleared the authorities of client certificates",
-    "replaced the authorities of client certificates",
-];
 /// Most changes kept.
 pub const HISTORY_RECORDS_MAX: usize = 1_000;
 /// Most objects kept in all records together.
@@ -133,8 +125,7 @@ impl ClusterState {
     /// What the change at `revision` replaced, if all of it is kept and may be restored.
     #[must_use]
     pub fn undoable(&self, revision: u64) -> Option<&Arc<HistoryRecord>> {
-        let what = self.audit.get(&revision).map_or("", |audit| &audit.what);
-        let is_final = NEVER_UNDONE.iter().any(|beginning| what.starts_with(beginning));
+        let is_final = self.audit.get(&revision).and_then(|audit| audit.event()).is_some_and(|event| event.is_final());
         self.history.get(&revision).filter(|record| record.is_complete() && !is_final)
     }
 

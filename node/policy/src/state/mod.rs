@@ -2,6 +2,7 @@
 //! clock, no randomness, no iteration in hash order. The same log gives the same bytes on every node.
 
 mod apply;
+mod audit;
 mod certificate_name;
 mod changes;
 mod command;
@@ -27,6 +28,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use apply::{Applied, apply};
+pub use audit::{AuditEvent, AuditVerb};
 pub use certificate_name::CertificateName;
 pub use changes::address_maps::{ADDRESS_RULES_MAX, RULES_OF_CHANGE_MAX};
 pub use changes::authority::NewAuthority;

@@ -453,6 +453,7 @@ pub struct AuditRecord {
     /// The peer's address, or `unix`.
     pub from: String,
     /// What was done. Nodes of all versions must write the same text: it is part of the state and its digest.
+    /// Code reads it with [`Self::event`].
     pub what: String,
     /// The administrator's `--reason`.
     #[serde(default, skip_serializing_if = "String::is_empty")]

@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::apply::{Done, one};
 use super::changes::connectors::pass_virtual_addresses;
 use super::refusals::{invalid, not_found, revision_moved};
-use super::{ClusterState, Command, ObjectKey, Refusal};
+use super::{AuditEvent, ClusterState, Command, ObjectKey, Refusal};
 use crate::connector::RemoteIpRange;
 use crate::health::{PressureSettings, Thresholds};
 use crate::route::HttpProxy;
@@ -270,8 +270,7 @@ pub(super) fn put_client_authorities(
     let settings = Arc::make_mut(&mut state.settings);
     pem.clone_into(&mut settings.client_ca_pem);
     settings.revision = revision;
-    let verb = if pem.is_empty() { "cleared" } else { "replaced" };
-    Ok(one(ObjectKey::Settings, format!("{verb} the authorities of client certificates")))
+    Ok(one(ObjectKey::Settings, AuditEvent::ClientAuthorities { is_cleared: pem.is_empty() }.to_string()))
 }
 
 fn check_revision(state: &ClusterState, command: &Command) -> Result<(), Refusal> {

@@ -11,13 +11,14 @@ use crate::connector::{
 };
 use crate::credential::Credential;
 use crate::route::SendConnector;
-use crate::state::apply::{Done, check_put, check_revision, delete, one, put};
+use crate::state::apply::{Done, audited, check_put, check_revision, delete, put};
 use crate::state::refusals::{denied, invalid, missing_from, not_found};
 use crate::state::warnings::logins::warn_of_unencrypted_logins;
 use crate::state::warnings::lost_rights::warn_of_lost_rights;
 use crate::state::warnings::relay_gains::{Gains, NEIGHBOURS, ends, gains, is_new_to, relaying_at, shut_out};
 use crate::state::{
-    AllowlistEntry, CertificateName, ClusterState, Command, Entries, Member, NEVER_MS, ObjectKey, Refusal, Versioned,
+    AllowlistEntry, AuditEvent, AuditVerb, CertificateName, ClusterState, Command, Entries, Member, NEVER_MS,
+    ObjectKey, Refusal, Versioned,
 };
 
 /// Most receive connectors in a cluster.
@@ -128,8 +129,8 @@ pub(in crate::state) fn put_connector(
         warnings.extend(shut_out(&before, state, connector, command.at_ms).iter().map(Warning::remark));
     }
     warnings.extend(lost_rights);
-    let verb = if create { "created" } else { "changed" };
-    Ok(Done { touched, warnings, gains: gained, what: format!("{verb} connector {name}"), assigned: None })
+    let what = AuditEvent::object(AuditVerb::of_put(create), &ObjectKey::Connector(name.clone())).to_string();
+    Ok(Done { touched, warnings, gains: gained, what, assigned: None })
 }
 
 /// Refuses a change after which the cluster would have so many connectors, if they are too many.
@@ -543,7 +544,7 @@ pub(in crate::state) fn delete_connector(
 ) -> Result<Done, Refusal> {
     let before = state.clone();
     delete(&mut state.connectors, command, name, "connector", "PH-CONN-001", "connector list")?;
-    let mut done = one(ObjectKey::Connector(name.to_owned()), format!("deleted connector {name}"));
+    let mut done = audited(AuditVerb::Deleted, ObjectKey::Connector(name.to_owned()));
     if let Some(entries) = Arc::make_mut(&mut state.allowlist).remove(name) {
         done.touched.extend(entries.keys().map(|range| ObjectKey::AllowlistEntry(name.to_owned(), *range)));
     }

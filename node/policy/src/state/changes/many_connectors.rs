@@ -10,7 +10,7 @@ use super::connectors::{check_count, check_total};
 use super::reach::{Reach, copy_connector};
 use crate::state::apply::Done;
 use crate::state::refusals::invalid;
-use crate::state::{Change, ClusterState, Command, Refusal};
+use crate::state::{AuditEvent, AuditVerb, Change, ClusterState, Command, Refusal};
 
 /// Connectors whose neighbours are searched in one pass, and so the most that should share a revision.
 pub const CONNECTORS_OF_CHANGE_MAX: usize = 250;
@@ -72,20 +72,19 @@ pub(in crate::state) fn change(
 
 /// The text of the audit record, such as `changed 3 and created 60 connectors, erp first`.
 fn describe(changes: &[ConnectorChange]) -> String {
-    let mut counts = BTreeMap::<&str, usize>::new();
+    let mut counts = BTreeMap::<AuditVerb, usize>::new();
     for part in changes {
         let verb = match part.change {
-            Change::PutConnector { create: true, .. } => "created",
-            Change::DeleteConnector { .. } => "deleted",
-            Change::AddAllowlistEntries { .. } => "added ranges to",
-            Change::RemoveAllowlistEntries { .. } => "removed ranges from",
-            _ => "changed",
+            Change::PutConnector { create: true, .. } => AuditVerb::Created,
+            Change::DeleteConnector { .. } => AuditVerb::Deleted,
+            Change::AddAllowlistEntries { .. } => AuditVerb::AddedRanges,
+            Change::RemoveAllowlistEntries { .. } => AuditVerb::RemovedRanges,
+            _ => AuditVerb::Changed,
         };
         *counts.entry(verb).or_default() += 1;
     }
-    let counts: Vec<String> = counts.iter().map(|(verb, count)| format!("{verb} {count}")).collect();
     let first = changes.first().and_then(|part| part.change.connector()).unwrap_or_default();
-    format!("{} connectors, {first} first", counts.join(" and "))
+    AuditEvent::Connectors { counts, first: first.to_owned() }.to_string()
 }
 
 #[cfg(test)]

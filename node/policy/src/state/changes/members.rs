@@ -10,8 +10,8 @@ use crate::advice::{Warning, command};
 use crate::state::apply::{Done, check_revision, one, put};
 use crate::state::refusals::{denied, invalid, not_found, token_refused, uninitialised};
 use crate::state::{
-    Change, ClusterState, Command, FrontMember, JoinRole, KeyHolder, MachineKind, Member, MemberRole, MemberState,
-    ObjectKey, Refusal,
+    AuditEvent, Change, ClusterState, Command, FrontMember, JoinRole, KeyHolder, MachineKind, Member, MemberRole,
+    MemberState, ObjectKey, Refusal,
 };
 
 /// More voters make every change slower, and seven survive three failures. etcd recommends the same limit.
@@ -205,7 +205,7 @@ pub(in crate::state) fn remove_member(
     }
     Arc::make_mut(&mut state.members).remove(&id);
     let warnings = warn_of_even_voters(state).into_iter().collect();
-    let mut done = one(ObjectKey::Member(id), format!("removed node {name} ({id})"));
+    let mut done = one(ObjectKey::Member(id), AuditEvent::RemovedNode { name: name.to_owned(), id }.to_string());
     done.touched.extend(forget_removed_members(state, revision, &[(id, name)]));
     done.touched.extend(removed::keep_out(state, MachineKind::Node, name));
     Ok(Done { warnings, ..done })

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::route::QueueRule;
 use crate::state::apply::{Done, check_revision, one, put};
 use crate::state::refusals::{denied, invalid, not_found};
-use crate::state::{ClusterState, Command, ObjectKey, Refusal};
+use crate::state::{AuditEvent, ClusterState, Command, ObjectKey, Refusal};
 
 /// Limited because each due message is compared with every rule.
 pub const QUEUE_RULES_MAX: usize = 100;
@@ -42,7 +42,7 @@ pub(in crate::state) fn add(
         ));
     }
     let rule = Arc::new(QueueRule { id: revision, ..rule.clone() });
-    let what = format!("made queue rule {revision}: {}", audit_text(&rule));
+    let what = AuditEvent::queue_rule(true, &rule).to_string();
     put(&mut state.queue_rules, revision, revision, rule);
     let mut done = one(ObjectKey::QueueRule(revision), what);
     done.touched.extend(over.into_iter().map(ObjectKey::QueueRule));
@@ -55,17 +55,9 @@ pub(in crate::state) fn cancel(state: &mut ClusterState, command: &Command, id: 
         return Err(not_found("PH-RULE-001", "queue rule", &name, "queue rules list"));
     };
     check_revision(Some(found), command, "queue rule", &name)?;
-    let what = format!("ended queue rule {id}: {}", audit_text(&found.value));
+    let what = AuditEvent::queue_rule(false, &found.value).to_string();
     Arc::make_mut(&mut state.queue_rules).remove(&id);
     Ok(one(ObjectKey::QueueRule(id), what))
-}
-
-/// The rule as version 0.1.0 writes it: the audit log is part of the state, so nodes of all versions must write the
-/// same text.
-fn audit_text(rule: &QueueRule) -> String {
-    let text = rule.to_string();
-    let (from, to) = if rule.filter.is_everything() { ("message", "letter") } else { ("messages", "letters") };
-    text.replacen(from, to, 1)
 }
 
 #[cfg(test)]
@@ -100,6 +92,7 @@ mod tests {
         assert_eq!(through_a_snapshot(&state), state);
         assert_eq!(state.queue_rules.values().map(|rule| rule.value.id).collect::<Vec<_>>(), [5, 6]);
         assert!(state.audit[&5].what.contains("hold letters taken by erp"), "{:?}", state.audit[&5]);
+        assert!(state.audit[&5].shown().contains("hold messages taken by erp"), "{:?}", state.audit[&5]);
         run(&mut state, 7, Change::CancelQueueRule { id: 5 });
         assert_eq!(refusal(run(&mut state, 8, Change::CancelQueueRule { id: 5 })).code, "PH-RULE-001");
         // Adding a rule deletes expired ones.

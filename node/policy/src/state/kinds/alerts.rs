@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use super::secrets::{Holder, of_each};
 use crate::route::Alert;
-use crate::state::apply::{self, Done, check_put, one};
+use crate::state::apply::{self, Done, audited, check_put, one};
 use crate::state::refusals::{invalid, not_found};
-use crate::state::{ClusterState, Command, ObjectKey, Objects, Refusal, SecretName};
+use crate::state::{AuditVerb, ClusterState, Command, ObjectKey, Objects, Refusal, SecretName};
 
 const ALERTS_MAX: usize = 10;
 /// Warnings that a receiver is told of at a time.
@@ -34,12 +34,12 @@ pub(in crate::state) fn put(
         return Ok(Done::default());
     }
     apply::put(&mut state.alerts, revision, name.clone(), Arc::new(alert.clone()));
-    Ok(one(ObjectKey::Alert(name.clone()), format!("{} alert {name}", if create { "created" } else { "changed" })))
+    Ok(audited(AuditVerb::of_put(create), ObjectKey::Alert(name.clone())))
 }
 
 pub(in crate::state) fn delete(state: &mut ClusterState, command: &Command, name: &str) -> Result<Done, Refusal> {
     apply::delete(&mut state.alerts, command, name, "alert", "PH-ALERT-001", "alert list")?;
-    let mut done = one(ObjectKey::Alert(name.to_owned()), format!("deleted alert {name}"));
+    let mut done = audited(AuditVerb::Deleted, ObjectKey::Alert(name.to_owned()));
     delete_orphans(state, &mut done);
     Ok(done)
 }

@@ -10,9 +10,11 @@ use super::secrets::{Holder, of_each};
 use crate::advice::{Warning, WarningKind, command};
 use crate::connector::AuthMechanism;
 use crate::credential::{Account, Credential, CredentialRefusal, Directory, LoginName};
-use crate::state::apply::{self, Done, check_put, one};
+use crate::state::apply::{self, Done, audited, check_put, one};
 use crate::state::refusals::{denied, invalid, missing_from, not_found};
-use crate::state::{ClusterState, Command, ObjectKey, Objects, Refusal, SealedSecret, SecretName, Versioned};
+use crate::state::{
+    AuditVerb, ClusterState, Command, ObjectKey, Objects, Refusal, SealedSecret, SecretName, Versioned,
+};
 
 const DIRECTORIES_MAX: usize = 16;
 /// Cached accounts of all directories.
@@ -172,8 +174,7 @@ pub(in crate::state) fn put(
         return Ok(Done::default());
     }
     apply::put(&mut state.directories, revision, name.clone(), Arc::new(directory.clone()));
-    let verb = if create { "created" } else { "changed" };
-    let mut done = one(ObjectKey::Directory(name.clone()), format!("{verb} directory {name}"));
+    let mut done = audited(AuditVerb::of_put(create), ObjectKey::Directory(name.clone()));
     done.warnings.extend(state.scram_warnings());
     delete_orphans(state, &mut done);
     Ok(done)
@@ -192,7 +193,7 @@ pub(in crate::state) fn delete(state: &mut ClusterState, command: &Command, name
             format!("first: {}", command!("posthousectl credential delete", user)),
         ));
     }
-    let mut done = one(ObjectKey::Directory(name.to_owned()), format!("deleted directory {name}"));
+    let mut done = audited(AuditVerb::Deleted, ObjectKey::Directory(name.to_owned()));
     delete_orphans(state, &mut done);
     Ok(done)
 }
