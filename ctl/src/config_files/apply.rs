@@ -9,10 +9,11 @@ use posthouse_client::parse;
 use posthouse_proto::v1::{ChangeConfigurationRequest, ConfigurationChange, Problem, WriteOptions, WriteReply};
 
 use super::cluster::{self, Cluster};
+use super::kinds::{Id, called};
 use super::plan::{self, Options, Plan, Step};
 use super::trial::{self, Tried, is_news};
 use super::trial_period::TrialPeriod;
-use super::{Id, called, read, secrets, show, size};
+use super::{read, secrets, show, size};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure};

@@ -1,9 +1,11 @@
 //! Reads the configuration of the cluster.
 
+use posthouse_policy::connector::ReceiveConnector;
 use posthouse_proto::v1::{AllowlistEntry, Certificate, ListAllowlistEntriesRequest, ListAuditRequest, ListRequest};
 
+use super::kinds::{Kind, Objects};
 use super::secrets::Facts;
-use super::{Fields, Kind, Object, Objects, RangeFacts, fields, read};
+use super::{Fields, Object, RangeFacts, fields};
 use crate::client::Client;
 use crate::commands::connector::lookup;
 use crate::commands::settings;
@@ -52,11 +54,10 @@ async fn last_change(client: &mut Client) -> Result<u64, Failure> {
 
 async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64), Failure> {
     let mut objects = Objects::new();
-    let all = ListRequest::default;
     let connectors = lookup::connectors(client).await?;
     for found in connectors.connectors {
         let object =
-            Object { fields: fields::of(Kind::Connector, &found), revision: found.revision, ..Object::default() };
+            Object { fields: fields::of::<ReceiveConnector>(&found), revision: found.revision, ..Object::default() };
         objects.insert((Kind::Connector, found.name), object);
     }
     for entry in ranges::pages(client, ListAllowlistEntriesRequest::default()).await?.entries {
@@ -65,43 +66,19 @@ async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64)
             object.ranges.insert(range, facts(entry));
         }
     }
-    for found in client.read(async |mut admin| admin.list_domains(all()).await).await?.domains {
-        let (name, fields) = read::domain_fields(&found.name, found.r#type.as_deref().unwrap_or_default());
-        objects.insert((Kind::Domain, name), Object { fields, revision: found.revision, ..Object::default() });
+    for (kind, list) in Kind::all().filter_map(|kind| Some((kind, kind.row().list?))) {
+        objects.extend(or_none(list(client).await)?.into_iter().map(|(name, object)| ((kind, name), object)));
     }
-    for found in client.read(async |mut admin| admin.list_routes(all()).await).await?.routes {
-        let object = Object { fields: fields::of(Kind::Route, &found), revision: found.revision, ..Object::default() };
-        objects.insert((Kind::Route, found.name), object);
-    }
-    for found in client.read(async |mut admin| admin.list_credentials(all()).await).await?.credentials {
-        let mut fields = fields::of(Kind::Credential, &found);
-        if found.secrets.last().is_some_and(|secret| secret.scram) {
-            fields.push(("scram".to_owned(), true.into()));
-        }
-        let has_certificate = found.certificates.as_ref().is_some_and(|list| !list.values.is_empty());
-        let has_password = has_certificate && !found.secrets.is_empty();
-        let object = Object { fields, has_password, revision: found.revision, ..Object::default() };
-        objects.insert((Kind::Credential, found.user), object);
-    }
-    for (kind, map) in Kind::ALL.into_iter().filter_map(|kind| Some((kind, kind.map()?))) {
+    for (kind, map) in Kind::all().filter_map(|kind| Some((kind, kind.map()?))) {
         let found = or_none(address_rules::list(client, map).await)?;
         let rules = found.rules.iter().filter_map(address_rules::stored).collect();
         objects.insert((kind, String::new()), Object { rules, ..Object::default() });
-    }
-    for found in or_none(client.read(async |mut admin| admin.list_alerts(all()).await).await)?.alerts {
-        let object = Object { fields: fields::of(Kind::Alert, &found), revision: found.revision, ..Object::default() };
-        objects.insert((Kind::Alert, found.name), object);
-    }
-    for found in or_none(client.read(async |mut admin| admin.list_directories(all()).await).await)?.directories {
-        let object =
-            Object { fields: fields::of(Kind::Directory, &found), revision: found.revision, ..Object::default() };
-        objects.insert((Kind::Directory, found.name), object);
     }
     let changed = settings::settings(client).await?.settings.into_iter().filter(|one| one.value != one.default_value);
     let fields: Fields = changed.map(|one| (one.key, one.value.into())).collect();
     objects.insert((Kind::Settings, String::new()), Object { fields, ..Object::default() });
 
-    let reply = client.read(async |mut admin| admin.list_certificates(all()).await).await?;
+    let reply = client.read(async |mut admin| admin.list_certificates(ListRequest::default()).await).await?;
     // Each cluster makes the certificates of its own CA itself, so they are not configuration.
     let authority = Facts::of(&reply.cluster_ca_pem).map(|authority| authority.subject);
     for found in reply.certificates.iter().filter(|found| Some(&found.issuer) != authority.as_ref()) {

@@ -1,21 +1,17 @@
-//! The keys of connectors, routes and credentials: the rows of their tables of settings, and the shortcuts of their
+//! The keys of objects: the rows of their tables of settings, and the shortcuts of their
 //! commands. A file accepts what a flag accepts, and two spellings of a value are equal.
 
 use std::path::Path;
 
 use clap::ValueEnum;
 use posthouse_client::parse;
-use posthouse_policy::connector::ReceiveConnector;
-use posthouse_policy::credential::Credential as StoredCredential;
-use posthouse_policy::credential::Directory;
-use posthouse_policy::route::{Alert, SendConnector};
-use posthouse_policy::setting::{Field, Reach, Record, Setting};
-use posthouse_proto::v1::{self, Connector, Credential, Route};
+use posthouse_policy::setting::{Field, Reach, Record};
+use posthouse_proto::v1::{Connector, Credential};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{Fields, Kind};
+use super::Fields;
 use crate::commands::connector::flags::ConnectorFlags;
 use crate::commands::credential::flags::CredentialFlags;
 use crate::commands::route::authorities_in;
@@ -23,60 +19,32 @@ use crate::error::Failure;
 use crate::output::flattened;
 use crate::setting_values::{self, Given, written};
 
-/// The settings of a kind that files have, and its other keys.
-fn table(kind: Kind) -> (Vec<&'static Setting>, &'static [&'static str]) {
-    let (mut settings, others): (Vec<&Setting>, &[&str]) = match kind {
-        Kind::Connector => {
-            (ReceiveConnector::settings().collect(), &["remote_ip_ranges", "template", "relay", "auth", "tls"])
-        }
-        Kind::Route => {
-            (SendConnector::settings().collect(), &["tls_ca_file", "auth_password_file", "oauth_secret_file"])
-        }
-        Kind::Credential => (StoredCredential::settings().collect(), &["own_domain"]),
-        Kind::Alert => (Alert::settings().collect(), &["tls_ca_file", "url_file"]),
-        Kind::Directory => (Directory::settings().collect(), &["tls_ca_file", "password_file"]),
-        _ => (Vec::new(), &[]),
+/// The settings `R` of an API object that differ from their defaults.
+pub(super) fn of<R: Record>(object: &impl Serialize) -> Fields {
+    let object = flattened(object);
+    let field = |field: &Field<R>| {
+        let given = object.get(field.name).filter(|value| !value.is_null())?;
+        let value = written(field, &field.canonical(given));
+        (value != written(field, &field.default)).then(|| (field.key().to_owned(), value))
     };
-    settings.retain(|setting| setting.reach != Reach::Shown);
-    (settings, others)
+    R::fields().iter().filter(|field| field.reach != Reach::Shown).filter_map(field).collect()
 }
 
-/// The keys of a kind, without their aliases.
-pub(super) fn keys(kind: Kind) -> impl Iterator<Item = &'static str> {
-    let (settings, others) = table(kind);
-    settings.into_iter().map(Setting::key).chain(others.iter().copied())
+/// The keys of a file as [`of`] spells them, after a way through the message `M`.
+///
+/// # Errors
+/// As [`message`].
+pub(super) fn canonical<R: Record, M: Serialize + DeserializeOwned>(
+    name: &str,
+    fields: &Fields,
+) -> Result<Fields, Failure> {
+    Ok(of::<R>(&message::<R, M>(name, fields)?))
 }
 
-/// Whether a kind has this key or alias.
-pub(super) fn is_key(kind: Kind, key: &str) -> bool {
-    let (settings, others) = table(kind);
-    others.contains(&key) || settings.iter().any(|setting| setting_values::is_key(setting, key))
-}
-
-/// The settings of an API object that differ from their defaults.
-pub(super) fn of(kind: Kind, object: &impl Serialize) -> Fields {
-    fn changed<R: Record>(object: &Value) -> Fields {
-        let field = |field: &Field<R>| {
-            let given = object.get(field.name).filter(|value| !value.is_null())?;
-            let value = written(field, &field.canonical(given));
-            (value != written(field, &field.default)).then(|| (field.key().to_owned(), value))
-        };
-        R::fields().iter().filter(|field| field.reach != Reach::Shown).filter_map(field).collect()
-    }
-    match kind {
-        Kind::Connector => changed::<ReceiveConnector>(&flattened(object)),
-        Kind::Route => changed::<SendConnector>(&flattened(object)),
-        Kind::Credential => changed::<StoredCredential>(&flattened(object)),
-        Kind::Alert => changed::<Alert>(&flattened(object)),
-        Kind::Directory => changed::<Directory>(&flattened(object)),
-        _ => Fields::new(),
-    }
-}
-
-/// The default of a key, in words that its flag accepts.
-pub(super) fn default(kind: Kind, key: &str) -> Value {
-    let found = table(kind).0.into_iter().find(|setting| setting.key() == key);
-    found.map_or(Value::Null, |setting| written(setting, &setting.default))
+/// Id and fields of an accepted domain.
+pub(super) fn domain(name: &str, kind: &str) -> (String, Fields) {
+    let fields = vec![("name".to_owned(), name.into()), ("type".to_owned(), kind.into())];
+    (name.trim_start_matches("*.").to_owned(), fields)
 }
 
 /// The connector that has only these keys.
@@ -100,32 +68,11 @@ pub(super) fn connector(name: &str, fields: &Fields) -> Result<Connector, Failur
     flags.connector(name, None)
 }
 
-/// The route that has only these keys.
+/// The message of an object that has only these keys. Its `tls_ca` may be in a file.
 ///
 /// # Errors
 /// When a value is not valid, or a file cannot be read.
-pub(super) fn route(name: &str, fields: &Fields) -> Result<Route, Failure> {
-    with_authorities::<SendConnector, _>(name, fields)
-}
-
-/// The receiver of alerts that has only these keys.
-///
-/// # Errors
-/// As [`route`].
-pub(super) fn alert(name: &str, fields: &Fields) -> Result<v1::Alert, Failure> {
-    with_authorities::<Alert, _>(name, fields)
-}
-
-/// The directory that has only these keys.
-///
-/// # Errors
-/// As [`route`].
-pub(super) fn directory(name: &str, fields: &Fields) -> Result<v1::Directory, Failure> {
-    with_authorities::<Directory, _>(name, fields)
-}
-
-/// The message of an object whose `tls_ca` may be in a file.
-fn with_authorities<R: Record, M: DeserializeOwned>(name: &str, fields: &Fields) -> Result<M, Failure> {
+pub(super) fn message<R: Record, M: DeserializeOwned>(name: &str, fields: &Fields) -> Result<M, Failure> {
     let (mut given, mut in_file) = (Given::<R>::default(), Given::default());
     for (key, value) in fields {
         match key.as_str() {

@@ -9,7 +9,8 @@ use posthouse_policy::route::{RouteAuth, SendConnector};
 use posthouse_policy::setting::Record;
 use posthouse_proto::v1::{Connector, Route};
 
-use super::{Fields, Id, Kind, Object, Objects, RangeFacts, export, fields, read, write};
+use super::kinds::{Id, Kind, Objects, SECRETS};
+use super::{Fields, Object, RangeFacts, export, fields, read, write};
 use crate::commands::shared::address_rules::Rules;
 use crate::error::{Exit, Failure, code};
 
@@ -36,15 +37,15 @@ impl Imported {
     /// # Errors
     /// When a value is not valid.
     pub(crate) fn route(name: &str, keys: &Keys) -> Result<Self, Failure> {
-        let route = fields::route(name, keys)?;
+        let route = fields::message::<SendConnector, Route>(name, keys)?;
         check_route(&route).map_err(|cause| Failure::usage(format!("route {name} is not valid"), cause, ""))?;
-        let fields = fields::of(Kind::Route, &route);
+        let fields = fields::of::<SendConnector>(&route);
         Ok(Self((Kind::Route, name.to_owned()), Object { fields, ..Object::default() }))
     }
 
     /// An accepted domain, such as `*.corp.example`, and its type.
     pub(crate) fn domain(name: &str, kind: &str) -> Self {
-        let (id, fields) = read::domain_fields(name, kind);
+        let (id, fields) = fields::domain(name, kind);
         Self((Kind::Domain, id), Object { fields, ..Object::default() })
     }
 
@@ -75,7 +76,7 @@ impl Imported {
 pub(crate) fn connector_keys(name: &str, typed: &Keys) -> Result<(Keys, Vec<(String, String)>), Failure> {
     let connector = fields::connector(name, typed)?;
     if check(&connector).is_ok() {
-        return Ok((fields::of(Kind::Connector, &connector), Vec::new()));
+        return Ok((fields::of::<ReceiveConnector>(&connector), Vec::new()));
     }
     // One after another. What fails is tried again after the others, because some are valid together only.
     let (mut good, mut left) = (Keys::new(), typed.clone());
@@ -91,7 +92,7 @@ pub(crate) fn connector_keys(name: &str, typed: &Keys) -> Result<(Keys, Vec<(Str
         if wrong.is_empty() || wrong.len() == tried {
             let connector = fields::connector(name, &good)?;
             let wrong = wrong.into_iter().map(|((key, _), cause)| (key, cause)).collect();
-            return Ok((fields::of(Kind::Connector, &connector), wrong));
+            return Ok((fields::of::<ReceiveConnector>(&connector), wrong));
         }
         left = wrong.into_iter().map(|(key, _)| key).collect();
     }
@@ -133,7 +134,7 @@ pub(crate) fn write_files(directory: &Path, found: Vec<Imported>, report: String
     let mut files = BTreeMap::from([(PathBuf::from("IMPORT.md"), report)]);
     for (file, kind, about) in [
         ("domains.toml", Kind::Domain, ""),
-        ("routes.toml", Kind::Route, write::SECRETS),
+        ("routes.toml", Kind::Route, SECRETS),
         ("aliases.toml", Kind::Alias, ""),
         ("rewrites.toml", Kind::Rewrite, ""),
     ] {

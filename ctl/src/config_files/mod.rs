@@ -1,7 +1,8 @@
 //! The configuration of a cluster as files: what `export` writes, `diff -f` compares and `apply -f` makes.
 //!
-//! Files and cluster become the same [`Objects`]. `fields` gives both the same keys and spellings, `read` and `write`
-//! are the files, `cluster` is the cluster, and `plan` has the changes that make the second like the first.
+//! Files and cluster become the same [`Object`]s. `kinds` has a row for each kind of them, `fields` gives both the same
+//! keys and spellings, `read` and `write` are the files, `cluster` is the cluster, and `plan` has the changes that make
+//! the second like the first.
 
 mod address_maps;
 pub(crate) mod apply;
@@ -9,6 +10,7 @@ mod cluster;
 pub(crate) mod export;
 mod fields;
 pub(crate) mod imported;
+mod kinds;
 mod plan;
 mod read;
 pub(crate) mod restored;
@@ -25,86 +27,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use jiff::Timestamp;
-use posthouse_policy::address::MapKind;
 use posthouse_policy::connector::RemoteIpRange;
 use serde_json::Value;
 
 use crate::commands::shared::address_rules::Rules;
 
-/// A kind of object, named as its command. In the order of the export.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
-    Settings,
-    Domain,
-    Certificate,
-    ClientCa,
-    Connector,
-    Route,
-    Credential,
-    Alias,
-    Rewrite,
-    Alert,
-    Directory,
-}
-
-impl Kind {
-    const ALL: [Self; 11] = [
-        Self::Settings,
-        Self::Domain,
-        Self::Certificate,
-        Self::ClientCa,
-        Self::Connector,
-        Self::Route,
-        Self::Credential,
-        Self::Alias,
-        Self::Rewrite,
-        Self::Alert,
-        Self::Directory,
-    ];
-
-    /// The table of a file that has these objects.
-    fn word(self) -> &'static str {
-        match self {
-            Self::Settings => "settings",
-            Self::Domain => "domain",
-            Self::Certificate => "certificate",
-            Self::ClientCa => "client_ca",
-            Self::Connector => "connector",
-            Self::Route => "route",
-            Self::Credential => "credential",
-            Self::Alias => "alias",
-            Self::Rewrite => "rewrite",
-            Self::Alert => "alert",
-            Self::Directory => "directory",
-        }
-    }
-
-    /// Whether `history rollback` restores it.
-    fn can_be_rolled_back(self) -> bool {
-        !matches!(self, Self::Certificate | Self::ClientCa | Self::Credential)
-    }
-
-    fn map(self) -> Option<MapKind> {
-        match self {
-            Self::Alias => Some(MapKind::Alias),
-            Self::Rewrite => Some(MapKind::Rewrite),
-            _ => None,
-        }
-    }
-}
-
-/// Kind and name. Settings, client CAs, aliases and rewrites are one object each, without a name.
-type Id = (Kind, String);
-
-/// `connector scanners`.
-fn called((kind, name): &Id) -> String {
-    format!("{} {name}", kind.word()).trim_end().to_owned()
-}
-
 /// Keys with their values, in the order in which they are written. Defaults are left out, except in settings of a file.
 type Fields = Vec<(String, Value)>;
-
-type Objects = BTreeMap<Id, Object>;
 
 /// An object of a file or of the cluster.
 #[derive(Clone, Debug, Default)]

@@ -5,46 +5,24 @@ use std::collections::BTreeSet;
 use posthouse_policy::connector::{Relation, RemoteIpRange};
 use posthouse_proto::v1::configuration_change::Change;
 use posthouse_proto::v1::{
-    AddAllowlistEntriesRequest, AllowlistEntry, Connector, Domain, ImportCertificateRequest, NameRequest,
-    PutAlertRequest, PutClientAuthoritiesRequest, PutConnectorRequest, PutCredentialRequest, PutDirectoryRequest,
-    PutDomainRequest, PutRouteRequest, RemoveAllowlistEntriesRequest, SetSettingsRequest, SettingValue, StringList,
-    WriteOptions,
+    AddAllowlistEntriesRequest, AllowlistEntry, Connector, ImportCertificateRequest, NameRequest, PutConnectorRequest,
+    RemoveAllowlistEntriesRequest, SetSettingsRequest, SettingValue, StringList, WriteOptions,
 };
 use serde::Serialize;
 use serde_json::Value;
 
 use super::cluster::Cluster;
+use super::kinds::{Id, Kind, Phase, Put, called};
 use super::read::Files;
-use super::secrets::{self, Missing, Passwords, uses_oauth};
-use super::{Fields, Id, Kind, Object, RangeFacts, address_maps, called, field, fields};
-use crate::error::{Exit, Failure, code};
-use crate::output::quoted;
+use super::secrets::{self, Missing, Passwords};
+use super::{Fields, Object, RangeFacts, address_maps, field, fields};
+use crate::error::Failure;
 use crate::setting_values::date;
 
 /// Ranges of one change: the history keeps no larger one, so that it could not be rolled back.
 const BATCH: usize = 2_000;
 /// Ranges up to which those that are added are compared with those that are removed.
 const COMPARED_MAX: usize = 1_000;
-
-/// The order of the changes: what others name comes first, and deletions come last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Phase {
-    Certificate,
-    Settings,
-    Domain,
-    Connector,
-    AddressRules,
-    AddRanges,
-    EnableConnector,
-    RemoveRanges,
-    Route,
-    Credential,
-    DeleteCredential,
-    DeleteRoute,
-    DeleteConnector,
-    DeleteDomain,
-    DeleteCertificate,
-}
 
 /// One request to the cluster.
 #[derive(Clone, Debug)]
@@ -116,8 +94,7 @@ pub(super) fn plan(files: &Files, cluster: &Cluster, options: &Options) -> Resul
             (Kind::Certificate, found) => planner.certificate(id, wanted, found.is_some(), cluster)?,
             (Kind::Settings, Some(found)) => planner.settings(id, wanted, found),
             (Kind::Alias | Kind::Rewrite, found) => planner.address_rules(id, wanted, found),
-            (_, Some(found)) => planner.change(id, wanted, found)?,
-            (_, None) => planner.create(id, wanted)?,
+            (_, found) => planner.put(id, wanted, found)?,
         }
     }
     let lacking =
@@ -150,92 +127,39 @@ impl Planner<'_> {
         self.plan.objects.push(Planned { id: id.clone(), change, differences, place, last_seen: None });
     }
 
-    fn create(&mut self, id: &Id, wanted: &Object) -> Result<(), Failure> {
-        let (kind, name) = id;
-        let options = self.options(None);
-        let failed = |failure: Failure| failure.in_file(&wanted.place, "correct that value");
-        match kind {
-            Kind::Connector => {
-                let connector = fields::connector(name, &wanted.fields).map_err(failed)?;
-                self.create_connector(id, wanted, connector);
-            }
-            Kind::Domain => self.put_domain(id, wanted, None),
-            Kind::Route => {
-                let route = fields::route(name, &wanted.fields).map_err(failed)?;
-                let (auth_password, oauth_secret) = self.route_secrets(id, wanted, None)?;
-                let route = Some(route);
-                let request =
-                    PutRouteRequest { route, create: true, options, auth_password, oauth_secret, ..Default::default() };
-                self.step(id, Phase::Route, Change::PutRoute(request));
-            }
-            Kind::Credential => {
-                let credential = fields::credential(name, &wanted.fields).map_err(failed)?;
-                // A certificate or a directory may prove who it is.
-                let needs_none = ["certificates", "directory"].iter().any(|key| field(&wanted.fields, key).is_some());
-                let password = match !needs_none || wanted.has_password || wanted.password_file.is_some() {
-                    true => Some(self.password(id, wanted)?),
-                    false => None,
-                };
-                let request = PutCredentialRequest {
-                    credential: Some(credential),
-                    create: true,
-                    password,
-                    scram: field(&wanted.fields, "scram").map(|_| true),
-                    options,
-                    ..PutCredentialRequest::default()
-                };
-                self.step(id, Phase::Credential, Change::PutCredential(request));
-            }
-            Kind::Alert => {
-                let (alert, url) =
-                    (Some(fields::alert(name, &wanted.fields).map_err(failed)?), self.password(id, wanted)?);
-                self.step(
-                    id,
-                    Phase::Route,
-                    Change::PutAlert(PutAlertRequest { alert, create: true, url: Some(url), options }),
-                );
-            }
-            Kind::Directory => self.put_directory(id, wanted, &wanted.fields, None)?,
-            Kind::ClientCa => self.put_client_ca(id, wanted),
-            Kind::Settings | Kind::Certificate | Kind::Alias | Kind::Rewrite => {}
+    /// For a change of the object as it was `found`. Client CAs have no revision.
+    fn options_for(&self, found: Option<&Object>) -> Option<WriteOptions> {
+        self.options(found.map(|found| found.revision).filter(|revision| *revision > 0))
+    }
+
+    /// Creates an object, or changes the object that was `found` in the cluster.
+    fn put(&mut self, id: &Id, wanted: &Object, found: Option<&Object>) -> Result<(), Failure> {
+        let (kind, empty) = (id.0, Object::default());
+        let before = found.unwrap_or(&empty);
+        let all = [differences(kind, &before.fields, &wanted.fields), range_differences(before, wanted)].concat();
+        if found.is_some() && all.is_empty() {
+            return Ok(());
         }
-        let differences = differences(*kind, &Fields::new(), &wanted.fields);
-        self.planned(
-            id,
-            "created",
-            &wanted.place,
-            [differences, range_differences(&Object::default(), wanted)].concat(),
-        );
+        let (keys, options) = (changed(kind, &before.fields, &wanted.fields), self.options_for(found));
+        let mut secret = || {
+            let secret = self.passwords.of(id, wanted)?;
+            self.plan.missing.extend(secret.is_none().then(|| Missing::new(id, wanted)));
+            Ok(secret)
+        };
+        let put = Put { id, wanted, found, keys: &keys, options, secret: &mut secret };
+        if kind == Kind::Connector {
+            let connector = put.message(fields::connector)?;
+            match found {
+                Some(found) => self.change_connector(id, wanted, found, (!keys.is_empty()).then_some(connector)),
+                None => self.create_connector(id, wanted, connector),
+            }
+        } else if let Some(request) = kind.row().put
+            && let Some(change) = request(put)?
+        {
+            self.step(id, kind.row().phase, change);
+        }
+        self.planned(id, if found.is_some() { "changed" } else { "created" }, &wanted.place, all);
         Ok(())
-    }
-
-    /// The password of a new object. Without one, the trial gets another, and the change is refused before it is made.
-    fn password(&mut self, id: &Id, wanted: &Object) -> Result<String, Failure> {
-        let password = self.passwords.of(id, wanted)?;
-        Ok(password.unwrap_or_else(|| {
-            self.plan.missing.push(Missing::new(id, wanted));
-            if id.0 == Kind::Alert { "https://never-used.invalid/" } else { "a password that is never used" }.to_owned()
-        }))
-    }
-
-    /// The password or the OAuth2 secret that a route needs, if the one `found` in the cluster does not have it.
-    fn route_secrets(
-        &mut self,
-        id: &Id,
-        wanted: &Object,
-        found: Option<&Object>,
-    ) -> Result<(Option<String>, Option<String>), Failure> {
-        let user = |object: &Object| field(&object.fields, "auth_user").cloned();
-        match (user(wanted), uses_oauth(wanted)) {
-            (None, _) => Ok((None, None)),
-            // The secret belongs to the application, a password to its user.
-            (Some(_), true) if found.is_some_and(uses_oauth) => Ok((None, None)),
-            (Some(_), true) => Ok((None, Some(self.password(id, wanted)?))),
-            (wanted_user, false) if found.is_some_and(|found| !uses_oauth(found) && user(found) == wanted_user) => {
-                Ok((None, None))
-            }
-            (Some(_), false) => Ok((Some(self.password(id, wanted)?), None)),
-        }
     }
 
     fn create_connector(&mut self, id: &Id, wanted: &Object, mut connector: Connector) {
@@ -292,71 +216,6 @@ impl Planner<'_> {
         }
     }
 
-    fn change(&mut self, id: &Id, wanted: &Object, found: &Object) -> Result<(), Failure> {
-        let (kind, name) = id;
-        let changed = changed(*kind, &found.fields, &wanted.fields);
-        let mut all = differences(*kind, &found.fields, &wanted.fields);
-        all.extend(range_differences(found, wanted));
-        if all.is_empty() {
-            return Ok(());
-        }
-        let options = self.options(Some(found.revision));
-        let failed = |failure: Failure| failure.in_file(&wanted.place, "correct that value");
-        match kind {
-            Kind::Connector => {
-                let connector = fields::connector(name, &changed).map_err(failed)?;
-                self.change_connector(id, wanted, found, (!changed.is_empty()).then_some(connector));
-            }
-            Kind::Domain => self.put_domain(id, wanted, Some(found.revision)),
-            Kind::Route => {
-                let route = fields::route(name, &changed).map_err(failed)?;
-                let (auth_password, oauth_secret) = self.route_secrets(id, wanted, Some(found))?;
-                let route = Some(route);
-                let request = PutRouteRequest {
-                    route,
-                    create: false,
-                    options,
-                    auth_password,
-                    oauth_secret,
-                    ..Default::default()
-                };
-                self.step(id, Phase::Route, Change::PutRoute(request));
-            }
-            Kind::Credential => {
-                let scram = field(&changed, "scram").map(|scram| *scram == true);
-                if scram == Some(true) {
-                    return Err(Failure::new(
-                        Exit::Invalid,
-                        code::CONFIG_FILE,
-                        format!("{}: {} has no SCRAM keys", wanted.place, called(id)),
-                        "they are made of the password, which the cluster does not know",
-                        format!("posthousectl credential rotate {} --scram --password-file FILE", quoted(name)),
-                    ));
-                }
-                let request = PutCredentialRequest {
-                    credential: Some(fields::credential(name, &changed).map_err(failed)?),
-                    scram,
-                    options,
-                    ..PutCredentialRequest::default()
-                };
-                self.step(id, Phase::Credential, Change::PutCredential(request));
-            }
-            Kind::Alert => {
-                let alert = Some(fields::alert(name, &changed).map_err(failed)?);
-                self.step(
-                    id,
-                    Phase::Route,
-                    Change::PutAlert(PutAlertRequest { alert, create: false, url: None, options }),
-                );
-            }
-            Kind::Directory => self.put_directory(id, wanted, &changed, Some(found.revision))?,
-            Kind::ClientCa => self.put_client_ca(id, wanted),
-            Kind::Settings | Kind::Certificate | Kind::Alias | Kind::Rewrite => {}
-        }
-        self.planned(id, "changed", &wanted.place, all);
-        Ok(())
-    }
-
     fn change_connector(&mut self, id: &Id, wanted: &Object, found: &Object, connector: Option<Connector>) {
         let removed: Vec<RemoteIpRange> =
             found.ranges.keys().filter(|range| !wanted.ranges.contains_key(range)).copied().collect();
@@ -388,39 +247,6 @@ impl Planner<'_> {
                 self.step(id, Phase::RemoveRanges, Change::RemoveAllowlistEntries(request));
             }
         }
-    }
-
-    fn put_domain(&mut self, id: &Id, wanted: &Object, revision: Option<u64>) {
-        let text = |key| field(&wanted.fields, key).map(fields::text);
-        let domain = Domain { name: text("name").unwrap_or_default(), r#type: text("type"), revision: 0 };
-        let (create, options) = (revision.is_none(), self.options(revision));
-        let request = PutDomainRequest { domain: Some(domain), create, options };
-        self.step(id, Phase::Domain, Change::PutDomain(request));
-    }
-
-    /// A password that is made up would count towards the lockout of the account, so nothing is tried without the real
-    /// one.
-    fn put_directory(&mut self, id: &Id, wanted: &Object, keys: &Fields, revision: Option<u64>) -> Result<(), Failure> {
-        let directory =
-            fields::directory(&id.1, keys).map_err(|failure| failure.in_file(&wanted.place, "correct that value"))?;
-        let (create, mut password) = (revision.is_none(), None);
-        if create || directory.user.is_some() {
-            password = self.passwords.of(id, wanted)?;
-            if password.is_none() {
-                self.plan.missing.push(Missing::new(id, wanted));
-                return Ok(());
-            }
-        }
-        let request =
-            PutDirectoryRequest { directory: Some(directory), create, password, options: self.options(revision) };
-        self.step(id, Phase::Route, Change::PutDirectory(request));
-        Ok(())
-    }
-
-    fn put_client_ca(&mut self, id: &Id, wanted: &Object) {
-        let pem = field(&wanted.fields, "pem").map(fields::text).unwrap_or_default();
-        let request = PutClientAuthoritiesRequest { pem, options: self.options(None) };
-        self.step(id, Phase::Certificate, Change::PutClientAuthorities(request));
     }
 
     fn certificate(&mut self, id: &Id, wanted: &Object, is_found: bool, cluster: &Cluster) -> Result<(), Failure> {
@@ -483,23 +309,8 @@ impl Planner<'_> {
     }
 
     fn delete(&mut self, id: &Id, found: &Object) {
-        let revision = (found.revision > 0).then_some(found.revision);
-        let request = NameRequest { name: id.1.clone(), options: self.options(revision) };
-        let (phase, change) = match id.0 {
-            Kind::Connector => (Phase::DeleteConnector, Change::DeleteConnector(request)),
-            Kind::Domain => (Phase::DeleteDomain, Change::DeleteDomain(request)),
-            Kind::Route => (Phase::DeleteRoute, Change::DeleteRoute(request)),
-            Kind::Alert => (Phase::DeleteRoute, Change::DeleteAlert(request)),
-            Kind::Directory => (Phase::DeleteRoute, Change::DeleteDirectory(request)),
-            Kind::Credential => (Phase::DeleteCredential, Change::DeleteCredential(request)),
-            Kind::Certificate => (Phase::DeleteCertificate, Change::DeleteCertificate(request)),
-            Kind::ClientCa => {
-                let request = PutClientAuthoritiesRequest { pem: String::new(), options: request.options };
-                (Phase::DeleteCertificate, Change::PutClientAuthorities(request))
-            }
-            Kind::Settings | Kind::Alias | Kind::Rewrite => return,
-        };
-        self.step(id, phase, change);
+        let Some((phase, request)) = id.0.row().delete else { return };
+        self.step(id, phase, request(NameRequest { name: id.1.clone(), options: self.options_for(Some(found)) }));
         self.planned(id, "deleted", "", Vec::new());
     }
 }
@@ -512,12 +323,12 @@ fn texts(ranges: &[RemoteIpRange]) -> StringList {
 fn changed(kind: Kind, before: &Fields, after: &Fields) -> Fields {
     let set = after.iter().filter(|(key, value)| field(before, key) != Some(value)).cloned();
     let gone = before.iter().filter(|(key, _)| field(after, key).is_none());
-    set.chain(gone.map(|(key, _)| (key.clone(), fields::default(kind, key)))).collect()
+    set.chain(gone.map(|(key, _)| (key.clone(), kind.default_of(key)))).collect()
 }
 
 fn differences(kind: Kind, before: &Fields, after: &Fields) -> Vec<Difference> {
     let shown = |fields: &Fields, key: &str| {
-        let text = field(fields, key).map_or_else(|| fields::text(&fields::default(kind, key)), fields::text);
+        let text = field(fields, key).map_or_else(|| fields::text(&kind.default_of(key)), fields::text);
         match text.matches("-----BEGIN").count() {
             0 => text,
             count => format!("{count} certificates"),

@@ -14,7 +14,8 @@ use serde_json::Value;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::{Fields, Id, Kind, Object, Objects, RangeFacts, address_maps, called, fields};
+use super::kinds::{Id, Kind, OAUTH_SECRET_KEY, Objects, called};
+use super::{Fields, Object, RangeFacts, address_maps, fields};
 use crate::error::{Exit, Failure, code, nearest};
 
 /// Largest file: a connector with about a million ranges.
@@ -22,7 +23,6 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Limited because a wrong directory, such as /, has no end.
 const FILES_MAX: usize = 20_000;
 
-const TABLES: &str = "the tables are settings, domain, certificate, client_ca, connector, route, credential, alias, rewrite, alert and directory";
 const SETTINGS_LIST: &str = "posthousectl settings list -o wide";
 
 /// What the files have.
@@ -173,8 +173,10 @@ impl Files {
         })?;
         for (word, item) in document.get_ref() {
             let at = word.span().start;
-            let Some(kind) = Kind::ALL.into_iter().find(|kind| kind.word() == word.get_ref().replace('-', "_")) else {
-                return Err(source.unknown(at, word.get_ref(), Kind::ALL.map(Kind::word), TABLES));
+            let Some(kind) = Kind::all().find(|kind| kind.word() == word.get_ref().replace('-', "_")) else {
+                let words: Vec<&str> = Kind::all().map(Kind::word).collect();
+                let fix = format!("the tables are {}", words.join(", "));
+                return Err(source.unknown(at, word.get_ref(), words, &fix));
             };
             self.kinds.insert(kind);
             let table = source.table(item, kind.word())?;
@@ -195,12 +197,7 @@ impl Files {
                         self.put(&source, item.span().start, (kind, name), Object { fields, ..Object::default() })?;
                     }
                 }
-                Kind::Certificate
-                | Kind::Connector
-                | Kind::Route
-                | Kind::Credential
-                | Kind::Alert
-                | Kind::Directory => {
+                _ => {
                     for (key, item) in table {
                         let (at, name) = (key.span().start, key.get_ref().as_ref());
                         let table = source.table(item, &format!("{}.{name}", kind.word()))?;
@@ -258,7 +255,7 @@ impl Files {
         let (kind, name) = id;
         let mut object = Object::default();
         let (mut certificate, mut private_key) = (None, None);
-        let has_oauth_secret = table.iter().any(|(key, _)| key.get_ref().replace('-', "_") == "oauth_secret_file");
+        let has_oauth_secret = table.iter().any(|(key, _)| key.get_ref().replace('-', "_") == OAUTH_SECRET_KEY);
         // Each with its place, for errors.
         let mut typed: Vec<(usize, (String, Value))> = Vec::new();
         for (key, item) in table {
@@ -275,9 +272,7 @@ impl Files {
                     }
                     self.ranges(source, item, &mut object)?;
                 }
-                (Kind::Alert, "url_file")
-                | (Kind::Credential | Kind::Directory, "password_file")
-                | (Kind::Route, "auth_password_file" | "oauth_secret_file") => {
+                (_, key) if kind.secret_keys().contains(&key) => {
                     object.password_file = Some(source.path(item, &word)?);
                 }
                 (Kind::Credential, "password") if matches!(item.get_ref(), DeValue::Boolean(_)) => {
@@ -289,17 +284,17 @@ impl Files {
                     }
                 }
                 (_, "password" | "auth_password") => {
-                    let file = if *kind == Kind::Route { "auth_password_file" } else { "password_file" };
+                    let file = kind.secret_keys().first().unwrap_or(&"password_file");
                     let fix = format!("write it into a file of its own, and here {file} = \"FILE\"");
                     return Err(source.wrong(at, "a password does not belong here", "others read these files", fix));
                 }
-                (Kind::Route | Kind::Alert | Kind::Directory, "tls_ca_file") => {
+                (_, "tls_ca_file") if kind.is_key(&word) => {
                     let path = source.path(item, &word)?.display().to_string();
                     typed.push((at, (word, path.into())));
                 }
                 _ => {
-                    if !fields::is_key(*kind, &word) {
-                        return Err(source.unknown(at, &word, fields::keys(*kind), &help(*kind)));
+                    if !kind.is_key(&word) {
+                        return Err(source.unknown(at, &word, kind.keys(), &help(*kind)));
                     }
                     let value = plain(item.get_ref()).ok_or_else(|| {
                         source.wrong(
@@ -329,14 +324,7 @@ impl Files {
             }
         };
         let typed_fields: Fields = typed.iter().map(|(_, field)| field.clone()).collect();
-        let canonical = |fields: &Fields| match kind {
-            Kind::Connector => fields::connector(name, fields).map(|object| fields::of(*kind, &object)),
-            Kind::Route => fields::route(name, fields).map(|object| fields::of(*kind, &object)),
-            Kind::Credential => fields::credential(name, fields).map(|object| fields::of(*kind, &object)),
-            Kind::Alert => fields::alert(name, fields).map(|object| fields::of(*kind, &object)),
-            Kind::Directory => fields::directory(name, fields).map(|object| fields::of(*kind, &object)),
-            _ => Ok(Fields::new()),
-        };
+        let canonical = |fields: &Fields| (kind.row().canonical)(name, fields);
         let fields = canonical(&typed_fields).map_err(|failure| {
             // One of them alone shows which it is, unless two contradict each other.
             let alone = typed.iter().find_map(|(at, field)| Some((*at, canonical(&vec![field.clone()]).err()?)));
@@ -466,13 +454,7 @@ fn domain(
     let DeValue::String(kind) = item.get_ref() else { return Err(wrong("it is not a text".to_owned())) };
     let kind: DomainKind =
         kind.parse().map_err(|error: posthouse_policy::connector::UnknownWord| wrong(error.to_string()))?;
-    Ok(domain_fields(&name.to_string(), &kind.to_string()))
-}
-
-/// Id and fields of an accepted domain.
-pub(super) fn domain_fields(name: &str, kind: &str) -> (String, Fields) {
-    let fields = vec![("name".to_owned(), name.into()), ("type".to_owned(), kind.into())];
-    (name.trim_start_matches("*.").to_owned(), fields)
+    Ok(fields::domain(&name.to_string(), &kind.to_string()))
 }
 
 fn client_ca(source: &Source<'_>, table: &Table<'_>) -> Result<Option<Fields>, Failure> {

@@ -14,14 +14,13 @@ use posthouse_proto::v1::{PutConnectorRequest, RestoreObjectRequest, WriteOption
 
 use super::apply::{Made, check_revision, confirm, make, refuse};
 use super::cluster::{self, Cluster};
-use super::plan::{self, Difference, Options, Phase, Plan, Planned, Step};
+use super::kinds::{Id, Kind, Phase};
+use super::plan::{self, Difference, Options, Plan, Planned, Step};
 use super::read::Files;
-use super::{Id, Kind, Object, RangeFacts, field, fields, show, trial};
+use super::{Object, RangeFacts, field, fields, show, trial};
 use crate::console::Console;
 use crate::error::{Exit, Failure, code, nearest};
 use crate::mutation::{Deed, WriteFlags, finish, finish_unchanged};
-
-const KINDS: &str = "connector/NAME with its ranges, domain/NAME, route/NAME, credential/NAME, certificate/NAME, directory/NAME, alert/NAME, alias, rewrite or settings";
 
 /// Options of `backup restore`.
 #[derive(Debug, Args)]
@@ -35,9 +34,8 @@ a lost cluster again: posthouse restore --help")]
 pub(crate) struct RestoreArgs {
     /// Backup of this cluster
     file: PathBuf,
-    /// Object to restore: connector/NAME with its ranges, domain/NAME, route/NAME, credential/NAME, certificate/NAME,
-    /// directory/NAME, alert/NAME, alias, rewrite or settings; repeat it for several
     #[arg(long, value_name = "KIND/NAME", required = true)]
+    #[arg(help = format!("Object to restore: {}; repeat it for several", kinds()))]
     only: Vec<String>,
     /// File with the passphrase [default: ask]
     #[arg(long, value_name = "FILE")]
@@ -101,33 +99,39 @@ fn state(contents: &BackupContents) -> Result<ClusterState, String> {
     Ok(state)
 }
 
-/// The object that an option names: `connector/printers`.
-fn find(then: &ClusterState, wanted: &str) -> Result<(Id, ObjectKey), Failure> {
+/// What `--only` takes.
+fn kinds() -> String {
+    let form = |kind: Kind| match kind {
+        Kind::Settings | Kind::ClientCa => None,
+        Kind::Connector => Some("connector/NAME with its ranges".to_owned()),
+        Kind::Alias | Kind::Rewrite => Some(kind.word().to_owned()),
+        _ => Some(format!("{}/NAME", kind.word())),
+    };
+    format!("{} or settings", Vec::from_iter(Kind::all().filter_map(form)).join(", "))
+}
+
+/// The object that an option names: `connector/printers`. Aliases and rewrites are restored together, and have no key.
+fn find(then: &ClusterState, wanted: &str) -> Result<(Id, Option<ObjectKey>), Failure> {
     let (word, name) = wanted.split_once('/').unwrap_or((wanted, ""));
-    let (names, kind, key): (Vec<&String>, Kind, fn(String) -> ObjectKey) = match word {
-        "connector" => (then.connectors.keys().collect(), Kind::Connector, ObjectKey::Connector),
-        "domain" => (then.domains.keys().collect(), Kind::Domain, ObjectKey::Domain),
-        "route" => (then.routes.keys().collect(), Kind::Route, ObjectKey::Route),
-        "credential" => (then.credentials.keys().collect(), Kind::Credential, ObjectKey::Credential),
-        "certificate" => (then.certificates.keys().collect(), Kind::Certificate, ObjectKey::Certificate),
-        "alert" => (then.alerts.keys().collect(), Kind::Alert, ObjectKey::Alert),
-        "directory" => (then.directories.keys().collect(), Kind::Directory, ObjectKey::Directory),
-        "alias" if name.is_empty() => return Ok(((Kind::Alias, String::new()), ObjectKey::Alias(String::new()))),
-        "rewrite" if name.is_empty() => return Ok(((Kind::Rewrite, String::new()), ObjectKey::Rewrite(String::new()))),
-        "settings" if name.is_empty() => return Ok(((Kind::Settings, String::new()), ObjectKey::Settings)),
-        _ => {
-            let cause = format!("--only takes {KINDS}");
-            return Err(Failure::usage(format!("\"{wanted}\" names no object"), cause, "--only connector/NAME"));
-        }
+    let is_meant = |kind: &Kind| {
+        let has_names = *kind != Kind::Settings && kind.map().is_none();
+        kind.word() == word && (has_names || name.is_empty())
+    };
+    let Some((kind, stored)) = Kind::all().find(is_meant).and_then(|kind| Some((kind, kind.row().stored?))) else {
+        let cause = format!("--only takes {}", kinds());
+        return Err(Failure::usage(format!("\"{wanted}\" names no object"), cause, "--only connector/NAME"));
     };
     let name = match kind {
+        Kind::Alias | Kind::Rewrite => return Ok(((kind, String::new()), None)),
         Kind::Domain => name.trim_start_matches("*.").to_lowercase(),
         Kind::Credential => Credential::canonical_user(name),
         _ => name.to_owned(),
     };
-    if names.iter().any(|known| **known == name) {
-        return Ok(((kind, name.clone()), key(name)));
+    let keys = then.keys_of(stored);
+    if let Some(key) = keys.iter().find(|key| key.name() == name) {
+        return Ok(((kind, name), Some(key.clone())));
     }
+    let names: Vec<String> = keys.iter().map(ObjectKey::name).collect();
     let near = nearest(&name, names.iter().map(|known| known.as_str()));
     let known = match names.len() {
         0 => "none".to_owned(),
@@ -147,7 +151,7 @@ fn find(then: &ClusterState, wanted: &str) -> Result<(Id, ObjectKey), Failure> {
 fn plan(
     header: &BackupHeader,
     then: &ClusterState,
-    wanted: Vec<(Id, ObjectKey)>,
+    wanted: Vec<(Id, Option<ObjectKey>)>,
     cluster: &Cluster,
     write: WriteOptions,
 ) -> Result<Plan, Failure> {
@@ -162,7 +166,7 @@ fn plan(
     }
     let options = Options { prune: false, write: write.clone() };
     let mut plan = plan::plan(&files, cluster, &options)?;
-    for (id, key) in wanted.into_iter().filter(|(id, _)| id.0.map().is_none()) {
+    for (id, key) in wanted.into_iter().filter_map(|(id, key)| Some((id, key?))) {
         let mut request = RestoreObjectRequest {
             key: key.to_bytes(),
             value: then.encode_object(&key).unwrap_or_default(),
@@ -178,7 +182,7 @@ fn plan(
             request.is_disabled = connector.enabled == Some(false);
             request.ranges = connector.remote_ip_ranges.unwrap_or_default().values;
         }
-        plan.steps.push(Step { id: id.clone(), phase: phase(id.0), change: Change::RestoreObject(request) });
+        plan.steps.push(Step { id: id.clone(), phase: id.0.row().phase, change: Change::RestoreObject(request) });
         if !plan.objects.iter().any(|object| object.id == id) {
             let is_there = cluster.objects.contains_key(&id)
                 || cluster.certificates.iter().any(|found| id == (Kind::Certificate, found.name.clone()));
@@ -200,18 +204,6 @@ fn settings(then: &ClusterState, found: Option<&Object>) -> Vec<Difference> {
     };
     let values = Settings::fields().iter().map(|key| Difference::new(key.name, now(key), key.value(&then.settings)));
     values.filter(|one| one.before != one.after).collect()
-}
-
-fn phase(kind: Kind) -> Phase {
-    match kind {
-        Kind::Certificate | Kind::ClientCa => Phase::Certificate,
-        Kind::Settings => Phase::Settings,
-        Kind::Domain => Phase::Domain,
-        Kind::Connector => Phase::Connector,
-        Kind::Route | Kind::Alert | Kind::Directory => Phase::Route,
-        Kind::Credential => Phase::Credential,
-        Kind::Alias | Kind::Rewrite => Phase::AddressRules,
-    }
 }
 
 /// A connector with the ranges of the backup. Its other parameters are those of the cluster, so that the plan has

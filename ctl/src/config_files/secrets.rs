@@ -1,4 +1,4 @@
-//! Where new logins, routes and certificates get their secrets, which are never in the files. A cluster that has the
+//! Where new objects get their secrets, which are never in the files. A cluster that has the
 //! object keeps its secret.
 
 use std::collections::BTreeMap;
@@ -8,7 +8,8 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::{Fields, Id, Kind, Object, called, field, fields};
+use super::Object;
+use super::kinds::{Id, OAUTH_SECRET_KEY, called, uses_oauth};
 use crate::commands::route::login::oauth_secret_in;
 use crate::error::{Exit, Failure, code};
 use crate::output::quoted;
@@ -26,51 +27,21 @@ pub(super) struct Missing {
 
 impl Missing {
     pub(super) fn new(id: &Id, object: &Object) -> Self {
-        let name = quoted(&id.1);
-        let (secret, command) = match id.0 {
-            Kind::Certificate => ("cert and key", format!("posthousectl tls import {name} --cert FILE --key FILE")),
-            Kind::Alert => ("a URL", format!("posthousectl alert add {name} --url-file FILE")),
-            Kind::Directory => ("a password", "posthousectl directory add --help".to_owned()),
-            Kind::Route => {
-                let user = field(&object.fields, "auth_user").map(fields::text).unwrap_or_default();
-                let spaces = words(&object.fields, "address_spaces", "");
-                let hosts = words(&object.fields, "smart_hosts", "--to ");
-                let user = quoted(&user);
-                let route = format!("posthousectl route add {spaces} --name {name} {hosts}");
-                let option = if uses_oauth(object) { "--oauth-secret-file" } else { "--auth-password-file" };
-                ("a password", format!("{route} --auth-user {user} {option} FILE"))
+        let ((kind, name), place) = (id, &object.place);
+        let (secret, fix) = match kind.row().secret {
+            Some(secret) => {
+                let key = if uses_oauth(object) { OAUTH_SECRET_KEY } else { secret.keys[0] };
+                let others = format!("or in {place}: {key} = \"FILE\"; or in the variable {}", variable(id));
+                (secret.what, format!("{}\n{others}", (secret.command)(name, object)))
             }
-            _ => {
-                let senders = words(&object.fields, "senders", "--sender ");
-                let scram = if field(&object.fields, "scram").is_some() { " --scram" } else { "" };
-                ("a password", format!("posthousectl credential create {name} {senders} --generate{scram}"))
+            // Only a certificate has its secret in other keys.
+            None => {
+                let command = format!("posthousectl tls import {} --cert FILE --key FILE", quoted(name));
+                ("cert and key", format!("{command}\nor name the files in {place}: cert = \"FILE\", key = \"FILE\""))
             }
         };
-        let others = match id.0 {
-            Kind::Certificate => format!("or name the files in {}: cert = \"FILE\", key = \"FILE\"", object.place),
-            kind => {
-                let key = match kind {
-                    Kind::Route if uses_oauth(object) => "oauth_secret_file",
-                    Kind::Alert => "url_file",
-                    Kind::Route => "auth_password_file",
-                    _ => "password_file",
-                };
-                format!("or in {}: {key} = \"FILE\"; or in the variable {}", object.place, variable(id))
-            }
-        };
-        Self { id: id.clone(), what: format!("{} needs {secret}", called(id)), fix: format!("{command}\n{others}") }
+        Self { id: id.clone(), what: format!("{} needs {secret}", called(id)), fix }
     }
-}
-
-/// Whether a route logs in with OAuth2.
-pub(super) fn uses_oauth(object: &Object) -> bool {
-    field(&object.fields, "oauth_client_id").is_some()
-}
-
-/// The values of a list as arguments, each after `option`.
-fn words(fields: &Fields, key: &str, option: &str) -> String {
-    let values = field(fields, key).and_then(|value| value.as_array()).cloned().unwrap_or_default();
-    values.iter().map(|value| format!("{option}{}", quoted(&fields::text(value)))).collect::<Vec<_>>().join(" ")
 }
 
 /// The error for all that is missing.
@@ -90,12 +61,7 @@ pub(super) fn refuse(missing: &[Missing]) -> Result<(), Failure> {
 
 /// The variable with the password of a new login or route: `POSTHOUSECTL_PASSWORD_SCANNER_CORP_EXAMPLE`.
 pub(super) fn variable((kind, name): &Id) -> String {
-    let prefix = match kind {
-        Kind::Route => "POSTHOUSECTL_ROUTE_PASSWORD_",
-        Kind::Alert => "POSTHOUSECTL_ALERT_URL_",
-        Kind::Directory => "POSTHOUSECTL_DIRECTORY_PASSWORD_",
-        _ => "POSTHOUSECTL_PASSWORD_",
-    };
+    let prefix = kind.row().secret.map_or("", |secret| secret.variable);
     let letter = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
     name.chars().fold(prefix.to_owned(), |mut text, c| {
         text.push(letter(c));

@@ -7,9 +7,9 @@ use posthouse_client::parse::grouped;
 use posthouse_proto::v1::{ReadUsageRequest, UsedRange};
 use serde_json::{Map, Value, json};
 
+use super::kinds::{Kind, called, path};
 use super::plan::{Difference, Plan, Planned, RANGES};
 use super::trial::Tried;
-use super::{Kind, called};
 use crate::client::Client;
 use crate::output::{ago, or_dash, quoted};
 
@@ -138,13 +138,12 @@ pub(super) fn options(files: &[PathBuf]) -> String {
 
 /// The differences for programs, as in `history diff`.
 pub(super) fn json(plan: &Plan, tried: &Tried) -> Map<String, Value> {
-    let name = |(kind, name): &super::Id| format!("{}/{name}", kind.word()).trim_end_matches('/').to_owned();
     let objects = plan.objects.iter().map(|object| {
-        json!({"object": name(&object.id), "change": object.change, "fields": object.differences,
+        json!({"object": path(&object.id), "change": object.change, "fields": object.differences,
                "last_seen": object.last_seen})
     });
     let refused = tried.refused.iter().map(|(id, problem)| {
-        json!({"object": name(id), "code": problem.code, "message": problem.message, "cause": problem.cause,
+        json!({"object": path(id), "code": problem.code, "message": problem.message, "cause": problem.cause,
                "fix": problem.fix})
     });
     Map::from_iter([

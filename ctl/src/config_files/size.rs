@@ -3,7 +3,7 @@
 
 use posthouse_policy::state::CONNECTORS_MAX;
 
-use super::{Kind, Objects};
+use super::kinds::{Kind, Objects};
 use crate::error::{Exit, Failure};
 
 /// Counts the connectors of the files, and the others of the cluster: `--prune` deletes last.

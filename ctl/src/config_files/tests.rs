@@ -3,10 +3,12 @@
 
 use std::path::Path;
 
+use posthouse_policy::state::ObjectKind;
 use posthouse_proto::v1::WriteOptions;
 use posthouse_proto::v1::configuration_change::Change;
 
 use super::cluster::Cluster;
+use super::kinds::{Id, Kind, Objects, SECRETS};
 use super::plan::{Options, Plan, plan};
 use super::read::Files;
 use super::*;
@@ -189,7 +191,7 @@ fn every_key_is_written_as_it_is_read() {
         apart.add(path.to_str().unwrap(), Path::new(""), &text).unwrap();
     }
     assert_eq!(content(&apart.objects), content(&first.objects));
-    assert_eq!(apart.kinds, Kind::ALL.into());
+    assert_eq!(apart.kinds, Kind::all().collect());
 }
 
 #[test]
@@ -376,4 +378,41 @@ fn new_objects_without_a_secret_come_with_their_command() {
         assert!(refusal.contains(words), "{words}\n{refusal}");
     }
     assert!(!refusal.contains("mfp"), "a certificate is enough: {refusal}");
+}
+
+#[test]
+fn files_have_each_kind_with_settings_or_a_history() {
+    let is_configuration = |kind: &&ObjectKind| kind.has_history() || kind.title().is_some();
+    // Ranges are a part of their connector.
+    for stored in ObjectKind::ALL.iter().filter(is_configuration).filter(|kind| **kind != ObjectKind::AllowlistEntry) {
+        assert!(Kind::all().any(|kind| kind.row().stored == Some(*stored)), "config_files/kinds.rs lacks {stored:?}");
+    }
+}
+
+#[test]
+fn each_setting_of_a_kind_reaches_its_request() {
+    for kind in Kind::all().filter(|kind| *kind != Kind::Settings) {
+        for key in kind.settings().map(|setting| setting.key()) {
+            let canonical = (kind.row().canonical)("a", &vec![(key.to_owned(), kind.default_of(key))]);
+            assert!(canonical.is_ok(), "{kind:?} {key}: {canonical:?}");
+        }
+    }
+}
+
+#[test]
+fn exports_say_where_each_secret_comes_from() {
+    for (kind, secret) in Kind::all().filter_map(|kind| Some((kind, kind.row().secret?))) {
+        let line = SECRETS.lines().find(|line| line.starts_with(&format!("#   {} ", kind.word())));
+        let mut words = secret.keys.iter().chain([&secret.variable]);
+        assert!(words.all(|word| line.is_some_and(|line| line.contains(word))), "{kind:?}: {line:?}");
+    }
+}
+
+#[test]
+fn a_directory_is_not_tried_without_its_password() {
+    let text = "[alert.ops]\n[directory.corp]\nservers = \"ldaps://dc1.corp.example\"\nuser = \"svc@corp.example\"";
+    let plan = planned(text, &cluster(""), false);
+    assert_eq!((steps(&plan), plan.missing.len()), (vec!["PutAlert ops".to_owned()], 2));
+    let pruned = planned("[alert]\n[directory]", &cluster(text), true);
+    assert_eq!(steps(&pruned), ["DeleteAlert ops", "DeleteDirectory corp"]);
 }

@@ -9,8 +9,8 @@ use posthouse_proto::v1::{
 };
 use prost::Message;
 
+use super::kinds::{Id, Kind, called};
 use super::plan::{Plan, Step};
-use super::{Id, Kind, called};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::Failure;

@@ -8,7 +8,7 @@ use posthouse_policy::state::{HISTORY_OBJECTS_MAX, HISTORY_RECORDS_MAX};
 use posthouse_proto::v1::{ListAuditRequest, RollbackRequest, WriteOptions};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::called;
+use super::kinds::{called, path};
 use super::plan::Plan;
 use crate::client::Client;
 use crate::console::Console;
@@ -62,9 +62,8 @@ impl TrialPeriod {
             ends: [listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?, listen(SignalKind::hangup())?],
         };
         for step in &plan.steps {
-            let (kind, name) = &step.id;
-            let (list, name) = match kind.can_be_rolled_back() {
-                true => (&mut period.objects, format!("{}/{name}", kind.word()).trim_end_matches('/').to_owned()),
+            let (list, name) = match step.id.0.can_be_rolled_back() {
+                true => (&mut period.objects, path(&step.id)),
                 false => (&mut period.lasting, called(&step.id)),
             };
             if !list.contains(&name) {

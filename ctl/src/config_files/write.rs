@@ -7,8 +7,9 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
+use super::kinds::{Kind, Objects, SECRETS};
 use super::plan::RANGES;
-use super::{Kind, Object, Objects, RangeFacts, address_maps, field, fields};
+use super::{Object, RangeFacts, address_maps, field, fields};
 use crate::output;
 use crate::setting_values::date;
 
@@ -17,37 +18,19 @@ pub(super) const MARK: &str = "# Written by posthousectl export.";
 /// Lists up to this width stay on one line.
 const WIDTH: usize = 100;
 
-pub(super) const SECRETS: &str = "\
-# Passwords and private keys are never in these files. A cluster that has the object keeps its secret. For a new one:
-#   credential   password_file = \"FILE\", or the variable POSTHOUSECTL_PASSWORD_ and its name, as in …_SCANNER_CORP_EXAMPLE
-#   route        auth_password_file or oauth_secret_file = \"FILE\", or the variable POSTHOUSECTL_ROUTE_PASSWORD_ and its name
-#   alert        url_file = \"FILE\", or the variable POSTHOUSECTL_ALERT_URL_ and its name
-#   directory    password_file = \"FILE\", or the variable POSTHOUSECTL_DIRECTORY_PASSWORD_ and its name
-#   certificate  cert = \"FILE\" and key = \"FILE\"
-# Files are named relative to this one; keep those with secrets out of git.
-";
-
 /// Everything in one document.
 pub(super) fn document(objects: &Objects) -> String {
     let mut text = format!("{MARK}\n{SECRETS}");
-    Kind::ALL.into_iter().for_each(|kind| text.push_str(&tables(kind, objects)));
+    Kind::all().for_each(|kind| text.push_str(&tables(kind, objects)));
     text
 }
 
 /// A file for each kind, and one for each connector: paths below the directory, with their text.
 pub(super) fn files(objects: &Objects) -> BTreeMap<PathBuf, String> {
-    let mut files = BTreeMap::new();
-    for (name, kinds, about) in [
-        ("settings.toml", &[Kind::Settings][..], ""),
-        ("domains.toml", &[Kind::Domain], ""),
-        ("certificates.toml", &[Kind::Certificate, Kind::ClientCa], SECRETS),
-        ("routes.toml", &[Kind::Route], SECRETS),
-        ("credentials.toml", &[Kind::Credential, Kind::Directory], SECRETS),
-        ("aliases.toml", &[Kind::Alias, Kind::Rewrite], ""),
-        ("alerts.toml", &[Kind::Alert], SECRETS),
-    ] {
-        let tables: String = kinds.iter().map(|kind| tables(*kind, objects)).collect();
-        files.insert(PathBuf::from(name), format!("{MARK}\n{about}{tables}"));
+    let mut files = BTreeMap::<PathBuf, String>::new();
+    for (kind, file) in Kind::all().filter_map(|kind| Some((kind, kind.row().file?))) {
+        let about = if kind == Kind::Certificate || kind.row().secret.is_some() { SECRETS } else { "" };
+        files.entry(file.into()).or_insert_with(|| format!("{MARK}\n{about}")).push_str(&tables(kind, objects));
     }
     let mut taken = BTreeSet::new();
     for ((_, name), object) in objects.iter().filter(|((kind, _), _)| *kind == Kind::Connector) {
