@@ -10,7 +10,7 @@ use posthouse_proto::v1::{ChangeConfigurationRequest, ConfigurationChange, Probl
 
 use super::cluster::{self, Cluster};
 use super::kinds::{Id, called};
-use super::plan::{self, Options, Plan, Step};
+use super::plan::{self, Effect, Options, Plan, Step};
 use super::trial::{self, Tried, is_news};
 use super::trial_period::TrialPeriod;
 use super::{read, secrets, show, size};
@@ -214,7 +214,8 @@ pub(super) fn refuse(plan: &Plan, tried: &Tried) -> Result<(), Failure> {
 
 /// Asks before deletions, and before more addresses may relay.
 pub(super) fn confirm(console: &Console, what: &str, plan: &Plan, tried: &Tried) -> Result<(), Failure> {
-    let deleted = plan.objects.iter().filter(|object| object.change == "deleted").map(|object| called(&object.id));
+    let deleted =
+        plan.objects.iter().filter(|object| object.change == Effect::Deleted).map(|object| called(&object.id));
     let mut deleted: Vec<String> = deleted.collect();
     for object in plan.objects.iter().filter(|object| object.id.0.map().is_some()) {
         let count = object.differences.iter().filter(|rule| rule.after.is_empty()).count();
@@ -244,7 +245,7 @@ pub(super) async fn make(client: &mut Client, console: &Console, plan: &Plan, ma
     let mut steps_left: BTreeMap<&Id, usize> = BTreeMap::new();
     plan.steps.iter().for_each(|step| *steps_left.entry(&step.id).or_default() += 1);
     let width = plan.objects.iter().map(|object| called(&object.id).chars().count()).max().unwrap_or_default();
-    let kinds: BTreeMap<&Id, &str> = plan.objects.iter().map(|object| (&object.id, object.change)).collect();
+    let kinds: BTreeMap<&Id, Effect> = plan.objects.iter().map(|object| (&object.id, object.change)).collect();
     let steps: Vec<(usize, &Step)> = plan.steps.iter().enumerate().collect();
     for together in steps.chunk_by(|_, (index, _)| plan.joined.contains(index)) {
         let changes = together.iter().map(|(_, step)| ConfigurationChange { change: Some(step.change.clone()) });
@@ -262,7 +263,11 @@ pub(super) async fn make(client: &mut Client, console: &Console, plan: &Plan, ma
             let left = steps_left.entry(id).or_default();
             *left = left.saturating_sub(1);
             if *left == 0 && matches!(console.out.format, Format::Table | Format::Wide) {
-                output::text(&format!("{:<width$}   {}\n", called(id), kinds.get(id).unwrap_or(&"changed")))?;
+                output::text(&format!(
+                    "{:<width$}   {}\n",
+                    called(id),
+                    kinds.get(id).unwrap_or(&Effect::Changed).word()
+                ))?;
             }
         }
     }

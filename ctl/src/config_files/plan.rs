@@ -36,13 +36,31 @@ pub(super) struct Step {
 #[derive(Debug)]
 pub(super) struct Planned {
     pub(super) id: Id,
-    /// `created`, `changed` or `deleted`.
-    pub(super) change: &'static str,
+    pub(super) change: Effect,
     pub(super) differences: Vec<Difference>,
     /// Where the files have it.
     pub(super) place: String,
     /// When a deleted connector or login was last used.
     pub(super) last_seen: Option<String>,
+}
+
+/// What a plan does to an object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effect {
+    Created,
+    Changed,
+    Deleted,
+}
+
+impl Effect {
+    /// As in `-o json`.
+    pub(super) fn word(self) -> &'static str {
+        match self {
+            Self::Created => "created",
+            Self::Changed => "changed",
+            Self::Deleted => "deleted",
+        }
+    }
 }
 
 /// A key with its value in the cluster and in the files; in `remote_ip_ranges` a range that only one of them has.
@@ -51,13 +69,15 @@ pub(super) struct Difference {
     pub(super) field: String,
     pub(super) before: String,
     pub(super) after: String,
+    #[serde(skip)]
+    pub(super) range: Option<RemoteIpRange>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) last_seen: Option<String>,
 }
 
 impl Difference {
     pub(super) fn new(field: &str, before: String, after: String) -> Self {
-        Self { field: field.to_owned(), before, after, last_seen: None }
+        Self { field: field.to_owned(), before, after, range: None, last_seen: None }
     }
 }
 
@@ -122,7 +142,7 @@ impl Planner<'_> {
         self.plan.steps.push(Step { id: id.clone(), phase, change });
     }
 
-    fn planned(&mut self, id: &Id, change: &'static str, place: &str, differences: Vec<Difference>) {
+    fn planned(&mut self, id: &Id, change: Effect, place: &str, differences: Vec<Difference>) {
         let place = place.to_owned();
         self.plan.objects.push(Planned { id: id.clone(), change, differences, place, last_seen: None });
     }
@@ -158,7 +178,7 @@ impl Planner<'_> {
         {
             self.step(id, kind.row().phase, change);
         }
-        self.planned(id, if found.is_some() { "changed" } else { "created" }, &wanted.place, all);
+        self.planned(id, if found.is_some() { Effect::Changed } else { Effect::Created }, &wanted.place, all);
         Ok(())
     }
 
@@ -254,14 +274,14 @@ impl Planner<'_> {
         let Some((chain_pem, key_pem)) = secrets::certificate(wanted, stored)? else {
             if !is_found {
                 self.plan.missing.push(Missing::new(id, wanted));
-                self.planned(id, "created", &wanted.place, Vec::new());
+                self.planned(id, Effect::Created, &wanted.place, Vec::new());
             }
             return Ok(());
         };
         let options = self.options(None);
         let request = ImportCertificateRequest { name: id.1.clone(), chain_pem, key_pem, options };
         self.step(id, Phase::Certificate, Change::ImportCertificate(request));
-        self.planned(id, if is_found { "changed" } else { "created" }, &wanted.place, Vec::new());
+        self.planned(id, if is_found { Effect::Changed } else { Effect::Created }, &wanted.place, Vec::new());
         Ok(())
     }
 
@@ -290,7 +310,7 @@ impl Planner<'_> {
             let request =
                 SetSettingsRequest { values, options: self.options(None), proxy_password: None, oidc_secret: None };
             self.step(id, Phase::Settings, Change::SetSettings(request));
-            self.planned(id, "changed", &wanted.place, differences);
+            self.planned(id, Effect::Changed, &wanted.place, differences);
         }
     }
 
@@ -301,7 +321,7 @@ impl Planner<'_> {
         if !compared.requests.is_empty() {
             let differences =
                 compared.differences.into_iter().map(|[key, before, after]| Difference::new(&key, before, after));
-            self.planned(id, "changed", &wanted.place, differences.collect());
+            self.planned(id, Effect::Changed, &wanted.place, differences.collect());
         }
         for request in compared.requests {
             self.step(id, Phase::AddressRules, Change::PutAddressRules(request));
@@ -311,7 +331,7 @@ impl Planner<'_> {
     fn delete(&mut self, id: &Id, found: &Object) {
         let Some((phase, request)) = id.0.row().delete else { return };
         self.step(id, phase, request(NameRequest { name: id.1.clone(), options: self.options_for(Some(found)) }));
-        self.planned(id, "deleted", "", Vec::new());
+        self.planned(id, Effect::Deleted, "", Vec::new());
     }
 }
 
@@ -347,7 +367,11 @@ fn range_differences(found: &Object, wanted: &Object) -> Vec<Difference> {
     };
     let ranges: BTreeSet<&RemoteIpRange> = found.ranges.keys().chain(wanted.ranges.keys()).collect();
     let differing = ranges.into_iter().filter(|range| found.ranges.get(range) != wanted.ranges.get(range));
-    differing.map(|range| Difference::new(RANGES, shown(found, range), shown(wanted, range))).collect()
+    let difference = |range: &RemoteIpRange| Difference {
+        range: Some(*range),
+        ..Difference::new(RANGES, shown(found, range), shown(wanted, range))
+    };
+    differing.map(difference).collect()
 }
 
 /// `10.20.31.70 (printer, anna, until 2027-12-31)`.

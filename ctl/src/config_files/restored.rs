@@ -15,7 +15,7 @@ use posthouse_proto::v1::{PutConnectorRequest, RestoreObjectRequest, WriteOption
 use super::apply::{Made, check_revision, confirm, make, refuse};
 use super::cluster::{self, Cluster};
 use super::kinds::{Id, Kind, Phase};
-use super::plan::{self, Difference, Options, Plan, Planned, Step};
+use super::plan::{self, Difference, Effect, Options, Plan, Planned, Step};
 use super::read::Files;
 use super::{Object, RangeFacts, field, fields, show, trial};
 use crate::console::Console;
@@ -186,7 +186,7 @@ fn plan(
         if !plan.objects.iter().any(|object| object.id == id) {
             let is_there = cluster.objects.contains_key(&id)
                 || cluster.certificates.iter().any(|found| id == (Kind::Certificate, found.name.clone()));
-            let change = if is_there { "changed" } else { "created" };
+            let change = if is_there { Effect::Changed } else { Effect::Created };
             let differences =
                 if id.0 == Kind::Settings { settings(then, cluster.objects.get(&id)) } else { Vec::new() };
             plan.objects.push(Planned { id, change, differences, place: String::new(), last_seen: None });

@@ -8,7 +8,7 @@ use posthouse_proto::v1::{ReadUsageRequest, UsedRange};
 use serde_json::{Map, Value, json};
 
 use super::kinds::{Kind, called, path};
-use super::plan::{Difference, Plan, Planned, RANGES};
+use super::plan::{Difference, Effect, Plan, Planned, RANGES};
 use super::trial::Tried;
 use crate::client::Client;
 use crate::output::{ago, or_dash, quoted};
@@ -27,18 +27,18 @@ pub(super) async fn find_last_use(client: &mut Client, plan: &mut Plan) {
     for object in &mut plan.objects {
         let Planned { id: (kind, name), change, differences, last_seen, .. } = object;
         match (kind, *change) {
-            (Kind::Connector, "deleted") => {
+            (Kind::Connector, Effect::Deleted) => {
                 request.connectors.push(name.clone());
                 connectors.push(last_seen);
             }
-            (Kind::Credential, "deleted") => {
+            (Kind::Credential, Effect::Deleted) => {
                 request.credentials.push(name.clone());
                 credentials.push(last_seen);
             }
             _ => {
-                for removed in differences.iter_mut().filter(|one| one.field == RANGES && one.after.is_empty()) {
-                    let range = removed.before.split(' ').next().unwrap_or_default().to_owned();
-                    request.ranges.push(UsedRange { connector: name.clone(), range });
+                for removed in differences.iter_mut().filter(|one| one.after.is_empty()) {
+                    let Some(range) = removed.range else { continue };
+                    request.ranges.push(UsedRange { connector: name.clone(), range: range.to_string() });
                     ranges.push(&mut removed.last_seen);
                 }
             }
@@ -66,12 +66,12 @@ pub(super) fn text(plan: &Plan) -> String {
     let mut text = String::new();
     for object in &plan.objects {
         let mark = match object.change {
-            "created" => '+',
-            "deleted" => '-',
-            _ => '~',
+            Effect::Created => '+',
+            Effect::Deleted => '-',
+            Effect::Changed => '~',
         };
         let _ = writeln!(text, "{mark} {}{}", called(&object.id), used(object.last_seen.as_deref()));
-        if object.change == "changed" {
+        if object.change == Effect::Changed {
             text.push_str(&fields(&object.differences));
         }
     }
@@ -80,7 +80,7 @@ pub(super) fn text(plan: &Plan) -> String {
 
 fn fields(differences: &[Difference]) -> String {
     let width = differences.iter().map(|one| one.field.chars().count()).max().unwrap_or_default();
-    let (ranges, others): (Vec<_>, Vec<_>) = differences.iter().partition(|one| one.field == RANGES);
+    let (ranges, others): (Vec<_>, Vec<_>) = differences.iter().partition(|one| one.range.is_some());
     let mut text = String::new();
     for Difference { field, before, after, .. } in others.iter().take(KEYS_SHOWN) {
         let _ = writeln!(text, "    {field:<width$}   {} -> {}", or_dash(before), or_dash(after));
@@ -113,11 +113,16 @@ fn used(last_seen: Option<&str>) -> String {
 
 /// `1 to change, 1 to create, none to delete`.
 pub(super) fn counts(plan: &Plan) -> String {
-    let count = |change: &str| match plan.objects.iter().filter(|object| object.change == change).count() {
+    let count = |change: Effect| match plan.objects.iter().filter(|object| object.change == change).count() {
         0 => "none".to_owned(),
         count => count.to_string(),
     };
-    format!("{} to change, {} to create, {} to delete", count("changed"), count("created"), count("deleted"))
+    format!(
+        "{} to change, {} to create, {} to delete",
+        count(Effect::Changed),
+        count(Effect::Created),
+        count(Effect::Deleted)
+    )
 }
 
 /// What stays although the files lack it.
@@ -139,7 +144,7 @@ pub(super) fn options(files: &[PathBuf]) -> String {
 /// The differences for programs, as in `history diff`.
 pub(super) fn json(plan: &Plan, tried: &Tried) -> Map<String, Value> {
     let objects = plan.objects.iter().map(|object| {
-        json!({"object": path(&object.id), "change": object.change, "fields": object.differences,
+        json!({"object": path(&object.id), "change": object.change.word(), "fields": object.differences,
                "last_seen": object.last_seen})
     });
     let refused = tried.refused.iter().map(|(id, problem)| {

@@ -9,7 +9,7 @@ use posthouse_proto::v1::{
 };
 use prost::Message;
 
-use super::kinds::{Id, Kind, called};
+use super::kinds::{Id, Kind};
 use super::plan::{Plan, Step};
 use crate::client::Client;
 use crate::console::Console;
@@ -116,7 +116,7 @@ fn settle(plan: &mut Plan, results: Vec<Option<ConfigurationChangeResult>>) -> T
     plan.objects.retain(|object| changing.contains(&object.id) || missing(&object.id));
     // A refusal of one object may have others as its consequence; the first of each object is enough.
     let mut seen = BTreeSet::new();
-    tried.refused.retain(|(id, _)| seen.insert(called(id)));
+    tried.refused.retain(|(id, _)| seen.insert(id.clone()));
     tried
 }
 

@@ -9,7 +9,7 @@ use posthouse_proto::v1::{ListAuditRequest, RollbackRequest, WriteOptions};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::kinds::{called, path};
-use super::plan::Plan;
+use super::plan::{Effect, Plan};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
@@ -38,7 +38,8 @@ impl TrialPeriod {
     /// # Errors
     /// When the history could not restore what the plan changes.
     pub(super) fn begin(length: Duration, plan: &Plan, before: u64) -> Result<Self, Failure> {
-        let lost = plan.objects.iter().find(|object| object.change == "deleted" && !object.id.0.can_be_rolled_back());
+        let lost =
+            plan.objects.iter().find(|object| object.change == Effect::Deleted && !object.id.0.can_be_rolled_back());
         if let Some(lost) = lost {
             return Err(Failure::usage(
                 format!("--try cannot bring back {}", called(&lost.id)),
