@@ -1,11 +1,18 @@
 //! Generates `posthouse.v1` from the `.proto` files with protox, so that no `protoc` has to be installed. Also
-//! writes the table of the calls that the JSON API has.
+//! writes the table of the calls that the JSON API has, and a macro with all calls of one answer.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
 /// Calls that the JSON API leaves out: only members make the first, and the second needs the caller's certificate.
 const NOT_AS_JSON: [&str; 2] = ["AddDataKey", "RenewCertificate"];
+
+const ADMIN_CALLS: &str = "
+/// Invokes a macro with its arguments, and `method(Request) -> Reply,` for each call of `Admin` without a stream.
+#[macro_export]
+macro_rules! with_admin_calls {
+    ($then:ident!($($first:tt)*)) => { $then!($($first)* METHODS); };
+}";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=posthouse");
@@ -21,20 +28,24 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut builder = tonic_prost_build::configure();
     let services = descriptors.file.iter().flat_map(|file| &file.service);
     let calls = services.filter(|service| service.name() == "Admin").flat_map(|service| &service.method);
-    let (mut table, mut unread) = (String::from("&[\n"), Vec::new());
-    for call in
-        calls.filter(|call| !call.server_streaming() && !call.client_streaming() && !NOT_AS_JSON.contains(&call.name()))
-    {
-        let [request, reply] =
-            [call.input_type(), call.output_type()].map(|name| name.replace(".posthouse.v1.", "crate::v1::"));
+    let calls = calls.filter(|call| !call.server_streaming() && !call.client_streaming());
+    let (mut methods, mut table, mut unread) = (String::new(), String::from("&[\n"), Vec::new());
+    for call in calls {
+        let [request, reply] = [call.input_type(), call.output_type()].map(|name| name.replace(".posthouse.v1.", ""));
         let name = call.name();
+        writeln!(methods, "{}({request}) -> {reply},", snake_case(name))?;
+        if NOT_AS_JSON.contains(&name) {
+            continue;
+        }
         writeln!(
             table,
-            "Self {{ name: {name:?}, path: \"/posthouse.v1.Admin/{name}\", request: from_json::<{request}>, reply: to_json::<{reply}> }},"
+            "Self {{ name: {name:?}, path: \"/posthouse.v1.Admin/{name}\", request: from_json::<crate::v1::{request}>, reply: to_json::<crate::v1::{reply}> }},"
         )?;
         unread.push(call.input_type());
     }
-    std::fs::write(std::path::Path::new(&std::env::var("OUT_DIR")?).join("json_calls.rs"), table + "]")?;
+    let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
+    std::fs::write(out.join("json_calls.rs"), table + "]")?;
+    std::fs::write(out.join("admin_calls.rs"), ADMIN_CALLS.replace("METHODS", &methods))?;
     // Requests, and the messages in them, are read from JSON. The tables of settings fill some by the same names.
     let mut read = BTreeSet::from([".posthouse.v1.StringList"]);
     while let Some(path) = unread.pop() {
@@ -63,4 +74,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .field_attribute(".posthouse.v1.CopiedRecord.body", "#[serde(skip)]")
         .compile_fds(descriptors)?;
     Ok(())
+}
+
+/// The method of a call: `explain_ip` for `ExplainIp`.
+fn snake_case(name: &str) -> String {
+    let words =
+        name.chars().flat_map(|c| c.is_ascii_uppercase().then_some('_').into_iter().chain([c.to_ascii_lowercase()]));
+    words.skip(1).collect()
 }

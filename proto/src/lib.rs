@@ -13,6 +13,8 @@ pub mod v1 {
     tonic::include_proto!("posthouse.v1");
 }
 
+include!(concat!(env!("OUT_DIR"), "/admin_calls.rs"));
+
 /// Metadata key under which a failed call carries an encoded [`v1::Problem`] (`-bin`: binary, see gRPC).
 pub const PROBLEM_METADATA: &str = "posthouse-problem-bin";
 
