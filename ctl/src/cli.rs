@@ -92,18 +92,8 @@ pub(crate) enum Command {
     /// Send connectors: where messages go
     #[command(subcommand)]
     Route(Box<route::RouteCommand>),
-    /// Other recipients for an address, such as root
-    #[command(subcommand)]
-    Alias(rules::alias::AliasCommand),
-    /// Other senders for an address
-    #[command(subcommand)]
-    Rewrite(rules::alias::RewriteCommand),
-    /// Recipients per hour and day of each client
-    #[command(subcommand)]
-    Quota(rules::quota::QuotaCommand),
-    /// Chats and pagers that are told of warnings
-    #[command(subcommand)]
-    Alert(rules::alert::AlertCommand),
+    #[command(flatten)]
+    Rules(rules::RulesCommand),
     /// Keys that sign messages, and their DNS records
     #[command(subcommand)]
     Dkim(dkim::DkimCommand),
@@ -269,10 +259,7 @@ pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure>
         Command::Device(command) => device::run(command, &console).await,
         Command::Domain(command) => domain::run(command, &console).await,
         Command::Route(command) => route::run(*command, &console).await,
-        Command::Alias(command) => rules::alias::run_alias(command, &console).await,
-        Command::Rewrite(command) => rules::alias::run_rewrite(command, &console).await,
-        Command::Quota(command) => rules::quota::run(command, &console).await,
-        Command::Alert(command) => rules::alert::run(command, &console).await,
+        Command::Rules(command) => rules::run(command, &console).await,
         Command::Directory(command) => credential::directory::run(command, &console).await,
         Command::Dkim(command) => dkim::run(command, &console).await,
         Command::Settings(command) => settings::run(command, &console).await,
