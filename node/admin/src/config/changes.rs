@@ -5,16 +5,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use posthouse_client::advice;
-use posthouse_policy::state::{Change, ClusterState, StateView};
+use posthouse_policy::state::{ClusterState, StateView};
 use posthouse_proto::v1::{self, configuration_change::Change as Requested};
 use tonic::{Code, Status};
 
 use super::shared_revision::SharedRevision;
-use super::{allowlist, connector, credential, domain, route, tls};
 use crate::context::Context;
-use crate::problem::{carried, reject};
+use crate::problem::carried;
 use crate::rights::Right;
-use crate::write::{Actor, MERGE_ATTEMPTS, MERGE_PAUSE, Trial, write};
+use crate::write::{Actor, MERGE_ATTEMPTS, MERGE_PAUSE, Trial};
 
 /// The right that a request needs: to try new ranges, the same as to add them.
 pub(crate) fn right_for(view: &StateView, request: &v1::ChangeConfigurationRequest) -> Right {
@@ -47,7 +46,7 @@ pub(crate) async fn change(
         let shared = if results.len() < alone_until { None } else { SharedRevision::gather(context, &actor, rest) };
         let (count, written) = match shared {
             Some(shared) => (shared.len(), shared.write(context, &actor).await),
-            None => (1, one(context, &actor, next.change.clone()).await),
+            None => (1, super::dispatch(context, &actor, next.change.clone()).await),
         };
         match written {
             Ok(write) => {
@@ -94,41 +93,4 @@ pub(crate) async fn change(
 fn lasting_warnings(state: &ClusterState) -> BTreeSet<String> {
     let all = state.route_warnings().into_iter().chain(state.missing_certificates()).chain(state.unencrypted_logins());
     all.map(|warning| warning.to_string()).collect()
-}
-
-async fn one(context: &Arc<Context>, actor: &Actor, change: Option<Requested>) -> Result<v1::WriteReply, Status> {
-    let delete = async |request: v1::NameRequest, change: fn(String) -> Change| {
-        write(context, actor, request.options, change(request.name), vec![]).await
-    };
-    match change {
-        Some(Requested::PutConnector(request)) => connector::put(context, actor, request).await,
-        Some(Requested::DeleteConnector(request)) => delete(request, |name| Change::DeleteConnector { name }).await,
-        Some(Requested::AddAllowlistEntries(request)) => allowlist::add(context, actor, request).await,
-        Some(Requested::RemoveAllowlistEntries(request)) => allowlist::remove(context, actor, request).await,
-        Some(Requested::PutDomain(request)) => domain::put(context, actor, request).await,
-        Some(Requested::DeleteDomain(request)) => domain::delete(context, actor, request).await,
-        Some(Requested::PutRoute(request)) => route::put(context, actor, request).await,
-        Some(Requested::DeleteRoute(request)) => delete(request, |name| Change::DeleteRoute { name }).await,
-        Some(Requested::PutCredential(request)) => {
-            credential::put(context, actor, request).await.map(|reply| reply.write.unwrap_or_default())
-        }
-        Some(Requested::DeleteCredential(request)) => {
-            delete(request, |name| Change::DeleteCredential { user: name.trim().to_lowercase() }).await
-        }
-        Some(Requested::ImportCertificate(request)) => tls::import(context, actor, request).await,
-        Some(Requested::DeleteCertificate(request)) => delete(request, |name| Change::DeleteCertificate { name }).await,
-        Some(Requested::PutClientAuthorities(request)) => tls::put_client_authorities(context, actor, request).await,
-        Some(Requested::SetSettings(request)) => super::settings::set(context, actor, request, Vec::new()).await,
-        Some(Requested::PutAddressRules(request)) => super::address_maps::put(context, actor, request).await,
-        Some(Requested::PutAlert(request)) => crate::alerts::put(context, actor, request).await,
-        Some(Requested::DeleteAlert(request)) => delete(request, |name| Change::DeleteAlert { name }).await,
-        Some(Requested::PutDirectory(request)) => super::directory::put(context, actor, request).await,
-        Some(Requested::DeleteDirectory(request)) => delete(request, |name| Change::DeleteDirectory { name }).await,
-        Some(Requested::RestoreObject(request)) => super::restore::restore(context, actor, request).await,
-        None => Err(reject(
-            posthouse_proto::problem::code::INTERNAL,
-            "the change is not known here",
-            "posthousectl is newer than this node",
-        )),
-    }
 }
