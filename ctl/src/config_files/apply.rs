@@ -11,7 +11,7 @@ use posthouse_proto::v1::{ChangeConfigurationRequest, ConfigurationChange, Probl
 use super::cluster::{self, Cluster};
 use super::kinds::{Id, called};
 use super::plan::{self, Effect, Options, Plan, Step};
-use super::trial::{self, Tried, is_news};
+use super::trial::{self, Tried};
 use super::trial_period::TrialPeriod;
 use super::{read, secrets, show, size};
 use crate::client::Client;
@@ -256,7 +256,7 @@ pub(super) async fn make(client: &mut Client, console: &Console, plan: &Plan, ma
             made.revisions.push(written.revision);
             made.written.revision = written.revision;
             made.written.changed |= written.changed;
-            made.written.warnings.extend(written.warnings.into_iter().filter(|warning| is_news(warning)));
+            made.written.warnings.extend(trial::news(&written));
             made.written.gains.extend(written.gains);
         }
         for (_, Step { id, .. }) in together {

@@ -4,8 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use posthouse_client::advice;
+use posthouse_policy::advice::WarningKind;
 use posthouse_proto::v1::{
-    ChangeConfigurationRequest, ConfigurationChange, ConfigurationChangeResult, Problem, RelayGain,
+    ChangeConfigurationRequest, ConfigurationChange, ConfigurationChangeResult, Problem, RelayGain, WriteReply,
 };
 use prost::Message;
 
@@ -105,7 +107,7 @@ fn settle(plan: &mut Plan, results: Vec<Option<ConfigurationChangeResult>>) -> T
             if revision.replace(write.revision) == Some(write.revision) {
                 plan.joined.insert(steps.len());
             }
-            tried.warnings.extend(write.warnings.into_iter().filter(|warning| is_news(warning)));
+            tried.warnings.extend(news(&write));
             tried.gains.extend(write.gains);
         }
         steps.push(step);
@@ -120,7 +122,8 @@ fn settle(plan: &mut Plan, results: Vec<Option<ConfigurationChangeResult>>) -> T
     tried
 }
 
-/// Whether a warning says something to who applies a file.
-pub(super) fn is_news(warning: &str) -> bool {
-    !warning.ends_with("only the fields given were changed")
+/// The warnings that say something to who applies a file.
+pub(super) fn news(reply: &WriteReply) -> Vec<String> {
+    let warnings = advice::of_change(reply);
+    warnings.iter().filter(|warning| !advice::is(warning, WarningKind::ListedAlready)).map(advice::sentence).collect()
 }
