@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use posthouse_client::history::{change, value};
+use posthouse_policy::advice::command;
 use posthouse_policy::state::{AuditEvent, AuditVerb, ObjectKind};
 use posthouse_proto::v1::{
     AuditRecord, HistoryDiffReply, HistoryDiffRequest, ListAuditRequest, RollbackRequest, UndoRequest,
@@ -281,7 +282,7 @@ async fn undo(args: UndoArgs, console: &Console) -> Result<Exit, Failure> {
     deed.object = format!("change {revision}");
     deed.more = describe(&HistoryDiffReply { objects: reply.differences.clone(), ..HistoryDiffReply::default() });
     if reply.has_more_differences {
-        deed.more += &format!("and more; the whole change: posthousectl history show {revision}\n");
+        deed.more += &format!("and more; the whole change: {}\n", command!("posthousectl history show", revision));
     }
     if !write.dry_run {
         confirm_gains(console, &reply, &format!("undoing revision {revision}"))?;

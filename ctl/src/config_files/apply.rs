@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use posthouse_client::parse;
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::{ChangeConfigurationRequest, ConfigurationChange, Problem, WriteOptions, WriteReply};
 
 use super::cluster::{self, Cluster};
@@ -123,8 +124,10 @@ fn print_plan(
     if plan.objects.is_empty() {
         output::text("no difference\n")?;
     } else {
-        let (files, prune) = (show::options(&flags.files), if flags.prune { " --prune" } else { "" });
-        let command = format!("posthousectl apply {files}{prune} --if-revision {}", cluster.revision);
+        let command = command!("posthousectl apply")
+            .option("-f", flags.files.iter().map(|file| file.display()))
+            .words(if flags.prune { "--prune" } else { "" })
+            .option("--if-revision", [cluster.revision]);
         let is_accepted = tried.refused.is_empty() && plan.missing.is_empty();
         let next = if is_accepted { format!(". To apply exactly this:\n  {command}") } else { String::new() };
         output::text(&format!("{}\n{}{next}\n", show::text(plan), show::counts(plan)))?;

@@ -9,6 +9,7 @@ use std::pin::Pin;
 
 use clap::ValueEnum;
 use posthouse_policy::address::MapKind;
+use posthouse_policy::advice::{CommandLine, command};
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::credential::{Credential, Directory};
 use posthouse_policy::route::{Alert, SendConnector};
@@ -22,7 +23,6 @@ use serde_json::Value;
 use super::{Fields, Object, field, fields};
 use crate::client::Client;
 use crate::error::{Exit, Failure, code};
-use crate::output::quoted;
 use crate::setting_values::{self, written};
 
 /// A kind of object, named as its command. In the order of the export.
@@ -179,7 +179,7 @@ pub(super) struct Secret {
     /// The name of the object follows it in the name of the variable.
     pub(super) variable: &'static str,
     /// The command that makes the object with this name, and its secret.
-    pub(super) command: fn(&str, &Object) -> String,
+    pub(super) command: fn(&str, &Object) -> CommandLine,
 }
 
 /// The comment in exported files. A test compares it with the rows.
@@ -305,11 +305,13 @@ fn route() -> Row {
             variable: "POSTHOUSECTL_ROUTE_PASSWORD_",
             command: |name, object| {
                 let user = field(&object.fields, "auth_user").map(fields::text).unwrap_or_default();
-                let spaces = words(&object.fields, "address_spaces", "");
-                let hosts = words(&object.fields, "smart_hosts", "--to ");
-                let route = format!("posthousectl route add {spaces} --name {} {hosts}", quoted(name));
-                let option = if uses_oauth(object) { "--oauth-secret-file" } else { "--auth-password-file" };
-                format!("{route} --auth-user {} {option} FILE", quoted(&user))
+                let option = if uses_oauth(object) { "--oauth-secret-file FILE" } else { "--auth-password-file FILE" };
+                command!("posthousectl route add")
+                    .values(list(&object.fields, "address_spaces"))
+                    .option("--name", [name])
+                    .option("--to", list(&object.fields, "smart_hosts"))
+                    .option("--auth-user", [user])
+                    .words(option)
             },
         }),
     }
@@ -359,9 +361,9 @@ fn credential() -> Row {
             keys: &["password_file"],
             variable: "POSTHOUSECTL_PASSWORD_",
             command: |user, object| {
-                let senders = words(&object.fields, "senders", "--sender ");
-                let scram = if field(&object.fields, "scram").is_some() { " --scram" } else { "" };
-                format!("posthousectl credential create {} {senders} --generate{scram}", quoted(user))
+                let scram = if field(&object.fields, "scram").is_some() { "--scram" } else { "" };
+                let create = command!("posthousectl credential create", user);
+                create.option("--sender", list(&object.fields, "senders")).words("--generate").words(scram)
             },
         }),
     }
@@ -385,7 +387,7 @@ fn put_credential(mut put: Put<'_>) -> Requested {
             code::CONFIG_FILE,
             format!("{}: {} has no SCRAM keys", wanted.place, called(put.id)),
             "they are made of the password, which the cluster does not know",
-            format!("posthousectl credential rotate {} --scram --password-file FILE", quoted(&put.id.1)),
+            command!("posthousectl credential rotate", put.id.1, "--scram --password-file FILE").to_string(),
         ));
     }
     let credential = Some(put.message(fields::credential)?);
@@ -421,7 +423,7 @@ fn alert() -> Row {
             what: "a URL",
             keys: &["url_file"],
             variable: "POSTHOUSECTL_ALERT_URL_",
-            command: |name, _| format!("posthousectl alert add {} --url-file FILE", quoted(name)),
+            command: |name, _| command!("posthousectl alert add", name, "--url-file FILE"),
         }),
     }
 }
@@ -445,7 +447,7 @@ fn directory() -> Row {
             what: "a password",
             keys: &["password_file"],
             variable: "POSTHOUSECTL_DIRECTORY_PASSWORD_",
-            command: |_, _| "posthousectl directory add --help".to_owned(),
+            command: |_, _| command!("posthousectl directory add --help"),
         }),
     }
 }
@@ -464,8 +466,7 @@ fn put_directory(put: Put<'_>) -> Requested {
     Ok(Some(Change::PutDirectory(request)))
 }
 
-/// The values of a list as arguments, each after `option`.
-fn words(fields: &Fields, key: &str, option: &str) -> String {
-    let values = field(fields, key).and_then(|value| value.as_array()).cloned().unwrap_or_default();
-    values.iter().map(|value| format!("{option}{}", quoted(&fields::text(value)))).collect::<Vec<_>>().join(" ")
+/// The values of a field that is a list.
+fn list(fields: &Fields, key: &str) -> Vec<String> {
+    field(fields, key).and_then(|value| value.as_array()).into_iter().flatten().map(fields::text).collect()
 }

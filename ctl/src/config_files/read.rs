@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use posthouse_client::parse::{self, Expiry};
+use posthouse_policy::advice::command;
 use posthouse_policy::connector::{DomainKind, RecipientDomainPattern, RemoteIpRange};
 use posthouse_policy::credential::Credential;
 use posthouse_policy::setting::Record;
@@ -376,7 +377,7 @@ impl Files {
 
 /// Where the keys of an object are explained.
 fn help(kind: Kind) -> String {
-    format!("the keys are the options of posthousectl {} create --help", kind.word())
+    format!("the keys are the options of {}", command!("posthousectl", kind.word(), "create --help"))
 }
 
 fn range(source: &Source<'_>, at: usize, table: &Table<'_>) -> Result<(String, RangeFacts), Failure> {

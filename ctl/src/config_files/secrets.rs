@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use posthouse_policy::advice::command;
 use posthouse_proto::v1::Certificate;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -12,7 +13,6 @@ use super::Object;
 use super::kinds::{Id, OAUTH_SECRET_KEY, called, uses_oauth};
 use crate::commands::route::login::oauth_secret_in;
 use crate::error::{Exit, Failure, code};
-use crate::output::quoted;
 use crate::secret_files::{password_file, pem_file};
 
 /// Something that is new in the cluster and has no secret yet.
@@ -36,7 +36,7 @@ impl Missing {
             }
             // Only a certificate has its secret in other keys.
             None => {
-                let command = format!("posthousectl tls import {} --cert FILE --key FILE", quoted(name));
+                let command = command!("posthousectl tls import", name, "--cert FILE --key FILE");
                 ("cert and key", format!("{command}\nor name the files in {place}: cert = \"FILE\", key = \"FILE\""))
             }
         };

@@ -1,7 +1,6 @@
 //! Prints what a plan would change: `+` created, `-` deleted, `~` changed, with the keys that differ.
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
 
 use posthouse_client::parse::grouped;
 use posthouse_proto::v1::{ReadUsageRequest, UsedRange};
@@ -11,7 +10,7 @@ use super::kinds::{Kind, called, path};
 use super::plan::{Difference, Effect, Plan, Planned, RANGES};
 use super::trial::Tried;
 use crate::client::Client;
-use crate::output::{ago, or_dash, quoted};
+use crate::output::{ago, or_dash};
 
 /// Ranges shown of one object; the others are counted.
 const RANGES_SHOWN: usize = 20;
@@ -134,11 +133,6 @@ pub(super) fn left(plan: &Plan) -> Option<String> {
         more => format!(" and {more} more"),
     };
     (!plan.left.is_empty()).then(|| format!("only in the cluster, and left there: {names}{more}; --prune deletes them"))
-}
-
-/// The command line options that name the files.
-pub(super) fn options(files: &[PathBuf]) -> String {
-    files.iter().map(|file| format!("-f {}", quoted(&file.display().to_string()))).collect::<Vec<_>>().join(" ")
 }
 
 /// The differences for programs, as in `history diff`.

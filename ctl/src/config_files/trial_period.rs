@@ -4,6 +4,7 @@
 use std::io::{self, BufRead};
 use std::time::Duration;
 
+use posthouse_policy::advice::command;
 use posthouse_policy::state::{HISTORY_OBJECTS_MAX, HISTORY_RECORDS_MAX};
 use posthouse_proto::v1::{ListAuditRequest, RollbackRequest, WriteOptions};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -141,7 +142,8 @@ impl TrialPeriod {
                 Err(failure) => failure,
             };
             if !is_passing(&failure) || tries == TRIES {
-                let fix = format!("THE CHANGES ARE STILL IN USE: posthousectl history rollback {}", self.before);
+                let fix =
+                    format!("THE CHANGES ARE STILL IN USE: {}", command!("posthousectl history rollback", self.before));
                 return Err(failure.not_to_be_repeated(&fix));
             }
             tokio::time::sleep(PAUSE).await;

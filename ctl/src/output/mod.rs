@@ -19,7 +19,7 @@ use self::terminal::Look;
 pub(crate) use self::table::{Cell, Rows};
 pub(crate) use self::terminal::{Tone, complain, escaped, note, printable, raw, reader_is_gone, text};
 pub(crate) use posthouse_client::words::{
-    addresses, ago, clock, due, is_any, limit, or_dash, plain, quoted, short_time, size, span,
+    addresses, ago, clock, due, is_any, limit, or_dash, plain, short_time, size, span,
 };
 
 /// `-o`.

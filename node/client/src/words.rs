@@ -1,7 +1,6 @@
 //! Times, sizes and limits in words, and text from outside made printable. Exact values are in the JSON.
 
 use jiff::Timestamp;
-pub use posthouse_proto::words::quoted;
 use serde_json::Value;
 
 use crate::parse::{age, grouped};
