@@ -8,7 +8,7 @@ use posthouse_core::rpc::peer;
 use posthouse_policy::advice::command;
 use posthouse_policy::connector::{self, Principal, RemoteIpRange, effective_rights};
 use posthouse_policy::state::{
-    Administrator, AdministratorRole, ClusterState, ObjectKey, SignInKind, StateView, SubjectsFor,
+    Administrator, AdministratorRole, ClusterState, ObjectKey, SignInKind, StateView, SubjectsFor, Task,
 };
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
@@ -19,51 +19,30 @@ use super::context::Context;
 use super::problem::reject;
 use super::write::Actor;
 
-/// What a call needs. Each right includes the ones before it.
+const HELPDESK: &str = "the helpdesk retries one message, and adds one address with a note to the connectors in the \
+                        setting helpdesk_connectors";
+
+/// What a caller has and a call needs. Each right includes the rights before it. [`Task`] says what a role is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Right {
     /// Wait for a change. A token for one certificate has no more, and may import that certificate.
     Await,
-    /// Read everything except the text of messages.
     View,
-    /// Retry one message, and add one address to the connectors in `helpdesk_connectors`.
     Help,
-    /// Drain nodes, change the queue, sessions and ranges, and read messages.
     Operate,
-    /// Everything.
     Administer,
 }
 
-impl Right {
-    /// [`Right::Operate`] if `does_more`, else [`Right::View`].
-    pub(super) fn operate_if(does_more: bool) -> Self {
-        if does_more { Self::Operate } else { Self::View }
+impl From<Task> for Right {
+    fn from(task: Task) -> Self {
+        Self::of(task.role())
     }
+}
 
+impl Right {
     /// To see subjects and headers.
     pub(super) fn for_subjects(state: &ClusterState) -> Self {
-        Self::operate_if(state.settings.subjects_for == SubjectsFor::Operator)
-    }
-
-    /// To retry these messages.
-    pub(super) fn to_retry(request: &v1::QueueRequest) -> Self {
-        if request.ids.len() == 1 { Self::Help } else { Self::Operate }
-    }
-
-    /// To add these ranges. The helpdesk adds one address with a note, and never overrides the open-relay guard.
-    pub(super) fn to_add(view: &StateView, request: &v1::AddAllowlistEntriesRequest) -> Self {
-        let is_plain = request.entries.is_empty()
-            && !request.note.trim().is_empty()
-            && !request.options.as_ref().is_some_and(|options| options.accept_risk);
-        match request.ranges.as_slice() {
-            [one] if is_plain => match one.parse() {
-                Ok(range) if is_undecided(view, &request.connector, range) => {
-                    Self::for_range(&view.state, &request.connector, range)
-                }
-                _ => Self::Operate,
-            },
-            _ => Self::Operate,
-        }
+        if state.settings.subjects_for == SubjectsFor::Operator { Self::Operate } else { Self::View }
     }
 
     /// To undo the change at `revision`: what it needed itself. The helpdesk undoes only changes of the helpdesk.
@@ -72,14 +51,14 @@ impl Right {
         let is_of_helpdesk = author.is_some_and(|author| author.value.role == AdministratorRole::Helpdesk);
         Some(match state.undoable(revision)?.replaced.as_slice() {
             [(ObjectKey::AllowlistEntry(name, range), _)] if is_of_helpdesk => Self::for_range(state, name, *range),
-            all if all.iter().all(|(key, _)| matches!(key, ObjectKey::AllowlistEntry(..))) => Self::Operate,
+            all if all.iter().all(|(key, _)| matches!(key, ObjectKey::AllowlistEntry(..))) => Task::ChangeRanges.into(),
             _ => Self::Administer,
         })
     }
 
     fn for_range(state: &ClusterState, connector: &str, range: RemoteIpRange) -> Self {
         let is_listed = state.settings.helpdesk_connectors.iter().any(|listed| listed == connector);
-        if is_listed && range.first() == range.last() { Self::Help } else { Self::Operate }
+        Self::from(if is_listed && range.first() == range.last() { Task::AllowDevice } else { Task::ChangeRanges })
     }
 
     pub(super) fn of(role: AdministratorRole) -> Self {
@@ -103,19 +82,31 @@ impl Right {
     }
 }
 
-/// Whether adding this address to a connector overrules nobody. It has no entry there yet, whose end would be lifted. And no
-/// range of a connector that is not the helpdesk's blocks it, asks it for a login or lets it relay on other terms.
-fn is_undecided(view: &StateView, connector: &str, range: RemoteIpRange) -> bool {
-    let state = &view.state;
+/// Why adding these ranges is more than [`Task::AllowDevice`], if it is.
+fn more_than_a_device(view: &StateView, request: &v1::AddAllowlistEntriesRequest) -> Option<String> {
+    let (state, connector) = (&view.state, &request.connector);
+    let range = match request.ranges.as_slice() {
+        [one] if request.entries.is_empty() && !request.note.trim().is_empty() => one.parse().ok(),
+        _ => None,
+    };
+    let Some(range) = range.filter(|range| Right::for_range(state, connector, *range) == Task::AllowDevice.into())
+    else {
+        return Some(HELPDESK.to_owned());
+    };
+    // The end of its entry would be lifted.
+    if state.allowlist.get(connector).is_some_and(|entries| entries.contains_key(&range)) {
+        return Some(format!("{range} is listed already, in connector {connector}"));
+    }
+    // A connector that is not the helpdesk's blocks the address, asks it for a login or lets it relay on other terms.
     let bindings = state.connectors.get(connector).into_iter().flat_map(|found| &found.value.bindings);
     let mut present = bindings.filter_map(|own| view.table.find(SocketAddr::new(own.addr, own.port), range.first(), 0));
-    let is_overruled = present.any(|found| {
+    let overruled = present.find(|found| {
         let is_for_all = [RemoteIpRange::all_v4(), RemoteIpRange::all_v6()].contains(&found.range);
         let rights = effective_rights(&found.connector, Principal::Anonymous);
         let is_internal = rights.contains(connector::Right::Submit) && !found.connector.relays_anonymously();
         !(is_for_all || is_internal || state.settings.helpdesk_connectors.contains(&found.connector.name))
-    });
-    !is_overruled && state.allowlist.get(connector).is_none_or(|entries| entries.get(&range).is_none())
+    })?;
+    Some(format!("{range} is listed already, in {} of connector {}", overruled.range, overruled.connector.name))
 }
 
 /// The secret of an `authorization: Bearer …` header.
@@ -194,17 +185,34 @@ impl Actor {
         }
     }
 
-    /// Refuses a caller without this right.
-    pub(super) fn needs(&self, right: Right) -> Result<(), Status> {
-        let Self { who, from, right: has, .. } = self;
-        if *has >= right {
+    /// Refuses a caller who may not add these ranges.
+    pub(super) fn may_add(&self, view: &StateView, request: &v1::AddAllowlistEntriesRequest) -> Result<(), Status> {
+        if self.has(Task::ChangeRanges) {
             return Ok(());
         }
-        tracing::info!(caller = %who, %from, needs = right.role(), "refused a caller without this right");
-        let mut cause = format!("{who} has the role {}, and this needs {}", has.role(), right.role());
-        if (*has, right) == (Right::Help, Right::Operate) {
-            cause.push_str("; the helpdesk retries one message, and adds one address with a note to the connectors in the setting helpdesk_connectors, unless it is listed there already or another connector blocks it, asks it for a login or relays for it");
+        self.needs(Task::AllowDevice)?;
+        more_than_a_device(view, request).map_or(Ok(()), |why| Err(self.refusal(Task::ChangeRanges, Some(&why))))
+    }
+
+    pub(super) fn has(&self, right: impl Into<Right>) -> bool {
+        self.right >= right.into()
+    }
+
+    /// Refuses a caller without this right.
+    pub(super) fn needs(&self, right: impl Into<Right>) -> Result<(), Status> {
+        let right = right.into();
+        if self.has(right) {
+            return Ok(());
         }
-        Err(reject(code::MISSING_RIGHT, "not permitted", cause))
+        Err(self.refusal(right, ((self.right, right) == (Right::Help, Right::Operate)).then_some(HELPDESK)))
+    }
+
+    /// The answer to a caller who lacks this right, with the reason `why` the call needs it.
+    pub(super) fn refusal(&self, right: impl Into<Right>, why: Option<&str>) -> Status {
+        let (Self { who, from, right: has, .. }, needs) = (self, right.into().role());
+        tracing::info!(caller = %who, %from, needs, "refused a caller without this right");
+        let why = why.map(|why| format!("; {why}")).unwrap_or_default();
+        let cause = format!("{who} has the role {}, and this needs {needs}{why}", has.role());
+        reject(code::MISSING_RIGHT, "not permitted", cause)
     }
 }

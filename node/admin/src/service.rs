@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use posthouse_core::pki::{IdentityRole, PeerIdentity};
 use posthouse_core::rpc::peer;
-use posthouse_policy::state::{Change, MachineKind};
+use posthouse_policy::state::{Change, MachineKind, Task};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
 use posthouse_proto::v1::admin_server::{Admin, AdminServer};
@@ -39,11 +39,11 @@ impl AdminService {
     }
 
     /// Admits callers with this `right`.
-    fn open<T>(&self, request: &Request<T>, right: Right) -> Result<(Arc<Context>, Actor), Status> {
+    fn open<T>(&self, request: &Request<T>, right: impl Into<Right>) -> Result<(Arc<Context>, Actor), Status> {
         let context = self.slot.get().cloned().ok_or_else(|| {
             reject(code::NO_CLUSTER, "this node is not in a cluster yet", "it has neither created nor joined one")
         })?;
-        let actor = authorize(&context, request, right)?;
+        let actor = authorize(&context, request, right.into())?;
         // Clients ask another member then.
         if context.is_removed() && !matches!(peer(request).identity, PeerIdentity::Local { .. }) {
             return Err(status(problem(
@@ -95,7 +95,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::SetNodeStateRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::Drain)?;
         super::cluster::set_node_state(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -226,8 +226,8 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::AddAllowlistEntriesRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Help)?;
-        actor.needs(Right::to_add(&context.view(), request.get_ref()))?;
+        let (context, actor) = self.open(&request, Task::AllowDevice)?;
+        actor.may_add(&context.view(), request.get_ref())?;
         super::config::allowlist::add(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -235,7 +235,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RemoveAllowlistEntriesRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ChangeRanges)?;
         super::config::allowlist::remove(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -257,7 +257,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::NarrowAllowlistEntryRequest>,
     ) -> Result<Response<v1::NarrowAllowlistEntryReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ChangeRanges)?;
         super::records::narrow::narrow(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -314,7 +314,7 @@ impl Admin for AdminService {
     }
 
     async fn test_route(&self, request: Request<v1::TestRouteRequest>) -> Result<Response<v1::TestRouteReply>, Status> {
-        let (context, _) = self.open(&request, Right::operate_if(request.get_ref().connect))?;
+        let (context, _) = self.open(&request, if request.get_ref().connect { Task::Test } else { Task::View })?;
         Ok(Response::new(super::config::route::test(&context, request.into_inner()).await?))
     }
 
@@ -330,7 +330,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ForgetLearnedRefusalsRequest>,
     ) -> Result<Response<v1::ForgetLearnedRefusalsReply>, Status> {
-        let (context, _) = self.open(&request, Right::Operate)?;
+        let (context, _) = self.open(&request, Task::ResetClients)?;
         super::messages::learned::forget(&context, request.into_inner()).await.map(Response::new)
     }
 
@@ -395,7 +395,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::TestCredentialRequest>,
     ) -> Result<Response<v1::TestCredentialReply>, Status> {
-        let (context, _) = self.open(&request, Right::Operate)?;
+        let (context, _) = self.open(&request, Task::Test)?;
         super::config::credential::test(&context, request.into_inner()).await.map(Response::new)
     }
 
@@ -446,7 +446,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ResetQuotaRequest>,
     ) -> Result<Response<v1::ResetQuotaReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ResetClients)?;
         super::status::quotas::reset(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -467,7 +467,7 @@ impl Admin for AdminService {
     }
 
     async fn test_alert(&self, request: Request<v1::TestRequest>) -> Result<Response<v1::TestReply>, Status> {
-        let (context, _) = self.open(&request, Right::Operate)?;
+        let (context, _) = self.open(&request, Task::Test)?;
         super::alerts::test(&context, request.into_inner()).await.map(Response::new)
     }
 
@@ -494,7 +494,7 @@ impl Admin for AdminService {
     }
 
     async fn test_directory(&self, request: Request<v1::TestRequest>) -> Result<Response<v1::TestReply>, Status> {
-        let (context, _) = self.open(&request, Right::Operate)?;
+        let (context, _) = self.open(&request, Task::Test)?;
         super::config::directory::test(&context, request.into_inner()).await.map(Response::new)
     }
 
@@ -510,7 +510,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::DirectoryAccountsRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ResetClients)?;
         super::config::directory::forget(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -580,7 +580,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::SetFrontStateRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::Drain)?;
         super::cluster::fronts::set_state(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -596,7 +596,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::SetNodeWeightRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::Drain)?;
         let v1::SetNodeWeightRequest { node, weight, options } = request.into_inner();
         let change = Change::SetMemberWeight { name: node, weight };
         Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
@@ -650,7 +650,8 @@ impl Admin for AdminService {
     }
 
     async fn queue_retry(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Right::to_retry(request.get_ref()))?;
+        let task = if request.get_ref().ids.len() == 1 { Task::RetryMessage } else { Task::ChangeMessages };
+        let (context, actor) = self.open(&request, task)?;
         super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Retry)
             .await
             .map(Response::new)
@@ -679,12 +680,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::QueueReadRequest>,
     ) -> Result<Response<Self::QueueReadStream>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ReadMessages)?;
         super::messages::queue_export::read(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn queue_bounce(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
         super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Bounce)
             .await
             .map(Response::new)
@@ -694,7 +695,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::QueueRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
         super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Redirect)
             .await
             .map(Response::new)
@@ -704,7 +705,8 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::QuarantineRequest>,
     ) -> Result<Response<v1::QuarantineReply>, Status> {
-        let (context, actor) = self.open(&request, Right::operate_if(!request.get_ref().verb.is_empty()))?;
+        let task = if request.get_ref().verb.is_empty() { Task::View } else { Task::ChangeMessages };
+        let (context, actor) = self.open(&request, task)?;
         super::messages::quarantine::decide(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -712,12 +714,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::AddQueueRuleRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
         super::messages::queue_rules::add(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn cancel_queue_rule(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
         super::messages::queue_rules::cancel(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -730,7 +732,7 @@ impl Admin for AdminService {
     }
 
     async fn queue_hold(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
         super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Hold)
             .await
             .map(Response::new)
@@ -740,14 +742,14 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::QueueRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
         super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Release)
             .await
             .map(Response::new)
     }
 
     async fn queue_delete(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
         super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Delete)
             .await
             .map(Response::new)
@@ -777,7 +779,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::LogSessionRequest>,
     ) -> Result<Response<Self::LogSessionStream>, Status> {
-        let (context, _) = self.open(&request, Right::Operate)?;
+        let (context, _) = self.open(&request, Task::ReadMessages)?;
         super::records::dialogue::listen(&context, request.into_inner()).map(Response::new)
     }
 
@@ -785,7 +787,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ReadSessionsRequest>,
     ) -> Result<Response<v1::ReadSessionsReply>, Status> {
-        let (context, _) = self.open(&request, Right::Operate)?;
+        let (context, _) = self.open(&request, Task::ReadMessages)?;
         super::records::dialogue::read(&context, request.into_inner()).await.map(Response::new)
     }
 
@@ -801,7 +803,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::SessionRequest>,
     ) -> Result<Response<v1::SessionKillReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ResetClients)?;
         super::records::sessions::kill(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -841,7 +843,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::MessageResendRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
         super::messages::resend::resend(&context, &actor, request.into_inner(), false).await.map(Response::new)
     }
 
@@ -849,7 +851,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::MessageResendRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Operate)?;
+        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
         super::messages::resend::resend(&context, &actor, request.into_inner(), true).await.map(Response::new)
     }
 
@@ -875,7 +877,7 @@ impl Admin for AdminService {
     }
 
     async fn undo(&self, request: Request<v1::UndoRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Help)?;
+        let (context, actor) = self.open(&request, Task::AllowDevice)?;
         super::config::history::undo(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -883,8 +885,8 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ChangeConfigurationRequest>,
     ) -> Result<Response<v1::ChangeConfigurationReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Help)?;
-        actor.needs(super::config::changes::right_for(&context.view(), request.get_ref()))?;
+        let (context, actor) = self.open(&request, Task::AllowDevice)?;
+        super::config::changes::authorize(&context.view(), &actor, request.get_ref())?;
         super::config::changes::change(&context, actor, request.into_inner()).await.map(Response::new)
     }
 }

@@ -1,5 +1,7 @@
 //! The table of all addresses. The router and the page `/roles` read it.
 
+use posthouse_policy::state::Task;
+
 use crate::changes::{self, Action};
 use crate::pages::{
     card, connectors, devices, history, logins, messages, nodes, overview, queue, roles, routes, search, settings,
@@ -34,7 +36,7 @@ macro_rules! page {
 }
 
 const fn view(path: &'static str, title: &'static str, section: Section, get: Handler<Answer>) -> Route {
-    Route { path, title, section: Some(section), role: Some(Role::Viewer), get: Some(get), post: None }
+    Route { path, title, section: Some(section), role: Some(Task::View.role()), get: Some(get), post: None }
 }
 
 const fn open(
@@ -70,7 +72,7 @@ const PAGES: &[Route] = &[
         path: "/routes/test",
         title: "Test a route",
         section: Some(Section::Routes),
-        role: Some(Role::Operator),
+        role: Some(Task::Test.role()),
         get: None,
         post: Some(page!(routes::test)),
     },

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use http::StatusCode;
 use maud::Markup;
-use posthouse_policy::state::AdministratorRole;
+use posthouse_policy::state::{AdministratorRole, Task};
 use posthouse_proto::v1::{self, admin_client::AdminClient};
 
 use crate::failure::Failure;
@@ -106,6 +106,11 @@ impl Visit {
     /// Whether a control for this role is worth showing. The service decides whether it works.
     pub(crate) fn has(&self, needed: Role) -> bool {
         role(&self.visitor.role).is_some_and(|own| own >= needed)
+    }
+
+    /// As [`Self::has`], by the service's table of roles.
+    pub(crate) fn may(&self, task: Task) -> bool {
+        self.has(task.role())
     }
 
     /// The address of this page, with some fields changed.

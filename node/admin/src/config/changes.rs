@@ -5,28 +5,29 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use posthouse_client::advice;
-use posthouse_policy::state::{ClusterState, StateView};
+use posthouse_policy::state::{ClusterState, StateView, Task};
 use posthouse_proto::v1::{self, configuration_change::Change as Requested};
 use tonic::{Code, Status};
 
 use super::shared_revision::SharedRevision;
 use crate::context::Context;
 use crate::problem::carried;
-use crate::rights::Right;
 use crate::write::{Actor, MERGE_ATTEMPTS, MERGE_PAUSE, Trial};
 
-/// The right that a request needs: to try new ranges, the same as to add them.
-pub(crate) fn right_for(view: &StateView, request: &v1::ChangeConfigurationRequest) -> Right {
-    if let (true, [v1::ConfigurationChange { change: Some(Requested::AddAllowlistEntries(add)) }]) =
-        (request.dry_run, request.changes.as_slice())
+/// Refuses a caller who may not make these changes. Ranges need the same role as in their own calls.
+pub(crate) fn authorize(
+    view: &StateView,
+    actor: &Actor,
+    request: &v1::ChangeConfigurationRequest,
+) -> Result<(), Status> {
+    if let [v1::ConfigurationChange { change: Some(Requested::AddAllowlistEntries(add)) }] = request.changes.as_slice()
     {
-        return Right::to_add(view, add);
+        return actor.may_add(view, add);
     }
     let is_of_ranges = |change: &v1::ConfigurationChange| {
         matches!(change.change, Some(Requested::AddAllowlistEntries(_) | Requested::RemoveAllowlistEntries(_)))
     };
-    let is_trial = request.dry_run && request.changes.iter().all(is_of_ranges);
-    if is_trial { Right::Operate } else { Right::Administer }
+    actor.needs(if request.changes.iter().all(is_of_ranges) { Task::ChangeRanges } else { Task::Administer })
 }
 
 /// Makes or tries the changes in their order.

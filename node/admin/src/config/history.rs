@@ -73,7 +73,7 @@ pub(crate) async fn undo(context: &Context, actor: &Actor, request: v1::UndoRequ
         let tried = Actor { trial: Some(Arc::new(Trial::new(view))), ..actor.clone() };
         return write(context, &tried, options, change, vec![]).await;
     };
-    actor.needs(right.max(Right::operate_if(options.as_ref().is_some_and(|options| options.accept_risk))))?;
+    actor.needs(right)?;
     write(context, actor, options, change, vec![]).await
 }
 

@@ -13,6 +13,8 @@ mod steps;
 
 pub(crate) use steps::steps;
 
+use posthouse_policy::state::Task;
+
 use self::plan::{Form, Plan};
 use crate::routes::handler;
 use crate::ui::frame::Section::{self, Connectors, Devices, History, Logins, Messages, Nodes, Queue, Routes, Settings};
@@ -31,46 +33,53 @@ pub(crate) struct Action {
 
 /// An action with a form.
 macro_rules! asked {
-    ($path:literal, $title:literal, $section:expr, $role:ident, $form:path, $plan:path) => {
-        Action { form: Some(handler!($form)), ..linked!($path, $title, $section, $role, $plan) }
+    ($path:literal, $title:literal, $section:expr, $task:ident, $form:path, $plan:path) => {
+        Action { form: Some(handler!($form)), ..linked!($path, $title, $section, $task, $plan) }
     };
 }
 
 /// An action without a form.
 macro_rules! linked {
-    ($path:literal, $title:literal, $section:expr, $role:ident, $plan:path) => {
-        Action { path: $path, title: $title, section: $section, role: Role::$role, form: None, plan: handler!($plan) }
+    ($path:literal, $title:literal, $section:expr, $task:ident, $plan:path) => {
+        Action {
+            path: $path,
+            title: $title,
+            section: $section,
+            role: Task::$task.role(),
+            form: None,
+            plan: handler!($plan),
+        }
     };
 }
 
 #[rustfmt::skip]
 pub(crate) const ACTIONS: &[Action] = &[
-    asked!("/change/allow", "Allow a device", Devices, Helpdesk, ranges::allow_form, ranges::allow),
-    asked!("/change/add-ranges", "Add ranges", Connectors, Operator, ranges::add_form, ranges::add),
-    linked!("/change/remove-range", "Remove a range", Connectors, Operator, ranges::remove),
-    linked!("/change/retry-message", "Retry a message", Messages, Helpdesk, messages::retry_one),
-    linked!("/change/queue", "Retry, hold, release, return or delete messages", Queue, Operator, messages::change),
-    linked!("/change/resend", "Send failed messages again", Messages, Operator, messages::resend),
-    linked!("/change/cancel-rule", "Cancel a queue rule", Queue, Operator, messages::cancel_rule),
-    linked!("/change/quarantine", "Release or delete a quarantined message", Queue, Operator, messages::quarantine),
-    asked!("/change/new-connector", "Create a connector", Connectors, Admin, connectors::new_form, connectors::create),
-    asked!("/change/edit-connector", "Edit a connector", Connectors, Admin, connectors::edit_form, connectors::edit),
-    linked!("/change/delete-connector", "Delete a connector", Connectors, Admin, connectors::delete),
-    asked!("/change/new-login", "Create a login", Logins, Admin, logins::new_form, logins::create),
-    asked!("/change/edit-login", "Edit, disable or enable a login", Logins, Admin, logins::edit_form, logins::edit),
-    linked!("/change/rotate-login", "Give a login a new password", Logins, Admin, logins::rotate),
-    linked!("/change/delete-login", "Delete a login", Logins, Admin, logins::delete),
-    asked!("/change/new-route", "Add a smart host", Routes, Admin, routes::new_form, routes::create),
-    asked!("/change/edit-route", "Edit a route", Routes, Admin, routes::edit_form, routes::edit),
-    asked!("/change/route-secret", "Give a route a new secret", Routes, Admin, routes::secret_form, routes::secret),
-    asked!("/change/add-domain", "Add an accepted domain", Routes, Admin, routes::domain_form, routes::add_domain),
-    linked!("/change/remove-domain", "Remove an accepted domain", Routes, Admin, routes::remove_domain),
-    linked!("/change/node", "Drain or resume a node", Nodes, Operator, cluster::node),
-    linked!("/change/front", "Drain or resume a front", Nodes, Operator, cluster::front),
-    linked!("/change/undo", "Undo a change that the role could make", History, Helpdesk, cluster::undo),
-    asked!("/change/settings", "Edit the settings", Settings, Admin, cluster::settings_form, cluster::settings),
-    asked!("/change/invite", "Invite a person", Settings, Admin, cluster::invite_form, cluster::invite),
-    linked!("/change/user", "Disable or enable an administrator", Settings, Admin, cluster::user),
+    asked!("/change/allow", "Allow a device", Devices, AllowDevice, ranges::allow_form, ranges::allow),
+    asked!("/change/add-ranges", "Add ranges", Connectors, ChangeRanges, ranges::add_form, ranges::add),
+    linked!("/change/remove-range", "Remove a range", Connectors, ChangeRanges, ranges::remove),
+    linked!("/change/retry-message", "Retry a message", Messages, RetryMessage, messages::retry_one),
+    linked!("/change/queue", "Retry, hold, release, return or delete messages", Queue, ChangeMessages, messages::change),
+    linked!("/change/resend", "Send failed messages again", Messages, ChangeMessages, messages::resend),
+    linked!("/change/cancel-rule", "Cancel a queue rule", Queue, ChangeMessages, messages::cancel_rule),
+    linked!("/change/quarantine", "Release or delete a quarantined message", Queue, ChangeMessages, messages::quarantine),
+    asked!("/change/new-connector", "Create a connector", Connectors, Administer, connectors::new_form, connectors::create),
+    asked!("/change/edit-connector", "Edit a connector", Connectors, Administer, connectors::edit_form, connectors::edit),
+    linked!("/change/delete-connector", "Delete a connector", Connectors, Administer, connectors::delete),
+    asked!("/change/new-login", "Create a login", Logins, Administer, logins::new_form, logins::create),
+    asked!("/change/edit-login", "Edit, disable or enable a login", Logins, Administer, logins::edit_form, logins::edit),
+    linked!("/change/rotate-login", "Give a login a new password", Logins, Administer, logins::rotate),
+    linked!("/change/delete-login", "Delete a login", Logins, Administer, logins::delete),
+    asked!("/change/new-route", "Add a smart host", Routes, Administer, routes::new_form, routes::create),
+    asked!("/change/edit-route", "Edit a route", Routes, Administer, routes::edit_form, routes::edit),
+    asked!("/change/route-secret", "Give a route a new secret", Routes, Administer, routes::secret_form, routes::secret),
+    asked!("/change/add-domain", "Add an accepted domain", Routes, Administer, routes::domain_form, routes::add_domain),
+    linked!("/change/remove-domain", "Remove an accepted domain", Routes, Administer, routes::remove_domain),
+    linked!("/change/node", "Drain or resume a node", Nodes, Drain, cluster::node),
+    linked!("/change/front", "Drain or resume a front", Nodes, Drain, cluster::front),
+    linked!("/change/undo", "Undo a change that the role could make", History, AllowDevice, cluster::undo),
+    asked!("/change/settings", "Edit the settings", Settings, Administer, cluster::settings_form, cluster::settings),
+    asked!("/change/invite", "Invite a person", Settings, Administer, cluster::invite_form, cluster::invite),
+    linked!("/change/user", "Disable or enable an administrator", Settings, Administer, cluster::user),
 ];
 
 pub(crate) fn action(path: &str) -> Option<&'static Action> {

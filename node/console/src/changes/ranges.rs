@@ -2,12 +2,12 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use http::StatusCode;
 use jiff::Timestamp;
 use maud::{Markup, html};
 use posthouse_client::connector::values;
 use posthouse_client::words::{Tone, is_any};
 use posthouse_client::{parse, range_list};
+use posthouse_policy::state::Task;
 use posthouse_proto::v1;
 
 use super::call::{Call, Outcome};
@@ -20,7 +20,7 @@ use crate::ui::command::Command;
 use crate::ui::forms::{Field, hidden};
 use crate::ui::parts::check;
 use crate::ui::text::{count, sentence};
-use crate::visit::{Role, Visit, call};
+use crate::visit::{Visit, call};
 
 const ENDS: [(&str, &str); 4] = [("never", "Never"), ("7d", "In 7 days"), ("90d", "In 90 days"), ("365d", "In a year")];
 pub(super) const RANGES_HINT: &str = "one on each line: 10.20.31.7, 10.20.31.0/26 or 10.20.31.7-10.20.31.9";
@@ -29,7 +29,7 @@ pub(super) const RANGES_HINT: &str = "one on each line: 10.20.31.7, 10.20.31.0/2
 pub(crate) async fn connectors_for_devices(visit: &Visit) -> Result<Vec<v1::Connector>, Failure> {
     let mut all = visit.connectors().await?;
     all.retain(|connector| {
-        let is_own = visit.has(Role::Operator) || visit.visitor.helpdesk_connectors.contains(&connector.name);
+        let is_own = visit.may(Task::ChangeRanges) || visit.visitor.helpdesk_connectors.contains(&connector.name);
         let is_for_all = values(&connector.remote_ip_ranges).iter().any(|range| is_any(range));
         is_own && !is_for_all && connector.enabled != Some(false) && connector.relay != "none"
     });
@@ -41,7 +41,7 @@ pub(crate) async fn connectors_for_devices(visit: &Visit) -> Result<Vec<v1::Conn
 /// Why there is no connector to choose.
 pub(crate) fn no_connector(visit: &Visit) -> Markup {
     html! {
-        @if visit.has(Role::Operator) {
+        @if visit.may(Task::ChangeRanges) {
             p { "No connector for listed devices would accept it. An admin can " a href="/change/new-connector" { "create a connector" } "." }
         } @else {
             p { "None of the connectors that the helpdesk may add to would accept it. An admin lists them in the setting " code { "helpdesk_connectors" } "." }
@@ -85,14 +85,6 @@ pub(super) async fn allow(visit: &Visit) -> Result<Plan, Failure> {
     let around = around.entries.into_iter().filter(|entry| !is_any(&entry.range));
     let around: Vec<String> = around.map(|entry| format!("{} of connector {}", entry.range, entry.connector)).collect();
     let listed = (!around.is_empty()).then(|| format!("{address} is listed already, in {}", around.join(" and ")));
-    // The service refuses with all the rules of the helpdesk; this names the one that applies.
-    if let Some(listed) = listed.as_ref().filter(|_| visit.visitor.helpdesk_connectors.contains(&connector))
-        && let Err(failure) = call.clone().make(visit, v1::WriteOptions { dry_run: true, ..Default::default() }).await
-        && failure.status == StatusCode::FORBIDDEN
-        && visit.has(Role::Helpdesk)
-    {
-        return Err(Failure::new(failure.status, listed, "changing that needs the role operator"));
-    }
     let checks = html! {
         @if let Some(listed) = &listed { (check(Tone::Warning, &sentence(listed))) }
         (device_checks(visit, &address, device.as_ref(), &connector).await?)

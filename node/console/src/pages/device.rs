@@ -7,6 +7,7 @@ use posthouse_client::devices::{has_reply, is_about_address, refusal_in_words};
 use posthouse_client::replies;
 use posthouse_client::words::{Tone, is_any, size};
 use posthouse_policy::connector::{SenderPattern, StepKind};
+use posthouse_policy::state::Task;
 use posthouse_proto::v1::{self, Device, ExplainIpReply, ExplainIpRequest, Refusal};
 use posthouse_smtp::mail::reply;
 
@@ -16,7 +17,7 @@ use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::parts::{answer, begin, changes, class, mark, shape};
 use crate::ui::text::{capital, count, moment, sentence, short, text, when};
-use crate::visit::{Role, Visit, call};
+use crate::visit::{Visit, call};
 
 /// Connectors that are tried for a refused device.
 const TRIED_MAX: usize = 8;
@@ -330,8 +331,10 @@ fn command(request: &ExplainIpRequest) -> Command {
 async fn allow(visit: &Visit, request: &ExplainIpRequest, device: Option<&Device>) -> Result<Markup, Failure> {
     let address = &request.ip;
     let only = |words: Markup| html! { div { h3 { "Allow this device" } (words) (command(request)) } };
-    if !visit.has(Role::Helpdesk) {
-        return Ok(only(html! { p.muted { "Allowing a device needs the role helpdesk." } }));
+    if !visit.may(Task::AllowDevice) {
+        return Ok(only(
+            html! { p.muted { "Allowing a device needs the role " (Task::AllowDevice.role().as_str()) "." } },
+        ));
     }
     let tries = connectors_for_devices(visit).await?.into_iter().take(TRIED_MAX).map(|connector| async {
         let as_if = ExplainIpRequest { in_connector: connector.name.clone(), this_node_only: true, ..request.clone() };
@@ -357,7 +360,7 @@ async fn allow(visit: &Visit, request: &ExplainIpRequest, device: Option<&Device
             (command(request))
             div.row {
                 button.primary name="step" value="review" { "Allow " (address) "…" }
-                @if visit.has(Role::Admin) { (changes(visit, "", &[begin("Give it a login instead", "/change/new-login", &login)])) }
+                @if visit.may(Task::Administer) { (changes(visit, "", &[begin("Give it a login instead", "/change/new-login", &login)])) }
                 span.muted.small.end { "A review follows, and you can undo it." }
             }
         }

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use posthouse_client::connector::values;
 use posthouse_client::words::Tone;
+use posthouse_policy::state::Task;
 use posthouse_proto::v1::{self, Route};
 
 use super::connectors::part;
@@ -11,7 +12,7 @@ use crate::ui::command::Command;
 use crate::ui::forms::{Field, hidden};
 use crate::ui::parts::{Table, answer, badge, begin, changes, check, find, problem, warnings};
 use crate::ui::text::{capital, sentence, short, text};
-use crate::visit::{Page, ROWS, Role, Visit, call};
+use crate::visit::{Page, ROWS, Visit, call};
 
 /// Time limit for the test of a route.
 const TEST_TIMEOUT_MS: u64 = 30_000;
@@ -73,7 +74,7 @@ fn row(visit: &Visit, route: &Route) -> Markup {
         td { @if route.mx() { "the domain's mail servers (MX)" } @else { (short(&values(&route.smart_hosts).join(", "))) } }
         td { (route.tls()) @if !route.auth_user().is_empty() { span.muted { " · " (short(route.auth_user())) } } }
         td { div.row {
-            @if visit.has(Role::Operator) {
+            @if visit.may(Task::Test) {
                 form method="post" action="/routes/test" {
                     input type="hidden" name="route" value=(route.name);
                     input type="hidden" name="recipient" value=(example(&route.address_spaces));
@@ -83,7 +84,7 @@ fn row(visit: &Visit, route: &Route) -> Markup {
                 }
                 (changes(visit, &route.name, &all))
             } @else {
-                span.muted.small { "Test needs the role operator" }
+                span.muted.small { "Test needs the role " (Task::Test.role().as_str()) }
             }
         } }
     }

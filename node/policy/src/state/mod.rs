@@ -19,6 +19,7 @@ mod refusals;
 mod released_tests;
 mod settings;
 mod snapshot;
+mod tasks;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -63,6 +64,7 @@ pub use settings::{
     ShadowPlacement, SubjectsFor,
 };
 pub use snapshot::{SnapshotError, StateDigest};
+pub use tasks::Task;
 pub use view::{StateAge, StateView};
 pub use warnings::lint;
 
