@@ -53,6 +53,8 @@ pub mod code {
     pub const HTTP: &str = "PH-HTTP-001";
     pub const NO_ADMINISTRATOR: &str = "PH-AUTH-001";
     pub const OPEN_RELAY: &str = "PH-ALLOW-007";
+    /// The refusals that `accept_risk` overrides.
+    pub const OF_GUARD: [&str; 5] = [OPEN_RELAY, "PH-ALIAS-003", "PH-DIR-007", "PH-DOM-004", "PH-SET-003"];
     pub const RISK_NEEDS_REASON: &str = "PH-ALLOW-008";
     pub const TOO_MANY_SIGN_INS: &str = "PH-AUTH-006";
     pub const RANGE_INVALID: &str = "PH-ALLOW-002";
@@ -267,7 +269,7 @@ pub const ALL: &[ProblemCode] = &[
         "PH-AUTH-004",
         Exit::NotPermitted,
         "Your role does not include this.",
-        "A viewer reads, the helpdesk also allows single devices, an operator also drains nodes and changes the queue, sessions and ranges, an admin may do everything.",
+        "A viewer reads, the helpdesk also allows single devices, an operator also drains nodes and changes the queue, sessions and ranges, an admin may do everything. Only an admin overrides the open-relay guard.",
         "Ask an admin: posthousectl user set NAME --role ROLE.",
     ),
     row(

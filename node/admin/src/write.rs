@@ -7,7 +7,8 @@ use std::time::Duration;
 use posthouse_client::advice;
 use posthouse_core::raft::ProposeError;
 use posthouse_policy::advice::Warning;
-use posthouse_policy::state::{Applied, Change, Command, Outcome, StateView, apply};
+use posthouse_policy::state::{Applied, Change, Command, Outcome, StateView, Task, apply};
+use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use tonic::Status;
@@ -78,13 +79,15 @@ pub(super) async fn write(
             "add --reason TEXT",
         ));
     }
+    // Every override passes here, also those in a batch or an undo. A change that the guard accepts does not need it.
+    let may_override = actor.has(Task::OverrideGuard);
     let command = Command {
         who: actor.who.clone(),
         from: actor.from.clone(),
         at_ms: now_ms(),
         reason: options.reason,
         if_revision: options.if_revision,
-        accept_risk: options.accept_risk,
+        accept_risk: options.accept_risk && may_override,
         change,
     };
     if matches!(command.change, Change::Rollback { .. } | Change::Undo { .. }) && !command.accept_risk {
@@ -127,6 +130,14 @@ pub(super) async fn write(
             };
             advice::set(&mut reply, warnings.iter().map(advice::warning_out));
             Ok(reply)
+        }
+        Outcome::Refused(mut refusal) if !may_override && code::OF_GUARD.contains(&refusal.code.as_str()) => {
+            if options.accept_risk {
+                let why = format!("only an admin overrides the open-relay guard: {}", refusal.cause);
+                return Err(actor.refusal(Task::OverrideGuard, Some(&why)));
+            }
+            "narrow the ranges, or ask an admin to override the guard".clone_into(&mut refusal.fix);
+            Err(refused(refusal))
         }
         Outcome::Refused(refusal) => Err(refused(refusal)),
     }

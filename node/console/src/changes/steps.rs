@@ -6,6 +6,7 @@ use posthouse_client::advice::of_change;
 use posthouse_client::history::guard_words;
 use posthouse_client::messages::messages;
 use posthouse_client::words::Tone;
+use posthouse_policy::state::Task;
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, WriteOptions};
 
@@ -20,7 +21,7 @@ use crate::ui::forms::Field;
 use crate::ui::parts;
 use crate::ui::parts::{answer, check, differences, gap, mark, problem, shape};
 use crate::ui::text::{count, sentence, text};
-use crate::visit::{Page, Role, Visit, call};
+use crate::visit::{Page, Visit, call};
 
 /// How long a result waits until every node uses the change, so that the next page shows it on whichever node.
 const NODES_TIMEOUT_MS: u64 = 1500;
@@ -69,21 +70,22 @@ async fn step(visit: &Visit, action: &Action) -> Result<Page, Failure> {
         reason: visit.params.or("reason", visit.params.text("ticket")).to_owned(),
         if_revision: visit.params.parsed("if_revision")?,
         dry_run: !is_real,
-        // Only an admin is offered it, and a link cannot tick the box.
-        accept_risk: visit.is_post && visit.has(Role::Admin) && !visit.params.text("accept_risk").is_empty(),
+        // A link cannot tick the box.
+        accept_risk: visit.is_post && !visit.params.text("accept_risk").is_empty(),
     };
     let command = plan.command.clone().switch("accept-risk", options.accept_risk).option("reason", &options.reason);
     match plan.call.clone().make(visit, options.clone()).await {
         Ok(outcome) if is_real => Ok(result(visit, plan, &command, &outcome).await),
         Ok(outcome) => Ok(review(visit, action, &plan, &command, (&options, Ok(&outcome)))),
-        Err(failure)
-            if visit.has(Role::Admin)
-                && [code::OPEN_RELAY, code::RISK_NEEDS_REASON].contains(&failure.problem.code.as_str()) =>
-        {
+        Err(failure) if visit.may(Task::OverrideGuard) && is_of_guard(&failure.problem.code) => {
             Ok(Page { status: failure.status, ..review(visit, action, &plan, &command, (&options, Err(&failure))) })
         }
         Err(failure) => form(visit, action, Some(failure)).await,
     }
+}
+
+fn is_of_guard(refused: &str) -> bool {
+    code::OF_GUARD.contains(&refused) || refused == code::RISK_NEEDS_REASON
 }
 
 /// The form, with what was wrong with it. Without a form, that is the whole page.
@@ -117,7 +119,7 @@ fn review(
     tried: (&WriteOptions, Result<&Outcome, &Failure>),
 ) -> Page {
     let (options, tried) = tried;
-    let is_at_risk = options.accept_risk || tried.is_err();
+    let is_at_risk = visit.may(Task::OverrideGuard) && (options.accept_risk || tried.is_err());
     let reason = Field {
         value: &options.reason,
         is_needed: is_at_risk,

@@ -161,8 +161,9 @@ fn the_helpdesk_adds_single_devices(site: &Site) {
 fn only_an_admin_is_offered_the_override_of_the_guard(site: &Site) {
     let [.., operator, admin] = &site.people;
     let wide = "connector=printers&ranges=10.0.0.0/8&reason=Migration";
-    let refused = post(operator, "/change/add-ranges", &format!("step=apply&accept_risk=on&{wide}"));
-    assert!(!refused.has(422, &["PH-ALLOW-007"]).text().contains("Override"));
+    let refused = post(operator, "/change/add-ranges", &format!("step=apply&{wide}"));
+    assert!(!refused.has(422, &["PH-ALLOW-007", "ask an admin"]).text().contains("Override"));
+    post(operator, "/change/add-ranges", &format!("step=apply&accept_risk=on&{wide}")).has(403, &["needs admin"]);
     post(admin, "/change/add-ranges", &format!("step=apply&{wide}")).has(422, &["Override the open-relay guard"]);
     assert!(!admin.get(&format!("/change/add-ranges?step=review&accept_risk=on&{wide}")).body.contains(" checked"));
     post(admin, "/change/add-ranges", &format!("step=apply&accept_risk=on&{wide}")).has(200, &["--accept-risk"]);
