@@ -228,7 +228,8 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Task::AllowDevice)?;
         actor.may_add(&context.view(), request.get_ref())?;
-        super::config::allowlist::add(&context, &actor, request.into_inner()).await.map(Response::new)
+        let unseen = super::config::allowlist::unseen_address(&context, request.get_ref()).await;
+        super::config::allowlist::add(&context, &actor, request.into_inner(), unseen).await.map(Response::new)
     }
 
     async fn remove_allowlist_entries(

@@ -5,17 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use posthouse_policy::advice::Warning;
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange, guard_counts};
-use posthouse_policy::state::lint;
-use posthouse_policy::state::{AllowlistEntry, Change, ClusterState, NEVER_MS, StateView};
+use posthouse_policy::state::{AllowlistEntry, Change, ClusterState, NEVER_MS, StateView, lint};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::is_internal;
 use tonic::Status;
 
 use crate::cluster::shared_addresses;
 use crate::context::Context;
 use crate::convert;
+use crate::peers::hurried;
 use crate::problem::{not_found, reject};
+use crate::records::devices::of_each_node;
 use crate::write::{Actor, write};
 
 /// Connectors that lose clients, in the warnings of one change.
@@ -36,12 +38,31 @@ pub(crate) async fn add(
     context: &Context,
     actor: &Actor,
     request: v1::AddAllowlistEntriesRequest,
+    unseen: Option<String>,
 ) -> Result<v1::WriteReply, Status> {
     let view = actor.view(context);
     let (entries, mut warnings) = requested(&view, actor, &request)?;
+    warnings.extend(unseen.map(Warning::remark));
     warnings.extend(moved(&view.state, &request.connector, &entries).iter().map(Warning::remark));
     let change = Change::AddAllowlistEntries { connector: request.connector, entries };
     write(context, actor, request.options, change, warnings).await
+}
+
+/// Warns if a request lets one public address relay that no node has seen: it may be a typing error, or a stranger's.
+pub(crate) async fn unseen_address(context: &Context, request: &v1::AddAllowlistEntriesRequest) -> Option<String> {
+    let ([one], view) = (request.ranges.as_slice(), context.view()) else { return None };
+    let range = *convert::ranges(std::slice::from_ref(one)).ok()?.0.first()?;
+    let relays = view.state.connectors.get(&request.connector)?.value.relays_anonymously();
+    let is_listed = view.state.allowlist.get(&request.connector).is_some_and(|entries| entries.contains_key(&range));
+    if !relays || is_listed || range.first() != range.last() || is_internal(range.first()) {
+        return None;
+    }
+    // A warning must not keep the change waiting for a silent node.
+    let (answers, unreachable) = hurried(of_each_node(context, Some(range))).await;
+    let nodes = if unreachable.is_empty() { "no node" } else { "no node that answers" };
+    answers.iter().all(|answer| answer.devices.is_empty()).then(|| {
+        format!("{range} is a public address, and {nodes} has seen it; check that it belongs to your organization")
+    })
 }
 
 /// The entries of a request, and warnings about how they are written.

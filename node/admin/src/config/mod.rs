@@ -41,7 +41,7 @@ async fn dispatch(context: &Arc<Context>, actor: &Actor, change: Option<Requeste
     match change {
         Some(Requested::PutConnector(request)) => connector::put(context, actor, request).await,
         Some(Requested::DeleteConnector(request)) => delete(request, |name| Change::DeleteConnector { name }).await,
-        Some(Requested::AddAllowlistEntries(request)) => allowlist::add(context, actor, request).await,
+        Some(Requested::AddAllowlistEntries(request)) => allowlist::add(context, actor, request, None).await,
         Some(Requested::RemoveAllowlistEntries(request)) => allowlist::remove(context, actor, request).await,
         Some(Requested::PutDomain(request)) => domain::put(context, actor, request).await,
         Some(Requested::DeleteDomain(request)) => domain::delete(context, actor, request).await,

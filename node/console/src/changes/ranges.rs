@@ -1,6 +1,6 @@
 //! Changes of a connector's ranges: allowing one device, with its checks, and lists of ranges.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use jiff::Timestamp;
 use maud::{Markup, html};
@@ -9,6 +9,7 @@ use posthouse_client::words::{Tone, is_any};
 use posthouse_client::{parse, range_list};
 use posthouse_policy::state::Task;
 use posthouse_proto::v1;
+use posthouse_smtp::mail::is_internal;
 
 use super::call::{Call, Outcome};
 use super::plan::{Form, Plan};
@@ -112,8 +113,8 @@ async fn device_checks(
         "internal" => "the accepted domains",
         _ => "",
     };
-    let is_public =
-        address.parse().is_ok_and(|own: Ipv4Addr| !(own.is_private() || own.is_loopback() || own.is_link_local()));
+    // The service warns of a public address that was never seen.
+    let is_public = device.is_some() && address.parse().is_ok_and(|own| !is_internal(own));
     Ok(html! {
         @if is_public { (check(Tone::Warning, "This is no address of a private network. Check that it belongs to your organization.")) }
         @match &tried {

@@ -112,7 +112,8 @@ fn own_words(reply: &Reply) -> Cow<'_, str> {
 }
 
 /// Whether `ip` belongs to a private network or to the machine itself.
-fn is_internal(ip: IpAddr) -> bool {
+#[must_use]
+pub fn is_internal(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         // RFC 6598: 100.64.0.0/10.
         IpAddr::V4(v4) => {

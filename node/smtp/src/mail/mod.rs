@@ -24,6 +24,7 @@ pub mod trace_header;
 
 pub use address::{AddressError, BARE_POSTMASTER, Domain, ForwardPath, Mailbox, ReversePath};
 pub use dsn_parameters::{Notify, OriginalRecipient, Ret};
+pub use dsn_recipient::is_internal;
 pub use envelope::{BodyType, Envelope, EnvelopeRecipient};
 pub use reply::{EnhancedCode, Reply, ReplyCode};
 pub use search::{AddressFilter, decoded_words, subject_has};
