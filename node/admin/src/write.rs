@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use posthouse_client::advice;
-use posthouse_core::raft::ProposeError;
 use posthouse_policy::advice::Warning;
 use posthouse_policy::state::{Applied, Change, Command, Outcome, StateView, Task, apply};
 use posthouse_proto::problem::code;
@@ -36,6 +35,11 @@ impl Actor {
     /// The state that the next change is made on.
     pub(super) fn view(&self, context: &Context) -> Arc<StateView> {
         self.trial.as_ref().map_or_else(|| context.view(), |trial| trial.view())
+    }
+
+    /// Whether a change with these options is only tried. Then nothing beside the state may change either.
+    pub(super) fn is_dry_run(&self, options: Option<&v1::WriteOptions>) -> bool {
+        self.trial.is_some() || options.is_some_and(|options| options.dry_run)
     }
 }
 
@@ -70,6 +74,7 @@ pub(super) async fn write(
     change: Change,
     mut warnings: Vec<Warning>,
 ) -> Result<v1::WriteReply, Status> {
+    let dry_run = actor.is_dry_run(options.as_ref());
     let options = options.unwrap_or_default();
     if options.accept_risk && options.reason.trim().is_empty() {
         return Err(invalid(
@@ -93,15 +98,14 @@ pub(super) async fn write(
     if matches!(command.change, Change::Rollback { .. } | Change::Undo { .. }) && !command.accept_risk {
         super::config::public_suffix::check_rollback(&context.view(), &command)?;
     }
+    if dry_run {
+        context.raft.check(&command).map_err(|error| not_committed(&error))?;
+    }
     let (mut differences, mut has_more_differences, mut guard) = (Vec::new(), false, None);
     let (revision, outcome) = if let Some(trial) = &actor.trial {
         trial.apply(&command)
     } else if options.dry_run {
         let view = context.view();
-        if !view.state.supports(&command.change) {
-            let (needed, level) = (command.change.level(), view.state.level());
-            return Err(not_committed(&ProposeError::Level { needed, level }));
-        }
         let mut state = view.state.clone();
         let Applied { outcome, touched } = apply(&mut state, &command, view.revision + 1);
         (differences, has_more_differences) = super::config::history::differences(&view.state, &state, &touched);
@@ -117,7 +121,6 @@ pub(super) async fn write(
     match outcome {
         Outcome::Applied { changed, gains, .. } => {
             let gains = gains.iter().map(convert::gain_out).collect();
-            let dry_run = options.dry_run || actor.trial.is_some();
             let mut reply = v1::WriteReply {
                 revision,
                 dry_run,

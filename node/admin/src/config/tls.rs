@@ -50,7 +50,7 @@ pub(crate) async fn import(
                    -pubout -in KEY and openssl x509 -noout -pubkey -in CERT print the same";
         invalid("PH-TLS-003", format!("certificate \"{name}\" cannot be used"), error, fix)
     })?;
-    let view = context.view();
+    let view = actor.view(context);
     check_revision(&view.state, &name, options.as_ref())?;
     if actor.right < Right::Administer {
         must_not_displace(&view.state, &name, &checked)?;
@@ -59,7 +59,7 @@ pub(crate) async fn import(
     if let Some(found) = view.state.certificates.get(&name).filter(|found| found.value.chain_pem == chain_pem)
         && context.raft.status().has_quorum_recently
     {
-        let dry_run = actor.trial.is_some() || options.is_some_and(|options| options.dry_run);
+        let dry_run = actor.is_dry_run(options.as_ref());
         return Ok(v1::WriteReply {
             revision: found.revision,
             dry_run,

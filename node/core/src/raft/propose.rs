@@ -83,6 +83,10 @@ pub struct Announcement {
     pub http_address: String,
 }
 
+fn check_size(command: &[u8]) -> Result<(), ProposeError> {
+    if command.len() > COMMAND_BYTES_MAX { Err(ProposeError::TooLarge { bytes: command.len() }) } else { Ok(()) }
+}
+
 impl RaftHandle {
     /// The command of a change that this node makes by itself.
     #[must_use]
@@ -104,10 +108,7 @@ impl RaftHandle {
     /// See [`ProposeError`]. After [`ProposeError::Timeout`], and when this future is dropped, the change may still
     /// take effect.
     pub async fn propose(&self, command: Command) -> Result<Committed, ProposeError> {
-        let view = self.current_view();
-        if !view.state.supports(&command.change) {
-            return Err(ProposeError::Level { needed: command.change.level(), level: view.state.level() });
-        }
+        self.check_level(&command)?;
         let command = command.encode_numbered(rand::random());
         let result = self.propose_encoded(command, Instant::now() + PROPOSE_DEADLINE).await;
         let word = match &result {
@@ -121,11 +122,26 @@ impl RaftHandle {
         result
     }
 
+    /// The checks of [`Self::propose`] that need no leader, for a dry run.
+    ///
+    /// # Errors
+    /// [`ProposeError::Level`] and [`ProposeError::TooLarge`].
+    pub fn check(&self, command: &Command) -> Result<(), ProposeError> {
+        self.check_level(command)?;
+        check_size(&command.encode_numbered(u64::MAX))
+    }
+
+    fn check_level(&self, command: &Command) -> Result<(), ProposeError> {
+        let view = self.current_view();
+        if !view.state.supports(&command.change) {
+            return Err(ProposeError::Level { needed: command.change.level(), level: view.state.level() });
+        }
+        Ok(())
+    }
+
     /// The command must differ from all others in progress, because its bytes identify it in the log.
     pub(super) async fn propose_encoded(&self, command: Vec<u8>, deadline: Instant) -> Result<Committed, ProposeError> {
-        if command.len() > COMMAND_BYTES_MAX {
-            return Err(ProposeError::TooLarge { bytes: command.len() });
-        }
+        check_size(&command)?;
         let change = self.inner.pending.register(&command);
         let mut next_search = Instant::now();
         loop {
