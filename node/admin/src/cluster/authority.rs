@@ -93,7 +93,8 @@ pub(crate) async fn rotate(
         Ok(v1::RotateAuthorityReply { step: step.to_owned(), waiting, written: Some(written) })
     };
     let waiting = behind(context, &sha256_hex(facts.ca_pem.as_bytes())).await;
-    let unchanged = v1::WriteReply { revision: view.revision, ..v1::WriteReply::default() };
+    let dry_run = actor.is_dry_run(options.as_ref());
+    let unchanged = v1::WriteReply { revision: view.revision, dry_run, ..v1::WriteReply::default() };
     let (next, new) = match (step, finish) {
         ("none", true) => {
             return Err(status(problem(
@@ -108,7 +109,13 @@ pub(crate) async fn rotate(
         ("none", false) => ("trusted", begin(context, &facts)?),
         ("trusted", _) => ("signing", sign_with_new(context, &facts)?),
         (_, false) => return answer(step, waiting, unchanged),
-        (_, true) => ("finished", finish_rotation(context, &view.state, &facts, view.revision).await?),
+        (_, true) => {
+            let keys = context.data_key.with_new_key();
+            if !dry_run {
+                give_to_members(context, &keys).await?;
+            }
+            ("finished", finish_rotation(&keys, &view.state, &facts, view.revision)?)
+        }
     };
     let written = write(context, actor, options, Change::PutAuthority(Box::new(new)), vec![]).await?;
     answer(next, Vec::new(), written)
@@ -150,14 +157,8 @@ fn sign_with_new(context: &Context, facts: &ClusterFacts) -> Result<NewAuthority
     })
 }
 
-/// Gives every member a new data key, and seals all secrets with it.
-async fn finish_rotation(
-    context: &Arc<Context>,
-    state: &ClusterState,
-    facts: &ClusterFacts,
-    base: u64,
-) -> Result<NewAuthority, Status> {
-    let keys = context.data_key.with_new_key();
+/// Has every member store these data keys.
+async fn give_to_members(context: &Arc<Context>, keys: &DataKey) -> Result<(), Status> {
     let request = v1::AddDataKeyRequest { data_keys: keys.to_bytes() };
     let (_, unreachable) = ask(context, "", |mut client| {
         let request = request.clone();
@@ -168,7 +169,16 @@ async fn finish_rotation(
         let cause = format!("{} did not store the new data key", unreachable.join(", "));
         return Err(reject(code::PARTIAL, "the rotation is not finished; nothing was changed", cause));
     }
-    store_data_keys(context, &keys).await?;
+    store_data_keys(context, keys).await
+}
+
+/// Drops the old CA, and seals all secrets with the newest of `keys`.
+fn finish_rotation(
+    keys: &DataKey,
+    state: &ClusterState,
+    facts: &ClusterFacts,
+    base: u64,
+) -> Result<NewAuthority, Status> {
     let again = |context: &str, sealed: &SealedSecret| keys.seal(context, &keys.open(context, sealed)?);
     let resealed = state.resealed(again).map_err(|error| internal("a secret cannot be sealed again", error))?;
     let ca_key = again(CA_KEY_CONTEXT, &facts.sealed_ca_key)

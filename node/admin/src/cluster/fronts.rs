@@ -199,7 +199,10 @@ pub(crate) async fn rotate_key(
             return Err(not_everywhere(&name, &skipped));
         }
         let change = Change::SignWithFrontKey { name: name.clone(), id: new_key_id.clone() };
-        write(context, actor, Some(options.clone()), change, vec![]).await?;
+        let written = write(context, actor, Some(options.clone()), change, vec![]).await?;
+        if written.dry_run {
+            return Ok(v1::RotateFrontKeyReply { old_key_id, new_key_id, revision: written.revision, skipped });
+        }
     }
     signs(context, &name, &new_key_id).await?;
     tokio::time::sleep(IN_FLIGHT).await;
