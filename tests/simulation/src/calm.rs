@@ -111,7 +111,7 @@ impl Calm {
                 world,
                 member,
                 remove_node,
-                v1::RemoveNodeRequest { node: host.name.clone(), force: true, options: None }
+                v1::RemoveNodeRequest { node: host.name.clone(), force: true, ..Default::default() }
             );
             self.wait_for(CLEAN_MS, |status| self.clean(status)).await;
             // A node whose Raft has stopped does not learn that it was removed, and `status` no longer lists it.

@@ -9,7 +9,7 @@ use posthouse_proto::v1::{RemoveNodeRequest, WriteReply};
 use tokio::time::Instant;
 
 use super::move_queue;
-use super::state::{NODE, Wanted, nodes, set_state};
+use super::state::{NODE, Wanted, ask_for_state, nodes, set_state};
 use crate::client::Client;
 use crate::commands::shared::noun::suggest;
 use crate::console::Console;
@@ -48,11 +48,23 @@ pub(in crate::commands) async fn run(args: RemoveArgs, console: &Console) -> Res
             "it does not answer; messages that only {name} has are lost with it, and some that it has delivered may be sent again"
         )
     };
-    if !write.dry_run {
+    let is_emptied = member.reachable && !force;
+    let drain = (is_emptied && (member.state != "draining" || move_queue))
+        .then_some(Wanted::Draining { force: false, move_queue });
+    let when_empty = is_emptied && write.dry_run;
+    let request = RemoveNodeRequest { node: name.clone(), force, options: Some(write.options(false)), when_empty };
+    if write.dry_run {
+        if let Some(wanted) = drain {
+            ask_for_state(&mut client, &name, wanted, &write).await?;
+        }
+        let left = member.sessions + member.queued + member.kept;
+        if is_emptied && left > 0 {
+            output::note(&format!("{name} would be emptied first; messages and sessions: {}", grouped(left)));
+        }
+    } else {
         console.confirm(&format!("remove node {name}"), &question)?;
-        if member.reachable && !force {
-            if member.state != "draining" || move_queue {
-                let wanted = Wanted::Draining { force: false, move_queue };
+        if is_emptied {
+            if let Some(wanted) = drain {
                 set_state(console, &mut client, &name, wanted, &write).await?;
             }
             if move_queue {
@@ -65,7 +77,6 @@ pub(in crate::commands) async fn run(args: RemoveArgs, console: &Console) -> Res
             }
         }
     }
-    let request = RemoveNodeRequest { node: name.clone(), force, options: Some(write.options(false)) };
     let settled_by =
         Instant::now() + if move_queue && !write.dry_run { patience.min(SETTLING_MAX) } else { Duration::ZERO };
     let removed = loop {

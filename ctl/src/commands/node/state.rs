@@ -1,6 +1,6 @@
 //! Reads the nodes of the cluster and sets the state of a node.
 
-use posthouse_proto::v1::{ListNodesReply, ListRequest, SetNodeStateRequest};
+use posthouse_proto::v1::{ListNodesReply, ListRequest, SetNodeStateRequest, WriteReply};
 
 use crate::client::Client;
 use crate::commands::shared::noun::{Noun, suggest};
@@ -28,19 +28,30 @@ pub(super) async fn set_state(
     wanted: Wanted,
     write: &WriteFlags,
 ) -> Result<Exit, Failure> {
-    let (state, schema, done) = match wanted {
-        Wanted::Active => ("active", "node-resume", "resumed"),
-        Wanted::Draining { .. } => ("draining", "node-drain", "draining"),
+    let (schema, done) = match wanted {
+        Wanted::Active => ("node-resume", "resumed"),
+        Wanted::Draining { .. } => ("node-drain", "draining"),
     };
+    let reply = ask_for_state(client, node, wanted, write).await?;
+    finish(console, client, write, reply, Deed::new(schema, "node", node, done)).await
+}
+
+/// As [`set_state`], without output.
+pub(super) async fn ask_for_state(
+    client: &mut Client,
+    node: &str,
+    wanted: Wanted,
+    write: &WriteFlags,
+) -> Result<WriteReply, Failure> {
     let request = SetNodeStateRequest {
         node: node.to_owned(),
-        state: state.to_owned(),
+        state: if matches!(wanted, Wanted::Active) { "active" } else { "draining" }.to_owned(),
         force: matches!(wanted, Wanted::Draining { force: true, .. }),
         options: Some(write.options(false)),
         move_queue: matches!(wanted, Wanted::Draining { move_queue: true, .. }),
     };
     match client.write(async |mut admin| admin.set_node_state(request.clone()).await).await {
-        Ok(reply) => finish(console, client, write, reply, Deed::new(schema, "node", node, done)).await,
+        Ok(reply) => Ok(reply),
         Err(failure) => {
             let names =
                 async { Ok(nodes(client).await?.nodes.into_iter().map(|member| member.name).collect::<Vec<_>>()) };

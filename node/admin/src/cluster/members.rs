@@ -69,7 +69,7 @@ pub(crate) async fn remove(
     actor: &Actor,
     request: v1::RemoveNodeRequest,
 ) -> Result<v1::WriteReply, Status> {
-    let v1::RemoveNodeRequest { node, force, options } = request;
+    let v1::RemoveNodeRequest { node, force, options, when_empty } = request;
     let member = find(context, &node)?;
     let (others, mut answer) = (others(context, member.id).await, member_status(context, &member).await);
     let is_asking = |answer: &Option<v1::MemberStatusReply>| {
@@ -90,6 +90,9 @@ pub(crate) async fn remove(
             others.numbers(),
             "start the others first; if they are lost for good, see posthouse recover --help",
         )));
+    }
+    if let Some(answer) = answer.as_mut().filter(|_| when_empty && actor.is_dry_run(options.as_ref())) {
+        (answer.queued, answer.sessions, answer.mail) = (0, 0, None);
     }
     match answer {
         _ if force => {}

@@ -114,7 +114,7 @@ impl Strike {
     }
 
     async fn remove(&self, force: bool) -> Result<(), Error> {
-        let request = v1::RemoveNodeRequest { node: self.host.name.clone(), force, options: None };
+        let request = v1::RemoveNodeRequest { node: self.host.name.clone(), force, ..Default::default() };
         admin!(self.world, member(self.world).await?, remove_node, request).map(drop)
     }
 
