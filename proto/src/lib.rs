@@ -4,6 +4,7 @@
 
 pub mod json;
 pub mod problem;
+pub mod queue;
 pub mod tracking;
 pub mod words;
 

@@ -13,7 +13,7 @@ use posthouse_core::pki::{
     Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, IssuedKey, PeerIdentity, PeerInfo, Redacted,
     SeenIdentities, chain_public_key, sha256_hex,
 };
-use posthouse_core::queue::{DkimKeys, NodeFacts, QueueDeps, QueueError, QueueManager, QueueSettings};
+use posthouse_core::queue::{DkimKeys, NodeFacts, QueueDeps, QueueError, QueueManager, QueueSettings, Run};
 use posthouse_core::raft::fake::{CLUSTER, command, init_cluster};
 use posthouse_core::raft::{
     ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, HEARTBEAT, LocalFacts, LogLimits, RaftHandle, RaftOptions,
@@ -51,7 +51,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::cluster::ca_sha256;
 use super::messages::queue::ask_all;
-use super::messages::resend::{Work, send_next};
+use super::messages::resend::{Order, Work, send_next};
 use super::{
     AdminService, Context, ContextSlot, FrontLinkService, FrontReports, JoinService, LastBackup, PushedReadiness,
 };
@@ -551,11 +551,16 @@ async fn messages_are_sent_again_as_long_as_there_is_time_and_each_once() {
     for _ in 0..20 {
         kept.push(member.keep().await);
     }
-    let (spool, filter, window) =
-        (&member.context.spool, TrackingFilter::default(), (0, posthouse_runtime::clock::now_ms()));
+    let (spool, window) = (&member.context.spool, (0, posthouse_runtime::clock::now_ms()));
+    let order = Order {
+        work: Work::ResendDelivered,
+        filter: TrackingFilter::default(),
+        by: "admin".to_owned(),
+        run: Run::Real,
+    };
     let (mut sent, mut after, mut calls) = (Vec::new(), None, 0);
     loop {
-        let again = send_next(Work::ResendDelivered, spool, &filter, window, after, "admin", Duration::ZERO).await;
+        let again = send_next(&order, spool, window, after, Duration::ZERO).await;
         sent.extend(again.messages.iter().map(ToString::to_string));
         (after, calls) = (again.next, calls + 1);
         if after.is_none() {

@@ -1,6 +1,6 @@
 //! Words about messages: senders, recipients and errors of next hops.
 
-use posthouse_proto::v1::{LetterFilter, ListRefusalsRequest};
+use posthouse_proto::v1::{LetterFilter, ListRefusalsRequest, QueueRule, RuleHold};
 
 use crate::parse::grouped;
 
@@ -20,6 +20,14 @@ pub fn refusals_like(filter: &LetterFilter) -> Option<ListRefusalsRequest> {
         user: credential,
         connector,
         ..ListRefusalsRequest::default()
+    })
+}
+
+/// Each rule that holds messages, with words that say so.
+pub fn rule_holds(holds: &[RuleHold]) -> impl Iterator<Item = (&QueueRule, String)> {
+    holds.iter().filter_map(|hold| {
+        let rule = hold.rule.as_ref()?;
+        Some((rule, format!("queue rule {} keeps holding {} ({})", rule.id, messages(hold.messages), rule.what)))
     })
 }
 

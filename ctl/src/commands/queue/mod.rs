@@ -13,8 +13,14 @@ use std::time::{Duration, Instant};
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use filter::{FilterFlags, which_messages};
+use named::{all_are_there, are_all};
+use pages::Messages;
+use posthouse_client::messages::rule_holds;
 use posthouse_client::parse::{age, grouped};
 use posthouse_client::words::elapsed;
+use posthouse_policy::advice::command;
+use posthouse_proto::queue::add_holds;
 use posthouse_proto::v1::{QueueChangeReply, QueueListReply, QueueRequest, QueueSummaryReply, QueuedMessage};
 use serde_json::json;
 
@@ -27,9 +33,6 @@ use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::MessageWriteFlags;
 use crate::output::{self, Cell, Format, Rows, Tone, due, or_dash, size};
-use filter::{FilterFlags, which_messages};
-use named::{all_are_there, are_all};
-use pages::Messages;
 
 /// A node that makes no progress for this long is treated as unreachable, because it cannot read its disk.
 const STANDSTILL: Duration = Duration::from_secs(60);
@@ -371,6 +374,7 @@ async fn change_to(args: ChangeArgs, to: String, console: &Console, verb: Verb) 
         sum.recipients += reply.recipients;
         sum.awaiting_quorum += reply.awaiting_quorum;
         risks::merge(&mut sum.mail_risks, reply.mail_risks);
+        add_holds(&mut sum.held_by_rules, reply.held_by_rules);
         sum.ids.extend(reply.ids);
         paging::add_names(&mut sum.arriving, reply.arriving);
         sum.unreachable.extend(reply.unreachable);
@@ -450,6 +454,9 @@ fn print_change(console: &Console, verb: Verb, reply: &QueueChangeReply) -> Resu
         if verb == Verb::Retry {
             (object["awaiting_quorum"], object["mail_risks"]) = (json!(awaiting_quorum), json!(mail_risks));
         }
+        if matches!(verb, Verb::Retry | Verb::Release) {
+            object["held_by_rules"] = json!(reply.held_by_rules);
+        }
         console.out.json(schema, &object)?;
     } else {
         let (would, unchanged) = if *dry_run { ("would be ", "; nothing was changed") } else { ("", "") };
@@ -468,6 +475,12 @@ fn print_change(console: &Console, verb: Verb, reply: &QueueChangeReply) -> Resu
         if *awaiting_quorum > 0 {
             output::text(&format!("{} {would}tried when the quorum is back\n", messages(*awaiting_quorum)))?;
         }
+        for (rule, words) in rule_holds(&reply.held_by_rules) {
+            output::text(&format!(
+                "{words}; to let them go: {}\n",
+                command!("posthousectl queue rules cancel", rule.id)
+            ))?;
+        }
         risks::note(mail_risks);
     }
     if *left > 0 && !console.out.format.is_json() {
@@ -481,7 +494,7 @@ fn print_change(console: &Console, verb: Verb, reply: &QueueChangeReply) -> Resu
         Verb::Release => "messages that a rule holds are released with queue rules cancel",
         Verb::Delete | Verb::Hold | Verb::Bounce | Verb::Redirect => return Ok(()),
     };
-    if *changed == 0 && !console.out.format.is_json() {
+    if *changed == 0 && reply.held_by_rules.is_empty() && !console.out.format.is_json() {
         output::note(elsewhere);
     }
     Ok(())

@@ -103,7 +103,10 @@ async fn decide(args: DecideArgs, console: &Console, verb: &str) -> Result<Exit,
         Exit::NotFound,
         code::NOT_QUARANTINED,
         format!("not in quarantine: {}", missing.join(", ")),
-        "no node has it there",
+        match verb {
+            "release" => "no node has it there, or another node has taken it over; then delete its entry",
+            _ => "no node has it there",
+        },
         "posthousectl queue quarantine list",
     ))
 }

@@ -44,12 +44,22 @@ pub(crate) async fn decide(
     let failed = |error| internal("messages that were set aside cannot be read or changed", error);
     let mut here = context.spool.quarantine().list().await.map_err(failed)?;
     here.retain(|message| wanted.is_empty() || wanted.contains(&message.id));
-    if let Some(goes_on) = goes_on.filter(|_| !options.dry_run) {
+    if let Some(goes_on) = goes_on {
         let who = if actor.is_member && !options.reason.is_empty() { "" } else { actor.who.as_str() };
         let by = format!("{who} {}", options.reason).trim().to_owned();
-        for message in &here {
-            context.spool.quarantine().resolve(message.id, now_ms(), goes_on, &by).await.map_err(failed)?;
-            tracing::info!(message.id = %message.id, goes_on, %by, "a person decided about a message that was set aside");
+        for message in std::mem::take(&mut here) {
+            let resolved = match options.dry_run {
+                true => context.spool.dry_run().resolve(message.id, goes_on).await,
+                false => context.spool.quarantine().resolve(message.id, now_ms(), goes_on, &by).await,
+            };
+            // A message that another node has taken over is not released here.
+            if !resolved.map_err(failed)? {
+                continue;
+            }
+            if !options.dry_run {
+                tracing::info!(message.id = %message.id, goes_on, %by, "a person decided about a message that was set aside");
+            }
+            here.push(message);
         }
     }
     let mut reply = v1::QuarantineReply {

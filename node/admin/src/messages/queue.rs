@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use posthouse_core::queue::{
-    AWAITS_QUORUM, MessageState, QueueError, QueueFilter, QueueHandle, QueueList, QueueSpan, QueuedMessage,
+    AWAITS_QUORUM, MessageState, QueueError, QueueFilter, QueueHandle, QueueList, QueueSpan, QueuedMessage, Run,
 };
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_policy::route::SmartHost;
 use posthouse_proto::problem::{Exit, code};
+use posthouse_proto::queue::add_holds;
 use posthouse_proto::v1::{self, admin_client::AdminClient};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_smtp::mail::{AddressError, AddressFilter, Domain};
@@ -352,7 +353,8 @@ pub(crate) async fn change(
     if includes_us(context, &request.node) && goes_on(&context.node_name) {
         let who = if actor.is_member && !options.reason.is_empty() { String::new() } else { actor.who.clone() };
         let detail = format!("{who} {}", options.reason).trim().to_owned();
-        change_here(context, &request, Order { verb, filter, to, tell: tell.clone(), detail }, &mut reply).await?;
+        let order = Order { verb, filter, to, tell: tell.clone(), detail, run: Run::dry_if(options.dry_run) };
+        change_here(context, &request, order, &mut reply).await?;
     }
     if !request.this_node_only {
         let mut asked = forward(&request);
@@ -426,13 +428,13 @@ async fn change_here(
         if matches!(order.verb, Verb::Delete | Verb::Bounce) {
             partly.extend(context.queue.partly_matched(&ids, &order.filter).await.map_err(failed)?);
         }
-        changed.extend(if reply.dry_run {
-            ids
-        } else {
-            let changing = do_here(context.queue.clone(), Arc::clone(&order), ids);
-            let stopping = || Status::unavailable("this node is stopping");
-            context.queue.run_to_completion(changing).await.ok_or_else(stopping)?.map_err(failed)?
-        });
+        if matches!(order.verb, Verb::Release | Verb::Retry) {
+            let holds = super::queue_rules::holds(&context.view(), context.queue.held_by_rules(&ids));
+            add_holds(&mut reply.held_by_rules, holds);
+        }
+        let changing = do_here(context.queue.clone(), Arc::clone(&order), ids);
+        let stopping = || Status::unavailable("this node is stopping");
+        changed.extend(context.queue.run_to_completion(changing).await.ok_or_else(stopping)?.map_err(failed)?);
         if steps.peek().is_some() && began.elapsed() >= CHANGE_TIME {
             next = step.last().copied();
             break;
@@ -483,6 +485,7 @@ async fn change_elsewhere(
         reply.awaiting_quorum += other.awaiting_quorum;
         reply.mail_risks.extend(other.mail_risks.into_iter().map(|risk| quorum::relayed_risk(context, risk)));
         reply.arriving.extend(other.arriving);
+        add_holds(&mut reply.held_by_rules, other.held_by_rules);
         reply.ids.extend(other.ids);
         reply.more.extend(other.more);
     }
@@ -522,16 +525,17 @@ struct Order {
     tell: String,
     /// The administrator and the reason, for the log.
     detail: String,
+    run: Run,
 }
 
-/// Applies the change. Returns the messages that were changed.
+/// Makes or tries the change. Returns the messages that it changes.
 async fn do_here(queue: QueueHandle, order: Arc<Order>, chosen: Vec<MessageId>) -> Result<Vec<MessageId>, QueueError> {
-    let Order { verb, filter, to, tell, detail } = &*order;
+    let Order { verb, filter, to, tell, detail, run } = &*order;
     let (word, changed) = match verb {
-        Verb::Retry => ("retried", queue.retry(&chosen)),
-        Verb::Delete => ("deleted", queue.delete(&chosen, filter, detail).await?),
-        Verb::Hold => ("held", queue.hold(&chosen, true, detail).await?),
-        Verb::Bounce => ("returned", queue.bounce(&chosen, filter, tell, detail).await?),
+        Verb::Retry => ("retried", queue.retry(&chosen, *run)),
+        Verb::Delete => ("deleted", queue.delete(&chosen, filter, detail, *run).await?),
+        Verb::Hold => ("held", queue.hold(&chosen, true, detail, *run).await?),
+        Verb::Bounce => ("returned", queue.bounce(&chosen, filter, tell, detail, *run).await?),
         Verb::Redirect => {
             // Redirects work per domain, so only the domain of the filter is redirected and other recipients keep their
             // route.
@@ -540,11 +544,11 @@ async fn do_here(queue: QueueHandle, order: Arc<Order>, chosen: Vec<MessageId>) 
                 (None, Some(whom)) => whom.domain().cloned().into_iter().collect(),
                 (None, None) => Vec::new(),
             };
-            ("redirected", queue.redirect(&chosen, to.as_ref(), &domains, detail).await?)
+            ("redirected", queue.redirect(&chosen, to.as_ref(), &domains, detail, *run).await?)
         }
-        Verb::Release => ("released", queue.hold(&chosen, false, detail).await?),
+        Verb::Release => ("released", queue.hold(&chosen, false, detail, *run).await?),
     };
-    if !changed.is_empty() {
+    if *run == Run::Real && !changed.is_empty() {
         tracing::info!(verb = word, count = changed.len(), %detail, "queue changed by an administrator");
     }
     Ok(changed)

@@ -1,5 +1,6 @@
 //! Standing queue rules in the Admin API: add, cancel and list.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use posthouse_policy::route::{QueueAction, QueueRule, RuleFilter, RuleSender, SmartHost};
@@ -113,6 +114,13 @@ pub(crate) fn list(view: &StateView) -> v1::ListQueueRulesReply {
     let rules = view.state.queue_rules.values().rev().map(|found| &found.value);
     let rules = rules.filter(|rule| now < rule.expires_at_ms).map(|rule| rule_out(rule));
     v1::ListQueueRulesReply { rules: rules.collect(), revision: view.revision }
+}
+
+/// The rules that hold messages, with their `counts` by id. A rule that was cancelled meanwhile is left out.
+pub(super) fn holds(view: &StateView, counts: BTreeMap<u64, u64>) -> Vec<v1::RuleHold> {
+    let hold =
+        |(id, messages)| Some(v1::RuleHold { rule: Some(rule_out(&view.state.queue_rules.get(&id)?.value)), messages });
+    counts.into_iter().filter_map(hold).collect()
 }
 
 fn rule_out(rule: &QueueRule) -> v1::QueueRule {

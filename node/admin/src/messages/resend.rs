@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use posthouse_core::queue::Run;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use posthouse_storage::spool::{
@@ -14,7 +15,7 @@ use tonic::{Request, Status};
 use super::tracking::messages;
 use crate::context::Context;
 use crate::peers::{ask_some, unknown_node};
-use crate::problem::{internal, reject};
+use crate::problem::reject;
 use crate::write::Actor;
 
 /// Most messages that one call sends again on each node. The caller continues from the position in the reply.
@@ -55,18 +56,33 @@ impl Work {
         }
     }
 
-    /// Returns whether the message was still there.
-    async fn on(self, spool: &Spool, id: MessageId, filter: &TrackingFilter, by: &str) -> Result<bool, SpoolError> {
-        let at_ms = now_ms();
-        Ok(match self {
-            Self::ResendDelivered => spool.tracking().resend(id, at_ms, filter.recipient.as_ref(), by).await?.is_some(),
-            Self::ResendFailed => spool.failed().resend(id, at_ms, filter, by).await?.is_some(),
-            Self::Purge => spool.failed().purge(vec![id], at_ms, filter, by).await? > 0,
-        })
-    }
-
     fn participle(self) -> &'static str {
         if self == Self::Purge { "purged" } else { "sent again" }
+    }
+}
+
+/// A change to stored messages of this node.
+pub(crate) struct Order {
+    pub(crate) work: Work,
+    pub(crate) filter: TrackingFilter,
+    /// The administrator and the reason, for message tracking.
+    pub(crate) by: String,
+    pub(crate) run: Run,
+}
+
+impl Order {
+    /// Makes or tries the change of one message. Returns whether it changes the message.
+    async fn on(&self, spool: &Spool, id: MessageId) -> Result<bool, SpoolError> {
+        let (Self { filter, by, .. }, at_ms) = (self, now_ms());
+        let recipient = filter.recipient.as_ref();
+        Ok(match (self.work, self.run) {
+            (Work::ResendDelivered, Run::Dry) => spool.dry_run().resend_delivered(id, recipient).await?,
+            (Work::ResendDelivered, Run::Real) => spool.tracking().resend(id, at_ms, recipient, by).await?.is_some(),
+            (Work::ResendFailed, Run::Dry) => spool.dry_run().resend_failed(id, filter).await?,
+            (Work::ResendFailed, Run::Real) => spool.failed().resend(id, at_ms, filter, by).await?.is_some(),
+            (Work::Purge, Run::Dry) => spool.dry_run().purge(id, filter).await?,
+            (Work::Purge, Run::Real) => spool.failed().purge(vec![id], at_ms, filter, by).await? > 0,
+        })
     }
 }
 
@@ -105,24 +121,23 @@ pub(crate) async fn resend(
         let begun = request.after.get(&context.node_name).map(|text| place(text)).transpose()?;
         // Resent messages are stored again, with a time after `until_ms`, so the search does not find them.
         let until_ms = begun.map_or_else(|| request.until_ms.min(now_ms()), |(_, until_ms)| until_ms);
-        let failed = |error| internal("the stored messages cannot be read", error);
         let (window, after) = ((request.since_ms, until_ms), begun.map(|(place, _)| place));
         let who = if actor.is_member && !options.reason.is_empty() { "" } else { actor.who.as_str() };
         let by = format!("{who} {}", options.reason).trim().to_owned();
-        let SentAgain { messages: sent, next, trouble } = if options.dry_run {
-            let page = work.page(&context.spool, &filter, (window, after), MESSAGES_MAX).await.map_err(failed)?;
-            SentAgain { messages: page.messages, next: page.next, trouble: None }
-        } else if work != Work::ResendDelivered && context.queue.kept().messages > 0 && !context.queue.may_end_kept() {
+        let lacks_lease =
+            work != Work::ResendDelivered && context.queue.kept().messages > 0 && !context.queue.may_end_kept();
+        let SentAgain { messages: sent, next, trouble } = if lacks_lease {
             SentAgain { trouble: Some(SpoolError::NoLease), ..SentAgain::default() }
         } else {
-            let spool = context.spool.clone();
+            let (spool, order) = (context.spool.clone(), Order { work, filter, by, run: Run::dry_if(options.dry_run) });
             // Between the new message and the end of the old one, a caller that goes away must not interrupt it.
-            let next = async move { send_next(work, &spool, &filter, window, after, &by, BEGINS_FOR).await };
+            let next = async move { send_next(&order, &spool, window, after, BEGINS_FOR).await };
             context.queue.run_to_completion(next).await.ok_or_else(|| Status::unavailable("this node is stopping"))?
         };
         if let Some(error) = trouble {
             reply.unreachable.push(context.node_name.clone());
-            let why = format!("not every message was {} (its log says more): {error}", work.participle());
+            let was = if options.dry_run { "would be" } else { "was" };
+            let why = format!("not every message {was} {} (its log says more): {error}", work.participle());
             reply.errors.insert(context.node_name.clone(), why);
         }
         reply.changed = sent.len() as u64;
@@ -160,14 +175,13 @@ pub(crate) async fn resend(
 
 /// Works on the matching messages after `after`, starting new ones for at most `time`.
 pub(crate) async fn send_next(
-    work: Work,
+    order: &Order,
     spool: &Spool,
-    filter: &TrackingFilter,
     window: (i64, i64),
     after: Option<RetainedPosition>,
-    by: &str,
     time: Duration,
 ) -> SentAgain {
+    let Order { work, filter, by, run } = order;
     let (mut all, began) = (SentAgain { next: after, ..SentAgain::default() }, Instant::now());
     loop {
         let page = match work.page(spool, filter, (window, all.next), RESENDS_MAX).await {
@@ -181,7 +195,7 @@ pub(crate) async fn send_next(
             }
         };
         let mut is_over = false;
-        let again = page.messages.iter().map(|id| with_retry(work, spool, *id, filter, by));
+        let again = page.messages.iter().map(|id| with_retry(order, spool, *id));
         for (id, done) in page.messages.iter().zip(join_all(again).await) {
             match done {
                 Ok(is_done) => all.messages.extend(is_done.then_some(*id)),
@@ -199,7 +213,7 @@ pub(crate) async fn send_next(
             break;
         }
     }
-    if !all.messages.is_empty() {
+    if *run == Run::Real && !all.messages.is_empty() {
         match work {
             Work::Purge => tracing::info!(count = all.messages.len(), %by, "messages purged by an administrator"),
             _ => tracing::info!(count = all.messages.len(), %by, "messages sent again by an administrator"),
@@ -225,15 +239,9 @@ fn place(text: &str) -> Result<(RetainedPosition, i64), Status> {
 }
 
 /// Retries once if a compaction is in the way. The new attempt gets a newer id, which the compaction does not cover.
-async fn with_retry(
-    work: Work,
-    spool: &Spool,
-    id: MessageId,
-    filter: &TrackingFilter,
-    by: &str,
-) -> Result<bool, SpoolError> {
-    match work.on(spool, id, filter, by).await {
-        Err(SpoolError::Busy) => work.on(spool, id, filter, by).await,
+async fn with_retry(order: &Order, spool: &Spool, id: MessageId) -> Result<bool, SpoolError> {
+    match order.on(spool, id).await {
+        Err(SpoolError::Busy) => order.on(spool, id).await,
         done => done,
     }
 }

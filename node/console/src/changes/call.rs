@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use posthouse_proto::queue::add_holds;
 use posthouse_proto::v1::{self, WriteOptions};
 use tokio::time::Instant;
 
@@ -138,6 +139,7 @@ impl Call {
             sum.changed += reply.changed;
             sum.left += reply.left;
             sum.awaiting_quorum += reply.awaiting_quorum;
+            add_holds(&mut sum.held_by_rules, reply.held_by_rules);
             sum.unreachable.extend(reply.unreachable);
             sum.arriving.extend(reply.arriving);
             sum.errors.extend(reply.errors);

@@ -4,7 +4,7 @@ use http::StatusCode;
 use maud::{Markup, html};
 use posthouse_client::advice::of_change;
 use posthouse_client::history::guard_words;
-use posthouse_client::messages::messages;
+use posthouse_client::messages::{messages, rule_holds};
 use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
 use posthouse_proto::problem::code;
@@ -19,7 +19,7 @@ use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::Field;
 use crate::ui::parts;
-use crate::ui::parts::{answer, check, differences, gap, mark, problem, shape};
+use crate::ui::parts::{answer, begin, changes, check, differences, gap, mark, problem, shape};
 use crate::ui::text::{count, sentence, text};
 use crate::visit::{Page, Visit, call};
 
@@ -130,7 +130,7 @@ fn review(
         form.card.detail.narrow method="post" action=(action.path) {
             div {
                 @match tried {
-                    Ok(outcome) => (effects(plan, outcome, false)),
+                    Ok(outcome) => (effects(visit, plan, outcome, false)),
                     Err(failure) => (problem(failure)),
                 }
             }
@@ -160,7 +160,7 @@ fn review(
 }
 
 /// What a change would do, or what it `has_done`.
-fn effects(plan: &Plan, outcome: &Outcome, has_done: bool) -> Markup {
+fn effects(visit: &Visit, plan: &Plan, outcome: &Outcome, has_done: bool) -> Markup {
     let checks = match outcome {
         Outcome::Written(write, _) => write_checks(write, has_done),
         Outcome::Messages(reply) => message_checks(reply, has_done),
@@ -185,6 +185,13 @@ fn effects(plan: &Plan, outcome: &Outcome, has_done: bool) -> Markup {
             Outcome::Messages(reply) => (gap(&reply.unreachable, "Its messages are not included.")),
         }
         @if !(own.0.is_empty() && checks.0.is_empty()) { ul.checks { (own) (checks) } }
+        @if let Outcome::Messages(reply) = outcome {
+            @for (rule, words) in rule_holds(&reply.held_by_rules) {
+                @let id = rule.id.to_string();
+                (answer(Tone::Warning, &sentence(&words), "Only the end of the rule lets them go."))
+                div.row { (changes(visit, "", &[begin(&format!("Cancel rule {id}"), "/change/cancel-rule", &[("id", &id)])])) }
+            }
+        }
     }
 }
 
@@ -225,7 +232,11 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
         Outcome::Messages(reply) => {
             tokio::join!(visit.console.shared.queue.forget(), visit.console.shared.status.forget());
             let is_whole = reply.changed > 0 && reply.unreachable.is_empty() && reply.more.is_empty();
-            let detail = if reply.changed == 0 { "No message matched any more." } else { "" };
+            let detail = if reply.changed == 0 && reply.held_by_rules.is_empty() {
+                "No message matched any more, or it was so already."
+            } else {
+                ""
+            };
             (
                 if is_whole { Tone::Good } else { Tone::Warning },
                 format!("{} {}", messages(reply.changed), plan.done),
@@ -250,7 +261,7 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
         Sequel::Drained(node) => (nodes::drained(visit, node).await, Some(url("/nodes", &[("node", node)]))),
         Sequel::Link => (link(secret), None),
     };
-    let effects = effects(&plan, outcome, true);
+    let effects = effects(visit, &plan, outcome, true);
     let content = html! {
         div.verdict { (mark(Some(tone), shape(tone))) div { h1 { (text(&title)) } p.muted { (detail) } } }
         div.stack.narrow {

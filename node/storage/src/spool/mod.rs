@@ -14,6 +14,7 @@
 mod arrivals;
 mod copies;
 mod db;
+mod dry_run;
 mod error;
 mod recovery;
 mod state;
@@ -43,6 +44,7 @@ pub use db::record::{
     FIRST_EPOCH, Held, MessageRecord, NewMessage, RECORD_FORMAT, REPLY_BYTES_MAX, Recipient, RecipientState, Redirect,
 };
 pub use db::space::SpaceNeeds;
+pub use dry_run::DryRun;
 pub use error::SpoolError;
 pub use recovery::quarantine::{
     BEYOND_REPAIR, FROM_ANOTHER_CLUSTER, OLDER_THAN_TRACKING, Quarantine, QuarantineEntry, QuarantinedMessage,

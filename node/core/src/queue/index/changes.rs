@@ -1,19 +1,26 @@
 //! What administrators change about queued messages.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use posthouse_policy::route::QueueAction;
 use posthouse_smtp::mail::Domain;
 use posthouse_storage::spool::{MessageId, Redirect};
 
 use super::entry::DomainPart;
-use super::{Origin, QueueIndex};
+use super::{Job, Origin, QueueIndex};
 use crate::queue::MessageState;
 
 impl QueueIndex {
-    /// Makes these messages due at once. Returns those that are tried now: not those that are held or active.
-    pub(in crate::queue) fn retry(&mut self, ids: &[MessageId], now_ms: i64) -> Vec<MessageId> {
-        let mut retried = Vec::new();
+    /// Whether a retry tries a message: not if it is held or active.
+    pub(in crate::queue) fn is_retryable(&self, id: MessageId) -> bool {
+        let waits = |part: &DomainPart| matches!(part.state, MessageState::Retry | MessageState::Ready);
+        self.messages.get(&id).is_some_and(|entry| entry.parts.iter().any(waits))
+    }
+
+    /// Makes these messages due at once, as far as they are retryable.
+    pub(in crate::queue) fn retry(&mut self, ids: &[MessageId], now_ms: i64) {
         for id in ids {
             let Some(entry) = self.messages.get_mut(id) else { continue };
             for part in entry.parts.iter_mut().filter(|part| part.state == MessageState::Retry) {
@@ -25,12 +32,25 @@ impl QueueIndex {
                 let waiting = entry.parts.iter().filter(waits);
                 waiting.for_each(|part| self.destinations.probe_now(part.destination, &origin.sender, now_ms));
             }
-            if entry.parts.iter().any(|part| matches!(part.state, MessageState::Retry | MessageState::Ready)) {
-                retried.push(*id);
-                self.due.push(Reverse((now_ms, *id)));
-            }
+            self.due.push(Reverse((now_ms, *id)));
         }
-        retried
+    }
+
+    /// The ids of the queue rules that hold a part of a message, also if an administrator holds it too.
+    pub(in crate::queue) fn holding_rules(&self, id: MessageId) -> BTreeSet<u64> {
+        let Some(entry) = self.messages.get(&id) else { return BTreeSet::new() };
+        let rule = |part: &DomainPart| {
+            let rule = self.rules.find(&self.origins.get(entry.origin)?.ruled(self.domains.get(part.domain)?))?;
+            (rule.action == QueueAction::Hold).then_some(rule.id)
+        };
+        entry.parts.iter().filter(|part| part.state != MessageState::Active).filter_map(rule).collect()
+    }
+
+    /// The job that [`QueueIndex::take_message`] would return.
+    pub(in crate::queue) fn whole_message(&self, id: MessageId) -> Option<Job> {
+        let entry = self.messages.get(&id).filter(|entry| entry.state() != MessageState::Active)?;
+        let names = entry.parts.iter().filter_map(|part| self.domains.get(part.domain));
+        Some(Job::without_attempt(id, None, names.map(|name| (**name).clone()).collect(), entry.copy))
     }
 
     /// Holds these messages, or releases them: then they are due at once. Running attempts finish.

@@ -357,11 +357,9 @@ impl QueueIndex {
 
     /// Takes a whole message out of the queue to work on it, unless an attempt is running.
     pub(super) fn take_message(&mut self, id: MessageId) -> Option<Job> {
+        let job = self.whole_message(id)?;
         let entry = self.messages.get_mut(&id)?;
         let before = entry.state();
-        if before == MessageState::Active {
-            return None;
-        }
         for part in &mut entry.parts {
             part.state = MessageState::Active;
             if std::mem::take(&mut part.unreached) {
@@ -370,8 +368,7 @@ impl QueueIndex {
         }
         self.counts[before as usize] -= 1;
         self.counts[MessageState::Active as usize] += 1;
-        let names = entry.parts.iter().filter_map(|part| self.domains.get(part.domain));
-        Some(Job::without_attempt(id, None, names.map(|name| (**name).clone()).collect(), entry.copy))
+        Some(job)
     }
 
     /// Forgets a message. Returns whether it was known.

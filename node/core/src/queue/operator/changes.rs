@@ -16,7 +16,7 @@ use posthouse_storage::spool::{
 use tokio::sync::oneshot;
 
 use crate::queue::handle::QueueHandle;
-use crate::queue::results::bounce::bounce;
+use crate::queue::results::bounce::{bounce, would_bounce};
 use crate::queue::results::failures::{catch_crash, handle_unreadable};
 use crate::queue::results::outcomes::retry_at;
 use crate::queue::{FINISHED_TOTAL, QueueError, QueueFilter};
@@ -25,6 +25,20 @@ use crate::queue::{FINISHED_TOTAL, QueueError, QueueFilter};
 const CHANGES_AT_ONCE: usize = 64;
 /// Messages returned at a time. The report about each holds its header in memory.
 const BOUNCES_AT_ONCE: usize = 16;
+
+/// Whether a change is made. A dry run goes the same way up to the write, and returns the same messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Run {
+    Dry,
+    Real,
+}
+
+impl Run {
+    #[must_use]
+    pub fn dry_if(is_dry: bool) -> Self {
+        if is_dry { Self::Dry } else { Self::Real }
+    }
+}
 
 impl QueueHandle {
     /// Runs `change` to its end, even if the caller is dropped: an interrupted change would leave messages that no
@@ -42,12 +56,26 @@ impl QueueHandle {
     }
 
     /// Makes these messages due now. Returns those that are tried: not those that are held or active.
-    pub fn retry(&self, ids: &[MessageId]) -> Vec<MessageId> {
-        // Next hops that failed a moment ago are tried as well.
-        self.outbound().health.forget();
-        let retried = self.index().retry(ids, now_ms());
-        self.shared().wake.notify_one();
+    pub fn retry(&self, ids: &[MessageId], run: Run) -> Vec<MessageId> {
+        let mut index = self.index();
+        let retried: Vec<MessageId> = ids.iter().copied().filter(|id| index.is_retryable(*id)).collect();
+        if run == Run::Real {
+            // Next hops that failed a moment ago are tried as well.
+            self.outbound().health.forget();
+            index.retry(&retried, now_ms());
+            self.shared().wake.notify_one();
+        }
         retried
+    }
+
+    /// For each queue rule that holds some of these messages, how many. Neither a release nor a retry lets them go.
+    #[must_use]
+    pub fn held_by_rules(&self, ids: &[MessageId]) -> BTreeMap<u64, u64> {
+        let (index, mut counts) = (self.index(), BTreeMap::new());
+        for rule in ids.iter().flat_map(|id| index.holding_rules(*id)) {
+            *counts.entry(rule).or_default() += 1;
+        }
+        counts
     }
 
     /// Holds these messages until they are released, or releases them. Running attempts finish. Returns the messages
@@ -55,7 +83,10 @@ impl QueueHandle {
     ///
     /// # Errors
     /// When the spool fails. Changes made before that stay.
-    pub async fn hold(&self, ids: &[MessageId], held: bool, by: &str) -> Result<Vec<MessageId>, QueueError> {
+    pub async fn hold(&self, ids: &[MessageId], held: bool, by: &str, run: Run) -> Result<Vec<MessageId>, QueueError> {
+        if run == Run::Dry {
+            return change_each(ids, CHANGES_AT_ONCE, |id| self.spool().dry_run().hold(id, held)).await.changed();
+        }
         let done = change_each(ids, CHANGES_AT_ONCE, |id| self.spool().hold(id, now_ms(), held, by)).await;
         // Also those that the spool did not need to change: an earlier change may have been interrupted before this.
         self.index().hold(&done.stored, held, now_ms());
@@ -74,10 +105,16 @@ impl QueueHandle {
         to: Option<&SmartHost>,
         domains: &[Domain],
         by: &str,
+        run: Run,
     ) -> Result<Vec<MessageId>, QueueError> {
         let now = now_ms();
         let to = to.map(SmartHost::address).unwrap_or_default();
         let redirect = Redirect { to, domains: domains.to_vec(), at_ms: now, by: by.to_owned(), before: Vec::new() };
+        if run == Run::Dry {
+            return change_each(ids, CHANGES_AT_ONCE, |id| self.spool().dry_run().redirect(id, &redirect))
+                .await
+                .changed();
+        }
         let done = change_each(ids, CHANGES_AT_ONCE, |id| self.spool().redirect(id, now, redirect.clone(), by)).await;
         self.index().redirect(&done.stored, &redirect, now);
         self.shared().wake.notify_one();
@@ -108,17 +145,23 @@ impl QueueHandle {
         filter: &QueueFilter,
         reason: &str,
         by: &str,
+        run: Run,
     ) -> Result<Vec<MessageId>, QueueError> {
         let filter = Arc::new(filter.clone());
         let done = change_each(ids, BOUNCES_AT_ONCE, |id| {
-            let (shared, job, reason) = (Arc::clone(self.shared()), self.index().take_message(id), reason.to_owned());
-            let filter = Arc::clone(&filter);
+            let job = if run == Run::Dry { self.index().whole_message(id) } else { self.index().take_message(id) };
+            let (shared, filter, reason) = (Arc::clone(self.shared()), Arc::clone(&filter), reason.to_owned());
             async move {
                 // A message that is being tried cannot be returned now, and on a failed disk never.
                 let Some(job) = job else { return shared.spool.check_writes().map(|()| false) };
                 if !shared.may_report(&job) {
-                    retry_at(&shared, &job, now_ms());
+                    if run == Run::Real {
+                        retry_at(&shared, &job, now_ms());
+                    }
                     return Err(shared.spool.check_writes().err().unwrap_or(SpoolError::NoLease));
+                }
+                if run == Run::Dry {
+                    return would_bounce(&shared, &job, &filter).await;
                 }
                 match catch_crash(&shared, &job, bounce(&shared, &job, &filter, &reason)).await {
                     Some(Ok(returned)) => Ok(returned),
@@ -131,7 +174,7 @@ impl QueueHandle {
             }
         });
         let returned = done.await.changed()?;
-        for id in &returned {
+        for id in returned.iter().filter(|_| run == Run::Real) {
             tracing::info!(message.id = %id, by, "message returned by an administrator");
         }
         Ok(returned)
@@ -147,8 +190,9 @@ impl QueueHandle {
         ids: &[MessageId],
         filter: &QueueFilter,
         by: &str,
+        run: Run,
     ) -> Result<Vec<MessageId>, QueueError> {
-        change_each(ids, CHANGES_AT_ONCE, |id| self.delete_one(id, filter, by)).await.changed()
+        change_each(ids, CHANGES_AT_ONCE, |id| self.delete_one(id, filter, by, run)).await.changed()
     }
 
     /// Of these messages, those that have pending recipients beside the ones that match `filter`, each with the number
@@ -171,12 +215,15 @@ impl QueueHandle {
         Ok(self.spool().records(ids.to_vec()).await?.iter().filter_map(partly).collect())
     }
 
-    async fn delete_one(&self, id: MessageId, filter: &QueueFilter, by: &str) -> Result<bool, SpoolError> {
+    async fn delete_one(&self, id: MessageId, filter: &QueueFilter, by: &str, run: Run) -> Result<bool, SpoolError> {
         let record = if filter.is_about_recipients() { self.spool().records(vec![id]).await?.pop() } else { None };
         let pending = record.iter().flat_map(MessageRecord::pending);
         let (selected, others): (Vec<_>, Vec<_>) = pending.partition(|(_, one)| filter.matches_recipient(one));
         let is_kept_for_others = record.iter().flat_map(|record| &record.recipients).any(|one| one.is_kept);
         if others.is_empty() && !is_kept_for_others {
+            if run == Run::Dry {
+                return self.spool().dry_run().delete(id).await;
+            }
             let deleted = self.spool().delete(id, now_ms(), by).await?;
             self.index().remove(id);
             metrics::counter!(FINISHED_TOTAL, "result" => "deleted").increment(u64::from(deleted));
@@ -184,6 +231,9 @@ impl QueueHandle {
         }
         if selected.is_empty() {
             return Ok(false);
+        }
+        if run == Run::Dry {
+            return self.spool().check_writes().map(|()| true);
         }
         let at_ms = now_ms();
         let outcomes = selected.iter().map(|(index, _)| RecipientOutcome {

@@ -1,7 +1,7 @@
 //! What administrators ask of the queue: searches, views and changes.
 
 pub(super) mod awaiting_lease;
-mod changes;
+pub(super) mod changes;
 pub(super) mod filter;
 mod learned_refusals;
 pub(super) mod listing;

@@ -6,10 +6,10 @@ use posthouse_outbound::Outcome;
 use posthouse_policy::route::QueueRule;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::{EnhancedCode, Reply};
-use posthouse_storage::spool::SpoolError;
+use posthouse_storage::spool::{MessageRecord, SpoolError};
 
 use super::failures::{catch_crash, handle_unreadable};
-use super::outcomes::{AttemptResult, PendingWrites, pending_recipients, record_outcomes, retry_at};
+use super::outcomes::{AttemptResult, PendingWrites, RecipientIndexes, pending_recipients, record_outcomes, retry_at};
 use crate::queue::QueueFilter;
 use crate::queue::index::Job;
 use crate::queue::shared::QueueShared;
@@ -29,8 +29,7 @@ pub(in crate::queue) async fn bounce(
         shared.index().remove(job.id);
         return Ok(false);
     };
-    let mut indexes = pending_recipients(job, &message.record);
-    indexes.retain(|&index| filter.matches_recipient(&message.record.recipients[index]));
+    let indexes = returned_recipients(job, &message.record, filter);
     let text = if reason.is_empty() {
         "returned by an administrator".to_owned()
     } else {
@@ -40,6 +39,23 @@ pub(in crate::queue) async fn bounce(
     let result = AttemptResult::unsent(String::new(), vec![Outcome::refused(&reply); indexes.len()]);
     record_outcomes(shared, job, &message.record, &indexes, result, &mut PendingWrites::default()).await?;
     Ok(!indexes.is_empty())
+}
+
+/// What [`bounce`] would return.
+pub(in crate::queue) async fn would_bounce(
+    shared: &QueueShared,
+    job: &Job,
+    filter: &QueueFilter,
+) -> Result<bool, SpoolError> {
+    shared.spool.check_writes()?;
+    let records = shared.spool.records(vec![job.id]).await?;
+    Ok(records.iter().any(|record| !returned_recipients(job, record, filter).is_empty()))
+}
+
+fn returned_recipients(job: &Job, record: &MessageRecord, filter: &QueueFilter) -> RecipientIndexes {
+    let mut indexes = pending_recipients(job, record);
+    indexes.retain(|&index| filter.matches_recipient(&record.recipients[index]));
+    indexes
 }
 
 /// Returns the recipients of `job` because of `rule`.

@@ -13,8 +13,8 @@ async fn hold_survives_a_restart() {
     wait("the message is there", || test.queue.len() == 1).await;
     let all = QueueFilter { all: true, ..QueueFilter::default() };
     let ids = test.chosen(&all).await;
-    let held = test.queue.hold(&ids, true, "admin: checking").await.unwrap();
-    assert_eq!((held.len(), test.queue.hold(&ids, true, "again").await.unwrap().len()), (1, 0));
+    let held = test.queue.hold(&ids, true, "admin: checking", Run::Real).await.unwrap();
+    assert_eq!((held.len(), test.queue.hold(&ids, true, "again", Run::Real).await.unwrap().len()), (1, 0));
     // A running attempt finishes first.
     wait("the message is held", || test.queue.index().count(MessageState::Held) == 1).await;
     hop.replies.lock().unwrap().after_dot = "250 ok";
@@ -28,8 +28,8 @@ async fn hold_survives_a_restart() {
     let shown = test.queue.show(held[0], true).await.unwrap().unwrap();
     assert_eq!((shown.record.held.unwrap().by.as_str(), &*shown.header), ("admin: checking", &b"Subject: x\r\n"[..]));
     assert!(test.queue.show(MessageId(1), false).await.unwrap().is_none());
-    assert!(test.queue.retry(&held).is_empty() && hop.taken().is_empty(), "a retry is not a release");
-    test.queue.hold(&held, false, "admin: fine").await.unwrap();
+    assert!(test.queue.retry(&held, Run::Real).is_empty() && hop.taken().is_empty(), "a retry is not a release");
+    test.queue.hold(&held, false, "admin: fine", Run::Real).await.unwrap();
     test.emptied().await;
     assert_eq!(hop.taken().len(), 1);
     test.stop().await;
@@ -47,7 +47,7 @@ async fn reports_are_returned_only_by_id_or_null_sender() {
     // The report about a returned message is deferred as the message was, and would match on the next page.
     let error = QueueFilter { error: Some("not yet".to_owned()), ..QueueFilter::default() };
     let begun = QueueFilter { before: Some(test.queue.now()), ..error.clone() };
-    assert_eq!(test.queue.bounce(&test.chosen(&begun).await, &begun, "", "admin").await.unwrap(), [id]);
+    assert_eq!(test.queue.bounce(&test.chosen(&begun).await, &begun, "", "admin", Run::Real).await.unwrap(), [id]);
     wait("its report waits", || test.queue.index().count(MessageState::Retry) == 1).await;
     assert!(test.chosen(&begun).await.is_empty());
     let report = test.chosen(&error).await;
@@ -76,13 +76,13 @@ async fn delete_affects_matching_recipients_only() {
     let at_z = QueueFilter { domain: Some(Domain::parse("z.example").unwrap()), ..QueueFilter::default() };
     for (filter, changed) in [(x, vec![id]), (at_z.clone(), vec![id, other])] {
         let chosen = test.chosen(&filter).await;
-        assert_eq!(test.queue.delete(&chosen, &filter, "admin: ticket 7").await.unwrap(), changed);
+        assert_eq!(test.queue.delete(&chosen, &filter, "admin: ticket 7", Run::Real).await.unwrap(), changed);
     }
     assert!(test.chosen(&at_z).await.is_empty());
     let record = test.queue.show(id, false).await.unwrap().unwrap().record;
     assert_eq!(record.recipients[0].last_reply, "deleted by admin: ticket 7");
     hop.replies.lock().unwrap().after_dot = "250 ok";
-    assert_eq!(test.queue.retry(&[id]), [id]);
+    assert_eq!(test.queue.retry(&[id], Run::Real), [id]);
     test.emptied().await;
     assert_eq!(hop.taken().into_iter().map(|taken| taken.to).collect::<Vec<_>>(), [["y@x.example"]]);
     let trace = test
@@ -112,9 +112,9 @@ async fn redirect_survives_a_restart() {
     let host = other.addr.to_string().parse().unwrap();
     let only_x = [Domain::parse("x.example").unwrap()];
     let by = "admin: first is down";
-    assert_eq!(test.queue.redirect(&[id], Some(&host), &only_x, by).await.unwrap(), [id]);
+    assert_eq!(test.queue.redirect(&[id], Some(&host), &only_x, by, Run::Real).await.unwrap(), [id]);
     assert!(
-        test.queue.redirect(&[id], Some(&host), &only_x, "again").await.unwrap().is_empty(),
+        test.queue.redirect(&[id], Some(&host), &only_x, "again", Run::Real).await.unwrap().is_empty(),
         "it is redirected already"
     );
     let shown = test.queue.show(id, false).await.unwrap().unwrap().record.redirect.unwrap();
@@ -127,7 +127,8 @@ async fn redirect_survives_a_restart() {
     }
     let test = TestQueue::start(dir.path(), routes(), outbound(None)).await;
     // The redirected recipient may be due at once, and a retry leaves a message alone during an attempt.
-    wait("the other recipient is retried", || test.queue.retry(&[id]) == [id] || !first.taken().is_empty()).await;
+    wait("the other recipient is retried", || test.queue.retry(&[id], Run::Real) == [id] || !first.taken().is_empty())
+        .await;
     test.emptied().await;
     assert_eq!((&other.taken()[0].to, other.taken().len()), (&vec!["x@x.example".to_owned()], 1));
     assert_eq!((&first.taken()[0].to, first.taken().len()), (&vec!["y@y.example".to_owned()], 1));
@@ -155,16 +156,16 @@ async fn redirects_of_different_domains_are_independent() {
     let test = TestQueue::start(dir.path(), vec![route(&[usual.addr], SendTls::Off)], outbound(None)).await;
     let id = test.put("a@corp.example", &["x@a.example", "x@b.example", "x@c.example"], MESSAGE).await;
     wait("the message is there", || test.queue.len() == 1).await;
-    test.queue.hold(&[id], true, "admin").await.unwrap();
+    test.queue.hold(&[id], true, "admin", Run::Real).await.unwrap();
     wait("the message is held", || test.queue.index().count(MessageState::Held) == 1).await;
     usual.replies.lock().unwrap().after_dot = "250 ok";
     for (to, domain) in
         [(Some(&one), "a.example"), (Some(&two), "b.example"), (Some(&two), "c.example"), (None, "c.example")]
     {
         let (to, domains) = (to.map(|hop| hop.addr.to_string().parse().unwrap()), [Domain::parse(domain).unwrap()]);
-        assert_eq!(test.queue.redirect(&[id], to.as_ref(), &domains, "admin").await.unwrap(), [id]);
+        assert_eq!(test.queue.redirect(&[id], to.as_ref(), &domains, "admin", Run::Real).await.unwrap(), [id]);
     }
-    test.queue.hold(&[id], false, "admin").await.unwrap();
+    test.queue.hold(&[id], false, "admin", Run::Real).await.unwrap();
     test.emptied().await;
     let to = |hop: &FakeNextHop| hop.taken().into_iter().flat_map(|taken| taken.to).collect::<Vec<_>>();
     assert_eq!([&one, &two, &usual].map(to), [["x@a.example"], ["x@b.example"], ["x@c.example"]]);
@@ -181,9 +182,9 @@ async fn bounce_affects_matching_recipients_only() {
     let id = test.put("<>", &["x@x.example", "z@x.example", "y@y.example"], MESSAGE).await;
     wait("it waits", || test.queue.index().count(MessageState::Retry) == 1).await;
     let filter = QueueFilter { recipient: AddressFilter::recipient("z@x.example").ok(), ..QueueFilter::default() };
-    assert_eq!(test.queue.bounce(&[id], &filter, "gone", "admin").await.unwrap(), [id]);
+    assert_eq!(test.queue.bounce(&[id], &filter, "gone", "admin", Run::Real).await.unwrap(), [id]);
     hop.replies.lock().unwrap().after_dot = "250 ok";
-    assert_eq!(test.queue.retry(&[id]), [id]);
+    assert_eq!(test.queue.retry(&[id], Run::Real), [id]);
     test.emptied().await;
     let mut taken: Vec<String> = hop.taken().into_iter().flat_map(|taken| taken.to).collect();
     taken.sort();
@@ -206,18 +207,18 @@ async fn failed_return_is_reported_once_when_it_succeeds() {
     test.spool.break_writes();
     // After the first failure the message must be back in the queue, where the second call finds it.
     for _ in 0..2 {
-        let returned = test.queue.bounce(&[id], &named, "wrong printer", "admin").await;
+        let returned = test.queue.bounce(&[id], &named, "wrong printer", "admin", Run::Real).await;
         assert!(matches!(returned, Err(QueueError::Spool(_))), "{returned:?}");
     }
     // Nor does a message that is being tried hide that the disk has failed.
     assert!(test.queue.index().take_message(id).is_some());
-    let returned = test.queue.bounce(&[id], &named, "wrong printer", "admin").await;
+    let returned = test.queue.bounce(&[id], &named, "wrong printer", "admin", Run::Real).await;
     assert!(matches!(returned, Err(QueueError::Spool(_))), "{returned:?}");
     test.stop().await;
 
     let test = TestQueue::start(dir.path(), routes(), outbound(None)).await;
     wait("the message is there", || test.queue.len() == 1).await;
-    assert_eq!(test.queue.bounce(&[id], &named, "wrong printer", "admin").await.unwrap(), [id]);
+    assert_eq!(test.queue.bounce(&[id], &named, "wrong printer", "admin", Run::Real).await.unwrap(), [id]);
     test.emptied().await;
     let reported: Vec<_> = home.taken().into_iter().map(|taken| taken.to).collect();
     assert_eq!(reported, [["printer@corp.example"]], "one report, of the return that was written down");
@@ -237,7 +238,7 @@ async fn a_redirected_message_is_due_after_a_restart() {
     // The node ends before the new next hop is tried.
     test.queue.stop_new_attempts(Duration::ZERO).await;
     let to: posthouse_policy::route::SmartHost = other.addr.to_string().parse().unwrap();
-    assert_eq!(test.queue.redirect(&[id], Some(&to), &[], "admin").await.unwrap(), [id]);
+    assert_eq!(test.queue.redirect(&[id], Some(&to), &[], "admin", Run::Real).await.unwrap(), [id]);
     test.stop().await;
     let test = TestQueue::start(dir.path(), vec![hourly(&away)], outbound(None)).await;
     test.emptied().await;

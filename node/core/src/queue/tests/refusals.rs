@@ -62,7 +62,7 @@ async fn a_used_quota_fails_no_message() {
 
     // One message is tried at the request of an administrator, and the others follow.
     hop.replies.lock().unwrap().after_dot = "250 2.0.0 taken";
-    assert_eq!(test.queue.retry(&[first]), [first]);
+    assert_eq!(test.queue.retry(&[first], Run::Real), [first]);
     test.emptied().await;
     assert_eq!(hop.taken().len(), 21);
     test.stop().await;
@@ -154,7 +154,7 @@ async fn a_refused_author_of_the_route_holds_all_after_two_senders() {
     assert_eq!(hop.received.load(Ordering::SeqCst), 2, "the provider would block the account");
 
     hop.replies.lock().unwrap().after_dot = "250 2.0.0 taken";
-    assert_eq!(test.queue.retry(&[first, second]), [first, second]);
+    assert_eq!(test.queue.retry(&[first, second], Run::Real), [first, second]);
     test.emptied().await;
     assert_eq!(hop.taken().len(), 12);
     test.stop().await;

@@ -58,15 +58,15 @@ async fn hold_rule_covers_waiting_and_new_messages() {
         let record = test.queue.show(id, false).await.unwrap().unwrap().record;
         assert_eq!(test.queue.rule_about(&record).map(|rule| rule.id), Some(1));
     }
-    assert!(test.queue.retry(&[waits]).is_empty(), "a retry does not release it");
-    let released = test.queue.hold(&[waits, comes], false, "admin").await.unwrap();
+    assert!(test.queue.retry(&[waits], Run::Real).is_empty(), "a retry does not release it");
+    let released = test.queue.hold(&[waits, comes], false, "admin", Run::Real).await.unwrap();
     assert!(released.is_empty(), "only the end of the rule releases it");
     // A message that an administrator holds too stays held after the rule.
-    test.queue.hold(&[waits], true, "admin").await.unwrap();
+    test.queue.hold(&[waits], true, "admin", Run::Real).await.unwrap();
     test.rule(&[]);
     wait("the other one leaves", || hop.taken().len() == 2).await;
     test.held(1).await;
-    test.queue.hold(&[waits], false, "admin").await.unwrap();
+    test.queue.hold(&[waits], false, "admin", Run::Real).await.unwrap();
     test.emptied().await;
     assert_eq!(hop.taken().len(), 3);
     test.stop().await;
@@ -86,12 +86,12 @@ async fn retry_covers_domains_that_a_rule_had_held() {
         hop.received.load(Ordering::SeqCst) == attempts && test.queue.index().count(MessageState::Retry) == 1
     };
     wait("x was tried", || waits(1)).await;
-    assert_eq!(test.queue.retry(&[id]), [id]);
+    assert_eq!(test.queue.retry(&[id], Run::Real), [id]);
     wait("x was tried again", || waits(2)).await;
     test.rule(&[]);
     wait("y was tried", || waits(3)).await;
     hop.replies.lock().unwrap().after_dot = "250 ok";
-    assert_eq!(test.queue.retry(&[id]), [id]);
+    assert_eq!(test.queue.retry(&[id], Run::Real), [id]);
     // A domain that the retry missed would wait for an hour.
     test.emptied().await;
     test.stop().await;
@@ -143,7 +143,7 @@ async fn bounce_rule_sends_one_report_per_message() {
     test.put("late@corp.example", &["x@bad.example"], MESSAGE).await;
     wait("also those that come later", || home.taken().len() == 41).await;
     let all = test.chosen(&QueueFilter { all: true, ..QueueFilter::default() }).await;
-    assert!(!test.queue.retry(&all).is_empty());
+    assert!(!test.queue.retry(&all, Run::Real).is_empty());
     test.emptied().await;
     let to: Vec<_> = away.taken().into_iter().flat_map(|taken| taken.to).collect();
     assert_eq!(to, vec!["x@good.example"; 40], "other recipients get the message");
@@ -221,7 +221,7 @@ async fn senders_hear_nothing_from_a_node_whose_messages_may_be_elsewhere() {
     test.rule(&[(QueueAction::Bounce, r#"{"domain":"bad.example"}"#, LONG)]);
     wait("the other one is returned", || test.queue.index().origin(single).is_none()).await;
     assert!(test.queue.index().origin(copied).is_some());
-    let refused = test.queue.bounce(&[copied], &QueueFilter::default(), "", "admin").await;
+    let refused = test.queue.bounce(&[copied], &QueueFilter::default(), "", "admin", Run::Real).await;
     assert!(matches!(refused, Err(QueueError::Spool(SpoolError::NoLease))), "{refused:?}");
     test.has_lease.store(true, Ordering::Relaxed);
     wait("now it is, too, and both reports leave", || home.taken().len() == 2).await;

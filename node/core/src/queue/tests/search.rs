@@ -125,7 +125,7 @@ async fn filter_conditions_apply_to_one_recipient() {
     }
     // A change by error text applies to recipients with that error only.
     let busy = QueueFilter { error: Some("busy".to_owned()), ..QueueFilter::default() };
-    assert_eq!(test.queue.delete(&[id], &busy, "admin").await.unwrap(), [id]);
+    assert_eq!(test.queue.delete(&[id], &busy, "admin", Run::Real).await.unwrap(), [id]);
     assert_eq!(test.queue.show(id, false).await.unwrap().unwrap().listed.recipients, ["b@y.example"]);
     test.stop().await;
     scope.end();

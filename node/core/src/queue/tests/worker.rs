@@ -163,7 +163,7 @@ async fn postmaster_mail_is_delivered_and_messages_returned() {
     // Messages with a running attempt are left alone.
     for _ in 0..1000 {
         let ids = test.chosen(&to_x).await;
-        if !test.queue.bounce(&ids, &to_x, "wrong printer", "admin").await.unwrap().is_empty() {
+        if !test.queue.bounce(&ids, &to_x, "wrong printer", "admin", Run::Real).await.unwrap().is_empty() {
             break;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;

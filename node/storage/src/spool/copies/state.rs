@@ -9,7 +9,7 @@ use super::frame::FrameBuilder;
 use super::frame_queue::{FrameQueue, Released, RequiredCopy, Settled, Ticket};
 use crate::spool::arrivals::Arrivals;
 use crate::spool::write::change::PendingAnswer;
-use crate::spool::{Arrival, CopyMark, MessageId};
+use crate::spool::{Arrival, CopyMark, MessageId, MessageRecord};
 
 pub(in crate::spool) struct CopyState {
     /// What the node with the copies still has to store.
@@ -57,6 +57,11 @@ impl CopyState {
 
     pub(in crate::spool) fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::SeqCst)
+    }
+
+    /// Whether an administrator may change this message here: no other node has taken it over.
+    pub(in crate::spool) fn is_own(&self, record: &MessageRecord) -> bool {
+        record.epoch >= self.epoch()
     }
 
     pub(in crate::spool) fn set_epoch(&self, epoch: u64) {

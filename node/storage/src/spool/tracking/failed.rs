@@ -10,6 +10,7 @@ use posthouse_policy::connector::ShadowPolicy;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 
+use super::resend::Resend;
 use super::retained::{PAGE_BYTES, PAGE_SCANNED_MAX};
 use super::{RESENT_AS, TrackingHead};
 use crate::spool::db::store::Store;
@@ -31,7 +32,7 @@ pub struct Failed<'a> {
 
 impl TrackingFilter {
     /// Whether a message is kept for a recipient that meets the conditions about recipients.
-    fn means_kept(&self, recipient: &Recipient) -> bool {
+    pub(in crate::spool) fn means_kept(&self, recipient: &Recipient) -> bool {
         recipient.is_kept
             && self.recipient.as_ref().is_none_or(|wanted| wanted.means(&recipient.path.text()))
             && self.matches_error(&recipient.last_reply)
@@ -119,20 +120,27 @@ impl Failed<'_> {
             return Ok(None);
         }
         let _resending = Resending(&spool.store, id);
-        let is_own = |record: &MessageRecord| record.kept_since_ms.is_some() && record.epoch >= copies.epoch();
-        let Some(record) = spool.records(vec![id]).await?.pop().filter(is_own) else { return Ok(None) };
+        let Some(resend) = self.prepare_resend(id, filter).await? else { return Ok(None) };
         // The old message takes its copy with it, so the new one must have its own by then.
-        let shadow = match record.wants_copy {
+        let shadow = match resend.record.wants_copy {
             true if copies.frames.is_wanted() => ShadowPolicy::Require,
             true => ShadowPolicy::Prefer,
             false => ShadowPolicy::Off,
         };
-        let Some(new_id) = spool.queue_again(record, |one| filter.means_kept(one), shadow, at_ms, by).await? else {
-            return Ok(None);
-        };
+        let new_id = spool.queue_again(resend, shadow, at_ms, by).await?;
         let detail = format!("{RESENT_AS}{new_id}: {by}");
         self.end(vec![id], at_ms, filter.clone(), TrackingEventKind::Resent, &detail).await?;
         Ok(Some(new_id))
+    }
+
+    pub(in crate::spool) async fn prepare_resend(
+        self,
+        id: MessageId,
+        filter: &TrackingFilter,
+    ) -> Result<Option<Resend>, SpoolError> {
+        let is_own = |record: &MessageRecord| record.kept_since_ms.is_some() && self.spool.state.copies.is_own(record);
+        let Some(record) = self.spool.records(vec![id]).await?.pop().filter(is_own) else { return Ok(None) };
+        self.spool.prepare_resend(record, |one| filter.means_kept(one)).await
     }
 
     /// Keeps these messages no longer for the recipients that match `filter`. `by` goes to message tracking. Returns how

@@ -13,16 +13,19 @@ use crate::spool::{
     MessageId, MessageRecord, MessageUpdate, NewMessage, Recipient, Spool, SpoolError, TrackingEvent, TrackingEventKind,
 };
 
+/// A stored message, and the recipients to whom it can be sent again.
+pub(in crate::spool) struct Resend {
+    pub(super) record: MessageRecord,
+    recipients: Vec<EnvelopeRecipient>,
+}
+
 impl Spool {
-    /// Queues `record` again for the recipients that are meant. Returns the new id, or `None` without such a recipient.
-    pub(super) async fn queue_again(
+    /// Checks that `record` can be queued again for the recipients that are meant. `None` without such a recipient.
+    pub(super) async fn prepare_resend(
         &self,
         record: MessageRecord,
         is_meant: impl Fn(&Recipient) -> bool,
-        shadow: ShadowPolicy,
-        at_ms: i64,
-        by: &str,
-    ) -> Result<Option<MessageId>, SpoolError> {
+    ) -> Result<Option<Resend>, SpoolError> {
         let recipients = record.recipients.iter().filter(|one| is_meant(one));
         let recipients: Vec<_> = recipients
             .map(|one| EnvelopeRecipient { path: one.path.clone(), notify: one.notify, orcpt: one.orcpt.clone() })
@@ -30,13 +33,23 @@ impl Spool {
         if recipients.is_empty() {
             return Ok(None);
         }
+        let (store, bytes) = (Arc::clone(&self.store), record.length.saturating_mul(RESENDS_MAX as u64));
+        if !run_blocking(move || store.has_room_for(bytes)).await {
+            return Err(SpoolError::Tight);
+        }
+        Ok(Some(Resend { record, recipients }))
+    }
+
+    /// Queues the new message, and returns its id.
+    pub(super) async fn queue_again(
+        &self,
+        Resend { record, recipients }: Resend,
+        shadow: ShadowPolicy,
+        at_ms: i64,
+        by: &str,
+    ) -> Result<MessageId, SpoolError> {
         let store = Arc::clone(&self.store);
-        let opened = run_blocking(move || {
-            if !store.has_room_for(record.length.saturating_mul(RESENDS_MAX as u64)) {
-                return Err(SpoolError::Tight);
-            }
-            reader::body_of(&store, &record).map(|body| (record, body))
-        });
+        let opened = run_blocking(move || reader::body_of(&store, &record).map(|body| (record, body)));
         let (record, mut body) = opened.await?;
         let mut resent = self.begin();
         // The administrator waits for the answer.
@@ -76,7 +89,7 @@ impl Spool {
         };
         resent.commit(message).await?;
         self.note_resent(new_id, at_ms, format!("{} once more: {by}", record.id)).await?;
-        Ok(Some(new_id))
+        Ok(new_id)
     }
 
     pub(super) async fn note_resent(&self, id: MessageId, at_ms: i64, detail: String) -> Result<(), SpoolError> {

@@ -13,6 +13,7 @@ use posthouse_runtime::shutdown::run_blocking;
 use posthouse_smtp::mail::AddressFilter;
 use rocksdb::{Direction, IteratorMode, ReadOptions, WriteBatch};
 
+use super::resend::Resend;
 use super::{RESENT_AS, TrackingHead};
 use crate::spool::db::store::{BODY, ID_BYTES, RETAINED, Store, chunk_key, id_of, key};
 use crate::spool::{
@@ -291,15 +292,22 @@ impl Tracking<'_> {
         recipient: Option<&AddressFilter>,
         by: &str,
     ) -> Result<Option<MessageId>, SpoolError> {
+        let Some(resend) = self.prepare_resend(id, recipient).await? else { return Ok(None) };
+        let new_id = self.spool.queue_again(resend, ShadowPolicy::Prefer, at_ms, by).await?;
+        self.spool.note_resent(id, at_ms, format!("{RESENT_AS}{new_id}: {by}")).await?;
+        Ok(Some(new_id))
+    }
+
+    pub(in crate::spool) async fn prepare_resend(
+        self,
+        id: MessageId,
+        recipient: Option<&AddressFilter>,
+    ) -> Result<Option<Resend>, SpoolError> {
         let store = Arc::clone(&self.spool.store);
         let Some(record) = run_blocking(move || store.retained_record(id)).await? else { return Ok(None) };
         let is_meant = |one: &Recipient| {
             one.state == RecipientState::Delivered && recipient.is_none_or(|wanted| wanted.means(&one.path.text()))
         };
-        let Some(new_id) = self.spool.queue_again(record, is_meant, ShadowPolicy::Prefer, at_ms, by).await? else {
-            return Ok(None);
-        };
-        self.spool.note_resent(id, at_ms, format!("{RESENT_AS}{new_id}: {by}")).await?;
-        Ok(Some(new_id))
+        self.spool.prepare_resend(record, is_meant).await
     }
 }

@@ -93,10 +93,8 @@ impl BatchBuilder<'_> {
         is_meant: impl Fn(&Recipient) -> bool,
         event: TrackingEvent,
     ) -> Result<bool, SpoolError> {
-        let is_kept =
-            |record: &MessageRecord| record.kept_since_ms.is_some() && record.recipients.iter().any(&is_meant);
         let mut record = match self.own_record(id) {
-            Ok(Some(record)) if is_kept(&record) => record,
+            Ok(Some(record)) if record.is_kept_for(&is_meant) => record,
             // The next check of the spool finds the damage.
             Ok(_) | Err(SpoolError::Damaged { .. }) => return Ok(false),
             Err(error) => return Err(error),

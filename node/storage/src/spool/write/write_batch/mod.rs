@@ -448,7 +448,7 @@ impl<'a> BatchBuilder<'a> {
     /// Returns whether anything changed.
     fn hold(&mut self, id: MessageId, at_ms: i64, held: Option<Held>, by: String) -> Result<bool, SpoolError> {
         let Some(mut record) = self.own_record(id)? else { return Ok(false) };
-        if record.held.is_some() == held.is_some() {
+        if !record.is_changed_by_hold(held.is_some()) {
             return Ok(false);
         }
         let kind = if held.is_some() { TrackingEventKind::Held } else { TrackingEventKind::Released };
@@ -496,7 +496,7 @@ impl<'a> BatchBuilder<'a> {
     /// The record of a message that an administrator changes; `None` if another node has taken the message over, which
     /// would not learn of the change.
     fn own_record(&mut self, id: MessageId) -> Result<Option<MessageRecord>, SpoolError> {
-        Ok(self.record(id)?.filter(|record| record.epoch >= self.state.copies.epoch()))
+        Ok(self.record(id)?.filter(|record| self.state.copies.is_own(record)))
     }
 
     /// Reads a record with the changes of this batch applied.

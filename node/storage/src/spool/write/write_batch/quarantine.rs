@@ -60,14 +60,8 @@ impl BatchBuilder<'_> {
 
     /// Moves a message from quarantine to the queue. Returns whether it was there, and is this node's to release.
     pub(in crate::spool) fn release(&mut self, id: MessageId, at_ms: i64, by: String) -> Result<bool, SpoolError> {
-        let Some(found) = self.store.quarantined(id)? else { return Ok(false) };
-        let damaged = || SpoolError::Damaged { id, reason: "its record cannot be read".to_owned() };
-        let is_beyond_repair = found.is_beyond_repair();
-        let mut record = found.record.ok_or_else(damaged)?;
-        if record.owner == self.store.node_id && record.epoch < self.state.copies.epoch() && !found.is_parked {
-            // Another node has taken it over.
-            return Ok(false);
-        }
+        let releasable = self.store.releasable(id, &self.state.copies)?;
+        let Some((mut record, is_beyond_repair)) = releasable else { return Ok(false) };
         // It starts again: no crashes counted, and the next attempt now.
         record.crashes = 0;
         for recipient in &mut record.recipients {
