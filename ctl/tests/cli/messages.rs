@@ -2,7 +2,7 @@
 
 use posthouse_proto::v1::{
     LetterPart, ListQueueRulesReply, MessageExportReply, MessageTraceReply, QuarantineReply, QuarantinedMessage,
-    QueueChangeReply, QueueListReply, QueueRule, QueueShowReply, QueueSummaryReply, QueuedMessage, RelayGain,
+    QueueChangeReply, QueueListReply, QueueRule, QueueShowReply, QueueSummaryReply, QueuedMessage, RelayGain, RuleHold,
     SessionLine, TraceEvent, TracedMessage,
 };
 use serde_json::json;
@@ -34,6 +34,20 @@ fn a_silent_node_may_have_changed_its_messages() {
     bench.fake.says("queue_bounce", Ok(failed));
     let ran = bench.run("queue bounce --domain x.example -y").exits(5);
     assert!(ran.err.contains("\nWhy    n2: no answer\n       n3: its spool has failed\n"), "{}", ran.err);
+}
+
+#[test]
+fn a_release_names_the_rule_that_holds() {
+    let bench = Bench::new();
+    let rule = Some(QueueRule { id: 57, what: "hold messages to x.example".into(), ..QueueRule::default() });
+    let held_by_rules = vec![RuleHold { rule, messages: 8 }];
+    bench.fake.says("queue_release", Ok(QueueChangeReply { held_by_rules, ..QueueChangeReply::default() }));
+    let out = bench.run("queue release --domain x.example --dry-run").exits(0).out;
+    for part in ["0 messages would be released", "rule 57 keeps holding 8 messages", "queue rules cancel 57"] {
+        assert!(out.contains(part), "{out}");
+    }
+    let object = bench.run("queue release --domain x.example -o json").exits(0).json();
+    assert_eq!(object["held_by_rules"][0]["messages"], 8);
 }
 
 /// Runs `line`, and answers `method` with `page` for longer than a command may work without progress output, then with

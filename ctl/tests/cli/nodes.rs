@@ -80,6 +80,21 @@ fn a_queue_that_no_other_node_can_take_stays() {
 }
 
 #[test]
+fn the_dry_run_of_a_removal_tries_the_drain() {
+    let bench = Bench::new();
+    let nodes = ListNodesReply { nodes: two_nodes(2).members, ..ListNodesReply::default() };
+    let tried = WriteReply { dry_run: true, changed: true, ..written() };
+    bench.fake.says("list_nodes", Ok(nodes)).says("set_node_state", Ok(tried.clone())).says("remove_node", Ok(tried));
+    let ran = bench.run("node remove n2 --move-queue --dry-run").exits(0);
+    assert!(ran.out.contains("would be removed") && ran.err.contains("emptied first"), "{}{}", ran.out, ran.err);
+    for method in ["set_node_state", "remove_node"] {
+        assert_eq!(bench.fake.asked(method)[0]["options"]["dry_run"], json!(true), "{method}");
+    }
+    let asked = &bench.fake.asked("remove_node")[0];
+    assert_eq!((&asked["when_empty"], &asked["force"]), (&json!(true), &json!(false)), "the other checks still run");
+}
+
+#[test]
 fn a_node_with_messages_is_removed_after_they_have_moved() {
     let bench = Bench::new();
     bench.writes(&[]);

@@ -8,6 +8,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use http_body_util::{BodyExt, Full};
+use hyper::body::Bytes;
 use posthouse_core::counts::{Counts, CountsService};
 use posthouse_core::pki::{
     Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, IssuedKey, PeerIdentity, PeerInfo, Redacted,
@@ -32,6 +34,7 @@ use posthouse_policy::limits::RouteShare;
 use posthouse_policy::state::{
     Administrator, AdministratorRole, Change, JoinRole, JoinToken, KeyHolder, LEVEL, Outcome,
 };
+use posthouse_proto::json::JsonCall;
 use posthouse_proto::v1::admin_server::{Admin, AdminServer};
 use posthouse_proto::v1::{
     self, admin_client::AdminClient, counts_client::CountsClient, front_link_client::FrontLinkClient,
@@ -43,11 +46,13 @@ use posthouse_storage::spool::{
     CHUNK_BYTES, MessageUpdate, NewMessage, RecipientOutcome, RecipientState, RetentionLimits, Spool, TrackingFilter,
     TrackingLimits,
 };
+use serde_json::Value;
 use time::OffsetDateTime;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tonic::transport::{Channel, Server};
 use tonic::{Code, Request, Response, Status};
+use tower::ServiceExt;
 
 use super::cluster::ca_sha256;
 use super::messages::queue::ask_all;
@@ -82,6 +87,22 @@ fn answer<T>(answered: Result<Response<T>, Status>) -> Answer {
         Err(Code::PermissionDenied | Code::FailedPrecondition) => Answer::Denied,
         Err(_) => Answer::Closed,
     }
+}
+
+/// Makes a call by gRPC, with request and reply as in the JSON API. Other calls get an empty request.
+pub(super) async fn grpc(channel: &Channel, name: &str, body: &Value) -> Result<Value, Status> {
+    let call = JsonCall::find(name);
+    let message = call.map(|call| (call.request)(body.to_string().as_bytes()).unwrap()).unwrap_or_default();
+    let frame = [&[0][..], &u32::try_from(message.len()).unwrap().to_be_bytes(), &message].concat();
+    let request = http::Request::post(format!("/posthouse.v1.Admin/{name}")).header("content-type", "application/grpc");
+    let request = request.body(tonic::body::Body::new(Full::new(Bytes::from(frame)))).unwrap();
+    let response = channel.clone().oneshot(request).await.unwrap();
+    if let Some(status) = Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok) {
+        return Err(status);
+    }
+    let Some(call) = call else { return Ok(Value::Null) };
+    let frame = response.into_body().collect().await.unwrap().to_bytes();
+    Ok(serde_json::from_slice(&(call.reply)(&frame[5..]).unwrap()).unwrap())
 }
 
 fn join_request(name: &str, secret: &str) -> v1::JoinRequest {
@@ -130,16 +151,16 @@ fn shown(made: IssuedKey, ca_pem: &str) -> Identity {
 }
 
 /// The only member of a cluster, with the cluster's authority.
-struct Member {
+pub(super) struct Member {
     authority: Authority,
     ca_key: Vec<u8>,
     address: String,
-    context: Arc<Context>,
+    pub(super) context: Arc<Context>,
     service: AdminService,
 }
 
 impl Member {
-    async fn start(dir: &Path) -> Self {
+    pub(super) async fn start(dir: &Path) -> Self {
         let now = OffsetDateTime::now_utc();
         let (authority, ca_key) = Authority::create("test", CLUSTER, now).unwrap();
         let own = shown(authority.issue_identity(IdentityRole::Node, "n1", now).unwrap(), authority.ca_pem());
@@ -270,13 +291,13 @@ impl Member {
         Dialer::new(&shown(made, self.authority.ca_pem())).unwrap().channel(&self.address, "n1")
     }
 
-    async fn change(&self, change: Change) {
+    pub(super) async fn change(&self, change: Change) {
         let committed = self.context.raft.propose(command(change)).await.unwrap();
         assert!(matches!(committed.outcome, Outcome::Applied { changed: true, .. }), "{committed:?}");
     }
 
     /// Adds an administrator with this certificate and token. Returns their channel.
-    async fn admit(&self, name: &str, role: AdministratorRole, disabled: bool, token: &str) -> Channel {
+    pub(super) async fn admit(&self, name: &str, role: AdministratorRole, disabled: bool, token: &str) -> Channel {
         let issued = self.authority.issue_identity(IdentityRole::Admin, name, OffsetDateTime::now_utc()).unwrap();
         let administrator = Administrator {
             name: name.to_owned(),
@@ -299,7 +320,7 @@ impl Member {
     }
 
     /// Accepts a message as a session does. Returns its id.
-    async fn take(&self, message: &[u8]) -> String {
+    pub(super) async fn take(&self, message: &[u8]) -> String {
         let mut append = self.context.spool.begin();
         let id = append.id().to_string();
         append.write(message.to_vec()).await.unwrap();
@@ -328,12 +349,17 @@ impl Member {
     }
 
     /// Accepts a message that is delivered to all recipients and stored afterwards. Returns its id.
-    async fn keep(&self) -> String {
+    pub(super) async fn keep(&self) -> String {
+        self.keep_with(RecipientState::Delivered).await
+    }
+
+    /// The same for a message that ends so for its second recipient.
+    pub(super) async fn keep_with(&self, second: RecipientState) -> String {
         self.context.spool.tracking().set_retention(RetentionLimits { age: Duration::from_secs(3600), bytes: 1 << 30 });
         let id = self.take(b"Subject: x\r\n\r\n").await;
         let outcomes = [0, 1].map(|index| RecipientOutcome {
             index,
-            state: RecipientState::Delivered,
+            state: [RecipientState::Delivered, second][index],
             reply: "250 ok".to_owned(),
             next_attempt_ms: 0,
             unreached: false,
@@ -347,7 +373,7 @@ impl Member {
         id
     }
 
-    async fn stop(self) {
+    pub(super) async fn stop(self) {
         self.context.queue.stop_new_attempts(SOON).await;
         self.context.raft.shutdown().await;
         self.context.scope.end();

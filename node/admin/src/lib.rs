@@ -10,6 +10,8 @@ mod config;
 pub mod console;
 mod context;
 mod convert;
+#[cfg(test)]
+mod dry_run_tests;
 pub mod http;
 mod messages;
 mod peers;

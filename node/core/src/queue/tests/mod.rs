@@ -5,6 +5,7 @@ mod changes;
 mod connections;
 mod delays;
 mod delivery;
+mod dry_runs;
 mod dsn;
 mod outgoing;
 mod random_failures;

@@ -7,7 +7,7 @@ use crate::queue::scheduling::rules::ActiveRules;
 
 impl TestQueue {
     /// Replaces the queue rules. The last one is the newest.
-    fn rule(&self, rules: &[(QueueAction, &str, i64)]) {
+    pub(super) fn rule(&self, rules: &[(QueueAction, &str, i64)]) {
         let now = posthouse_runtime::clock::now_ms();
         let mut state = self.view.borrow().state.clone();
         let rules = (1..).zip(rules).map(|(id, (action, filter, lasts_ms))| {
@@ -26,7 +26,7 @@ impl TestQueue {
         self.view.send_replace(Arc::new(StateView::build(state, 2, None)));
     }
 
-    async fn obeyed(&self) {
+    pub(super) async fn obeyed(&self) {
         let published = ActiveRules::in_force(&self.view.borrow().state, 0);
         wait("the rules are obeyed", || *self.queue.index().rules() == published).await;
     }
