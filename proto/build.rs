@@ -1,5 +1,5 @@
 //! Generates `posthouse.v1` from the `.proto` files with protox, so that no `protoc` has to be installed. Also
-//! writes the table of the calls that the JSON API has, and a macro with all calls of one answer.
+//! writes the names of the admin service's calls, and the table of the calls that the JSON API has, and a macro with all calls of one answer.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -28,6 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut builder = tonic_prost_build::configure();
     let services = descriptors.file.iter().flat_map(|file| &file.service);
     let calls = services.filter(|service| service.name() == "Admin").flat_map(|service| &service.method);
+    let names: Vec<&str> = calls.clone().map(|call| call.name()).collect();
     let calls = calls.filter(|call| !call.server_streaming() && !call.client_streaming());
     let (mut methods, mut table, mut unread) = (String::new(), String::from("&[\n"), Vec::new());
     for call in calls {
@@ -45,6 +46,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("json_calls.rs"), table + "]")?;
+    std::fs::write(out.join("call_names.rs"), format!("&{names:?}"))?;
     std::fs::write(out.join("admin_calls.rs"), ADMIN_CALLS.replace("METHODS", &methods))?;
     // Requests, and the messages in them, are read from JSON. The tables of settings fill some by the same names.
     let mut read = BTreeSet::from([".posthouse.v1.StringList"]);

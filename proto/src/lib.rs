@@ -16,6 +16,9 @@ pub mod v1 {
 
 include!(concat!(env!("OUT_DIR"), "/admin_calls.rs"));
 
+/// The names of all calls of the admin service.
+pub const ADMIN_CALLS: &[&str] = include!(concat!(env!("OUT_DIR"), "/call_names.rs"));
+
 /// Metadata key under which a failed call carries an encoded [`v1::Problem`] (`-bin`: binary, see gRPC).
 pub const PROBLEM_METADATA: &str = "posthouse-problem-bin";
 

@@ -25,7 +25,7 @@ async fn tried_and_made(admin: &Channel, name: &str, mut body: Value) -> Value {
     answers.remove(0)
 }
 
-async fn until(is_so: impl Fn() -> bool) {
+pub(super) async fn until(is_so: impl Fn() -> bool) {
     let wait = async {
         while !is_so() {
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -18,6 +18,8 @@ mod peers;
 mod problem;
 mod records;
 mod rights;
+#[cfg(test)]
+mod role_tests;
 mod service;
 mod status;
 mod write;
