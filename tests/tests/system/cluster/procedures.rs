@@ -170,7 +170,12 @@ fn the_ca_is_replaced_while_mail_flows(cluster: &mut TestCluster) {
             ben.run(&["status"]).status.success().then_some(())
         });
         assert!(cluster.ctl.status().contains("posthousectl tls ca rotate --finish"), "status names the rotation");
+        let data_keys = || std::fs::read(cluster.nodes[1].dir.join("data/data.key")).unwrap();
+        let old_keys = data_keys();
+        cluster.ctl.ok(&["tls", "ca", "rotate", "--finish", "--dry-run"]);
+        assert!(data_keys() == old_keys, "a dry run gives no node a new data key");
         cluster.ctl.ok(&["tls", "ca", "rotate", "--finish", "--yes"]);
+        assert!(data_keys() != old_keys);
         assert!(!cluster.ctl.status().contains("tls ca rotate"));
         let (count, after) = authorities(&cluster.ctl);
         assert!(count == 1 && after != before && both.starts_with(&after));
