@@ -17,7 +17,7 @@ use posthouse_policy::route::{SendConnector, SendTls};
 use tokio::time::timeout;
 
 use crate::Outbound;
-use crate::connections::handshake::{UNTRUSTED, handshake_fault};
+use crate::connections::handshake::{HandshakeFault, handshake_fault};
 
 /// Time limit of the connection with its TLS, and of each request.
 const LDAP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -228,13 +228,13 @@ fn tls_fault(error: ldap3::LdapError) -> LdapError {
         return LdapError::Failed(format!("the server does not start TLS; {NEEDS_ONE}"));
     };
     let fault = handshake_fault(&source);
-    let advice = match fault.as_str() {
-        UNTRUSTED => "--tls-ca-file must have the CA that has signed it",
-        _ if fault.contains("other names") => "the name in --server must be one of its subject alternative names",
+    let advice = match fault {
+        HandshakeFault::Untrusted => "--tls-ca-file must have the CA that has signed it",
+        HandshakeFault::OtherNames => "the name in --server must be one of its subject alternative names",
         _ if format!("{source:?}").contains("UnsupportedSignatureAlgorithm") => {
             "one that is signed with SHA-1 must be replaced"
         }
-        _ if fault.contains("closed the connection") => NEEDS_ONE,
+        HandshakeFault::Closed => NEEDS_ONE,
         _ => "ldaps:// is for port 636, and ldap:// for port 389",
     };
     LdapError::Failed(format!("TLS failed: {fault}; {advice}"))

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use base64::Engine;
 use posthouse_policy::route::{RouteAuth, SendConnector, SendTls};
-use posthouse_smtp::mail::{Domain, EnhancedCode, Reply, TlsDemand};
+use posthouse_smtp::mail::{ConnectFault, Domain, EnhancedCode, Reply, TlsDemand};
 use posthouse_smtp::smtp::client::{ClientAuth, ClientLogin, ClientToken, OUTCOME_BYTES_MAX, TlsUse};
 use tokio::time::{Instant, timeout_at};
 
@@ -22,9 +22,6 @@ use crate::{CONNECTIONS_TOTAL, Deadlines, Outbound};
 /// that has not failed, or failed the longest ago: so every address gets its turn in a later attempt.
 pub(crate) const CONNECTS_MAX: usize = 5;
 
-/// The code of `smtp::client` for a refused login (RFC 4954 §6).
-const LOGIN_REFUSED: EnhancedCode = EnhancedCode::new(4, 7, 8);
-
 /// No next hop of a route could be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NoConnection {
@@ -37,6 +34,8 @@ pub struct NoConnection {
     /// A next hop that serves other connections of ours refused one more (421). The message can use those, or a new one
     /// soon.
     pub busy: bool,
+    /// The certificate of a next hop is not from a trusted authority.
+    pub is_untrusted: bool,
 }
 
 /// Where a route would send a message.
@@ -153,13 +152,14 @@ impl Outbound {
         let Search { errors, busy, .. } = search;
         let next_hop = errors.iter().map(|one| one.label.as_str()).collect::<Vec<_>>().join(", ");
         let cause = resolve::quotable(&errors).cloned();
-        let is_login = |one: &Unreachable| one.reply.enhanced == Some(LOGIN_REFUSED);
+        let is_login = |one: &Unreachable| one.reply.fault == Some(ConnectFault::Login);
         if let Some(first) = errors.first().filter(|_| errors.iter().all(is_login)) {
             // All addresses refuse it for the same reason. The explanation is too long for a list.
             let text = format!("{}: {}", first.label, first.reply.reason());
-            return Err(no_login(next_hop, Reply::new(451, Some(LOGIN_REFUSED), text)));
+            return Err(no_login(next_hop, local_error(7, 8, text)));
         }
-        Err(NoConnection { next_hop, reply: resolve::none_usable(route, &errors), cause, busy })
+        let is_untrusted = errors.iter().any(|one| one.reply.fault == Some(ConnectFault::UntrustedCertificate));
+        Err(NoConnection { next_hop, reply: resolve::none_usable(route, &errors), cause, busy, is_untrusted })
     }
 
     /// As [`Outbound::connect`], whatever failed before: an administrator may have corrected it.
@@ -464,14 +464,14 @@ impl Outbound {
 /// The error in clear text, with the TLS error before it.
 fn join_replies(tls: &Reply, clear: &Reply) -> Reply {
     let text = format!("{}; then in clear text: {}", tls.lines.join(" "), clear.lines.join(" "));
-    Reply::new(clear.code.0, clear.enhanced, text).shortened(OUTCOME_BYTES_MAX)
+    Reply { fault: clear.fault, ..Reply::new(clear.code.0, clear.enhanced, text) }.shortened(OUTCOME_BYTES_MAX)
 }
 
 /// The result if the route cannot log in. `reply` tells administrators what to do; a report to the sender does not.
 fn no_login(next_hop: String, reply: Reply) -> NoConnection {
     let quoted = local_error(7, 0, "the relay cannot log in to its smart host".to_owned());
     let cause = Some(Unreachable { label: next_hop.clone(), reply: quoted, lasting: false });
-    NoConnection { next_hop, reply, cause, busy: false }
+    NoConnection { next_hop, reply, cause, busy: false, is_untrusted: false }
 }
 
 /// A temporary error of this node's configuration.

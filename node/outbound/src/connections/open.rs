@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_runtime::system::TcpStream;
-use posthouse_smtp::mail::{EnhancedCode, Reply, ReplyCode};
+use posthouse_smtp::mail::{ConnectFault, EnhancedCode, Reply, ReplyCode};
 use posthouse_smtp::smtp::client::{Client, ClientConfig as SmtpConfig, ClientLogin, OUTCOME_BYTES_MAX, TlsUse};
 use rustix::io::Errno;
 use rustls::pki_types::ServerName;
@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::connection::{Connection, Event};
-use super::handshake::handshake_fault;
+use super::handshake::{HandshakeFault, handshake_fault};
 use super::stream::Stream;
 use crate::Deadlines;
 use crate::resolve::NextHop;
@@ -121,7 +121,7 @@ impl Connection {
     }
 
     async fn start_tls(mut self, host: &str, config: &Arc<ClientConfig>) -> Result<Self, OpenError> {
-        let failed = |text: String| OpenError::Handshake(Reply::new(451, Some(EnhancedCode::new(4, 7, 5)), text));
+        let failed = |text: String| OpenError::Handshake(tls_error(text));
         let Stream::Plain(stream) = self.stream else {
             return Err(failed("TLS is already in use".to_owned()));
         };
@@ -134,9 +134,14 @@ impl Connection {
             Ok(Ok(stream)) => self.stream = Stream::Tls(Box::new(stream)),
             Ok(Err(error)) if is_first && is_clear_text(&error) => {
                 let text = "the next hop greeted in clear text: its port needs --tls-on-connect no".to_owned();
-                return Err(OpenError::ClearGreeting(Reply::new(451, Some(EnhancedCode::new(4, 7, 5)), text)));
+                return Err(OpenError::ClearGreeting(tls_error(text)));
             }
-            Ok(Err(error)) => return Err(failed(format!("{HANDSHAKE_FAILED}: {}", handshake_fault(&error)))),
+            Ok(Err(error)) => {
+                let cause = handshake_fault(&error);
+                let fault = (cause == HandshakeFault::Untrusted).then_some(ConnectFault::UntrustedCertificate);
+                let reply = tls_error(format!("TLS handshake failed: {cause}"));
+                return Err(OpenError::Handshake(Reply { fault, ..reply }));
+            }
             Err(_) if is_first => return Err(OpenError::NoGreeting(network_error(2, TIMED_OUT.to_owned()))),
             Err(_) => return Err(failed(TIMED_OUT.to_owned())),
         }
@@ -145,7 +150,6 @@ impl Connection {
     }
 }
 
-pub(crate) const HANDSHAKE_FAILED: &str = "TLS handshake failed";
 const TIMED_OUT: &str = "TLS handshake timed out";
 
 /// Whether the peer sent something that is not TLS, such as `220 mx.example`.
@@ -207,6 +211,11 @@ pub(crate) fn describe(error: &io::Error) -> String {
 /// RFC 3463 §3.5: X.4.`detail`, network and routing status.
 fn network_error(detail: u16, text: String) -> Reply {
     Reply::new(451, Some(EnhancedCode::new(4, 4, detail)), text)
+}
+
+/// RFC 3463 §3.8: X.7.5, cryptographic failure.
+fn tls_error(text: String) -> Reply {
+    Reply::new(451, Some(EnhancedCode::new(4, 7, 5)), text)
 }
 
 /// RFC 5802 §2.2: Hi(password, salt, iterations).

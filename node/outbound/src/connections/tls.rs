@@ -12,8 +12,7 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 
-use super::handshake::UNTRUSTED;
-use super::open::HANDSHAKE_FAILED;
+use super::connect::NoConnection;
 
 const NO_AUTHORITIES: &str =
     "the trust store of the node's machine is empty: install the package ca-certificates, and restart the node";
@@ -49,11 +48,11 @@ impl TlsConfigs {
         Self { unverified, roots: Arc::new(roots), built: Mutex::new(HashMap::new()), lacks_authorities: false }
     }
 
-    /// What to do if `error`, the reason why `route` has no connection, is a smart host's unknown authority.
+    /// What to do if `route` has no connection because of a smart host's unknown authority.
     #[must_use]
-    pub fn advice(&self, route: &SendConnector, error: &str) -> Option<&'static str> {
-        let is_untrusted = error.contains(&format!("{HANDSHAKE_FAILED}: {UNTRUSTED}"));
-        is_untrusted.then(|| self.trust_advice(route, "if a firewall inspects TLS, name its CA with --tls-ca-file"))
+    pub fn advice(&self, route: &SendConnector, none: &NoConnection) -> Option<&'static str> {
+        none.is_untrusted
+            .then(|| self.trust_advice(route, "if a firewall inspects TLS, name its CA with --tls-ca-file"))
     }
 
     /// The advice for a server with an unknown authority: `usual`, unless the machine knows no authority at all.

@@ -23,7 +23,7 @@ use self::request::Moment;
 pub(super) use self::schedule::Token;
 use self::schedule::{Need, TokenState};
 use super::{Dns, Outbound, Proxy, TOKEN_REQUESTS_TOTAL};
-use crate::connections::handshake::{UNTRUSTED, handshake_fault};
+use crate::connections::handshake::{HandshakeFault, handshake_fault};
 use crate::https::{self, HttpsError, Method};
 
 /// The time for a request, and for a connection that waits for the request of another one. Less than posthousectl
@@ -266,7 +266,9 @@ fn no_answer(host: &str, error: HttpsError, trust_advice: &str) -> String {
     match error {
         HttpsError::Connect(why) | HttpsError::ProxyLogin(why) => why,
         HttpsError::Handshake(error) => match handshake_fault(&error) {
-            fault if fault == UNTRUSTED => format!("the TLS handshake with {host} failed: {fault}; {trust_advice}"),
+            fault @ HandshakeFault::Untrusted => {
+                format!("the TLS handshake with {host} failed: {fault}; {trust_advice}")
+            }
             fault => format!("the TLS handshake with {host} failed: {fault}"),
         },
         HttpsError::Answer(why) => format!("{host} gave no valid answer: {why}"),

@@ -181,6 +181,18 @@ async fn unusable_smart_host_is_followed_by_the_next() {
 }
 
 #[tokio::test]
+async fn a_greeting_cannot_pose_as_a_fault_of_ours() {
+    let scope = Scope::new();
+    let greeting = "451 4.7.8 TLS handshake failed: its certificate is not from a trusted authority";
+    let hop = FakeNextHop::start(&scope, FakeReplies { greeting, ..FakeReplies::default() }).await;
+    let (outbound, route) = (outbound(None), route(&[hop.addr], SendTls::Off));
+    let none = outbound.connect(&route, None).await.unwrap_err();
+    assert_eq!(outbound.tls.advice(&route, &none), None);
+    assert_eq!(none.cause.unwrap().reply.text(), greeting, "no login has failed, so a report quotes the next hop");
+    scope.end();
+}
+
+#[tokio::test]
 async fn silent_smart_host_is_skipped_for_another() {
     let scope = Scope::new();
     let silent = FakeNextHop::start(&scope, FakeReplies { stall_at: "greeting", ..FakeReplies::default() }).await;

@@ -153,7 +153,7 @@ fn in_words(error: &rustls::Error, certificate: &CertificateDer<'_>) -> (Failure
         CertificateError::UnknownIssuer | CertificateError::BadSignature => Failure::CertificateNotTrusted,
         _ => Failure::Validation,
     };
-    (failure, certificate_fault(error))
+    (failure, certificate_fault(error).to_string())
 }
 
 fn is_self_signed(certificate: &CertificateDer<'_>) -> bool {

@@ -21,7 +21,7 @@ use std::time::Duration;
 use hickory_resolver::proto::rr::RecordType;
 use posthouse_policy::route::{SendConnector, SendTls};
 use posthouse_runtime::clock::now_ms;
-use posthouse_smtp::mail::{Domain, EnhancedCode, Reply, TlsDemand};
+use posthouse_smtp::mail::{ConnectFault, Domain, Reply, TlsDemand};
 use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::ServerName;
 use tokio::time::timeout;
@@ -45,8 +45,6 @@ use super::{Outbound, POLICY_SESSIONS_TOTAL};
 pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// Characters of a reason in a report.
 const REASON_MAX: usize = 200;
-/// The client's reply where TLS is needed and not to be had.
-const NO_TLS: EnhancedCode = EnhancedCode::new(4, 7, 4);
 
 /// How far the cluster follows what domains publish.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -138,11 +136,11 @@ impl TlsPlan {
             return error;
         }
         let fault = self.check.as_ref().and_then(|check| check.fault()).map(|(_, why)| why.clone());
-        let (is_final, why) = match (&error, fault) {
-            (OpenError::Handshake(_), Some(why)) => (true, why),
-            (OpenError::Handshake(reply), None) => (false, reply.lines.join(" ")),
-            (OpenError::Other(reply), _) if !reply.is_received && reply.enhanced == Some(NO_TLS) => {
-                (true, "the next hop does not offer TLS".to_owned())
+        let (is_final, why, fault) = match (&error, fault) {
+            (OpenError::Handshake(_), Some(why)) => (true, why, None),
+            (OpenError::Handshake(reply), None) => (false, reply.lines.join(" "), reply.fault),
+            (OpenError::Other(reply), _) if reply.fault == Some(ConnectFault::NoTls) => {
+                (true, "the next hop does not offer TLS".to_owned(), reply.fault)
             }
             _ => return error,
         };
@@ -150,7 +148,7 @@ impl TlsPlan {
             Source::Message if is_final => demanded(10, why),
             source => refused(source, Failure::Validation, &why),
         };
-        OpenError::Policy(refused.reply)
+        OpenError::Policy(Reply { fault, ..refused.reply })
     }
 
     /// For administrators: what was needed, and what the server showed.
@@ -331,7 +329,7 @@ impl Outbound {
             Err(OpenError::Handshake(reply)) => {
                 Some(Some(fault().unwrap_or_else(|| (Failure::Validation, reply.lines.join(" ")))))
             }
-            Err(OpenError::Other(reply)) if !reply.is_received && reply.enhanced == Some(NO_TLS) => {
+            Err(OpenError::Other(reply)) if reply.fault == Some(ConnectFault::NoTls) => {
                 Some(Some((Failure::StarttlsNotSupported, String::new())))
             }
             // It says nothing about TLS.

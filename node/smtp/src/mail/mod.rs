@@ -26,6 +26,6 @@ pub use address::{AddressError, BARE_POSTMASTER, Domain, ForwardPath, Mailbox, R
 pub use dsn_parameters::{Notify, OriginalRecipient, Ret};
 pub use dsn_recipient::is_internal;
 pub use envelope::{BodyType, Envelope, EnvelopeRecipient};
-pub use reply::{EnhancedCode, Reply, ReplyCode};
+pub use reply::{ConnectFault, EnhancedCode, Reply, ReplyCode};
 pub use search::{AddressFilter, decoded_words, subject_has};
 pub use tls_demand::TlsDemand;

@@ -77,6 +77,20 @@ pub struct Reply {
     /// Whether a server sent it to us. Otherwise it is our own, sent to a client or noted in place of a server's reply.
     #[serde(skip)]
     pub is_received: bool,
+    /// What our own reply stands for, where a later step depends on it. A received reply never has one.
+    #[serde(skip)]
+    pub fault: Option<ConnectFault>,
+}
+
+/// Why a connection to a next hop cannot be used. Codes cannot say this, because a next hop may send any code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConnectFault {
+    /// TLS is required, and the next hop does not offer or refuses `STARTTLS`.
+    NoTls,
+    /// The next hop's certificate is not from a trusted authority.
+    UntrustedCertificate,
+    /// The login has failed.
+    Login,
 }
 
 impl Reply {
@@ -84,13 +98,13 @@ impl Reply {
     /// new line.
     #[must_use]
     pub fn new(code: u16, enhanced: Option<EnhancedCode>, text: impl Into<Cow<'static, str>>) -> Self {
-        Self { code: ReplyCode(code), enhanced, lines: smallvec![clean(text.into())], is_received: false }
+        Self { code: ReplyCode(code), enhanced, lines: smallvec![clean(text.into())], is_received: false, fault: None }
     }
 
     /// For the table below, whose texts need no cleaning.
     fn fixed(code: u16, enhanced: EnhancedCode, text: &'static str) -> Self {
         let lines = smallvec![Cow::Borrowed(text)];
-        Self { code: ReplyCode(code), enhanced: Some(enhanced), lines, is_received: false }
+        Self { code: ReplyCode(code), enhanced: Some(enhanced), lines, is_received: false, fault: None }
     }
 
     #[must_use]

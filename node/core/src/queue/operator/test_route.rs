@@ -57,7 +57,7 @@ impl QueueHandle {
             }
             Ok(Err(none)) => {
                 let why = none.reply.reason();
-                let advice = outbound.tls.advice(route, &why).map(|advice| format!("; {advice}")).unwrap_or_default();
+                let advice = outbound.tls.advice(route, &none).map(|advice| format!("; {advice}")).unwrap_or_default();
                 (tested.deliverable, tested.verdict) = (false, format!("would wait: {why}{advice}"));
             }
             Err(_) => (tested.deliverable, tested.verdict) = (false, late("the next hops".to_owned())),

@@ -3,7 +3,7 @@
 use super::auth::{AuthStep, ClientAuth, Login, Mechanism};
 use super::bearer::{ClientToken, TokenLogin, TokenMechanism, TokenStep};
 use super::{Action, Client, ClientLogin, Extensions, State, TlsUse, ours};
-use crate::mail::Reply;
+use crate::mail::{ConnectFault, Reply};
 
 impl Client {
     pub(super) fn handle_greeting(&mut self, reply: Reply) {
@@ -40,12 +40,7 @@ impl Client {
                 self.state = State::StartTls;
             }
             TlsUse::Required if !self.secure => {
-                self.refuse(&ours(
-                    4,
-                    7,
-                    4,
-                    "TLS is required for this route and the next hop does not offer it".to_owned(),
-                ));
+                self.refuse(&no_tls("TLS is required for this route and the next hop does not offer it".to_owned()));
             }
             _ => self.log_in(),
         }
@@ -63,7 +58,7 @@ impl Client {
             }
         } else if self.config.tls == TlsUse::Required {
             let text = format!("TLS is required for this route and the next hop refused it: {reply}");
-            self.refuse(&ours(4, 7, 4, text));
+            self.refuse(&no_tls(text));
         } else {
             self.log_in();
         }
@@ -138,7 +133,7 @@ impl Client {
             }
             TokenStep::Done => self.be_ready(),
             // A missing permission at the provider is no problem of the message: it waits.
-            TokenStep::Failed(why) => self.refuse(&ours(4, 7, 8, why)),
+            TokenStep::Failed(why) => self.refuse(&login_failed(why)),
         }
     }
 
@@ -154,7 +149,7 @@ impl Client {
             }
             AuthStep::Done => self.be_ready(),
             // A wrong password is a configuration error, not a problem of the message: it waits.
-            AuthStep::Failed(why) => self.refuse(&ours(4, 7, 8, why)),
+            AuthStep::Failed(why) => self.refuse(&login_failed(why)),
         }
     }
 
@@ -173,4 +168,13 @@ impl Client {
         self.state = State::Ready;
         self.actions.push_back(Action::Ready);
     }
+}
+
+fn no_tls(text: String) -> Reply {
+    Reply { fault: Some(ConnectFault::NoTls), ..ours(4, 7, 4, text) }
+}
+
+/// The code is that of RFC 4954 §6, as a temporary error.
+fn login_failed(text: String) -> Reply {
+    Reply { fault: Some(ConnectFault::Login), ..ours(4, 7, 8, text) }
 }
