@@ -463,8 +463,10 @@ impl Outbound {
 
 /// The error in clear text, with the TLS error before it.
 fn join_replies(tls: &Reply, clear: &Reply) -> Reply {
-    let text = format!("{}; then in clear text: {}", tls.lines.join(" "), clear.lines.join(" "));
-    Reply { fault: clear.fault, ..Reply::new(clear.code.0, clear.enhanced, text) }.shortened(OUTCOME_BYTES_MAX)
+    // The result is our own reply. With the next hop's permanent code it would fail the message.
+    let (codes, words) = if clear.code.is_permanent() { (tls, clear.text()) } else { (clear, clear.lines.join(" ")) };
+    let text = format!("{}; then in clear text: {words}", tls.lines.join(" "));
+    Reply { fault: clear.fault, ..Reply::new(codes.code.0, codes.enhanced, text) }.shortened(OUTCOME_BYTES_MAX)
 }
 
 /// The result if the route cannot log in. `reply` tells administrators what to do; a report to the sender does not.
@@ -477,4 +479,17 @@ fn no_login(next_hop: String, reply: Reply) -> NoConnection {
 /// A temporary error of this node's configuration.
 fn local_error(subject: u16, detail: u16, text: String) -> Reply {
     Reply::new(451, Some(EnhancedCode::new(4, subject, detail)), text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_greeting_after_failed_tls_is_temporary() {
+        let tls = local_error(7, 5, "TLS handshake timed out".to_owned());
+        let greeting = Reply { is_received: true, ..Reply::new(554, None, "too many connections") };
+        let joined = join_replies(&tls, &greeting);
+        assert_eq!(joined.text(), "451 4.7.5 TLS handshake timed out; then in clear text: 554 too many connections");
+    }
 }
