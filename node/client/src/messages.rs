@@ -4,6 +4,8 @@ use posthouse_proto::v1::{LetterFilter, ListRefusalsRequest, QueueRule, RuleHold
 
 use crate::parse::grouped;
 
+pub use posthouse_smtp::mail::HopName;
+
 /// The refusals that a search for messages should find too. `None` if it names no client, session or address, or
 /// something that only accepted messages have.
 pub fn refusals_like(filter: &LetterFilter) -> Option<ListRefusalsRequest> {

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use futures_util::future::join_all;
 use posthouse_policy::route::{SendConnector, SmartHost};
-use posthouse_smtp::mail::{Domain, EnhancedCode, Reply};
+use posthouse_smtp::mail::{Domain, EnhancedCode, HopName, Reply};
 use rand::Rng;
 use rand::seq::SliceRandom;
 
@@ -28,7 +28,8 @@ impl NextHop {
         if self.host.parse::<IpAddr>() == Ok(self.addr.ip()) {
             self.addr.to_string()
         } else {
-            format!("{}:{} [{}]", self.host, self.addr.port(), self.addr.ip())
+            let (host_and_port, address) = (format!("{}:{}", self.host, self.addr.port()), self.addr.ip().to_string());
+            HopName { host_and_port: &host_and_port, address: Some(&address) }.to_string()
         }
     }
 }

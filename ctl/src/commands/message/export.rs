@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use jiff::Timestamp;
+use posthouse_client::messages::HopName;
 use posthouse_client::parse::{self, grouped};
 use posthouse_proto::v1::{MessageExportRequest, TraceEvent, TracedMessage};
 use posthouse_runtime::csv_cell::without_formula;
@@ -293,11 +294,8 @@ fn fields(message: &TracedMessage, event: &TraceEvent) -> [String; 30] {
     let (event_id, source, own) = words(message, event);
     let received = event_id == "RECEIVE";
     let sent = event.next_hop.as_str();
-    // `host:port [address]`, or `host:port` alone.
-    let (hop, address) = match sent.split_once(" [") {
-        Some((hop, address)) => (hop, address.trim_end_matches(']')),
-        None => (sent, ""),
-    };
+    let HopName { host_and_port: hop, address } = HopName::parse(sent);
+    let address = address.unwrap_or_default();
     let recipients = if event.recipient.is_empty() { message.recipients.join(";") } else { event.recipient.clone() };
     let count = if event.recipient.is_empty() { message.recipients.len() } else { 1 };
     let null = message.sender.is_empty() || message.sender == "<>";

@@ -8,6 +8,7 @@ use posthouse_client::messages::{hop_error, sender, short_error};
 use posthouse_client::time_zone;
 use posthouse_client::words::{Tone, size};
 use posthouse_proto::v1::{self, QueueShowReply, Refusal, TraceEvent, TracedMessage};
+use posthouse_smtp::mail::HopName;
 
 use crate::failure::Failure;
 use crate::params::url;
@@ -186,7 +187,7 @@ fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone, String, S
 
 /// `mail.corp.example:25 [192.0.2.7]` without port and address.
 fn host(next_hop: &str) -> &str {
-    let named = next_hop.split(" [").next().unwrap_or(next_hop);
+    let named = HopName::parse(next_hop).host_and_port;
     if named.is_empty() { "The next hop" } else { named.strip_suffix(":25").unwrap_or(named) }
 }
 

@@ -14,13 +14,12 @@ use std::time::Duration;
 use posthouse_policy::route::{SendConnector, SmartHost};
 use posthouse_policy::state::ClusterState;
 use posthouse_runtime::clock::{now_ms, rfc3339};
-use posthouse_smtp::mail::reply;
-use posthouse_smtp::mail::{EnhancedCode, Mailbox, Reply};
+use posthouse_smtp::mail::{EnhancedCode, HopName, Mailbox, Reply, reply};
 use tokio::time::Instant;
 
-pub use list::LearnedRefusal;
-
 use super::{Extensions, Outcome};
+
+pub use list::LearnedRefusal;
 
 /// How long the limits in a next hop's `EHLO` reply are believed.
 const LIMITS_KEPT: Duration = Duration::from_secs(24 * 3600);
@@ -79,7 +78,7 @@ impl Learned {
         if route.mx {
             return;
         }
-        let host = next_hop.split(" [").next().unwrap_or_default();
+        let host = HopName::parse(next_hop).host_and_port;
         let mut all = self.lock();
         let RouteFacts { hosts, limits, .. } = all.entry(route.name.clone()).or_default();
         *hosts = route.smart_hosts.iter().map(|one| (&one.host, one.port)).collect::<HashSet<_>>().len();

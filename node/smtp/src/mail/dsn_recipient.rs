@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 
 use super::dsn::{ReportKind, clean};
-use super::{EnhancedCode, OriginalRecipient, Reply};
+use super::{EnhancedCode, HopName, OriginalRecipient, Reply};
 
 /// Most characters of a reply in a report. RFC 5322 §2.1.1 limits lines to 998.
 pub(super) const REPLY_CHARS_MAX: usize = 500;
@@ -31,12 +31,7 @@ impl FailedRecipient {
     /// The name of the server that replied. To strangers, an address is named only if it is public.
     pub(super) fn server(&self) -> Option<String> {
         let hop = self.next_hop.as_deref().filter(|_| self.reply.is_received)?;
-        // IPv6 addresses are in brackets because of their colons.
-        let host = match hop.strip_prefix('[') {
-            Some(address) => address.split(']').next(),
-            None => hop.split([' ', ':']).next(),
-        };
-        let host = host.filter(|host| !host.is_empty())?;
+        let host = Some(HopName::parse(hop).host()).filter(|host| !host.is_empty())?;
         let is_internal = host.parse::<IpAddr>().is_ok_and(is_internal);
         (self.is_from_inside || !is_internal).then(|| clean(host))
     }

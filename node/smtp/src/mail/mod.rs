@@ -16,6 +16,7 @@ pub mod header_firewall;
 mod header_folding;
 pub mod header_intake;
 pub mod header_repair;
+mod hop_name;
 pub mod reply;
 pub mod rewrite;
 pub mod search;
@@ -26,6 +27,7 @@ pub use address::{AddressError, BARE_POSTMASTER, Domain, ForwardPath, Mailbox, R
 pub use dsn_parameters::{Notify, OriginalRecipient, Ret};
 pub use dsn_recipient::is_internal;
 pub use envelope::{BodyType, Envelope, EnvelopeRecipient};
+pub use hop_name::HopName;
 pub use reply::{ConnectFault, EnhancedCode, Reply, ReplyCode};
 pub use search::{AddressFilter, decoded_words, subject_has};
 pub use tls_demand::TlsDemand;

@@ -2,7 +2,7 @@
 //! recipient, to several messages in a row. Also counts how many of the recent messages have failed. Pure.
 
 use posthouse_outbound::{Outcome, ReplyClass, ReplyMeaning};
-use posthouse_smtp::mail::Reply;
+use posthouse_smtp::mail::{HopName, Reply};
 
 /// What the pattern means.
 pub(in crate::queue) const REPEATED: ReplyMeaning =
@@ -95,7 +95,7 @@ impl FailureWatch {
 
     /// Remembers a refusal for `status`.
     pub(in crate::queue) fn quote(&mut self, next_hop: &str, reply: &Reply, now_ms: i64) {
-        self.last = Some((now_ms, next_hop.split(" [").next().unwrap_or_default().to_owned(), reply.reason()));
+        self.last = Some((now_ms, HopName::parse(next_hop).host_and_port.to_owned(), reply.reason()));
     }
 
     fn count(&mut self, has_failed: bool) {

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use posthouse_smtp::mail::HopName;
+
 /// The next hop, and what its reply means in a few words.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::queue) struct Refusal {
@@ -12,7 +14,7 @@ pub(in crate::queue) struct Refusal {
 impl Refusal {
     /// `next_hop` as in tracking: `host:port [address]`. The address is left out, because a provider has many.
     pub(in crate::queue) fn new(next_hop: &str, reason: &'static str) -> Self {
-        Self { next_hop: next_hop.split(" [").next().unwrap_or_default().into(), reason }
+        Self { next_hop: HopName::parse(next_hop).host_and_port.into(), reason }
     }
 
     pub(in crate::queue) fn reason(&self) -> &'static str {
