@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use futures_util::future::join_all;
 use posthouse_policy::route::{SendConnector, SmartHost};
 use posthouse_smtp::mail::{Domain, EnhancedCode, HopName, Reply};
+use posthouse_smtp::smtp::client::{Cause, FailedAttempt};
 use rand::Rng;
 use rand::seq::SliceRandom;
 
@@ -230,7 +231,7 @@ fn passing(label: &str, (subject, detail): (u16, u16), text: String) -> Unreacha
 /// The reply for a domain without a send connector. Temporary: the message is delivered once the route is added.
 #[must_use]
 pub fn no_route(domain: &str) -> Reply {
-    Reply::new(451, Some(EnhancedCode::new(4, 4, 4)), format!("no route for domain {domain}"))
+    Reply::new(451, Some(EnhancedCode::new(4, 4, 4)), Cause::NoRoute { domain }.to_string())
 }
 
 /// Joins the errors of all next hops of `route` into one reply, as `host: connection refused`. Permanent only if all of
@@ -246,19 +247,14 @@ pub(super) fn none_usable(route: &SendConnector, tried: &[Unreachable]) -> Reply
     }
     let first = tried.iter().find(|one| !one.lasting).unwrap_or(first);
     let enhanced = first.reply.enhanced.filter(|code| code.class == 4).unwrap_or(EnhancedCode::new(4, 4, 1));
-    let words: Vec<String> =
-        tried.iter().map(|one| shorten(&format!("{}: {}", one.label, one.reply.reason()))).collect();
-    Reply::new(451, Some(enhanced), words.join("; "))
+    let tried = tried.iter().map(|one| (one.label.as_str(), &one.reply));
+    Reply::new(451, Some(enhanced), FailedAttempt::write_list(tried))
 }
 
 /// The error that a report to the sender quotes, where the next attempt may succeed: a server's reply, if one replied.
 pub(super) fn quotable(tried: &[Unreachable]) -> Option<&Unreachable> {
     let mut passing = tried.iter().filter(|one| !one.lasting);
     passing.clone().find(|one| one.reply.is_received).or_else(|| passing.next())
-}
-
-fn shorten(text: &str) -> String {
-    text.chars().take(200).collect()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use base64::Engine;
 use posthouse_policy::route::{RouteAuth, SendConnector, SendTls};
 use posthouse_smtp::mail::{ConnectFault, Domain, EnhancedCode, Reply, TlsDemand};
-use posthouse_smtp::smtp::client::{ClientAuth, ClientLogin, ClientToken, OUTCOME_BYTES_MAX, TlsUse};
+use posthouse_smtp::smtp::client::{ClientAuth, ClientLogin, ClientToken, FailedAttempt, OUTCOME_BYTES_MAX, TlsUse};
 use tokio::time::{Instant, timeout_at};
 
 use super::connection::Connection;
@@ -155,7 +155,7 @@ impl Outbound {
         let is_login = |one: &Unreachable| one.reply.fault == Some(ConnectFault::Login);
         if let Some(first) = errors.first().filter(|_| errors.iter().all(is_login)) {
             // All addresses refuse it for the same reason. The explanation is too long for a list.
-            let text = format!("{}: {}", first.label, first.reply.reason());
+            let text = FailedAttempt::write_one(&first.label, &first.reply);
             return Err(no_login(next_hop, local_error(7, 8, text)));
         }
         let is_untrusted = errors.iter().any(|one| one.reply.fault == Some(ConnectFault::UntrustedCertificate));

@@ -6,6 +6,7 @@ use posthouse_outbound::{Extensions, NextTransaction, Transaction};
 use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::Domain;
+use posthouse_smtp::smtp::client::{FailedAttempt, Phase};
 use posthouse_storage::spool::{MessageRecord, StoredMessage};
 use tokio::time::Instant;
 
@@ -42,12 +43,13 @@ impl OpenedMessage {
         let mut indexes = pending_recipients(job, &record);
         let fewest_attempts = indexes.iter().map(|&index| record.recipients[index].attempts).min();
         indexes.retain(|&index| Some(record.recipients[index].attempts) == fewest_attempts);
-        let was_cut_off = |index: &usize| record.recipients[*index].last_reply.starts_with("421");
+        let last_attempt = |index: &usize| FailedAttempt(&record.recipients[*index].last_reply);
+        let was_cut_off = |index: &usize| last_attempt(index).was_cut_off();
         if indexes.iter().any(was_cut_off) {
             indexes.retain(was_cut_off);
         }
         if indexes.len() > 1 {
-            let was_lost = |index: &usize| record.recipients[*index].last_reply.contains("the reply to RCPT");
+            let was_lost = |index: &usize| last_attempt(index).is_lost_in(Phase::Rcpt);
             let recipients_max = if indexes.iter().any(was_lost) { RECIPIENTS_AFTER_LOSS } else { RECIPIENTS_MAX };
             indexes.truncate(recipients_max.min(recipients_allowed(shared, job)) as usize);
         }

@@ -25,8 +25,8 @@ impl QueueIndex {
         if !self.destinations.has_route(job.destination, job.route.as_ref()) {
             return false;
         }
-        let refusal = Refusal::new(next_hop, meaning.reason);
-        self.destinations.note_refusal(job.destination, (sender, job.id), refusal, meaning, job.began, now_ms)
+        let refusal = Refusal::new(next_hop, meaning);
+        self.destinations.note_refusal(job.destination, (sender, job.id), refusal, job.began, now_ms)
     }
 
     /// The next hop accepted the message of `job`, or refused it for a reason of its own. Returns whether other

@@ -79,7 +79,7 @@ impl JobFacts<'_> {
         let decision = self.decision(recipient, outcome);
         let mut text = decision.reply.reason();
         if let Some(meaning) = decision.meaning {
-            text = Refusal::new(self.next_hop, meaning.reason).with_details(&text);
+            text = Refusal::new(self.next_hop, meaning).with_details(&text);
         }
         self.log(&text, decision.event);
         let Decision { reply, state, event, next_attempt_ms, is_left_over, meaning } = decision;

@@ -10,6 +10,7 @@ use posthouse_outbound::{
 use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::Reply;
+use posthouse_smtp::smtp::client::{Cause, FailedAttempt};
 use posthouse_storage::spool::MessageRecord;
 use tokio::time::Instant;
 
@@ -80,7 +81,7 @@ fn is_repeated(
         host: host_of(next_hop),
         reply,
         recipient: is_about_recipient.then(|| first.path.text()),
-        has_waited: first.last_reply.contains(REPEATED.reason),
+        has_waited: matches!(FailedAttempt(&first.last_reply).first().cause, Cause::RefusesAll { .. }),
         is_trusted: shared.is_from_trusted_client(record),
     };
     shared.has_refusals.store(true, Ordering::Relaxed);

@@ -3,10 +3,10 @@
 
 use posthouse_outbound::{Outcome, ReplyClass, ReplyMeaning};
 use posthouse_smtp::mail::{HopName, Reply};
+use posthouse_smtp::smtp::client::REFUSES_ALL;
 
 /// What the pattern means.
-pub(in crate::queue) const REPEATED: ReplyMeaning =
-    ReplyMeaning { class: ReplyClass::Repeated, reason: "it refuses every message" };
+pub(in crate::queue) const REPEATED: ReplyMeaning = ReplyMeaning { class: ReplyClass::Repeated, reason: REFUSES_ALL };
 
 /// Messages in a row that make a block. The messages before the last one fail, and are kept.
 const IN_A_ROW: usize = 3;

@@ -154,6 +154,8 @@ impl HeldSenders {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use posthouse_outbound::{ReplyClass, ReplyMeaning};
+
     use super::*;
 
     const NOW_MS: i64 = 1_000_000;
@@ -168,7 +170,8 @@ mod tests {
     }
 
     fn refuse(held: &mut HeldSenders, sender: &ReversePath, id: u64, now_ms: i64) -> bool {
-        held.hold(sender, MessageId(id), Refusal::new("hub:25", "no"), now_ms)
+        let meaning = ReplyMeaning { class: ReplyClass::Sender, reason: "no" };
+        held.hold(sender, MessageId(id), Refusal::new("hub:25", meaning), now_ms)
     }
 
     #[test]

@@ -194,10 +194,15 @@ impl Slowed {
 mod tests {
     use std::collections::VecDeque;
 
+    use posthouse_outbound::{ReplyClass, ReplyMeaning};
+
     use super::*;
 
     fn refusal() -> Refusal {
-        Refusal::new("hub.example:25", "it allows fewer connections")
+        Refusal::new(
+            "hub.example:25",
+            ReplyMeaning { class: ReplyClass::SlowDown, reason: "it allows fewer connections" },
+        )
     }
 
     /// Sends 500 messages to a next hop that accepts three at a time and needs 50 ms for each. Returns how long it

@@ -286,6 +286,26 @@ async fn connection_cut_at_101st_recipient_sends_100() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reply_cannot_pose_as_a_cut_connection() {
+    let dir = tempfile::tempdir().unwrap();
+    let scope = Scope::new();
+    let after_dot = "451 4.4.2 connection lost during the reply to RCPT: closed by the next hop";
+    let hop = FakeNextHop::start(&scope, FakeReplies { after_dot, ..FakeReplies::default() }).await;
+    // The next hop changes its replies only for a new connection.
+    let route = SendConnector { max_messages_per_connection: 1, ..hourly(&hop) };
+    let test = TestQueue::start(dir.path(), vec![route], outbound(None)).await;
+    let to: Vec<String> = (0..150).map(|index| format!("r{index}@x.example")).collect();
+    let id = test.put("a@corp.example", &to.iter().map(String::as_str).collect::<Vec<_>>(), MESSAGE).await;
+    wait("it is deferred", || test.queue.index().count(MessageState::Retry) == 1).await;
+    hop.replies.lock().unwrap().after_dot = "250 2.0.0 taken";
+    assert_eq!(test.queue.retry(&[id], Run::Real), [id]);
+    test.emptied().await;
+    assert_eq!(hop.taken().iter().map(|taken| taken.to.len()).collect::<Vec<_>>(), [150]);
+    test.stop().await;
+    scope.end();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn silent_next_hop_delays_no_other() {
     let dir = tempfile::tempdir().unwrap();
     let scope = Scope::new();

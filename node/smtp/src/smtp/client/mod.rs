@@ -10,6 +10,9 @@ mod begin;
 mod downgrade;
 mod encoder;
 mod extensions;
+mod failed_attempt;
+#[cfg(test)]
+mod failed_attempt_tests;
 mod opening;
 mod outcome;
 mod phase;
@@ -28,6 +31,7 @@ pub use auth::{ClientAuth, SCRAM_ITERATIONS_MAX};
 pub use bearer::ClientToken;
 pub use downgrade::{Downgrade, DowngradeError};
 pub use extensions::Extensions;
+pub use failed_attempt::{Cause, FailedAttempt, HopFailure, REFUSES_ALL};
 pub use outcome::{OUTCOME_BYTES_MAX, Outcome};
 pub use phase::Phase;
 pub use reply_parser::{REPLY_BYTES_MAX, REPLY_LINES_MAX, ReplyError};
@@ -232,7 +236,7 @@ impl Client {
                 Ok(Some(reply)) => self.handle_reply(reply),
                 Ok(None) => return,
                 Err(error) => {
-                    let text = format!("next hop does not speak SMTP: {error} instead of {}", self.phase().as_str());
+                    let text = Cause::NotSmtp { phase: self.phase(), error: &error.to_string() }.to_string();
                     return self.give_up(&ours(4, 5, 0, text));
                 }
             }
@@ -276,13 +280,13 @@ impl Client {
 
     /// The connection was lost.
     pub fn handle_disconnected(&mut self, why: &str) {
-        let text = format!("connection lost during {}: {why}{}", self.phase().as_str(), self.doubt());
+        let text = Cause::Lost { phase: self.phase(), why, may_have_it: self.may_have_message() }.to_string();
         self.give_up(&ours(4, 4, 2, text));
     }
 
     /// The driver's deadline has passed.
     pub fn handle_timeout(&mut self) {
-        let text = format!("timed out waiting for {}{}", self.phase().as_str(), self.doubt());
+        let text = Cause::TimedOut { phase: self.phase(), may_have_it: self.may_have_message() }.to_string();
         self.give_up(&ours(4, 4, 2, text));
     }
 
@@ -294,14 +298,11 @@ impl Client {
         }
     }
 
-    fn doubt(&self) -> &'static str {
+    /// Whether the end of mail data was sent, and has no reply yet.
+    fn may_have_message(&self) -> bool {
         match &self.state {
-            State::EndOfData(progress) | State::Transaction(progress)
-                if progress.is_doubtful(true) && !self.sending =>
-            {
-                " (possible duplicate)"
-            }
-            _ => "",
+            State::EndOfData(progress) | State::Transaction(progress) => progress.is_doubtful(true) && !self.sending,
+            _ => false,
         }
     }
 

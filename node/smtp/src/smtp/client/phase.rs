@@ -32,7 +32,23 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// The text for log messages.
+    pub(super) const ALL: [Self; 13] = [
+        Self::Greeting,
+        Self::Ehlo,
+        Self::StartTls,
+        Self::Handshake,
+        Self::Auth,
+        Self::Ready,
+        Self::Mail,
+        Self::Rcpt,
+        Self::Data,
+        Self::Body,
+        Self::EndOfData,
+        Self::Quit,
+        Self::Closed,
+    ];
+
+    /// The words for errors. They are stored: see [`FailedAttempt`](super::FailedAttempt).
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

@@ -2,7 +2,7 @@
 
 use super::*;
 
-const EHLO: &str = "250-mx.example\r\n250-PIPELINING\r\n250-SIZE 1000000\r\n250 8BITMIME\r\n";
+pub(super) const EHLO: &str = "250-mx.example\r\n250-PIPELINING\r\n250-SIZE 1000000\r\n250 8BITMIME\r\n";
 
 fn client(tls: TlsUse) -> Client {
     Client::new(ClientConfig { helo: "relay.example".to_owned(), tls, auth: None })
@@ -52,14 +52,14 @@ fn talk(client: &mut Client, said: &str, expected: &[&str]) {
     assert_eq!(drain(client), expected, "after {said:?}");
 }
 
-fn ready(tls: TlsUse, ehlo: &str) -> Client {
+pub(super) fn ready(tls: TlsUse, ehlo: &str) -> Client {
     let mut client = client(tls);
     talk(&mut client, "220 mx.example ESMTP\r\n", &["EHLO relay.example|"]);
     talk(&mut client, ehlo, &["ready"]);
     client
 }
 
-fn begin(client: &mut Client, recipients: usize) -> Vec<String> {
+pub(super) fn begin(client: &mut Client, recipients: usize) -> Vec<String> {
     client.begin(transaction(recipients));
     drain(client)
 }

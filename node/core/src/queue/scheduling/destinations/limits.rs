@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::net::IpAddr;
 
-use posthouse_outbound::{ReplyClass, ReplyMeaning};
+use posthouse_outbound::ReplyClass;
 use posthouse_policy::limits::RouteDemand;
 use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::ReversePath;
@@ -12,7 +12,6 @@ use posthouse_storage::spool::MessageId;
 
 use super::{Destination, DestinationId, Destinations};
 use crate::queue::ShareTotals;
-use crate::queue::scheduling::failure_watch::REPEATED;
 use crate::queue::scheduling::pace::REPEATED_RETRY_MS;
 use crate::queue::scheduling::refusal::Refusal;
 
@@ -34,12 +33,11 @@ impl Destinations {
         id: DestinationId,
         (sender, message): (&ReversePath, MessageId),
         refusal: Refusal,
-        meaning: ReplyMeaning,
         began: Began,
         now_ms: i64,
     ) -> bool {
         let Some(destination) = self.get_mut(id) else { return false };
-        match meaning.class {
+        match refusal.meaning().class {
             ReplyClass::SlowDown => {
                 destination.pace.slow_down(refusal, began.active, began.at_ms, now_ms);
                 false
@@ -71,7 +69,9 @@ impl Destinations {
         now_ms: i64,
     ) -> bool {
         let Some(destination) = self.get_mut(id).filter(|destination| destination.is_limited()) else { return false };
-        if !is_delivered && destination.pace.block_cause().is_some_and(|cause| cause.reason() == REPEATED.reason) {
+        if !is_delivered
+            && destination.pace.block_cause().is_some_and(|cause| cause.meaning().class == ReplyClass::Repeated)
+        {
             // An unknown recipient is refused before the point at which the block may show.
             destination.pace.probe_now(now_ms);
             return true;

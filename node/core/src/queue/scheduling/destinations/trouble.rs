@@ -30,7 +30,7 @@ impl Destinations {
         let troubles = with_smart_hosts.filter_map(|((route, _), id)| {
             let destination = self.get(*id)?;
             let ((next_hop, reply), (failed, recent)) = (destination.watch.last()?, destination.watch.recent(now_ms));
-            let block = destination.pace.block_cause().map(|cause| cause.reason());
+            let block = destination.pace.block_cause().map(|cause| cause.meaning().reason);
             let (route, next_hop, reply) = (route.clone()?, next_hop.to_owned(), reply.to_owned());
             let ready = destination.ready.len() as u64;
             (block.is_some() || failed > 0).then_some(RouteTrouble {
