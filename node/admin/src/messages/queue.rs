@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use posthouse_core::queue::{
-    AWAITS_QUORUM, MessageState, QueueError, QueueFilter, QueueHandle, QueueList, QueueSpan, QueuedMessage, Run,
+    MessageState, QueueError, QueueFilter, QueueHandle, QueueList, QueueSpan, QueuedMessage, Run,
 };
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_policy::route::SmartHost;
@@ -327,7 +327,7 @@ pub(super) fn message_out(message: QueuedMessage) -> v1::QueuedMessage {
         received_at: rfc3339(message.received_at_ms),
         next_attempt_at: rfc3339(message.next_attempt_at_ms),
         attempts: message.attempts,
-        awaits_quorum: message.last_error == AWAITS_QUORUM,
+        awaits_quorum: message.awaits_quorum,
         last_error: message.last_error,
         message_id: message.message_id,
     }

@@ -1,15 +1,15 @@
 //! Messages that wait for a next hop, with the reason in a few words. A smart host that takes none, or a missing route,
 //! is a mail risk. Some domain's MX is down on most days, so that is only a warning.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join;
-use posthouse_core::queue::AWAITS_QUORUM;
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
+use posthouse_smtp::smtp::client::{Cause, FailedAttempt, HopFailure};
 
 use crate::context::Context;
 use crate::messages::queue_view::shape;
@@ -63,12 +63,22 @@ fn is_smart_host(state: &ClusterState, next_hop: &str) -> bool {
 /// `is_part`: there are more messages than were counted.
 fn describe(rows: &[v1::QueueShapeRow], is_part: bool, is_smart_host: impl Fn(&str) -> bool) -> Waiting {
     let mut waiting = BTreeMap::<(&str, String), u64>::new();
-    // Those that wait for the quorum are a risk of their own.
-    for row in rows.iter().filter(|row| row.last_error != AWAITS_QUORUM) {
-        let (next_hop, reason) = in_a_few_words(&row.last_error);
-        *waiting.entry((next_hop.unwrap_or(&row.key), reason)).or_default() += row.total;
+    let mut unrouted = BTreeSet::new();
+    for row in rows {
+        let failure = FailedAttempt(&row.last_error).first();
+        let (next_hop, reason) = in_a_few_words(failure);
+        let key = (next_hop.unwrap_or(&row.key), reason);
+        match failure.cause {
+            // Those that wait for the quorum are a risk of their own.
+            Cause::AwaitsQuorum => continue,
+            Cause::NoRoute { .. } => _ = unrouted.insert(key.clone()),
+            _ => {}
+        }
+        *waiting.entry(key).or_default() += row.total;
     }
-    let is_risk = |next_hop: &str, reason: &str| is_smart_host(next_hop) || reason.starts_with("no route for domain");
+    let is_risk = |next_hop: &str, reason: &str| {
+        is_smart_host(next_hop) || unrouted.iter().any(|(domain, words)| *domain == next_hop && words == reason)
+    };
     let mut waiting: Vec<_> = waiting.into_iter().collect();
     waiting.sort_by_key(|((next_hop, reason), messages)| std::cmp::Reverse((is_risk(next_hop, reason), *messages)));
     let number = |messages: u64| match (messages, is_part) {
@@ -95,27 +105,10 @@ fn describe(rows: &[v1::QueueShapeRow], is_part: bool, is_smart_host: impl Fn(&s
     found
 }
 
-/// The next hop, if the error names one, and the reason without codes: `no next hop of route hub took the message:
-/// hub.example said 451 4.4.1 connection failed: Connection refused (os error 111)` is `hub.example` and `connection
-/// refused`.
-fn in_a_few_words(error: &str) -> (Option<&str>, String) {
-    let error = error.split_once(" took the message: ").map_or(error, |(_, rest)| rest);
-    let first = error.split("; ").next().unwrap_or_default();
-    let named = first.split_once(" said ").or_else(|| first.split_once(": "));
-    // `hub.example:25 [192.0.2.7]` is a name with its address.
-    let named = named.map(|(host, rest)| (host.split(" [").next().unwrap_or(host), rest));
-    let (next_hop, reason) = match named {
-        Some((host, rest)) if !host.contains(' ') && host.contains(['.', ':']) => (Some(host), rest),
-        _ => (None, first),
-    };
-    let is_code = |word: &str| word.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    let words: Vec<&str> = reason.split(' ').skip_while(|word| is_code(word)).collect();
-    let reason = words.join(" ");
-    let reason = reason.strip_prefix("connection failed: ").unwrap_or(&reason);
-    let reason = reason.split(" (os error ").next().unwrap_or_default();
-    // The system's error texts begin with a capital letter.
-    let reason = reason.replacen("Connection ", "connection ", 1);
-    (next_hop, reason.chars().take(REASON_CHARS_MAX).collect())
+/// The next hop without its address, if the error names one, and the reason without codes and details.
+fn in_a_few_words(failure: HopFailure<'_>) -> (Option<&str>, String) {
+    let reason = failure.cause.summary().chars().take(REASON_CHARS_MAX).collect();
+    (failure.next_hop.map(|next_hop| next_hop.host_and_port), reason)
 }
 
 #[cfg(test)]
@@ -124,14 +117,8 @@ mod tests {
 
     #[test]
     fn errors_are_shortened_to_next_hop_and_reason() {
-        let refused = "hub.example said 451 4.4.1 connection failed: Connection refused (os error 111)";
         for (error, next_hop, reason) in [
-            (refused, Some("hub.example"), "connection refused"),
-            (
-                &*format!("no next hop of route hub took the message: {refused}; b said 451 x"),
-                Some("hub.example"),
-                "connection refused",
-            ),
+            ("451 hub.example:25:   busy", None, "hub.example:25: busy"),
             ("10.0.0.7:25: connection refused", Some("10.0.0.7:25"), "connection refused"),
             ("hub.example:25 [10.0.0.7]: 421 4.3.2 busy; b:25 [::1]: x", Some("hub.example:25"), "busy"),
             ("451 4.7.1 Greylisted: try again", None, "Greylisted: try again"),
@@ -142,7 +129,7 @@ mod tests {
             ),
             ("", None, ""),
         ] {
-            assert_eq!(in_a_few_words(error), (next_hop, reason.to_owned()), "{error}");
+            assert_eq!(in_a_few_words(FailedAttempt(error).first()), (next_hop, reason.to_owned()), "{error}");
         }
     }
 
@@ -176,9 +163,12 @@ mod tests {
         let many: Vec<_> = (0..9).map(|number| row(&format!("{number}.example"), 2, "")).collect();
         let others = "12 messages wait for other next hops   posthousectl queue shape";
         assert_eq!(describe(&many, false, |_| false).warnings[3].to_string(), others);
-        let unrouted = describe(&[row("a.example", 1, "451 4.4.4 no route for domain a.example")], false, |_| false);
+        let no_route = posthouse_outbound::no_route("a.example");
+        let imitated = describe(&[row("a.example", 1, &no_route.text())], false, |_| false);
+        assert_eq!((imitated.risks.len(), imitated.warnings.len()), (0, 1), "with a code it is a next hop's reply");
+        let unrouted = describe(&[row("a.example", 1, &no_route.reason())], false, |_| false);
         assert_eq!((unrouted.risks.len(), unrouted.warnings.len()), (1, 0));
-        let fenced = describe(&[row("a.example", 1, AWAITS_QUORUM)], false, |_| true);
+        let fenced = describe(&[row("a.example", 1, &Cause::AwaitsQuorum.to_string())], false, |_| true);
         assert!(fenced.risks.is_empty() && fenced.warnings.is_empty(), "the next hop is not the cause");
     }
 }

@@ -26,7 +26,6 @@ use tokio::sync::watch;
 pub use attempt::dkim_keys::{DkimKeys, OpenDkimKey};
 pub use handle::{QueueHandle, WeakQueueHandle};
 pub use manager::QueueManager;
-pub use operator::awaiting_lease::AWAITS_QUORUM;
 pub use operator::changes::Run;
 pub use operator::filter::QueueFilter;
 pub use operator::listing::{QueueList, QueueSummary, QueuedMessage, ShownMessage};

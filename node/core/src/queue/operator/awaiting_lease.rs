@@ -1,12 +1,11 @@
 //! Messages that are not tried because this node has no delivery lease. Their last replies are not why they wait.
 
 use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::smtp::client::Cause;
 use posthouse_storage::spool::{CopyMark, MessageId};
 
 use crate::queue::handle::QueueHandle;
 
-/// Stands in place of the last error of such a message.
-pub const AWAITS_QUORUM: &str = "waits for the quorum";
 /// Up to this number the messages are counted. Beyond it the whole queue counts, so that the index is not locked long.
 const COUNTED_MAX: usize = 20_000;
 
@@ -33,7 +32,7 @@ impl QueueHandle {
     }
 
     /// Why a message is not tried, if the reason is not in its record.
-    pub(super) fn obstacle(&self, id: MessageId) -> Option<String> {
-        if self.awaits_lease(id) { Some(AWAITS_QUORUM.to_owned()) } else { self.index().obstacle(id, now_ms()) }
+    pub(super) fn obstacle(&self, id: MessageId, awaits_lease: bool) -> Option<String> {
+        if awaits_lease { Some(Cause::AwaitsQuorum.to_string()) } else { self.index().obstacle(id, now_ms()) }
     }
 }

@@ -42,6 +42,8 @@ pub struct QueuedMessage {
     pub attempts: u32,
     /// The result of the last attempt, or why there was none.
     pub last_error: String,
+    /// It is not tried, because this node has no delivery lease.
+    pub awaits_quorum: bool,
     pub message_id: String,
 }
 
@@ -167,6 +169,7 @@ impl QueueHandle {
 
     fn listed(&self, found: &FoundMessage, record: &MessageRecord) -> QueuedMessage {
         let pending: Vec<_> = record.pending().map(|(_, recipient)| recipient).collect();
+        let awaits_quorum = self.awaits_lease(record.id);
         QueuedMessage {
             id: record.id,
             node: self.node_name().to_owned(),
@@ -179,7 +182,8 @@ impl QueueHandle {
             received_at_ms: record.received_at_ms,
             next_attempt_at_ms: found.due_ms.max(record.received_at_ms),
             attempts: pending.iter().map(|recipient| recipient.attempts).max().unwrap_or(0),
-            last_error: self.obstacle(record.id).unwrap_or_else(|| last_error(record)),
+            last_error: self.obstacle(record.id, awaits_quorum).unwrap_or_else(|| last_error(record)),
+            awaits_quorum,
             message_id: record.message_id.clone(),
         }
     }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::smtp::client::Cause;
 use posthouse_storage::spool::MessageId;
 
-use super::awaiting_lease::AWAITS_QUORUM;
 use super::listing::last_error;
 use super::search::{PAGE_MESSAGES_MAX, QueueSpan, Search};
 use crate::queue::handle::QueueHandle;
@@ -95,7 +95,7 @@ impl QueueHandle {
                     ShapeBy::Error => {
                         let lacks_lease = |copy| !(self.shared().deps.has_lease)(copy);
                         let error = |record| match index.copy_mark(message.id).is_some_and(lacks_lease) {
-                            true => AWAITS_QUORUM.to_owned(),
+                            true => Cause::AwaitsQuorum.to_string(),
                             false => index.obstacle(message.id, now).unwrap_or_else(|| last_error(record)),
                         };
                         message.record.as_deref().into_iter().map(error).collect()
@@ -119,7 +119,7 @@ impl QueueHandle {
             let records = self.spool().records(some.iter().map(|(_, id)| *id).collect()).await?;
             for (row, id) in some {
                 let record = records.iter().find(|record| record.id == *id);
-                let obstacle = self.obstacle(*id);
+                let obstacle = self.obstacle(*id, self.awaits_lease(*id));
                 row.last_error = obstacle.or_else(|| record.map(last_error)).unwrap_or_default();
             }
         }
