@@ -1,11 +1,11 @@
 //! Words about messages: senders, recipients and errors of next hops.
 
 use posthouse_proto::v1::{LetterFilter, ListRefusalsRequest, QueueRule, RuleHold};
+use posthouse_smtp::smtp::client::FailedAttempt;
 
 use crate::parse::grouped;
 
 pub use posthouse_smtp::mail::HopName;
-
 /// The refusals that a search for messages should find too. `None` if it names no client, session or address, or
 /// something that only accepted messages have.
 pub fn refusals_like(filter: &LetterFilter) -> Option<ListRefusalsRequest> {
@@ -47,34 +47,23 @@ pub fn sender(address: &str) -> &str {
     if address.is_empty() { "<>" } else { address }
 }
 
-/// The reason in an error of a next hop: `connection refused`, or its reply.
-pub fn short_error(reply: &str) -> String {
-    hop_and_reason(reply).1
+/// What went wrong with the first next hop of an error: `connection refused`, or its reply.
+pub fn short_error(error: &str) -> String {
+    FailedAttempt(error).first().cause.to_string()
 }
 
-/// An error with its next hop: `mx1.partner.example:25: connection refused`.
-pub fn hop_error(reply: &str) -> String {
-    match hop_and_reason(reply) {
-        ("", reason) => reason,
-        (hop, reason) => format!("{hop}: {reason}"),
+/// The same with that next hop, if the error names it: `mx1.partner.example:25: connection refused`.
+pub fn hop_error(error: &str) -> String {
+    FailedAttempt(error).first().to_string()
+}
+
+/// The whole reply of a tracking event behind its next hop, which is named only once.
+pub fn event_reply(next_hop: &str, reply: &str) -> String {
+    match (next_hop, reply) {
+        ("", text) | (text, "") => text.to_owned(),
+        _ if FailedAttempt(reply).hops().count() > 1 => reply.to_owned(),
+        _ => format!("{next_hop}: {}", short_error(reply)),
     }
-}
-
-/// Nodes write `451 4.4.1 no next hop of route R took the message: HOP said REPLY; HOP said REPLY`, and for a failed
-/// connection, which has no reply, `451 4.4.1 connection failed: Connection refused (os error 111)`.
-fn hop_and_reason(reply: &str) -> (&str, String) {
-    // Nodes of 0.1.0 write "letter".
-    let tried = [" took the message: ", " took the letter: "].iter().find_map(|words| reply.split_once(words));
-    let (hop, reply) = match tried.and_then(|(_, tried)| tried.split_once(" said ")) {
-        Some((hop, replies)) => {
-            let others = replies.split_once("; ").filter(|(_, others)| others.contains(" said "));
-            (hop, others.map_or(replies, |(first, _)| first))
-        }
-        None => ("", reply),
-    };
-    let Some((_, cause)) = reply.split_once("4.4.1 connection ") else { return (hop, reply.to_owned()) };
-    let cause = cause.trim_start_matches("failed: ");
-    (hop, cause.split(" (os error").next().unwrap_or(cause).to_lowercase())
 }
 
 /// `1 message`, `1,204 messages`.
@@ -84,23 +73,25 @@ pub fn messages(count: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use posthouse_smtp::mail::Reply;
+
     use super::*;
 
     #[test]
-    fn connection_errors_are_short() {
-        for (reply, short) in [
-            ("451 4.4.1 connection failed: Connection refused (os error 111)", "connection refused"),
-            ("451 4.4.1 connection timed out", "timed out"),
-            ("451 4.7.1 greylisted", "451 4.7.1 greylisted"),
-            ("", ""),
-        ] {
-            assert_eq!(short_error(reply), short);
-        }
-        let tried = "451 4.4.1 no next hop of route default took the message: a:25 said 451 4.4.1 connection failed: \
-                     Connection refused (os error 111); b:25 said 451 4.7.1 later";
-        assert_eq!(
-            (short_error(tried), hop_error(tried)),
-            ("connection refused".into(), "a:25: connection refused".into())
-        );
+    fn errors_are_shortened_to_the_first_next_hop() {
+        let refused = Reply::new(451, None, "connection refused");
+        let both = FailedAttempt::write_list([("127.0.0.1:14101", &refused), ("127.0.0.1:14102", &refused)]);
+        assert_eq!(short_error(&both), "connection refused");
+        assert_eq!(hop_error(&both), "127.0.0.1:14101: connection refused");
+        assert_eq!(event_reply("127.0.0.1:14101, 127.0.0.1:14102", &both), both);
+        let one = FailedAttempt::write_list([("mx.example:25 [192.0.2.1]", &refused)]);
+        assert_eq!(event_reply("mx.example", &one), "mx.example: connection refused");
+    }
+
+    #[test]
+    fn a_reply_is_shown_whole() {
+        let reply = Reply { is_received: true, ..Reply::new(451, None, "a:25: busy; b:25: busy") }.reason();
+        assert_eq!([short_error(&reply), hop_error(&reply), event_reply("", &reply)], [reply.as_str(); 3]);
+        assert_eq!(event_reply("mx.example", &reply), format!("mx.example: {reply}"));
     }
 }

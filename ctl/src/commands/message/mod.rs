@@ -18,7 +18,7 @@ use posthouse_proto::v1::{
 };
 
 use super::session::refused;
-use super::shared::messages::{note_arriving, note_period, recipients, sender, short_error};
+use super::shared::messages::{event_reply, note_arriving, note_period, recipients, sender};
 use super::shared::nodes::complete;
 use super::shared::paging::ROWS_MAX;
 use crate::client::Client;
@@ -301,9 +301,7 @@ pub(super) fn story(events: &[TraceEvent]) -> String {
 
 /// `mx1.partner.example:25: 451 4.7.1 greylisted`, with the recipient if there are several.
 fn facts(event: &TraceEvent, has_several: bool) -> String {
-    let reply = short_error(&event.reply);
-    let reply = reply.strip_prefix(&format!("{}: ", event.next_hop)).unwrap_or(&reply).to_owned();
-    let words = [&event.next_hop, &reply, &event.detail];
+    let words = [&event_reply(&event.next_hop, &event.reply), &event.detail];
     let mut text = words.into_iter().filter(|word| !word.is_empty()).cloned().collect::<Vec<_>>().join(": ");
     if has_several && !event.recipient.is_empty() {
         let _ = write!(text, " ({})", event.recipient);

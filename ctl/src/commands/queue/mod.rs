@@ -24,7 +24,7 @@ use posthouse_proto::queue::add_holds;
 use posthouse_proto::v1::{QueueChangeReply, QueueListReply, QueueRequest, QueueSummaryReply, QueuedMessage};
 use serde_json::json;
 
-use super::shared::messages::{messages, note_arriving, reads_first, recipients, sender, short_error};
+use super::shared::messages::{hop_error, messages, note_arriving, reads_first, recipients, sender, short_error};
 use super::shared::nodes::{complete, complete_change, of_which_node};
 use super::shared::paging::{self, Progress};
 use super::shared::risks;
@@ -297,10 +297,7 @@ fn row(message: &QueuedMessage) -> [Cell; 12] {
         _ => due(&message.next_attempt_at).into(),
     };
     // In a narrow terminal the reason is worth more than the next hop before it.
-    let error = or_dash(&short_error(&message.last_error));
-    let reason =
-        error.split_once(": ").filter(|(hop, _)| !hop.contains(' ')).map_or(error.as_str(), |(_, reason)| reason);
-    let error = Cell::with_short(&error, reason);
+    let error = Cell::with_short(or_dash(&hop_error(&message.last_error)), or_dash(&short_error(&message.last_error)));
     [
         message.id.as_str().into(),
         elapsed(&message.received_at).into(),

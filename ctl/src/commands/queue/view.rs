@@ -11,7 +11,7 @@ use super::named::why_missing;
 use super::pages;
 use crate::client::Client;
 use crate::commands::message::{self, story};
-use crate::commands::shared::messages::{hop_error, note_arriving, reads_first, sender, short_error};
+use crate::commands::shared::messages::{hop_error, note_arriving, reads_first, sender};
 use crate::commands::shared::nodes::complete;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
@@ -114,7 +114,7 @@ fn table(reply: &QueueShapeReply, by: &str) -> Rows {
     let all = if has_key { String::new() } else { "all errors".to_owned() };
     push("all", reply.rows.iter().map(|row| row.total).sum(), &sums, all);
     for row in &reply.rows {
-        let error = if has_key { short_error(&row.last_error) } else { or_dash(&hop_error(&row.key)) };
+        let error = if has_key { hop_error(&row.last_error) } else { or_dash(&row.key) };
         push(&row.key, row.total, &row.by_age, error);
     }
     rows
@@ -224,7 +224,7 @@ fn one(reply: &QueueShowReply) -> (String, Rows) {
             recipient.state.clone(),
             recipient.attempts.to_string(),
             if recipient.next_attempt_at.is_empty() { "-".to_owned() } else { due(&recipient.next_attempt_at) },
-            or_dash(&hop_error(&recipient.last_reply)),
+            or_dash(&recipient.last_reply),
         ]);
     }
     (text, rows)

@@ -1,6 +1,6 @@
 //! Notes about lists of messages, and the words for their rows.
 
-pub(crate) use posthouse_client::messages::{hop_error, messages, recipients, sender, short_error};
+pub(crate) use posthouse_client::messages::{event_reply, hop_error, messages, recipients, sender, short_error};
 
 use crate::output;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use maud::{Markup, html};
 use posthouse_client::devices::refusal_in_words;
-use posthouse_client::messages::{hop_error, sender, short_error};
+use posthouse_client::messages::{event_reply, sender};
 use posthouse_client::time_zone;
 use posthouse_client::words::{Tone, size};
 use posthouse_proto::v1::{self, QueueShowReply, Refusal, TraceEvent, TracedMessage};
@@ -167,7 +167,7 @@ fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone, String, S
             let cause = match error.as_str() {
                 _ if !queued.held_by.is_empty() => format!("It is held: {}", sentence(&queued.held_by)),
                 "" => "It waits for its turn.".to_owned(),
-                error => format!("Posthouse tries again by itself. The last attempt ended with: {}", hop_error(error)),
+                error => format!("Posthouse tries again by itself. The last attempt ended with: {error}"),
             };
             (format!("{some}{}. There is no need to send it again.", if delivered == 0 { " yet" } else { "" }), cause)
         }
@@ -195,8 +195,8 @@ fn host(next_hop: &str) -> &str {
 fn evidence(event: &TraceEvent) -> String {
     match (event.reply.as_str(), event.next_hop.as_str()) {
         ("", _) => event.detail.clone(),
-        (reply, "") => hop_error(reply),
-        (reply, hop) => format!("{}: {}", host(hop), short_error(reply).trim_start_matches(&format!("{hop}: "))),
+        (reply, "") => reply.to_owned(),
+        (reply, hop) => event_reply(host(hop), reply),
     }
 }
 
