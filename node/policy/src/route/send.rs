@@ -21,6 +21,8 @@ const TLS_CA_BYTES_MAX: usize = 256 * 1024;
 const TLS_ON_CONNECT_PORTS: [u16; 2] = [465, 2465];
 /// Longer than any user name in use.
 const AUTH_USER_CHARS_MAX: usize = 255;
+/// In the name of a redirected route, before its next hop.
+const REDIRECTED_TO: &str = "redirected to ";
 
 /// The recipient domains of a send connector.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -206,7 +208,7 @@ impl SendConnector {
     pub fn redirected(base: Option<&Self>, host: SmartHost) -> Self {
         let base = base.cloned().unwrap_or_default();
         Self {
-            name: format!("{} redirected to {}", base.name, host.address()).trim_start().to_owned(),
+            name: format!("{} {REDIRECTED_TO}{}", base.name, host.address()).trim_start().to_owned(),
             mx: false,
             smart_hosts: vec![host],
             tls_on_connect: None,
@@ -217,6 +219,15 @@ impl SendConnector {
             rewrite_from: None,
             dane: None,
             ..base
+        }
+    }
+
+    /// The name that an administrator gave the route. For a [redirected](Self::redirected) route that of its base.
+    #[must_use]
+    pub fn configured_name(&self) -> &str {
+        match (self.name.rsplit_once(REDIRECTED_TO), self.smart_hosts.as_slice()) {
+            (Some((base, to)), [host]) if to == host.address() => base.trim_end(),
+            _ => &self.name,
         }
     }
 
@@ -603,6 +614,16 @@ mod tests {
         assert_eq!((way.auth, way.tls_names.len(), way.smart_hosts), (None, 0, vec![host.clone()]));
         assert_eq!((way.tls_certificate_name, way.tls_on_connect, way.rewrite_from), (None, None, None));
         assert_eq!(SendConnector::redirected(None, host).name, "redirected to 10.1.2.3:26");
+    }
+
+    #[test]
+    fn a_redirected_route_keeps_its_configured_name() {
+        let host: SmartHost = "10.1.2.3:26".parse().unwrap();
+        for name in ["", "default", "mail redirected to partners"] {
+            let base = SendConnector { smart_hosts: vec![host.clone()], ..SendConnector::new(name) };
+            let redirected = SendConnector::redirected(Some(&base), host.clone());
+            assert_eq!([base.configured_name(), redirected.configured_name()], [name; 2]);
+        }
     }
 
     #[test]

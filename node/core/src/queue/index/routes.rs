@@ -47,8 +47,7 @@ impl QueueIndex {
 
 /// The configured name. That of a redirected message also has its next hop, which must not become a label.
 fn route_name(route: Option<&SendConnector>) -> &str {
-    let name = route.map_or("", |route| route.name.as_str());
-    name.split("redirected to ").next().unwrap_or_default().trim_end()
+    route.map_or("", SendConnector::configured_name)
 }
 
 fn count(waiting: &mut WaitingByRoute, name: &str, id: MessageId) {
