@@ -92,7 +92,7 @@ fn message_out(node: &str, message: QuarantinedMessage) -> v1::QuarantinedMessag
     let known = v1::QuarantinedMessage {
         id: message.id.to_string(),
         node: node.to_owned(),
-        reason: message.reason,
+        reason: message.reason.to_string(),
         ..Default::default()
     };
     let Some(record) = message.record else { return known };

@@ -11,8 +11,7 @@ use posthouse_proto::v1 as pb;
 use posthouse_runtime::system::small_in_simulation;
 use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{
-    BEYOND_REPAIR, CopyOwner, Disposal, FROM_ANOTHER_CLUSTER, MessageFate, MessageId, OLDER_THAN_TRACKING, RecordKey,
-    SpoolError,
+    CopyOwner, Disposal, MessageFate, MessageId, QuarantineReason, RecordKey, SpoolError, UnknownCopy,
 };
 use tokio::time::Instant;
 
@@ -111,10 +110,10 @@ impl Round<'_> {
         let (spool, id) = (&self.shared.deps.spool, self.shared.node_id());
         let (mut damaged, mut parked, mut owners) = (spool.copies().flawed(), Vec::new(), Vec::new());
         for entry in spool.quarantine().entries().await.unwrap_or_default() {
-            match entry.reason.as_str() {
-                FROM_ANOTHER_CLUSTER | OLDER_THAN_TRACKING => parked.push(entry.id),
-                reason if reason.starts_with(BEYOND_REPAIR) => self.left.beyond_repair.push(entry.id),
-                _ => damaged.push(entry.id),
+            match entry.reason {
+                QuarantineReason::Unknown(_) => parked.push(entry.id),
+                QuarantineReason::BeyondRepair(_) => self.left.beyond_repair.push(entry.id),
+                QuarantineReason::Crashed { .. } | QuarantineReason::Damaged(_) => damaged.push(entry.id),
             }
         }
         damaged.sort();
@@ -245,8 +244,10 @@ impl Round<'_> {
             tracked_from = tracked_from.max(Some(if are_known { own } else { MessageId(u64::MAX) }));
         }
         Ok(match key {
-            _ if key == foreign => Disposal::Park(key, FROM_ANOTHER_CLUSTER),
-            RecordKey::Copy(_) if Some(own.found.id) < tracked_from => Disposal::Park(key, OLDER_THAN_TRACKING),
+            _ if key == foreign => Disposal::Park(key, UnknownCopy::FromAnotherCluster),
+            RecordKey::Copy(_) if Some(own.found.id) < tracked_from => {
+                Disposal::Park(key, UnknownCopy::OlderThanTracking)
+            }
             _ => Disposal::Adopt(key),
         })
     }

@@ -46,9 +46,8 @@ pub use db::record::{
 pub use db::space::SpaceNeeds;
 pub use dry_run::DryRun;
 pub use error::SpoolError;
-pub use recovery::quarantine::{
-    BEYOND_REPAIR, FROM_ANOTHER_CLUSTER, OLDER_THAN_TRACKING, Quarantine, QuarantineEntry, QuarantinedMessage,
-};
+pub use recovery::quarantine::{Quarantine, QuarantineEntry, QuarantinedMessage};
+pub use recovery::quarantine_reason::{QuarantineReason, UnknownCopy};
 pub use recovery::recover::RecoveryReport;
 pub use recovery::repair::{RepairReport, repair};
 pub use recovery::verify::VerifyReport;

@@ -405,7 +405,7 @@ async fn damaged_messages_are_quarantined_with_a_reason() {
     assert_eq!((spool.stats().messages, spool.stats().bytes), (1, 5));
     assert_eq!(read(&spool, whole).await.unwrap(), b"whole");
     let all = [report.quarantined, rest.quarantined].concat();
-    let reason = |id| all.iter().find(|message| message.id == id).unwrap().reason.clone();
+    let reason = |id| all.iter().find(|message| message.id == id).unwrap().reason.to_string();
     assert!(reason(missing).contains("chunk 1 of 2 is missing"));
     assert!(reason(changed).contains("checksum"));
     assert!(reason(shorter).contains("5 bytes are stored, 7 were accepted"));
@@ -755,7 +755,7 @@ async fn quarantined_messages_are_released_or_deleted() {
     assert_eq!((spool.stats().messages, spool.stats().quarantined), (0, 3));
     let aside = spool.quarantine().list().await.unwrap();
     assert_eq!(aside.iter().map(|message| message.id).collect::<Vec<_>>(), ids);
-    assert!(aside[0].reason.contains("crashed") && aside[0].record.as_ref().unwrap().length == 300_000, "{aside:?}");
+    assert!(aside[0].reason.is_crashed() && aside[0].record.as_ref().unwrap().length == 300_000, "{aside:?}");
 
     assert!(
         spool.quarantine().resolve(ids[0], posthouse_runtime::clock::now_ms(), true, "admin: mended").await.unwrap()

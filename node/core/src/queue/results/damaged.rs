@@ -1,10 +1,10 @@
 //! Returns a message to its sender that no member has whole. Its envelope is known, and nothing else.
 
 use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::Notify;
 use posthouse_smtp::mail::dsn::ReportKind;
-use posthouse_smtp::mail::{EnhancedCode, Notify, Reply};
 use posthouse_storage::spool::{
-    BEYOND_REPAIR, MessageId, MessageUpdate, RecipientOutcome, RecipientState, SpoolError, TrackingEvent,
+    MessageId, MessageUpdate, QuarantineReason, RecipientOutcome, RecipientState, SpoolError, TrackingEvent,
     TrackingEventKind,
 };
 
@@ -24,12 +24,7 @@ impl QueueHandle {
         }
         let found = spool.copies().examine(vec![id], false).await.into_iter().flat_map(|found| found.records);
         let Some(record) = found.filter_map(|found| found.record).next() else { return Ok(()) };
-        // RFC 3463 §3.4: other or undefined mail system status.
-        let reply = Reply::new(
-            554,
-            Some(EnhancedCode::new(5, 3, 0)),
-            format!("the message was {BEYOND_REPAIR} on the relay's disks; send it again"),
-        );
+        let reply = QuarantineReason::beyond_repair_reply();
         let mut update = MessageUpdate::new(id, at_ms);
         let mut reported = Vec::new();
         for (index, recipient) in record.pending() {

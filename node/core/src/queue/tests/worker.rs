@@ -2,6 +2,7 @@
 
 use posthouse_outbound::fake::unused_address;
 use posthouse_policy::route::RouteAuth;
+use posthouse_storage::spool::QuarantineReason;
 
 use super::*;
 
@@ -25,7 +26,7 @@ async fn message_that_crashes_twice_is_quarantined() {
     assert_eq!(hop.taken().len(), 10);
     let aside = test.spool.quarantine().entries().await.unwrap();
     assert_eq!(aside.len(), 1);
-    assert!(format!("{aside:?}").contains("crashed"), "{aside:?}");
+    assert_eq!(aside[0].reason, QuarantineReason::Crashed { times: 2 });
     let trace = test
         .spool
         .tracking()

@@ -207,10 +207,11 @@ async fn no_part_of_a_copy_with_wrong_content_is_given_away() {
 async fn a_parked_copy_waits_for_an_administrator() {
     let dirs = dirs();
     let Copied { second, id, .. } = &Copied::start(&dirs).await;
-    let parked = Disposal::Park(RecordKey::Copy(OWNER), FROM_ANOTHER_CLUSTER);
+    let parked = Disposal::Park(RecordKey::Copy(OWNER), UnknownCopy::FromAnotherCluster);
     second.copies().dispose((1, None), "n1", vec![(*id, parked)]).await.unwrap();
     assert!(second.copies().count().await.unwrap().is_empty() && second.take_arrivals().await.unwrap().is_empty());
-    assert_eq!(second.quarantine().list().await.unwrap()[0].reason, FROM_ANOTHER_CLUSTER);
+    let reason = QuarantineReason::Unknown(UnknownCopy::FromAnotherCluster);
+    assert_eq!(second.quarantine().list().await.unwrap()[0].reason, reason);
     assert!(second.quarantine().resolve(*id, NOW, true, "admin").await.unwrap());
     assert_eq!(read(second, *id).await.unwrap().len(), 300_000);
 }

@@ -11,7 +11,7 @@ use super::{COPY, RecordKey, TRACKED_FROM, finished_key, parse_copy, parse_copy_
 use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::{META, Store, TRACKING, key, step_key};
 use crate::spool::tracking::{TrackingStatus, TrackingStep};
-use crate::spool::{Copies, MessageId, MessageRecord, SpoolError, TrackingEvent};
+use crate::spool::{Copies, MessageId, MessageRecord, QuarantineReason, SpoolError, TrackingEvent, UnknownCopy};
 
 /// What became of a message on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub enum Disposal {
     /// This node queues the message.
     Adopt(RecordKey),
     /// The record goes to quarantine with this reason, for an administrator.
-    Park(RecordKey, &'static str),
+    Park(RecordKey, UnknownCopy),
 }
 
 impl Store {
@@ -257,7 +257,7 @@ impl Copies<'_> {
                     match disposal {
                         Disposal::Delete(leftovers, receipt) => batch.delete_on_receipt(id, &leftovers, receipt)?,
                         Disposal::Adopt(record) => adopted += u64::from(batch.adopt(id, record, &from)?),
-                        Disposal::Park(record, reason) => batch.park(id, record, reason)?,
+                        Disposal::Park(record, why) => batch.park(id, record, &QuarantineReason::Unknown(why))?,
                     }
                 }
                 Ok(adopted)

@@ -13,7 +13,7 @@ use super::frame::FinishedMessage;
 use super::frame_queue::{AGAIN_BYTES_MAX, REQUIRED_COPY_WAIT_MAX};
 use crate::spool::db::store::Store;
 use crate::spool::write::change::{Change, CopyToSend};
-use crate::spool::{CHUNK_BYTES, Copies, CopyPart, MessageId, MessageRecord, SpoolError};
+use crate::spool::{CHUNK_BYTES, Copies, CopyPart, MessageId, MessageRecord, QuarantineReason, SpoolError};
 
 /// How long a chunk waits for room in the connection.
 const CHUNK_WAIT_MAX: Duration = REQUIRED_COPY_WAIT_MAX;
@@ -159,10 +159,10 @@ impl Copies<'_> {
     }
 
     /// A message that was delivered while it was read also lacks its chunks.
-    async fn quarantine_if_queued(self, id: MessageId, reason: String) -> Result<(), SpoolError> {
-        let logged = reason.clone();
+    async fn quarantine_if_queued(self, id: MessageId, fault: String) -> Result<(), SpoolError> {
+        let reason = QuarantineReason::Damaged(fault.clone());
         if self.spool.change(|done| Change::Quarantine { id, at_ms: now_ms(), reason, done }).await? {
-            tracing::error!(message.id = %id, reason = logged, "damaged message quarantined");
+            tracing::error!(message.id = %id, reason = fault, "damaged message quarantined");
             metrics::counter!(crate::spool::QUARANTINED_TOTAL).increment(1);
         }
         Ok(())

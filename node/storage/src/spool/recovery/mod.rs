@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod damage_tests;
 pub(super) mod quarantine;
+pub(super) mod quarantine_reason;
 pub(super) mod recover;
 pub(crate) mod repair;
 pub(super) mod verify;

@@ -14,7 +14,7 @@ use crate::spool::db::record::Held;
 use crate::spool::db::store::{BODY, ID_BYTES, META, QUARANTINE, Store, chunk_key, id_of, key};
 use crate::spool::write::change::Change;
 use crate::spool::write::message_update::MessageUpdate;
-use crate::spool::{FoundRecord, MessageId, MessageRecord, Spool, SpoolError};
+use crate::spool::{FoundRecord, MessageId, MessageRecord, QuarantineReason, Spool, SpoolError};
 
 /// The quarantine of a spool. See [`Spool::quarantine`].
 #[derive(Clone, Copy)]
@@ -42,7 +42,7 @@ pub struct QuarantinedMessage {
     /// The message.
     pub id: MessageId,
     /// Why it was quarantined.
-    pub reason: String,
+    pub reason: QuarantineReason,
     /// Its record, if that can still be read.
     pub record: Option<MessageRecord>,
 }
@@ -53,21 +53,13 @@ pub struct QuarantineEntry {
     /// The message.
     pub id: MessageId,
     /// Why it was quarantined.
-    pub reason: String,
+    pub reason: QuarantineReason,
 }
 
 /// Keys in the column family: the key of the message's record, one of these tags, and for a chunk its number.
 const TAG_REASON: u8 = b'r';
 const TAG_META: u8 = b'm';
 const TAG_BODY: u8 = b'b';
-/// How the reason begins for a message that is whole. These words are stored.
-pub(in crate::spool) const CRASHED: &str = "it crashed a delivery worker";
-/// The same for a record that no member knows, and that may have ended.
-const UNKNOWN: &str = "no member knows it";
-pub const FROM_ANOTHER_CLUSTER: &str = "no member knows it, and it is a copy from another cluster";
-pub const OLDER_THAN_TRACKING: &str = "no member knows it, and it is older than their message tracking";
-/// The same for a message whose sender was told, and in the reply for its recipients.
-pub const BEYOND_REPAIR: &str = "damaged beyond repair";
 /// RocksDB's error text for a damaged blob whose table is whole.
 const DAMAGED_BLOB: &str = "Blob CRC mismatch";
 
@@ -88,10 +80,10 @@ pub(in crate::spool) fn put_quarantined(
     batch: &mut WriteBatch,
     stored: &[u8],
     meta: &[u8],
-    reason: &str,
+    reason: &QuarantineReason,
 ) -> Result<(), SpoolError> {
     let quarantine = store.family(QUARANTINE)?;
-    batch.put_cf(&quarantine, [stored, &[TAG_REASON]].concat(), reason);
+    batch.put_cf(&quarantine, [stored, &[TAG_REASON]].concat(), reason.to_string());
     batch.put_cf(&quarantine, [stored, &[TAG_META]].concat(), meta);
     Ok(())
 }
@@ -102,7 +94,7 @@ pub(in crate::spool) fn move_to_quarantine(
     batch: &mut WriteBatch,
     stored: &[u8],
     meta: &[u8],
-    reason: &str,
+    reason: &QuarantineReason,
 ) -> Result<(), SpoolError> {
     let (quarantine, body) = (store.family(QUARANTINE)?, store.family(BODY)?);
     let tagged = |tag: u8, rest: &[u8]| [stored, &[tag], rest].concat();
@@ -129,8 +121,8 @@ pub(in crate::spool) fn move_to_quarantine(
 }
 
 /// A quarantined message as other nodes must have it. `None` unless it has crashed workers.
-pub(in crate::spool) fn held_copy(mut record: MessageRecord, reason: &str) -> Option<MessageRecord> {
-    if !reason.starts_with(CRASHED) {
+pub(in crate::spool) fn held_copy(mut record: MessageRecord, reason: &QuarantineReason) -> Option<MessageRecord> {
+    if !reason.is_crashed() {
         return None;
     }
     let held = Held { at_ms: record.received_at_ms, by: format!("quarantine: {reason}") };
@@ -153,7 +145,7 @@ impl Store {
             let reason = reason_key(id);
             stored.seek(reason);
             if stored.key() == Some(&reason[..]) {
-                let reason = String::from_utf8_lossy(stored.value().unwrap_or_default()).into_owned();
+                let reason = QuarantineReason::parse(&String::from_utf8_lossy(stored.value().unwrap_or_default()));
                 found.push(QuarantineEntry { id, reason });
             }
             let Some(next) = id.0.checked_add(1) else { break };
@@ -178,8 +170,10 @@ impl Store {
         self.db.get_cf(&self.family(QUARANTINE)?, tagged_key(id, tag)).map_err(|error| self.unreadable(&error))
     }
 
-    pub(in crate::spool) fn quarantine_reason(&self, id: MessageId) -> Result<Option<String>, SpoolError> {
-        Ok(self.quarantined_item(id, TAG_REASON)?.map(|reason| String::from_utf8_lossy(&reason).into_owned()))
+    pub(in crate::spool) fn quarantine_reason(&self, id: MessageId) -> Result<Option<QuarantineReason>, SpoolError> {
+        Ok(self
+            .quarantined_item(id, TAG_REASON)?
+            .map(|reason| QuarantineReason::parse(&String::from_utf8_lossy(&reason))))
     }
 
     pub(in crate::spool) fn is_quarantined(&self, id: MessageId) -> Result<bool, SpoolError> {
@@ -191,13 +185,13 @@ impl Store {
         let Some(reason) = self.quarantine_reason(id)? else { return Ok(None) };
         let record = self.quarantined_item(id, TAG_META)?.and_then(|bytes| MessageRecord::decode(&bytes).ok());
         let is_brought = record.as_ref().is_some_and(|record| record.owner != self.node_id);
-        let is_parked = reason.starts_with(UNKNOWN) || reason.starts_with(CRASHED) && is_brought;
+        let is_parked = matches!(reason, QuarantineReason::Unknown(_)) || reason.is_crashed() && is_brought;
         Ok(Some(FoundRecord { key: RecordKey::Quarantined, record, is_parked }))
     }
 
     /// A message that crashed workers, as other nodes must have it.
     pub(in crate::spool) fn held_in_quarantine(&self, id: MessageId) -> Result<Option<MessageRecord>, SpoolError> {
-        let Some(reason) = self.quarantine_reason(id)?.filter(|reason| reason.starts_with(CRASHED)) else {
+        let Some(reason) = self.quarantine_reason(id)?.filter(QuarantineReason::is_crashed) else {
             return Ok(None);
         };
         Ok(self.quarantined(id)?.and_then(|found| held_copy(found.record?, &reason)))
@@ -206,7 +200,7 @@ impl Store {
     /// All messages that crashed workers, as other nodes must have them, the oldest first.
     pub(in crate::spool) fn all_held_in_quarantine(&self) -> Result<Vec<MessageRecord>, SpoolError> {
         let mut found = Vec::new();
-        for entry in self.quarantine_entries()?.iter().filter(|entry| entry.reason.starts_with(CRASHED)) {
+        for entry in self.quarantine_entries()?.iter().filter(|entry| entry.reason.is_crashed()) {
             found.extend(self.held_in_quarantine(entry.id)?);
         }
         Ok(found)
@@ -256,7 +250,7 @@ impl Quarantine<'_> {
     pub async fn add(self, id: MessageId, at_ms: i64, reason: &str) -> Result<(), SpoolError> {
         tracing::error!(message.id = %id, reason, "damaged message quarantined");
         metrics::counter!(crate::spool::QUARANTINED_TOTAL).increment(1);
-        let reason = reason.to_owned();
+        let reason = QuarantineReason::Damaged(reason.to_owned());
         self.spool.change(|done| Change::Quarantine { id, at_ms, reason, done }).await.map(drop)
     }
 

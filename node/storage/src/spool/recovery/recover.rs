@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use rocksdb::{Direction, IteratorMode, ReadOptions, WriteBatch};
 
 use super::quarantine::{QuarantineEntry, move_to_quarantine};
+use super::quarantine_reason::QuarantineReason;
 use crate::spool::arrivals::Arrivals;
 use crate::spool::db::store::{BODY, META, QUARANTINE, Store, TRACKING, id_of, key, with_repair_hint};
 use crate::spool::{Arrival, MessageId, MessageRecord, SpoolError};
@@ -63,7 +64,7 @@ pub(in crate::spool) fn recover(
                 let id = id_of(&stored).unwrap_or(MessageId(0));
                 tracing::error!(message.id = %id, reason, "damaged message quarantined");
                 metrics::counter!(crate::spool::QUARANTINED_TOTAL).increment(1);
-                let mut batch = WriteBatch::default();
+                let (mut batch, reason) = (WriteBatch::default(), QuarantineReason::Damaged(reason));
                 move_to_quarantine(store, &mut batch, &stored, &value, &reason)?;
                 store.write(batch, true)?;
                 report.quarantined.push(QuarantineEntry { id, reason });

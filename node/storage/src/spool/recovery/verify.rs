@@ -17,7 +17,7 @@ use crate::spool::db::store::{BODY, ID_BYTES, META, Store, TRACKING, chunk_key, 
 use crate::spool::tracking::entry_bytes;
 use crate::spool::write::change::{Answer, Change, Work};
 use crate::spool::write::committer::Committer;
-use crate::spool::{MessageId, MessageRecord, QuarantineEntry, SpoolError};
+use crate::spool::{MessageId, MessageRecord, QuarantineEntry, QuarantineReason, SpoolError};
 
 /// Time for one page. The pause after it is as long.
 const PAGE_TIME: Duration = Duration::from_millis(20);
@@ -73,7 +73,8 @@ impl Verifier {
                 // `false` if the message was delivered in the meantime.
                 let (id, reason, at_ms) = (message.id, message.reason.clone(), posthouse_runtime::clock::now_ms());
                 if self.change(|done| Change::Quarantine { id, at_ms, reason, done }).await? {
-                    tracing::error!(message.id = %message.id, reason = message.reason, "damaged message quarantined");
+                    let reason = message.reason.to_string();
+                    tracing::error!(message.id = %message.id, reason, "damaged message quarantined");
                     metrics::counter!(crate::spool::QUARANTINED_TOTAL).increment(1);
                     on_quarantine(id);
                     report.quarantined.push(message);
@@ -189,7 +190,9 @@ fn verify_messages(store: &Store, from: MessageId, newest: MessageId) -> Result<
         };
         match checked {
             Ok(()) => page.whole += 1,
-            Err(Flaw::Message(reason)) => page.damaged.push(QuarantineEntry { id, reason }),
+            Err(Flaw::Message(fault)) => {
+                page.damaged.push(QuarantineEntry { id, reason: QuarantineReason::Damaged(fault) })
+            }
             Err(Flaw::Disk(error)) if store.can_read_others(id) => {
                 tracing::error!(message.id = %id, %error, "message cannot be read but others can; it stays queued");
                 store.flawed().insert(id);

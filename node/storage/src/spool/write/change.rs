@@ -10,7 +10,7 @@ use super::write_batch::BatchBuilder;
 use crate::spool::copies::frame::{FinishedMessage, Frame, FrameSource};
 use crate::spool::db::recent_cache::CachedBody;
 use crate::spool::db::record::{Held, Redirect};
-use crate::spool::{MessageId, MessageRecord, SpoolError};
+use crate::spool::{MessageId, MessageRecord, QuarantineReason, SpoolError};
 
 /// Receives the result of a change.
 pub(in crate::spool) type Answer<T> = oneshot::Sender<Result<T, SpoolError>>;
@@ -55,7 +55,7 @@ pub(in crate::spool) enum Change {
     /// A message crashed a delivery worker.
     Crashed { id: MessageId, at_ms: i64, done: Answer<bool> },
     /// A message is damaged and goes to quarantine.
-    Quarantine { id: MessageId, at_ms: i64, reason: String, done: Answer<bool> },
+    Quarantine { id: MessageId, at_ms: i64, reason: QuarantineReason, done: Answer<bool> },
     /// Another node sent changes of its messages.
     StoreFrame { stream: FrameSource, frame: Frame, done: Answer<()> },
     /// The node with the copies lacks these messages, or the ends of others. Answered when it has them.

@@ -12,7 +12,9 @@ use crate::spool::copies::frame::{FinishedMessage, Frame};
 use crate::spool::copies::{CopyOwner, RecordKey, copy_key, copy_value, finished_key};
 use crate::spool::db::store::{chunk_key, key};
 use crate::spool::tracking::{TrackingEventKind, TrackingHead, TrackingStatus, WITHDRAWN, entry_bytes};
-use crate::spool::{Arrival, CopyMark, MessageFate, MessageId, MessageRecord, SpoolError, TrackingEvent};
+use crate::spool::{
+    Arrival, CopyMark, MessageFate, MessageId, MessageRecord, QuarantineReason, SpoolError, TrackingEvent,
+};
 
 impl BatchBuilder<'_> {
     /// Stores what `owner` has sent of its messages.
@@ -111,7 +113,8 @@ impl BatchBuilder<'_> {
         };
         let Some(record) = found.record else {
             tracing::error!(message.id = %id, "the record of a message that was taken over is damaged");
-            return self.park(id, from_key, &format!("its record from {from} is damaged")).map(|()| false);
+            let reason = QuarantineReason::Damaged(format!("its record from {from} is damaged"));
+            return self.park(id, from_key, &reason).map(|()| false);
         };
         let length = record.length;
         let is_adopted = self.adopt_record(record, from)?;

@@ -22,12 +22,11 @@ use crate::spool::db::recent_cache::CachedBody;
 use crate::spool::db::record::{BodyHasher, Held, RecipientState, Redirect};
 use crate::spool::db::record_overlay::RecordOverlay;
 use crate::spool::db::store::{BODY, Family, META, Store, TRACKING, chunk_key, key, step_key};
-use crate::spool::recovery::quarantine::CRASHED;
 use crate::spool::state::SpoolState;
 use crate::spool::tracking::{
     EVENTS_PER_MESSAGE_MAX, TrackingEvent, TrackingEventKind, TrackingHead, TrackingStatus, TrackingStep, entry_bytes,
 };
-use crate::spool::{Arrival, CHUNK_BYTES, CopyMark, MessageId, MessageRecord, SpoolError};
+use crate::spool::{Arrival, CHUNK_BYTES, CopyMark, MessageId, MessageRecord, QuarantineReason, SpoolError};
 
 /// Events that a finished message may add although [`EVENTS_PER_MESSAGE_MAX`] is reached: its end must be traceable.
 const FINAL_EVENTS_MIN: usize = 20;
@@ -485,7 +484,7 @@ impl<'a> BatchBuilder<'a> {
         let Some(mut record) = self.record(id)? else { return Ok(false) };
         record.crashes = record.crashes.saturating_add(1);
         if record.crashes >= CRASHES_MAX {
-            self.quarantine(id, at_ms, &format!("{CRASHED} {} times", record.crashes))?;
+            self.quarantine(id, at_ms, &QuarantineReason::Crashed { times: record.crashes })?;
             return Ok(true);
         }
         self.put_record(Arc::new(record))?;

@@ -6,15 +6,21 @@ use super::deletion::End;
 use super::{BatchBuilder, limit_events};
 use crate::spool::copies::{RecordKey, copy_key};
 use crate::spool::db::store::key;
-use crate::spool::recovery::quarantine::{BEYOND_REPAIR, held_copy, move_to_quarantine, put_quarantined};
+use crate::spool::recovery::quarantine::{held_copy, move_to_quarantine, put_quarantined};
 use crate::spool::write::message_update::apply;
 use crate::spool::{
-    MessageId, MessageRecord, MessageUpdate, RecipientState, SpoolError, TrackingEventKind, TrackingStatus,
+    MessageId, MessageRecord, MessageUpdate, QuarantineReason, RecipientState, SpoolError, TrackingEventKind,
+    TrackingStatus,
 };
 
 impl BatchBuilder<'_> {
     /// Moves a queued message to quarantine. Returns whether it was found.
-    pub(super) fn quarantine(&mut self, id: MessageId, at_ms: i64, reason: &str) -> Result<bool, SpoolError> {
+    pub(super) fn quarantine(
+        &mut self,
+        id: MessageId,
+        at_ms: i64,
+        reason: &QuarantineReason,
+    ) -> Result<bool, SpoolError> {
         drop(self.state.recent.lock().remove(id));
         let meta = match self.overlay.get(id) {
             Some(None) => return Ok(false),
@@ -34,7 +40,7 @@ impl BatchBuilder<'_> {
         {
             frame.add_change(&held, held.stored()?);
         }
-        let event = self.event(at_ms, TrackingEventKind::Quarantined, reason.to_owned());
+        let event = self.event(at_ms, TrackingEventKind::Quarantined, reason.to_string());
         self.put_tracking_step(id, None, vec![event])?;
         self.overlay.insert(id, None);
         self.totals.failed.push((id, None));
@@ -45,7 +51,12 @@ impl BatchBuilder<'_> {
     }
 
     /// Moves a copy to quarantine, where an administrator decides about it. This node does not own it.
-    pub(in crate::spool) fn park(&mut self, id: MessageId, record: RecordKey, reason: &str) -> Result<(), SpoolError> {
+    pub(in crate::spool) fn park(
+        &mut self,
+        id: MessageId,
+        record: RecordKey,
+        reason: &QuarantineReason,
+    ) -> Result<(), SpoolError> {
         let RecordKey::Copy(owner) = record else { return Ok(()) };
         let Some(copy) = self.store.copy(id, owner)? else { return Ok(()) };
         if !self.store.is_queued(id)? && !self.store.is_quarantined(id)? {
@@ -66,7 +77,7 @@ impl BatchBuilder<'_> {
         record.crashes = 0;
         for recipient in &mut record.recipients {
             recipient.next_attempt_ms = 0;
-            if is_beyond_repair && recipient.last_reply.contains(BEYOND_REPAIR) {
+            if is_beyond_repair && QuarantineReason::is_beyond_repair_reply(&recipient.last_reply) {
                 recipient.state = RecipientState::Pending;
             }
         }
@@ -114,7 +125,8 @@ impl BatchBuilder<'_> {
         self.queue_reports(reports, &changed, at_ms, &mut events)?;
         limit_events(&mut record, &mut events);
         self.put_status(&record, events)?;
-        let reason = format!("{BEYOND_REPAIR}: {}", self.store.quarantine_reason(id)?.unwrap_or_default());
+        let before = self.store.quarantine_reason(id)?.map(|before| before.to_string());
+        let reason = QuarantineReason::BeyondRepair(before.unwrap_or_default());
         put_quarantined(self.store, &mut self.batch, &key(id), &record.stored()?, &reason)?;
         self.announce_end(&record, end);
         self.store.flawed().remove(&id);
