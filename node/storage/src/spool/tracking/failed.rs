@@ -12,7 +12,7 @@ use posthouse_runtime::shutdown::run_blocking;
 
 use super::resend::Resend;
 use super::retained::{PAGE_BYTES, PAGE_SCANNED_MAX};
-use super::{RESENT_AS, TrackingHead};
+use super::{EventDetail, TrackingHead};
 use crate::spool::db::store::Store;
 use crate::spool::{
     FailedTotals, MessageId, MessageRecord, REPLY_BYTES_MAX, Recipient, RetainedPage, RetainedPosition, Spool,
@@ -128,7 +128,7 @@ impl Failed<'_> {
             false => ShadowPolicy::Off,
         };
         let new_id = spool.queue_again(resend, shadow, at_ms, by).await?;
-        let detail = format!("{RESENT_AS}{new_id}: {by}");
+        let detail = EventDetail::ResentAs { new_id, by }.to_string();
         self.end(vec![id], at_ms, filter.clone(), TrackingEventKind::Resent, &detail).await?;
         Ok(Some(new_id))
     }

@@ -3,6 +3,7 @@
 //!
 //! The field names of the serialized types are a storage format that released versions read.
 
+mod event_detail;
 pub(super) mod failed;
 #[cfg(test)]
 mod failed_tests;
@@ -22,6 +23,7 @@ use posthouse_smtp::mail::{AddressFilter, ReversePath, subject_has};
 use serde::{Deserialize, Serialize};
 
 use super::{MessageId, MessageRecord, RecipientState};
+pub(super) use event_detail::EventDetail;
 
 /// Events per message. Further ones are dropped, except those that end the message or a recipient.
 pub const EVENTS_PER_MESSAGE_MAX: u16 = 200;
@@ -83,12 +85,9 @@ impl TrackingRecord {
     /// Whether the message was stored and then refused, because it got no second copy.
     #[must_use]
     pub fn was_withdrawn(&self) -> bool {
-        self.events.iter().any(|event| event.event == TrackingEventKind::Deleted && event.detail == WITHDRAWN)
+        self.events.iter().any(|event| EventDetail::of(event) == Some(EventDetail::Withdrawn))
     }
 }
-
-/// The detail of the event that ends such a message.
-pub(super) const WITHDRAWN: &str = "no second copy in time: the client was asked to send it again";
 
 /// The delivery status of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -173,16 +172,12 @@ pub struct TrackingEvent {
 impl TrackingEvent {
     /// The message that was queued in place of this one: a report, or the same content once more.
     pub(super) fn new_message(&self) -> Option<MessageId> {
-        match self.event {
-            TrackingEventKind::Dsn => self.detail.parse().ok(),
-            TrackingEventKind::Resent => self.detail.strip_prefix(RESENT_AS)?.split(':').next()?.parse().ok(),
-            _ => None,
+        match EventDetail::of(self)? {
+            EventDetail::Report(new_id) | EventDetail::ResentAs { new_id, .. } => Some(new_id),
+            EventDetail::Withdrawn => None,
         }
     }
 }
-
-/// The detail of the event of a message that was resent begins so. The new id and a colon follow.
-pub(super) const RESENT_AS: &str = "again as ";
 
 /// Kinds of events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,7 +14,7 @@ use posthouse_smtp::mail::AddressFilter;
 use rocksdb::{Direction, IteratorMode, ReadOptions, WriteBatch};
 
 use super::resend::Resend;
-use super::{RESENT_AS, TrackingHead};
+use super::{EventDetail, TrackingHead};
 use crate::spool::db::store::{BODY, ID_BYTES, RETAINED, Store, chunk_key, id_of, key};
 use crate::spool::{
     MessageId, MessageRecord, Recipient, RecipientState, SpoolError, Tracking, TrackingFilter, TrackingStatus,
@@ -294,7 +294,7 @@ impl Tracking<'_> {
     ) -> Result<Option<MessageId>, SpoolError> {
         let Some(resend) = self.prepare_resend(id, recipient).await? else { return Ok(None) };
         let new_id = self.spool.queue_again(resend, ShadowPolicy::Prefer, at_ms, by).await?;
-        self.spool.note_resent(id, at_ms, format!("{RESENT_AS}{new_id}: {by}")).await?;
+        self.spool.note_resent(id, at_ms, EventDetail::ResentAs { new_id, by }.to_string()).await?;
         Ok(Some(new_id))
     }
 

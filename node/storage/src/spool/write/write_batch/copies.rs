@@ -11,7 +11,7 @@ use super::{BatchBuilder, to_json};
 use crate::spool::copies::frame::{FinishedMessage, Frame};
 use crate::spool::copies::{CopyOwner, RecordKey, copy_key, copy_value, finished_key};
 use crate::spool::db::store::{chunk_key, key};
-use crate::spool::tracking::{TrackingEventKind, TrackingHead, TrackingStatus, WITHDRAWN, entry_bytes};
+use crate::spool::tracking::{EventDetail, TrackingEventKind, TrackingHead, TrackingStatus, entry_bytes};
 use crate::spool::{
     Arrival, CopyMark, MessageFate, MessageId, MessageRecord, QuarantineReason, SpoolError, TrackingEvent,
 };
@@ -227,7 +227,7 @@ impl BatchBuilder<'_> {
     /// Removes a message that must have two copies and has one. The client is told to send it again.
     pub(super) fn withdraw(&mut self, id: MessageId) -> Result<(), SpoolError> {
         let Some(record) = self.record(id)? else { return Ok(()) };
-        let event = self.event(now_ms(), TrackingEventKind::Deleted, WITHDRAWN.to_owned());
+        let event = self.event(now_ms(), TrackingEventKind::Deleted, EventDetail::Withdrawn.to_string());
         self.put_tracking_step(id, Some(TrackingStatus::Deleted), vec![event])?;
         self.end(&record, End::deleted(&record))?;
         self.sync = true;

@@ -24,7 +24,8 @@ use crate::spool::db::record_overlay::RecordOverlay;
 use crate::spool::db::store::{BODY, Family, META, Store, TRACKING, chunk_key, key, step_key};
 use crate::spool::state::SpoolState;
 use crate::spool::tracking::{
-    EVENTS_PER_MESSAGE_MAX, TrackingEvent, TrackingEventKind, TrackingHead, TrackingStatus, TrackingStep, entry_bytes,
+    EVENTS_PER_MESSAGE_MAX, EventDetail, TrackingEvent, TrackingEventKind, TrackingHead, TrackingStatus, TrackingStep,
+    entry_bytes,
 };
 use crate::spool::{Arrival, CHUNK_BYTES, CopyMark, MessageId, MessageRecord, QuarantineReason, SpoolError};
 
@@ -428,7 +429,7 @@ impl<'a> BatchBuilder<'a> {
                 self.arrivals.push(arrival)
             }
             is_copied |= copies;
-            events.push(self.event(at_ms, TrackingEventKind::Dsn, id.to_string()));
+            events.push(self.event(at_ms, TrackingEventKind::Dsn, EventDetail::Report(id).to_string()));
             queued.push(id);
         }
         Ok((queued, is_copied))
