@@ -36,8 +36,6 @@ const REPLY_BYTES_MAX: usize = 256 << 20;
 const ELECTION_PATIENCE: Duration = Duration::from_secs(3);
 /// Time between two tries to find a leader.
 const ELECTION_PAUSE: Duration = Duration::from_millis(200);
-/// Why a node is not trusted.
-const ANOTHER_CLUSTER: &str = "its certificate is not from the context's CA";
 /// How much later than `--wait` the answer may come.
 pub(crate) const WAIT_MARGIN: Duration = Duration::from_secs(5);
 
@@ -313,7 +311,7 @@ impl Client {
         if let Some(channel) = &self.open {
             return Ok(channel.clone());
         }
-        let mut refused = Vec::new();
+        let (mut refused, mut of_other_clusters) = (Vec::new(), 0);
         for _ in 0..self.targets.len() {
             let Some(target) = self.targets.get(self.at) else { break };
             match self.connect(target).await {
@@ -321,7 +319,11 @@ impl Client {
                     self.open = Some(channel.clone());
                     return Ok(channel);
                 }
-                Err(cause) => match target {
+                Err(ConnectError::AnotherCluster) => {
+                    refused.push(format!("{target}: its certificate is not from the context's CA"));
+                    of_other_clusters += 1;
+                }
+                Err(ConnectError::Other(cause)) => match target {
                     Target::Unix(path) if self.targets.len() == 1 && is_denied(path) => {
                         return Err(not_permitted(path));
                     }
@@ -330,7 +332,8 @@ impl Client {
             }
             self.advance();
         }
-        Err(unreachable(&refused))
+        let is_another_cluster = of_other_clusters > 0 && of_other_clusters == refused.len();
+        Err(if is_another_cluster { another_cluster(&refused) } else { unreachable(&refused) })
     }
 
     /// Moves to the next target; after the last one, to the first.
@@ -339,7 +342,7 @@ impl Client {
         self.at = (self.at + 1) % self.targets.len().max(1);
     }
 
-    async fn connect(&self, target: &Target) -> Result<Channel, String> {
+    async fn connect(&self, target: &Target) -> Result<Channel, ConnectError> {
         let limit = if self.targets.len() > 1 { self.timeout.min(CONNECT_TIMEOUT_MAX) } else { self.timeout };
         // The URI is only the authority of requests; the connectors below have the address.
         let endpoint = Endpoint::from_static("http://node.posthouse.internal");
@@ -350,7 +353,8 @@ impl Client {
                 timeout(limit, endpoint.connect_with_connector(connector)).await
             }
             Target::Tcp(address) => {
-                let config = self.tls.clone().ok_or("no certificate; use a context")?;
+                let config =
+                    self.tls.clone().ok_or_else(|| ConnectError::Other("no certificate; use a context".to_owned()))?;
                 let (address, name) = (address.clone(), self.server_name.clone());
                 let connector =
                     tower::service_fn(move |_| connect_tls(address.clone(), name.clone(), Arc::clone(&config)));
@@ -359,11 +363,18 @@ impl Client {
         };
         match connected {
             Ok(Ok(channel)) => Ok(channel),
-            Ok(Err(error)) if is_of_another_cluster(&error) => Err(ANOTHER_CLUSTER.to_owned()),
-            Ok(Err(error)) => Err(in_words(&deepest_cause(&error))),
-            Err(_) => Err(format!("no connection within {}", humantime::format_duration(limit))),
+            Ok(Err(error)) if is_of_another_cluster(&error) => Err(ConnectError::AnotherCluster),
+            Ok(Err(error)) => Err(ConnectError::Other(in_words(&deepest_cause(&error)))),
+            Err(_) => Err(ConnectError::Other(format!("no connection within {}", humantime::format_duration(limit)))),
         }
     }
+}
+
+/// Why there is no connection to a target.
+enum ConnectError {
+    /// Its certificate is not from the context's CA.
+    AnotherCluster,
+    Other(String),
 }
 
 /// A connection that sends the context's token, if it has one, with each call.
@@ -512,18 +523,19 @@ fn outdated_certificate(cause: &str) -> Failure {
     )
 }
 
+fn another_cluster(refused: &[String]) -> Failure {
+    Failure::new(
+        Exit::Unreachable,
+        code::UNREACHABLE,
+        "this context belongs to another cluster",
+        refused.join("\n"),
+        "choose the context of this cluster: --context NAME; to see them: posthousectl context list",
+    )
+}
+
 pub(crate) fn unreachable(refused: &[String]) -> Failure {
     if let Some(cause) = refused.iter().find(|cause| is_refused_certificate(cause)) {
         return outdated_certificate(cause);
-    }
-    if !refused.is_empty() && refused.iter().all(|cause| cause.ends_with(ANOTHER_CLUSTER)) {
-        return Failure::new(
-            Exit::Unreachable,
-            code::UNREACHABLE,
-            "this context belongs to another cluster",
-            refused.join("\n"),
-            "choose the context of this cluster: --context NAME; to see them: posthousectl context list",
-        );
     }
     let cause = if refused.is_empty() { "there is no endpoint to try".to_owned() } else { refused.join("\n") };
     Failure::new(
