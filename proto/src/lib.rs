@@ -6,7 +6,6 @@ pub mod json;
 pub mod problem;
 pub mod queue;
 pub mod tracking;
-pub mod words;
 
 /// Version 1 of every contract. Fields are added, never reused.
 pub mod v1 {

@@ -8,7 +8,6 @@ use posthouse_proto::v1::{
     Connector, FailedHandshake, ListCertificatesReply, ListConnectorsReply, ListFailedHandshakesReply,
     ListFailedHandshakesRequest, ListRequest,
 };
-use posthouse_proto::words::{NEEDS_ECDSA, NEEDS_RSA};
 
 use crate::commands::connector::lookup::connectors;
 use crate::console::Console;
@@ -35,12 +34,8 @@ pub(super) async fn run(since: Duration, weak_only: bool, console: &Console) -> 
     {
         let mut seen = BTreeSet::new();
         // One certificate cannot serve both kinds of client, and an older failure may have been mended.
-        let newest = reply
-            .handshakes
-            .iter()
-            .map(|one| one.error.as_str())
-            .find(|error| [NEEDS_RSA, NEEDS_ECDSA].contains(error));
-        let is_current = |one: &&FailedHandshake| one.weak || Some(one.error.as_str()) == newest;
+        let newest = reply.handshakes.iter().find_map(needed_key_type);
+        let is_current = |one: &&FailedHandshake| one.weak || newest.is_some() && needed_key_type(one) == newest;
         let remedies =
             reply.handshakes.iter().filter(is_current).filter_map(|handshake| remedy(handshake, &connectors, &tls));
         remedies.filter(|remedy| seen.insert(remedy.clone())).take(REMEDIES_MAX).for_each(|text| output::note(&text));
@@ -56,9 +51,8 @@ pub(super) async fn run(since: Duration, weak_only: bool, console: &Console) -> 
 fn remedy(handshake: &FailedHandshake, connectors: &[Connector], tls: &ListCertificatesReply) -> Option<String> {
     let connector = connectors.iter().find(|connector| connector.name == handshake.connector)?;
     let FailedHandshake { source, port, .. } = handshake;
-    match handshake.error.as_str() {
-        NEEDS_RSA => Some(other_key(connector, "rsa", tls)),
-        NEEDS_ECDSA => Some(other_key(connector, "ecdsa", tls)),
+    match needed_key_type(handshake) {
+        Some(key_type) => Some(other_key(connector, key_type, tls)),
         _ if !handshake.weak => None,
         _ if tls.endpoints.iter().any(|endpoint| endpoint.port == *port && endpoint.implicit_tls) => Some(format!(
             "{source} is too old for port {port}, which always has TLS: set it to port 25 or 587, or see \"Devices with \
@@ -68,6 +62,16 @@ fn remedy(handshake: &FailedHandshake, connectors: &[Connector], tls: &ListCerti
             "{source} is too old for TLS. To serve it without TLS, with the rights that it has:\n  {}",
             without_tls(source, connector, connectors).join("\n  ")
         )),
+    }
+}
+
+/// The type of key with which a client would work.
+fn needed_key_type(handshake: &FailedHandshake) -> Option<&'static str> {
+    match (handshake.needs_key_type.as_str(), handshake.error.as_str()) {
+        // Nodes of 0.3.0 only send the sentence.
+        ("rsa", _) | ("", "the client needs an RSA certificate") => Some("rsa"),
+        ("ecdsa", _) | ("", "the client needs an ECDSA certificate") => Some("ecdsa"),
+        _ => None,
     }
 }
 

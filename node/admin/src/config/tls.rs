@@ -290,6 +290,7 @@ pub(crate) async fn failed_handshakes(
             weak: entry.hello.is_weak(),
             server_name: entry.hello.server_name.unwrap_or_default(),
             error: entry.error,
+            needs_key_type: entry.needs_key_type.unwrap_or_default().to_owned(),
             count: entry.count,
             first_at: rfc3339(entry.first_at_ms),
             last_at: rfc3339(entry.last_at_ms),

@@ -2,7 +2,6 @@
 
 use std::io;
 
-use posthouse_proto::words::{NEEDS_ECDSA, NEEDS_RSA};
 use rustls::{AlertDescription, Error, PeerIncompatible, SignatureAlgorithm};
 
 use super::client_hello::{Hello, OfferedCiphers, OfferedVersion};
@@ -20,6 +19,20 @@ pub enum HandshakeFailure {
     TimedOut,
 }
 
+/// Why a handshake failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailureCause {
+    pub text: String,
+    /// `rsa` or `ecdsa`, if the client would work with a certificate that has such a key.
+    pub needs_key_type: Option<&'static str>,
+}
+
+impl From<&str> for FailureCause {
+    fn from(text: &str) -> Self {
+        Self { text: text.to_owned(), needs_key_type: None }
+    }
+}
+
 /// Explains `failure`. `heard` is what the client sent, `implicit_tls` whether TLS starts with the first byte,
 /// `server_key` the key of the certificate that was chosen for the client.
 #[must_use]
@@ -28,46 +41,47 @@ pub fn describe_failure(
     heard: &[u8],
     implicit_tls: bool,
     server_key: Option<SignatureAlgorithm>,
-) -> String {
+) -> FailureCause {
     match heard.first() {
         // An SMTP client waits for the greeting.
-        None if implicit_tls => return EXPECTS_SMTP.to_owned(),
-        None => return "the client sent nothing after STARTTLS".to_owned(),
+        None if implicit_tls => return EXPECTS_SMTP.into(),
+        None => return "the client sent nothing after STARTTLS".into(),
         // The first octet of an SSL 2.0 hello has its highest bit set.
         Some(first) if first & 0x80 != 0 || RECORD_TYPES.contains(first) => {}
-        Some(_) if implicit_tls => return EXPECTS_SMTP.to_owned(),
-        Some(_) => return "no TLS: the client sent plain text after STARTTLS".to_owned(),
+        Some(_) if implicit_tls => return EXPECTS_SMTP.into(),
+        Some(_) => return "no TLS: the client sent plain text after STARTTLS".into(),
     }
     let hello = Hello::read(heard);
     if let Some(newest) = hello.versions.last().filter(|newest| **newest < OfferedVersion::TLS12) {
-        return format!("no common version: only {newest}");
+        return format!("no common version: only {newest}").as_str().into();
     }
     match hello.ciphers {
         OfferedCiphers::Usable => {}
-        OfferedCiphers::OnlyRsaKeyExchange => return "no common cipher: only RSA key exchange".to_owned(),
-        OfferedCiphers::Unusable => return "no common cipher: none has both ECDHE and AEAD".to_owned(),
+        OfferedCiphers::OnlyRsaKeyExchange => return "no common cipher: only RSA key exchange".into(),
+        OfferedCiphers::Unusable => return "no common cipher: none has both ECDHE and AEAD".into(),
     }
     let error = match failure {
-        HandshakeFailure::TimedOut => return "the client stopped answering".to_owned(),
+        HandshakeFailure::TimedOut => return "the client stopped answering".into(),
         HandshakeFailure::Error(error) => error,
     };
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
-        Some(Error::AlertReceived(alert)) => refused_by_client(*alert),
+        Some(Error::AlertReceived(alert)) => refused_by_client(*alert).as_str().into(),
         Some(Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon)) => {
-            "no common elliptic curve for the key exchange".to_owned()
+            "no common elliptic curve for the key exchange".into()
         }
         // The client has a cipher suite of ours, but none for this key.
         Some(Error::PeerIncompatible(
             PeerIncompatible::NoSignatureSchemesInCommon | PeerIncompatible::NoCipherSuitesInCommon,
-        )) => match server_key {
-            Some(SignatureAlgorithm::RSA) => NEEDS_ECDSA.to_owned(),
-            _ => NEEDS_RSA.to_owned(),
-        },
-        Some(other) => other.to_string(),
-        None if hello.versions.is_empty() => {
-            "the client closed the connection before its hello was complete".to_owned()
+        )) => {
+            let (key_type, text) = match server_key {
+                Some(SignatureAlgorithm::RSA) => ("ecdsa", "the client needs an ECDSA certificate"),
+                _ => ("rsa", "the client needs an RSA certificate"),
+            };
+            FailureCause { text: text.to_owned(), needs_key_type: Some(key_type) }
         }
-        None => "the client closed the connection; often it does not trust the certificate".to_owned(),
+        Some(other) => other.to_string().as_str().into(),
+        None if hello.versions.is_empty() => "the client closed the connection before its hello was complete".into(),
+        None => "the client closed the connection; often it does not trust the certificate".into(),
     }
 }
 
@@ -98,15 +112,24 @@ mod tests {
     fn the_hello_explains_before_rustls_does() {
         let generic = rustls(Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon));
         let rsa = records(&hello_with(0x0303, &[0x002f, 0x009c, 0x00ff]), 4096);
-        assert_eq!(describe_failure(&generic, &rsa, true, None), "no common cipher: only RSA key exchange");
+        assert_eq!(describe_failure(&generic, &rsa, true, None).text, "no common cipher: only RSA key exchange");
         let cbc = records(&hello_with(0x0303, &[0xc013, 0x002f]), 4096);
-        assert!(describe_failure(&generic, &cbc, true, None).starts_with("no common cipher: none has"));
+        assert!(describe_failure(&generic, &cbc, true, None).text.starts_with("no common cipher: none has"));
         let old = records(&hello_with(0x0301, &[0xc013]), 4096);
-        assert_eq!(describe_failure(&generic, &old, false, None), "no common version: only TLS 1.0");
+        assert_eq!(describe_failure(&generic, &old, false, None).text, "no common version: only TLS 1.0");
         let good = records(&hello_with(0x0303, &[0xc02f]), 4096);
-        assert!(describe_failure(&generic, &good, true, None).contains("elliptic curve"));
+        assert!(describe_failure(&generic, &good, true, None).text.contains("elliptic curve"));
         let distrust = rustls(Error::AlertReceived(AlertDescription::UnknownCA));
-        assert!(describe_failure(&distrust, &good, true, None).contains("does not trust"));
+        assert!(describe_failure(&distrust, &good, true, None).text.contains("does not trust"));
+    }
+
+    #[test]
+    fn a_client_without_a_common_signature_needs_the_other_key() {
+        let failure = rustls(Error::PeerIncompatible(PeerIncompatible::NoSignatureSchemesInCommon));
+        let hello = records(&hello_with(0x0303, &[0xc02f]), 4096);
+        for (has, needs) in [(SignatureAlgorithm::RSA, "ecdsa"), (SignatureAlgorithm::ECDSA, "rsa")] {
+            assert_eq!(describe_failure(&failure, &hello, true, Some(has)).needs_key_type, Some(needs));
+        }
     }
 
     #[test]
@@ -114,9 +137,9 @@ mod tests {
         let corrupt = rustls(Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType));
         for heard in [&b""[..], b"EHLO printer.example\r\n", b"\r\n"] {
             for failure in [&corrupt, &HandshakeFailure::TimedOut] {
-                assert_eq!(describe_failure(failure, heard, true, None), EXPECTS_SMTP, "{heard:?}");
+                assert_eq!(describe_failure(failure, heard, true, None).text, EXPECTS_SMTP, "{heard:?}");
             }
-            assert!(describe_failure(&corrupt, heard, false, None).contains("after STARTTLS"), "{heard:?}");
+            assert!(describe_failure(&corrupt, heard, false, None).text.contains("after STARTTLS"), "{heard:?}");
         }
     }
 }

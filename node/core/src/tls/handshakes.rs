@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 
 use super::client_hello::Hello;
+use super::failure::FailureCause;
 
 /// Entries kept.
 const ENTRIES_MAX: usize = 10_000;
@@ -24,6 +25,8 @@ pub struct FailedHandshake {
     pub hello: Hello,
     /// The last error.
     pub error: String,
+    /// See [`FailureCause::needs_key_type`].
+    pub needs_key_type: Option<&'static str>,
     pub count: u64,
     /// In unix milliseconds.
     pub first_at_ms: i64,
@@ -38,15 +41,16 @@ pub struct FailedHandshakes {
 }
 
 impl FailedHandshakes {
-    pub fn record(&self, source: IpAddr, port: u16, connector: &str, hello: Hello, error: &str, now_ms: i64) {
-        let error: String = error.chars().map(|c| if c.is_control() { ' ' } else { c }).take(ERROR_CHARS_MAX).collect();
+    pub fn record(&self, source: IpAddr, port: u16, connector: &str, hello: Hello, cause: &FailureCause, now_ms: i64) {
+        let error: String =
+            cause.text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(ERROR_CHARS_MAX).collect();
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         let key = (source.to_canonical(), port);
         if let Some(entry) = entries.get_mut(&key) {
             entry.count = entry.count.saturating_add(1);
             entry.last_at_ms = now_ms;
             connector.clone_into(&mut entry.connector);
-            entry.error = error;
+            (entry.error, entry.needs_key_type) = (error, cause.needs_key_type);
             // An incomplete hello does not replace an earlier complete one.
             if !hello.versions.is_empty() {
                 entry.hello = hello;
@@ -66,6 +70,7 @@ impl FailedHandshakes {
                 connector: connector.to_owned(),
                 hello,
                 error,
+                needs_key_type: cause.needs_key_type,
                 count: 1,
                 first_at_ms: now_ms,
                 last_at_ms: now_ms,
@@ -100,9 +105,9 @@ mod tests {
     #[test]
     fn a_device_has_one_entry_for_each_service_with_its_last_words() {
         let book = FailedHandshakes::default();
-        book.record(ip(1), 587, "submission", weak(), "no version in common", 10);
-        book.record(ip(1), 587, "submission", Hello::default(), "timed\r\nout", 20);
-        book.record(ip(1), 465, "submissions", weak(), "x", 15);
+        book.record(ip(1), 587, "submission", weak(), &"no version in common".into(), 10);
+        book.record(ip(1), 587, "submission", Hello::default(), &"timed\r\nout".into(), 20);
+        book.record(ip(1), 465, "submissions", weak(), &"x".into(), 15);
         let found = book.since(0);
         assert_eq!(found.iter().map(|entry| (entry.port, entry.count)).collect::<Vec<_>>(), [(587, 2), (465, 1)]);
         let first = found.first().cloned().unwrap_or_else(|| unreachable!("two were recorded"));
@@ -116,7 +121,7 @@ mod tests {
         let book = FailedHandshakes::default();
         let flood = u32::try_from(ENTRIES_MAX).unwrap_or(0) + 50;
         for number in 0..flood {
-            book.record(ip(number), 25, "default", weak(), "x", i64::from(number));
+            book.record(ip(number), 25, "default", weak(), &"x".into(), i64::from(number));
         }
         let found = book.since(0);
         assert_eq!(found.len(), ENTRIES_MAX);

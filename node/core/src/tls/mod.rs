@@ -33,7 +33,7 @@ pub use client_hello::{HELLO_BYTES_MAX, Hello, OfferedVersion};
 pub use device::{DeviceTls, Wanted, certificate_without_sni, certified_key};
 pub use end_point::server_end_point;
 pub use expiry::{Expiry, describe_metrics, publish_expiry};
-pub use failure::{HandshakeFailure, describe_failure};
+pub use failure::{FailureCause, HandshakeFailure, describe_failure};
 pub use handshake_facts::{HandshakeFacts, with_handshake_facts};
 pub use handshakes::{FailedHandshake, FailedHandshakes};
 pub use issue::issue_certificate;

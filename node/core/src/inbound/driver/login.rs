@@ -19,7 +19,7 @@ use crate::inbound::authenticate::{Login, NOT_USABLE, WRONG_LOGIN};
 use crate::inbound::metrics_names::AUTH;
 use crate::inbound::policy::{self, SessionAuth};
 use crate::records::refusals::{Refusal, RefusalKind};
-use crate::tls::{Hello, judge_client_certificate};
+use crate::tls::{FailureCause, Hello, judge_client_certificate};
 
 /// State of a SCRAM exchange while the client's next message is awaited.
 pub(super) enum Scram {
@@ -241,20 +241,20 @@ impl Driver<'_> {
     }
 
     /// Records a device whose TLS handshake failed. Port checks are only logged.
-    pub(super) fn handshake_failed(&self, heard: &[u8], error: &str, is_port_check: bool) {
+    pub(super) fn handshake_failed(&self, heard: &[u8], cause: &FailureCause, is_port_check: bool) {
         let hello = Hello::read(heard);
         let offered: Vec<String> = hello.versions.iter().map(ToString::to_string).collect();
         tracing::debug!(
             session.id = %self.session_id,
             source.addr = %self.source,
             offered = %offered.join(", "),
-            error,
+            error = cause.text,
             "TLS handshake failed"
         );
         if let Some(opened) = self.opened.as_ref().filter(|_| !is_port_check) {
             let (port, connector) = (opened.local.port(), opened.connector.name.as_str());
-            self.shared.options.failed_handshakes.record(self.source, port, connector, hello, error, now_ms());
-            let refusal = Refusal { cause: error.to_owned(), ..self.refusal(RefusalKind::Tls) };
+            self.shared.options.failed_handshakes.record(self.source, port, connector, hello, cause, now_ms());
+            let refusal = Refusal { cause: cause.text.clone(), ..self.refusal(RefusalKind::Tls) };
             self.shared.options.refusals.record(refusal);
         }
     }

@@ -107,11 +107,11 @@ impl Driver<'_> {
         let heard = heard.take();
         let failed = describe_failure(&failed, &heard, implicit_tls, server_key);
         if self.is_check {
-            tracing::trace!(session.id = %self.session_id, error = %failed, "TLS handshake of a check failed");
+            tracing::trace!(session.id = %self.session_id, error = %failed.text, "TLS handshake of a check failed");
             return None;
         }
         counter!(HANDSHAKES, "result" => "failed").increment(1);
-        self.note(&failed, "TLS handshake failed");
+        self.note(&failed.text, "TLS handshake failed");
         if let Some(peer) = self.watch_for_header.take()
             && header::is_header(&heard)
         {
