@@ -17,6 +17,9 @@ use crate::ui::parts::{answer, answered, begin, changes, gap, mark};
 use crate::ui::text::{capital, count, cut, distance, local, moment, sentence, subject, text, when};
 use crate::visit::{Visit, call};
 
+/// The state of a failed message whose recipients have all got a new message.
+const SENT_AGAIN: &str = "sent again";
+
 /// Longer than tracking is kept.
 pub(super) const EVER_SECS: u64 = 10 * 365 * 24 * 3600;
 /// Lines of a timeline. A message may have thousands of recipients.
@@ -28,9 +31,7 @@ pub(super) fn state(message: &TracedMessage) -> (Tone, &'static str) {
         "queued" => (Tone::Warning, "queued"),
         "deferred" => (Tone::Warning, "deferred"),
         "deleted" => (Tone::Bad, "deleted"),
-        _ if !message.kept && message.events.iter().any(|event| event.event == "resent") => {
-            (Tone::Warning, "sent again")
-        }
+        _ if !message.kept && message.events.iter().any(|event| event.event == "resent") => (Tone::Warning, SENT_AGAIN),
         "partial" => (Tone::Bad, "partly failed"),
         _ => (Tone::Bad, "failed"),
     }
@@ -172,7 +173,7 @@ fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone, String, S
             (format!("{some}{}. There is no need to send it again.", if delivered == 0 { " yet" } else { "" }), cause)
         }
         "deleted" => (format!("{some}. An administrator deleted it."), last(&["deleted"]).detail),
-        "sent again" => (
+        SENT_AGAIN => (
             "It failed, and was sent again as a new message.".to_owned(),
             sentence(&format!("sent {}", last(&["resent"]).detail)),
         ),
