@@ -17,6 +17,7 @@ pub mod packages;
 mod said;
 pub mod servers;
 pub mod shells;
+pub mod sources;
 pub mod stalls;
 pub mod strict_log;
 pub mod tools;

@@ -3,9 +3,10 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use posthouse_tests::repository;
+use posthouse_tests::sources::{code, files};
 use regex::Regex;
 
 /// The modules of a crate, each with the modules of that crate that it imports.
@@ -159,31 +160,6 @@ type Graph = BTreeMap<Module, BTreeSet<Module>>;
 
 fn segments(path: &str) -> Module {
     path.split("::").map(str::to_owned).collect()
-}
-
-/// The Rust files below `dir`, without those of tests.
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        let stem = path.file_stem().unwrap().to_string_lossy();
-        if matches!(&*stem, "tests" | "fixtures" | "fake") || stem.ends_with("_tests") {
-            continue;
-        }
-        if path.is_dir() {
-            found.extend(files(&path));
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            found.push(path);
-        }
-    }
-    found
-}
-
-/// The text of a file without lines of comments and without the tests at its end.
-fn code(file: &Path) -> String {
-    let text = std::fs::read_to_string(file).unwrap();
-    let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
-    lines.filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
 }
 
 /// The code of each module of the crate in `root`.
