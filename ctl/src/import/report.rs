@@ -264,8 +264,11 @@ impl Report {
         );
         let lost = self.not_carried.iter().map(|lost| vec![lost.what.clone(), listed(&lost.of), lost.why.clone()]);
         table("Not carried over", &["What", "Of", "Why"], lost.collect());
-        let tasks = self.to_do.iter().map(|task| vec![task.what.clone(), format!("`{}`", task.command)]);
-        table("To do", &["What", "How"], tasks.collect());
+        text.push_str(if self.to_do.is_empty() { "" } else { "\n## To do\n" });
+        // In a cell of a table, a backtick or `|` in a value would change the command.
+        for Task { what, command, .. } in &self.to_do {
+            let _ = write!(text, "\n- {}\n\n      {command}\n", what.replace('\n', " "));
+        }
         // The names come from another server, and the file is read in a terminal.
         output::printable(&text)
     }
