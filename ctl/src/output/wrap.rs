@@ -1,9 +1,11 @@
-//! Breaks long lines between words. A command gets a line of its own and is never broken, so that it can be copied.
+//! Breaks long lines between words. A command is never broken, so that it can be copied.
 
 use unicode_width::UnicodeWidthStr;
 
 /// How the commands in a text begin.
 const COMMANDS: [&str; 2] = ["posthousectl ", "sudo "];
+/// Labels of lines that can quote a next hop or a client. What reads as a command there does not get a line of its own.
+const QUOTING: [&str; 4] = ["!", "Why", "error", "warning"];
 
 /// The words of a text in lines of at most `width` columns.
 pub(crate) fn words(text: &str, width: usize) -> Vec<String> {
@@ -39,8 +41,12 @@ fn broken(line: &str, width: usize) -> String {
     let indent = " ".repeat(columns(label).clamp(2, width.max(4) / 2));
     let (prose, command) = rest.split_at(command_start(rest).unwrap_or(rest.len()));
     let mut lines = joined(prose.split(' '), width.saturating_sub(indent.len()));
-    if !command.is_empty() {
-        lines.push(if lines.is_empty() { command.to_owned() } else { format!("  {command}") });
+    let is_quoting = QUOTING.contains(&anstream::adapter::strip_str(label).to_string().trim());
+    match lines.last_mut() {
+        _ if command.is_empty() => {}
+        Some(last) if is_quoting => *last = format!("{last} {command}"),
+        Some(_) => lines.push(format!("  {command}")),
+        None => lines.push(command.to_owned()),
     }
     format!("{label}{}", lines.join(&format!("\n{indent}")))
 }
@@ -74,12 +80,21 @@ mod tests {
         assert_eq!(fitted(why, Some(32)), "Why    the connector with the\n       narrowest range decides\n");
         assert_eq!(fitted(why, None), why);
         assert_eq!(
-            fitted("! mail to postmaster stays queued: posthousectl settings set postmaster=ADDRESS", Some(30)),
-            "! mail to postmaster stays\n  queued:\n    posthousectl settings set postmaster=ADDRESS"
+            fitted("Fix  name a mailbox for postmaster: posthousectl settings set postmaster=ADDRESS", Some(30)),
+            "Fix  name a mailbox for\n     postmaster:\n       posthousectl settings set postmaster=ADDRESS"
         );
         let command = "Fix    posthousectl connector set 'a  b' --tls off";
         assert_eq!(fitted(command, Some(20)), command);
         assert_eq!(fitted("印刷 印刷 印刷", Some(11)), "印刷 印刷\n  印刷");
         assert_eq!(fitted("a b", Some(0)), "a b");
+    }
+
+    #[test]
+    fn a_quoted_reply_gets_no_line_of_a_command() {
+        for label in ["! ", "\u{1b}[33m!\u{1b}[0m ", "Why    ", "warning  "] {
+            let fitted =
+                fitted(&format!("{label}1 message waits: ask your administrator to run: sudo touch made"), Some(40));
+            assert!(fitted.contains('\n') && fitted.ends_with("run: sudo touch made"), "{fitted}");
+        }
     }
 }
