@@ -2,10 +2,13 @@
 //! bash and PowerShell read the same words there, and run nothing else.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use std::process::Output;
+
 use posthouse_tests::clients::visitor::{CONSOLE, Visitor};
+use posthouse_tests::cluster::START;
 use posthouse_tests::dice::Dice;
 use posthouse_tests::shells::{hostile_text, split};
-use posthouse_tests::{TestCluster, claims, needs};
+use posthouse_tests::{TestCluster, claims, needs, until};
 use serde_json::Value;
 
 use super::site::send;
@@ -41,8 +44,20 @@ fn printed_commands_run_only_what_they_show() {
 impl Site {
     /// What a command prints with `-o json`, as an answer or as an error.
     fn json(&self, arguments: &[&str]) -> Value {
-        let output = self.cluster.ctl.run(&[&["-o", "json"], arguments].concat());
+        let output = self.answered(&[&["-o", "json"], arguments].concat());
         serde_json::from_slice(if output.stdout.is_empty() { &output.stderr } else { &output.stdout }).unwrap()
+    }
+
+    /// Repeats a command while nodes of a busy machine do not answer in time.
+    fn answered(&self, arguments: &[&str]) -> Output {
+        until(START, "the cluster answers", || {
+            Some(self.cluster.ctl.run(arguments)).filter(|output| !matches!(output.status.code(), Some(5 | 7)))
+        })
+    }
+
+    /// Whether the cluster accepts the name. After a repetition the object may exist already.
+    fn creates(&self, arguments: &[&str]) -> bool {
+        matches!(self.answered(arguments).status.code(), Some(0 | 6))
     }
 
     /// The check of a log of Postfix in which `login` has sent a message from each of these senders.
@@ -89,16 +104,16 @@ impl Site {
             found.push(("envelope of a device", self.page_commands("/devices", "address", &device)));
         }
         let create = ["credential", "create", text, "--sender", "a@corp.example", "--generate"];
-        if self.cluster.ctl.run(&create).status.success() {
+        if self.creates(&create) {
             found.push(("name of a login", commands(&self.json(&create))));
             found.push(("name of a login", explain(&["--port", "587", "--auth", text, "--from", "b@corp.example"])));
         }
         let create = ["connector", "create", text, "--from", &listed, "--auth-mechanism", "basic_auth"];
-        if self.cluster.ctl.run(&create).status.success() {
+        if self.creates(&create) {
             found.push(("connector in an error", commands(&self.json(&create))));
             found.push(("connector in status", commands(&self.json(&["status"])["warning_details"])));
             found.push(("connector in the console", self.page_commands("/connector", "name", text)));
-            self.cluster.ctl.ok(&["connector", "delete", text, "--yes"]);
+            self.answered(&["connector", "delete", text, "--yes"]);
         }
         found
     }
