@@ -9,17 +9,18 @@ use super::{Change, ClusterState};
 use crate::setting::Record;
 
 /// The newest level that this version supports.
-pub const LEVEL: u32 = 3;
+pub const LEVEL: u32 = 4;
 /// The level of clusters that have none in their state.
 pub(super) const FIRST: u32 = 1;
 
 /// What each level adds, for administrators.
-const FEATURES: [(u32, &str); 2] = [
+const FEATURES: [(u32, &str); 3] = [
     (2, "removing, replacing and restoring nodes, administrators with roles, renewal of identities, DKIM"),
     (
         3,
         "the console, the role helpdesk and undo; aliases, rewrites, quotas, alerts and directories; failed messages are kept; joining by a secret; tokens for one certificate; every node deletes a copy only on a receipt for its message",
     ),
+    (4, "lost disks are recorded; takeovers begin sooner"),
 ];
 
 /// What the levels after `level` add.
