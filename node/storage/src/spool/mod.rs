@@ -407,6 +407,10 @@ impl Spool {
             messages: read(&counters.messages).saturating_sub(failed.messages),
             bytes: read(&counters.bytes).saturating_sub(failed.bytes),
             quarantined: u64::try_from(counters.quarantined.load(Ordering::Relaxed)).unwrap_or(0),
+            // A record that cannot be read does not tell what it was when it leaves the queue.
+            uncopied: u64::try_from(counters.uncopied.load(Ordering::Relaxed))
+                .unwrap_or(0)
+                .min(read(&counters.messages)),
             commits: read(&counters.commits),
             syncs: read(&counters.syncs),
             tracked: read(&counters.tracked),
@@ -471,6 +475,8 @@ pub struct SpoolStats {
     pub bytes: u64,
     /// Messages in quarantine.
     pub quarantined: u64,
+    /// Queued and kept messages that were accepted with `--shadow off`.
+    pub uncopied: u64,
     /// Messages committed.
     pub commits: u64,
     /// Synced writes.

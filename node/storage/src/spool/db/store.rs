@@ -83,6 +83,8 @@ pub(in crate::spool) struct Store {
 #[derive(Debug, Default)]
 pub(in crate::spool) struct Counters {
     pub(in crate::spool) messages: AtomicU64,
+    /// The messages that were accepted with `--shadow off`.
+    pub(in crate::spool) uncopied: AtomicI64,
     pub(in crate::spool) bytes: AtomicU64,
     /// Briefly negative when a message is released before its quarantine is counted.
     pub(in crate::spool) quarantined: AtomicI64,

@@ -53,6 +53,7 @@ pub(in crate::spool) fn recover(
         match read(&stored, &value) {
             Ok(record) => {
                 report.kept += 1;
+                store.counters.uncopied.fetch_add(i64::from(!record.wants_copy), Ordering::Relaxed);
                 report.bytes += record.length;
                 if let Some(since_ms) = record.kept_since_ms {
                     store.failed().set(record.id, Some((since_ms, record.length)));

@@ -524,6 +524,7 @@ impl BatchTotals {
         counters.tracking_bytes.fetch_add(self.tracking_bytes, Ordering::Relaxed);
         counters.messages.fetch_add(self.commits + self.adopted, Ordering::Relaxed);
         counters.messages.fetch_sub(self.removed, Ordering::Relaxed);
+        counters.uncopied.fetch_add(self.uncopied, Ordering::Relaxed);
         counters.quarantined.fetch_add(self.quarantined, Ordering::Relaxed);
         counters.bytes.fetch_add(self.bytes_added, Ordering::Relaxed);
         counters.bytes.fetch_sub(self.bytes_removed, Ordering::Relaxed);

@@ -171,6 +171,7 @@ impl BatchBuilder<'_> {
         self.put_status(&record, vec![event])?;
         self.batch.delete(finished_key(id));
         self.totals.adopted += 1;
+        self.totals.uncopied += i64::from(!record.wants_copy);
         self.totals.bytes_added += record.length;
         // Another node may have a copy, whoever made it, and the shadow may have none.
         let copy = if record.wants_copy { CopyMark::POSSIBLE } else { CopyMark::NEVER };
@@ -198,6 +199,7 @@ impl BatchBuilder<'_> {
             self.overlay.insert(id, None);
             self.totals.failed.push((id, None));
             self.totals.removed += 1;
+            self.totals.uncopied -= i64::from(!record.wants_copy);
             self.totals.bytes_removed += record.length;
             self.totals.bytes_retained += record.length;
             given_up += 1;

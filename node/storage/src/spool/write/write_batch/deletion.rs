@@ -77,6 +77,7 @@ impl BatchBuilder<'_> {
     /// Ends a queued message.
     pub(super) fn end(&mut self, record: &MessageRecord, end: End) -> Result<(), SpoolError> {
         self.delete_record(record.id, (RecordKey::Queued, record.length), Receipt::Ended)?;
+        self.totals.uncopied -= i64::from(!record.wants_copy);
         // A message that was kept for some recipients may have been retained for the others long ago.
         if !(end.is_retained || record.has_failed_recipient() && self.store.is_retained(record.id)?) {
             self.delete_content(record.id, Some(record.chunks));
@@ -147,6 +148,8 @@ impl BatchBuilder<'_> {
                 continue;
             }
             self.delete_record(id, (found.key, found.record.as_ref().map_or(0, |record| record.length)), receipt)?;
+            let is_uncopied = found.record.as_ref().is_some_and(|record| !record.wants_copy);
+            self.totals.uncopied -= i64::from(is_uncopied && found.key == RecordKey::Queued);
             chunks = chunks.max(found.record.as_ref().map(|record| record.chunks));
             if let Some(record) = found.record.filter(|_| receipt == Receipt::Ended && found.key.is_own()) {
                 drop(self.state.recent.lock().remove(id));

@@ -97,6 +97,8 @@ pub(in crate::spool) struct BatchTotals {
     /// Messages that left the queue, quarantined ones included.
     pub(in crate::spool) removed: u64,
     pub(in crate::spool) quarantined: i64,
+    /// The change in the number of messages that were accepted with `--shadow off`.
+    pub(super) uncopied: i64,
     pub(super) bytes_added: u64,
     pub(super) bytes_removed: u64,
     /// The part of `bytes_removed` that stays on disk for resending.
@@ -354,6 +356,7 @@ impl<'a> BatchBuilder<'a> {
         self.batch.put_cf(tracking, key(record.id), head);
         self.sync = true;
         self.totals.commits += 1;
+        self.totals.uncopied += i64::from(!record.wants_copy);
         self.totals.bytes_added += record.length;
         let copy = match record.wants_copy {
             true if !is_copied => {

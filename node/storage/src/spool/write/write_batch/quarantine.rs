@@ -34,6 +34,7 @@ impl BatchBuilder<'_> {
         };
         let record = MessageRecord::decode(&meta).ok();
         self.totals.bytes_removed += record.as_ref().map_or(0, |record| record.length);
+        self.totals.uncopied -= i64::from(record.as_ref().is_some_and(|record| !record.wants_copy));
         move_to_quarantine(self.store, &mut self.batch, &key(id), &meta, reason)?;
         if let (Some(frame), Some(held)) = (&mut self.frame, record.and_then(|record| held_copy(record, reason)))
             && held.wants_copy
