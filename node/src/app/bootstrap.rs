@@ -172,6 +172,7 @@ async fn create(
         next_ca_key: None,
         ca_bridge: String::new(),
         removed: Vec::new(),
+        losses: Default::default(),
     };
     let token = token_administrator(node, at_ms).await?;
     let first_administrator = Administrator {

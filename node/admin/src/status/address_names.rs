@@ -110,6 +110,7 @@ mod tests {
             next_ca_key: None,
             ca_bridge: String::new(),
             removed: Vec::new(),
+            losses: Default::default(),
         };
         let mut state = ClusterState { facts: Some(Arc::new(facts)), ..ClusterState::default() };
         let certificate = Versioned { revision: 1, value: Arc::new(certificate) };

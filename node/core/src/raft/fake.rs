@@ -36,6 +36,7 @@ pub fn init_cluster(name: &str, address: &str) -> Command {
             next_ca_key: None,
             ca_bridge: String::new(),
             removed: Vec::new(),
+            losses: Default::default(),
         },
         member: Member {
             id: 1,

@@ -58,6 +58,7 @@ pub fn primary_change(state: &ClusterState, facts: &PrimaryFacts<'_>) -> Option<
     let shadow = assignment.and_then(|assignment| assignment.shadow);
     let has_copies = assignment.is_some_and(|assignment| assignment.holders().next().is_some());
     let has_former = assignment.is_some_and(|assignment| !assignment.former_shadows.is_empty());
+    let has_lost_holder = assignment.is_some_and(|assignment| assignment.lost_holder.is_some());
     let is_shadow_gone = facts.shadow_silent_for >= SHADOW_PATIENCE;
     let set_shadow = |shadow| Change::SetShadow { primary, epoch, spool_id: spool_id.clone(), shadow };
     let start_takeover = |successor, reason| {
@@ -79,7 +80,7 @@ pub fn primary_change(state: &ClusterState, facts: &PrimaryFacts<'_>) -> Option<
         return (!is_passed_over || is_shadow_gone).then(|| start_takeover(successor, reason));
     }
     if facts.is_complete
-        && has_former
+        && (has_former || has_lost_holder)
         && !is_shadow_gone
         && let Some(shadow) = shadow
     {
@@ -101,7 +102,7 @@ pub fn primary_change(state: &ClusterState, facts: &PrimaryFacts<'_>) -> Option<
         };
     }
     if !wants_copies(state) && !facts.has_copied_messages {
-        return has_copies.then(|| set_shadow(None));
+        return (has_copies || has_lost_holder).then(|| set_shadow(None));
     }
     if let Some(shadow) = shadow.filter(|_| !is_shadow_gone && !facts.shadow_refuses) {
         // Nodes may have joined, moved to another site or returned since it was chosen.

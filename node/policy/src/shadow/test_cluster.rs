@@ -43,6 +43,7 @@ pub(super) fn cluster(count: u64) -> ClusterState {
         next_ca_key: None,
         ca_bridge: String::new(),
         removed: Vec::new(),
+        losses: Default::default(),
     };
     let members = (1..=count).map(|id| (id, Versioned { revision: 1, value: member(id) })).collect();
     let mut state =
@@ -68,13 +69,30 @@ pub(super) fn assignment(
     let epoch = takeovers.iter().map(|takeover| takeover.epoch).max().unwrap_or(0) + 1;
     let former_shadows = former_shadows.iter().copied().collect();
     let (former_name, spool_id) = (String::new(), "spool".to_owned());
-    let value = ShadowAssignment { primary, former_name, epoch, spool_id, shadow, former_shadows, takeovers };
+    let value = ShadowAssignment {
+        primary,
+        former_name,
+        epoch,
+        spool_id,
+        shadow,
+        former_shadows,
+        lost_holder: None,
+        takeovers,
+    };
     Arc::make_mut(&mut state.shadows).insert(primary, Versioned { revision: REVISION, value });
 }
 
 pub(super) fn takeover(epoch: u64, successor: u64, other_holders: &[u64]) -> Takeover {
     let other_holders = other_holders.iter().copied().collect();
-    Takeover { epoch, successor, is_handed_over: false, lacks_copies: false, other_holders, since: REVISION }
+    Takeover {
+        epoch,
+        successor,
+        is_handed_over: false,
+        lacks_copies: false,
+        other_holders,
+        since: REVISION,
+        lost_disk: None,
+    }
 }
 
 pub(super) fn command(change: Change) -> Command {

@@ -20,7 +20,7 @@ use super::changes::removed;
 use super::changes::shadow;
 use super::changes::sign_ins;
 use super::changes::{address_maps, administrators};
-use super::changes::{dkim, fronts};
+use super::changes::{dkim, fronts, losses};
 use super::changes::{many_connectors, narrow};
 use super::history;
 use super::kinds::{self, alerts, changes_of_rows, directories};
@@ -53,6 +53,13 @@ pub(super) struct Done {
     pub(super) assigned: Option<u64>,
     /// For the audit record, which is part of the state: nodes of all versions must write the same text.
     pub(super) what: String,
+}
+
+/// For [`Done::touched`]: the digest must count each object once.
+pub(super) fn each_once(mut keys: Vec<ObjectKey>) -> Vec<ObjectKey> {
+    keys.sort();
+    keys.dedup();
+    keys
 }
 
 /// Applies `command` at `revision` (its log index).
@@ -207,6 +214,7 @@ impl Change {
                 _ => add_member(state, command, revision),
             },
             Self::AllowAgain { kind, name } => Ok(removed::allow_again(state, *kind, name)),
+            Self::SettleLosses { disks, is_accepted } => Ok(losses::settle(state, disks, *is_accepted)),
             Self::UpdateMember { .. } => update_member(state, command, revision),
             Self::RemoveMember { name } => remove_member(state, command, revision, name),
             Self::SetMember { name, role, labels } => set_member(state, command, revision, name, *role, labels),

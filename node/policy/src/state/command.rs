@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::MachineKind;
 use super::changes::authority::NewAuthority;
 use super::changes::dkim::DkimDomain;
+use super::changes::losses::Disk;
 use super::changes::many_connectors::ConnectorChange;
 use super::changes::refresh_token::RefreshToken;
 use super::changes::shadow::TakeoverReason;
@@ -326,6 +327,12 @@ pub enum Change {
     AllowAgain {
         kind: MachineKind,
         name: String,
+    },
+    /// Ends the losses of the messages of these disks. Feature level 4.
+    SettleLosses {
+        disks: Vec<Disk>,
+        /// By an administrator. Otherwise a disk with the messages is back.
+        is_accepted: bool,
     },
     /// A front reports its current addresses.
     UpdateFront {

@@ -127,6 +127,7 @@ impl Change {
             | Self::PutSignIn(_)
             | Self::EndSignIn { .. }
             | Self::NarrowAllowlistEntry { .. } => 3,
+            Self::SettleLosses { .. } => 4,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::changes::losses::Losses;
 use super::level;
 use crate::connector::{DomainKind, RemoteIpRange};
 
@@ -50,6 +51,9 @@ pub struct ClusterFacts {
     /// names. Feature level 3.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed: Vec<(MachineKind, String)>,
+    /// Feature level 4.
+    #[serde(default, skip_serializing_if = "Losses::is_empty")]
+    pub losses: Losses,
 }
 
 /// What a machine is in its cluster.

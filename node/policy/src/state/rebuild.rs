@@ -25,7 +25,7 @@ impl ClusterState {
         state.members = Arc::new([(member.id, Versioned { revision, value: member })].into());
         // A backup may have sign-ins that were ended after it was made.
         state.sign_ins = Arc::default();
-        forget_removed_members(&mut state, revision, &removed);
+        forget_removed_members(&mut state, (revision, record.at_ms), &removed);
         Arc::make_mut(&mut state.audit).insert(revision, Arc::new(record));
         state.with_new_digest()
     }

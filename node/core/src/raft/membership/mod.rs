@@ -264,6 +264,7 @@ mod tests {
             next_ca_key: None,
             ca_bridge: String::new(),
             removed: Vec::new(),
+            losses: Default::default(),
         };
         let member = |&(id, role): &(u64, MemberRole)| {
             let value = Member {

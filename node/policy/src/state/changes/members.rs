@@ -7,7 +7,7 @@ use super::connectors::{refuse_addresses_that_relay, warn_of_addresses_that_rela
 use super::removed;
 use super::shadow::forget_removed_members;
 use crate::advice::{Warning, command};
-use crate::state::apply::{Done, check_revision, one, put};
+use crate::state::apply::{Done, check_revision, each_once, one, put};
 use crate::state::refusals::{denied, invalid, not_found, token_refused, uninitialised};
 use crate::state::{
     AuditEvent, Change, ClusterState, Command, FrontMember, JoinRole, KeyHolder, MachineKind, Member, MemberRole,
@@ -156,10 +156,10 @@ pub(in crate::state) fn add_member(
         if replaced.name != *name {
             removed::keep_out(state, MachineKind::Node, &replaced.name);
         }
-        touched.extend(forget_removed_members(state, revision, &[(replaced.id, &replaced.name)]));
+        touched.extend(forget_removed_members(state, (revision, command.at_ms), &[(replaced.id, &replaced.name)]));
         what.push_str(&format!(", replacing node {} ({})", replaced.name, replaced.id));
     }
-    Ok(Done { touched, assigned: Some(id), what, warnings, ..Done::default() })
+    Ok(Done { touched: each_once(touched), assigned: Some(id), what, warnings, ..Done::default() })
 }
 
 /// The next id whose part in message ids no member has, so that no two members create the same message id.
@@ -206,8 +206,9 @@ pub(in crate::state) fn remove_member(
     Arc::make_mut(&mut state.members).remove(&id);
     let warnings = warn_of_even_voters(state).into_iter().collect();
     let mut done = one(ObjectKey::Member(id), AuditEvent::RemovedNode { name: name.to_owned(), id }.to_string());
-    done.touched.extend(forget_removed_members(state, revision, &[(id, name)]));
+    done.touched.extend(forget_removed_members(state, (revision, command.at_ms), &[(id, name)]));
     done.touched.extend(removed::keep_out(state, MachineKind::Node, name));
+    done.touched = each_once(done.touched);
     Ok(Done { warnings, ..done })
 }
 

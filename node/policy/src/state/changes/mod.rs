@@ -6,6 +6,7 @@ pub(super) mod authority;
 pub(super) mod connectors;
 pub(super) mod dkim;
 pub(super) mod fronts;
+pub(super) mod losses;
 pub(super) mod many_connectors;
 pub(super) mod members;
 pub(super) mod narrow;

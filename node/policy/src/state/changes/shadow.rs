@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::state::apply::{Done, check_revision, one, put};
+use super::losses::{Disk, LOSSES_LEVEL, note_lost_disks};
+use crate::state::apply::{Done, check_revision, each_once, one, put};
 use crate::state::refusals::outdated;
 use crate::state::{ClusterState, Command, ObjectKey, Refusal};
 
@@ -35,6 +36,9 @@ pub struct ShadowAssignment {
     /// Shadows of before, whose copies are needed until the shadow has every message.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub former_shadows: BTreeSet<u64>,
+    /// A holder whose disk is gone, until the shadow has every message again. Feature level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_holder: Option<Disk>,
     /// Takeovers that are not finished, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub takeovers: Vec<Takeover>,
@@ -59,6 +63,9 @@ pub struct Takeover {
     /// The revision that named the successor. Its wait begins again if it is named a second time.
     #[serde(default)]
     pub since: u64,
+    /// The first disk with these messages that is gone. Feature level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_disk: Option<Disk>,
 }
 
 /// Why a node's messages are taken over.
@@ -105,6 +112,7 @@ impl ShadowAssignment {
             spool_id: String::new(),
             shadow: None,
             former_shadows: BTreeSet::new(),
+            lost_holder: None,
             takeovers: Vec::new(),
         }
     }
@@ -197,16 +205,18 @@ pub(in crate::state) fn set_shadow(
     spool_id: &str,
     shadow: Option<u64>,
 ) -> Result<Done, Refusal> {
-    let before = at_epoch(state, command, primary, epoch)?;
+    let mut before = at_epoch(state, command, primary, epoch)?;
     check_member(state, primary)?;
-    let mut assignment = before.clone();
-    if before.has_copies() && !before.spool_id.is_empty() && before.spool_id != spool_id {
+    let is_new_spool = !before.spool_id.is_empty() && before.spool_id != spool_id;
+    if before.has_copies() && is_new_spool {
         // The copies are all that is left.
         return Err(outdated(format!(
             "{} has a new disk: its messages are taken over first",
             state.node_name(primary)
         )));
     }
+    let mut touched = if is_new_spool { lose_spool(state, command, revision, &mut before) } else { Vec::new() };
+    let mut assignment = before.clone();
     let what = match shadow {
         Some(new) if new == primary => return Err(outdated("a node cannot have the copies of its own messages")),
         Some(new) => {
@@ -217,6 +227,7 @@ pub(in crate::state) fn set_shadow(
         }
         None => {
             assignment.former_shadows.clear();
+            assignment.lost_holder = None;
             format!("no node has copies of the messages of {}", state.node_name(primary))
         }
     };
@@ -225,7 +236,23 @@ pub(in crate::state) fn set_shadow(
     if assignment == before {
         return Ok(Done::default());
     }
-    Ok(one(store(state, revision, assignment), what))
+    touched.push(store(state, revision, assignment));
+    Ok(Done { touched: each_once(touched), what, ..Done::default() })
+}
+
+/// Notes that a primary has another spool than its `assignment` says, and brings that up to date.
+fn lose_spool(
+    state: &mut ClusterState,
+    command: &Command,
+    revision: u64,
+    assignment: &mut ShadowAssignment,
+) -> Vec<ObjectKey> {
+    let disk = Disk::of(state, assignment);
+    let touched = note_lost_disks(state, (revision, command.at_ms), &[disk]);
+    if let Some(newer) = state.shadow_assignment(assignment.primary) {
+        newer.clone_into(assignment);
+    }
+    touched
 }
 
 /// The shadow has every message, so the copies of earlier ones are not needed.
@@ -241,10 +268,11 @@ pub(in crate::state) fn complete_shadow(
     if assignment.shadow != Some(shadow) || assignment.spool_id != spool_id {
         return Err(outdated(format!("{} has another shadow, or another disk, since", state.node_name(primary))));
     }
-    if assignment.former_shadows.is_empty() {
+    if assignment.former_shadows.is_empty() && assignment.lost_holder.is_none() {
         return Ok(Done::default());
     }
     assignment.former_shadows.clear();
+    assignment.lost_holder = None;
     let what = format!("{} has copies of all messages of {}", state.node_name(shadow), state.node_name(primary));
     Ok(one(store(state, revision, assignment), what))
 }
@@ -271,16 +299,29 @@ pub(in crate::state) fn start_takeover(
     if lost.takeovers.len() >= TAKEOVERS_MAX && state.members.contains_key(&primary) {
         return Err(outdated(format!("{TAKEOVERS_MAX} takeovers of {} are not finished", state.node_name(primary))));
     }
+    let (is_member, is_new_spool) = (state.members.contains_key(&primary), reason == TakeoverReason::NewSpool);
+    let mut touched = if is_new_spool { lose_spool(state, command, revision, &mut lost) } else { Vec::new() };
+    let is_gone = (is_new_spool || !is_member) && state.level() >= LOSSES_LEVEL;
+    let lost_holder = lost.lost_holder.take();
+    let lost_disk = if is_gone { Some(Disk::of(state, &lost)) } else { lost_holder };
     let mut other_holders: BTreeSet<u64> = lost.holders().filter(|holder| *holder != successor).collect();
     // Also with a new spool: the node may have accepted messages before this change.
-    other_holders.extend(state.members.contains_key(&primary).then_some(primary));
+    other_holders.extend(is_member.then_some(primary));
     let is_handed_over = reason.is_own();
     let lacks_copies = !is_holder;
-    lost.takeovers.push(Takeover { epoch, successor, is_handed_over, lacks_copies, other_holders, since: revision });
+    lost.takeovers.push(Takeover {
+        epoch,
+        successor,
+        is_handed_over,
+        lacks_copies,
+        other_holders,
+        since: revision,
+        lost_disk,
+    });
     lost.epoch += 1;
     lost.shadow = None;
     lost.former_shadows.clear();
-    if reason == TakeoverReason::NewSpool {
+    if is_new_spool {
         spool_id.clone_into(&mut lost.spool_id);
     }
     let what = format!(
@@ -289,8 +330,7 @@ pub(in crate::state) fn start_takeover(
         state.node_name(primary),
         reason.words()
     );
-    let is_member = state.members.contains_key(&primary);
-    let mut touched = vec![store(state, revision, lost)];
+    touched.push(store(state, revision, lost));
     touched.extend(change_all(state, revision, |assignment| {
         for takeover in assignment.takeovers.iter_mut().filter(|takeover| takeover.successor == primary) {
             takeover.successor = successor;
@@ -304,9 +344,7 @@ pub(in crate::state) fn start_takeover(
             takeover.since = revision;
         }
     }));
-    touched.sort();
-    touched.dedup();
-    Ok(Done { touched, what, ..Done::default() })
+    Ok(Done { touched: each_once(touched), what, ..Done::default() })
 }
 
 /// The successor has everything that the other holders had.
@@ -333,15 +371,26 @@ pub(in crate::state) fn finish_takeover(
 /// leader finds a successor for their own messages. `removed` has their names.
 pub(in crate::state) fn forget_removed_members(
     state: &mut ClusterState,
-    revision: u64,
+    (revision, at_ms): (u64, i64),
     removed: &[(u64, &str)],
 ) -> Vec<ObjectKey> {
     let (members, keeps_names) = (Arc::clone(&state.members), state.level() >= 3);
     let is_member = |id: &u64| members.contains_key(id);
-    change_all(state, revision, |assignment| {
-        if let Some((_, name)) = removed.iter().find(|(id, _)| *id == assignment.primary && keeps_names) {
-            assignment.former_name = (*name).to_owned();
+    let disk = |(node_id, name): &(u64, &str)| {
+        let spool_id = state.shadow_assignment(*node_id).map(|found| found.spool_id.clone()).unwrap_or_default();
+        Disk { node_id: *node_id, name: (*name).to_owned(), spool_id }
+    };
+    let disks: Vec<Disk> = removed.iter().map(disk).collect();
+    let mut touched = Vec::new();
+    for disk in disks.iter().filter(|_| keeps_names) {
+        if let Some(found) = state.shadow_assignment(disk.node_id) {
+            let named = ShadowAssignment { former_name: disk.name.clone(), ..found.clone() };
+            put(&mut state.shadows, revision, disk.node_id, named);
+            touched.push(ObjectKey::ShadowAssignment(disk.node_id));
         }
+    }
+    touched.extend(note_lost_disks(state, (revision, at_ms), &disks));
+    touched.extend(change_all(state, revision, |assignment| {
         assignment.shadow = assignment.shadow.filter(is_member);
         assignment.former_shadows.retain(is_member);
         for takeover in &mut assignment.takeovers {
@@ -349,11 +398,12 @@ pub(in crate::state) fn forget_removed_members(
         }
         // No node is left that could have a message of these.
         assignment.takeovers.retain(|takeover| is_member(&takeover.successor) || !takeover.other_holders.is_empty());
-    })
+    }));
+    touched
 }
 
 /// Applies `change` to all assignments. Returns the keys of those that differ.
-fn change_all(
+pub(super) fn change_all(
     state: &mut ClusterState,
     revision: u64,
     mut change: impl FnMut(&mut ShadowAssignment),
