@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use posthouse_core::shadow::{Leftovers, SINGLE_MESSAGES, ShadowStatus};
+use posthouse_core::shadow::{SINGLE_MESSAGES, ShadowStatus};
 use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
 use posthouse_policy::shadow::{has_delivery_lease, wants_copies};
 use posthouse_policy::state::{Change, ClusterState, Member, MemberState};
@@ -67,8 +67,7 @@ pub async fn watch_copies(context: Arc<Context>, report: CopyReport) {
         if cause.is_none() {
             latest.single = 0;
         }
-        let (Leftovers { unclaimed, damaged, beyond_repair, .. }, is_current) = context.shadows.leftovers();
-        (latest.unclaimed, latest.damaged, latest.is_asking) = (unclaimed, damaged, !is_current);
+        let beyond_repair = context.shadows.leftovers().beyond_repair;
         latest.beyond_repair_count = beyond_repair.len() as u64;
         latest.beyond_repair = beyond_repair.iter().take(NAMED_MAX).map(ToString::to_string).collect();
         if Instant::now() >= count_at {

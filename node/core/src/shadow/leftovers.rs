@@ -45,7 +45,9 @@ const FORGET_INTERVAL: Duration = Duration::from_secs(30);
 pub struct Leftovers {
     /// The digest of the assignments under which it ran.
     pub(super) asked_under: Option<u64>,
-    /// The same, if no record waits for a receipt.
+    /// The damage with which it began.
+    pub(super) asked_about: (usize, u64),
+    /// The digest again, if no record waits for a receipt.
     pub(super) settled_under: Option<u64>,
     /// Messages that this node has, and that no member is known to own whole.
     pub unclaimed: u64,
@@ -78,14 +80,16 @@ pub(super) async fn run(shared: Arc<Shared>) {
         tick(CHECK_INTERVAL).await;
         let (view, spool, began) = (shared.deps.raft.current_view(), &shared.deps.spool, Instant::now());
         let (state, epoch) = (&view.state, spool.copies().epoch());
-        let reasons = Some((assignment_digest(state), spool.copies().flawed(), spool.stats().quarantined));
+        let (flawed, quarantined) = (spool.copies().flawed(), spool.stats().quarantined);
+        let asked_about = (flawed.len(), quarantined);
+        let reasons = Some((assignment_digest(state), flawed, quarantined));
         if known != reasons {
             (known, pause, due_at) = (reasons, CHECK_INTERVAL, began);
         }
         if began < due_at || !shared.is_confirmed() || !shared.may_take_over(state, epoch) || spool.is_failing() {
             continue;
         }
-        let left = Leftovers { asked_under: Some(assignment_digest(state)), ..Leftovers::default() };
+        let left = Leftovers { asked_under: Some(assignment_digest(state)), asked_about, ..Leftovers::default() };
         let (peers, to_compare, hopeless_since) = (Vec::new(), BTreeSet::new(), &mut hopeless_since);
         let mut round =
             Round { shared: &shared, state, epoch, peers, left, to_compare, is_open: false, hopeless_since };

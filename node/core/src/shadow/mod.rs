@@ -6,6 +6,7 @@
 //! `docs/internals/replication.md` has the rules.
 
 mod control;
+mod evidence;
 mod lease;
 mod leftovers;
 mod peer;
@@ -23,7 +24,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
-use posthouse_policy::shadow::assignment_digest;
 use posthouse_policy::state::{ClusterState, Command};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::Scope;
@@ -31,6 +31,7 @@ use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{Spool, SpoolError};
 use tokio::sync::Notify;
 
+pub use evidence::EvidenceReader;
 pub use lease::Lease;
 pub use leftovers::Leftovers;
 pub use receiver::ShadowService;
@@ -115,6 +116,8 @@ pub struct ShadowStatus {
 struct Shared {
     deps: ShadowDeps,
     spool_id: String,
+    /// Random, and never 0. A primary learns it with each connection.
+    process: u64,
     link: LinkFacts,
     /// Nodes that are not chosen until this uptime.
     avoided: Mutex<BTreeMap<u64, u64>>,
@@ -151,6 +154,8 @@ struct LinkFacts {
     /// Uptime of the last reply.
     answered_ms: AtomicU64,
     refuses: AtomicBool,
+    /// The shadow's [`Shared::process`]. A connection can outlive a machine that has lost power.
+    shadow_process: AtomicU64,
 }
 
 /// When a shadow had every message.
@@ -178,6 +183,7 @@ impl Shadows {
         let shared = Arc::new(Shared {
             deps,
             spool_id,
+            process: u64::from_be_bytes(crate::pki::random()).max(1),
             link,
             avoided: Mutex::default(),
             resigned_at: AtomicU64::new(0),
@@ -224,12 +230,10 @@ impl Shadows {
         self.shared.has_given_up(epoch.max(self.shared.deps.spool.copies().epoch()))
     }
 
-    /// What is left over or damaged here, and whether that was found under the present assignments.
+    /// What is left over or damaged here.
     #[must_use]
-    pub fn leftovers(&self) -> (Leftovers, bool) {
-        let leftovers = self.shared.leftovers().clone();
-        let is_current = leftovers.asked_under == Some(assignment_digest(&self.shared.deps.raft.current_view().state));
-        (leftovers, is_current)
+    pub fn leftovers(&self) -> Leftovers {
+        self.shared.leftovers().clone()
     }
 
     /// Moves all messages of this node to another one, as long as it is set.

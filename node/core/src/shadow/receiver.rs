@@ -140,7 +140,7 @@ impl Shadow for ShadowService {
         self.await_assignment(owner).await?;
         self.shared.deps.spool.copies().fence(assignment_digest(&self.shared.deps.raft.current_view().state)).await;
         let (replies, outgoing) = mpsc::channel(FRAMES_AT_ONCE);
-        let _ = replies.send(Ok(pb::ShadowFrameReply::default())).await;
+        let _ = replies.send(Ok(pb::ShadowFrameReply { process: self.shared.process, ..Default::default() })).await;
         // Frames of an earlier connection must not arrive after those of this one.
         let number = self.shared.begin_receiving(owner.node_id);
         let shared = Arc::clone(&self.shared);
@@ -262,8 +262,8 @@ async fn store(
     let confirm = async {
         while let Some((number, answer)) = stored.recv().await {
             let reply = match answer.await {
-                Ok(Ok(())) => pb::ShadowFrameReply { stored_up_to: number, no_room: false },
-                Ok(Err(error)) if error.is_disk_full() => pb::ShadowFrameReply { stored_up_to: 0, no_room: true },
+                Ok(Ok(())) => pb::ShadowFrameReply { stored_up_to: number, ..Default::default() },
+                Ok(Err(error)) if error.is_disk_full() => pb::ShadowFrameReply { no_room: true, ..Default::default() },
                 Ok(Err(_)) | Err(_) => return,
             };
             if replies.send(Ok(reply)).await.is_err() || reply.no_room {

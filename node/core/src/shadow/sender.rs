@@ -94,15 +94,16 @@ impl Shared {
     }
 }
 
+/// Returns the connection, and the process at its other end.
 async fn connect(
     client: &mut ShadowClient<Channel>,
     first: pb::ShadowFrame,
-) -> Option<(mpsc::Sender<pb::ShadowFrame>, Streaming<pb::ShadowFrameReply>)> {
+) -> Option<(mpsc::Sender<pb::ShadowFrame>, Streaming<pb::ShadowFrameReply>, u64)> {
     let (frames, outgoing) = mpsc::channel(FRAMES_AHEAD);
     frames.send(first).await.ok()?;
     let mut replies = client.replicate(ReceiverStream::new(outgoing)).await.ok()?.into_inner();
-    replies.message().await.ok()??;
-    Some((frames, replies))
+    let process = replies.message().await.ok()??.process;
+    Some((frames, replies, process))
 }
 
 /// Copies to `target` until the connection breaks or another node is the shadow.
@@ -110,12 +111,13 @@ async fn copy_to(shared: &Arc<Shared>, target: &Target) -> Ended {
     let Some(mut peer) = shared.peer(target.id) else { return Ended::Broken };
     let first = pb::ShadowFrame { primary: shared.node_id(), epoch: target.epoch, ..Default::default() };
     let connected = tokio::time::timeout(CONNECT_MAX, connect(&mut peer.client, first)).await;
-    let Ok(Some((frames, replies))) = connected else {
+    let Ok(Some((frames, replies, process))) = connected else {
         shared.avoid(target.id);
         return Ended::Broken;
     };
     let Ok(Some(link)) = shared.deps.spool.copies().open_link(target.epoch).await else { return Ended::Broken };
     shared.link.answered_ms.store(uptime_ms(), Ordering::Relaxed);
+    shared.link.shadow_process.store(process, Ordering::SeqCst);
     shared.link.is_connected.store(true, Ordering::Relaxed);
     shared.link.refuses.store(false, Ordering::Relaxed);
     shared.avoided.lock().unwrap_or_else(PoisonError::into_inner).remove(&target.id);

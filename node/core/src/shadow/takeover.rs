@@ -156,7 +156,7 @@ struct Progress {
 
 impl Shared {
     /// Takeovers (primary, epoch that ended) whose copies on this node are its own messages.
-    fn adopted(&self) -> MutexGuard<'_, BTreeSet<(u64, u64)>> {
+    pub(super) fn adopted(&self) -> MutexGuard<'_, BTreeSet<(u64, u64)>> {
         self.adopted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

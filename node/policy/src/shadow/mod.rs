@@ -12,6 +12,7 @@ mod lease;
 mod model_tests;
 mod primary;
 mod receipt;
+mod safety;
 mod silence;
 #[cfg(test)]
 mod test_cluster;
@@ -22,5 +23,6 @@ pub use holders::{assignment_digest, deliverer_of};
 pub use lease::{DELIVERY_LEASE, TAKEOVER_WAIT, has_delivery_lease};
 pub use primary::{PrimaryFacts, has_lost_disk, primary_change};
 pub use receipt::{Claim, Receipt, Standing, Verdict, judge};
+pub use safety::{Evidence, Inquiry, Obstacle};
 pub use silence::SilenceWatch;
 pub use timer::TakeoverTimer;

@@ -10,6 +10,7 @@ use posthouse_core::pickup::PickupReport;
 use posthouse_core::queue::{QueueHandle, RouteTrouble, WeakQueueHandle};
 use posthouse_core::raft::LocalFacts;
 use posthouse_core::records::usage::UsageTracker;
+use posthouse_core::shadow::EvidenceReader;
 use posthouse_core::tls::Dialer;
 use posthouse_proto::v1::{self, MailFacts, SeenAddress, SharedAddress};
 use posthouse_runtime::clock::now_ms;
@@ -24,6 +25,7 @@ pub(super) struct FactSources {
     pub(super) usages: OnceLock<UsageTracker>,
     pub(super) last_backup: LastBackup,
     pub(super) copies: CopyReport,
+    pub(super) evidence: OnceLock<EvidenceReader>,
     pub(super) pickup: PickupReport,
     pub(super) directories: ServerHealth,
     readiness: watch::Receiver<PushedReadiness>,
@@ -45,6 +47,7 @@ impl FactSources {
             usages: OnceLock::new(),
             last_backup: run_blocking(move || LastBackup::load(backup_file)).await,
             copies: CopyReport::default(),
+            evidence: OnceLock::new(),
             pickup: PickupReport::default(),
             directories: ServerHealth::default(),
             readiness,
@@ -62,6 +65,8 @@ impl FactSources {
     fn read(&self) -> LocalFacts {
         let PushedReadiness { ready, reason, .. } = self.readiness.borrow().clone();
         let queue = self.queue.get().and_then(WeakQueueHandle::upgrade);
+        let mut copies = self.copies.latest();
+        self.evidence.get().inspect(|evidence| evidence.refresh(&mut copies));
         LocalFacts {
             ready,
             reason,
@@ -73,7 +78,7 @@ impl FactSources {
             backup_at_ms: self.last_backup.at_ms(),
             shared_addresses: self.usages.get().map(shared_addresses).unwrap_or_default(),
             seen_addresses: self.usages.get().map(seen_addresses).unwrap_or_default(),
-            copies: self.copies.latest(),
+            copies,
             mail: self.mail_facts(queue.as_ref()),
         }
     }

@@ -242,6 +242,7 @@ impl Node {
         scope.spawn_until_ended(delivery::keep_sent(raft.view(), spool.clone()));
         scope.spawn_until_ended(check_at_rest(spool.clone(), queue.clone()));
         let _ = facts.queue.set(queue.downgrade());
+        let _ = facts.evidence.set(shadows.evidence_reader());
         Ok(Delivery { outbound, counts, queue, shadows })
     }
 
