@@ -1,5 +1,6 @@
-//! Serves `/livez`, `/readyz` and `/metrics`, on nodes and fronts. Monitoring reads the status code; `?verbose` adds
-//! text. `/livez` only shows that the process answers, because a lost quorum must not make a supervisor restart nodes.
+//! Serves `/livez`, `/readyz` and `/metrics` on nodes and fronts, and `/ok-to-stop` and `/safe-to-destroy` on nodes.
+//! Monitoring reads the status code; `?verbose` adds text. `/livez` only shows that the process answers, because a lost
+//! quorum must not make a supervisor restart nodes.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,6 +18,8 @@ use posthouse_core::telemetry::{READY, render_metrics};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::system::TcpListener;
 
+use crate::context::ContextSlot;
+
 /// Connections at once; monitoring needs a handful.
 const CONNECTIONS_MAX: usize = 64;
 /// Longest life of a connection; a scrape takes milliseconds.
@@ -30,6 +33,8 @@ pub struct Pages {
     pub metrics: PrometheusHandle,
     /// Whether the process is ready, and the text of all checks. The argument: only for `?serving`.
     pub readiness: Arc<dyn Fn(bool) -> (bool, String) + Send + Sync>,
+    /// The member that answers whether it may stop. `None` on a front.
+    pub member: Option<ContextSlot>,
     /// Updates gauges before they are rendered.
     pub before_metrics: Arc<dyn Fn() + Send + Sync>,
     /// The addresses whose connections are not counted together.
@@ -50,13 +55,16 @@ pub fn serve(listener: TcpListener, pages: Pages, accepting: &Scope, scope: &Sco
             let (pages, until) = (pages.clone(), until.clone());
             tasks.spawn_until_ended(async move {
                 let service = service_fn(move |request| {
-                    let mut answer = answer(&pages, &request);
-                    if until.is_ended() {
-                        // The next request must reach the process that accepts now.
-                        let close = http::HeaderValue::from_static("close");
-                        answer.headers_mut().insert(http::header::CONNECTION, close);
+                    let (pages, until) = (pages.clone(), until.clone());
+                    async move {
+                        let mut answer = answer(&pages, request).await;
+                        if until.is_ended() {
+                            // The next request must reach the process that accepts now.
+                            let close = http::HeaderValue::from_static("close");
+                            answer.headers_mut().insert(http::header::CONNECTION, close);
+                        }
+                        Ok::<_, Infallible>(answer)
                     }
-                    async move { Ok::<_, Infallible>(answer) }
                 });
                 let mut http = http1::Builder::new();
                 http.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
@@ -68,13 +76,14 @@ pub fn serve(listener: TcpListener, pages: Pages, accepting: &Scope, scope: &Sco
     });
 }
 
-fn answer(pages: &Pages, request: &Request<Incoming>) -> Response<Full<Bytes>> {
-    if request.method() != Method::GET && request.method() != Method::HEAD {
+async fn answer(pages: &Pages, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    let http::request::Parts { method, uri, .. } = request.into_parts().0;
+    if method != Method::GET && method != Method::HEAD {
         return page(StatusCode::METHOD_NOT_ALLOWED, "only GET\n".to_owned());
     }
-    let has = |flag| request.uri().query().is_some_and(|query| query.split('&').any(|word| word.starts_with(flag)));
+    let has = |flag| uri.query().is_some_and(|query| query.split('&').any(|word| word.starts_with(flag)));
     let verbose = has("verbose");
-    match request.uri().path() {
+    match uri.path() {
         "/livez" if verbose => page(StatusCode::OK, "[+]process ok\nlivez check passed\n".to_owned()),
         "/livez" => page(StatusCode::OK, "ok\n".to_owned()),
         "/readyz" => {
@@ -90,6 +99,17 @@ fn answer(pages: &Pages, request: &Request<Incoming>) -> Response<Full<Bytes>> {
             metrics::gauge!(READY).set(f64::from(u8::from((pages.readiness)(false).0)));
             page(StatusCode::OK, render_metrics(&pages.metrics))
         }
+        path @ ("/ok-to-stop" | "/safe-to-destroy") if pages.member.is_some() => {
+            let (is_safe, text) = match pages.member.as_ref().and_then(|slot| slot.get()) {
+                Some(member) => member.safety_page(path == "/safe-to-destroy").await,
+                None => (false, "no\nthis node runs no member of a cluster\n".to_owned()),
+            };
+            page(if is_safe { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, text)
+        }
+        _ if pages.member.is_some() => page(
+            StatusCode::NOT_FOUND,
+            "there are /livez, /readyz, /ok-to-stop, /safe-to-destroy and /metrics\n".to_owned(),
+        ),
         _ => page(StatusCode::NOT_FOUND, "there are /livez, /readyz and /metrics\n".to_owned()),
     }
 }

@@ -38,7 +38,7 @@ const CALLS: [(Role, &str); 4] = [
         ListAlerts ListDirectories ListDirectoryAccounts ListCertificates ListFailedHandshakes ListFronts \
         ListSettings AwaitRevision ExplainIp QueueSummary QueueList QueueShape QueueShow QueueQuarantine \
         ListQueueRules ListLeniencies ReadLog ReadUsage SessionList ListRefusals ListDevices MessageTrace \
-        MessageExport ListAudit HistoryDiff"),
+        MessageExport ListAudit HistoryDiff CheckNode"),
     (Helpdesk, "Undo"),
     (Operator, "SetNodeState AddAllowlistEntries RemoveAllowlistEntries NarrowAllowlistEntry ForgetLearnedRefusals \
         TestCredential ResetQuota TestAlert TestDirectory ForgetDirectoryAccounts SetFrontState \

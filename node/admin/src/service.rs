@@ -107,6 +107,11 @@ impl Admin for AdminService {
         Ok(Response::new(v1::ListNodesReply { nodes: reply.members, unreachable }))
     }
 
+    async fn check_node(&self, request: Request<v1::CheckNodeRequest>) -> Result<Response<v1::CheckNodeReply>, Status> {
+        let (context, _) = self.open(&request, Right::View)?;
+        super::cluster::safety::check(&context, request.into_inner()).await.map(Response::new)
+    }
+
     async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
         super::cluster::members::remove(&context, &actor, request.into_inner()).await.map(Response::new)

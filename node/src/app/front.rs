@@ -174,6 +174,7 @@ fn pages(front: &Arc<Front>, metrics: PrometheusHandle) -> Pages {
     let front = Arc::clone(front);
     Pages {
         metrics,
+        member: None,
         readiness: Arc::new(move |_| match front.running.get() {
             Some(handle) => {
                 let status = handle.status();

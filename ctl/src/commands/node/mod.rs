@@ -1,5 +1,6 @@
 //! `node`: adds nodes to a cluster, and drains and resumes them without ending sessions.
 
+mod check;
 mod move_queue;
 mod remove;
 mod state;
@@ -25,6 +26,7 @@ use crate::console::{Console, NODE_SOCKET};
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Format, or_dash};
+use check::CheckArgs;
 use remove::RemoveArgs;
 use state::{NODE, Wanted, nodes, set_state};
 
@@ -46,6 +48,10 @@ pub(crate) enum NodeCommand {
     Drain(DrainArgs),
     /// Accept connections again
     Resume(ResumeArgs),
+    /// Ask whether a node may stop now
+    OkToStop(CheckArgs),
+    /// Ask whether the disk of a node may go now
+    SafeToDestroy(CheckArgs),
     /// Change a node's share of new connections, its role or its labels
     Set(SetArgs),
     /// Remove a node from the cluster
@@ -194,6 +200,8 @@ pub(crate) async fn run(command: NodeCommand, console: &Console) -> Result<Exit,
             let name = args.name.unwrap_or_default();
             set_state(console, &mut console.client().await?, &name, Wanted::Active, &args.write).await
         }
+        NodeCommand::OkToStop(args) => check::run(args, false, console).await,
+        NodeCommand::SafeToDestroy(args) => check::run(args, true, console).await,
         NodeCommand::Set(args) => set(args, console).await,
         NodeCommand::Allow(args) => allow_again::run(args, false, console).await,
         NodeCommand::Remove(args) => remove::run(args, console).await,

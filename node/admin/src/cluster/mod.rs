@@ -11,6 +11,7 @@ pub(super) mod handed_over;
 pub(super) mod join;
 pub(super) mod local;
 pub(super) mod members;
+pub(super) mod safety;
 pub(super) mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -391,6 +392,6 @@ async fn must_leave_one(context: &Context, node: &str) -> Result<(), Status> {
 }
 
 /// A member whose Raft store hangs or has failed still answers, and counts for no quorum.
-fn can_vote(answer: &v1::MemberStatusReply) -> bool {
+pub(super) fn can_vote(answer: &v1::MemberStatusReply) -> bool {
     answer.raft_state != "stopped"
 }

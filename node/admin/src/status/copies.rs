@@ -206,9 +206,9 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
 }
 
 /// Why no other node has all messages of this one, and the command that helps with its condition.
-fn single_words(member: &v1::Member) -> (String, String, CommandLine) {
-    let (shadow, anywhere) = (&member.shadow, String::new());
-    match member.single_copies_cause.as_str() {
+pub(super) fn single_words(cause: &str, shadow: &str) -> (String, String, CommandLine) {
+    let anywhere = String::new();
+    match cause {
         "no_quorum" => {
             let why = "without a quorum no other node gets the second copy".to_owned();
             (why, anywhere, command!("posthousectl cluster status"))
@@ -235,7 +235,7 @@ fn one_copy(member: &v1::Member) -> Option<Warning> {
     if member.single_copies_cause.is_empty() || member.single_copies_secs < secs_max {
         return None;
     }
-    let (why, condition, command) = single_words(member);
+    let (why, condition, command) = single_words(&member.single_copies_cause, &member.shadow);
     let risk = mail_risk(WarningKind::OneCopy, summary, why).about("node", name).messages(member.single_copies);
     Some(risk.remedy(condition, command))
 }
@@ -253,7 +253,7 @@ fn refusing_connectors(survey: &Survey<'_>) -> Vec<Warning> {
         _ if members.len() == 1 => (String::new(), "the cluster has no second node".to_owned()),
         Some(first) => {
             let names: Vec<&str> = refusing.iter().map(|member| member.name.as_str()).collect();
-            (format!(" on {}", names.join(" and ")), single_words(first).0)
+            (format!(" on {}", names.join(" and ")), single_words(&first.single_copies_cause, &first.shadow).0)
         }
         None => return Vec::new(),
     };

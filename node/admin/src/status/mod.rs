@@ -7,6 +7,7 @@ pub(super) mod divergence;
 pub(super) mod expiry;
 pub(super) mod failures;
 mod machines;
+pub(super) mod obstacles;
 mod pickup;
 pub(super) mod quorum;
 pub(super) mod quotas;

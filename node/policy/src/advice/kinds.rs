@@ -100,6 +100,8 @@ kinds! {
     Damaged = AtRisk "damaged" "";
     NoQuorum = AtRisk "no_quorum" "";
     OneCopy = AtRisk "one_copy" "";
+    Takeover = AtRisk "takeover" "";
+    Unproved = AtRisk "unproved" "";
     Disk = AtRisk "disk" "";
     Cloned = AtRisk "clone" "";
 

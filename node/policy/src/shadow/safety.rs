@@ -14,6 +14,8 @@ pub struct Evidence {
     pub messages: u64,
     /// The part of `messages` that was accepted with `--shadow off`.
     pub uncopied: u64,
+    /// It is too old to tell that part.
+    pub counts_no_uncopied: bool,
     /// Copies of other nodes' messages, and leftovers.
     pub copies: u64,
     pub quarantined: u64,
@@ -143,10 +145,11 @@ impl Inquiry<'_> {
         if self.voters.len() <= 2 && !self.has_quorum_without(Some(id)) {
             found.push(Obstacle::LastVote(id));
         }
-        let uncopied = if self.makes_copies(id) { own.uncopied } else { own.messages };
         let is_active = self.state.members.get(&id).is_some_and(|own| own.value.state == MemberState::Active);
         let mut connectors = self.state.connectors.values().map(|found| &found.value).filter(|one| one.enabled);
         let accepts_uncopied = connectors.any(|one| one.shadow == ShadowPolicy::Off || !self.makes_copies(id));
+        let are_all_uncopied = !self.makes_copies(id) || own.counts_no_uncopied && accepts_uncopied;
+        let uncopied = if are_all_uncopied { own.messages } else { own.uncopied };
         if uncopied > 0 {
             found.push(Obstacle::Uncopied(id, uncopied));
         } else if accepts_uncopied && (is_active || own.has_sessions) && !own.has_disk_fault {

@@ -244,6 +244,7 @@ fn pages(node: &Arc<Node>, metrics: PrometheusHandle) -> Pages {
     let (ready, gauges) = (Arc::clone(node), Arc::clone(node));
     Pages {
         metrics,
+        member: Some(Arc::clone(&node.slot)),
         readiness: Arc::new(move |is_for_serving| {
             // Publishes as well, so that the page matches what devices get from now on.
             let readiness = ready.publish_readiness();

@@ -1,0 +1,73 @@
+//! May a node stop, and may its disk go? Each answer comes from a new round of questions to all members.
+
+use posthouse_client::advice::warning_out;
+use posthouse_policy::advice::Warning;
+use posthouse_policy::state::{ClusterState, Member};
+use posthouse_proto::problem::code;
+use posthouse_proto::v1;
+use tonic::Status;
+
+use super::member_statuses;
+use crate::context::Context;
+use crate::problem::not_found;
+use crate::status::obstacles::Findings;
+
+/// Asks all members, and gives their answers to `judge`.
+pub(super) async fn inquire<T>(context: &Context, judge: impl FnOnce(&Findings<'_>) -> T) -> T {
+    let view = context.view();
+    let members: Vec<Member> = view.state.members.values().map(|found| found.value.clone()).collect();
+    let answers = member_statuses(context, &members).await;
+    // The newest state, so that an answer under older assignments does not count.
+    let view = context.view();
+    judge(&Findings::new(context, &view.state, &answers))
+}
+
+pub(crate) async fn check(context: &Context, request: v1::CheckNodeRequest) -> Result<v1::CheckNodeReply, Status> {
+    let node = if request.node.is_empty() { context.node_name.clone() } else { request.node };
+    let found = context.view().state.member_named(&node).map(|member| member.id);
+    let id = found.filter(|id| *id != context.node_id || !context.is_removed());
+    let id = id.ok_or_else(|| not_found(code::NODE_NOT_FOUND, "node", &node))?;
+    let (obstacles, cost) = context.check_node(id, request.destroy).await;
+    Ok(v1::CheckNodeReply {
+        node,
+        is_safe: obstacles.is_empty(),
+        obstacles: obstacles.iter().map(warning_out).collect(),
+        warnings: cost.iter().map(warning_out).collect(),
+    })
+}
+
+impl Context {
+    /// The obstacles, and what a stop costs even without any.
+    async fn check_node(&self, id: u64, destroy: bool) -> (Vec<Warning>, Option<Warning>) {
+        inquire(self, |findings| {
+            let inquiry = &findings.inquiry;
+            let obstacles = if destroy { inquiry.to_destroy(id) } else { inquiry.to_stop(id) };
+            let cost = cost_of_stop(inquiry.state, id, inquiry.has_quorum_without(Some(id)));
+            let cost = cost.filter(|_| obstacles.is_empty());
+            (obstacles.into_iter().map(|obstacle| findings.explain(obstacle)).collect(), cost)
+        })
+        .await
+    }
+
+    /// The answer about this node for a health page, and its text.
+    pub async fn safety_page(&self, destroy: bool) -> (bool, String) {
+        if self.is_removed() {
+            return (false, "no\nthe cluster has removed this node\n".to_owned());
+        }
+        let (obstacles, cost) = self.check_node(self.node_id, destroy).await;
+        let lines: String = obstacles.iter().chain(&cost).map(|line| line.text() + "\n").collect();
+        (obstacles.is_empty(), format!("{}\n{lines}", if obstacles.is_empty() { "ok" } else { "no" }))
+    }
+}
+
+fn cost_of_stop(state: &ClusterState, id: u64, keeps_quorum: bool) -> Option<Warning> {
+    let name = state.node_name(id);
+    match state.members.len() {
+        _ if keeps_quorum => None,
+        1 => Some(Warning::remark(format!("mail is refused while {name} is stopped")).because("it is the only node")),
+        _ => Some(
+            Warning::remark(format!("there is no quorum while {name} is stopped"))
+                .because("changes and messages with two copies wait, and connectors with --shadow require refuse mail"),
+        ),
+    }
+}
