@@ -29,6 +29,7 @@ use tonic::{Request, Status};
 
 use super::context::Context;
 use super::problem::{internal, reject};
+use super::status::obstacles::Findings;
 use super::status::warnings::add_to;
 use super::status::{copies, divergence, expiry, failures, quotas, risks, waiting};
 use super::write::{Actor, write};
@@ -116,7 +117,9 @@ pub(super) async fn status(context: &Context) -> v1::ClusterStatusReply {
 /// Collects the status, and looks at the queues for mail risks. Also returns the risks and warnings that it has.
 pub(super) async fn status_and_warnings(context: &Arc<Context>) -> (v1::ClusterStatusReply, Vec<Warning>) {
     let view = context.view();
-    let ((mut status, answers, mut warnings), waiting) = tokio::join!(survey(context, &view), waiting::count(context));
+    let ((mut status, answers, mut warnings), mut waiting) =
+        tokio::join!(survey(context, &view), waiting::count(context));
+    waiting.risks.extend(Findings::new(context, &context.view().state, &answers).risks(status.healthy));
     warnings.extend(risks::all(&view.state, &answers, waiting.risks, &status));
     warnings.extend(waiting.warnings);
     warnings.extend(failures::warnings(&view.state, &answers));

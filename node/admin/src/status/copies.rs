@@ -23,9 +23,9 @@ use crate::problem::reject;
 use crate::write::{Actor, write};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// One copy for a shorter time, as when the other node restarts, is not reported.
+/// A shadow that is away for less is probably restarting, and clients of `--shadow require` wait for it.
 const SINGLE_SECS_MAX: u64 = 10;
-/// The same while the node has no messages.
+/// How long a node without messages may have no place for copies before that is a mail risk.
 const EMPTY_SECS_MAX: u64 = 60;
 /// Up to this number messages with one copy are counted. Beyond it the whole queue counts.
 const COUNTED_MAX: usize = 20_000;
@@ -187,10 +187,12 @@ pub(crate) fn takeovers(state: &ClusterState, members: &[v1::Member]) -> Vec<v1:
     out.collect()
 }
 
-pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
+/// `known` has the risks that the obstacles have given.
+pub(super) fn risks(survey: &Survey<'_>, known: &[Warning]) -> Vec<Warning> {
     let mut risks = refusing_connectors(survey);
     for member in &survey.status.members {
-        risks.extend(one_copy(member).filter(|_| !survey.has_disk_fault(member)));
+        let is_known = |risk: &Warning| known.iter().any(|one| (one.kind, &one.object) == (risk.kind, &risk.object));
+        risks.extend(no_place_for_copies(member).filter(|risk| !survey.has_disk_fault(member) && !is_known(risk)));
         risks.extend(waiting_for(member, survey));
     }
     let silent: Vec<&str> = survey.status.members.iter().filter(|one| !one.reachable).map(|one| &*one.name).collect();
@@ -226,18 +228,15 @@ pub(super) fn single_words(cause: &str, shadow: &str) -> (String, String, Comman
     }
 }
 
-fn one_copy(member: &v1::Member) -> Option<Warning> {
-    let name = &member.name;
-    let (summary, secs_max) = match member.single_copies {
-        0 => (format!("{name} accepts messages with one copy"), EMPTY_SECS_MAX),
-        some => (format!("{} of {name} may have one copy", risks::count(some)), SINGLE_SECS_MAX),
-    };
-    if member.single_copies_cause.is_empty() || member.single_copies_secs < secs_max {
+/// A node with messages is an obstacle at once.
+fn no_place_for_copies(member: &v1::Member) -> Option<Warning> {
+    let v1::Member { name, single_copies_cause: cause, shadow, .. } = member;
+    if cause.is_empty() || member.single_copies_secs < EMPTY_SECS_MAX {
         return None;
     }
-    let (why, condition, command) = single_words(&member.single_copies_cause, &member.shadow);
-    let risk = mail_risk(WarningKind::OneCopy, summary, why).about("node", name).messages(member.single_copies);
-    Some(risk.remedy(condition, command))
+    let (why, condition, command) = single_words(cause, shadow);
+    let risk = mail_risk(WarningKind::OneCopy, format!("{name} accepts messages with one copy"), why);
+    Some(risk.about("node", name).remedy(condition, command))
 }
 
 /// Connectors with `--shadow require`, while no other node stores copies.
@@ -381,24 +380,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_long_time_with_one_copy_is_a_warning() {
-        let member = |single_copies, cause: &str, single_copies_secs| v1::Member {
-            name: "n1".to_owned(),
-            reachable: true,
-            shadow: "n2".to_owned(),
-            single_copies,
-            single_copies_cause: cause.to_owned(),
-            single_copies_secs,
-            ..v1::Member::default()
+    fn an_empty_node_may_lack_a_shadow_for_a_minute() {
+        let warned = |cause: &str, single_copies_secs| {
+            let (name, shadow, single_copies_cause) = ("n1".to_owned(), "n2".to_owned(), cause.to_owned());
+            let member = v1::Member { name, shadow, single_copies_cause, single_copies_secs, ..v1::Member::default() };
+            no_place_for_copies(&member).map(|risk| risk.to_string()).unwrap_or_default()
         };
-        let warned = |member| one_copy(&member).map(|risk| risk.to_string()).unwrap_or_default();
-        for quiet in [member(7, "no_answer", 9), member(0, "no_answer", 59), member(0, "", 0)] {
-            assert_eq!(warned(quiet), "");
-        }
-        let silent = format!("7 messages of n1 may have one copy: n2 does not answer   on n2: {}", start_node());
-        assert_eq!(warned(member(7, "no_answer", 10)), silent);
-        assert!(warned(member(1, "catching_up", 61)).starts_with("1 message of n1 may have one copy: n2 is still"));
-        assert!(warned(member(0, "no_quorum", 600)).starts_with("n1 accepts messages with one copy: without a quorum"));
+        assert_eq!([warned("no_answer", 59), warned("", 600)], ["", ""]);
+        let silent = format!("n1 accepts messages with one copy: n2 does not answer   on n2: {}", start_node());
+        assert_eq!(warned("no_answer", 60), silent);
     }
 
     #[test]

@@ -55,9 +55,11 @@ pub(crate) fn all(
     status: &v1::ClusterStatusReply,
 ) -> Vec<Warning> {
     let survey = Survey { state, status, answers };
-    for find in [quorum::risks, machines::risks, clocks::risks, copies::risks, pickup::risks] {
+    for find in [quorum::risks, machines::risks, clocks::risks, pickup::risks] {
         found.extend(find(&survey));
     }
+    let of_copies = copies::risks(&survey, &found);
+    found.extend(of_copies);
     failures::add_risks(answers, &mut found);
     found.sort_by_key(|risk| risk.kind.severity());
     found
