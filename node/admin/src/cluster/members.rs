@@ -4,22 +4,22 @@
 use std::time::Duration;
 
 use posthouse_policy::advice::command;
-use posthouse_policy::state::{Change, ClusterState, Member, MemberRole};
+use posthouse_policy::shadow::Obstacle;
+use posthouse_policy::state::{Change, Member, MemberRole};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
+use tokio::time::Instant;
 use tonic::Status;
 
+use super::safety::inquire;
 use super::{can_vote, member_status};
 use crate::context::Context;
 use crate::problem::{not_found, problem, reject, status};
 use crate::write::{Actor, write};
 
-/// How long this node may need to learn what another one knows.
-const PUBLISHED_WAIT: Duration = Duration::from_secs(2);
-
-/// After a change of copies, a node needs a moment to find out whether others have its records.
-const ASKING_ROUNDS: usize = 12;
-const ASKING_PAUSE: Duration = Duration::from_millis(250);
+/// After a change of copies, the members need a moment to compare and check their records.
+const SETTLING_MAX: Duration = Duration::from_secs(3);
+const SETTLING_PAUSE: Duration = Duration::from_millis(250);
 
 /// The voters without one node.
 struct Others {
@@ -72,16 +72,6 @@ pub(crate) async fn remove(
     let v1::RemoveNodeRequest { node, force, options, when_empty } = request;
     let member = find(context, &node)?;
     let (others, mut answer) = (others(context, member.id).await, member_status(context, &member).await);
-    let is_asking = |answer: &Option<v1::MemberStatusReply>| {
-        answer.iter().flat_map(|one| &one.copies).any(|copies| copies.is_asking)
-    };
-    for _ in 0..ASKING_ROUNDS {
-        if force || !is_asking(&answer) {
-            break;
-        }
-        tokio::time::sleep(ASKING_PAUSE).await;
-        answer = member_status(context, &member).await;
-    }
     if !others.have_quorum() {
         return Err(status(problem(
             Exit::No,
@@ -132,70 +122,38 @@ pub(crate) async fn remove(
                 &format!("let another node take them: {}", command!("posthousectl node remove", node, "--move-queue")),
             )));
         }
-        Some(v1::MemberStatusReply { copies: Some(copies), .. }) if copies.unclaimed > 0 => {
-            return Err(reject(
-                "PH-NODE-017",
-                format!("{node} still has messages that no other node may have"),
-                format!("{} wait until all members have told whether they took them over", copies.unclaimed),
-            ));
-        }
-        Some(v1::MemberStatusReply { copies: Some(copies), .. }) if copies.is_asking => {
-            let cause = "it is asking the members about its copies; try again in a minute";
-            return Err(reject("PH-NODE-017", format!("{node} may have messages that no other node has"), cause));
-        }
-        Some(answer) => {
-            // A takeover that the node has applied may be unknown here.
-            context.raft.await_published(answer.applied, PUBLISHED_WAIT).await;
-            if let Some(successor) = reader(&context.view().state, member.id) {
-                return Err(reject(
-                    "PH-NODE-017",
-                    format!("{node} still has messages that another node takes over"),
-                    format!("{successor} fetches what it lacks; posthousectl status shows when that is over"),
-                ));
-            }
-            check_copies(context, &member).await?;
-        }
+        Some(_) => check_copies(context, &member).await?,
     }
     write(context, actor, options, Change::RemoveMember { name: node }, vec![]).await
 }
 
-/// Refuses while the copies on a node may be all that is left of the messages of another one.
+/// Refuses while the disk of a node may have the last record of a message.
 async fn check_copies(context: &Context, member: &Member) -> Result<(), Status> {
-    let view = context.view();
-    let holds = |primary: &&Member| {
-        view.state.shadow_assignment(primary.id).is_some_and(|found| found.holders().any(|holder| holder == member.id))
-    };
-    let primaries: Vec<&Member> = view.state.members.values().map(|found| &found.value).filter(holds).collect();
-    let answers = futures_util::future::join_all(primaries.iter().map(|one| member_status(context, one))).await;
-    let silent = primaries.iter().zip(&answers).find(|(_, answer)| answer.is_none());
-    let may_lack = |(_, answer): &(_, &Option<v1::MemberStatusReply>)| {
-        answer.iter().flat_map(|one| &one.copies).any(|copies| copies.damaged > 0)
-    };
-    let lacking = primaries.iter().zip(&answers).find(may_lack);
-    // After the answers, because the takeover may have begun meanwhile.
-    let takes_over = context.view().state.takeovers().any(|(_, takeover)| takeover.successor == member.id);
-    let cause = match silent {
-        Some((primary, _)) => format!("{} does not answer, and its messages are not taken over yet", primary.name),
-        None if takes_over => {
-            "it takes them over; start or remove the nodes that this waits for in posthousectl status".to_owned()
-        }
-        None => match lacking {
-            Some((primary, _)) => format!("{} has damaged messages, and is fetching them", primary.name),
+    let began = Instant::now();
+    loop {
+        let found = inquire(context, |findings| {
+            let mut obstacles = findings.inquiry.obstacles();
+            obstacles.retain(|obstacle| findings.inquiry.endangers(*obstacle, member.id));
+            let is_brief = |obstacle: &Obstacle| matches!(obstacle, Obstacle::Unproved(_) | Obstacle::Incomplete(_));
+            let first = obstacles.iter().min_by_key(|obstacle| is_brief(obstacle));
+            first.map(|obstacle| (is_brief(obstacle), findings.explain(*obstacle)))
+        });
+        match found.await {
             None => return Ok(()),
-        },
-    };
-    Err(reject(
-        "PH-NODE-017",
-        format!("{} has copies that may be the last of another node's messages", member.name),
-        cause,
-    ))
-}
-
-/// The name of a node that may still fetch messages from this one.
-fn reader(state: &ClusterState, id: u64) -> Option<String> {
-    let (_, takeover) = state.takeovers().find(|(_, takeover)| takeover.other_holders.contains(&id))?;
-    let found = state.members.get(&takeover.successor);
-    Some(found.map_or_else(|| "another node".to_owned(), |successor| successor.value.name.clone()))
+            Some((true, _)) if began.elapsed() < SETTLING_MAX => tokio::time::sleep(SETTLING_PAUSE).await,
+            Some((_, why)) => {
+                let name = &member.name;
+                let wait = command!("posthousectl node safe-to-destroy", name, "--wait 5m");
+                return Err(status(problem(
+                    Exit::No,
+                    "PH-NODE-017",
+                    format!("{name} may have the last copy of a message"),
+                    why.text(),
+                    &format!("repeat the command when that has ended, or add --force; to wait for it: {wait}"),
+                )));
+            }
+        }
+    }
 }
 
 /// Changes role and labels of a node.
@@ -275,27 +233,5 @@ impl Context {
             ),
             "remove the node first, on any member: posthousectl node remove NAME; to give up the cluster, add --force",
         )))
-    }
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use std::sync::Arc;
-
-    use posthouse_policy::state::Versioned;
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_node_is_needed_while_another_one_reads_from_it() {
-        let takeover = json!({"epoch": 1, "successor": 3, "other_holders": [2, 4]});
-        let assignment = json!({"primary": 2, "epoch": 2, "takeovers": [takeover]});
-        let mut state = ClusterState::default();
-        let value = serde_json::from_value(assignment).unwrap();
-        Arc::make_mut(&mut state.shadows).insert(2, Versioned { revision: 1, value });
-        let readers = [1, 2, 3, 4].map(|id| reader(&state, id));
-        assert_eq!(readers, [None, Some("another node".to_owned()), None, Some("another node".to_owned())]);
     }
 }
