@@ -1,16 +1,24 @@
 //! May a node stop, and may its disk go? Each answer comes from a new round of questions to all members.
 
+use std::time::Duration;
+
 use posthouse_client::advice::warning_out;
 use posthouse_policy::advice::Warning;
 use posthouse_policy::state::{ClusterState, Member};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::member_statuses;
 use crate::context::Context;
 use crate::problem::not_found;
 use crate::status::obstacles::Findings;
+
+/// Time between two rounds of questions of a node that stops.
+const COPIES_INTERVAL: Duration = Duration::from_millis(200);
+/// Time for counting its copies.
+const COUNT_MAX: Duration = Duration::from_secs(2);
 
 /// Asks all members, and gives their answers to `judge`.
 pub(super) async fn inquire<T>(context: &Context, judge: impl FnOnce(&Findings<'_>) -> T) -> T {
@@ -47,6 +55,33 @@ impl Context {
             (obstacles.into_iter().map(|obstacle| findings.explain(obstacle)).collect(), cost)
         })
         .await
+    }
+
+    /// For a node that stops: waits until `deadline` at most, while copies of its records are being made. Returns how
+    /// many messages no other disk is known to have.
+    pub async fn complete_copies(&self, deadline: Instant) -> u64 {
+        let (id, mut is_first) = (self.node_id, true);
+        let (own, orphaned) = loop {
+            let judge = |Findings { inquiry, .. }: &Findings<'_>| {
+                (inquiry.is_completing(id), inquiry.only_on(id), inquiry.orphaned(id))
+            };
+            let (is_completing, own, orphaned) = inquire(self, judge).await;
+            if !is_completing || Instant::now() >= deadline {
+                break (own, orphaned);
+            }
+            if std::mem::take(&mut is_first) {
+                tracing::info!("the stop waits for second copies");
+            }
+            tokio::time::sleep(COPIES_INTERVAL).await;
+        };
+        if orphaned.is_empty() {
+            return own;
+        }
+        let Ok(Ok(copies)) = tokio::time::timeout(COUNT_MAX, self.spool.copies().count()).await else {
+            return own + self.spool.stats().copies;
+        };
+        let copies = copies.into_iter().filter(|(owner, _)| orphaned.contains(&(owner.node_id, owner.epoch)));
+        own + copies.map(|(_, (messages, _))| messages).sum::<u64>()
     }
 
     /// The answer about this node for a health page, and its text.

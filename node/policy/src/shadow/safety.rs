@@ -195,6 +195,22 @@ impl Inquiry<'_> {
         can_copy && self.obstacles().into_iter().any(|obstacle| self.endangers(obstacle, id) && ends(obstacle))
     }
 
+    /// How many of a node's own messages and leftovers no other disk is known to have.
+    #[must_use]
+    pub fn only_on(&self, id: u64) -> u64 {
+        let own = self.answers.get(&id).copied().unwrap_or_default();
+        (if own.is_complete { own.uncopied } else { own.messages }) + own.unclaimed
+    }
+
+    /// The primaries and epochs of which a node may have copies while no node is known to own their messages.
+    #[must_use]
+    pub fn orphaned(&self, id: u64) -> Vec<(u64, u64)> {
+        let is_away = |of: &u64| !self.answers.contains_key(of) || self.awaits_takeover(*of);
+        let present = self.state.shadows.keys().copied().filter(|of| self.holds(id, *of)).filter(is_away);
+        let open = self.state.takeovers().filter(|(_, one)| one.successor == id || one.other_holders.contains(&id));
+        present.map(|of| (of, self.state.epoch_of(of))).chain(open.map(|(of, one)| (of, one.epoch))).collect()
+    }
+
     /// Whether copies cannot be made until a disk has room.
     #[must_use]
     pub fn lacks_room(&self) -> bool {
@@ -390,5 +406,14 @@ mod tests {
         assert!(!inquiry.is_completing(2), "the takeover waits for node 1");
         inquiry.answers.entry(2).and_modify(|one| one.is_adopting = true);
         assert!(inquiry.is_completing(2));
+    }
+
+    #[test]
+    fn a_stopping_node_counts_what_only_it_has() {
+        let state = ring(3);
+        assert_eq!((whole(&state).only_on(2), whole(&state).orphaned(2)), (0, vec![]));
+        assert_eq!(with(&state, 2, |one| (one.uncopied, one.unclaimed) = (2, 1)).only_on(2), 3);
+        assert_eq!(with(&state, 2, |one| one.is_complete = false).only_on(2), 5);
+        assert_eq!((without(&state, 1).orphaned(2), without(&state, 1).orphaned(3)), (vec![(1, 1)], vec![]));
     }
 }

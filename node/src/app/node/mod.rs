@@ -30,6 +30,7 @@ use posthouse_proto::v1::{self, local_server::LocalServer};
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_runtime::system::TcpListener;
 use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::transport::Server;
 
@@ -206,7 +207,7 @@ async fn run_once(
     };
     scope.end();
     node.stop_waiting().await;
-    node.drain(drain_timeout).await;
+    let only_here = node.drain(drain_timeout, matches!(outranked_by, Ok(None))).await;
     edges.end();
     edges.join(CLOSE_TIMEOUT).await;
     let _ = std::fs::remove_file(socket);
@@ -216,7 +217,10 @@ async fn run_once(
     if let Some(address) = outranked_by? {
         return Ok(Ended::Outranked(address));
     }
-    tracing::info!("stopped");
+    match only_here {
+        0 => tracing::info!("stopped"),
+        messages => tracing::warn!(messages, "stopped with messages that no other disk is known to have"),
+    }
     Ok(Ended::Stopped)
 }
 
@@ -275,10 +279,12 @@ impl Node {
     }
 
     /// Stops in order, each step with its share of the time: fronts are informed, listeners close, sessions end at
-    /// their next command boundary, running deliveries finish, Raft stops, stores close.
-    async fn drain(&self, timeout: Duration) {
+    /// their next command boundary, running deliveries finish, second copies are completed, Raft stops, stores close.
+    /// Returns how many messages only this disk may have. `is_signalled`: the node does not stop by itself.
+    async fn drain(&self, timeout: Duration, is_signalled: bool) -> u64 {
         self.publish_readiness();
-        let Some(running) = self.running.get() else { return };
+        let Some(running) = self.running.get() else { return 0 };
+        let (deadline, mut only_here) = (Instant::now() + timeout, 0);
         tracing::info!(cluster = %running.cluster, "draining");
         tokio::time::sleep(FRONTS_NOTICE).await;
         if !running.inbound.drain(timeout).await {
@@ -286,6 +292,9 @@ impl Node {
         }
         if let Some(context) = self.slot.get() {
             context.queue.stop_new_attempts(timeout).await;
+            if is_signalled && !self.is_leaving.load(Ordering::Relaxed) {
+                only_here = context.complete_copies(deadline).await;
+            }
             context.raft.shutdown().await;
         }
         running.member_scope.end();
@@ -297,6 +306,7 @@ impl Node {
         {
             tracing::warn!("the spool did not close in time; what was acknowledged is on disk");
         }
+        only_here
     }
 }
 
