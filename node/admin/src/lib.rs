@@ -34,6 +34,7 @@ pub use cluster::fronts::FrontReports;
 pub use cluster::handed_over::note_handed_over;
 pub use cluster::join::JoinService;
 pub use cluster::local::{Lifecycle, LocalService};
+pub use cluster::safety::Restoration;
 pub use context::{Context, ContextSlot};
 pub use problem::carried;
 pub use service::AdminService;

@@ -378,7 +378,7 @@ pub(super) fn deepest(mut cause: &dyn std::error::Error) -> String {
 pub(super) async fn join_node(node: &Node, request: v1::JoinClusterRequest) -> Result<v1::JoinClusterReply, Status> {
     let config = &node.config;
     let advertise = if request.advertise.is_empty() { config.advertise() } else { request.advertise };
-    let asked = join_request(node, advertise, request.replaces);
+    let asked = join_request(node, advertise, request.replaces).await;
     let joined = ask_to_join(&request.token, &["voter", "learner"], asked).await?;
     let (identity, reply) = (keep_identity(node, &joined).await?, joined.reply);
     node.start_member(identity, None).await.map_err(|error| {
@@ -396,8 +396,12 @@ pub(super) async fn join_node(node: &Node, request: v1::JoinClusterRequest) -> R
     })
 }
 
-/// What a node tells the cluster about itself.
-pub(super) fn join_request(node: &Node, advertise: String, replaces: String) -> v1::JoinRequest {
+/// What a node tells the cluster about itself. A node that replaces another node is marked as restoring first.
+pub(super) async fn join_request(node: &Node, advertise: String, replaces: String) -> v1::JoinRequest {
+    if !replaces.is_empty() {
+        let dir = node.config.node.data_dir.clone();
+        run_blocking(move || super::restoring::mark(&dir)).await;
+    }
     let services = node.services().into_iter().map(|service| v1::ServiceAddress {
         port: u32::from(service.port),
         address: service.address,

@@ -16,6 +16,7 @@ mod recover;
 mod refresh_tokens;
 mod renewal;
 mod repair;
+mod restoring;
 
 use std::path::PathBuf;
 

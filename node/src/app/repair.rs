@@ -18,7 +18,9 @@ const NAMED_MAX: usize = 20;
 /// When the node is running, or the new spool cannot be written; then nothing was changed.
 pub fn repair_spool(data_dir: &Path) -> Result<String, AppError> {
     let stamp: String = rfc3339(now_ms()).chars().filter(char::is_ascii_alphanumeric).collect();
-    Ok(report(&repair(&data_dir.join("spool"), &stamp)?))
+    let salvaged = repair(&data_dir.join("spool"), &stamp)?;
+    super::restoring::mark(data_dir);
+    Ok(report(&salvaged))
 }
 
 fn report(salvaged: &RepairReport) -> String {

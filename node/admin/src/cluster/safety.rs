@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use posthouse_client::advice::warning_out;
 use posthouse_policy::advice::Warning;
+use posthouse_policy::shadow::Obstacle;
 use posthouse_policy::state::{ClusterState, Member};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
@@ -19,6 +20,15 @@ use crate::status::obstacles::Findings;
 const COPIES_INTERVAL: Duration = Duration::from_millis(200);
 /// Time for counting its copies.
 const COUNT_MAX: Duration = Duration::from_secs(2);
+
+/// What a node with a new disk waits for.
+pub struct Restoration {
+    pub reason: String,
+    /// A disk is full or has failed, so the wait may not end.
+    pub is_stuck: bool,
+    /// No other node accepts mail, unless it waits, too.
+    pub is_last_resort: bool,
+}
 
 /// Asks all members, and gives their answers to `judge`.
 pub(super) async fn inquire<T>(context: &Context, judge: impl FnOnce(&Findings<'_>) -> T) -> T {
@@ -82,6 +92,24 @@ impl Context {
         };
         let copies = copies.into_iter().filter(|(owner, _)| orphaned.contains(&(owner.node_id, owner.epoch)));
         own + copies.map(|(_, (messages, _))| messages).sum::<u64>()
+    }
+
+    /// For a node with a new disk: why it is not proved that all messages have their copies again. The state does not
+    /// tell whose copies the old disk had, so every member counts.
+    pub async fn restoration(&self) -> Option<Restoration> {
+        inquire(self, |findings| {
+            let obstacles = findings.inquiry.obstacles();
+            let has_disk_fault = obstacles.iter().any(|obstacle| matches!(obstacle, Obstacle::DiskFault(_)));
+            let serves = |answer: &v1::MemberStatusReply| {
+                answer.mail.as_ref().map_or(answer.ready, |mail| !mail.refuses_mail && !mail.is_restoring)
+            };
+            obstacles.first().map(|first| Restoration {
+                reason: findings.explain(*first).text(),
+                is_stuck: findings.inquiry.lacks_room() || has_disk_fault,
+                is_last_resort: !findings.answers.iter().flatten().filter(|one| one.id != self.node_id).any(serves),
+            })
+        })
+        .await
     }
 
     /// The answer about this node for a health page, and its text.

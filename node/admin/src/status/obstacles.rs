@@ -13,7 +13,7 @@ use crate::context::Context;
 /// What the members have answered to one round of questions.
 pub(crate) struct Findings<'a> {
     pub(crate) inquiry: Inquiry<'a>,
-    answers: &'a [Option<v1::MemberStatusReply>],
+    pub(crate) answers: &'a [Option<v1::MemberStatusReply>],
 }
 
 impl<'a> Findings<'a> {

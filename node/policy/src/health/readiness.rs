@@ -41,6 +41,10 @@ pub struct Facts {
     pub tls: Option<String>,
     /// A front signs with a key that this node does not have: the node is behind the cluster.
     pub front_key: Option<String>,
+    /// The node has replaced a disk, and it is not proved yet that the messages have their copies again: why not.
+    pub restoring: Option<String>,
+    /// Meanwhile no other node is known to accept mail.
+    pub is_last_resort: bool,
 }
 
 /// One line of `/readyz?verbose`.
@@ -61,6 +65,8 @@ pub enum Weight {
     Shown,
     /// Fronts should choose another node. Connections are still accepted, because a degraded node is better than none.
     Unready,
+    /// The same, and also for a load balancer that uses no node if all are unready.
+    Avoided,
     /// They are refused. Connections of fronts are closed without a reply, so that the front tries another node.
     Refuses,
 }
@@ -83,7 +89,7 @@ impl Readiness {
     /// or a filling disk affects all nodes at once.
     #[must_use]
     pub fn of_serving(mut self) -> Self {
-        for check in self.checks.iter_mut().filter(|check| check.weight == Weight::Unready && check.name != "quorum") {
+        for check in self.checks.iter_mut().filter(|check| check.weight == Weight::Unready) {
             check.weight = Weight::Shown;
         }
         self
@@ -140,7 +146,7 @@ impl Readiness {
 /// Evaluates all checks.
 #[must_use]
 pub fn assess(facts: &Facts) -> Readiness {
-    use Weight::{Refuses, Shown, Unready};
+    use Weight::{Avoided, Refuses, Shown, Unready};
     let found = |name, trouble: &Option<String>, weight| Check { name, trouble: trouble.clone(), weight };
     let membership = match (&facts.refused, facts.removed, facts.is_member) {
         (Some(reason), ..) => Some(reason.clone()),
@@ -172,7 +178,9 @@ pub fn assess(facts: &Facts) -> Readiness {
             // With these problems the node can still serve: fronts use it last, and it accepts connections if all nodes
             // are affected.
             check("state", facts.behind, "what the leader has committed is not applied here", Unready),
-            found("quorum", &facts.quorum_lost, Unready),
+            found("quorum", &facts.quorum_lost, Avoided),
+            // A tool that replaces one disk after another takes "ready" for "go on".
+            found("restoring", &facts.restoring, if facts.is_last_resort { Unready } else { Avoided }),
             found("disk", &facts.disk, Unready),
             found("pressure", &facts.pressure, Unready),
             found("certificate", &facts.certificate, Unready),

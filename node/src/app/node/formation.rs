@@ -102,7 +102,7 @@ impl Node {
                 // It may be admitted from now on, and is not empty then.
                 self.formation.set_phase(Phase::Busy);
                 let replaces = if replaces { own.name.to_owned() } else { String::new() };
-                let request = bootstrap::join_request(self, self.config.advertise(), replaces);
+                let request = bootstrap::join_request(self, self.config.advertise(), replaces).await;
                 let joined = asker.join(&through, request).await.map_err(Setback::Refused)?;
                 let identity = bootstrap::keep_identity(self, &joined).await;
                 let identity = identity.map_err(|status| Setback::Refused(in_words(&status)))?;

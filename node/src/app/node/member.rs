@@ -38,7 +38,7 @@ use tonic::transport::Server;
 use super::local_facts::FactSources;
 use super::{Node, Running};
 use crate::app::identity_renewal::renew_node;
-use crate::app::{AppError, backup, bootstrap, delivery, renewal};
+use crate::app::{AppError, backup, bootstrap, delivery, renewal, restoring};
 
 /// Pause between attempts to start on a full disk.
 const ROOM_INTERVAL: Duration = Duration::from_secs(2);
@@ -98,8 +98,13 @@ impl Node {
         let starting = Starting { identity, dir, data_key, dialer, facts, scope: Scope::new() };
 
         let storage = self.start_storage(&starting, first).await?;
+        let marked_dir = starting.dir.clone();
+        let is_restoring = run_blocking(move || restoring::is_marked(&marked_dir)).await;
         let delivery = self.start_delivery(&starting, &storage, sockets.addresses()).await?;
         let (context, protocol_log) = self.start_administration(&starting, &storage, &delivery).await?;
+        if is_restoring {
+            self.await_restoration(&context);
+        }
         self.start_cluster_services(&starting, &context, &delivery, rpc)?;
         if let Some((listener, section)) = console {
             console::serve(

@@ -35,7 +35,7 @@ use tonic::Status;
 use tonic::transport::Server;
 
 use super::pressure::PressureWatch;
-use super::{AppError, bootstrap, leave};
+use super::{AppError, bootstrap, leave, restoring};
 
 /// How long fronts need to notice that a node is stopping or lacks a resource.
 pub(super) const FRONTS_NOTICE: Duration = Duration::from_millis(300);
@@ -67,7 +67,7 @@ pub(super) struct Node {
     is_drained_here: AtomicBool,
     /// Set by [`Lifecycle::leave`], which also ends `scope`.
     is_leaving: AtomicBool,
-    facts: Mutex<Facts>,
+    facts: Arc<Mutex<Facts>>,
     own_uid: u32,
 }
 
@@ -169,7 +169,7 @@ async fn run_once(
         refused: OnceLock::new(),
         is_drained_here: AtomicBool::new(false),
         is_leaving: AtomicBool::new(false),
-        facts: Mutex::default(),
+        facts: Arc::default(),
         own_uid: rustix::process::geteuid().as_raw(),
     });
     let router = Server::builder().add_service(LocalServer::new(LocalService::new(Arc::clone(&node), node.own_uid)));
@@ -323,6 +323,8 @@ impl Node {
                 command!("posthousectl node add --token TOKEN --replaces", identity.name)
             );
         }
+        let dir = self.config.node.data_dir.clone();
+        run_blocking(move || restoring::mark_without_spool(&dir)).await;
         match self.start_member(identity.clone(), None).await {
             Err(AppError::Raft(error)) if error.has_lost_data() => {
                 let reason = error.to_string();

@@ -5,22 +5,26 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use posthouse_admin::PushedReadiness;
+use posthouse_admin::{Context, PushedReadiness, Restoration};
 use posthouse_core::health::{AgentState, Readiness, assess};
 use posthouse_core::inbound::{Admission, STATE_FRESH};
 use posthouse_core::raft::ApplyProgress;
 use posthouse_policy::state::{MemberState, OnQuorumLoss, Settings, StateAge};
 use posthouse_proto::v1::MailFacts;
 use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::shutdown::run_blocking;
+use posthouse_runtime::tick::{TICK, tick};
 use tokio::time::Instant;
 
 use super::Node;
-use crate::app::certificates;
+use crate::app::{certificates, restoring};
 
 /// Bounds of the pause between two computations of readiness. A member computes it with each heartbeat of Raft, by
 /// default after 75 ms, and at once when the state changes. Fronts learn of a change a network round trip later.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// How long a node with a new disk stays unready for copies that cannot be made.
+const STUCK_MAX: Duration = Duration::from_secs(60);
 /// 1 while a check of `/readyz?verbose` has a problem.
 const CHECK_FAILING: &str = "posthouse_ready_check_failing";
 
@@ -42,6 +46,32 @@ impl Node {
                         return;
                     }
                 }
+            }
+        });
+    }
+
+    /// Keeps a node with a new disk unready until the messages have their copies again.
+    pub(super) fn await_restoration(&self, context: &Arc<Context>) {
+        let facts = Arc::clone(&self.facts);
+        let note = move |reason, is_last_resort| {
+            let mut facts = facts.lock().unwrap_or_else(PoisonError::into_inner);
+            (facts.restoring, facts.is_last_resort) = (reason, is_last_resort);
+        };
+        note(Some("the other nodes have not been asked yet".to_owned()), false);
+        let (member, mut stuck_since) = (Arc::clone(context), None);
+        context.scope.spawn_until_ended(async move {
+            while let Some(Restoration { reason, is_stuck, is_last_resort }) = member.restoration().await {
+                if is_stuck && stuck_since.get_or_insert_with(Instant::now).elapsed() >= STUCK_MAX {
+                    tracing::warn!(reason, "this node no longer waits for second copies: a disk is full or has failed");
+                    break;
+                }
+                note(Some(reason), is_last_resort);
+                tick(TICK).await;
+            }
+            note(None, false);
+            let dir = member.data_dir.clone();
+            if let Err(error) = run_blocking(move || restoring::unmark(&dir)).await {
+                tracing::warn!(%error, "this node will wait for second copies again at its next start");
             }
         });
     }
@@ -74,7 +104,8 @@ impl Node {
         // published below.
         let (refusing, draining_only) = (readiness.refuses(), readiness.draining_only());
         let admission = Admission { refusing, draining_only, shortage: self.pressure.shortage(Instant::now()) };
-        self.mail_facts.send_replace(self.collect_mail_facts(&admission));
+        let is_restoring = !readiness.is_well("restoring");
+        self.mail_facts.send_replace(MailFacts { is_restoring, ..self.collect_mail_facts(&admission) });
         self.admission.send_if_modified(|before| {
             let differs = *before != admission;
             *before = admission;
