@@ -6,7 +6,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use posthouse_policy::shadow::{Claim, DELIVERY_LEASE, Standing, Verdict, assignment_digest, deliverer_of, judge};
-use posthouse_policy::state::ClusterState;
+use posthouse_policy::state::{ClusterState, Loss};
 use posthouse_proto::v1 as pb;
 use posthouse_runtime::system::small_in_simulation;
 use posthouse_runtime::tick::tick;
@@ -247,9 +247,12 @@ impl Round<'_> {
             let are_known = answers.iter().all(|answer| answer.tracked_from.is_some());
             tracked_from = tracked_from.max(Some(if are_known { own } else { MessageId(u64::MAX) }));
         }
+        // No other node has had a turn at the messages of a disk that was dropped with its holder.
+        let is_own = |loss: &&Loss| loss.primary.spool_id == self.shared.spool_id && !loss.is_taken_over;
+        let is_untouched = |id| self.state.losses().filter(is_own).any(|loss| loss.primary.node_id == id);
         Ok(match key {
             _ if key == foreign => Disposal::Park(key, UnknownCopy::FromAnotherCluster),
-            RecordKey::Copy(_) if Some(own.found.id) < tracked_from => {
+            RecordKey::Copy(owner) if !is_untouched(owner.node_id) && Some(own.found.id) < tracked_from => {
                 Disposal::Park(key, UnknownCopy::OlderThanTracking)
             }
             _ => Disposal::Adopt(key),

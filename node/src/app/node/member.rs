@@ -100,6 +100,9 @@ impl Node {
         let storage = self.start_storage(&starting, first).await?;
         let marked_dir = starting.dir.clone();
         let is_restoring = run_blocking(move || restoring::is_marked(&marked_dir)).await;
+        if is_restoring {
+            storage.spool.copies().begin_tracking().await?;
+        }
         let delivery = self.start_delivery(&starting, &storage, sockets.addresses()).await?;
         let (context, protocol_log) = self.start_administration(&starting, &storage, &delivery).await?;
         if is_restoring {

@@ -140,7 +140,7 @@ impl Store {
         self.db.get(key).map_err(|error| self.unreadable(&error))
     }
 
-    fn save(&self, key: &[u8], value: &[u8]) -> Result<(), SpoolError> {
+    pub(super) fn save(&self, key: &[u8], value: &[u8]) -> Result<(), SpoolError> {
         let mut batch = WriteBatch::default();
         batch.put(key, value);
         self.write(batch, true)

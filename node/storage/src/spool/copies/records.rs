@@ -214,6 +214,18 @@ impl Copies<'_> {
         run_blocking(move || Ok(MessageId(store.load_number(TRACKED_FROM)?.unwrap_or(0)))).await
     }
 
+    /// For a spool that replaces another: if it is new, it cannot know whether older messages have ended.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn begin_tracking(self) -> Result<(), SpoolError> {
+        if self.spool.newest_at_start.is_some() {
+            return Ok(());
+        }
+        let (store, now) = (Arc::clone(&self.spool.store), self.spool.now());
+        run_blocking(move || store.save(TRACKED_FROM, &key(now))).await
+    }
+
     /// Refuses from now on what was decided under other assignments, and returns when no such decision is still being
     /// written. Call it before records are listed or examined for another node: it may count on them.
     pub async fn fence(self, assignments: u64) {
