@@ -258,6 +258,7 @@ impl Member {
             console_url: None,
             quotas: Default::default(),
             silent: Default::default(),
+            seen_disks: Default::default(),
             last_backup: LastBackup::load(dir.join("last-backup")),
             fronts: FrontReports::default(),
             local_facts: Arc::new(LocalFacts::default),

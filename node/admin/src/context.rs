@@ -67,6 +67,8 @@ pub struct Context {
     pub console_url: Option<String>,
     /// Nodes that the pages of the console do not wait for.
     pub silent: super::peers::SilentNodes,
+    /// What the disks of all members had when they last answered.
+    pub seen_disks: super::status::seen_disks::SeenDisks,
     /// The user that this process runs as. It may use the local socket, as root may.
     pub own_uid: u32,
 }

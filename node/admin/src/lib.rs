@@ -42,6 +42,7 @@ pub use status::clocks::watch as watch_clocks;
 pub use status::copies::{CopyReport, watch_copies};
 pub use status::divergence::{STATE_DIFFERS, watch as watch_divergence};
 pub use status::expiry::publish_certificate_expiry;
+pub use status::losses::watch_losses;
 
 /// Makes the status of a failed call from exit code, stable code, and what failed, why, and how to fix it.
 #[must_use]

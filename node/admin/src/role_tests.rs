@@ -50,7 +50,7 @@ const CALLS: [(Role, &str); 4] = [
         DeleteDomain PutRoute DeleteRoute AddDkimKey FinishDkimRotation DeleteDkimKey PutCredential \
         CreateCredentials DeleteCredential PutAddressRules PutAlert DeleteAlert PutDirectory DeleteDirectory \
         AllowAgain ImportCertificate IssueCertificate DeleteCertificate PutClientAuthorities RotateFrontKey \
-        RemoveFront SetSettings Rollback"),
+        RemoveFront SetSettings Rollback AcceptLoss"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

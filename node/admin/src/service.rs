@@ -117,6 +117,11 @@ impl Admin for AdminService {
         super::cluster::members::remove(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
+    async fn accept_loss(&self, request: Request<v1::AcceptLossRequest>) -> Result<Response<v1::WriteReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        super::status::losses::accept(&context, &actor, request.into_inner()).await.map(Response::new)
+    }
+
     async fn set_node(&self, request: Request<v1::SetNodeRequest>) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Right::Administer)?;
         super::cluster::members::set(&context, &actor, request.into_inner()).await.map(Response::new)

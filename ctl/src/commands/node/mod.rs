@@ -11,7 +11,8 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use posthouse_client::parse;
 use posthouse_policy::advice::command;
 use posthouse_proto::v1::{
-    JoinClusterRequest, Label, Member, SessionRequest, SetNodeRequest, SetNodeWeightRequest, WriteOptions, WriteReply,
+    AcceptLossRequest, JoinClusterRequest, Label, Member, SessionRequest, SetNodeRequest, SetNodeWeightRequest,
+    WriteOptions, WriteReply,
 };
 use tokio::time::Instant;
 
@@ -56,6 +57,8 @@ pub(crate) enum NodeCommand {
     Set(SetArgs),
     /// Remove a node from the cluster
     Remove(RemoveArgs),
+    /// End the mail risk about messages that were lost with a disk
+    AcceptLoss(AcceptLossArgs),
     /// Let a removed node join again by the secret of its file
     Allow(AllowArgs),
     /// Take this machine out of its cluster; its queue is kept
@@ -86,6 +89,21 @@ pub(crate) struct AddArgs {
     /// Name of the lost node that this one replaces
     #[arg(long, value_name = "NODE")]
     replaces: Option<String>,
+}
+
+/// Flags of `node accept-loss`.
+#[derive(Debug, Args)]
+#[command(before_help = "Examples:
+  posthousectl node accept-loss n1 --reason 'both disks were wiped'
+
+For \"messages of n1 may be lost\" in status, when the old disk is gone for good. Nothing is deleted: if the disk returns all
+the same, its messages are delivered or go to quarantine.")]
+pub(crate) struct AcceptLossArgs {
+    /// Name of the node whose messages are lost
+    #[arg(value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    name: String,
+    #[command(flatten)]
+    write: WriteFlags,
 }
 
 /// Flags of `node leave`.
@@ -203,6 +221,7 @@ pub(crate) async fn run(command: NodeCommand, console: &Console) -> Result<Exit,
         NodeCommand::OkToStop(args) => check::run(args, false, console).await,
         NodeCommand::SafeToDestroy(args) => check::run(args, true, console).await,
         NodeCommand::Set(args) => set(args, console).await,
+        NodeCommand::AcceptLoss(args) => accept_loss(args, console).await,
         NodeCommand::Allow(args) => allow_again::run(args, false, console).await,
         NodeCommand::Remove(args) => remove::run(args, console).await,
         NodeCommand::Leave(args) => local::leave(console, NODE_SOCKET, args.force).await,
@@ -262,6 +281,16 @@ async fn set(args: SetArgs, console: &Console) -> Result<Exit, Failure> {
             Err(suggest(NODE, failure, &node, names).await)
         }
     }
+}
+
+async fn accept_loss(args: AcceptLossArgs, console: &Console) -> Result<Exit, Failure> {
+    let AcceptLossArgs { name, write } = args;
+    let mut client = console.client().await?;
+    let request = AcceptLossRequest { node: name.clone(), options: Some(write.options(false)) };
+    let reply = client.write(async |mut admin| admin.accept_loss(request.clone()).await).await?;
+    let more = if reply.changed { String::new() } else { "status names no lost messages of this node\n".to_owned() };
+    let deed = Deed { more, ..Deed::new("node-accept-loss", "loss of", &name, "accepted") };
+    finish(console, &mut client, &write, reply, deed).await
 }
 
 async fn list(console: &Console) -> Result<Exit, Failure> {

@@ -31,7 +31,7 @@ use super::context::Context;
 use super::problem::{internal, reject};
 use super::status::obstacles::Findings;
 use super::status::warnings::add_to;
-use super::status::{copies, divergence, expiry, failures, quotas, risks, waiting};
+use super::status::{copies, divergence, expiry, failures, losses, quotas, risks, seen_disks, waiting};
 use super::write::{Actor, write};
 
 /// Time limit for a member's answer in `cluster status`.
@@ -44,13 +44,21 @@ const TOKEN_TTL_SECS: u64 = 3600;
 const TOKEN_TTL_SECS_MAX: u64 = 7 * 24 * 3600;
 
 pub(super) async fn member_status(context: &Context, member: &Member) -> Option<v1::MemberStatusReply> {
-    if member.id == context.node_id {
-        return Some(context.raft.member_status());
-    }
-    let mut client = PeerClient::new(context.dialer.channel(&member.rpc_address, &member.name));
-    let call =
-        client.member_status(Request::new(v1::MemberStatusRequest { from: context.node_id, ..Default::default() }));
-    Some(context.silent.call(member, MEMBER_TIMEOUT, call).await?.ok()?.into_inner())
+    let answer = if member.id == context.node_id {
+        context.raft.member_status()
+    } else {
+        let mut client = PeerClient::new(context.dialer.channel(&member.rpc_address, &member.name));
+        let disk = Some(seen_disks::told(context.node_id, &context.node_name, &context.shadows.evidence(), now_ms()));
+        let request = v1::MemberStatusRequest { from: context.node_id, disk, ..Default::default() };
+        context
+            .silent
+            .call(member, MEMBER_TIMEOUT, client.member_status(Request::new(request)))
+            .await?
+            .ok()?
+            .into_inner()
+    };
+    context.seen_disks.note(&answer);
+    Some(answer)
 }
 
 /// Asks every member for its status; `None` for those that do not answer.
@@ -120,6 +128,7 @@ pub(super) async fn status_and_warnings(context: &Arc<Context>) -> (v1::ClusterS
     let ((mut status, answers, mut warnings), mut waiting) =
         tokio::join!(survey(context, &view), waiting::count(context));
     waiting.risks.extend(Findings::new(context, &context.view().state, &answers).risks(status.healthy));
+    waiting.risks.extend(losses::risks(context, &context.view().state, &answers));
     warnings.extend(risks::all(&view.state, &answers, waiting.risks, &status));
     warnings.extend(waiting.warnings);
     warnings.extend(failures::warnings(&view.state, &answers));

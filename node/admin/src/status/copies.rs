@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::risks::{self, Survey, mail_risk, start_node, wait};
+use super::seen_disks::Seen;
 use crate::cluster::handed_over::has_handed_over;
 use crate::cluster::member_statuses;
 use crate::context::Context;
@@ -68,6 +69,7 @@ pub async fn watch_copies(context: Arc<Context>, report: CopyReport) {
             latest.single = 0;
         }
         let beyond_repair = context.shadows.leftovers().beyond_repair;
+        latest.gone_disks = context.seen_disks.gone(&view.state).into_iter().map(Seen::out).collect();
         latest.beyond_repair_count = beyond_repair.len() as u64;
         latest.beyond_repair = beyond_repair.iter().take(NAMED_MAX).map(ToString::to_string).collect();
         if Instant::now() >= count_at {

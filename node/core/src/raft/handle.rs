@@ -1,5 +1,6 @@
 //! The interface of the Raft module: propose a change, read the published state, and see how the group is.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -233,6 +234,8 @@ pub(crate) struct Inner {
     pub(crate) incoming: Semaphore,
     /// Other processes with this member's id.
     pub(super) clones: Clones,
+    /// What members have told about their disks while they asked for this member's status.
+    told_disks: Mutex<BTreeMap<u64, pb::SeenDisk>>,
     /// Proposals made through this member.
     pub(super) pending: PendingProposals,
     view: watch::Receiver<Arc<StateView>>,
@@ -335,6 +338,7 @@ impl RaftHandle {
                 local_facts: options.local_facts,
                 data_key: options.data_key,
                 incoming: Semaphore::new(1),
+                told_disks: Mutex::default(),
                 clones: Clones::new(&options.address, recorded),
                 pending,
                 view,
@@ -381,7 +385,7 @@ impl RaftHandle {
     /// When it already belongs to a cluster, or openraft has stopped.
     pub async fn bootstrap(&self, name: &str, address: &str) -> Result<(), RaftError> {
         let node = RaftNode { address: address.to_owned(), name: name.to_owned() };
-        let members = std::collections::BTreeMap::from([(self.inner.node_id, node)]);
+        let members = BTreeMap::from([(self.inner.node_id, node)]);
         self.inner.raft.initialize(members).await.map_err(|error| match error {
             CoreError::APIError(InitializeError::NotAllowed(_)) => RaftError::AlreadyInitialised,
             error => RaftError::Stopped(error.to_string()),
@@ -536,6 +540,19 @@ impl RaftHandle {
         }
     }
 
+    pub(super) fn note_disk(&self, from: u64, disk: &pb::SeenDisk) {
+        if self.current_view().state.members.contains_key(&from) {
+            self.inner.told_disks.lock().unwrap_or_else(PoisonError::into_inner).insert(from, disk.clone());
+        }
+    }
+
+    /// What each member has last told about its disk, since the call before.
+    #[must_use]
+    pub fn take_told_disks(&self) -> Vec<pb::SeenDisk> {
+        let mut told = self.inner.told_disks.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::take(&mut *told).into_values().collect()
+    }
+
     /// Whether a leader's message arrived within `limit` or, on the leader, a quorum answered.
     pub(super) fn is_in_contact(&self, limit: Duration) -> bool {
         let quorum = self.inner.raft.metrics().borrow().millis_since_quorum_ack;
@@ -629,7 +646,7 @@ impl RaftHandle {
 
     /// When each member last answered this leader, by [`uptime_ms`].
     #[must_use]
-    pub fn answered_ms(&self) -> std::collections::BTreeMap<u64, u64> {
+    pub fn answered_ms(&self) -> BTreeMap<u64, u64> {
         self.inner.peers.contacts().answered_ms()
     }
 

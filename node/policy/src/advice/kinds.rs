@@ -97,6 +97,7 @@ kinds! {
     Quarantined = Waits "quarantined" "";
     BeyondRepair = Waits "beyond_repair" "";
 
+    LostDisk = AtRisk "lost_disk" "";
     Damaged = AtRisk "damaged" "";
     NoQuorum = AtRisk "no_quorum" "";
     OneCopy = AtRisk "one_copy" "";

@@ -308,6 +308,7 @@ impl Node {
             fronts: FrontReports::default(),
             console_url: self.config.console_url(),
             silent: Default::default(),
+            seen_disks: Default::default(),
             own_uid: self.own_uid,
         });
         let _ = self.slot.set(Arc::clone(&context));
@@ -315,6 +316,7 @@ impl Node {
         scope.spawn_until_ended(posthouse_admin::watch_alerts(Arc::clone(&context)));
         scope.spawn_until_ended(posthouse_admin::watch_clocks(Arc::clone(&context)));
         scope.spawn_until_ended(posthouse_admin::watch_copies(Arc::clone(&context), facts.copies.clone()));
+        scope.spawn_until_ended(posthouse_admin::watch_losses(Arc::clone(&context), identity.cluster_id.clone()));
         scope.spawn_until_ended(posthouse_admin::note_handed_over(Arc::clone(&context)));
         scope.spawn_until_ended(backup::daily(Arc::clone(&context), self.config.backup.clone()));
         Ok((context, protocol_log))

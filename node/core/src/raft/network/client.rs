@@ -140,7 +140,8 @@ impl Peers {
         mut client: PeerClient<Channel>,
         timeout: Duration,
     ) -> Result<pb::MemberStatusReply, Status> {
-        let request = pb::MemberStatusRequest { from: self.node_id, address: self.address.to_string(), process: None };
+        let request =
+            pb::MemberStatusRequest { from: self.node_id, address: self.address.to_string(), ..Default::default() };
         with_deadline(timeout, client.member_status(with_timeout(request, timeout))).await
     }
 

@@ -127,7 +127,7 @@ impl CloneProbe<'_> {
         own: Option<&NodeProcess>,
         deadline: Duration,
     ) -> Option<pb::MemberStatusReply> {
-        let request = pb::MemberStatusRequest { from: self.node_id, address: String::new(), process: own.cloned() };
+        let request = pb::MemberStatusRequest { from: self.node_id, process: own.cloned(), ..Default::default() };
         let mut client = PeerClient::new(self.dialer.channel(address, name));
         Some(tokio::time::timeout(deadline, client.member_status(request)).await.ok()?.ok()?.into_inner())
     }

@@ -263,7 +263,7 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::MemberStatusRequest>,
     ) -> Result<Response<pb::MemberStatusReply>, Status> {
-        let &pb::MemberStatusRequest { from, ref address, ref process } = request.get_ref();
+        let &pb::MemberStatusRequest { from, ref address, ref process, ref disk } = request.get_ref();
         let inner = &self.handle.inner;
         let name = self.admit_member(&request, Some(from))?;
         if let Some(process) = process.as_ref().filter(|_| from == inner.node_id && name == inner.node_name) {
@@ -272,6 +272,7 @@ impl Peer for PeerService {
         }
         let caller_address = self.handle.node(from).map(|node| inner.peers.address(from, &node)).unwrap_or_default();
         self.handle.note_address(from, address);
+        disk.iter().for_each(|disk| self.handle.note_disk(from, disk));
         Ok(Response::new(pb::MemberStatusReply { caller_address, ..self.handle.member_status() }))
     }
 

@@ -1,0 +1,132 @@
+//! Messages that may be lost with a disk: its holder was dropped, too, or some had no second copy when it last answered.
+//! That is a mail risk until the disk is back or an administrator accepts the loss.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use posthouse_policy::advice::{Warning, WarningKind, command};
+use posthouse_policy::state::{Change, ClusterState, Disk, LOSSES_LEVEL, Loss};
+use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_runtime::tick::tick;
+use tonic::Status;
+
+use super::risks::{count, mail_risk};
+use super::seen_disks::Seen;
+use crate::cluster::member_statuses;
+use crate::context::Context;
+use crate::peers::others;
+use crate::write::{Actor, write};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// In the data directory.
+const FILE: &str = "disks.json";
+
+/// The disk of a primary whose messages may be lost.
+struct Lost {
+    disk: Disk,
+    /// If the disk with the copies is gone, too.
+    loss: Option<Loss>,
+    seen: Option<Seen>,
+}
+
+/// Saves what the members have answered, and ends the losses for which this node's disk is back. Runs until the scope
+/// ends.
+pub async fn watch_losses(context: Arc<Context>, cluster_id: String) {
+    let path = context.data_dir.join(FILE);
+    context.seen_disks.load(path.clone(), &cluster_id).await;
+    let spool_id = context.shadows.evidence().spool_id;
+    loop {
+        tick(INTERVAL).await;
+        let view = context.view();
+        let back = all(&context, &view.state).into_iter().filter(|lost| lost.is_on(&spool_id));
+        let disks: Vec<Disk> = back.map(|lost| lost.disk).collect();
+        context.seen_disks.save(path.clone(), &view.state, &cluster_id, now_ms()).await;
+        if disks.is_empty() {
+            continue;
+        }
+        // The record of the loss lets this node queue the messages that it has brought.
+        let copies = (context.local_facts)().copies;
+        if !copies.is_asking && copies.unclaimed == 0 {
+            let change = Change::SettleLosses { disks, is_accepted: false };
+            _ = context.raft.propose(context.raft.own_command(change)).await;
+        }
+    }
+}
+
+pub(crate) fn risks(
+    context: &Context,
+    state: &ClusterState,
+    answers: &[Option<v1::MemberStatusReply>],
+) -> Vec<Warning> {
+    let present = answers.iter().flatten().filter_map(|answer| answer.copies.as_ref()?.evidence.as_ref());
+    let is_back = |lost: &Lost| present.clone().any(|evidence| lost.is_on(&evidence.spool_id));
+    all(context, state).iter().filter(|lost| !is_back(lost)).map(Lost::risk).collect()
+}
+
+/// Accepts the losses of one node, or all losses.
+pub(crate) async fn accept(
+    context: &Context,
+    actor: &Actor,
+    request: v1::AcceptLossRequest,
+) -> Result<v1::WriteReply, Status> {
+    // Another member may know of a disk that this node has never seen.
+    member_statuses(context, &others(context)).await;
+    let disks = all(context, &context.view().state).into_iter().map(|lost| lost.disk);
+    let disks = disks.filter(|disk| request.node.is_empty() || disk.name == request.node).collect();
+    write(context, actor, request.options, Change::SettleLosses { disks, is_accepted: true }, vec![]).await
+}
+
+/// Below the feature level, a loss could not be accepted.
+fn all(context: &Context, state: &ClusterState) -> Vec<Lost> {
+    context.seen_disks.note_told(context.raft.take_told_disks());
+    if state.level() < LOSSES_LEVEL { Vec::new() } else { find(state, context.seen_disks.gone(state)) }
+}
+
+fn find(state: &ClusterState, gone: Vec<Seen>) -> Vec<Lost> {
+    let with_holder = |loss: &Loss| {
+        let seen = gone.iter().find(|seen| seen.disk.is(&loss.primary)).cloned();
+        Lost { disk: loss.primary.clone(), loss: Some(loss.clone()), seen }
+    };
+    let mut found: Vec<Lost> = state.losses().map(with_holder).collect();
+    for seen in gone.into_iter().filter(|seen| seen.single > 0 && !state.is_settled(&seen.disk)) {
+        if !found.iter().any(|lost| lost.disk.is(&seen.disk)) {
+            found.push(Lost { disk: seen.disk.clone(), loss: None, seen: Some(seen) });
+        }
+    }
+    found
+}
+
+impl Lost {
+    /// Whether this spool has the messages. The holder's spool lacks those that had one copy.
+    fn is_on(&self, spool_id: &str) -> bool {
+        let were_copied = self.seen.as_ref().is_none_or(|seen| seen.single == 0);
+        self.disk.spool_id == spool_id
+            || were_copied && self.loss.as_ref().is_some_and(|loss| loss.holder.spool_id == spool_id)
+    }
+
+    fn risk(&self) -> Warning {
+        let name = &self.disk.name;
+        let (cause, messages) = match (&self.loss, &self.seen) {
+            (Some(Loss { holder, at_ms, .. }), seen) => {
+                let known = seen.as_ref().map_or_else(
+                    || "their number is not known".to_owned(),
+                    |seen| format!("it had {} at {}", count(seen.messages), rfc3339(seen.at_ms)),
+                );
+                let (holder, at) = (&holder.name, rfc3339(*at_ms));
+                let cause = format!("its disk and the disk of {holder} with the copies were dropped by {at}; {known}");
+                (cause, seen.as_ref().map_or(0, |seen| seen.messages))
+            }
+            (None, seen) => {
+                let (single, at_ms) = seen.as_ref().map_or((0, 0), |seen| (seen.single, seen.at_ms));
+                let at = rfc3339(at_ms);
+                (format!("its disk was dropped, and up to {} had no second copy at {at}", count(single)), single)
+            }
+        };
+        mail_risk(WarningKind::LostDisk, format!("messages of {name} may be lost"), cause)
+            .about("node", name)
+            .messages(messages)
+            .step(format!("if the old disk of {name} still exists, mount it and restart the node"))
+            .remedy("if it is gone", command!("posthousectl node accept-loss", name))
+    }
+}

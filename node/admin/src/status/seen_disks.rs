@@ -1,0 +1,203 @@
+//! What each disk of the cluster had when its member last answered. When the disk is gone, that is all that is known of
+//! its messages. Counts never enter the Raft log, so each node keeps a file, and members tell each other of gone disks.
+
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use posthouse_policy::state::{ClusterState, Disk};
+use posthouse_proto::v1;
+use posthouse_runtime::durable_file::{self, Access};
+use posthouse_runtime::shutdown::run_blocking;
+use serde::{Deserialize, Serialize};
+
+/// Most disks that are remembered; the oldest gone disk is forgotten.
+const DISKS_MAX: usize = 96;
+/// How long a gone disk without a loss is remembered: a member that was away may have an older answer of it.
+const REMEMBERED_MS: i64 = 7 * 24 * 3600 * 1000;
+
+/// The disks that this node knows of.
+#[derive(Debug, Default)]
+pub struct SeenDisks(Mutex<Registry>);
+
+#[derive(Debug, Default)]
+struct Registry {
+    disks: Vec<Seen>,
+    is_unsaved: bool,
+}
+
+/// One answer about a disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Seen {
+    pub(crate) disk: Disk,
+    /// By the clock of its member.
+    pub(crate) at_ms: i64,
+    pub(crate) messages: u64,
+    /// At most so many had never reached another disk.
+    pub(crate) single: u64,
+    /// Its member has answered with another spool since.
+    is_replaced: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    cluster_id: String,
+    disks: Vec<Seen>,
+}
+
+/// What a member tells about its own disk.
+pub(crate) fn told(node: u64, name: &str, evidence: &v1::CopyEvidence, at_ms: i64) -> v1::SeenDisk {
+    let v1::CopyEvidence { spool_id, messages, single, .. } = evidence;
+    v1::SeenDisk {
+        node,
+        name: name.to_owned(),
+        spool_id: spool_id.clone(),
+        at_ms,
+        messages: *messages,
+        single: *single,
+    }
+}
+
+impl SeenDisks {
+    /// Notes the answer of a member: its own disk, and the gone disks that it knows of.
+    pub(crate) fn note(&self, answer: &v1::MemberStatusReply) {
+        let Some(v1::CopyStatus { evidence: Some(evidence), gone_disks, .. }) = &answer.copies else { return };
+        let mut registry = self.lock();
+        for gone in gone_disks.iter().take(DISKS_MAX) {
+            registry.merge(Seen::of(gone.clone(), true));
+        }
+        let own = Seen::of(told(answer.id, &answer.name, evidence, answer.clock_ms), false);
+        for known in registry.disks.iter_mut().filter(|known| known.disk.node_id == answer.id) {
+            known.is_replaced = !known.disk.is(&own.disk);
+            // Its clock may have been set back.
+            known.at_ms = if known.is_replaced { known.at_ms } else { i64::MIN };
+        }
+        registry.merge(own);
+    }
+
+    /// Notes what members have told without being asked.
+    pub(crate) fn note_told(&self, told: Vec<v1::SeenDisk>) {
+        let mut registry = self.lock();
+        told.into_iter().for_each(|disk| registry.merge(Seen::of(disk, false)));
+    }
+
+    /// The disks that the cluster no longer has.
+    pub(crate) fn gone(&self, state: &ClusterState) -> Vec<Seen> {
+        self.lock().disks.iter().filter(|seen| seen.is_gone(state)).cloned().collect()
+    }
+
+    /// Reads the file, unless it is of another cluster. Without the file, counts are not known.
+    pub(crate) async fn load(&self, path: PathBuf, cluster_id: &str) {
+        let saved = run_blocking(move || serde_json::from_slice::<Saved>(&std::fs::read(path).ok()?).ok()).await;
+        let mut registry = self.lock();
+        let disks = saved.filter(|saved| saved.cluster_id == cluster_id).into_iter().flat_map(|saved| saved.disks);
+        disks.for_each(|seen| registry.merge(seen));
+    }
+
+    /// Forgets what is settled or old, and writes the file if a count has changed.
+    pub(crate) async fn save(&self, path: PathBuf, state: &ClusterState, cluster_id: &str, now_ms: i64) {
+        let disks = {
+            let mut registry = self.lock();
+            let is_needed = |seen: &Seen| {
+                let has_loss = seen.single > 0 || state.losses().any(|loss| loss.primary.is(&seen.disk));
+                !state.is_settled(&seen.disk) && (has_loss || now_ms.saturating_sub(seen.at_ms) < REMEMBERED_MS)
+            };
+            registry.disks.retain(|seen| !seen.is_gone(state) || is_needed(seen));
+            if !std::mem::take(&mut registry.is_unsaved) {
+                return;
+            }
+            registry.disks.clone()
+        };
+        let bytes = serde_json::to_vec(&Saved { cluster_id: cluster_id.to_owned(), disks }).unwrap_or_default();
+        if let Err(error) = run_blocking(move || durable_file::replace(&path, Access::Owner, &bytes)).await {
+            tracing::debug!(%error, "the counts of the other nodes could not be saved");
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Registry> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Registry {
+    /// Keeps the newer of two answers about a disk.
+    fn merge(&mut self, seen: Seen) {
+        match self.disks.iter_mut().find(|known| known.disk.is(&seen.disk)) {
+            Some(known) if known.at_ms > seen.at_ms => {}
+            Some(known) => {
+                self.is_unsaved |= (known.messages, known.single) != (seen.messages, seen.single);
+                *known = Seen { is_replaced: known.is_replaced, ..seen };
+            }
+            None => {
+                self.disks.sort_by_key(|known| std::cmp::Reverse(known.at_ms));
+                self.disks.truncate(DISKS_MAX - 1);
+                self.disks.push(seen);
+                self.is_unsaved = true;
+            }
+        }
+    }
+}
+
+impl Seen {
+    fn of(told: v1::SeenDisk, is_replaced: bool) -> Self {
+        let v1::SeenDisk { node, name, spool_id, at_ms, messages, single } = told;
+        Self { disk: Disk { node_id: node, name, spool_id }, at_ms, messages, single, is_replaced }
+    }
+
+    pub(crate) fn out(self) -> v1::SeenDisk {
+        let Self { disk: Disk { node_id, name, spool_id }, at_ms, messages, single, .. } = self;
+        v1::SeenDisk { node: node_id, name, spool_id, at_ms, messages, single }
+    }
+
+    fn is_gone(&self, state: &ClusterState) -> bool {
+        self.is_replaced || state.was_removed(self.disk.node_id)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use super::*;
+
+    fn answer(id: u64, spool_id: &str, single: u64, clock_ms: i64, gone: Vec<Seen>) -> v1::MemberStatusReply {
+        let evidence = v1::CopyEvidence { spool_id: spool_id.to_owned(), messages: 9, single, ..Default::default() };
+        let gone_disks = gone.into_iter().map(Seen::out).collect();
+        let copies = v1::CopyStatus { evidence: Some(evidence), gone_disks, ..Default::default() };
+        v1::MemberStatusReply { id, clock_ms, copies: Some(copies), ..Default::default() }
+    }
+
+    fn gone(disks: &SeenDisks) -> Vec<(String, u64)> {
+        disks.gone(&ClusterState::default()).into_iter().map(|seen| (seen.disk.spool_id, seen.single)).collect()
+    }
+
+    #[test]
+    fn the_newest_answer_about_a_gone_disk_counts() {
+        let (first, second, state) = (SeenDisks::default(), SeenDisks::default(), ClusterState::default());
+        first.note(&answer(1, "old", 4, 100, vec![]));
+        second.note(&answer(1, "old", 0, 200, vec![]));
+        assert_eq!(gone(&first), []);
+        for node in [&first, &second] {
+            node.note(&answer(1, "new", 0, 300, vec![]));
+        }
+        assert_eq!(gone(&first), [("old".to_owned(), 4)]);
+        second.note(&answer(2, "first", 0, 300, first.gone(&state)));
+        first.note(&answer(3, "second", 0, 300, second.gone(&state)));
+        assert_eq!((gone(&first), gone(&second)), (vec![("old".to_owned(), 0)], vec![("old".to_owned(), 0)]));
+        // The old spool is back, and its clock is behind.
+        first.note(&answer(1, "old", 2, 50, vec![]));
+        assert_eq!(gone(&first), [("new".to_owned(), 0)]);
+    }
+
+    #[tokio::test]
+    async fn counts_outlive_a_restart_in_their_cluster() {
+        let (dir, disks) = (tempfile::tempdir().unwrap(), SeenDisks::default());
+        let path = dir.path().join("disks");
+        disks.note(&answer(1, "old", 4, 100, vec![]));
+        disks.save(path.clone(), &ClusterState::default(), "a", 100).await;
+        for (cluster_id, expected) in [("a", vec![("old".to_owned(), 4)]), ("b", vec![])] {
+            let restarted = SeenDisks::default();
+            restarted.load(path.clone(), cluster_id).await;
+            restarted.note(&answer(1, "new", 0, 300, vec![]));
+            assert_eq!(gone(&restarted), expected);
+        }
+    }
+}
