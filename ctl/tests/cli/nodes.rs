@@ -107,3 +107,16 @@ fn a_node_with_messages_is_removed_after_they_have_moved() {
     assert_eq!(bench.fake.asked("set_node_state")[0]["move_queue"], json!(true));
     assert_eq!(bench.fake.asked("remove_node").len(), 1);
 }
+
+#[test]
+fn held_messages_end_a_removal_before_the_drain() {
+    let bench = Bench::new();
+    let mut nodes = ListNodesReply { nodes: two_nodes(50).members, ..ListNodesReply::default() };
+    (nodes.nodes[1].state, nodes.nodes[1].held) = ("active".into(), 50);
+    bench.fake.says("list_nodes", Ok(nodes));
+    for line in ["node remove n2 --yes", "node remove n2 --dry-run"] {
+        let refused = bench.run(line).exits(1).err;
+        assert!(refused.contains("50 messages") && refused.contains("node remove n2 --move-queue"), "{refused}");
+    }
+    assert!(bench.fake.asked("set_node_state").is_empty());
+}

@@ -5,12 +5,13 @@ use std::time::Duration;
 use clap::Args;
 use posthouse_client::parse::{self, grouped};
 use posthouse_policy::advice::command;
-use posthouse_proto::v1::{RemoveNodeRequest, WriteReply};
+use posthouse_proto::v1::{Member, RemoveNodeRequest, WriteReply};
 use tokio::time::Instant;
 
 use super::move_queue;
 use super::state::{NODE, Wanted, ask_for_state, nodes, set_state};
 use crate::client::Client;
+use crate::commands::shared::messages::messages;
 use crate::commands::shared::noun::suggest;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
@@ -36,6 +37,9 @@ pub(in crate::commands) async fn run(args: RemoveArgs, console: &Console) -> Res
         return finish_unchanged(console, reply, &Deed { more, ..Deed::new("node-remove", "node", &name, "removed") });
     }
     let member = NODE.find(members, &name, |member| &member.name)?;
+    if !(force || move_queue) {
+        refuse_held(&member)?;
+    }
     let question = if member.reachable && member.queued > 0 && !(force || move_queue) {
         format!(
             "it is drained first, and removed when its {} messages are delivered; with --move-queue another node takes them",
@@ -99,6 +103,21 @@ pub(in crate::commands) async fn run(args: RemoveArgs, console: &Console) -> Res
     }
 }
 
+/// Held messages never leave by themselves, so waiting for an empty queue is useless.
+fn refuse_held(member: &Member) -> Result<(), Failure> {
+    let Member { name, held, .. } = member;
+    if *held == 0 {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Exit::No,
+        "PH-NODE-017",
+        format!("the queue of {name} will not become empty"),
+        format!("it holds {}, and held messages stay until they are released or deleted", messages(*held)),
+        format!("let another node take its messages: {}", command!("posthousectl node remove", name, "--move-queue")),
+    ))
+}
+
 /// Waits until the node has no messages, sessions or copies that are moving, as long as their number falls. Returns
 /// how many failed messages it keeps.
 async fn until_empty(client: &mut Client, name: &str, patience: Duration) -> Result<u64, Failure> {
@@ -106,6 +125,7 @@ async fn until_empty(client: &mut Client, name: &str, patience: Duration) -> Res
     let mut progress = Instant::now();
     loop {
         let member = NODE.find(nodes(client).await?.nodes, name, |member| &member.name)?;
+        refuse_held(&member)?;
         let left = member.sessions + member.queued + member.quarantined + member.copies_to_move.len() as u64;
         if left == 0 && member.reachable {
             return Ok(member.kept);

@@ -189,6 +189,7 @@ async fn survey(
             queued: answered.queued,
             quarantined: answered.quarantined,
             kept: answered.mail.as_ref().map_or(0, |mail| mail.kept),
+            held: answered.mail.as_ref().map_or(0, |mail| mail.held),
             voter,
             level: if answer.is_some() { answered.level.max(1) } else { 0 },
             labels: member.labels.clone().into_iter().collect(),
