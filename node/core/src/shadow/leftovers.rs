@@ -1,11 +1,13 @@
 //! Records that the state does not list, and damaged records. This node asks all members about each, and does what
-//! [`judge`] decides: deletes it on a receipt, mends it, queues it, or reports it to its sender.
+//! [`judge`] decides: deletes it on a receipt, mends it, queues or quarantines it, or reports it to its sender.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use posthouse_policy::shadow::{Claim, DELIVERY_LEASE, Standing, Verdict, assignment_digest, deliverer_of, judge};
+use posthouse_policy::shadow::{
+    Claim, DELIVERY_LEASE, Receipt, Replacements, Standing, Verdict, assignment_digest, deliverer_of, judge,
+};
 use posthouse_policy::state::{ClusterState, Loss};
 use posthouse_proto::v1 as pb;
 use posthouse_runtime::system::small_in_simulation;
@@ -15,9 +17,9 @@ use posthouse_storage::spool::{
 };
 use tokio::time::Instant;
 
-use super::Shared;
 use super::peer::{CallError, Peer};
 use super::standing::{Answer, Own, ask};
+use super::{Shared, wire};
 
 /// How often it is checked whether there is a reason for a round.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -37,8 +39,11 @@ const FIRST_ANSWER_MAX: Duration = Duration::from_secs(3);
 const PAGE_MAX: Duration = Duration::from_secs(30);
 /// For so long no member must have a message whole before its sender is told: a read error may pass.
 const BEYOND_REPAIR_AFTER: Duration = Duration::from_secs(30);
+/// How often the members are asked about the replacements of replacements. A longer chain counts as lost.
+const REPLACED_TIMES_MAX: usize = 16;
 /// How often tombstones are looked at.
 const FORGET_INTERVAL: Duration = Duration::from_secs(30);
+const FOREIGN: RecordKey = RecordKey::Copy(CopyOwner::FOREIGN);
 
 /// What the last round has left.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -163,31 +168,75 @@ impl Round<'_> {
         self.check_assignments()?;
         let (shared, state) = (self.shared, self.state);
         let all_own = shared.examine(state, ids.clone(), true).await;
-        let answers = ask(state, &mut self.peers, (&ids, true), PAGE_MAX).await;
-        let are_all = answers.iter().filter(|answer| answer.is_current).count() + 1 == state.members.len();
+        let mut answers = ask(state, &mut self.peers, (&ids, true), PAGE_MAX).await;
+        let (replacements, are_all_found) = self.find_replacements(named(&all_own, &answers)).await;
+        answers.iter_mut().for_each(|answer| answer.weigh_ends(&ids, &replacements));
+        let are_all = self.are_all(&answers) && are_all_found;
         let mut disposals = Vec::new();
         for (index, mut own) in all_own.into_iter().enumerate().filter(|(_, own)| !own.found.records.is_empty()) {
             let others: Vec<Standing> = answers.iter().map(|answer| answer.standing(index)).collect();
-            // The report of this node's own end is stored here.
-            if own.standing.claim == Claim::Ending {
+            let next = wire::numbers(&own.found.replacements);
+            if !next.is_empty() {
+                own.standing.claim = replacements.claim(own.found.id.0, &next);
+            } else if own.standing.claim == Claim::Ending {
+                // The report of this node's own end is stored here.
                 own.standing.claim = Claim::Ended;
             }
             let verdict = judge(&own.standing, !own.leftovers.is_empty(), &others, are_all);
-            let disposal = self.act(&own, verdict, &answers).await?;
+            let disposal = self.act(&own, verdict, &answers, index).await?;
             self.count(&own, verdict);
             disposals.extend(disposal.map(|disposal| (own.found.id, disposal)));
         }
         self.dispose(disposals).await
     }
 
-    /// Does what needs the network or the queue. Returns what the spool is to do.
-    async fn act(&mut self, own: &Own, verdict: Verdict, answers: &[Answer]) -> Result<Option<Disposal>, CallError> {
+    /// Whether all other members have answered under these assignments.
+    fn are_all(&self, answers: &[Answer]) -> bool {
+        answers.iter().filter(|answer| answer.is_current).count() + 1 == self.state.members.len()
+    }
+
+    /// Asks all members about the messages that have taken the place of others. Also returns whether all answered.
+    async fn find_replacements(&mut self, mut open: BTreeSet<u64>) -> (Replacements, bool) {
+        let (mut found, mut are_all) = (BTreeMap::new(), true);
+        for _ in 0..REPLACED_TIMES_MAX {
+            let ids: Vec<MessageId> = std::mem::take(&mut open).into_iter().map(MessageId).collect();
+            for page in ids.chunks(PAGE_ENTRIES) {
+                let all_own = self.shared.examine(self.state, page.to_vec(), true).await;
+                let answers = ask(self.state, &mut self.peers, (page, true), PAGE_MAX).await;
+                are_all &= self.are_all(&answers);
+                open.extend(named(&all_own, &answers));
+                for (index, own) in all_own.iter().enumerate() {
+                    found.insert(own.found.id.0, standings(own, &answers, index));
+                }
+            }
+            open.retain(|id| !found.contains_key(id));
+        }
+        (Replacements::judge(self.shared.node_id(), &found), are_all)
+    }
+
+    /// Does what needs the network or the queue, for the message at `index` of the answers. Returns what the spool is
+    /// to do.
+    async fn act(
+        &mut self,
+        own: &Own,
+        verdict: Verdict,
+        answers: &[Answer],
+        index: usize,
+    ) -> Result<Option<Disposal>, CallError> {
         let (shared, id) = (self.shared, own.found.id);
         if verdict != Verdict::BeyondRepair && own.standing.claim == Claim::Owns {
             self.hopeless_since.remove(&id);
         }
         match verdict {
-            Verdict::Delete(receipt) => return Ok(Some(Disposal::Delete(own.leftovers.clone(), receipt))),
+            Verdict::Delete(Receipt::Whole) => return Ok(Some(Disposal::Delete(own.leftovers.clone()))),
+            Verdict::Delete(Receipt::Ended) => {
+                // The tombstone here must say no more than the end on which it rests.
+                let ends = standings(own, answers, index).into_iter();
+                let ends = ends.filter(|(one, _)| matches!(one.claim, Claim::Ended | Claim::Unreported));
+                let best = ends.min_by_key(|(one, next)| (one.claim != Claim::Ended, next.len()));
+                return Ok(Some(Disposal::End(best.into_iter().flat_map(|(_, next)| next).map(MessageId).collect())));
+            }
+            Verdict::Park => return Ok(Some(Disposal::Park(best_record(own), UnknownCopy::ReplacementLost))),
             Verdict::Adopt => return self.adoption(own, answers).await.map(Some),
             Verdict::Rest if own.found.fate == MessageFate::Damaged && own.standing.claim == Claim::Owns => {
                 tracing::info!(message.id = %id, "damaged message mended");
@@ -236,10 +285,7 @@ impl Round<'_> {
 
     /// Queues the best record of a message, unless it may have ended without any member knowing of it.
     async fn adoption(&self, own: &Own, answers: &[Answer]) -> Result<Disposal, CallError> {
-        let foreign = RecordKey::Copy(CopyOwner::FOREIGN);
-        let records = own.found.records.iter();
-        let best = records.max_by_key(|one| (one.key != foreign, one.record.as_ref().map(|record| record.events)));
-        let key = best.map_or(foreign, |best| best.key);
+        let key = best_record(own);
         let mut tracked_from = answers.iter().filter_map(|answer| answer.tracked_from).max();
         // A message of this machine has not ended here, however old it is.
         if matches!(key, RecordKey::Copy(owner) if !owner.is_brought() && owner.node_id != self.shared.node_id()) {
@@ -251,7 +297,7 @@ impl Round<'_> {
         let is_own = |loss: &&Loss| loss.primary.spool_id == self.shared.spool_id && !loss.is_taken_over;
         let is_untouched = |id| self.state.losses().filter(is_own).any(|loss| loss.primary.node_id == id);
         Ok(match key {
-            _ if key == foreign => Disposal::Park(key, UnknownCopy::FromAnotherCluster),
+            FOREIGN => Disposal::Park(key, UnknownCopy::FromAnotherCluster),
             RecordKey::Copy(owner) if !is_untouched(owner.node_id) && Some(own.found.id) < tracked_from => {
                 Disposal::Park(key, UnknownCopy::OlderThanTracking)
             }
@@ -260,8 +306,10 @@ impl Round<'_> {
     }
 
     fn count(&mut self, own: &Own, verdict: Verdict) {
-        let (is_parked, is_done) =
-            (own.standing.claim == Claim::Parked, matches!(verdict, Verdict::Delete(_) | Verdict::Adopt));
+        let (is_parked, is_done) = (
+            own.standing.claim == Claim::Parked,
+            matches!(verdict, Verdict::Delete(_) | Verdict::Adopt | Verdict::Park),
+        );
         let is_left = !own.leftovers.is_empty() && !is_done;
         self.is_open |= is_left || !own.standing.is_whole || verdict == Verdict::Adopt;
         if is_parked || is_done {
@@ -287,8 +335,10 @@ impl Round<'_> {
         }
         self.check_assignments()?;
         let count = |is_meant: fn(&Disposal) -> bool| disposals.iter().filter(|(_, one)| is_meant(one)).count();
-        let (deleted, parked) =
-            (count(|one| matches!(one, Disposal::Delete(..))), count(|one| matches!(one, Disposal::Park(..))));
+        let (deleted, parked) = (
+            count(|one| matches!(one, Disposal::Delete(_) | Disposal::End(_))),
+            count(|one| matches!(one, Disposal::Park(..))),
+        );
         let queued = shared
             .deps
             .spool
@@ -307,6 +357,25 @@ impl Round<'_> {
         }
         Ok(())
     }
+}
+
+/// The record that knows most of a message.
+fn best_record(own: &Own) -> RecordKey {
+    let records = own.found.records.iter();
+    let best = records.max_by_key(|one| (one.key != FOREIGN, one.record.as_ref().map(|record| record.events)));
+    best.map_or(FOREIGN, |best| best.key)
+}
+
+/// What each member says about the message at `index`, with the replacements that it names.
+fn standings(own: &Own, answers: &[Answer], index: usize) -> Vec<(Standing, Vec<u64>)> {
+    let others = answers.iter().map(|answer| (answer.standing(index), answer.replacements[index].clone()));
+    std::iter::once((own.standing, wire::numbers(&own.found.replacements))).chain(others).collect()
+}
+
+/// All replacements that the members name.
+fn named(all_own: &[Own], answers: &[Answer]) -> BTreeSet<u64> {
+    let own = all_own.iter().flat_map(|own| wire::numbers(&own.found.replacements));
+    own.chain(answers.iter().flat_map(|answer| answer.replacements.concat())).collect()
 }
 
 /// Deletes tombstones once no member has a record that could need them.

@@ -55,7 +55,7 @@ impl Shared {
             }
             let (mut finished, mut lost) = (Vec::new(), Vec::new());
             for (copy, fate) in there.values().zip(copies.fates(there.keys().copied().collect()).await?) {
-                let end = FinishedMessage { id: copy.id, chunks: copy.chunks, length: copy.length };
+                let end = FinishedMessage::new(copy.id, copy.chunks, copy.length);
                 match fate {
                     MessageFate::Unknown | MessageFate::Damaged => lost.push(*copy),
                     MessageFate::Finished if is_shadow => finished.push(end),
@@ -103,7 +103,7 @@ impl Shared {
             // An old data directory or an administrator may have queued a message again. It keeps its copy.
             let mut fates = copies.fates(page.clone()).await?.into_iter();
             page.retain(|_| fates.next() != Some(MessageFate::Here));
-            let ends = page.into_iter().map(|id| FinishedMessage { id, chunks: 0, length: 0 });
+            let ends = page.into_iter().map(|id| FinishedMessage::new(id, 0, 0));
             copies.send(Vec::new(), ends.collect()).await?;
             after = next;
         }

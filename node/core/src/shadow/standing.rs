@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use posthouse_policy::shadow::{Claim, Standing, assignment_digest, deliverer_of};
+use posthouse_policy::shadow::{Claim, Replacements, Standing, assignment_digest, deliverer_of};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1 as pb;
 use posthouse_storage::spool::{Examined, FoundRecord, MessageFate, MessageId, RecordKey, SpoolError};
@@ -28,6 +28,8 @@ pub(super) struct Own {
 pub(super) struct Answer {
     /// In the order of the question.
     standings: Vec<Standing>,
+    /// In the same order: the messages that have taken the place of a message that has ended.
+    pub(super) replacements: Vec<Vec<u64>>,
     /// Whether it was given under the assignments of the question.
     pub(super) is_current: bool,
     pub(super) is_settled: bool,
@@ -44,6 +46,15 @@ impl Answer {
             return standing;
         }
         Standing { claim: Claim::Parked, ..standing }
+    }
+
+    /// Lets the ends of the messages `ids` count as far as their replacements do.
+    pub(super) fn weigh_ends(&mut self, ids: &[MessageId], known: &Replacements) {
+        for ((standing, next), id) in self.standings.iter_mut().zip(&self.replacements).zip(ids) {
+            if !next.is_empty() {
+                standing.claim = known.claim(id.0, next);
+            }
+        }
     }
 }
 
@@ -132,7 +143,7 @@ impl Shared {
         Ok(pb::FindMessagesReply {
             known: own.iter().filter(is_known).map(|one| one.found.id.0).collect(),
             assignments: Some(assignments),
-            standings: own.iter().map(|one| wire::standing(&one.standing)).collect(),
+            standings: own.iter().map(|one| wire::standing(&one.standing, &one.found.replacements)).collect(),
             is_settled: self.leftovers().settled_under == Some(assignments),
             tracked_from,
         })
@@ -175,8 +186,10 @@ pub(super) async fn ask(
             None if state.level() < RECEIPTS_LEVEL => ids.iter().map(known).collect(),
             None => return None,
         };
+        let named = |index: usize| reply.standings.get(index).map(|one| one.replacements.clone()).unwrap_or_default();
         (standings.len() == ids.len()).then(|| Answer {
             standings,
+            replacements: (0..ids.len()).map(named).collect(),
             is_current: reply.assignments.is_none_or(|digest| digest == assignment_digest(state)),
             is_settled: reply.is_settled || reply.assignments.is_none(),
             tracked_from: reply.assignments.map(|_| MessageId(reply.tracked_from)),

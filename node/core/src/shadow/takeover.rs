@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use posthouse_policy::shadow::{Claim, Receipt, TakeoverTimer, deliverer_of, has_lost_disk, wants_copies};
+use posthouse_policy::shadow::{Claim, TakeoverTimer, deliverer_of, has_lost_disk, wants_copies};
 use posthouse_policy::state::{Change, ClusterState};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::system::small_in_simulation;
@@ -207,7 +207,7 @@ impl Shared {
             }
             let ends = ask_for_ends(state, &mut holders, &ids).await;
             let disposal = |(id, end): (MessageId, Option<Claim>)| match end {
-                Some(Claim::Ended) => Some((id, Disposal::Delete(Vec::new(), Receipt::Ended))),
+                Some(Claim::Ended) => Some((id, Disposal::End(Vec::new()))),
                 Some(_) => None,
                 None => Some((id, Disposal::Adopt(RecordKey::Copy(owner)))),
             };

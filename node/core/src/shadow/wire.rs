@@ -19,7 +19,12 @@ pub(super) fn frame(primary: u64, epoch: u64, frame: Frame) -> pb::ShadowFrame {
         record: one.record,
         body: one.body,
     };
-    let end = |one: FinishedMessage| pb::FinishedMessage { id: one.id.0, chunks: one.chunks, length: one.length };
+    let end = |one: FinishedMessage| pb::FinishedMessage {
+        id: one.id.0,
+        chunks: one.chunks,
+        length: one.length,
+        replacements: numbers(&one.replacements),
+    };
     pb::ShadowFrame {
         primary,
         epoch,
@@ -41,8 +46,12 @@ pub(super) fn read_frame(frame: pb::ShadowFrame) -> Frame {
         record: one.record,
         body: one.body,
     };
-    let end =
-        |one: pb::FinishedMessage| FinishedMessage { id: MessageId(one.id), chunks: one.chunks, length: one.length };
+    let end = |one: pb::FinishedMessage| FinishedMessage {
+        id: MessageId(one.id),
+        chunks: one.chunks,
+        length: one.length,
+        replacements: one.replacements.into_iter().map(MessageId).collect(),
+    };
     Frame {
         number: frame.number,
         chunks: frame.chunks.into_iter().map(chunk).collect(),
@@ -50,6 +59,10 @@ pub(super) fn read_frame(frame: pb::ShadowFrame) -> Frame {
         finished: frame.finished.into_iter().map(end).collect(),
         notes_ends: frame.notes_ends,
     }
+}
+
+pub(super) fn numbers(ids: &[MessageId]) -> Vec<u64> {
+    ids.iter().map(|id| id.0).collect()
 }
 
 pub(super) fn entry(entry: &CopyEntry) -> pb::CopyEntry {
@@ -76,25 +89,35 @@ pub(super) fn read_part(part: pb::CopyPart) -> CopyPart {
     }
 }
 
-pub(super) fn standing(standing: &Standing) -> pb::MessageStanding {
+pub(super) fn standing(standing: &Standing, replacements: &[MessageId]) -> pb::MessageStanding {
     let Standing { claim, is_whole, checksum, events, wants_copy, .. } = *standing;
     let (claim, deliverer) = match claim {
         Claim::Nothing | Claim::Known => (WireClaim::Nothing, 0),
         Claim::Ended => (WireClaim::Ended, 0),
-        Claim::Ending => (WireClaim::Ending, 0),
+        Claim::Ending | Claim::Unreported => (WireClaim::Ending, 0),
         Claim::Owns => (WireClaim::Owns, 0),
         Claim::Shadows(node) => (WireClaim::Shadows, node),
         Claim::Keeps(node) => (WireClaim::Keeps, node),
         Claim::Leftover => (WireClaim::Leftover, 0),
         Claim::Parked => (WireClaim::Parked, 0),
     };
-    pb::MessageStanding { claim: claim.into(), deliverer, is_whole, checksum, events, wants_copy }
+    pb::MessageStanding {
+        claim: claim.into(),
+        deliverer,
+        is_whole,
+        checksum,
+        events,
+        wants_copy,
+        replacements: numbers(replacements),
+    }
 }
 
 pub(super) fn read_standing(node: u64, standing: &pb::MessageStanding) -> Standing {
-    let pb::MessageStanding { claim, deliverer, is_whole, checksum, events, wants_copy } = *standing;
+    let pb::MessageStanding { claim, deliverer, is_whole, checksum, events, wants_copy, .. } = *standing;
     let claim = match WireClaim::try_from(claim) {
         Ok(WireClaim::Nothing) => Claim::Nothing,
+        // The members have yet to answer for them.
+        Ok(WireClaim::Ended) if !standing.replacements.is_empty() => Claim::Ending,
         Ok(WireClaim::Ended) => Claim::Ended,
         // A claim of a later version is neither a receipt nor "unknown".
         Ok(WireClaim::Ending) | Err(_) => Claim::Ending,

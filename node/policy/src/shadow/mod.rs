@@ -12,6 +12,7 @@ mod lease;
 mod model_tests;
 mod primary;
 mod receipt;
+mod replacements;
 mod safety;
 mod silence;
 #[cfg(test)]
@@ -23,6 +24,7 @@ pub use holders::{assignment_digest, deliverer_of};
 pub use lease::{DELIVERY_LEASE, TAKEOVER_WAIT, has_delivery_lease};
 pub use primary::{PrimaryFacts, has_lost_disk, primary_change};
 pub use receipt::{Claim, Receipt, Standing, Verdict, judge};
+pub use replacements::Replacements;
 pub use safety::{Evidence, Inquiry, Obstacle};
 pub use silence::SilenceWatch;
 pub use timer::TakeoverTimer;

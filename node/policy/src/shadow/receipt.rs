@@ -10,6 +10,9 @@ pub enum Claim {
     Ended,
     /// It has ended, and its report may have one copy.
     Ending,
+    /// It has ended, and no member has its report or knows of the report's end. No member says so of itself; see
+    /// [`super::Replacements`].
+    Unreported,
     /// The member delivers it.
     Owns,
     /// The member is the shadow of this node, and has a copy.
@@ -56,6 +59,8 @@ pub enum Verdict {
     MendFrom(u64),
     /// No member delivers it: this node queues it.
     Adopt,
+    /// It has ended, and this record is all that is left of it and of its report: an administrator decides.
+    Park,
     /// This node owns it, and no member has it whole.
     BeyondRepair,
     /// Nothing is to be done, or an owner has it whole and is still making its copy.
@@ -97,6 +102,9 @@ pub fn judge(own: &Standing, has_leftover: bool, others: &[Standing], are_all: b
         Some(_) if all().any(is_listed) => return Verdict::Wait,
         None if own.claim == Claim::Owns => return Verdict::BeyondRepair,
         None if any(Claim::Owns) => return Verdict::Wait,
+        // The record does not know what has happened since, such as deliveries or an order to return the message.
+        _ if any(Claim::Unreported) && own.is_whole => return Verdict::Park,
+        _ if any(Claim::Unreported) => return Verdict::Delete(Receipt::Ended),
         _ => {}
     }
     // The best record is adopted. A damaged record only if there is no whole one, so that its sender gets a report.
@@ -108,8 +116,8 @@ pub fn judge(own: &Standing, has_leftover: bool, others: &[Standing], are_all: b
 
 #[cfg(test)]
 mod tests {
-    use super::Claim::{Ended, Ending, Keeps, Known, Leftover, Nothing, Owns, Parked, Shadows};
-    use super::Verdict::{Adopt, BeyondRepair, Delete, MendFrom, Rest, Wait};
+    use super::Claim::{Ended, Ending, Keeps, Known, Leftover, Nothing, Owns, Parked, Shadows, Unreported};
+    use super::Verdict::{Adopt, BeyondRepair, Delete, MendFrom, Park, Rest, Wait};
     use super::*;
 
     fn whole(node: u64, claim: Claim) -> Standing {
@@ -141,6 +149,22 @@ mod tests {
             (vec![Standing { checksum: 8, ..owner }, Standing { checksum: 8, ..shadow }], true, Adopt),
         ] {
             assert_eq!(judge(&whole(2, Leftover), true, &others, are_all), verdict, "{others:?}");
+        }
+    }
+
+    #[test]
+    fn an_end_without_its_report_is_no_receipt() {
+        let lost = damaged(1, Unreported);
+        for (own, others, are_all, verdict) in [
+            (whole(2, Leftover), vec![lost], true, Park),
+            (whole(2, Unreported), vec![damaged(1, Nothing)], true, Park),
+            (whole(2, Leftover), vec![lost], false, Wait),
+            (whole(2, Parked), vec![lost], true, Rest),
+            (damaged(2, Leftover), vec![lost], true, Delete(Receipt::Ended)),
+            (whole(2, Parked), vec![lost, damaged(3, Ended)], true, Delete(Receipt::Ended)),
+            (whole(2, Parked), vec![lost, whole(3, Owns), whole(4, Shadows(3))], true, Delete(Receipt::Whole)),
+        ] {
+            assert_eq!(judge(&own, true, &others, are_all), verdict, "{own:?} {others:?}");
         }
     }
 

@@ -41,7 +41,8 @@ pub use db::failed_index::FailedTotals;
 pub use db::id::{MessageId, MessageIdError};
 pub use db::reader::{BodyReader, StoredMessage};
 pub use db::record::{
-    FIRST_EPOCH, Held, MessageRecord, NewMessage, RECORD_FORMAT, REPLY_BYTES_MAX, Recipient, RecipientState, Redirect,
+    FIRST_EPOCH, Held, MessageRecord, NewMessage, Parent, RECORD_FORMAT, REPLY_BYTES_MAX, Recipient, RecipientState,
+    Redirect,
 };
 pub use db::space::SpaceNeeds;
 pub use dry_run::DryRun;

@@ -46,11 +46,21 @@ pub struct CopiedRecord {
     pub body: Bytes,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FinishedMessage {
     pub id: MessageId,
     pub chunks: u32,
     pub length: u64,
+    /// The messages that have taken its place. The other node deletes its copy only if it has them.
+    pub replacements: Vec<MessageId>,
+}
+
+impl FinishedMessage {
+    /// An end without replacements.
+    #[must_use]
+    pub fn new(id: MessageId, chunks: u32, length: u64) -> Self {
+        Self { id, chunks, length, replacements: Vec::new() }
+    }
 }
 
 /// The frames of one connection from another node, in order. After one that was refused no later one is stored, because

@@ -9,6 +9,9 @@ mod held_tests;
 mod large_copies;
 pub(super) mod membership;
 pub(super) mod records;
+mod replacements;
+#[cfg(test)]
+mod replacements_tests;
 pub(super) mod replication;
 mod send_again;
 pub(super) mod state;
@@ -33,6 +36,8 @@ const COPY: u8 = b'c';
 const COPY_KEY_BYTES: usize = 1 + 3 * ID_BYTES;
 /// First byte of the key of a tombstone: a finished message of which another node may still have a copy. The id follows.
 const FINISHED: u8 = b'f';
+/// First byte of the key of a tombstone's replacements. The id follows.
+const REPLACED: u8 = b'r';
 /// The key of the id below which message tracking was deleted.
 pub(super) const TRACKED_FROM: &[u8] = b"tracked from";
 /// Before the record of a copy: size and number of chunks of the message.
@@ -110,6 +115,10 @@ pub(super) fn finished_key(id: MessageId) -> [u8; 1 + ID_BYTES] {
     prefix(FINISHED, id)
 }
 
+pub(super) fn replaced_key(id: MessageId) -> [u8; 1 + ID_BYTES] {
+    prefix(REPLACED, id)
+}
+
 pub(super) fn copy_value(length: u64, chunks: u32, record: &[u8]) -> Vec<u8> {
     [&length.to_be_bytes()[..], &chunks.to_be_bytes(), record].concat()
 }
@@ -131,7 +140,9 @@ fn parse_copy(value: &[u8]) -> Option<(u64, u32, &[u8])> {
 
 /// Whether a key of the default column family belongs to another node's messages, or to this node's membership.
 pub(super) fn is_kept_for_others(stored: &[u8]) -> bool {
-    matches!(stored.first(), Some(&COPY | &FINISHED)) || stored == TRACKED_FROM || membership::KEYS.contains(&stored)
+    matches!(stored.first(), Some(&COPY | &FINISHED | &REPLACED))
+        || stored == TRACKED_FROM
+        || membership::KEYS.contains(&stored)
 }
 
 /// The message of a stored copy, and the number of its chunks.

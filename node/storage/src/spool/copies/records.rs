@@ -28,6 +28,12 @@ pub enum MessageFate {
     Unknown,
 }
 
+impl MessageFate {
+    pub(super) fn has_ended(self) -> bool {
+        matches!(self, Self::Finished | Self::Reported { .. })
+    }
+}
+
 /// One record of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundRecord {
@@ -55,13 +61,26 @@ pub struct Examined {
     pub records: Vec<FoundRecord>,
     /// Whether the content was read back, and is what the records name.
     pub is_whole: bool,
+    /// If it has ended: the messages that have taken its place, and are not known to have ended.
+    pub replacements: Vec<MessageId>,
+}
+
+/// What message tracking, as far as it can be read, shows of the end of a message.
+#[derive(Default)]
+pub(super) struct TrackedEnd {
+    has_ended: bool,
+    /// Its notifications of all kinds, and the messages as which it was sent again.
+    reports: Vec<MessageId>,
+    pub(super) replacements: Vec<MessageId>,
 }
 
 /// What is done with the records of one message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Disposal {
-    /// These records are left over, and there is a receipt.
-    Delete(Vec<RecordKey>, Receipt),
+    /// These records are left over, and owner and shadow have the message whole.
+    Delete(Vec<RecordKey>),
+    /// The message has ended, and these messages have taken its place. All its records go.
+    End(Vec<MessageId>),
     /// This node queues the message.
     Adopt(RecordKey),
     /// The record goes to quarantine with this reason, for an administrator.
@@ -114,34 +133,34 @@ impl Store {
         if self.quarantined(id)?.is_some_and(|found| !found.is_beyond_repair()) {
             return Ok(MessageFate::Damaged);
         }
-        let (is_tracked_as_finished, reports) = self.tracked_end(id)?;
-        if !is_tracked_as_finished && self.load(&finished_key(id))?.is_none() {
+        let TrackedEnd { has_ended, reports, replacements } = self.tracked_end(id)?;
+        if !has_ended && self.load(&finished_key(id))?.is_none() {
             return Ok(MessageFate::Unknown);
         }
         let mut kept = Vec::new();
-        for report in reports {
+        for report in reports.into_iter().chain(replacements).filter(|report| *report != id) {
             kept.extend(self.records_of(report)?.into_iter().find(|found| !found.is_beyond_repair()));
         }
         let is_queued = kept.iter().all(|found| found.key == RecordKey::Queued);
         Ok(if kept.is_empty() { MessageFate::Finished } else { MessageFate::Reported { is_queued } })
     }
 
-    /// Whether message tracking, as far as it can be read, shows the end of a message, and the ids of its reports and of
-    /// the messages as which it was sent again.
-    fn tracked_end(&self, id: MessageId) -> Result<(bool, Vec<MessageId>), SpoolError> {
+    pub(super) fn tracked_end(&self, id: MessageId) -> Result<TrackedEnd, SpoolError> {
         let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(step_key(id, 0));
         options.set_iterate_upper_bound(key(MessageId(id.0.saturating_add(1))));
-        let (mut has_ended, mut reports) = (false, Vec::new());
+        let mut found = TrackedEnd::default();
         for item in self.db.iterator_cf_opt(&self.family(TRACKING)?, options, IteratorMode::Start) {
             // A later step may have queued it again.
-            let Ok((_, value)) = item else { return Ok((false, reports)) };
+            let Ok((_, value)) = item else { return Ok(TrackedEnd { has_ended: false, ..found }) };
             let Ok(step) = serde_json::from_slice::<TrackingStep>(&value) else { continue };
-            let is_end = |status| !step.is_kept && !matches!(status, TrackingStatus::Queued | TrackingStatus::Deferred);
-            has_ended = step.status.map_or(has_ended, is_end);
-            reports.extend(step.events.iter().filter_map(TrackingEvent::new_message));
+            found.reports.extend(step.events.iter().filter_map(TrackingEvent::new_message));
+            if let Some(status) = step.status {
+                found.has_ended = !step.is_kept && !matches!(status, TrackingStatus::Queued | TrackingStatus::Deferred);
+                found.replacements = step.replacements;
+            }
         }
-        Ok((has_ended, reports))
+        Ok(found)
     }
 
     /// Reads the whole content of a message, and returns its last chunk.
@@ -173,7 +192,9 @@ impl Store {
             (true, false) => _ = self.flawed().insert(id),
             (false, _) => {}
         }
-        Ok(Examined { id, fate: self.fate(id)?, records, is_whole })
+        let fate = self.fate(id)?;
+        let replacements = if fate.has_ended() { self.replacements_of(id)? } else { Vec::new() };
+        Ok(Examined { id, fate, records, is_whole, replacements })
     }
 }
 
@@ -191,7 +212,8 @@ impl Copies<'_> {
     /// records cannot be read is damaged and has none.
     pub async fn examine(self, ids: Vec<MessageId>, reads_back: bool) -> Vec<Examined> {
         let (store, copies) = (Arc::clone(&self.spool.store), Arc::clone(&self.spool.state.copies));
-        let without_records = |id, fate| Examined { id, fate, records: Vec::new(), is_whole: false };
+        let without_records =
+            |id, fate| Examined { id, fate, records: Vec::new(), is_whole: false, replacements: Vec::new() };
         let examine = move |id| match copies.is_delivered_unrecorded(id) {
             true => without_records(id, MessageFate::Finished),
             false => store.examine(id, reads_back).unwrap_or_else(|_| without_records(id, MessageFate::Damaged)),
@@ -267,7 +289,8 @@ impl Copies<'_> {
                 let mut adopted = 0;
                 for (id, disposal) in disposals {
                     match disposal {
-                        Disposal::Delete(leftovers, receipt) => batch.delete_on_receipt(id, &leftovers, receipt)?,
+                        Disposal::Delete(leftovers) => batch.delete_on_receipt(id, &leftovers, Receipt::Whole, &[])?,
+                        Disposal::End(next) => batch.delete_on_receipt(id, &[], Receipt::Ended, &next)?,
                         Disposal::Adopt(record) => adopted += u64::from(batch.adopt(id, record, &from)?),
                         Disposal::Park(record, why) => batch.park(id, record, &QuarantineReason::Unknown(why))?,
                     }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::frame::{Frame, FrameStream};
 use super::frame_queue::{REQUIRED_COPY_WAIT_MAX, RequiredCopy};
 use super::state::CopyState;
-use super::{CopyEntry, CopyOwner, finished_key};
+use super::{CopyEntry, CopyOwner};
 use crate::spool::write::change::Change;
 use crate::spool::{CopyMark, MessageId, MessageRecord, Spool, SpoolError};
 
@@ -342,7 +342,7 @@ impl Copies<'_> {
     pub async fn forget_ends(self, ids: Vec<MessageId>) -> Result<(), SpoolError> {
         self.spool
             .alone(move |batch| {
-                ids.iter().for_each(|id| batch.batch.delete(finished_key(*id)));
+                ids.iter().for_each(|id| batch.forget_end(*id));
                 Ok(0)
             })
             .await

@@ -66,15 +66,15 @@ fn read_verified_copy(store: &Store, id: MessageId, owner: Option<CopyOwner>) ->
 }
 
 impl Copies<'_> {
-    /// Sends messages again, as they are now, and the ends of others. Returns when the other node has stored them, or
-    /// the connection is closed, and whether all were sent. A message that is damaged or cannot be read is left
-    /// out until it is mended.
+    /// Sends messages again, as they are now, and the ends of others with their replacements. Returns when the other node
+    /// has stored them, or the connection is closed, and whether all were sent. A message that is damaged or cannot be
+    /// read is left out until it is mended.
     ///
     /// # Errors
     /// When the disk fails.
     pub async fn send(self, ids: Vec<MessageId>, finished: Vec<FinishedMessage>) -> Result<bool, SpoolError> {
         let (mut messages, mut is_everything) = (Vec::new(), true);
-        let (mut bytes, mut ends) = (0, Some(finished));
+        let (mut bytes, mut ends) = (0, Some(self.with_replacements(finished).await?));
         let (ids, mut read) = (Arc::new(ids), VecDeque::new());
         for (place, &id) in ids.iter().enumerate() {
             if read.is_empty() {
@@ -107,6 +107,17 @@ impl Copies<'_> {
             return Ok(is_everything);
         }
         Ok(self.spool.change(|done| Change::SendCopies { messages, finished, done }).await? && is_everything)
+    }
+
+    async fn with_replacements(self, finished: Vec<FinishedMessage>) -> Result<Vec<FinishedMessage>, SpoolError> {
+        if finished.is_empty() {
+            return Ok(finished);
+        }
+        let store = Arc::clone(&self.spool.store);
+        let named = move |end: FinishedMessage| {
+            store.replacements_of(end.id).map(|replacements| FinishedMessage { replacements, ..end })
+        };
+        run_blocking(move || finished.into_iter().map(named).collect()).await
     }
 
     /// Reads the copy for `owner`, or any record of a message, for another node: calls `send` with each part until it

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use posthouse_policy::connector::ShadowPolicy;
-use posthouse_policy::shadow::Receipt;
 
 use crate::spool::db::store;
 use crate::spool::tests::{new_message, open, outcome, read, update};
@@ -70,7 +69,7 @@ pub(super) async fn adopt(spool: &Spool, owner: CopyOwner, epoch: u64) -> Result
 
 /// Deletes the copy of a message as on a receipt from its owner and the owner's shadow.
 pub(super) async fn delete_copy(spool: &Spool, id: MessageId, assignments: Option<u64>) -> Result<u64, SpoolError> {
-    let disposal = Disposal::Delete(vec![RecordKey::Copy(OWNER)], Receipt::Whole);
+    let disposal = Disposal::Delete(vec![RecordKey::Copy(OWNER)]);
     spool.copies().dispose((spool.copies().epoch(), assignments), "n1", vec![(id, disposal)]).await
 }
 

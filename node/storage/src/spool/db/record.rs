@@ -136,6 +136,23 @@ pub struct MessageRecord {
     /// Since when no recipient is pending and the message is kept for those that have failed, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept_since_ms: Option<i64>,
+    /// The messages that have taken its place for some recipients, and are not known to have ended: reports about
+    /// recipients for which it is not kept, and the messages as which it was sent again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replacements: Vec<MessageId>,
+    /// The message of which the cluster has made this message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<Parent>,
+}
+
+/// How the cluster has made a message of another message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Parent {
+    /// As a non-delivery report.
+    ReportOf(MessageId),
+    /// By sending the content again.
+    ResendOf(MessageId),
 }
 
 /// Default values are not written, so the record of a new message is short.
@@ -312,6 +329,8 @@ impl MessageRecord {
             redirect: None,
             wants_copy: new.shadow != ShadowPolicy::Off,
             kept_since_ms: None,
+            replacements: Vec::new(),
+            parent: None,
         }
     }
 

@@ -23,12 +23,15 @@ pub enum QuarantineReason {
 pub enum UnknownCopy {
     FromAnotherCluster,
     OlderThanTracking,
+    /// The message has ended, and the report or new message that took its place cannot be found.
+    ReplacementLost,
 }
 
 const CRASHED: &str = "it crashed a delivery worker ";
 const TIMES: &str = " times";
 const FROM_ANOTHER_CLUSTER: &str = "no member knows it, and it is a copy from another cluster";
 const OLDER_THAN_TRACKING: &str = "no member knows it, and it is older than their message tracking";
+const REPLACEMENT_LOST: &str = "no member knows it, or the report or resent message that took its place";
 const BEYOND_REPAIR: &str = "damaged beyond repair: ";
 
 impl QuarantineReason {
@@ -41,6 +44,7 @@ impl QuarantineReason {
         match (text, text.strip_prefix(BEYOND_REPAIR)) {
             (FROM_ANOTHER_CLUSTER, _) => Self::Unknown(UnknownCopy::FromAnotherCluster),
             (OLDER_THAN_TRACKING, _) => Self::Unknown(UnknownCopy::OlderThanTracking),
+            (REPLACEMENT_LOST, _) => Self::Unknown(UnknownCopy::ReplacementLost),
             (_, Some(before)) => Self::BeyondRepair(before.to_owned()),
             (_, None) => Self::Damaged(text.to_owned()),
         }
@@ -70,6 +74,7 @@ impl fmt::Display for QuarantineReason {
             Self::Crashed { times } => write!(f, "{CRASHED}{times}{TIMES}"),
             Self::Unknown(UnknownCopy::FromAnotherCluster) => f.write_str(FROM_ANOTHER_CLUSTER),
             Self::Unknown(UnknownCopy::OlderThanTracking) => f.write_str(OLDER_THAN_TRACKING),
+            Self::Unknown(UnknownCopy::ReplacementLost) => f.write_str(REPLACEMENT_LOST),
             Self::Damaged(fault) if matches!(Self::parse(fault), Self::Damaged(_)) => f.write_str(fault),
             // Faults are worded elsewhere, and must not be read back as another reason.
             Self::Damaged(fault) => write!(f, "damaged: {fault}"),
@@ -106,6 +111,8 @@ mod tests {
             assert_eq!(QuarantineReason::parse(&reason.to_string()), reason);
             assert_eq!(QuarantineReason::parse(text), reason);
         }
+        let unreleased = Unknown(UnknownCopy::ReplacementLost);
+        assert_eq!(QuarantineReason::parse(&unreleased.to_string()), unreleased);
     }
 
     #[test]

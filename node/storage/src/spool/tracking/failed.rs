@@ -39,6 +39,14 @@ impl TrackingFilter {
     }
 }
 
+/// Why a message is no longer kept.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Release {
+    /// It was sent again as this message.
+    Resent(MessageId),
+    Purged,
+}
+
 /// Keeps a second request from sending the same message while it lives.
 struct Resending<'a>(&'a Store, MessageId);
 
@@ -129,7 +137,7 @@ impl Failed<'_> {
         };
         let new_id = spool.queue_again(resend, shadow, at_ms, by).await?;
         let detail = EventDetail::ResentAs { new_id, by }.to_string();
-        self.end(vec![id], at_ms, filter.clone(), TrackingEventKind::Resent, &detail).await?;
+        self.end(vec![id], at_ms, filter.clone(), Release::Resent(new_id), &detail).await?;
         Ok(Some(new_id))
     }
 
@@ -155,7 +163,7 @@ impl Failed<'_> {
         filter: &TrackingFilter,
         by: &str,
     ) -> Result<u64, SpoolError> {
-        self.end(ids, at_ms, filter.clone(), TrackingEventKind::Purged, by).await
+        self.end(ids, at_ms, filter.clone(), Release::Purged, by).await
     }
 
     /// Deletes some hundred of the messages that have been kept for `age` or longer. Returns how many.
@@ -185,18 +193,22 @@ impl Failed<'_> {
         ids: Vec<MessageId>,
         at_ms: i64,
         filter: TrackingFilter,
-        event: TrackingEventKind,
+        release: Release,
         detail: &str,
     ) -> Result<u64, SpoolError> {
         if ids.is_empty() {
             return Ok(0);
         }
         let detail = cut(detail, REPLY_BYTES_MAX).to_owned();
+        let (event, new_id) = match release {
+            Release::Resent(new_id) => (TrackingEventKind::Resent, Some(new_id)),
+            Release::Purged => (TrackingEventKind::Purged, None),
+        };
         let ended = self.spool.alone(move |batch| {
             let mut changed = 0;
             for id in ids {
                 let event = batch.event(at_ms, event, detail.clone());
-                changed += u64::from(batch.stop_keeping(id, |one| filter.means_kept(one), event)?);
+                changed += u64::from(batch.stop_keeping(id, |one| filter.means_kept(one), event, new_id)?);
             }
             Ok(changed)
         });

@@ -55,6 +55,8 @@ async fn a_failed_message_is_kept_over_a_restart_and_resent_once() {
     assert_eq!(read(&spool, second).await.unwrap(), content);
     assert_eq!(kept(&spool).await, []);
     assert_eq!(spool.copies().fates(vec![id]).await.unwrap(), [MessageFate::Reported { is_queued: true }]);
+    attempt(&spool, first, NOW, &[Delivered]).await;
+    assert_eq!(spool.copies().examine(vec![id], false).await[0].replacements, [second]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

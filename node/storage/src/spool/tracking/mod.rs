@@ -370,6 +370,9 @@ pub(super) struct TrackingStep {
     /// The message has not ended with this status, because it is kept.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_kept: bool,
+    /// [`MessageRecord::replacements`] with this status.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) replacements: Vec<MessageId>,
     pub(super) events: Vec<TrackingEvent>,
 }
 

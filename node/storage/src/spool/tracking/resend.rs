@@ -10,7 +10,8 @@ use posthouse_smtp::mail::{Envelope, EnvelopeRecipient};
 use super::retained::RESENDS_MAX;
 use crate::spool::db::reader;
 use crate::spool::{
-    MessageId, MessageRecord, MessageUpdate, NewMessage, Recipient, Spool, SpoolError, TrackingEvent, TrackingEventKind,
+    MessageId, MessageRecord, MessageUpdate, NewMessage, Parent, Recipient, Spool, SpoolError, TrackingEvent,
+    TrackingEventKind,
 };
 
 /// A stored message, and the recipients to whom it can be sent again.
@@ -54,6 +55,7 @@ impl Spool {
         let mut resent = self.begin();
         // The administrator waits for the answer.
         resent.compaction_wait_max = Duration::ZERO;
+        resent.parent = Some(Parent::ResendOf(record.id));
         let new_id = resent.id();
         while let Some(chunk) = body.next_chunk().await? {
             resent.write(chunk).await?;

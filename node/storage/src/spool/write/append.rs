@@ -23,7 +23,7 @@ use crate::spool::db::recent_cache::ArrivingBody;
 use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::Store;
 use crate::spool::state::SpoolState;
-use crate::spool::{MessageId, MessageRecord, NewMessage, SpoolError};
+use crate::spool::{MessageId, MessageRecord, NewMessage, Parent, SpoolError};
 
 /// Size of a chunk, and the most content that a session needs in memory besides the cache.
 pub const CHUNK_BYTES: usize = small_in_simulation(256 * 1024, 1024);
@@ -54,6 +54,8 @@ pub struct Append {
     copy_wait_left: Duration,
     /// How long a large message may wait for a compaction that blocks it.
     pub(in crate::spool) compaction_wait_max: Duration,
+    /// The message that is sent again.
+    pub(in crate::spool) parent: Option<Parent>,
     sum: Option<BodyHasher>,
 }
 
@@ -80,6 +82,7 @@ impl Append {
             sent_on: None,
             copy_wait_left: COPY_WAIT_MAX,
             compaction_wait_max: COMPACTION_WAIT_MAX,
+            parent: None,
             sum: Some(BodyHasher::new()),
         }
     }
@@ -227,7 +230,8 @@ impl Append {
         let chunks = self.chunks + u32::from(!tail.is_empty());
         let needs_copy = message.shadow == ShadowPolicy::Require;
         let owner = (self.store.node_id, self.state.copies.epoch());
-        let record = Arc::new(MessageRecord::new(self.id, owner, message, sum.finish_with(&tail, chunks)));
+        let record = MessageRecord::new(self.id, owner, message, sum.finish_with(&tail, chunks));
+        let record = Arc::new(MessageRecord { parent: self.parent, ..record });
         if self.chunks > 0 && !tail.is_empty() {
             // The record follows its last chunk.
             self.copy_chunk(self.chunks, Bytes::copy_from_slice(&tail)).await;

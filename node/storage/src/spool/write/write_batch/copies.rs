@@ -9,11 +9,11 @@ use super::super::change::CopyToSend;
 use super::deletion::End;
 use super::{BatchBuilder, to_json};
 use crate::spool::copies::frame::{FinishedMessage, Frame};
-use crate::spool::copies::{CopyOwner, RecordKey, copy_key, copy_value, finished_key};
+use crate::spool::copies::{CopyOwner, RecordKey, copy_key, copy_value};
 use crate::spool::db::store::{chunk_key, key};
 use crate::spool::tracking::{EventDetail, TrackingEventKind, TrackingHead, TrackingStatus, entry_bytes};
 use crate::spool::{
-    Arrival, CopyMark, MessageFate, MessageId, MessageRecord, QuarantineReason, SpoolError, TrackingEvent,
+    Arrival, CopyMark, MessageFate, MessageId, MessageRecord, QuarantineReason, SpoolError, TrackingEvent, UnknownCopy,
 };
 
 impl BatchBuilder<'_> {
@@ -43,9 +43,16 @@ impl BatchBuilder<'_> {
             }
             self.sync = true;
         }
-        for FinishedMessage { id, mut chunks, mut length } in frame.finished {
+        for FinishedMessage { id, mut chunks, mut length, replacements } in frame.finished {
             if frame.notes_ends {
-                self.note_ends(&[id]);
+                self.note_end(id, &replacements);
+            }
+            if !self.has_replacements(id, replacements)? {
+                if self.spared.insert(id) {
+                    self.park(id, RecordKey::Copy(owner), &QuarantineReason::Unknown(UnknownCopy::ReplacementLost))?;
+                }
+                self.has_deliveries = true;
+                continue;
             }
             if chunks == 0 && !self.new_copies.contains(&id) {
                 // A tombstone has no size, and mostly there is no copy for it.
@@ -62,6 +69,20 @@ impl BatchBuilder<'_> {
         }
         self.sync |= frame.notes_ends;
         Ok(())
+    }
+
+    /// Whether this node has the messages that have taken the place of the message `id`, or knows of their ends.
+    fn has_replacements(&self, id: MessageId, mut replacements: Vec<MessageId>) -> Result<bool, SpoolError> {
+        // A message that names itself is damaged on every member.
+        replacements.retain(|one| *one != id);
+        for one in self.store.open_replacements(replacements)? {
+            let is_stored = self.store.records_of(one)?.iter().any(|found| !found.is_beyond_repair());
+            let is_usable = is_stored && !self.store.flawed().contains(&one);
+            if !is_usable && !self.new_copies.contains(&one) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Sends messages of this node to the one that has its copies, as they are now. Each comes with its only chunk, or
@@ -169,7 +190,7 @@ impl BatchBuilder<'_> {
         }
         (record.owner, record.epoch) = self.own_epoch();
         self.put_status(&record, vec![event])?;
-        self.batch.delete(finished_key(id));
+        self.forget_end(id);
         self.totals.adopted += 1;
         self.totals.uncopied += i64::from(!record.wants_copy);
         self.totals.bytes_added += record.length;

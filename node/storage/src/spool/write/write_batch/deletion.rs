@@ -7,9 +7,9 @@ use posthouse_policy::shadow::Receipt;
 
 use super::BatchBuilder;
 use crate::spool::copies::frame::FinishedMessage;
-use crate::spool::copies::{RecordKey, copy_key, finished_key};
+use crate::spool::copies::{RecordKey, copy_key, finished_key, replaced_key};
 use crate::spool::db::store::{chunk_key, key};
-use crate::spool::{MessageId, MessageRecord, Recipient, SpoolError, TrackingEvent};
+use crate::spool::{MessageId, MessageRecord, Parent, Recipient, SpoolError, TrackingEvent};
 
 /// Messages with more chunks are deleted by one range instead of one key per chunk. A flush leaves out a chunk whose key
 /// was deleted, but writes the chunks of a deleted range.
@@ -76,6 +76,7 @@ impl BatchBuilder<'_> {
 
     /// Ends a queued message.
     pub(super) fn end(&mut self, record: &MessageRecord, end: End) -> Result<(), SpoolError> {
+        self.update_parent(record)?;
         self.delete_record(record.id, (RecordKey::Queued, record.length), Receipt::Ended)?;
         self.totals.uncopied -= i64::from(!record.wants_copy);
         // A message that was kept for some recipients may have been retained for the others long ago.
@@ -86,13 +87,31 @@ impl BatchBuilder<'_> {
         Ok(())
     }
 
-    /// Keeps a failed message no longer for some recipients, and ends it with the last one. Returns whether it was kept
-    /// for any of them.
+    /// Notes the end of a report or resent message in the record of its parent, which may move to other nodes and
+    /// outlive the message tracking here.
+    fn update_parent(&mut self, ended: &MessageRecord) -> Result<(), SpoolError> {
+        let Some(Parent::ReportOf(id) | Parent::ResendOf(id)) = ended.parent else { return Ok(()) };
+        let mut parent = match self.own_record(id) {
+            Ok(Some(parent)) => parent,
+            Ok(None) | Err(SpoolError::Damaged { .. }) => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        let is_settled = ended.replacements.is_empty() && parent.replacements.contains(&ended.id);
+        if !is_settled {
+            return Ok(());
+        }
+        parent.replacements.retain(|one| *one != ended.id);
+        self.put_record(Arc::new(parent))
+    }
+
+    /// Keeps a failed message no longer for some recipients, and ends it with the last one. `new_id` is the message as
+    /// which it was sent again. Returns whether it was kept for any of them.
     pub(in crate::spool) fn stop_keeping(
         &mut self,
         id: MessageId,
         is_meant: impl Fn(&Recipient) -> bool,
         event: TrackingEvent,
+        new_id: Option<MessageId>,
     ) -> Result<bool, SpoolError> {
         let mut record = match self.own_record(id) {
             Ok(Some(record)) if record.is_kept_for(&is_meant) => record,
@@ -101,6 +120,8 @@ impl BatchBuilder<'_> {
             Err(error) => return Err(error),
         };
         record.recipients.iter_mut().for_each(|one| one.is_kept &= !is_meant(one));
+        // The new message may be delivered already.
+        record.replacements.extend(self.store.open_replacements(new_id.into_iter().collect())?);
         let is_last = record.recipients.iter().all(|one| !one.is_kept);
         record.kept_since_ms.take_if(|_| is_last);
         record.events = record.events.saturating_add(1);
@@ -121,25 +142,31 @@ impl BatchBuilder<'_> {
         // The shadow's copy stands for the report until the shadow has the report.
         let waits = is_older && end.has_earlier_report && !copies.is_reconciled();
         let mut is_noted = is_foreign || copies.had_copies() && (is_older || end.is_deleted);
+        // A node that knows of a replacement must also learn of its end.
+        is_noted |= copies.had_copies() && (record.parent.is_some() || !record.replacements.is_empty());
+        let replacements = self.store.open_replacements(record.replacements.clone());
+        let replacements = replacements.unwrap_or_else(|_| record.replacements.clone());
         match self.frame.as_mut().filter(|_| record.wants_copy) {
             Some(frame) if !waits => {
-                frame.add_end(FinishedMessage { id: *id, chunks: *chunks, length: *length }, is_noted)
+                let replacements = replacements.clone();
+                frame.add_end(FinishedMessage { id: *id, chunks: *chunks, length: *length, replacements }, is_noted)
             }
             Some(_) => copies.frames.note_gap(),
             None => is_noted |= record.wants_copy && copies.frames.is_wanted(),
         }
         if is_noted {
-            self.batch.put(finished_key(*id), []);
+            self.note_end(*id, &replacements);
         }
     }
 
-    /// Deletes records of a message on a receipt from other members: `leftovers`, or all if it has ended. The content
-    /// goes with the last record.
+    /// Deletes records of a message on a receipt from other members: `leftovers`, or all if it has ended and
+    /// `replacements` have taken its place. The content goes with the last record.
     pub(in crate::spool) fn delete_on_receipt(
         &mut self,
         id: MessageId,
         leftovers: &[RecordKey],
         receipt: Receipt,
+        replacements: &[MessageId],
     ) -> Result<(), SpoolError> {
         let (mut is_named, mut chunks) = (self.store.is_retained(id)? || self.state.copies.is_arriving(id), None);
         for found in self.store.records_of(id)? {
@@ -153,11 +180,12 @@ impl BatchBuilder<'_> {
             chunks = chunks.max(found.record.as_ref().map(|record| record.chunks));
             if let Some(record) = found.record.filter(|_| receipt == Receipt::Ended && found.key.is_own()) {
                 drop(self.state.recent.lock().remove(id));
+                let record = MessageRecord { replacements: replacements.to_vec(), ..record };
                 self.announce_end(&record, End::deleted(&record));
             }
         }
         if receipt == Receipt::Ended {
-            self.note_ends(&[id]);
+            self.note_end(id, replacements);
         }
         if !is_named {
             self.delete_content(id, chunks);
@@ -178,6 +206,20 @@ impl BatchBuilder<'_> {
 
     /// Notes ends that were sent on a connection which was closed before they were confirmed.
     pub(in crate::spool) fn note_ends(&mut self, ids: &[MessageId]) {
-        ids.iter().for_each(|id| self.batch.put(finished_key(*id), []));
+        ids.iter().for_each(|id| self.note_end(*id, &[]));
+    }
+
+    /// Writes a tombstone. Without `replacements` it keeps those that it has.
+    pub(super) fn note_end(&mut self, id: MessageId, replacements: &[MessageId]) {
+        self.batch.put(finished_key(id), []);
+        if !replacements.is_empty() {
+            self.batch.put(replaced_key(id), replacements.iter().flat_map(|one| key(*one)).collect::<Vec<u8>>());
+        }
+    }
+
+    /// Deletes a tombstone.
+    pub(in crate::spool) fn forget_end(&mut self, id: MessageId) {
+        self.batch.delete(finished_key(id));
+        self.batch.delete(replaced_key(id));
     }
 }

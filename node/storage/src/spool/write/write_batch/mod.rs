@@ -27,7 +27,7 @@ use crate::spool::tracking::{
     EVENTS_PER_MESSAGE_MAX, EventDetail, TrackingEvent, TrackingEventKind, TrackingHead, TrackingStatus, TrackingStep,
     entry_bytes,
 };
-use crate::spool::{Arrival, CHUNK_BYTES, CopyMark, MessageId, MessageRecord, QuarantineReason, SpoolError};
+use crate::spool::{Arrival, CHUNK_BYTES, CopyMark, MessageId, MessageRecord, Parent, QuarantineReason, SpoolError};
 
 /// Events that a finished message may add although [`EVENTS_PER_MESSAGE_MAX`] is reached: its end must be traceable.
 const FINAL_EVENTS_MIN: usize = 20;
@@ -88,6 +88,8 @@ pub(in crate::spool) struct BatchBuilder<'a> {
     pub(in crate::spool) ended: Vec<MessageId>,
     /// Copies of other nodes that this batch adds.
     new_copies: HashSet<MessageId>,
+    /// Copies that this batch does not delete at their end.
+    spared: HashSet<MessageId>,
 }
 
 /// What a batch adds to the spool's counters once it is written.
@@ -151,6 +153,7 @@ impl<'a> BatchBuilder<'a> {
             sent_again: Vec::new(),
             ended: Vec::new(),
             new_copies: HashSet::new(),
+            spared: HashSet::new(),
         }
     }
 
@@ -316,7 +319,7 @@ impl<'a> BatchBuilder<'a> {
             self.totals.bytes_abandoned += u64::from(chunks) * CHUNK_BYTES as u64;
             self.delete_content(id, Some(chunks));
             // The other node may have them, too.
-            self.frame.iter_mut().for_each(|frame| frame.add_end(FinishedMessage { id, chunks, length: 0 }, false));
+            self.frame.iter_mut().for_each(|frame| frame.add_end(FinishedMessage::new(id, chunks, 0), false));
         }
     }
 
@@ -390,7 +393,7 @@ impl<'a> BatchBuilder<'a> {
         if finishes && record.recipients.iter().any(|one| one.is_kept) {
             record.kept_since_ms = Some(at_ms);
         }
-        let (queued, is_copied) = self.queue_reports(reports, &changed, at_ms, &mut events)?;
+        let (queued, is_copied) = self.queue_reports(record, reports, &changed, at_ms, &mut events)?;
         if record.has_ended() && queued.is_empty() {
             self.ended.push(id);
         }
@@ -413,6 +416,7 @@ impl<'a> BatchBuilder<'a> {
     /// Queues the reports about the recipients that have `changed`. Returns their ids, and whether the frame has them.
     fn queue_reports(
         &mut self,
+        record: &mut MessageRecord,
         reports: Vec<DsnMessage>,
         changed: &[usize],
         at_ms: i64,
@@ -422,8 +426,14 @@ impl<'a> BatchBuilder<'a> {
         for report in reports.into_iter().filter(|report| report.about.iter().any(|index| changed.contains(index))) {
             let id = self.ids.next(at_ms);
             let digest = BodyHasher::new().finish_with(&report.bytes, 1);
-            let message =
+            let mut message =
                 MessageRecord::new(id, (self.store.node_id, self.state.copies.epoch()), report.message, digest);
+            let about = report.about.iter().filter_map(|index| record.recipients.get(*index));
+            let mut failed = about.filter(|one| one.state == RecipientState::Failed).peekable();
+            message.parent = failed.peek().map(|_| Parent::ReportOf(record.id));
+            if failed.any(|one| !one.is_kept) {
+                record.replacements.push(id);
+            }
             let copies = self.frame.is_some() && message.wants_copy;
             let arrival = self.commit(Arc::new(message), Some((0, report.bytes)), CachedBody::default(), copies)?;
             if copies {
@@ -558,7 +568,7 @@ impl<'a> BatchBuilder<'a> {
     /// Adds events, and the status that the message has with this record.
     fn put_status(&mut self, record: &MessageRecord, events: Vec<TrackingEvent>) -> Result<(), SpoolError> {
         let (status, is_kept) = (Some(TrackingStatus::of(record)), record.kept_since_ms.is_some());
-        self.put_step(record.id, &TrackingStep { status, is_kept, events })
+        self.put_step(record.id, &TrackingStep { status, is_kept, replacements: record.replacements.clone(), events })
     }
 
     fn put_tracking_step(
@@ -567,7 +577,7 @@ impl<'a> BatchBuilder<'a> {
         status: Option<TrackingStatus>,
         events: Vec<TrackingEvent>,
     ) -> Result<(), SpoolError> {
-        self.put_step(id, &TrackingStep { status, is_kept: false, events })
+        self.put_step(id, &TrackingStep { status, is_kept: false, replacements: Vec::new(), events })
     }
 
     fn put_step(&mut self, id: MessageId, step: &TrackingStep) -> Result<(), SpoolError> {

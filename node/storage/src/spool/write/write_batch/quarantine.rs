@@ -76,6 +76,7 @@ impl BatchBuilder<'_> {
         let Some((mut record, is_beyond_repair)) = releasable else { return Ok(false) };
         // It starts again: no crashes counted, and the next attempt now.
         record.crashes = 0;
+        record.replacements.retain(|one| *one != id);
         for recipient in &mut record.recipients {
             recipient.next_attempt_ms = 0;
             if is_beyond_repair && QuarantineReason::is_beyond_repair_reply(&recipient.last_reply) {
@@ -123,7 +124,11 @@ impl BatchBuilder<'_> {
         let end = End::deleted(&record);
         let changed = apply(&mut record, outcomes, false);
         record.kept_since_ms = None;
-        self.queue_reports(reports, &changed, at_ms, &mut events)?;
+        self.queue_reports(&mut record, reports, &changed, at_ms, &mut events)?;
+        if record.parent.is_some() && record.replacements.is_empty() {
+            // Nothing takes its place, so its end must not count for the message that it has replaced.
+            record.replacements.push(id);
+        }
         limit_events(&mut record, &mut events);
         self.put_status(&record, events)?;
         let before = self.store.quarantine_reason(id)?.map(|before| before.to_string());
