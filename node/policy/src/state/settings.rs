@@ -76,7 +76,7 @@ settings! {
         shadow_placement: ShadowPlacement = ShadowPlacement::OtherSite => row(13, Kind::Word, Availability).level(2);
         /// hours for which failed messages are kept for message resend; 0: messages that fail from now on are not kept
         keep_failed_hours: u64 = KEEP_FAILED_HOURS_DEFAULT => row(19, Number, General).bounds(0, 90 * 24).level(3);
-        /// most MiB of failed messages that each node keeps, at most a tenth of its disk; the oldest are deleted first
+        /// most MiB of failed messages that each node keeps, at most a tenth of its disk; takeovers do not count
         keep_failed_mib: u64 = 1024 => row(20, Number, General).bounds(1, 1 << 20).level(3);
         // Not checked here: machines know different zones, and all must apply a change alike.
         /// zone of the times that are typed into posthousectl and shown by it, such as Europe/Berlin; files and JSON have UTC

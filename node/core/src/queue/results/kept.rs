@@ -51,9 +51,10 @@ async fn delete_excess(shared: &QueueShared) -> Result<(), SpoolError> {
     while shared.may_deliver() {
         let (failed, now) = (shared.spool.failed(), now_ms());
         let settings = Arc::clone(&shared.deps.view.borrow().state.settings);
+        let members = shared.deps.view.borrow().state.members.len() as u64;
         let age = settings.keep_failed_for();
         let old = if shared.schedule(now).is_clock_doubted { 0 } else { failed.delete_old(age, now).await? };
-        let messages = if old > 0 { 0 } else { failed.make_room(settings.keep_failed_mib << 20, now).await? };
+        let messages = if old > 0 { 0 } else { failed.make_room(settings.keep_failed_mib << 20, members, now).await? };
         if messages > 0 {
             tracing::warn!(messages, "failed messages were deleted to make room: see keep_failed_mib");
             counter!(EVICTED_TOTAL).increment(messages);

@@ -1,9 +1,10 @@
-//! Which records belong to messages that have failed and are kept, by id and in the order of failing.
+//! Which records belong to messages that have failed and are kept, by id, in the order of failing, and in the
+//! order in which they make room.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use crate::spool::MessageId;
+use crate::spool::{MessageId, MessageRecord};
 
 /// What the record of a message counts towards the bound on space. So tiny messages are bounded in number, too.
 const RECORD_BYTES: u64 = 1024;
@@ -17,29 +18,66 @@ pub struct FailedTotals {
     pub newest_ms: i64,
 }
 
+/// What the index has of a kept message.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::spool) struct Kept {
+    since_ms: i64,
+    length: u64,
+    is_taken_over: bool,
+    is_reported: bool,
+}
+
+impl Kept {
+    /// `None` if the message is not kept.
+    pub(in crate::spool) fn of(record: &MessageRecord) -> Option<Self> {
+        let MessageRecord { length, is_taken_over, is_reported, .. } = *record;
+        Some(Self { since_ms: record.kept_since_ms?, length, is_taken_over, is_reported })
+    }
+
+    /// The lowest makes room first. A message whose sender was never told is the only trace of its failure.
+    fn rank(self, id: MessageId) -> (bool, i64, MessageId) {
+        (!self.is_reported, self.since_ms, id)
+    }
+}
+
+/// Kept messages that share a bound on space.
+#[derive(Debug, Default)]
+struct Share {
+    by_rank: BTreeSet<(bool, i64, MessageId)>,
+    bytes: u64,
+}
+
 /// The kept messages in memory. Only the committer changes them, once their batch is written.
 #[derive(Debug, Default)]
 pub(in crate::spool) struct FailedIndex {
-    /// When each failed, and its size.
-    by_id: BTreeMap<MessageId, (i64, u64)>,
+    by_id: BTreeMap<MessageId, Kept>,
     by_time: BTreeSet<(i64, MessageId)>,
-    bytes: u64,
+    own: Share,
+    taken_over: Share,
     /// Messages that are being sent again.
     pub(in crate::spool) resending: BTreeSet<MessageId>,
 }
 
 impl FailedIndex {
-    /// Notes that a message is kept, since when and with which size, or that it has no record here any more.
-    pub(in crate::spool) fn set(&mut self, id: MessageId, kept: Option<(i64, u64)>) {
-        if let Some((since_ms, length)) = self.by_id.remove(&id) {
-            self.by_time.remove(&(since_ms, id));
-            self.bytes -= length;
+    /// Notes that a message is kept, or that it has no record here any more.
+    pub(in crate::spool) fn set(&mut self, id: MessageId, kept: Option<Kept>) {
+        if let Some(before) = self.by_id.remove(&id) {
+            self.by_time.remove(&(before.since_ms, id));
+            let share = self.share_of(before);
+            share.by_rank.remove(&before.rank(id));
+            share.bytes -= before.length;
         }
-        if let Some((since_ms, length)) = kept {
-            self.by_id.insert(id, (since_ms, length));
-            self.by_time.insert((since_ms, id));
-            self.bytes += length;
+        if let Some(kept) = kept {
+            self.by_id.insert(id, kept);
+            self.by_time.insert((kept.since_ms, id));
+            let share = self.share_of(kept);
+            share.by_rank.insert(kept.rank(id));
+            share.bytes += kept.length;
         }
+    }
+
+    fn share_of(&mut self, kept: Kept) -> &mut Share {
+        if kept.is_taken_over { &mut self.taken_over } else { &mut self.own }
     }
 
     pub(in crate::spool) fn contains(&self, id: MessageId) -> bool {
@@ -48,7 +86,7 @@ impl FailedIndex {
 
     pub(in crate::spool) fn totals(&self) -> FailedTotals {
         let newest_ms = self.by_time.last().map_or(0, |(since_ms, _)| *since_ms);
-        FailedTotals { messages: self.by_id.len() as u64, bytes: self.bytes, newest_ms }
+        FailedTotals { messages: self.by_id.len() as u64, bytes: self.own.bytes + self.taken_over.bytes, newest_ms }
     }
 
     /// The next message in the order of failing, with its time.
@@ -61,15 +99,20 @@ impl FailedIndex {
         self.by_time.range(..=(until_ms, MessageId(u64::MAX))).take(max).map(|(_, id)| *id).collect()
     }
 
-    /// The oldest messages without which the others fit into `bytes_max`, at most `max`.
-    pub(in crate::spool) fn beyond(&self, bytes_max: u64, max: usize) -> Vec<MessageId> {
-        let mut bytes = self.bytes + self.by_id.len() as u64 * RECORD_BYTES;
-        let oldest = self.by_time.iter().map(|(_, id)| *id).take(max);
-        let has_to_go = |id: &MessageId| {
-            let before = bytes;
-            bytes -= self.by_id.get(id).map_or(0, |(_, length)| length + RECORD_BYTES);
-            before > bytes_max
-        };
-        oldest.take_while(has_to_go).collect()
+    /// The messages without which this node's own fit into `own_max` bytes, and those that it has taken over into
+    /// `taken_over_max`. At most `max`.
+    pub(in crate::spool) fn beyond(&self, own_max: u64, taken_over_max: u64, max: usize) -> Vec<MessageId> {
+        let mut found = Vec::new();
+        for (share, bytes_max) in [(&self.own, own_max), (&self.taken_over, taken_over_max)] {
+            let mut bytes = share.bytes + share.by_rank.len() as u64 * RECORD_BYTES;
+            for (.., id) in &share.by_rank {
+                if bytes <= bytes_max || found.len() >= max {
+                    break;
+                }
+                bytes -= self.by_id.get(id).map_or(0, |kept| kept.length + RECORD_BYTES);
+                found.push(*id);
+            }
+        }
+        found
     }
 }

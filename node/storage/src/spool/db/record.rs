@@ -143,6 +143,12 @@ pub struct MessageRecord {
     /// The message of which the cluster has made this message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<Parent>,
+    /// Whether it came to its owner by a takeover or a move. It does not count towards that node's own kept messages.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_taken_over: bool,
+    /// Whether a non-delivery report about it was delivered.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_reported: bool,
 }
 
 /// How the cluster has made a message of another message.
@@ -331,6 +337,8 @@ impl MessageRecord {
             kept_since_ms: None,
             replacements: Vec::new(),
             parent: None,
+            is_taken_over: false,
+            is_reported: false,
         }
     }
 

@@ -9,6 +9,7 @@ use rocksdb::{Direction, IteratorMode, ReadOptions, WriteBatch};
 use super::quarantine::{QuarantineEntry, move_to_quarantine};
 use super::quarantine_reason::QuarantineReason;
 use crate::spool::arrivals::Arrivals;
+use crate::spool::db::failed_index::Kept;
 use crate::spool::db::store::{BODY, META, QUARANTINE, Store, TRACKING, id_of, key, with_repair_hint};
 use crate::spool::{Arrival, MessageId, MessageRecord, SpoolError};
 
@@ -55,8 +56,8 @@ pub(in crate::spool) fn recover(
                 report.kept += 1;
                 store.counters.uncopied.fetch_add(i64::from(!record.wants_copy), Ordering::Relaxed);
                 report.bytes += record.length;
-                if let Some(since_ms) = record.kept_since_ms {
-                    store.failed().set(record.id, Some((since_ms, record.length)));
+                if let Some(kept) = Kept::of(&record) {
+                    store.failed().set(record.id, Some(kept));
                 }
                 oldest = oldest.or(Some(record.id));
                 newest = Some(record.id);

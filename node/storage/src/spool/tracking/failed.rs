@@ -21,6 +21,9 @@ use crate::spool::{
 
 /// Messages that end with one write.
 const ENDED_PER_WRITE: usize = 500;
+/// Messages that were taken over may take the space of so many nodes, or of all members if there are more. It does not
+/// shrink with a small cluster, because a removed node leaves its messages to the others.
+const TAKEN_OVER_NODES_MIN: u64 = 8;
 /// A period that ended less long ago ends now: a command with many pages takes its time.
 const UNTIL_NOW_MS: i64 = 600_000;
 
@@ -176,16 +179,18 @@ impl Failed<'_> {
         self.purge(old, now_ms, &TrackingFilter::default(), "kept for as long as keep_failed_hours says").await
     }
 
-    /// Deletes some hundred of the oldest messages while all together have more than `bytes_max`, or more than their part
-    /// of a small disk. What is free at the moment does not count: another program must not cost messages. Returns how
-    /// many were deleted.
+    /// Deletes some hundred messages while this node's own have more than `bytes_max`, or more than their part of a
+    /// small disk. Messages that were taken over have a bound of their own, which holds those of all `members`. What is
+    /// free at the moment does not count: another program must not cost messages. Returns how many were deleted.
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn make_room(self, bytes_max: u64, now_ms: i64) -> Result<u64, SpoolError> {
+    pub async fn make_room(self, bytes_max: u64, members: u64, now_ms: i64) -> Result<u64, SpoolError> {
         let store = &self.spool.store;
-        let oldest = store.failed().beyond(bytes_max.min(store.plan.failed_bytes_max()), ENDED_PER_WRITE);
-        self.purge(oldest, now_ms, &TrackingFilter::default(), "to make room: see keep_failed_mib").await
+        let own_max = bytes_max.min(store.plan.failed_bytes_max());
+        let taken_over_max = own_max.saturating_mul(members.max(TAKEN_OVER_NODES_MIN));
+        let excess = store.failed().beyond(own_max, taken_over_max, ENDED_PER_WRITE);
+        self.purge(excess, now_ms, &TrackingFilter::default(), "to make room: see keep_failed_mib").await
     }
 
     async fn end(

@@ -6,7 +6,7 @@ use std::time::Duration;
 use posthouse_smtp::mail::AddressFilter;
 
 use crate::spool::RecipientState::{Delivered, Failed, Pending};
-use crate::spool::tests::{NOW, open, outcome, read, store_message, update};
+use crate::spool::tests::{NOW, new_message, open, outcome, read, store_message, update};
 use crate::spool::*;
 
 async fn attempt(spool: &Spool, id: MessageId, at_ms: i64, states: &[RecipientState]) {
@@ -71,11 +71,57 @@ async fn the_oldest_failures_go_first_by_age_and_by_size() {
     let minute = Duration::from_secs(60);
     assert_eq!(spool.failed().delete_old(minute, NOW + 59_999).await.unwrap(), 0);
     assert_eq!(spool.failed().delete_old(minute, NOW + 60_000).await.unwrap(), 1);
-    assert_eq!(spool.failed().make_room(3 * 10_240, NOW).await.unwrap(), 0);
-    assert_eq!(spool.failed().make_room(3 * 10_240 - 1, NOW).await.unwrap(), 1);
+    assert_eq!(spool.failed().make_room(3 * 10_240, 3, NOW).await.unwrap(), 0);
+    assert_eq!(spool.failed().make_room(3 * 10_240 - 1, 3, NOW).await.unwrap(), 1);
     assert_eq!(kept(&spool).await, [ids[2], ids[0]]);
     assert_eq!(spool.copies().fates(vec![ids[1], ids[3]]).await.unwrap(), [MessageFate::Finished; 2]);
     assert!(spool.store.copied_chunk(ids[1], 0).is_err(), "its content stays");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_that_were_taken_over_have_their_own_bound() {
+    let dir = tempfile::tempdir().unwrap();
+    let (spool, _) = open(dir.path()).await;
+    let mut ids = Vec::new();
+    for number in 0..8 {
+        ids.push(fail(&spool, &[b'x'; 9_216], NOW + number).await);
+    }
+    // It fails only after the takeover.
+    ids.push(store_message(&spool, &[b'x'; 9_216], &["a@x.example"]).await);
+    spool.copies().begin_epoch(2).await.unwrap();
+    spool.copies().give_up(ids.clone()).await.unwrap();
+    let before = RecordKey::Copy(CopyOwner { node_id: 1, epoch: 1 });
+    let all = ids.iter().map(|id| (*id, Disposal::Adopt(before))).collect();
+    assert_eq!(spool.copies().dispose((2, None), "n2", all).await.unwrap(), 9);
+    ids.push(fail(&spool, &[b'x'; 9_216], NOW + 9).await);
+    drop(spool);
+
+    let (spool, _) = open(dir.path()).await;
+    assert_eq!(spool.failed().make_room(10_240, 1, NOW).await.unwrap(), 0);
+    attempt(&spool, ids[8], NOW + 8, &[Failed]).await;
+    assert_eq!(spool.failed().make_room(10_240, 9, NOW).await.unwrap(), 0, "nine members have nine bounds");
+    assert_eq!(spool.failed().make_room(10_240, 3, NOW).await.unwrap(), 1);
+    assert_eq!(kept(&spool).await, ids[1..]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_whose_senders_were_never_told_go_last() {
+    let dir = tempfile::tempdir().unwrap();
+    let (spool, _) = open(dir.path()).await;
+    let mut ids = Vec::new();
+    for (at_ms, end_of_report) in [(NOW, Failed), (NOW + 1, Pending), (NOW + 2, Delivered)] {
+        let id = store_message(&spool, &[b'x'; 9_216], &["a@x.example"]).await;
+        let reports =
+            vec![DsnMessage { message: new_message(&["s@corp.example"]), bytes: b"report".to_vec(), about: vec![0] }];
+        let failure = MessageUpdate { at_ms, reports, keeps_failed: true, ..update(id, vec![outcome(0, Failed)]) };
+        let report = spool.update(failure).await.unwrap().reports[0];
+        spool.update(update(report, vec![outcome(0, end_of_report)])).await.unwrap();
+        ids.push(id);
+    }
+    assert_eq!(spool.failed().make_room(2 * 10_240, 1, NOW).await.unwrap(), 1);
+    assert_eq!(kept(&spool).await, ids[..2]);
+    assert_eq!(spool.failed().make_room(10_240, 1, NOW).await.unwrap(), 1);
+    assert_eq!(kept(&spool).await, [ids[1]]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

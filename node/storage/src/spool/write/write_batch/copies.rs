@@ -188,6 +188,7 @@ impl BatchBuilder<'_> {
             self.totals.tracking_bytes += entry_bytes(&key(id), &head);
             self.batch.put_cf(&self.families.tracking, key(id), head);
         }
+        record.is_taken_over |= (record.owner, record.epoch) != self.own_epoch();
         (record.owner, record.epoch) = self.own_epoch();
         self.put_status(&record, vec![event])?;
         self.forget_end(id);

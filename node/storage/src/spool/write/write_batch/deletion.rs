@@ -9,7 +9,7 @@ use super::BatchBuilder;
 use crate::spool::copies::frame::FinishedMessage;
 use crate::spool::copies::{RecordKey, copy_key, finished_key, replaced_key};
 use crate::spool::db::store::{chunk_key, key};
-use crate::spool::{MessageId, MessageRecord, Parent, Recipient, SpoolError, TrackingEvent};
+use crate::spool::{MessageId, MessageRecord, Parent, Recipient, RecipientState, SpoolError, TrackingEvent};
 
 /// Messages with more chunks are deleted by one range instead of one key per chunk. A flush leaves out a chunk whose key
 /// was deleted, but writes the chunks of a deleted range.
@@ -97,10 +97,14 @@ impl BatchBuilder<'_> {
             Err(error) => return Err(error),
         };
         let is_settled = ended.replacements.is_empty() && parent.replacements.contains(&ended.id);
-        if !is_settled {
+        // The first recipient of a report is the sender.
+        let is_reported = ended.parent == Some(Parent::ReportOf(id))
+            && ended.recipients.first().is_some_and(|one| one.state == RecipientState::Delivered);
+        if !is_settled && !is_reported {
             return Ok(());
         }
-        parent.replacements.retain(|one| *one != ended.id);
+        parent.replacements.retain(|one| !is_settled || *one != ended.id);
+        parent.is_reported |= is_reported;
         self.put_record(Arc::new(parent))
     }
 

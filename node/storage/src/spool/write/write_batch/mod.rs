@@ -17,6 +17,7 @@ use super::change::{Change, PendingAnswer, Work};
 use super::message_update::{DsnMessage, MessageUpdate, UpdateResult, apply};
 use crate::spool::copies::frame::{FinishedMessage, FrameBuilder};
 use crate::spool::copies::frame_queue::{RequiredCopy, Settled};
+use crate::spool::db::failed_index::Kept;
 use crate::spool::db::id::IdSource;
 use crate::spool::db::recent_cache::CachedBody;
 use crate::spool::db::record::{BodyHasher, Held, RecipientState, Redirect};
@@ -112,8 +113,8 @@ pub(in crate::spool) struct BatchTotals {
     pub(in crate::spool) adopted: u64,
     /// New messages of which another node should have a copy, and has none.
     pub(in crate::spool) single: usize,
-    /// In order: messages that are kept since a time and with a size, and records that have left the queue.
-    pub(super) failed: Vec<(MessageId, Option<(i64, u64)>)>,
+    /// In order: messages that are kept, and records that have left the queue.
+    pub(super) failed: Vec<(MessageId, Option<Kept>)>,
     pub(super) copies_added: u64,
     pub(super) copies_removed: u64,
     pub(super) copy_bytes_added: u64,
@@ -544,8 +545,8 @@ impl<'a> BatchBuilder<'a> {
     fn store_record(&mut self, record: Arc<MessageRecord>) -> Result<Vec<u8>, SpoolError> {
         let encoded = record.stored()?;
         self.batch.put_cf(&self.families.meta, key(record.id), &encoded);
-        if let Some(since_ms) = record.kept_since_ms {
-            self.totals.failed.push((record.id, Some((since_ms, record.length))));
+        if let Some(kept) = Kept::of(&record) {
+            self.totals.failed.push((record.id, Some(kept)));
         }
         self.overlay.insert(record.id, Some(record));
         Ok(encoded)
