@@ -56,11 +56,15 @@ enum Stored {
 #[command(before_help = "Examples:
   posthousectl message purge --error 'user unknown' --dry-run
   posthousectl message purge --all
+  posthousectl message purge --acknowledge
 
 Purged messages cannot be sent again. To see them first: posthousectl message trace --status kept.")]
 pub(crate) struct PurgeArgs {
     #[command(flatten)]
     selection: Selection,
+    /// Delete nothing, and end the warning that failed messages had to make room
+    #[arg(long)]
+    acknowledge: bool,
 }
 
 #[derive(Debug, Args)]
@@ -115,7 +119,33 @@ pub(crate) async fn resend(args: ResendArgs, console: &Console) -> Result<Exit, 
 /// # Errors
 /// As [`resend`].
 pub(crate) async fn purge(args: PurgeArgs, console: &Console) -> Result<Exit, Failure> {
-    run(Work::Purge, args.selection, console).await
+    match args.acknowledge {
+        true => acknowledge(args.selection, console).await,
+        false => run(Work::Purge, args.selection, console).await,
+    }
+}
+
+async fn acknowledge(selection: Selection, console: &Console) -> Result<Exit, Failure> {
+    let Selection { messages: filter, on_node, all, since, until, write } = selection;
+    if !filter.is_empty() || !on_node.is_empty() || all || since.or(until).is_some() {
+        return Err(Failure::usage(
+            "--acknowledge takes no filter",
+            "it deletes no messages, and ends the warning on all nodes",
+            "leave out the filter, or leave out --acknowledge to purge messages",
+        ));
+    }
+    // A node of 0.3.0 does not know the field. It purges nothing, because the request selects no message.
+    let request = MessageResendRequest { acknowledge: true, options: Some(write.options()), ..Default::default() };
+    let reply = console.client().await?.write(async |mut admin| admin.message_purge(request.clone()).await).await?;
+    let QueueChangeReply { changed, unreachable, errors, dry_run, .. } = reply;
+    if console.out.format.is_json() {
+        let object = json!({"acknowledged": changed, "unreachable": unreachable, "dry_run": dry_run});
+        console.out.json("message-acknowledge", &object)?;
+    } else {
+        let done = if dry_run { "nothing was changed" } else { "acknowledged" };
+        output::text(&format!("{} had to make room; {done}\n", messages(changed)))?;
+    }
+    complete_change(&unreachable, &errors, "its part of the warning may stay")
 }
 
 async fn run(work: Work, selection: Selection, console: &Console) -> Result<Exit, Failure> {
@@ -154,6 +184,7 @@ async fn run(work: Work, selection: Selection, console: &Console) -> Result<Exit
         options: Some(write.options()),
         after: std::collections::HashMap::new(),
         node: on_node,
+        acknowledge: false,
     };
     let mut client = console.client().await?;
     let mut sum = QueueChangeReply { dry_run: write.dry_run, ..QueueChangeReply::default() };

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use posthouse_core::queue::Run;
-use posthouse_proto::v1;
+use posthouse_proto::v1::{self, admin_client::AdminClient};
 use posthouse_runtime::clock::now_ms;
 use posthouse_storage::spool::{
     MessageId, RESENDS_MAX, RetainedPage, RetainedPosition, Spool, SpoolError, TrackingFilter, TrackingStatus,
 };
+use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::tracking::messages;
@@ -94,6 +95,12 @@ pub(crate) async fn resend(
     purges: bool,
 ) -> Result<v1::QueueChangeReply, Status> {
     let is_filtered = request.letters.clone().unwrap_or_default() != v1::LetterFilter::default();
+    if request.acknowledge {
+        if !purges || is_filtered || request.all || !request.node.is_empty() {
+            return Err(reject("PH-SENT-001", "acknowledge selects no messages", "it is given alone, to MessagePurge"));
+        }
+        return Ok(acknowledge(context, actor, request).await);
+    }
     if !is_filtered && request.node.is_empty() && !request.all {
         return Err(reject(
             "PH-SENT-001",
@@ -171,6 +178,38 @@ pub(crate) async fn resend(
         }
     }
     Ok(reply)
+}
+
+/// Ends on every node the warning about kept messages that had to make room, and counts these messages.
+async fn acknowledge(context: &Context, actor: &Actor, request: v1::MessageResendRequest) -> v1::QueueChangeReply {
+    let (dry_run, failed) = (request.options.as_ref().is_some_and(|options| options.dry_run), context.spool.failed());
+    let mut reply = v1::QueueChangeReply { dry_run, changed: failed.evicted().messages, ..Default::default() };
+    if !dry_run && reply.changed > 0 {
+        match failed.acknowledge_evicted().await {
+            Ok(messages) => tracing::info!(caller = %actor.who, messages, "deletion of failed messages acknowledged"),
+            Err(error) => {
+                reply.changed = 0;
+                reply.unreachable.push(context.node_name.clone());
+                reply.errors.insert(context.node_name.clone(), error.to_string());
+            }
+        }
+    }
+    if !request.this_node_only {
+        let asked = v1::MessageResendRequest { this_node_only: true, ..request };
+        let call = |mut client: AdminClient<Channel>| {
+            let asked = asked.clone();
+            async move { client.message_purge(Request::new(asked)).await }
+        };
+        let (came, unreachable, errors) = ask_some(context, |_| true, call).await;
+        for other in came {
+            reply.changed += other.changed;
+            reply.unreachable.extend(other.unreachable);
+            reply.errors.extend(other.errors);
+        }
+        reply.unreachable.extend(unreachable);
+        reply.errors.extend(errors);
+    }
+    reply
 }
 
 /// Works on the matching messages after `after`, starting new ones for at most `time`.

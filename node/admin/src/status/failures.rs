@@ -77,9 +77,10 @@ pub(crate) fn warnings(state: &ClusterState, answers: &[Option<v1::MemberStatusR
         let text =
             format!("{} that had failed had to make room for newer failures, and cannot be sent again", count(evicted));
         let more = format!("keep_failed_mib={}", state.settings.keep_failed_mib.saturating_mul(4).min(1 << 20));
-        let warning = Warning::new(WarningKind::FailedDropped, text);
-        warnings
-            .push(warning.remedy("if the disks have ten times that size", command!("posthousectl settings set", more)));
+        let warning = Warning::new(WarningKind::FailedDropped, text)
+            .remedy("if the disks have ten times that size", command!("posthousectl settings set", more))
+            .remedy("to end this warning", command!("posthousectl message purge --acknowledge"));
+        warnings.push(warning);
     }
     warnings
 }

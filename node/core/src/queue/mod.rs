@@ -32,7 +32,6 @@ pub use operator::listing::{QueueList, QueueSummary, QueuedMessage, ShownMessage
 pub use operator::search::QueueSpan;
 pub use operator::shape::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShapeRow};
 pub use operator::test_route::RouteTest;
-pub use results::kept::Evicted;
 pub use scheduling::destinations::RouteTrouble;
 pub use scheduling::other_clocks::OtherClocks;
 pub use scheduling::schedule::QueueSettings;

@@ -16,7 +16,7 @@ use super::attempt::idle_connections::IdleConnections;
 use super::index::{Job, QueueIndex};
 use super::results::delivery_times::DeliveryTimes;
 use super::results::dsn::is_own_report;
-use super::{Evicted, FINISHED_TOTAL, OtherClocks, QueueDeps, QueueSettings, RouteTrouble};
+use super::{FINISHED_TOTAL, OtherClocks, QueueDeps, QueueSettings, RouteTrouble};
 
 pub(super) struct QueueShared {
     pub(super) spool: Spool,
@@ -37,7 +37,6 @@ pub(super) struct QueueShared {
     pub(super) delivered: DeliveredCounters,
     pub(super) times: DeliveryTimes,
     pub(super) other_clocks: Mutex<OtherClocks>,
-    pub(super) evicted: Mutex<Evicted>,
 }
 
 /// Counters of the common case, looked up once: a look-up by name takes longer than writing a trace event.
@@ -67,7 +66,6 @@ impl QueueShared {
             },
             times: DeliveryTimes::new(),
             other_clocks: Mutex::new(OtherClocks::Known(Vec::new())),
-            evicted: Mutex::default(),
         }
     }
 

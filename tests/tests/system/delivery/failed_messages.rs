@@ -102,6 +102,55 @@ fn failed_messages_are_kept() {
     }
 }
 
+#[test]
+#[ignore = "extended: waits for three takeovers"]
+fn planned_work_deletes_no_kept_message() {
+    let (mut site, book) = (Site::start(), Book::default());
+    let fail = |site: &Site, node: usize, messages| {
+        let (target, pace) = (site.cluster.nodes[node].smtp, Duration::ZERO);
+        let load = Load { target, book: &book, prefix: "kept", pace, bytes: Some(300_000), seed: 1 };
+        (0..messages).for_each(|_| until(SOON, "it is accepted", || load.send(1).ok()));
+    };
+    let restart = |cluster: &mut TestCluster, node| {
+        cluster.restart_node(node);
+        cluster.wait_healthy();
+        until(SOON, "no takeover is left", || cluster.has_no_takeover().then_some(()));
+    };
+    site.hop.refuses(Some(TOO_LARGE));
+    // Room for three messages on each node.
+    site.cluster.ctl.ok(&["settings", "set", "keep_failed_mib=1"]);
+    (0..3).for_each(|node| fail(&site, node, 3));
+    site.cluster.ctl.until_it_says("status", "9 messages failed and are kept");
+    for node in 0..3 {
+        site.cluster.kill_node(node);
+        site.cluster.ctl.until_it_says("status", "unreachable");
+        site.cluster.ctl.until_it_says("status", "9 messages failed and are kept");
+        restart(&mut site.cluster, node);
+    }
+    let status = site.cluster.ctl.until_it_says("status", "9 messages failed and are kept");
+    assert!(!status.contains("had to make room"), "{status}");
+
+    fail(&site, 2, 4);
+    site.cluster.ctl.until_it_says("status", "1 message that had failed had to make room");
+    site.cluster.kill_node(2);
+    restart(&mut site.cluster, 2);
+    let ctl = &site.cluster.ctl;
+    ctl.says("message purge --acknowledge --all", 2, &["takes no filter"]);
+    ctl.says("message purge --acknowledge --dry-run", 0, &["1 message had to make room"]);
+    ctl.until_it_says("status", "posthousectl message purge --acknowledge");
+    ctl.says("message purge --acknowledge", 0, &["1 message had to make room; acknowledged"]);
+    let status = ctl.until_it_says("status", "12 messages failed and are kept");
+    assert!(!status.contains("had to make room"), "{status}");
+
+    ctl.ok(&["queue", "rules", "add", "hold", "--sender", "scan@corp.example"]);
+    site.send(2, "held");
+    ctl.until_it_says("node remove n3 --dry-run", "will not become empty");
+    ctl.says("node remove n3 --yes", 1, &["it holds 1 message", "node remove n3 --move-queue"]);
+    ctl.says("node remove n3 --move-queue --yes", 0, &["removed"]);
+    let status = ctl.until_it_says("status", "12 messages failed and are kept");
+    assert!(!status.contains("had to make room"), "{status}");
+}
+
 fn status_counts_them_although_their_reports_fail(site: &Site) {
     let subjects = ["a", "b", "c", "d", "e", "f"];
     subjects.iter().for_each(|id| site.send(0, id));

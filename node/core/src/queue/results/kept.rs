@@ -1,12 +1,12 @@
 //! Keeps the failed messages of this node within their age and size, and counts them.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::tick::tick;
-use posthouse_storage::spool::{CopyMark, FailedTotals, SpoolError};
+use posthouse_storage::spool::{CopyMark, Evicted, FailedTotals, SpoolError};
 
 use crate::queue::QueueHandle;
 use crate::queue::shared::QueueShared;
@@ -15,14 +15,6 @@ const MESSAGES: &str = "posthouse_queue_kept_messages";
 const BYTES: &str = "posthouse_queue_kept_bytes";
 const EVICTED_TOTAL: &str = "posthouse_queue_kept_evicted_total";
 const INTERVAL: Duration = Duration::from_secs(1);
-
-/// Failed messages that were deleted before their time, to make room for newer ones.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Evicted {
-    pub messages: u64,
-    /// When the last of them was deleted, in Unix milliseconds.
-    pub at_ms: i64,
-}
 
 pub(in crate::queue) fn describe() {
     describe_gauge!(MESSAGES, "Messages that have failed, and are kept so that they can be sent again.");
@@ -58,23 +50,11 @@ async fn delete_excess(shared: &QueueShared) -> Result<(), SpoolError> {
         if messages > 0 {
             tracing::warn!(messages, "failed messages were deleted to make room: see keep_failed_mib");
             counter!(EVICTED_TOTAL).increment(messages);
-            let before = shared.evicted(now).messages;
-            *shared.evicted.lock().unwrap_or_else(PoisonError::into_inner) =
-                Evicted { messages: before + messages, at_ms: now };
         } else if old == 0 {
             break;
         }
     }
     Ok(())
-}
-
-impl QueueShared {
-    /// The evictions, until the last of them is as old as kept messages become.
-    fn evicted(&self, now_ms: i64) -> Evicted {
-        let evicted = *self.evicted.lock().unwrap_or_else(PoisonError::into_inner);
-        let ago = Duration::from_millis(u64::try_from(now_ms.saturating_sub(evicted.at_ms)).unwrap_or(0));
-        if ago < self.deps.view.borrow().state.settings.keep_failed_for() { evicted } else { Evicted::default() }
-    }
 }
 
 impl QueueHandle {
@@ -84,10 +64,10 @@ impl QueueHandle {
         self.spool().failed().totals()
     }
 
-    /// The failed messages that have lately had to make room, since the start.
+    /// The failed messages that have lately had to make room.
     #[must_use]
     pub fn evicted(&self) -> Evicted {
-        self.shared().evicted(now_ms())
+        self.spool().failed().evicted()
     }
 
     /// Whether this node has messages that wait or are kept.

@@ -8,6 +8,16 @@ use crate::spool::{MessageId, MessageRecord};
 
 /// What the record of a message counts towards the bound on space. So tiny messages are bounded in number, too.
 const RECORD_BYTES: u64 = 1024;
+/// The keys of the two numbers of [`Evicted`].
+pub(in crate::spool) const EVICTED_KEYS: [&[u8]; 2] = [b"evicted", b"evicted at"];
+
+/// Failed messages that were deleted before their time, to make room for newer ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Evicted {
+    pub messages: u64,
+    /// When the last of them was deleted, in Unix milliseconds.
+    pub at_ms: i64,
+}
 
 /// The messages that one node keeps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,6 +64,7 @@ pub(in crate::spool) struct FailedIndex {
     by_time: BTreeSet<(i64, MessageId)>,
     own: Share,
     taken_over: Share,
+    pub(in crate::spool) evicted: Evicted,
     /// Messages that are being sent again.
     pub(in crate::spool) resending: BTreeSet<MessageId>,
 }

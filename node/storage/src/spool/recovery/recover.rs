@@ -9,7 +9,7 @@ use rocksdb::{Direction, IteratorMode, ReadOptions, WriteBatch};
 use super::quarantine::{QuarantineEntry, move_to_quarantine};
 use super::quarantine_reason::QuarantineReason;
 use crate::spool::arrivals::Arrivals;
-use crate::spool::db::failed_index::Kept;
+use crate::spool::db::failed_index::{EVICTED_KEYS, Evicted, Kept};
 use crate::spool::db::store::{BODY, META, QUARANTINE, Store, TRACKING, id_of, key, with_repair_hint};
 use crate::spool::{Arrival, MessageId, MessageRecord, SpoolError};
 
@@ -79,6 +79,8 @@ pub(in crate::spool) fn recover(
     if let (Some(next), Some(last)) = (oldest, newest) {
         arrivals.set_backlog(Some(Backlog { next, last }));
     }
+    let [messages, at_ms] = EVICTED_KEYS.map(|key| store.load_number(key).map(Option::unwrap_or_default));
+    store.failed().evicted = Evicted { messages: messages?, at_ms: at_ms?.cast_signed() };
     store.count_retained()?;
     // The last run may have stopped before a compaction, so its deleted bytes are counted again.
     store.count_copies()?;

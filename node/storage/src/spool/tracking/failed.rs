@@ -15,7 +15,7 @@ use super::retained::{PAGE_BYTES, PAGE_SCANNED_MAX};
 use super::{EventDetail, TrackingHead};
 use crate::spool::db::store::Store;
 use crate::spool::{
-    FailedTotals, MessageId, MessageRecord, REPLY_BYTES_MAX, Recipient, RetainedPage, RetainedPosition, Spool,
+    Evicted, FailedTotals, MessageId, MessageRecord, REPLY_BYTES_MAX, Recipient, RetainedPage, RetainedPosition, Spool,
     SpoolError, TrackingEventKind, TrackingFilter, cut,
 };
 
@@ -48,6 +48,8 @@ enum Release {
     /// It was sent again as this message.
     Resent(MessageId),
     Purged,
+    /// It had to make room.
+    Evicted,
 }
 
 /// Keeps a second request from sending the same message while it lives.
@@ -63,6 +65,20 @@ impl Failed<'_> {
     #[must_use]
     pub fn totals(self) -> FailedTotals {
         self.spool.store.failed().totals()
+    }
+
+    /// The messages that had to make room, until that is acknowledged or the last of them would be too old anyway.
+    #[must_use]
+    pub fn evicted(self) -> Evicted {
+        self.spool.store.failed().evicted
+    }
+
+    /// Begins [`Failed::evicted`] at zero again. Returns how many messages it counted.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn acknowledge_evicted(self) -> Result<u64, SpoolError> {
+        self.spool.alone(|batch| Ok(batch.change_evicted(|_| Evicted::default()).messages)).await
     }
 
     /// One page of the messages that match `filter` and failed in `period` (from its first millisecond to before its
@@ -175,6 +191,10 @@ impl Failed<'_> {
     /// When the disk fails.
     pub async fn delete_old(self, age: Duration, now_ms: i64) -> Result<u64, SpoolError> {
         let until_ms = now_ms.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX));
+        let evicted = self.evicted();
+        if evicted.messages > 0 && evicted.at_ms <= until_ms {
+            self.acknowledge_evicted().await?;
+        }
         let old = self.spool.store.failed().until(until_ms, ENDED_PER_WRITE);
         self.purge(old, now_ms, &TrackingFilter::default(), "kept for as long as keep_failed_hours says").await
     }
@@ -190,7 +210,7 @@ impl Failed<'_> {
         let own_max = bytes_max.min(store.plan.failed_bytes_max());
         let taken_over_max = own_max.saturating_mul(members.max(TAKEN_OVER_NODES_MIN));
         let excess = store.failed().beyond(own_max, taken_over_max, ENDED_PER_WRITE);
-        self.purge(excess, now_ms, &TrackingFilter::default(), "to make room: see keep_failed_mib").await
+        self.end(excess, now_ms, TrackingFilter::default(), Release::Evicted, "to make room: see keep_failed_mib").await
     }
 
     async fn end(
@@ -207,13 +227,16 @@ impl Failed<'_> {
         let detail = cut(detail, REPLY_BYTES_MAX).to_owned();
         let (event, new_id) = match release {
             Release::Resent(new_id) => (TrackingEventKind::Resent, Some(new_id)),
-            Release::Purged => (TrackingEventKind::Purged, None),
+            Release::Purged | Release::Evicted => (TrackingEventKind::Purged, None),
         };
         let ended = self.spool.alone(move |batch| {
             let mut changed = 0;
             for id in ids {
                 let event = batch.event(at_ms, event, detail.clone());
                 changed += u64::from(batch.stop_keeping(id, |one| filter.means_kept(one), event, new_id)?);
+            }
+            if release == Release::Evicted && changed > 0 {
+                batch.change_evicted(|before| Evicted { messages: before.messages + changed, at_ms });
             }
             Ok(changed)
         });

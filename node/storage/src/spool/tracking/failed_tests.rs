@@ -125,6 +125,24 @@ async fn messages_whose_senders_were_never_told_go_last() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn evictions_are_counted_over_a_restart_until_they_are_old() {
+    let dir = tempfile::tempdir().unwrap();
+    let (spool, _) = open(dir.path()).await;
+    for at_ms in [NOW - 1, NOW] {
+        fail(&spool, b"scan", at_ms).await;
+        assert_eq!(spool.failed().make_room(0, 1, at_ms).await.unwrap(), 1);
+    }
+    drop(spool);
+
+    let ((spool, _), minute) = (open(dir.path()).await, Duration::from_secs(60));
+    spool.failed().delete_old(minute, NOW + 59_999).await.unwrap();
+    assert_eq!(spool.failed().evicted(), Evicted { messages: 2, at_ms: NOW });
+    spool.failed().delete_old(minute, NOW + 60_000).await.unwrap();
+    drop(spool);
+    assert_eq!(open(dir.path()).await.0.failed().evicted(), Evicted::default());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_message_that_is_retained_and_kept_has_its_content_until_both_end() {
     let dir = tempfile::tempdir().unwrap();
     let (spool, _) = open(dir.path()).await;

@@ -519,6 +519,7 @@ impl BatchTotals {
     fn count(&self, store: &Store, metrics: &CommitMetrics) {
         let (counters, mut failed) = (&store.counters, store.failed());
         self.failed.iter().for_each(|(id, kept)| failed.set(*id, *kept));
+        failed.evicted = self.evicted.unwrap_or(failed.evicted);
         counters.commits.fetch_add(self.commits, Ordering::Relaxed);
         counters.tracked.fetch_add(self.commits, Ordering::Relaxed);
         counters.tracking_bytes.fetch_add(self.tracking_bytes, Ordering::Relaxed);

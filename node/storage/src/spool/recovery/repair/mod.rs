@@ -25,6 +25,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use crate::disk::{self, wal_backup, watermark};
 use crate::spool::copies::membership::{LEFT_FILE, note_leaving};
 use crate::spool::copies::{copied_chunks, is_kept_for_others};
+use crate::spool::db::failed_index::EVICTED_KEYS;
 use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::{BODY, Db, ID_BYTES, META, QUARANTINE, Store, TRACKING, chunk_key, families, id_of, key};
 use crate::spool::tracking::{TrackingStatus, TrackingStep};
@@ -201,7 +202,7 @@ impl Sources {
     fn write_copies(&self, store: &Store) -> Result<(), SpoolError> {
         let mut written = Ok(());
         self.for_each(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, |stored, value| {
-            if written.is_err() || !is_kept_for_others(stored) {
+            if written.is_err() || !(is_kept_for_others(stored) || EVICTED_KEYS.contains(&stored)) {
                 return;
             }
             written = self.write_copy(store, stored, value);

@@ -8,6 +8,7 @@ use posthouse_policy::shadow::Receipt;
 use super::BatchBuilder;
 use crate::spool::copies::frame::FinishedMessage;
 use crate::spool::copies::{RecordKey, copy_key, finished_key, replaced_key};
+use crate::spool::db::failed_index::{EVICTED_KEYS, Evicted};
 use crate::spool::db::store::{chunk_key, key};
 use crate::spool::{MessageId, MessageRecord, Parent, Recipient, RecipientState, SpoolError, TrackingEvent};
 
@@ -136,6 +137,18 @@ impl BatchBuilder<'_> {
             self.put_record(Arc::new(record))?
         }
         Ok(true)
+    }
+
+    /// Changes the count of the kept messages that had to make room. Returns the count before.
+    pub(in crate::spool) fn change_evicted(&mut self, change: impl FnOnce(Evicted) -> Evicted) -> Evicted {
+        let before = self.store.failed().evicted;
+        let (after, [messages, at_ms]) = (change(before), EVICTED_KEYS);
+        if after != before {
+            self.batch.put(messages, after.messages.to_be_bytes());
+            self.batch.put(at_ms, after.at_ms.to_be_bytes());
+            self.totals.evicted = Some(after);
+        }
+        before
     }
 
     /// Gives the shadow its receipt. If a third node may have a record, both nodes keep a tombstone for it.

@@ -17,7 +17,7 @@ use super::change::{Change, PendingAnswer, Work};
 use super::message_update::{DsnMessage, MessageUpdate, UpdateResult, apply};
 use crate::spool::copies::frame::{FinishedMessage, FrameBuilder};
 use crate::spool::copies::frame_queue::{RequiredCopy, Settled};
-use crate::spool::db::failed_index::Kept;
+use crate::spool::db::failed_index::{Evicted, Kept};
 use crate::spool::db::id::IdSource;
 use crate::spool::db::recent_cache::CachedBody;
 use crate::spool::db::record::{BodyHasher, Held, RecipientState, Redirect};
@@ -115,6 +115,7 @@ pub(in crate::spool) struct BatchTotals {
     pub(in crate::spool) single: usize,
     /// In order: messages that are kept, and records that have left the queue.
     pub(super) failed: Vec<(MessageId, Option<Kept>)>,
+    pub(super) evicted: Option<Evicted>,
     pub(super) copies_added: u64,
     pub(super) copies_removed: u64,
     pub(super) copy_bytes_added: u64,
