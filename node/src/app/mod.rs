@@ -9,6 +9,7 @@ mod delivery;
 mod front;
 #[cfg_attr(feature = "simulation", expect(dead_code, reason = "it has no fronts"))]
 mod identity_renewal;
+mod large_clients;
 mod leave;
 mod node;
 mod pressure;

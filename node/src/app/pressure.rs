@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use metrics::gauge;
 use posthouse_core::health::{DiskProbe, Level, Pressure, PressureFlip, PressureSettings, Resource};
+use posthouse_policy::health::Room;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{SpaceNeeds, Spool};
 use tokio::time::Instant;
 
+use super::large_clients::LargeClients;
 use super::node::FRONTS_NOTICE;
 
 /// How often disk and memory are read. Exchange polls every two seconds, in which another program can fill a disk.
@@ -60,6 +62,7 @@ struct DiskReading {
 pub(super) struct PressureWatch {
     readings: Arc<Readings>,
     pressure: Arc<Mutex<Pressure>>,
+    pub(super) large_clients: Arc<LargeClients>,
     /// Since when fronts have been informed of it.
     told_at: Mutex<Option<Instant>>,
 }
@@ -87,6 +90,8 @@ impl PressureWatch {
                 tick(POLL).await;
             }
         });
+        let (large_clients, counted) = (Arc::clone(&self.large_clients), spool.clone());
+        scope.spawn_until_ended(async move { large_clients.keep_counted(&counted).await });
         let pressure = Arc::clone(&self.pressure);
         scope.spawn_until_ended(probe_when_needed(pressure, disk, spool));
     }
@@ -107,6 +112,12 @@ impl PressureWatch {
             if let Some(flip) = pressure.observe(settings, resource, value) {
                 tell(flip, settings.of(resource).medium_to_low, needed_mib);
             }
+        }
+        // Zero: not measured yet.
+        if disk.size_max > 0 {
+            let (left, reserve) = (disk.needs.room_for_copies(disk.free), disk.needs.reserve);
+            let room = Room::of_disk(settings.disk_space, spool.stored_bytes(), left, reserve, disk.size_max);
+            self.large_clients.assess(room, Room::of_queue(settings.queue_length, queued as u64));
         }
         let trouble = pressure.trouble()?;
         Some(match pressure.worst().1 {

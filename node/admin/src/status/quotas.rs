@@ -20,16 +20,24 @@ const LISTED_MAX: usize = 10_000;
 const WARNED_MAX: usize = 10;
 
 /// The client's address and login, of which one is empty.
-fn client(account: &QuotaAccount) -> (&str, &str) {
-    let of = |kind| account.client.strip_prefix(kind).unwrap_or_default();
+fn client(client: &str) -> (&str, &str) {
+    let of = |kind| client.strip_prefix(kind).unwrap_or_default();
     (of("address/"), of("login/"))
+}
+
+/// A client's name in a sentence, its noun, the option that selects its messages, and the value of both.
+pub(super) fn words_for(key: &str) -> (String, &'static str, &'static str, &str) {
+    match client(key) {
+        ("", user) => (format!("login {user}"), "login", "--credential", user),
+        (address, _) => (address.to_owned(), "address", "--client-ip", address),
+    }
 }
 
 pub(crate) fn list(context: &Context) -> v1::ListQuotasReply {
     let all = context.quotas.list(&context.view().state);
     let quotas = all.iter().take(LISTED_MAX).map(|(account, used)| v1::QuotaUse {
-        client_ip: client(account).0.to_owned(),
-        credential: client(account).1.to_owned(),
+        client_ip: client(&account.client).0.to_owned(),
+        credential: client(&account.client).1.to_owned(),
         set_by: account.owner.to_string(),
         hour: used.hour,
         recipients_per_hour: used.quota.per_hour,
@@ -93,10 +101,7 @@ pub(crate) fn warnings(context: &Context) -> Vec<Warning> {
 
 /// The warning about one client. `words` say how much it has used.
 fn reached(account: &QuotaAccount, words: &str, action: OverQuota) -> Warning {
-    let (name, noun, option, value) = match client(account) {
-        ("", user) => (format!("login {user}"), "login", "--credential", user),
-        (address, _) => (address.to_owned(), "address", "--client-ip", address),
-    };
+    let (name, noun, option, value) = words_for(&account.client);
     let effect = match action {
         OverQuota::Report => "its messages are still delivered",
         OverQuota::Hold => "its messages are held",

@@ -17,6 +17,7 @@ mod prefixed;
 mod recorder;
 mod xclient;
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
@@ -24,6 +25,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use posthouse_policy::connector::{Principal, ReceiveConnector, Right, effective_rights};
+use posthouse_policy::limits::QuotaAccount;
 use posthouse_policy::route::SendConnector;
 use posthouse_policy::state::{StateAge, StateView};
 use posthouse_runtime::clock::uptime_ms;
@@ -121,6 +123,19 @@ pub struct Admission {
     pub draining_only: bool,
     /// The resource that is short. Messages are refused with `452 4.3.1`.
     pub shortage: Option<String>,
+    /// The clients that get this reply before all others, named as in [`QuotaAccount::client`], each with the cause.
+    pub deferred: BTreeMap<String, String>,
+}
+
+impl Admission {
+    /// Why the messages of this client are refused with `452 4.3.1`, if they are.
+    #[must_use]
+    pub fn shortage_for(&self, source: IpAddr, user: Option<&str>) -> Option<String> {
+        if self.shortage.is_some() || self.deferred.is_empty() {
+            return self.shortage.clone();
+        }
+        self.deferred.get(&QuotaAccount::client_of(source, user)).cloned()
+    }
 }
 
 /// State that all connections share.

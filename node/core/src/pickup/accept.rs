@@ -30,7 +30,7 @@ use super::text::{Text, TextError};
 use super::{Pickup, envelope};
 
 /// The client of these messages in tracking and logs.
-const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+pub const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// Its name.
 const CLIENT_NAME: &str = "pickup";
 /// Longest part of a file's name in tracking.

@@ -30,6 +30,7 @@ use tokio::sync::watch;
 
 use crate::config::PickupSection;
 use crate::counts::Quotas;
+pub use accept::CLIENT;
 use accept::Failure;
 use folder::{Folder, Found, Taken, Version};
 
@@ -151,6 +152,9 @@ impl Pickup {
             self.settle(folder, taken).await?;
         }
         for names in found.complete.chunks(CONCURRENT_FILES) {
+            if !(self.options.is_accepting)() {
+                break;
+            }
             let taken = join_all(names.iter().map(|(name, version)| self.take(folder, name, *version))).await;
             taken.into_iter().collect::<Result<(), String>>()?;
         }

@@ -29,16 +29,16 @@ use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{Spool, SpoolError};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
+
+use crate::queue::QueueHandle;
+use crate::raft::RaftHandle;
+use crate::tls::Dialer;
 
 pub use evidence::EvidenceReader;
 pub use lease::Lease;
 pub use leftovers::Leftovers;
 pub use receiver::ShadowService;
-
-use crate::queue::QueueHandle;
-use crate::raft::RaftHandle;
-use crate::tls::Dialer;
 
 /// Messages accepted with one copy although a second node should have one.
 const SINGLE_TOTAL: &str = "posthouse_shadow_single_copy_total";
@@ -135,6 +135,8 @@ struct Shared {
     compare_again: Notify,
     /// The newest connection of each node whose copies this one stores.
     receiving: Mutex<BTreeMap<u64, u64>>,
+    /// The clients whose messages fill this disk. The nodes whose copies it stores are told.
+    large_clients: watch::Sender<Vec<String>>,
     leftovers: Mutex<Leftovers>,
     /// Takeovers (primary, epoch that ended) whose copies here are messages of this node.
     adopted: Mutex<BTreeSet<(u64, u64)>>,
@@ -156,6 +158,8 @@ struct LinkFacts {
     refuses: AtomicBool,
     /// The shadow's [`Shared::process`]. A connection can outlive a machine that has lost power.
     shadow_process: AtomicU64,
+    /// The clients whose messages fill the disk of the shadow.
+    large_clients: Mutex<Vec<String>>,
 }
 
 /// When a shadow had every message.
@@ -193,6 +197,7 @@ impl Shadows {
             is_alone: AtomicBool::new(false),
             compare_again: Notify::new(),
             receiving: Mutex::default(),
+            large_clients: watch::Sender::default(),
             leftovers: Mutex::default(),
             adopted: Mutex::default(),
             collected: Mutex::default(),
@@ -234,6 +239,18 @@ impl Shadows {
     #[must_use]
     pub fn leftovers(&self) -> Leftovers {
         self.shared.leftovers().clone()
+    }
+
+    /// Names the clients whose messages fill this disk to the nodes whose copies it stores.
+    pub fn name_large_clients(&self, mut clients: Vec<String>) {
+        clients.sort();
+        self.shared.large_clients.send_if_modified(|before| std::mem::replace(before, clients) != *before);
+    }
+
+    /// The clients whose messages fill the disk of this node's shadow.
+    #[must_use]
+    pub fn large_clients_of_shadow(&self) -> Vec<String> {
+        self.shared.link.large_clients.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Moves all messages of this node to another one, as long as it is set.

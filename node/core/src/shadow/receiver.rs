@@ -266,7 +266,20 @@ async fn store(
                 Ok(Err(error)) if error.is_disk_full() => pb::ShadowFrameReply { no_room: true, ..Default::default() },
                 Ok(Err(_)) | Err(_) => return,
             };
-            if replies.send(Ok(reply)).await.is_err() || reply.no_room {
+            let is_last = reply.no_room;
+            if replies.send(Ok(reply)).await.is_err() || is_last {
+                return;
+            }
+        }
+    };
+    let name_large_clients = async {
+        let mut named = shared.large_clients.subscribe();
+        if !named.borrow().is_empty() {
+            named.mark_changed();
+        }
+        while named.changed().await.is_ok() {
+            let large_clients = Some(pb::LargeClients { clients: named.borrow_and_update().clone() });
+            if replies.send(Ok(pb::ShadowFrameReply { large_clients, ..Default::default() })).await.is_err() {
                 return;
             }
         }
@@ -284,5 +297,6 @@ async fn store(
         () = until_failed => {}
         () = receive => {}
         () = confirm => {}
+        () = name_large_clients => {}
     }
 }

@@ -57,6 +57,7 @@ enum Ended {
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut views = shared.deps.raft.view();
     loop {
+        shared.link.large_clients.lock().unwrap_or_else(PoisonError::into_inner).clear();
         if let Some(target) = shared.target() {
             let ended = copy_to(&shared, &target).await;
             shared.link.is_connected.store(false, Ordering::Relaxed);
@@ -189,6 +190,10 @@ async fn exchange(
         while let Ok(Some(reply)) = replies.message().await {
             if reply.no_room {
                 return Ended::Refused;
+            }
+            if let Some(pb::LargeClients { clients }) = reply.large_clients {
+                *shared.link.large_clients.lock().unwrap_or_else(PoisonError::into_inner) = clients;
+                continue;
             }
             shared.link.answered_ms.store(uptime_ms(), Ordering::Relaxed);
             link.confirm(reply.stored_up_to);

@@ -87,6 +87,7 @@ kinds! {
     FrontClock = Refused "front_clock" "";
     QuorumRequired = Refused "quorum_required" "";
     CopyRequired = Refused "copy_required" "";
+    LargeClient = Refused "large_client" "";
 
     WaitsForQuorum = Waits "waits_for_quorum" "";
     WaitsForNode = Waits "waits_for_node" "";

@@ -371,7 +371,7 @@ impl Node {
             spool: spool.clone(),
             is_accepting: Arc::new(move || {
                 let admission = admission.borrow();
-                admission.refusing.is_none() && admission.shortage.is_none()
+                admission.refusing.is_none() && admission.shortage_for(posthouse_core::pickup::CLIENT, None).is_none()
             }),
             node_name: identity.name.clone(),
             fqdn: fqdn.clone(),

@@ -1,6 +1,7 @@
 //! Computes the node's readiness from the facts of all modules, publishes it to fronts and SMTP sockets, and logs
 //! changes.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use posthouse_core::health::{AgentState, Readiness, assess};
 use posthouse_core::inbound::{Admission, STATE_FRESH};
 use posthouse_core::raft::ApplyProgress;
 use posthouse_policy::state::{MemberState, OnQuorumLoss, Settings, StateAge};
-use posthouse_proto::v1::MailFacts;
+use posthouse_proto::v1::{LargeClient, MailFacts};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_runtime::tick::{TICK, tick};
@@ -103,9 +104,11 @@ impl Node {
         // Back pressure refuses messages, not connections, and only after fronts had time to react to the readiness
         // published below.
         let (refusing, draining_only) = (readiness.refuses(), readiness.draining_only());
-        let admission = Admission { refusing, draining_only, shortage: self.pressure.shortage(Instant::now()) };
+        let (shortage, large_clients) =
+            (self.pressure.shortage(Instant::now()), self.pressure.large_clients.deferred());
+        let admission = Admission { refusing, draining_only, shortage, deferred: self.defer(&large_clients) };
         let is_restoring = !readiness.is_well("restoring");
-        self.mail_facts.send_replace(MailFacts { is_restoring, ..self.collect_mail_facts(&admission) });
+        self.mail_facts.send_replace(MailFacts { large_clients, is_restoring, ..self.collect_mail_facts(&admission) });
         self.admission.send_if_modified(|before| {
             let differs = *before != admission;
             *before = admission;
@@ -127,6 +130,19 @@ impl Node {
         });
         self.pressure.published(readiness.is_well("pressure"), Instant::now());
         readiness
+    }
+
+    /// Lets the nodes whose copies fill this disk defer the `own` large clients, too. Returns all clients that this
+    /// node defers, with the causes. The node stays ready, because it serves the others.
+    fn defer(&self, own: &[LargeClient]) -> BTreeMap<String, String> {
+        let Some(shadows) = self.slot.get().map(|context| &context.shadows) else { return BTreeMap::new() };
+        shadows
+            .name_large_clients(own.iter().filter(|one| !one.counts_messages).map(|one| one.client.clone()).collect());
+        let of_shadow = shadows.large_clients_of_shadow().into_iter();
+        let of_shadow = of_shadow.map(|client| (client, "this client's messages fill the node that has the copies"));
+        let own =
+            own.iter().map(|one| (one.client.clone(), "this client has more waiting than is left for all others"));
+        of_shadow.chain(own).map(|(client, cause)| (client, cause.to_owned())).collect()
     }
 
     fn collect_mail_facts(&self, admission: &Admission) -> MailFacts {

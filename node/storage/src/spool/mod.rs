@@ -12,6 +12,7 @@
 //! acknowledged until the node is restarted. Only after a write that found no space it goes on when there is some.
 
 mod arrivals;
+mod clients;
 mod copies;
 mod db;
 mod dry_run;
@@ -31,6 +32,7 @@ use std::time::Duration;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use tokio::sync::oneshot;
 
+pub use clients::LargestClients;
 pub use copies::frame::{CopiedChunk, CopiedRecord, FinishedMessage, Frame, FrameStream};
 pub use copies::membership::note_leaving;
 pub use copies::records::{Disposal, Examined, FoundRecord, MessageFate};
@@ -390,6 +392,13 @@ impl Spool {
     #[must_use]
     pub fn space(&self) -> SpaceNeeds {
         SpaceNeeds { freeable: self.store.freeable_bytes(), reserve: self.store.plan.reserve() }
+    }
+
+    /// The size of all messages and copies in bytes.
+    #[must_use]
+    pub fn stored_bytes(&self) -> u64 {
+        let counters = &self.store.counters;
+        counters.bytes.load(Ordering::Relaxed).saturating_add(counters.copy_bytes.load(Ordering::Relaxed))
     }
 
     /// Whether `bytes` more of messages would leave the reserve of the disk.

@@ -3,6 +3,7 @@
 //! disk of 300 MiB; `POSTHOUSE_TEST_FULL=1` adds four, up to 8 GiB. Needs root.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::AtomicBool;
@@ -10,17 +11,23 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::load::WITH_FILE_BYTES;
 use posthouse_tests::clients::never_retry::OnDrop;
-use posthouse_tests::cluster::{PATIENT, Stage};
+use posthouse_tests::cluster::{PATIENT, Place, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::disk::Disk;
 use posthouse_tests::faults::on_disk::{NODE, on_disk};
-use posthouse_tests::{Ability, Book, Load, NextHop, TestCluster, needs, try_http_get, until};
+use posthouse_tests::{
+    Ability, Book, Device, Load, NextHop, Outcome, TestCluster, free_port, needs, try_http_get, until,
+};
+
+use super::shadow::{shadow_of, until_copied};
 
 const SOON: Duration = Duration::from_secs(60);
 const QUIET: Duration = Duration::from_secs(30);
 /// A disk counts as full when no message was accepted for this long.
 const FULL_AFTER: Duration = Duration::from_secs(3);
 const DEVICES: u64 = 8;
+/// The first devices are deferred before the disk is full. So many more fill it, because each has too little for that.
+const SMALL_DEVICES: u64 = 40;
 
 fn free_mib(path: &Path) -> u64 {
     let found = rustix::fs::statvfs(path).unwrap();
@@ -34,11 +41,11 @@ fn take(path: &Path, mib: u32) {
 }
 
 /// Sends until no message has been accepted for [`FULL_AFTER`].
-fn fill(load: &Load<'_>) {
+fn fill(load: &Load<'_>, devices: u64) {
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _stop = OnDrop(&stop);
-        scope.spawn(|| load.run(DEVICES, &stop));
+        scope.spawn(|| load.run(devices, &stop));
         let (mut accepted, mut since) = (0, Instant::now());
         while since.elapsed() < FULL_AFTER {
             std::thread::sleep(Duration::from_millis(100));
@@ -68,7 +75,8 @@ fn fill_and_empty(mib: u32, others_mib: u32, bytes: Option<usize>) {
     let (book, target) = (Book::default(), cluster.nodes[NODE].smtp);
     let load = |prefix| Load { target, book: &book, prefix, pace: Duration::ZERO, bytes, seed: 1 };
     let began = Instant::now();
-    fill(&load("fills"));
+    fill(&load("fills"), DEVICES);
+    fill(&load("fills"), DEVICES + SMALL_DEVICES);
     let (accepted, free_full, filled) = (book.promised(), free_mib(&disk.path()), began.elapsed());
     for reply in book.refusals().keys() {
         assert!(reply.starts_with("452 4.3.1 "), "a full disk is no lasting error: {reply}");
@@ -161,4 +169,63 @@ fn a_disk_that_others_fill_completely_recovers() {
         account.duplicates,
         book.refusals()
     );
+}
+
+/// One device without a quota sends to a next hop that is down.
+#[test]
+#[ignore = "extended: a long run under load"]
+fn a_flood_is_deferred_before_copies_and_other_devices() {
+    needs!(Ability::Disks);
+    let disks = [300; 3].map(Disk::new);
+    let place = |name: &str, dir: &Path| {
+        if let Some(index) = ["n1", "n2", "n3"].iter().position(|node| *node == name) {
+            std::os::unix::fs::symlink(disks[index].path(), dir.join("data")).unwrap();
+        }
+        Place { address: IpAddr::from([127, 0, 0, if name == "front" { 2 } else { 1 }]), netns: None }
+    };
+    let cluster = TestCluster::start_on(&Stage { place: &place, cluster_lines: PATIENT, ..Stage::loopback() });
+    let (ctl, book) = (&cluster.ctl, Book::default());
+    ctl.ok(&["route", "add", "partner.example", "--to", &format!("127.0.0.1:{}", free_port())]);
+    until(SOON, "each node has the copies of the node before it", || {
+        (0..3).all(|node| shadow_of(&cluster, node) == Some((node + 1) % 3)).then_some(())
+    });
+    let flood = |node: usize| {
+        let (target, pace) = (cluster.nodes[node].smtp, Duration::ZERO);
+        Load { target, book: &book, prefix: "flood", pace, bytes: Some(1_000_000), seed: 1 }.send(1)
+    };
+    let until_deferred = |node| {
+        let reply = until(SOON, "the flood is deferred", || flood(node).err()).to_string();
+        assert!(reply.starts_with("452 4.3.1 "), "{reply}");
+    };
+
+    // So n1 has to stop for the disk with its copies.
+    take(&disks[1].path().join("others"), 40);
+    until_deferred(0);
+    assert!(book.promised() > 20, "deferred after {} messages", book.promised());
+    until(SOON, "n1 logs the cause", || {
+        cluster.procs[0].as_ref().unwrap().log_text().contains("fill the node that has the copies").then_some(())
+    });
+    until_deferred(1);
+    until_deferred(2);
+    let status = until(SOON, "status names the device", || {
+        let _ = flood(0);
+        Some(ctl.line("status").1).filter(|text| text.contains("new messages of 127.0.31.1 are deferred"))
+    });
+    assert!(status.contains("MAIL IS REFUSED") && status.contains("queue delete --client-ip 127.0.31.1"), "{status}");
+
+    for (node, target) in cluster.nodes.iter().map(|node| node.smtp).chain([cluster.smtp]).enumerate() {
+        let id = format!("other-{node}");
+        let outcome = Device::new("127.0.31.7", target).send(&id, "x@elsewhere.example");
+        assert!(matches!(outcome, Outcome::Promised(_)), "{outcome:?}");
+        cluster.message_with(&id);
+    }
+    for node in 0..3 {
+        until_copied(&cluster, node);
+        until(SOON, "the node is ready", || (cluster.node_page(node, "/readyz").0 == 200).then_some(()));
+        let log = cluster.procs[node].as_ref().unwrap().log_text();
+        assert!(!log.contains("has no room for more"), "{log}");
+    }
+
+    ctl.ok(&["queue", "delete", "--client-ip", "127.0.31.1", "--yes"]);
+    (0..3).for_each(|node| until(SOON, "the device may send again", || flood(node).ok()));
 }

@@ -110,7 +110,8 @@ impl Driver<'_> {
             return (closing(), Rights::default());
         };
         self.seen(policy::credential(&view, &auth, &connector).map(|credential| credential.user.as_str()));
-        if let Some(shortage) = self.shared.shortage() {
+        let shortage = self.shared.options.admission.borrow().shortage_for(self.source, self.user.as_deref());
+        if let Some(shortage) = shortage {
             self.context.cause = format!("this node runs short: {shortage}");
             return (Verdict::Deny(reply::insufficient_system_resources()), Rights::default());
         }

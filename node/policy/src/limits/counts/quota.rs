@@ -58,8 +58,14 @@ impl QuotaAccount {
             Some((credential, quota)) => (format!("credential/{}", credential.user), quota),
             None => Quota::of_connector(connector).map(|quota| (format!("connector/{}", connector.name), quota))?,
         };
-        let client = login.map_or_else(|| Self::address(source), |(user, _)| Self::login(user));
+        let client = Self::client_of(source, login.map(|(user, _)| user));
         Some(Self { owner: owner.into(), client: client.into(), quota })
+    }
+
+    /// The client of a message: its login, or else its address.
+    #[must_use]
+    pub fn client_of(source: IpAddr, user: Option<&str>) -> String {
+        user.map_or_else(|| Self::address(source), Self::login)
     }
 
     /// The client of an address. An IPv6 host can use every address of its /64.

@@ -357,6 +357,25 @@ impl Store {
         Ok(counts)
     }
 
+    /// Calls `visit` with the stored records of `max` copies from the message `from` on. Returns where the next page
+    /// starts; `None` after the last.
+    pub(super) fn visit_copies(
+        &self,
+        from: MessageId,
+        max: usize,
+        mut visit: impl FnMut(&[u8]),
+    ) -> Result<Option<MessageId>, SpoolError> {
+        for (read, item) in self.db.iterator_opt(IteratorMode::Start, scan(COPY, from)).enumerate() {
+            let (stored, value) = item.map_err(|error| SpoolError::Io(error.to_string()))?;
+            let (Some((id, _)), Some((.., record))) = (parse_copy_key(&stored), parse_copy(&value)) else { continue };
+            if read >= max && id > from {
+                return Ok(Some(id));
+            }
+            visit(record);
+        }
+        Ok(None)
+    }
+
     /// The messages after `after` of which there is a copy, each once, at most `max`.
     pub(super) fn list_copied(&self, after: MessageId, max: usize) -> Result<Vec<MessageId>, SpoolError> {
         let mut found = Vec::new();

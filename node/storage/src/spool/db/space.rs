@@ -49,6 +49,14 @@ pub struct SpaceNeeds {
     pub reserve: u64,
 }
 
+impl SpaceNeeds {
+    /// What can be stored in `free` bytes until copies are refused: they leave a second reserve for own messages.
+    #[must_use]
+    pub fn room_for_copies(self, free: u64) -> u64 {
+        free.saturating_sub(self.reserve.saturating_mul(2))
+    }
+}
+
 /// The sizes that follow from the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::spool) struct SpacePlan {
