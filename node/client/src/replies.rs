@@ -103,6 +103,13 @@ const REPLIES: &[KnownReply] = &[
         "posthousectl session refused --client-ip ADDRESS",
     ),
     known(
+        "451 4.3.2",
+        "",
+        "The cluster is not configured yet.",
+        "It formed by itself, and has no domain, relay right or login. Its nodes may have started without their disks.",
+        "posthousectl status",
+    ),
+    known(
         "451 4.3.5",
         "",
         "The aliases of the recipient have no end.",

@@ -105,6 +105,7 @@ mod tests {
             sealed_ca_key: SealedSecret(String::new()),
             next_node_id: 1,
             created_at_ms: 0,
+            is_unconfigured: false,
             level: 2,
             generation: 0,
             next_ca_key: None,

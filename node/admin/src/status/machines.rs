@@ -7,6 +7,7 @@ use super::risks::{Survey, count, mail_risk};
 
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
     let mut risks: Vec<Warning> = no_node(survey).into_iter().collect();
+    risks.extend(survey.state.is_unconfigured().then(unconfigured));
     risks.extend(survey.status.virtual_addresses.iter().filter(|held| held.fronts.is_empty()).map(no_front));
     for (member, answer) in survey.answered() {
         risks.extend(disk(&member.name, answer));
@@ -29,6 +30,16 @@ fn no_node(survey: &Survey<'_>) -> Option<Warning> {
         Some((drained, _)) => risk.remedy("", command!("posthousectl node resume", drained.name)),
         None => risk.remedy("", command!("posthousectl log tail --level warn")),
     })
+}
+
+fn unconfigured() -> Warning {
+    let cause = "it formed by itself, and answers 451 4.3.2 until it has its first domain, relay right or login";
+    mail_risk(WarningKind::Unconfigured, "the cluster is not configured", cause)
+        .remedy("if it is new", command!("posthousectl domain add DOMAIN"))
+        .remedy(
+            "if it had a configuration, change nothing; on all nodes, mount the data directory, and then",
+            command!("sudo systemctl restart posthouse-node"),
+        )
 }
 
 fn no_front(held: &v1::VirtualAddress) -> Warning {

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use posthouse_policy::address::ALIAS_RESULTS_MAX;
 use posthouse_policy::connector::{
-    Client, Decision, ReceiveConnector, Right, Standing, Verdict, address, decide_mail, sender_of, with_new_author,
+    Client, Decision, Reason, ReceiveConnector, Right, Standing, Verdict, address, decide_mail, sender_of,
+    with_new_author,
 };
 use posthouse_policy::limits::QuotaAccount;
 use posthouse_policy::route::RuledMessage;
@@ -306,6 +307,7 @@ fn check(address: &str, decision: Decision) -> Result<(), Failure> {
     let reason = decision.reason().map(|reason| reason.to_string()).unwrap_or_default();
     match decision.verdict {
         Verdict::Permit => Ok(()),
+        Verdict::Deny(_) if decision.reason() == Some(Reason::Unconfigured) => Err(Failure::Waits(reason)),
         Verdict::Deny(reply) => refused(format!("{address}: {reply} ({reason})")),
     }
 }

@@ -31,6 +31,7 @@ pub fn init_cluster(name: &str, address: &str) -> Command {
             sealed_ca_key: SealedSecret(String::new()),
             next_node_id: 2,
             created_at_ms: 0,
+            is_unconfigured: false,
             level: posthouse_policy::state::LEVEL,
             generation: 0,
             next_ca_key: None,

@@ -83,6 +83,7 @@ impl WarningKind {
 
 kinds! {
     NoNode = Refused "no_node" "";
+    Unconfigured = Refused "unconfigured" "";
     NoFront = Refused "no_front" "";
     FrontClock = Refused "front_clock" "";
     QuorumRequired = Refused "quorum_required" "";

@@ -38,6 +38,7 @@ pub(super) fn cluster(count: u64) -> ClusterState {
         sealed_ca_key,
         next_node_id: count + 1,
         created_at_ms: 0,
+        is_unconfigured: false,
         level: LEVEL,
         generation: 0,
         next_ca_key: None,

@@ -7,6 +7,7 @@ use posthouse_smtp::mail::Domain;
 
 use super::MachineKind;
 use super::changes::authority::put_authority;
+use super::changes::configured;
 use super::changes::connectors::{
     add_allowlist_entries, check_certificate_name, delete_connector, put_connector, refuse_addresses_that_relay,
     remove_allowlist_entries, warn_of_lost_postmasters, warn_of_missing_certificates,
@@ -79,6 +80,7 @@ pub fn apply(state: &mut ClusterState, command: &Command, revision: u64) -> Appl
         let outcome = Outcome::applied(false, warnings, gains, assigned);
         return Applied { outcome, touched };
     }
+    configured::note(state, &mut touched);
     touched.extend(history::remember(state, &before, &touched, revision));
     if state.history.get(&revision).is_some_and(|record| !record.is_complete()) {
         warnings.push(Warning::remark(format!(

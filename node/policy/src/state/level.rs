@@ -20,7 +20,10 @@ const FEATURES: [(u32, &str); 3] = [
         3,
         "the console, the role helpdesk and undo; aliases, rewrites, quotas, alerts and directories; failed messages are kept; joining by a secret; tokens for one certificate; every node deletes a copy only on a receipt for its message",
     ),
-    (4, "lost disks are recorded; takeovers begin sooner"),
+    (
+        4,
+        "lost disks are recorded; takeovers begin sooner; a cluster that forms by itself defers mail until it is configured",
+    ),
 ];
 
 /// What the levels after `level` add.

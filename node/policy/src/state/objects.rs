@@ -33,6 +33,9 @@ pub struct ClusterFacts {
     pub next_node_id: u64,
     /// When `cluster init` ran, in unix milliseconds.
     pub created_at_ms: i64,
+    /// Whether it formed by itself, and has never had a domain, a relay right or a login. Feature level 4.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unconfigured: bool,
     /// What all members support, see [`super::LEVEL`].
     #[serde(default = "level::first", skip_serializing_if = "level::is_first")]
     pub level: u32,

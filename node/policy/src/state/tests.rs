@@ -53,6 +53,7 @@ pub(super) fn init() -> Change {
             sealed_ca_key: sealed.clone(),
             next_node_id: 2,
             created_at_ms: 0,
+            is_unconfigured: false,
             level: LEVEL,
             generation: 0,
             next_ca_key: None,

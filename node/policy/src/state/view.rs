@@ -163,6 +163,10 @@ impl Domains for ClusterState {
         let rules = &**self.rules_of(kind);
         if rules.is_empty() { None } else { Some(rules) }
     }
+
+    fn defers_all_mail(&self) -> bool {
+        self.is_unconfigured()
+    }
 }
 
 impl Domains for StateView {
@@ -176,6 +180,10 @@ impl Domains for StateView {
 
     fn address_rules(&self, kind: MapKind) -> Option<&dyn RuleTable> {
         self.state.address_rules(kind)
+    }
+
+    fn defers_all_mail(&self) -> bool {
+        self.state.defers_all_mail()
     }
 }
 

@@ -293,6 +293,8 @@ replies! {
     recipient_domain_not_allowed = 550 5 7 1 "Delivery not authorized, recipient domain is not allowed here";
     /// A recipient whose aliases form a circle, or give too many addresses.
     alias_error = 451 4 3 5 "The aliases of this recipient cannot be resolved";
+    /// `MAIL` in a cluster that formed by itself and was never configured.
+    not_configured = 451 4 3 2 "Service not configured yet, try again later";
     /// `MAIL` of a client that has used its quota.
     quota_defers = 451 4 7 1 "Quota of recipients is used up, try again later";
     /// The same with `over_quota = reject`.

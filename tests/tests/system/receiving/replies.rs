@@ -77,8 +77,9 @@ const BARE: &str = "--template anonymous-relay --tls off --size-enabled disabled
 /// Proxies of the node file: one speaks SMTP, the other sends PROXY headers.
 const PROXIES: &str = "[xclient]\ntrusted = [\"127.0.71.30\"]\n[proxy_protocol]\ntrusted = [\"127.0.71.31\"]\n";
 
-/// Replies that are never sent yet: messages have no second copy.
-const NEVER: [&str; 1] = ["451 4.4.0 Message failed to be made redundant"];
+/// Replies that this cluster never sends: it is configured, and has nodes for second copies.
+const NEVER: [&str; 2] =
+    ["451 4.4.0 Message failed to be made redundant", "451 4.3.2 Service not configured yet, try again later"];
 
 /// One refusal: the earlier commands with the beginnings of their replies, the refused command, and its reply.
 struct Refusal {

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use metrics::counter;
+use posthouse_policy::connector::Reason;
 use posthouse_policy::credential::{
     Binding, CertificatePattern, ClientCertificate, ClientFirst, Credential, Proof, ScramError, ScramExchange,
     ScramKeys, SecretId,
@@ -281,8 +282,12 @@ impl Driver<'_> {
     }
 
     /// Whether the device may try to log in. After too many failures on any node it is refused before the password is
-    /// checked.
+    /// checked. A cluster that was never configured would call every password wrong.
     fn may_log_in(&mut self) -> bool {
+        if self.shared.view().state.is_unconfigured() {
+            self.context.cause = Reason::Unconfigured.to_string();
+            return false;
+        }
         let user = Credential::canonical_user(self.context.user.as_deref().unwrap_or_default());
         if self.shared.options.counts.may_log_in(self.source, &user) {
             return true;

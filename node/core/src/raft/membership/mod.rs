@@ -259,6 +259,7 @@ mod tests {
             sealed_ca_key: SealedSecret(String::new()),
             next_node_id: 10,
             created_at_ms: 0,
+            is_unconfigured: false,
             level: posthouse_policy::state::LEVEL,
             generation: 0,
             next_ca_key: None,

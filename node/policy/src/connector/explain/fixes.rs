@@ -41,6 +41,11 @@ pub(super) fn fixes(
     let set = |option| command!("posthousectl connector set", connector.name).words(option);
     let switch_off = |option| vec![Remedy::run("", set(option).words("false"))];
     match reason {
+        Some(Reason::Unconfigured) => vec![
+            Remedy::run("if the cluster had a configuration before", command!("posthousectl status")),
+            Remedy::run("if it is new", command!("posthousectl domain add DOMAIN")),
+            allowing(table, query),
+        ],
         Some(Reason::Alias) => vec![Remedy::run("remove one of these aliases", command!("posthousectl alias list"))],
         None if connector.offers_auth(true) => vec![Remedy::words("let the device use TLS before it logs in")],
         None => vec![Remedy::words("let the device log in on the submission port, 587 or 465")],

@@ -60,6 +60,11 @@ pub trait Domains {
     fn address_rules(&self, _kind: MapKind) -> Option<&dyn RuleTable> {
         None
     }
+
+    /// Whether the cluster was never configured, so that a refusal would be no administrator's decision.
+    fn defers_all_mail(&self) -> bool {
+        false
+    }
 }
 
 /// The facts about a credential that a decision needs.
@@ -105,6 +110,8 @@ pub enum Verdict {
 /// A step of a decision. The last one decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
+    /// The cluster formed by itself, and was never configured.
+    Unconfigured,
     /// The connector requires TLS and the connection has none.
     TlsRequired,
     /// The matching range has expired.
@@ -360,6 +367,9 @@ pub fn decide_auth(client: &Client<'_>) -> Decision {
 /// Decides about `MAIL FROM`.
 #[must_use]
 pub fn decide_mail(client: &Client<'_>, reverse_path: &ReversePath, domains: &dyn Domains) -> Decision {
+    if domains.defers_all_mail() {
+        return Decision::of([Some(&|| Err((Reason::Unconfigured, reply::not_configured()))), None, None]);
+    }
     let rights = client.rights();
     Decision::of([Some(&|| client.submit(rights)), Some(&|| client.sender(rights, reverse_path, domains)), None])
 }
@@ -457,6 +467,9 @@ impl fmt::Display for Reason {
             Principal::Authenticated => "credentials",
         };
         match *self {
+            Self::Unconfigured => {
+                f.write_str("the cluster formed by itself, and has no domain, relay right or login yet")
+            }
             Self::TlsRequired => f.write_str("the connector requires TLS and the connection has none"),
             Self::RangeExpired => {
                 f.write_str("the matching range has expired, so the address has the rights of one that is not listed")

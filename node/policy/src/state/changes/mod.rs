@@ -3,6 +3,7 @@
 pub(super) mod address_maps;
 pub(super) mod administrators;
 pub(super) mod authority;
+pub(super) mod configured;
 pub(super) mod connectors;
 pub(super) mod dkim;
 pub(super) mod fronts;
