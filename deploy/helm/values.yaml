@@ -12,6 +12,8 @@ existingSecret: ""
 replicas: 3
 # The cluster's name. It cannot be changed later.
 cluster: mail
+# Set it after the first install. Pods that all get empty volumes then wait, and form no second cluster.
+clusterExists: false
 # Nodes are POD.DOMAIN in banners, EHLO and Received fields. Empty: the name of the pod alone.
 domain: ""
 # The domain of Kubernetes' own DNS.

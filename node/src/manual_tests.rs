@@ -40,7 +40,9 @@ fn node_file_page_has_the_keys_of_the_code() {
 fn front_file_page_has_the_keys_of_the_code() {
     let mut keys = keys_in_code::<FrontConfig>("");
     // Both files share the type of `[join]`, and a front refuses these keys after parsing.
-    assert!(keys.remove("[join] front_secret_file") && keys.remove("[join] admin_token_file"));
+    for key in ["front_secret_file", "admin_token_file", "cluster_exists"] {
+        assert!(keys.remove(&format!("[join] {key}")));
+    }
     assert_has_keys("docs/front-file.md", &keys);
 }
 

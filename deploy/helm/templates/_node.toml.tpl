@@ -19,6 +19,9 @@ election_timeout_max = "1200ms"
 
 [join]
 cluster = "{{ .Values.cluster }}"
+{{- if .Values.clusterExists }}
+cluster_exists = true
+{{- end }}
 secret_file = "/run/secrets/posthouse/cluster-secret"
 admin_token_file = "/run/secrets/posthouse/admin-token"
 founders = {{ include "posthouse.founders" . | splitList "," | toJson }}

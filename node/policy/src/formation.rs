@@ -13,6 +13,8 @@ pub struct Own<'a> {
     pub name: &'a str,
     /// Random for each start. By it the node recognises the addresses that lead to itself, whatever their spelling.
     pub process: &'a str,
+    /// `join.cluster_exists` in its file.
+    pub cluster_exists: bool,
 }
 
 /// An address that was asked.
@@ -47,7 +49,7 @@ pub enum Standing {
     Empty,
     /// It is creating or joining a cluster, or starting.
     Busy,
-    /// It was removed, has left, or has lost its Raft data.
+    /// It was removed, has left, or has lost its Raft data; or its file says that the cluster exists.
     Former,
     Member(Membership),
 }
@@ -117,6 +119,16 @@ pub fn next_step(own: Own<'_>, asked: &[Asked]) -> Step {
 }
 
 fn without_members(own: Own<'_>, asked: &[Asked]) -> Step {
+    let has_no_data = |one: &Asked| {
+        one.answer.as_ref().is_ok_and(|answer| matches!(answer.standing, Standing::Empty | Standing::Former))
+    };
+    if own.cluster_exists && asked.iter().all(has_no_data) {
+        return Step::Wait(
+            "join.cluster_exists is set, and no node has the cluster's data; mount the data directories, and restart the \
+             nodes; if the disks are lost: posthouse restore --help"
+                .to_owned(),
+        );
+    }
     let missing: Vec<String> = asked.iter().filter_map(|one| one.is_not_empty(own)).collect();
     if !missing.is_empty() {
         return Step::Wait(missing.join("; "));
@@ -172,9 +184,10 @@ impl Asked {
         let node = if self.is(own) { "this node" } else { &self.address };
         match self.answer.as_ref().map(|answer| &answer.standing) {
             Ok(Standing::Empty) => None,
-            Ok(Standing::Former) => {
-                Some(format!("{node} was a member, so only an administrator creates a new cluster"))
-            }
+            Ok(Standing::Former) if self.is(own) && own.cluster_exists => Some("join.cluster_exists is set".to_owned()),
+            Ok(Standing::Former) => Some(format!(
+                "{node} was a member or has join.cluster_exists, so only an administrator creates a new cluster"
+            )),
             Ok(Standing::Busy | Standing::Member(_)) => Some(format!("{node} is starting")),
             Err(cause) => Some(format!("{node}: {cause}")),
         }
@@ -206,7 +219,7 @@ mod tests {
             Asked { address: format!("a{number}"), source, answer }
         };
         let asked: Vec<Asked> = (1..).zip(letters.chars()).map(ask).collect();
-        next_step(Own { name: "n", process: &own.to_string() }, &asked)
+        next_step(Own { name: "n", process: &own.to_string(), cluster_exists: false }, &asked)
     }
 
     #[track_caller]
@@ -259,7 +272,16 @@ mod tests {
             let answer = Ok(Answer { process, founders, standing: Standing::Empty });
             Asked { address: address.to_owned(), source: Source::Founder, answer }
         });
-        next_step(Own { name: "n", process: "1" }, &asked)
+        next_step(Own { name: "n", process: "1", cluster_exists: false }, &asked)
+    }
+
+    #[test]
+    fn a_cluster_that_exists_is_not_created_again() {
+        let answer = Ok(Answer { process: "1".to_owned(), founders: vec!["a".to_owned()], standing: Standing::Empty });
+        let asked = [Asked { address: "a".to_owned(), source: Source::Founder, answer }];
+        let step = |cluster_exists| next_step(Own { name: "n", process: "1", cluster_exists }, &asked);
+        assert_eq!(step(false), Step::Create);
+        waits(&step(true), "mount the data directories");
     }
 
     #[test]

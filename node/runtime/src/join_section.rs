@@ -28,6 +28,9 @@ pub struct JoinSection {
     /// Nodes only: a token with the role admin, which a new cluster accepts from its start.
     #[serde(default)]
     pub admin_token_file: Option<PathBuf>,
+    /// Nodes only: the cluster was created already, so empty nodes never create one.
+    #[serde(default)]
+    pub cluster_exists: bool,
 }
 
 /// A key, and what is wrong with its value.
@@ -57,6 +60,9 @@ impl JoinSection {
                     return Err((key, format!("has \"{address}\" twice")));
                 }
             }
+        }
+        if is_front && self.cluster_exists {
+            return Err(("join.cluster_exists", "belongs into the node file; a front creates no cluster".to_owned()));
         }
         match self.files().nth(1).filter(|_| is_front) {
             Some((key, _)) => {

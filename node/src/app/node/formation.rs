@@ -73,7 +73,11 @@ impl Node {
             let fix = "to join under the name in its file: sudo posthousectl node leave";
             return Err(Setback::Waits(format!("this node was {former} in the cluster; {fix}")));
         }
-        let own = Own { name: &self.config.node.name, process: self.formation.process() };
+        let own = Own {
+            name: &self.config.node.name,
+            process: self.formation.process(),
+            cluster_exists: join.cluster_exists,
+        };
         let asker = Asker::new(join, MachineKind::Node, own.name).await.map_err(Setback::Waits)?;
         let asked = survey(&asker, join).await;
         let step = next_step(own, &asked);
@@ -139,6 +143,8 @@ impl Node {
     async fn open_for_questions(&self) -> Result<Phase, Setback> {
         let dir = self.config.node.data_dir.clone();
         let runs = self.running.get().is_some();
+        // So the key also stops a first founder that lacks it.
+        let cluster_exists = self.config.join.as_ref().is_some_and(|join| join.cluster_exists);
         let (has_identity, was_member) = run_blocking(move || {
             let has_identity = Identity::exists(&dir);
             if has_identity && runs {
@@ -150,7 +156,7 @@ impl Node {
         self.formation.set_phase(match (self.running.get(), self.refused.get()) {
             (Some(_), _) if has_identity => Phase::Member,
             (None, Some(_)) => Phase::Former,
-            (None, None) if !has_identity && was_member => Phase::Former,
+            (None, None) if !has_identity && (was_member || cluster_exists) => Phase::Former,
             (None, None) if !has_identity => Phase::Empty,
             _ => return Err(Setback::Fatal(AppError::Join("the member has not started completely".to_owned()))),
         });

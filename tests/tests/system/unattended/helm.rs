@@ -169,6 +169,8 @@ impl Kubernetes {
         }
         let (succeeded, said) = template(&format!("{masquerade} --set loginsOnly=true"));
         assert!(succeeded && said.contains("2587") && !said.contains("2525"), "{said}");
+        assert!(!said.contains("cluster_exists"), "{said}");
+        assert!(template("--set clusterExists=true").1.contains("cluster_exists = true"));
     }
 
     /// Starts the pods of the StatefulSet, and stops the pods that it has deleted.
