@@ -17,7 +17,7 @@ spec:
     metadata:
       labels: {{- include "posthouse.nodes" . | nindent 8 }}
       annotations:
-        # A member does not use join.discover, so it needs no restart for other replicas.
+        # A member with a quorum does not use join.discover, so it needs no restart for other replicas.
         checksum/node-file: {{ regexReplaceAll "discover = .*" (include "posthouse.nodeFile" .) "" | sha256sum }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:

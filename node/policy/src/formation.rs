@@ -55,13 +55,27 @@ pub enum Standing {
 }
 
 /// What a member has about its cluster and about the name of the node that asks.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     pub cluster_id: String,
     pub has_quorum: bool,
     /// The address of the member with this name.
     pub known_at: Option<String>,
     pub is_removed: bool,
+    /// Whether the member that asks was removed or replaced.
+    pub is_id_removed: bool,
+    /// How often the cluster was rebuilt.
+    pub generation: u64,
+}
+
+impl Membership {
+    /// Whether the member that asks, whose state has this cluster id and generation, is no member any more. A rebuilt
+    /// cluster has only members that have its generation, and may have given out the id again.
+    #[must_use]
+    pub fn has_dropped(&self, cluster_id: &str, generation: u64) -> bool {
+        self.cluster_id == cluster_id
+            && (self.generation > generation || self.generation == generation && self.is_id_removed)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -204,7 +218,7 @@ mod tests {
         let founders = ["a1", "a2", "a3"].map(str::to_owned).to_vec();
         let ask = |(number, letter): (usize, char)| {
             let cluster_id = if letter == 'o' { "other" } else { "ours" }.to_owned();
-            let mut member = Membership { cluster_id, has_quorum: letter != 'q', known_at: None, is_removed: false };
+            let mut member = Membership { cluster_id, has_quorum: letter != 'q', ..Membership::default() };
             about_name(&mut member);
             let standing = match letter {
                 'e' => Ok(Standing::Empty),
@@ -263,6 +277,17 @@ mod tests {
         assert_eq!(step(4, "qmsf", at("a4")), join(true));
         waits(&step(4, "qmse", at("a3")), "may only be cut off");
         waits(&step(4, "qmse", at("a1")), "another machine answers at a1");
+    }
+
+    #[test]
+    fn only_its_own_cluster_drops_a_member() {
+        let drops = |cluster_id: &str, generation, is_id_removed| {
+            let theirs =
+                Membership { cluster_id: cluster_id.to_owned(), generation, is_id_removed, ..Default::default() };
+            theirs.has_dropped("ours", 1)
+        };
+        assert!(drops("ours", 1, true) && drops("ours", 2, false));
+        assert!(!drops("ours", 1, false) && !drops("ours", 0, true) && !drops("other", 2, true));
     }
 
     /// What the first of two empty founders does, if the second has this process and these founders.

@@ -36,13 +36,20 @@ pub(super) struct Asker<'a> {
     join: &'a JoinSection,
     kind: MachineKind,
     name: &'a str,
+    /// Its id as a member; 0 if it is none.
+    node_id: u64,
     secrets: Vec<Secret>,
 }
 
 impl<'a> Asker<'a> {
     pub(super) async fn new(join: &'a JoinSection, kind: MachineKind, name: &'a str) -> Result<Self, String> {
         let file = join.secret_file.clone();
-        Ok(Self { join, kind, name, secrets: run_blocking(move || Secret::read(&file)).await? })
+        Ok(Self { join, kind, name, node_id: 0, secrets: run_blocking(move || Secret::read(&file)).await? })
+    }
+
+    /// Also asks whether the member with this id was removed.
+    pub(super) fn for_member(self, node_id: u64) -> Self {
+        Self { node_id, ..self }
     }
 
     /// The error says why there is no answer.
@@ -91,6 +98,7 @@ impl<'a> Asker<'a> {
             cluster: self.join.cluster.clone(),
             name: self.name.to_owned(),
             join,
+            node_id: self.node_id,
         };
         let reply = FormationClient::new(channel).ask(request).await?.into_inner();
         match self.secrets.iter().any(|secret| secret.is_proved_by(&reply.proof, &binding, Side::Server)) {
@@ -174,8 +182,13 @@ mod tests {
             &scope,
         );
         let join = serde_json::from_str(r#"{"cluster": "mail", "secret_file": "", "founders": []}"#).unwrap();
-        let asker =
-            Asker { join: &join, kind: MachineKind::Node, name: "n1", secrets: vec![Secret::of_hash("secret")] };
+        let asker = Asker {
+            join: &join,
+            kind: MachineKind::Node,
+            name: "n1",
+            node_id: 0,
+            secrets: vec![Secret::of_hash("secret")],
+        };
         assert_eq!(asker.ask(&address).await.unwrap_err(), "its answer does not prove the secret");
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use posthouse_core::config::NodeConfig;
@@ -32,7 +33,8 @@ const STATE_INTERVAL: Duration = Duration::from_millis(50);
 /// How long delivery waits for a leader. A working cluster elects one within five seconds (the node file is checked for
 /// that). Without a leader mail is delivered anyway.
 const LEADER_PATIENCE: Duration = Duration::from_secs(6);
-/// How long delivery waits if there is a leader: this node may have a long log or a snapshot to read.
+/// How long delivery waits if there is a leader: this node may have a long log or a snapshot to read. Also the longest
+/// wait for the answers whether it was removed.
 const NEWS_PATIENCE: Duration = Duration::from_secs(60);
 /// How often the host names of nodes and fronts are looked up.
 const OWN_HOSTS_INTERVAL: Duration = Duration::from_secs(60);
@@ -164,11 +166,23 @@ const REMOVAL_INTERVAL: Duration = Duration::from_millis(500);
 const REMOVAL_PATIENCE: Duration = Duration::from_secs(30);
 
 /// Starts delivery once the routes and rules are current. Otherwise a node that was away could send its queue by
-/// outdated routes. Ends it when the cluster removes this node.
-pub(super) async fn deliver_while_member(raft: RaftHandle, shadows: Shadows, queue: QueueHandle) {
+/// outdated routes. Ends it when the cluster removes this node. Without a quorum it first waits for the answers whether
+/// it was removed; `has_asked` tells that for the addresses of `[join]`.
+pub(super) async fn deliver_while_member(
+    raft: RaftHandle,
+    shadows: Shadows,
+    queue: QueueHandle,
+    has_asked: Arc<AtomicBool>,
+) {
     let began = Instant::now();
     while raft.state_age().confirmed_ago > STATE_FRESH {
-        let patience = if raft.status().has_quorum_recently { NEWS_PATIENCE } else { LEADER_PATIENCE };
+        // In this order, because the flags are set after a removal is noted.
+        let has_answers = raft.has_searched() && has_asked.load(Ordering::SeqCst);
+        let status = raft.status();
+        if status.is_removed {
+            break;
+        }
+        let patience = if status.has_quorum_recently || !has_answers { NEWS_PATIENCE } else { LEADER_PATIENCE };
         if began.elapsed() >= patience {
             tracing::warn!(waited = ?patience, "no quorum confirms this node's routes and rules: it delivers by those it has");
             break;

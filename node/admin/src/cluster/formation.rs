@@ -114,7 +114,7 @@ impl Formation for FormationService {
             }
             reject("PH-JOIN-010", "the secret is not accepted", cause)
         })?;
-        let v1::AskRequest { kind, name, join, .. } = request.into_inner();
+        let v1::AskRequest { kind, name, join, node_id, .. } = request.into_inner();
         let founders =
             self.join.as_ref().filter(|_| kind == "node").map(|join| join.founders.clone()).unwrap_or_default();
         let mut reply = v1::AskReply { proof, process: self.process.clone(), founders, ..Default::default() };
@@ -123,7 +123,7 @@ impl Formation for FormationService {
         let standing = match (phase, self.slot.get()) {
             (Phase::Empty, _) => "empty",
             (Phase::Former, _) => "former",
-            (Phase::Member, Some(context)) if describe(context, &name, &mut reply) => {
+            (Phase::Member, Some(context)) if describe(context, (&name, node_id), &mut reply) => {
                 let kind = match kind.as_str() {
                     "node" => Some(MachineKind::Node),
                     "front" => Some(MachineKind::Front),
@@ -140,13 +140,15 @@ impl Formation for FormationService {
     }
 }
 
-/// Adds what a member has about the cluster and the node `name`. Returns false while it has no state.
-fn describe(context: &Context, name: &str, reply: &mut v1::AskReply) -> bool {
+/// Adds what a member has about the cluster and the node that asks. Returns false while it has no state.
+fn describe(context: &Context, (name, node_id): (&str, u64), reply: &mut v1::AskReply) -> bool {
     let (view, raft) = (context.view(), context.raft.status());
     let Some(facts) = &view.state.facts else { return false };
     (reply.cluster, reply.cluster_id, reply.ca_pem) = (facts.name.clone(), facts.id.clone(), facts.ca_pem.clone());
     reply.has_quorum = raft.has_leader && raft.has_quorum_recently;
     reply.known_at = view.state.member_named(name).map(|member| member.rpc_address.clone()).unwrap_or_default();
     reply.is_removed = view.state.keeps_out(MachineKind::Node, name);
+    reply.is_id_removed = node_id != 0 && view.state.was_removed(node_id);
+    reply.generation = facts.generation;
     true
 }

@@ -253,6 +253,8 @@ pub(crate) struct Inner {
     /// Whether log entries were lost that other members may count on (see `log_store::repair_gap`).
     must_catch_up: AtomicBool,
     is_removed: AtomicBool,
+    /// See [`RaftHandle::has_searched`].
+    pub(super) has_searched: AtomicBool,
     /// Whether it stops, so that it is no successor for another leader.
     pub(super) is_stopping: AtomicBool,
     /// The term in which this leader accepts no changes any more, because another one is about to lead.
@@ -350,6 +352,7 @@ impl RaftHandle {
                 store: weak,
                 must_catch_up: AtomicBool::new(must_catch_up),
                 is_removed: AtomicBool::new(is_removed),
+                has_searched: AtomicBool::new(false),
                 is_stopping: AtomicBool::new(false),
                 handed_over_in: AtomicU64::new(0),
                 scope: scope.clone(),
@@ -588,22 +591,28 @@ impl RaftHandle {
         timeout + heartbeat
     }
 
-    /// Stores that the other members have removed this one, once enough of them say so.
-    pub(super) async fn note_removal(&self) {
+    /// Stores that the other members have removed this one, once enough of them say so. `is_alone`: it has no leader.
+    pub(super) async fn note_removal(&self, is_alone: bool) {
         let voters = self.status().voters;
         let others: Vec<u64> = voters.into_iter().filter(|id| *id != self.inner.node_id).collect();
         let generation = self.current_view().state.facts.as_ref().map_or(0, |facts| facts.generation);
-        if self.is_removed() || !(self.is_removed_here() || self.inner.peers.contacts().is_removed(&others, generation))
-        {
+        let is_refused = self.inner.peers.contacts().is_removed(&others, generation, is_alone);
+        if !(is_refused || self.is_removed_here()) || self.inner.is_removed.swap(true, Ordering::Relaxed) {
             return;
         }
-        self.inner.is_removed.store(true, Ordering::Relaxed);
         // Members that follow this one then find out, too.
         self.inner.raft.runtime_config().heartbeat(false);
-        tracing::error!(
-            "this node was removed from the cluster: it accepts and delivers nothing. To join again, with its queue: \
-             posthousectl node leave, then posthousectl node add --token TOKEN"
-        );
+        if self.is_replaced() {
+            tracing::error!(
+                "this node was replaced while this disk was away: it accepts and delivers nothing, and keeps its queue. \
+                 Next step: sudo posthousectl status"
+            );
+        } else {
+            tracing::error!(
+                "this node was removed from the cluster: it accepts and delivers nothing. To join again, with its queue: \
+                 posthousectl node leave, then posthousectl node add --token TOKEN"
+            );
+        }
         self.set_flag(REMOVED, true).await;
     }
 

@@ -32,6 +32,7 @@ pub use heartbeats::Heartbeats;
 pub use metrics::{APPLIED_INDEX, HAS_LEADER, IS_LEADER, LAG_ENTRIES, LEADER_CHANGES_TOTAL, PROPOSALS_TOTAL, TERM};
 pub use network::client::Dial;
 pub use network::clones::CloneProbe;
+pub use network::contacts::Removal;
 pub use network::service::PeerService;
 pub use propose::{Announcement, COMMAND_BYTES_MAX, Committed, PROPOSE_DEADLINE, ProposeError};
 pub use storage::rebuild::{LogPosition, Salvaged, decode_backup, salvage, write_rebuilt};

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use posthouse_admin::{Phase, failure};
 use posthouse_core::pki::Identity;
+use posthouse_core::raft::Removal;
 use posthouse_core::rpc::serve_tls;
 use posthouse_core::tls;
 use posthouse_policy::advice::command;
@@ -45,7 +46,13 @@ impl Node {
         let Some(join) = self.config.join.as_ref().filter(|_| !is_clone) else { return std::future::pending().await };
         let mut log = WaitLog::default();
         loop {
-            let round = if self.formation.phase() == Phase::Member { Ok(()) } else { self.try_to_join(join).await };
+            let round = if self.formation.phase() == Phase::Member {
+                self.ask_whether_removed(join).await;
+                self.has_asked.store(true, Ordering::SeqCst);
+                Ok(())
+            } else {
+                self.try_to_join(join).await
+            };
             let (reason, pause) = match round {
                 Ok(()) => (None, ASK_INTERVAL),
                 Err(Setback::Waits(reason)) => (Some(reason), ASK_INTERVAL),
@@ -55,6 +62,22 @@ impl Node {
             reason.iter().for_each(|reason| log.note(reason));
             self.facts.lock().unwrap_or_else(PoisonError::into_inner).waits_to_join = reason;
             tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// A member without a quorum may have a disk that was replaced. The cluster may have other members and another CA by
+    /// now, so that only the addresses and the secret of `[join]` still reach it.
+    async fn ask_whether_removed(&self, join: &JoinSection) {
+        let Some(context) = self.slot.get().filter(|context| !context.raft.status().has_quorum_recently) else {
+            return;
+        };
+        let Ok(asker) = Asker::new(join, MachineKind::Node, &context.node_name).await else { return };
+        let asked = survey(&asker.for_member(context.node_id), join).await;
+        let Some(facts) = context.view().state.facts.clone() else { return };
+        let mut members = asked.iter().filter_map(Asked::membership);
+        if let Some(member) = members.find(|member| member.has_dropped(&facts.id, facts.generation)) {
+            let removal = Removal { generation: member.generation, is_replaced: member.known_at.is_some() };
+            context.raft.report_removal(removal).await;
         }
     }
 
@@ -210,11 +233,14 @@ async fn survey(asker: &Asker<'_>, join: &JoinSection) -> Vec<Asked> {
 
 fn answer(reply: v1::AskReply) -> Answer {
     let v1::AskReply { process, founders, standing, cluster_id, has_quorum, known_at, is_removed, .. } = reply;
+    let (is_id_removed, generation) = (reply.is_id_removed, reply.generation);
     let known_at = Some(known_at).filter(|address| !address.is_empty());
     let standing = match standing.as_str() {
         "empty" => Standing::Empty,
         "former" => Standing::Former,
-        "member" => Standing::Member(Membership { cluster_id, has_quorum, known_at, is_removed }),
+        "member" => {
+            Standing::Member(Membership { cluster_id, has_quorum, known_at, is_removed, is_id_removed, generation })
+        }
         _ => Standing::Busy,
     };
     Answer { process, founders, standing }

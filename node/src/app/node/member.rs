@@ -246,7 +246,13 @@ impl Node {
             lease,
         };
         let shadows = Shadows::start(shadows, scope).await?;
-        scope.spawn_until_ended(delivery::deliver_while_member(raft.clone(), shadows.clone(), queue.clone()));
+        let has_asked = Arc::clone(&self.has_asked);
+        scope.spawn_until_ended(delivery::deliver_while_member(
+            raft.clone(),
+            shadows.clone(),
+            queue.clone(),
+            has_asked,
+        ));
         scope.spawn_until_ended(delivery::keep_sent(raft.view(), spool.clone()));
         scope.spawn_until_ended(check_at_rest(spool.clone(), queue.clone()));
         let _ = facts.queue.set(queue.downgrade());

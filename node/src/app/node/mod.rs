@@ -42,6 +42,9 @@ pub(super) const FRONTS_NOTICE: Duration = Duration::from_millis(300);
 /// Time limit for closing the stores.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Why a member whose disk was replaced serves no more.
+const REPLACED: &str = "the cluster has removed this node: it was replaced while this disk was away";
+
 /// A node, whether it is a member yet or not.
 pub(super) struct Node {
     pub(super) config: NodeConfig,
@@ -59,6 +62,8 @@ pub(super) struct Node {
     pub(super) lifecycle: tokio::sync::Mutex<()>,
     running: OnceLock<Running>,
     formation: FormationService,
+    /// Whether the member has asked the addresses of `[join]`, if there are any, whether it was removed.
+    has_asked: Arc<AtomicBool>,
     /// Serves the cluster port while a node with `[join]` is no member.
     waiting: Mutex<Option<Scope>>,
     /// Why this machine is a member and runs none: its Raft data are lost, or it is a clone.
@@ -150,6 +155,7 @@ async fn run_once(
     let slot = ContextSlot::default();
     let node = Arc::new(Node {
         formation: FormationService::new(Arc::clone(&slot), config.join.clone()),
+        has_asked: Arc::new(AtomicBool::new(config.join.is_none())),
         waiting: Mutex::default(),
         config,
         scope: scope.clone(),
@@ -361,6 +367,14 @@ impl Lifecycle for Node {
             (None, None) => self.config.node.name.clone(),
         };
         let (state, next_step, reason) = match (running, refused) {
+            (Some(_), _) if self.slot.get().is_some_and(|context| context.raft.is_replaced()) => (
+                "removed",
+                format!(
+                    "to join with the queue of this disk, in place of the newer {name}, which must be stopped: {}",
+                    join_again(&name)
+                ),
+                REPLACED,
+            ),
             (Some(_), _) if is_removed => (
                 "removed",
                 "sudo posthousectl node leave, then sudo posthousectl node add --token TOKEN".to_owned(),

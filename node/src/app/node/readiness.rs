@@ -17,7 +17,7 @@ use posthouse_runtime::shutdown::run_blocking;
 use posthouse_runtime::tick::{TICK, tick};
 use tokio::time::Instant;
 
-use super::Node;
+use super::{Node, REPLACED};
 use crate::app::{certificates, restoring};
 
 /// Bounds of the pause between two computations of readiness. A member computes it with each heartbeat of Raft, by
@@ -192,6 +192,9 @@ impl Node {
             let raft = context.raft.status();
             facts.has_leader = raft.has_leader;
             facts.removed = raft.is_removed;
+            if context.raft.is_replaced() {
+                facts.refused = Some(REPLACED.to_owned());
+            }
             facts.raft_failed = raft.failed;
             facts.catching_up = raft.progress == ApplyProgress::CatchingUp;
             facts.behind = raft.progress == ApplyProgress::Behind;

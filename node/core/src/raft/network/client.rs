@@ -18,7 +18,7 @@ use posthouse_runtime::shutdown::run_blocking;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use super::contacts::Contacts;
+use super::contacts::{Contacts, Removal};
 use crate::raft::codec;
 use crate::raft::handle::RaftOptions;
 use crate::raft::staleness::StateStaleness;
@@ -29,6 +29,8 @@ use crate::tls::Dialer;
 pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Metadata key of the refusal "you were removed", with the generation of the answering member's cluster.
 pub(crate) const REMOVED_METADATA: &str = "posthouse-removed";
+/// Metadata key beside it if a newer member has the caller's name.
+pub(crate) const REPLACED_METADATA: &str = "posthouse-replaced";
 /// Stands for the term of a leader that accepts proposals for any term (older versions). No term is greater, so a
 /// proposal to such a leader never counts as lost.
 const ANY_TERM: u64 = u64::MAX;
@@ -102,11 +104,12 @@ impl Peers {
         self.contacts().address(id, &node.address).to_owned()
     }
 
-    /// Reads from a refusal whether the member `id` considers this one removed.
-    fn read_refusal(&self, id: u64, status: &Status) {
+    /// Reads from a refusal whether the node at the address of member `id` considers this member removed.
+    fn read_refusal(&self, id: Option<u64>, status: &Status) {
         let generation = status.metadata().get(REMOVED_METADATA).and_then(|text| text.to_str().ok()?.parse().ok());
         if let Some(generation) = generation {
-            self.contacts().report_removal(id, generation);
+            let is_replaced = status.metadata().contains_key(REPLACED_METADATA);
+            self.contacts().report_removal(id, Removal { generation, is_replaced });
         }
     }
 
@@ -127,8 +130,10 @@ impl Peers {
 
     /// The term in which the member leads, if it answers that it does; [`ANY_TERM`] from older versions.
     pub(crate) async fn leads_in(&self, node: &RaftNode, id: u64, timeout: Duration) -> Option<u64> {
-        let reply =
-            self.status_of(self.client(id, node), timeout).await.inspect_err(|status| self.read_refusal(id, status));
+        let reply = self
+            .status_of(self.client(id, node), timeout)
+            .await
+            .inspect_err(|status| self.read_refusal(Some(id), status));
         let reply = reply.ok()?;
         // A stopping member still reports itself as leader, but another `raft_state`.
         let leads = reply.id == id && reply.leader == Some(id) && reply.raft_state == "leader";
@@ -153,11 +158,16 @@ impl Peers {
         name: &str,
         timeout: Duration,
     ) -> Option<pb::MemberStatusReply> {
-        let reply = self.status_of(self.client_at(address, name), timeout).await;
-        if let (Some(id), Err(status)) = (id, &reply) {
-            self.read_refusal(id, status);
+        let mut failure = match self.status_of(self.client_at(address, name), timeout).await {
+            Ok(reply) => return Some(reply),
+            Err(failure) => failure,
+        };
+        // The member may have been replaced, by a node with a key or name that the state here does not have.
+        if !name.is_empty() && was_not_sent(&failure) {
+            failure = self.status_of(self.client_at(address, ""), timeout).await.err()?;
         }
-        reply.ok()
+        self.read_refusal(id, &failure);
+        None
     }
 
     /// Asks a member to call an election, because this leader of `term` stops. False if it does not, or is of an older
@@ -237,7 +247,7 @@ impl PeerNetwork {
     }
 
     fn call_error(&self, status: &Status) -> CallError {
-        self.peers.read_refusal(self.id, status);
+        self.peers.read_refusal(Some(self.id), status);
         call_error(status)
     }
 }

@@ -9,10 +9,20 @@ use std::time::Duration;
 pub(in crate::raft) struct Contacts {
     /// By node id.
     moved: BTreeMap<u64, Moved>,
-    /// Members that refuse this one because it was removed, with the generation of their cluster.
-    refusals: BTreeMap<u64, u64>,
+    /// Refusals because this member was removed, by the id of the member at whose address they came; `None`: at another
+    /// address.
+    refusals: BTreeMap<Option<u64>, Removal>,
     /// The uptime at which members last answered this leader, in milliseconds.
     answered_ms: BTreeMap<u64, u64>,
+}
+
+/// The answer of a member that this member was removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Removal {
+    /// Of the cluster that has answered.
+    pub generation: u64,
+    /// Whether that cluster has a newer member with this member's name.
+    pub is_replaced: bool,
 }
 
 /// A member that does not have the recorded address.
@@ -42,16 +52,26 @@ impl Contacts {
         }
     }
 
-    /// The member `id`, of a cluster of this `generation`, refused this one because it was removed.
-    pub(super) fn report_removal(&mut self, id: u64, generation: u64) {
-        self.refusals.insert(id, generation);
+    /// The node at the address of member `id` refused this member because it was removed.
+    pub(super) fn report_removal(&mut self, id: Option<u64>, removal: Removal) {
+        let known = self.refusals.entry(id).or_insert(removal);
+        *known = removal.max(*known);
     }
 
-    /// Whether this member was removed. A majority of the `others` that vote must say so, because a single one may have
-    /// a damaged state. One is enough if its cluster is of a later generation: it was rebuilt without this member.
-    pub(in crate::raft) fn is_removed(&self, others: &[u64], generation: u64) -> bool {
-        let refusing = others.iter().filter(|id| self.refusals.contains_key(id)).count();
-        self.refusals.values().any(|theirs| *theirs > generation) || refusing > others.len() / 2
+    /// Whether this member was removed. While it has a leader, a majority of the `others` that vote must say so, because
+    /// a single member may have a damaged state. One member is enough if this member `is_alone`, because the other
+    /// voters may be gone too, or if its cluster is of a later generation: it was rebuilt without this member. An earlier
+    /// generation does not count, because ids may have been given out again since.
+    pub(in crate::raft) fn is_removed(&self, others: &[u64], generation: u64, is_alone: bool) -> bool {
+        let counts = |removal: &Removal| removal.generation >= generation;
+        let refusing = others.iter().filter(|id| self.refusals.get(&Some(**id)).is_some_and(counts)).count();
+        self.refusals.values().any(|removal| removal.generation > generation || is_alone && counts(removal))
+            || refusing > others.len() / 2
+    }
+
+    /// Whether a member has answered that a newer member has this member's name.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.refusals.values().any(|removal| removal.is_replaced)
     }
 
     /// The member `id` has answered this leader.
@@ -103,17 +123,27 @@ mod tests {
         assert_eq!(contacts.may_fail(&[1, 2, 3, 4, 5], 1, 12_000, recent), 2);
     }
 
+    fn refused_by(ids: &[Option<u64>], generation: u64) -> Contacts {
+        let mut contacts = Contacts::default();
+        ids.iter().for_each(|id| contacts.report_removal(*id, Removal { generation, is_replaced: false }));
+        contacts
+    }
+
     #[test]
     fn a_majority_or_a_later_generation_removes_a_member() {
-        let mut contacts = Contacts::default();
-        assert!(!contacts.is_removed(&[], 0) && !contacts.is_removed(&[1, 2], 0));
-        contacts.report_removal(1, 0);
-        assert!(!contacts.is_removed(&[1, 2], 0), "one of two");
-        assert!(contacts.is_removed(&[1], 0));
-        contacts.report_removal(2, 0);
-        assert!(contacts.is_removed(&[1, 2], 0));
-        let mut rebuilt = Contacts::default();
-        rebuilt.report_removal(1, 1);
-        assert!(rebuilt.is_removed(&[1, 2], 0) && !rebuilt.is_removed(&[1, 2], 1));
+        assert!(!refused_by(&[], 0).is_removed(&[], 0, false) && !refused_by(&[], 0).is_removed(&[1, 2], 0, false));
+        assert!(!refused_by(&[Some(1), None], 0).is_removed(&[1, 2], 0, false), "one of two");
+        assert!(refused_by(&[Some(1)], 0).is_removed(&[1], 0, false));
+        assert!(refused_by(&[Some(1), Some(2)], 0).is_removed(&[1, 2], 0, false));
+        let rebuilt = refused_by(&[Some(1)], 1);
+        assert!(rebuilt.is_removed(&[1, 2], 0, false) && !rebuilt.is_removed(&[1, 2], 1, false));
+    }
+
+    #[test]
+    fn one_answer_removes_a_member_that_is_alone() {
+        assert!(!refused_by(&[], 0).is_removed(&[1, 2], 0, true), "silence is no answer");
+        assert!(refused_by(&[Some(1)], 0).is_removed(&[1, 2], 0, true));
+        assert!(refused_by(&[None], 0).is_removed(&[1, 2], 0, true));
+        assert!(!refused_by(&[Some(1), Some(2), None], 0).is_removed(&[1, 2], 1, true), "an earlier generation");
     }
 }

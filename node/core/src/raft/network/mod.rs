@@ -2,6 +2,6 @@
 
 pub(super) mod client;
 pub(super) mod clones;
-mod contacts;
+pub(super) mod contacts;
 pub(super) mod search;
 pub(super) mod service;

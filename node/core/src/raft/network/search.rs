@@ -1,39 +1,62 @@
 //! Looks for the other members while this one is in contact with no leader. Members that moved at the same time do not
-//! have each other's new addresses: each call carries the caller's own, and each answer the leader's.
+//! have each other's new addresses: each call carries the caller's own, and each answer the leader's. A member that
+//! was removed while it was away learns it from the answers.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use posthouse_proto::v1 as pb;
 use posthouse_runtime::tick::tick;
 
+use super::contacts::Removal;
 use crate::raft::handle::RaftHandle;
 
 /// How often the others are asked.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Without a leader for this long, the others are asked. An election takes less.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Without a leader for this long, `cluster.seed_addresses` are asked as well.
-const SEED_PATIENCE: Duration = Duration::from_secs(5);
+/// From this round of questions on, the member counts as alone: `cluster.seed_addresses` are asked as well, and a single
+/// answer proves its removal. In the first round, a member that starts may not have heard its leader yet.
+const ALONE_FROM_ROUND: u32 = 2;
 /// Time limit for an answer.
 const DEADLINE: Duration = Duration::from_secs(1);
 
 /// Runs until the handle's scope ends.
 pub(crate) async fn run(handle: RaftHandle) {
-    let mut alone = Duration::ZERO;
+    let mut round = 0_u32;
     loop {
         tick(INTERVAL).await;
-        handle.note_removal().await;
-        if handle.is_in_contact(PATIENCE) {
-            alone = Duration::ZERO;
-            continue;
+        round = if handle.is_in_contact(PATIENCE) { 0 } else { round.saturating_add(1) };
+        let is_alone = round >= ALONE_FROM_ROUND;
+        handle.note_removal(is_alone).await;
+        if round > 0 {
+            handle.search(is_alone).await;
+            handle.note_removal(is_alone).await;
+            handle.inner.has_searched.fetch_or(is_alone, Ordering::SeqCst);
         }
-        alone += INTERVAL;
-        handle.search(alone >= SEED_PATIENCE).await;
     }
 }
 
 impl RaftHandle {
+    /// Whether this member was alone since its start, and has asked all addresses that it has whether it was removed.
+    #[must_use]
+    pub fn has_searched(&self) -> bool {
+        self.inner.has_searched.load(Ordering::SeqCst)
+    }
+
+    /// Whether this member was removed, and a newer member has its name.
+    #[must_use]
+    pub fn is_replaced(&self) -> bool {
+        self.is_removed() && self.inner.peers.contacts().is_replaced()
+    }
+
+    /// A member that was asked in another way has answered that this member was removed.
+    pub async fn report_removal(&self, removal: Removal) {
+        self.inner.peers.contacts().report_removal(None, removal);
+        self.note_removal(!self.is_in_contact(PATIENCE)).await;
+    }
+
     async fn search(&self, with_seeds: bool) {
         let peers = &self.inner.peers;
         let members = self.other_nodes();

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::client::{MESSAGE_BYTES_MAX, REMOVED_METADATA, SNAPSHOT_DEADLINE};
+use super::client::{MESSAGE_BYTES_MAX, REMOVED_METADATA, REPLACED_METADATA, SNAPSHOT_DEADLINE};
 use crate::pki::{PeerIdentity, PeerInfo};
 use crate::raft::codec::{self, CodecError};
 use crate::raft::handle::RaftHandle;
@@ -107,7 +107,7 @@ impl PeerService {
             return Ok(());
         }
         tracing::debug!(caller.name, from, "refused a node that is not this member");
-        Err(refusal(&view, from))
+        Err(refusal(&view, from, &caller.name))
     }
 
     /// The name of the calling member. Without any state, every node certificate is accepted. `from`: its id, if the
@@ -118,18 +118,22 @@ impl PeerService {
         if view.state.facts.is_none() || view.state.is_member(&caller.name, &caller.key) {
             return Ok(caller.name);
         }
-        Err(from.map_or_else(|| Status::permission_denied("not a member of this cluster"), |from| refusal(&view, from)))
+        let Some(from) = from else { return Err(Status::permission_denied("not a member of this cluster")) };
+        Err(refusal(&view, from, &caller.name))
     }
 }
 
 /// Refuses a node that is not the member `from`. If that one was removed, the caller learns it.
-fn refusal(view: &StateView, from: u64) -> Status {
+fn refusal(view: &StateView, from: u64, name: &str) -> Status {
     if from == 0 || !view.state.was_removed(from) {
         return Status::permission_denied("the certificate belongs to no member with this id");
     }
     let mut status = Status::permission_denied("this node was removed from the cluster");
     let generation = view.state.facts.as_ref().map_or(0, |facts| facts.generation);
     status.metadata_mut().insert(REMOVED_METADATA, MetadataValue::from(generation));
+    if view.state.member_named(name).is_some() {
+        status.metadata_mut().insert(REPLACED_METADATA, MetadataValue::from_static("1"));
+    }
     status
 }
 
