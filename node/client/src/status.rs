@@ -17,6 +17,8 @@ pub fn effect_words(risk: &MailRisk) -> &'static str {
 /// Whether a node accepts messages.
 pub fn node_state(member: &Member) -> (Tone, &str) {
     match (member.reachable, member.state.as_str(), member.ready) {
+        (false, ..) if !member.other_cluster_id.is_empty() => (Tone::Bad, "other cluster"),
+        (false, ..) if member.has_other_disk => (Tone::Bad, "other disk"),
         (false, ..) => (Tone::Bad, "unreachable"),
         (true, "active", true) if !member.refused_fronts.is_empty() => (Tone::Bad, "unusable"),
         (true, "active", true) => (Tone::Good, "serving"),

@@ -30,6 +30,7 @@ use tonic::{Request, Status};
 use super::context::Context;
 use super::problem::{internal, reject};
 use super::status::obstacles::Findings;
+use super::status::strangers::{self, Stranger};
 use super::status::warnings::add_to;
 use super::status::{copies, divergence, expiry, failures, losses, quotas, risks, seen_disks, waiting};
 use super::write::{Actor, write};
@@ -44,21 +45,20 @@ const TOKEN_TTL_SECS: u64 = 3600;
 const TOKEN_TTL_SECS_MAX: u64 = 7 * 24 * 3600;
 
 pub(super) async fn member_status(context: &Context, member: &Member) -> Option<v1::MemberStatusReply> {
+    call_member(context, member).await?.ok()
+}
+
+/// The member's status, or why the call has failed; `None` if there is no result in time.
+pub(super) async fn call_member(context: &Context, member: &Member) -> Option<Result<v1::MemberStatusReply, Status>> {
     let answer = if member.id == context.node_id {
-        context.raft.member_status()
+        Ok(context.raft.member_status())
     } else {
         let mut client = PeerClient::new(context.dialer.channel(&member.rpc_address, &member.name));
         let disk = Some(seen_disks::told(context.node_id, &context.node_name, &context.shadows.evidence(), now_ms()));
-        let request = v1::MemberStatusRequest { from: context.node_id, disk, ..Default::default() };
-        context
-            .silent
-            .call(member, MEMBER_TIMEOUT, client.member_status(Request::new(request)))
-            .await?
-            .ok()?
-            .into_inner()
+        let call = client.member_status(v1::MemberStatusRequest { from: context.node_id, disk, ..Default::default() });
+        context.silent.call(member, MEMBER_TIMEOUT, call).await?.map(tonic::Response::into_inner)
     };
-    context.seen_disks.note(&answer);
-    Some(answer)
+    Some(answer.inspect(|answer| context.seen_disks.note(answer)))
 }
 
 /// Asks every member for its status; `None` for those that do not answer.
@@ -146,7 +146,8 @@ async fn survey(
 ) -> (v1::ClusterStatusReply, Vec<Option<v1::MemberStatusReply>>, Vec<Warning>) {
     let raft = context.raft.status();
     let members: Vec<Member> = view.state.members.values().map(|found| found.value.clone()).collect();
-    let answers = member_statuses(context, &members).await;
+    let asked = futures_util::future::join_all(members.iter().map(|member| strangers::ask(context, member))).await;
+    let (answers, strangers): (Vec<_>, Vec<_>) = asked.into_iter().unzip();
     // Lag is measured against the leader's own log.
     let leader_log = answers
         .iter()
@@ -155,7 +156,7 @@ async fn survey(
         .map_or(raft.last_log, |answer| answer.last_log);
     let mut warnings = Vec::new();
     let mut out = Vec::new();
-    for (member, answer) in members.iter().zip(&answers) {
+    for ((member, answer), stranger) in members.iter().zip(&answers).zip(strangers) {
         let is_leader = raft.leader == Some(member.id) && answer.is_some();
         let voter = raft.voters.contains(&member.id);
         let role = match (is_leader, voter) {
@@ -166,7 +167,8 @@ async fn survey(
         let answered = answer.clone().unwrap_or_default();
         let warning = |text| Warning::new(WarningKind::Node, text).about("node", &member.name);
         if answer.is_none() {
-            warnings.push(warning(format!("{} does not answer at {}", member.name, member.rpc_address)));
+            let silent = warning(format!("{} does not answer at {}", member.name, member.rpc_address));
+            warnings.push(strangers::explain(silent, &member.name, stranger.as_ref(), raft.has_quorum_recently));
         }
         if member.role == MemberRole::Voter && !voter {
             warnings.push(warning(format!("{} does not vote yet: it copies the configuration", member.name)));
@@ -177,6 +179,8 @@ async fn survey(
             role: role.to_owned(),
             state: member.state.as_str().to_owned(),
             reachable: answer.is_some(),
+            has_other_disk: stranger == Some(Stranger::OtherDisk),
+            other_cluster_id: if let Some(Stranger::OtherCluster(id)) = stranger { id } else { String::new() },
             raft_has_stopped: answer.as_ref().is_some_and(|answer| !can_vote(answer)),
             applied: answered.applied,
             lag: if answer.is_some() { leader_log.saturating_sub(answered.applied) } else { 0 },

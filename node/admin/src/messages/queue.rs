@@ -284,7 +284,7 @@ pub(crate) async fn list(context: &Arc<Context>, request: v1::QueueRequest) -> R
         reply.arriving = arriving;
         reply.more.extend(more(context, &filter, next));
         reply.matched = found.matched;
-        reply.mail_risks.extend(quorum::own_risk(context));
+        reply.mail_risks.extend(quorum::own_risk(context).await);
         reply.messages = found.messages.into_iter().map(message_out).collect();
     }
     for other in came {
@@ -448,7 +448,7 @@ async fn change_here(
     }
     if order.verb == Verb::Retry {
         reply.awaiting_quorum = changed.iter().filter(|id| context.queue.awaits_lease(**id)).count() as u64;
-        reply.mail_risks.extend(quorum::own_risk(context));
+        reply.mail_risks.extend(quorum::own_risk(context).await);
     }
     reply.ids = changed.iter().map(ToString::to_string).collect();
     reply.arriving = arriving;

@@ -16,5 +16,6 @@ pub(super) mod quotas;
 pub(super) mod risks;
 pub(super) mod seen_disks;
 pub(super) mod sending;
+pub(super) mod strangers;
 pub(super) mod waiting;
 pub(super) mod warnings;

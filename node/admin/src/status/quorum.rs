@@ -1,11 +1,12 @@
 //! Mail risks of a lost quorum, and the three ways out of it.
 
 use posthouse_client::advice::risk_out;
-use posthouse_policy::advice::{Warning, WarningKind, command};
+use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
 use posthouse_policy::state::OnQuorumLoss;
 use posthouse_proto::v1;
 
 use super::risks::{Survey, count, mail_risk, start_node, wait};
+use super::strangers;
 use crate::context::Context;
 
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
@@ -51,14 +52,20 @@ fn has_leader(answers: &[&v1::MemberStatusReply]) -> bool {
 }
 
 /// The risk of this node, if it has messages that wait for the quorum.
-pub(crate) fn own_risk(context: &Context) -> Option<v1::MailRisk> {
+pub(crate) async fn own_risk(context: &Context) -> Option<v1::MailRisk> {
     let (name, messages) = (&context.node_name, (context.local_facts)().copies.awaiting_quorum);
-    let raft = context.raft.status();
-    let risk = (messages > 0).then(|| match raft.hangs || raft.failed.is_some() {
-        true => with_check(waiting(name, messages)),
-        false => with_all_ways(waiting(name, messages), name, "the nodes that are down"),
-    });
-    risk.as_ref().map(risk_out)
+    if messages == 0 {
+        return None;
+    }
+    let (raft, risk) = (context.raft.status(), waiting(name, messages));
+    let risk = if raft.hangs || raft.failed.is_some() {
+        with_check(risk)
+    } else if raft.is_removed || strangers::exist(context).await {
+        risk.remedy("for the cause", command!("posthousectl status"))
+    } else {
+        with_all_ways(risk, name, "the nodes that are down")
+    };
+    Some(risk_out(&risk))
 }
 
 /// The [`own_risk`] of another node, which cannot see that this node has a quorum.
@@ -81,14 +88,19 @@ fn waiting(name: &str, messages: u64) -> Warning {
 
 fn with_all_ways(risk: Warning, name: &str, silent: &str) -> Warning {
     let alone = format!("if the other nodes are off for a while, on {name}");
-    with_recovery(
-        risk.remedy(format!("on {silent}"), start_node())
-            .remedy(alone, command!("sudo posthousectl node deliver-alone")),
-    )
+    with_recovery(risk.remedy(format!("on {silent}"), start_node()).remedy(alone, deliver_alone()))
 }
 
 fn with_recovery(risk: Warning) -> Warning {
-    risk.remedy("if they are lost for good, stop a survivor and run there", command!("sudo posthouse recover"))
+    risk.remedy("if they are lost for good, stop a survivor and run there", recover())
+}
+
+pub(super) fn deliver_alone() -> CommandLine {
+    command!("sudo posthousectl node deliver-alone")
+}
+
+pub(super) fn recover() -> CommandLine {
+    command!("sudo posthouse recover")
 }
 
 #[cfg(test)]

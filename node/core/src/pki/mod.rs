@@ -17,8 +17,8 @@ pub use authority::{
 pub use identity::{Identity, IdentityError, IdentityRole, Redacted, chain_public_key};
 pub use import::{CheckedCertificate, ImportError, check_certificate};
 pub use peer::{
-    PeerIdentity, PeerInfo, certificate_expires_at_ms, certificate_identity, certificate_starts_at_ms,
-    public_key_sha256,
+    PeerIdentity, PeerInfo, certificate_cluster_id, certificate_expires_at_ms, certificate_identity,
+    certificate_starts_at_ms, public_key_sha256,
 };
 pub use seal::{CA_KEY_CONTEXT, DataKey, SealError, refresh_token_context};
 pub use seen::{SeenIdentities, SeenIdentity};

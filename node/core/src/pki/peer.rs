@@ -89,6 +89,14 @@ pub fn certificate_identity(der: &[u8], cluster_id: &str) -> PeerIdentity {
     }
 }
 
+/// The id of the cluster that a certificate claims to be of.
+#[must_use]
+pub fn certificate_cluster_id(der: &[u8]) -> Option<String> {
+    let (_, parsed) = X509Certificate::from_der(der).ok()?;
+    let id = parsed.subject().iter_organization().next()?.as_str().ok()?;
+    Some(id.to_owned())
+}
+
 /// Start of validity of the first certificate of a chain, in unix milliseconds.
 #[must_use]
 pub fn certificate_starts_at_ms(chain_pem: &str) -> Option<i64> {

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use posthouse_runtime::certificate_rule::{CertificateRule, ServerChain, client_config};
+use posthouse_runtime::client_tls::certificate_probe_config;
 use posthouse_runtime::system::TcpStream;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -262,6 +263,14 @@ fn channel(
                 Ok::<_, std::io::Error>(TokioIo::new(tls))
             }
         }))
+}
+
+/// The certificate that the server at `address` shows. It is not verified, so it only explains why a call has failed. The
+/// caller sets the time limit.
+pub async fn shown_certificate(address: &str) -> Option<CertificateDer<'static>> {
+    let connector = TlsConnector::from(certificate_probe_config().ok()?);
+    let tls = connector.connect(any_name(), TcpStream::connect(address).await.ok()?).await.ok()?;
+    tls.get_ref().1.peer_certificates()?.first().map(|der| der.clone().into_owned())
 }
 
 /// A channel for joining, to any member at `address` whose chain leads to the authority with this hash. Nothing is sent

@@ -100,6 +100,7 @@ kinds! {
     BeyondRepair = Waits "beyond_repair" "";
 
     LostDisk = AtRisk "lost_disk" "";
+    OtherCluster = AtRisk "other_cluster" "";
     Damaged = AtRisk "damaged" "";
     NoQuorum = AtRisk "no_quorum" "";
     OneCopy = AtRisk "one_copy" "";

@@ -1,0 +1,155 @@
+//! Other nodes that run at the address of a member: a node of another cluster, or the member's name on another disk. Their
+//! certificates are not verified, so they only choose the words of `status`.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use posthouse_core::pki::{PeerIdentity, certificate_cluster_id, certificate_identity, public_key_sha256};
+use posthouse_core::tls::shown_certificate;
+use posthouse_policy::advice::{Warning, WarningKind, command};
+use posthouse_policy::state::Member;
+use posthouse_proto::v1;
+
+use super::quorum::{deliver_alone, recover};
+use super::risks::{Survey, mail_risk, start_node};
+use crate::cluster::call_member;
+use crate::context::Context;
+use crate::peers::others;
+
+/// Time limit for the handshake with a node that has just refused a call.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(800);
+/// A cluster's id is a UUID.
+const CLUSTER_ID_CHARS: usize = 36;
+
+/// What runs at a member's address in place of the member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Stranger {
+    /// With the id of its cluster.
+    OtherCluster(String),
+    OtherDisk,
+}
+
+/// Asks a member for its status. If the call fails, looks at who is there.
+pub(crate) async fn ask(context: &Context, member: &Member) -> (Option<v1::MemberStatusReply>, Option<Stranger>) {
+    match call_member(context, member).await {
+        Some(Ok(answer)) => (Some(answer), None),
+        Some(Err(_)) => (None, identify(context, member).await),
+        None => (None, None),
+    }
+}
+
+/// Whether a stranger runs at the address of some member.
+pub(super) async fn exist(context: &Context) -> bool {
+    let members = others(context);
+    join_all(members.iter().map(|member| ask(context, member))).await.iter().any(|(_, stranger)| stranger.is_some())
+}
+
+async fn identify(context: &Context, member: &Member) -> Option<Stranger> {
+    let der = tokio::time::timeout(HANDSHAKE_TIMEOUT, shown_certificate(&member.rpc_address)).await.ok()??;
+    let is_id = |id: &String| id.len() == CLUSTER_ID_CHARS && id.chars().all(|c| c.is_ascii_hexdigit() || c == '-');
+    let cluster_id = certificate_cluster_id(&der).filter(is_id)?;
+    let PeerIdentity::Node { name } = certificate_identity(&der, &cluster_id) else { return None };
+    if cluster_id != context.view().state.facts.as_ref()?.id {
+        return Some(Stranger::OtherCluster(cluster_id));
+    }
+    (name == member.name && !member.has_key(&public_key_sha256(&der))).then_some(Stranger::OtherDisk)
+}
+
+/// Adds the cause to the warning that the member `name` does not answer. Without a quorum, the state here may be the one
+/// that is out of date.
+pub(crate) fn explain(warning: Warning, name: &str, stranger: Option<&Stranger>, has_quorum: bool) -> Warning {
+    let cause = match stranger {
+        None => return warning,
+        Some(Stranger::OtherCluster(_)) => return warning.because("a node of another cluster answers there"),
+        Some(Stranger::OtherDisk) if has_quorum => format!("a disk of {name} that was replaced runs there"),
+        Some(Stranger::OtherDisk) => format!("{name} runs there with another disk than this node has on record"),
+    };
+    warning.because(cause).remedy(format!("on {name}"), command!("sudo posthousectl status"))
+}
+
+pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
+    Vec::from_iter(other_cluster(survey.status))
+}
+
+fn other_cluster(status: &v1::ClusterStatusReply) -> Option<Warning> {
+    let found: Vec<&v1::Member> = status.members.iter().filter(|one| !one.other_cluster_id.is_empty()).collect();
+    // An id begins with the time at which its cluster was created (RFC 9562 §5.7).
+    let age = if found.first()?.other_cluster_id > status.cluster_id { "newer" } else { "older" };
+    let addresses: Vec<String> = found.iter().map(|one| format!("{} ({})", one.address, one.name)).collect();
+    let summary = format!("a node of another cluster answers at {}", addresses.join(" and "));
+    let cause = format!(
+        "that cluster is {age} than this one, and has its own messages. Nodes that all start without their data \
+         directories form a new cluster"
+    );
+    let risk = mail_risk(WarningKind::OtherCluster, summary, cause)
+        .remedy("to see the messages of each cluster, on one of its nodes", command!("sudo posthousectl queue list"))
+        .remedy(
+            "to bring them into the cluster that stays, on each node of the other cluster, before you change its data directory",
+            command!("sudo posthousectl node leave --force"),
+        )
+        .remedy("when these nodes have joined, release what waits in", command!("posthousectl queue quarantine list"));
+    Some(risk)
+}
+
+/// Removes the remedies that take a stranger for a node that is off. Beside another cluster, the ways out of a lost
+/// quorum would also keep both clusters going.
+pub(super) fn correct_remedies(members: &[v1::Member], risks: &mut [Warning]) {
+    let is_of_other_cluster = |member: &v1::Member| !member.other_cluster_id.is_empty();
+    let silent: Vec<&v1::Member> = members.iter().filter(|member| !member.reachable).collect();
+    let mut wrong = Vec::new();
+    if !silent.is_empty() && silent.iter().all(|member| is_of_other_cluster(member) || member.has_other_disk) {
+        wrong.push(start_node());
+    }
+    if members.iter().any(is_of_other_cluster) {
+        wrong.extend([deliver_alone(), recover()]);
+    }
+    for risk in risks {
+        risk.remedies.retain(|remedy| remedy.command.as_ref().is_none_or(|command| !wrong.contains(command)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    /// A member for each letter: it answers, is silent, or has another cluster or another disk at its address.
+    fn members(letters: &str) -> Vec<v1::Member> {
+        let member = |letter: char| v1::Member {
+            name: letter.to_string(),
+            address: "10.0.0.2:7180".to_owned(),
+            reachable: letter == 'a',
+            other_cluster_id: if letter == 'c' { "0199" } else { "" }.to_owned(),
+            has_other_disk: letter == 'd',
+            ..v1::Member::default()
+        };
+        letters.chars().map(member).collect()
+    }
+
+    #[test]
+    fn a_node_that_runs_is_not_to_be_started() {
+        let left = |letters: &str| {
+            let risk = mail_risk(WarningKind::NoQuorum, "no quorum", "");
+            let mut risks =
+                [risk.remedy("start", start_node()).remedy("alone", deliver_alone()).remedy("recover", recover())];
+            correct_remedies(&members(letters), &mut risks);
+            risks[0].remedies.iter().map(|remedy| remedy.condition.as_str()).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(left("aaa"), "start alone recover");
+        assert_eq!(left("ass"), "start alone recover");
+        assert_eq!(left("add"), "alone recover");
+        assert_eq!(left("acs"), "start");
+        assert_eq!(left("acc"), "");
+    }
+
+    #[test]
+    fn the_other_cluster_is_named_with_its_age() {
+        let risk = |letters: &str, id: &str| {
+            let (members, cluster_id) = (members(letters), id.to_owned());
+            other_cluster(&v1::ClusterStatusReply { members, cluster_id, ..Default::default() })
+        };
+        assert_eq!(risk("asd", "0198"), None);
+        assert!(risk("aac", "0198").unwrap().text().contains("at 10.0.0.2:7180 (c): that cluster is newer"));
+        assert!(risk("aac", "019a").unwrap().text().contains("that cluster is older"));
+    }
+}
