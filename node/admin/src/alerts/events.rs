@@ -54,7 +54,7 @@ impl Event {
             false => Some(warning.remedies_in_words()),
         };
         let event = Self::began(warning.key(), &warning.text(), fix.unwrap_or_default());
-        Self { is_urgent: warning.kind == WarningKind::Quota, ..event }
+        Self { is_urgent: matches!(warning.kind, WarningKind::Quota | WarningKind::NoFrontReports), ..event }
     }
 
     pub(super) fn json(&self, cluster: &str) -> String {

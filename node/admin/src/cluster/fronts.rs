@@ -2,7 +2,7 @@
 //! only kept in memory, on every node that a front is connected to.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use posthouse_policy::advice::{Warning, WarningKind, command};
@@ -31,12 +31,19 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long headers signed with the old key may still arrive: one connect and one write.
 const IN_FLIGHT: Duration = Duration::from_secs(2);
 
-/// The latest report of each front.
-#[derive(Default)]
+/// The latest report of each front. Clones share them.
+#[derive(Clone)]
 pub struct FrontReports {
-    said: Mutex<BTreeMap<String, Report>>,
+    said: Arc<Mutex<BTreeMap<String, Report>>>,
     /// Fronts that connect from an address that the cluster does not accept, with the reason.
-    shut_out: Mutex<BTreeMap<String, String>>,
+    shut_out: Arc<Mutex<BTreeMap<String, String>>>,
+    listens_since: Instant,
+}
+
+impl Default for FrontReports {
+    fn default() -> Self {
+        Self { said: Arc::default(), shut_out: Arc::default(), listens_since: Instant::now() }
+    }
 }
 
 struct Report {
@@ -48,9 +55,22 @@ struct Report {
 impl FrontReports {
     pub(crate) fn keep(&self, front: &str, said: v1::FrontReport) {
         let mut reports = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        if reports.len() >= FRONTS_MAX {
+            // Fronts that come and go under new names must not make the present ones look silent.
+            reports.retain(|_, report| report.at.elapsed() < REPORT_VALID);
+        }
         if reports.len() < FRONTS_MAX || reports.contains_key(front) {
             reports.insert(front.to_owned(), Report { said, at: Instant::now(), at_ms: now_ms() });
         }
+    }
+
+    /// Tells the other members when each front last reported here.
+    pub fn add_to(&self, facts: &mut v1::MailFacts) {
+        let reports = self.said.lock().unwrap_or_else(PoisonError::into_inner);
+        let heard = reports
+            .iter()
+            .map(|(name, report)| v1::HeardFront { name: name.clone(), secs_ago: report.at.elapsed().as_secs() });
+        (facts.heard_fronts, facts.listens_secs) = (heard.collect(), self.listens_since.elapsed().as_secs());
     }
 
     /// The id of the key that a front reports to sign with.

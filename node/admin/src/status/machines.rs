@@ -1,4 +1,4 @@
-//! Mail risks of single machines: disks, clones, messages in quarantine, and nodes or fronts that take no clients.
+//! Mail risks of single machines: disks, clones, messages in quarantine, and nodes that take no clients.
 
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_proto::v1;
@@ -8,7 +8,6 @@ use super::risks::{Survey, count, mail_risk};
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
     let mut risks: Vec<Warning> = no_node(survey).into_iter().collect();
     risks.extend(survey.state.is_unconfigured().then(unconfigured));
-    risks.extend(survey.status.virtual_addresses.iter().filter(|held| held.fronts.is_empty()).map(no_front));
     for (member, answer) in survey.answered() {
         risks.extend(disk(&member.name, answer));
         risks.extend(cloned(&member.name, answer));
@@ -40,12 +39,6 @@ fn unconfigured() -> Warning {
             "if it had a configuration, change nothing; on all nodes, mount the data directory, and then",
             command!("sudo systemctl restart posthouse-node"),
         )
-}
-
-fn no_front(held: &v1::VirtualAddress) -> Warning {
-    mail_risk(WarningKind::NoFront, format!("no front has {}", held.address), "devices cannot connect to it")
-        .about("address", &held.address)
-        .remedy("on the fronts", command!("systemctl status keepalived"))
 }
 
 fn disk(name: &str, answer: &v1::MemberStatusReply) -> Option<Warning> {

@@ -6,6 +6,7 @@ pub(super) mod copies;
 pub(super) mod divergence;
 pub(super) mod expiry;
 pub(super) mod failures;
+mod fronts;
 mod large_clients;
 pub(super) mod losses;
 mod machines;

@@ -5,7 +5,7 @@ use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 
-use super::{clocks, copies, failures, large_clients, machines, pickup, quorum, strangers};
+use super::{clocks, copies, failures, fronts, large_clients, machines, pickup, quorum, strangers};
 
 /// A risk always has its cause.
 pub(super) fn mail_risk(kind: WarningKind, summary: impl AsRef<str>, cause: impl AsRef<str>) -> Warning {
@@ -55,7 +55,15 @@ pub(crate) fn all(
     status: &v1::ClusterStatusReply,
 ) -> Vec<Warning> {
     let survey = Survey { state, status, answers };
-    for find in [strangers::risks, quorum::risks, machines::risks, clocks::risks, pickup::risks, large_clients::risks] {
+    for find in [
+        strangers::risks,
+        quorum::risks,
+        machines::risks,
+        fronts::risks,
+        clocks::risks,
+        pickup::risks,
+        large_clients::risks,
+    ] {
         found.extend(find(&survey));
     }
     let of_copies = copies::risks(&survey, &found);

@@ -85,6 +85,7 @@ kinds! {
     NoNode = Refused "no_node" "";
     Unconfigured = Refused "unconfigured" "";
     NoFront = Refused "no_front" "";
+    NoFrontReports = Refused "no_front" "silent";
     FrontClock = Refused "front_clock" "";
     QuorumRequired = Refused "quorum_required" "";
     CopyRequired = Refused "copy_required" "";
@@ -112,6 +113,7 @@ kinds! {
     Node = Warning "node" "";
     NoNodeReady = Warning "node" "none_ready";
     StatesDiffer = Warning "node" "states_differ";
+    FrontSilent = Warning "front" "silent";
     AddressHeldTwice = Warning "front" "held_twice";
     Clock = Warning "clock" "";
     Upgrade = Warning "upgrade" "";

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use posthouse_admin::{CopyReport, LastBackup, PushedReadiness};
+use posthouse_admin::{CopyReport, FrontReports, LastBackup, PushedReadiness};
 use posthouse_core::directory::ServerHealth;
 use posthouse_core::pickup::PickupReport;
 use posthouse_core::queue::{QueueHandle, RouteTrouble, WeakQueueHandle};
@@ -23,6 +23,7 @@ pub(super) struct FactSources {
     /// Weak, because Raft reads it and the queue refers to Raft: neither would end otherwise.
     pub(super) queue: OnceLock<WeakQueueHandle>,
     pub(super) usages: OnceLock<UsageTracker>,
+    pub(super) fronts: OnceLock<FrontReports>,
     pub(super) last_backup: LastBackup,
     pub(super) copies: CopyReport,
     pub(super) evidence: OnceLock<EvidenceReader>,
@@ -45,6 +46,7 @@ impl FactSources {
             sessions: Arc::default(),
             queue: OnceLock::new(),
             usages: OnceLock::new(),
+            fronts: OnceLock::new(),
             last_backup: run_blocking(move || LastBackup::load(backup_file)).await,
             copies: CopyReport::default(),
             evidence: OnceLock::new(),
@@ -86,6 +88,9 @@ impl FactSources {
     fn mail_facts(&self, queue: Option<&QueueHandle>) -> MailFacts {
         let mut mail = MailFacts { pickup: self.pickup.folders(), ..self.mail.borrow().clone() };
         mail.directories = self.directories.troubles();
+        if let Some(fronts) = self.fronts.get() {
+            fronts.add_to(&mut mail);
+        }
         if let Some(queue) = queue {
             let kept = queue.kept();
             (mail.kept, mail.kept_newest_ms, mail.evicted) = (kept.messages, kept.newest_ms, queue.evicted().messages);

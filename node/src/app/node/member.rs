@@ -311,7 +311,7 @@ impl Node {
             local_facts: facts.reader(),
             last_backup: facts.last_backup.clone(),
             data_dir: dir.clone(),
-            fronts: FrontReports::default(),
+            fronts: facts.fronts.get_or_init(FrontReports::default).clone(),
             console_url: self.config.console_url(),
             silent: Default::default(),
             seen_disks: Default::default(),

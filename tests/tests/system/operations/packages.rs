@@ -173,9 +173,11 @@ impl Site {
         let at = script.find("sudo posthousectl status").unwrap_or(script.len());
         let (change, look) = script.split_at(at);
         if change.contains("virtual_addresses=") {
-            until(SOON, "three fronts have joined", || {
-                let (succeeded, names) = self.machine(index).try_run("sudo posthousectl front list -o name");
-                (succeeded && names.lines().count() == 3).then_some(())
+            until(SOON, "three fronts are ready", || {
+                let listed = self.machine(index).try_run("sudo posthousectl front list -o json").1;
+                let listed: serde_json::Value = serde_json::from_str(&listed).ok()?;
+                let ready = listed["fronts"].as_array()?.iter().filter(|front| front["report"]["ready"] == true);
+                (ready.count() == 3).then_some(())
             });
         }
         if change.contains("node.secret") {
