@@ -11,6 +11,7 @@ mod planned_work;
 mod procedures;
 mod released;
 mod released_console;
+mod replaced_disk;
 mod rolling_upgrade;
 mod sick_nodes;
 mod wrong_clock;

@@ -6,5 +6,6 @@ mod flood;
 mod health;
 mod operations;
 mod shared_address;
+mod silent;
 mod trust;
 mod vip;
