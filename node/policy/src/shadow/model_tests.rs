@@ -547,8 +547,11 @@ impl Search {
     fn take(&mut self, world: &World, facts: &Facts, (primary, successor, reason): (u64, u64, TakeoverReason)) {
         let Some(state) = self.states.apply(world.state, Proposal::Take { primary, successor, reason }) else { return };
         let lost = world.node(primary);
-        let was_told = facts.of(primary).shadow == Some(successor) && lost.is_complete;
-        let is_unknown = lost.knows_done && !world.node(successor).knows_done;
+        let shadow = facts.of(primary).shadow;
+        let was_told = shadow == Some(successor) && lost.is_complete;
+        // The shadow may have the only record of the end. While it is down, a former shadow takes over without it.
+        let is_end_away = shadow.map(|shadow| world.node(shadow)).is_some_and(|node| node.knows_done && !node.is_up);
+        let is_unknown = (lost.knows_done || is_end_away) && !world.node(successor).knows_done;
         let mut next = World { state, may_repeat: world.may_repeat || is_unknown && !was_told, ..*world };
         next.node_mut(primary).is_complete = false;
         // What it knows as done, its own shadow must know, too.
@@ -567,11 +570,11 @@ struct Finding {
     history: Vec<Step>,
 }
 
-/// Node 1 has accepted the message and its shadow, node 2, has a copy. Returns the number of situations.
-fn search(crashes_left: u8, disks_left: u8, flaw: Option<Flaw>) -> Result<usize, Finding> {
+/// Node 1 has accepted the message and its shadow, node 2, has a copy.
+fn begin(crashes_left: u8, disks_left: u8, flaw: Option<Flaw>) -> (Search, World) {
     let mut state = cluster(NODES);
     assignment(&mut state, 1, Some(2), &[], vec![]);
-    let mut search = Search { states: States::new(state, flaw), found: Vec::new() };
+    let search = Search { states: States::new(state, flaw), found: Vec::new() };
     let up = Node { is_up: true, ..Node::default() };
     let accepted = Node { records: record(1, 1), ..up };
     let copied = if flaw == Some(Flaw::AnswersBeforeCopy) { up } else { accepted };
@@ -583,7 +586,12 @@ fn search(crashes_left: u8, disks_left: u8, flaw: Option<Flaw>) -> Result<usize,
         crashes_left,
         disks_left,
     };
+    (search, first)
+}
 
+/// Returns the number of situations.
+fn search(crashes_left: u8, disks_left: u8, flaw: Option<Flaw>) -> Result<usize, Finding> {
+    let (mut search, first) = begin(crashes_left, disks_left, flaw);
     let mut ids: HashMap<u128, u32, BuildHasherDefault<KeyHasher>> = HashMap::default();
     ids.insert(first.key(), 0);
     let mut worlds = vec![first];
@@ -670,6 +678,30 @@ fn broken_rules_are_found() {
     find(Flaw::AnswersBeforeCopy, "lost", (1, 1));
     find(Flaw::DropsUnlisted, "lost", (1, 1));
     find(Flaw::DeletesAfterGiving, "lost", (2, 1));
+}
+
+#[test]
+fn a_former_shadow_repeats_what_only_the_shadow_knew() {
+    let (mut search, mut world) = begin(2, 1, None);
+    for step in [
+        ("has a complete shadow", 1, 2),
+        ("has the new shadow", 1, 3),
+        ("delivers", 1, 0),
+        ("has a complete shadow", 1, 3),
+        ("stops", 1, 0),
+        ("loses its disk", 1, 0),
+        ("starts", 1, 0),
+        ("stops", 3, 0),
+        ("takes over from", 2, 1),
+        ("takes its copy over from", 2, 1),
+        ("delivers", 2, 0),
+    ] {
+        search.steps(&world);
+        let next = search.found.drain(..).find(|next| next.step == step).unwrap_or_else(|| panic!("no {step:?}"));
+        assert!(!next.is_double, "this duplicate is documented");
+        assert_eq!(next.world.may_repeat, step.1 == 2, "only the takeover allows it: {step:?}");
+        world = next.world;
+    }
 }
 
 #[test]
