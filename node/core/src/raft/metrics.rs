@@ -107,7 +107,9 @@ pub(crate) async fn track_quorum_answers(handle: RaftHandle) {
         *age() = Duration::ZERO;
         let ago_ms = {
             let metrics = metrics.borrow_and_update();
-            metrics.millis_since_quorum_ack.filter(|_| metrics.state == ServerState::Leader)
+            // Before that, a new leader does not know what earlier leaders have committed, such as a fence (Raft, §8).
+            let has_own_entry = metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term);
+            metrics.millis_since_quorum_ack.filter(|_| metrics.state == ServerState::Leader && has_own_entry)
         };
         if let Some(ago_ms) = ago_ms {
             // A leader's own state is the newest one, so everything committed counts as applied.
