@@ -12,6 +12,7 @@ use posthouse_benches::relay::nodes::{Node, administrator, cluster, node, run};
 use posthouse_benches::relay::sink::Sink;
 use posthouse_benches::relay::{Stage, process};
 use posthouse_core::queue::MESSAGES;
+use posthouse_tests::faults::lost_nodes::times_to_first_delivery;
 use posthouse_tests::{Device, Outcome, binary, free_port, until};
 use tokio::runtime::Runtime;
 
@@ -19,12 +20,13 @@ use tokio::runtime::Runtime;
 type Figures = Vec<(&'static str, f64)>;
 type Case = fn(&Bench<'_>, u32) -> Result<Figures>;
 
-const CASES: [(&str, u32, Case); 6] = [
+const CASES: [(&str, u32, Case); 7] = [
     ("megabytes", 10, large_message),
     ("connections", 1_000, connections),
     ("aliases", 10_000, aliases),
     ("devices", 5_000, devices),
     ("takeover", 100_000, takeover),
+    ("failover", 10, failover),
     // A cluster has 10,000 at most, and some from the start.
     ("connectors", 999, connectors),
 ];
@@ -202,6 +204,12 @@ fn takeover(bench: &Bench<'_>, count: u32) -> Result<Figures> {
     let most = nodes.iter().map(|node| process::resident_max(node.process.child.id())).max();
     figures.push(("memory of a node at most, MB", most.unwrap_or(0) as f64 / 1e6));
     Ok(figures)
+}
+
+/// Seconds from the loss of a node with so many messages to the first delivery.
+fn failover(bench: &Bench<'_>, count: u32) -> Result<Figures> {
+    std::fs::create_dir_all(bench.dir)?;
+    Ok(times_to_first_delivery(count as usize).map(|(way, took)| (way, took.as_secs_f64())).to_vec())
 }
 
 fn main() -> Result<()> {

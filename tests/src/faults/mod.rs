@@ -1,6 +1,7 @@
 //! Disks, networks and processes that fail on demand.
 
 pub mod disk;
+pub mod lost_nodes;
 pub mod netns;
 pub mod on_disk;
 pub mod power;

@@ -586,7 +586,7 @@ impl RaftHandle {
     }
 
     /// How long a leader must have been silent until the other members vote for another one.
-    pub(super) fn silence(&self) -> Duration {
+    pub(crate) fn silence(&self) -> Duration {
         let (heartbeat, timeout) = self.inner.timing;
         timeout + heartbeat
     }
@@ -657,6 +657,11 @@ impl RaftHandle {
     #[must_use]
     pub fn answered_ms(&self) -> BTreeMap<u64, u64> {
         self.inner.peers.contacts().answered_ms()
+    }
+
+    /// The last other leader that has sent this member something, and when, by [`uptime_ms`].
+    pub(crate) fn last_leader(&self) -> Option<(u64, u64)> {
+        self.inner.peers.contacts().last_leader
     }
 
     fn applied(&self) -> u64 {

@@ -178,34 +178,50 @@ impl Shared {
     }
 }
 
-/// While this node leads, has the messages of members that do not answer taken over.
+/// While this node leads, fences members that do not answer, and has their messages taken over.
 pub(super) async fn watch_members(shared: Arc<Shared>) {
     let mut watch: Option<(u64, SilenceWatch)> = None;
     loop {
         tick(DECISION_INTERVAL).await;
         let now_ms = uptime_ms();
         // A proposal without a quorum would take effect when the others return, and silence counts from then.
-        let has_quorum = shared.deps.raft.state_age().confirmed_ago <= QUORUM_SILENCE_MAX;
+        let confirmed_ago = shared.deps.raft.state_age().confirmed_ago;
+        let has_quorum = confirmed_ago <= QUORUM_SILENCE_MAX;
         let Some(term) = shared.deps.raft.status().leads_in().filter(|_| has_quorum) else {
             watch = None;
             continue;
         };
         let (_, watch) = match watch.take().filter(|(known, _)| *known == term) {
             Some(same) => watch.insert(same),
-            None => watch.insert((term, SilenceWatch::new(now_ms))),
+            None => watch.insert((term, SilenceWatch::new(now_ms, shared.deps.raft.last_leader()))),
         };
         let view = shared.deps.raft.current_view();
         let mut answered_ms = shared.deps.raft.answered_ms();
         answered_ms.insert(shared.node_id(), now_ms);
-        for change in watch.changes(&view.state, &answered_ms, now_ms) {
-            if let Change::StartTakeover { primary, successor, .. } = change {
-                tracing::warn!(
-                    node.id = primary,
-                    successor_id = successor,
-                    "a node is lost: another one takes over its messages"
-                );
-                shared.propose(&view.state, primary, change).await;
-            }
+        let mut changes = watch.changes(&view.state, &answered_ms, now_ms);
+        changes.extend(watch.fences(&view.state, &answered_ms, now_ms, (confirmed_ago, shared.deps.raft.silence())));
+        for change in changes {
+            let primary = match change {
+                Change::StartTakeover { primary, successor, .. } => {
+                    tracing::warn!(
+                        node.id = primary,
+                        successor_id = successor,
+                        "a node is lost: another one takes over its messages"
+                    );
+                    primary
+                }
+                Change::SetFence { primary, is_fenced, .. } => {
+                    match is_fenced {
+                        true => {
+                            tracing::info!(node.id = primary, "a node is silent: its delivery lease is not renewed")
+                        }
+                        false => tracing::info!(node.id = primary, "the delivery lease of a node is renewed again"),
+                    }
+                    primary
+                }
+                _ => continue,
+            };
+            shared.propose(&view.state, primary, change).await;
         }
     }
 }

@@ -33,6 +33,11 @@ impl Lease {
     pub(super) fn set(&self, until_ms: u64) {
         self.0.store(until_ms, Ordering::SeqCst);
     }
+
+    /// Keeps the end that the lease has, so that a fence which is lifted soon interrupts no delivery.
+    fn run_out(&self) {
+        let _ = self.0.compare_exchange(ALWAYS, 0, Ordering::SeqCst, Ordering::SeqCst);
+    }
 }
 
 /// Renews the lease.
@@ -79,6 +84,8 @@ impl Shared {
         let is_alone = self.is_alone.load(Ordering::SeqCst);
         if !may_others_have_copies || is_alone || has_delivery_lease(Duration::MAX, is_voter, status.voters.len()) {
             lease.set(ALWAYS);
+        } else if view.state.is_fenced(id) {
+            lease.run_out();
         } else {
             let left = DELIVERY_LEASE.checked_sub(age).unwrap_or_default();
             lease.set(if left.is_zero() { 0 } else { now_ms + u64::try_from(left.as_millis()).unwrap_or(0) });
@@ -104,5 +111,10 @@ mod tests {
         assert!(!lease.is_valid());
         lease.set(ALWAYS);
         assert!(lease.clone().is_valid());
+        lease.run_out();
+        assert!(!lease.is_valid(), "it had no end");
+        lease.set(uptime_ms() + 60_000);
+        lease.run_out();
+        assert!(lease.is_valid());
     }
 }

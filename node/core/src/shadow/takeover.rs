@@ -10,7 +10,7 @@ use posthouse_policy::shadow::{Claim, TakeoverTimer, deliverer_of, has_lost_disk
 use posthouse_policy::state::{Change, ClusterState};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::system::small_in_simulation;
-use posthouse_runtime::tick::tick;
+use posthouse_runtime::tick::{tick, tick_or_change};
 use posthouse_storage::spool::{CopyOwner, Disposal, MessageId, RecordKey, SpoolError};
 use tokio::time::Instant;
 
@@ -94,9 +94,9 @@ async fn give_up_before(shared: &Shared, epoch: u64) -> Result<u64, SpoolError> 
 /// Makes the copies that this node has of lost nodes its own messages, where it is the successor. Waits only a moment
 /// for other nodes.
 pub(super) async fn adopt(shared: Arc<Shared>) {
-    let mut timer = TakeoverTimer::new();
+    let (mut timer, mut views) = (TakeoverTimer::new(), shared.deps.raft.view());
     loop {
-        tick(INTERVAL).await;
+        tick_or_change(INTERVAL, &mut views).await;
         let (view, epoch) = (shared.deps.raft.current_view(), shared.deps.spool.copies().epoch());
         let due = timer.due(&view.state, shared.node_id(), uptime_ms());
         shared.adopted().retain(|takeover| due.contains(takeover));

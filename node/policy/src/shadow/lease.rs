@@ -4,7 +4,8 @@ use std::time::Duration;
 
 /// How long a node may finish deliveries after a quorum confirmed its state.
 pub const DELIVERY_LEASE: Duration = Duration::from_secs(3);
-/// How long a successor waits after it was named. The extra second covers clocks that run at different speeds.
+/// How long a successor waits after it has seen that the lease is not renewed any more: by a fence, or else by the
+/// takeover. The extra second covers clocks that run at different speeds.
 pub const TAKEOVER_WAIT: Duration = Duration::from_secs(4);
 
 /// Whether a node may finish deliveries of messages that another node has, too. Ask it when an attempt begins, and

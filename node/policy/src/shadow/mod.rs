@@ -2,12 +2,15 @@
 //! functions with the replicated state and with what it observes, and proposes the changes that they return. `now_ms`
 //! is a clock that continues while the machine sleeps.
 //!
-//! `model_tests` searches all short histories of one message for a loss or a double delivery. It breaks each rule on
-//! purpose, and finds it. `docs/internals/replication.md` has the rules.
+//! `model_tests` searches all short histories of one message for a loss or a double delivery, and `lease_model_tests`
+//! for two nodes that may deliver it at once. They break each rule on purpose, and find it.
+//! `docs/internals/replication.md` has the rules.
 
 mod choice;
 mod holders;
 mod lease;
+#[cfg(test)]
+mod lease_model_tests;
 #[cfg(test)]
 mod model_tests;
 mod primary;

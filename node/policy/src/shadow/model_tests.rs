@@ -2,8 +2,8 @@
 //!
 //! The replicated state is the real one: changes go through `apply`, and successors are chosen as the leader does it.
 //! The nodes are a model of the code that moves messages, and so its specification: each step of [`Search::steps`] is
-//! something that a node may do at any time. A step is one moment here. `simulation_tests` has delays, outdated states
-//! and leases.
+//! something that a node may do at any time. A step is one moment here. `lease_model_tests` has the leases, and the
+//! simulation has delays and outdated states.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};

@@ -77,6 +77,7 @@ pub(super) fn assignment(
         spool_id,
         shadow,
         former_shadows,
+        fenced_since: None,
         lost_holder: None,
         takeovers,
     };

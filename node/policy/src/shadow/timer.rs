@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::lease::TAKEOVER_WAIT;
-use crate::state::ClusterState;
+use crate::state::{ClusterState, Takeover};
 
 /// The successor's side: which takeovers may begin now.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct TakeoverTimer {
-    /// When this node saw that it is the successor, by primary, epoch and the revision that named it.
-    named_at_ms: BTreeMap<(u64, u64, u64), u64>,
+    /// When this node first saw each revision from which a wait counts, or will count if a takeover follows.
+    seen_at_ms: BTreeMap<u64, u64>,
 }
 
 impl TakeoverTimer {
@@ -19,21 +19,18 @@ impl TakeoverTimer {
     }
 
     /// The takeovers (primary, epoch that ended) whose wait is over, with each call until they are finished in the
-    /// state. Until then, the lost node may still deliver these messages.
+    /// state. Until then, the lost node may still deliver these messages. Call it with each new state: a wait begins
+    /// when its fence is seen.
     pub fn due(&mut self, state: &ClusterState, node_id: u64, now_ms: u64) -> Vec<(u64, u64)> {
-        let mut named_at_ms = BTreeMap::new();
-        let mut due = Vec::new();
-        for (primary, takeover) in state.takeovers().filter(|(_, takeover)| takeover.successor == node_id) {
-            let key = (primary, takeover.epoch, takeover.since);
-            let at_ms = *self.named_at_ms.get(&key).unwrap_or(&now_ms);
-            named_at_ms.insert(key, at_ms);
-            let waited_ms = u128::from(now_ms.saturating_sub(at_ms));
-            if takeover.is_handed_over || waited_ms >= TAKEOVER_WAIT.as_millis() {
-                due.push((primary, takeover.epoch));
-            }
-        }
-        self.named_at_ms = named_at_ms;
-        due
+        let own = || state.takeovers().filter(|(_, takeover)| takeover.successor == node_id);
+        let fences = state.shadows.values().filter_map(|found| found.value.fenced_since);
+        let revisions = fences.chain(own().map(|(_, takeover)| takeover.since));
+        self.seen_at_ms = revisions.map(|since| (since, *self.seen_at_ms.get(&since).unwrap_or(&now_ms))).collect();
+        let is_due = |takeover: &Takeover| {
+            let waited_ms = u128::from(now_ms.saturating_sub(self.seen_at_ms[&takeover.since]));
+            takeover.is_handed_over || waited_ms >= TAKEOVER_WAIT.as_millis()
+        };
+        own().filter(|(_, takeover)| is_due(takeover)).map(|(primary, takeover)| (primary, takeover.epoch)).collect()
     }
 }
 
@@ -41,7 +38,6 @@ impl TakeoverTimer {
 mod tests {
     use super::super::test_cluster::{assignment, cluster, takeover};
     use super::*;
-    use crate::state::Takeover;
 
     #[test]
     fn a_successor_waits_once_for_each_nomination() {

@@ -97,6 +97,7 @@ pub fn apply(state: &mut ClusterState, command: &Command, revision: u64) -> Appl
             | Change::PutOpenWarnings { .. }
             | Change::PutRefreshToken { .. }
             | Change::PutAccounts(_)
+            | Change::SetFence { .. }
     );
     if !(is_routine && what.is_empty()) {
         touched.extend(record(state, command, revision, what));
@@ -275,6 +276,9 @@ impl Change {
             }
             Self::CompleteShadow { primary, epoch, spool_id, shadow } => {
                 shadow::complete_shadow(state, command, revision, (*primary, *epoch), spool_id, *shadow)
+            }
+            Self::SetFence { primary, epoch, is_fenced } => {
+                shadow::set_fence(state, command, revision, (*primary, *epoch), *is_fenced)
             }
             Self::StartTakeover { primary, epoch, successor, reason, spool_id } => {
                 let successor = (*successor, *reason);

@@ -415,6 +415,12 @@ pub enum Change {
         spool_id: String,
         shadow: u64,
     },
+    /// Stops the renewal of a primary's delivery lease before its takeover, or allows it again. Proposed by the leader.
+    SetFence {
+        primary: u64,
+        epoch: u64,
+        is_fenced: bool,
+    },
     /// Gives all messages of a primary to one successor, and ends their epoch.
     StartTakeover {
         primary: u64,

@@ -131,6 +131,7 @@ impl Change {
             | Self::EndSignIn { .. }
             | Self::NarrowAllowlistEntry { .. } => 3,
             Self::SettleLosses { .. } => 4,
+            Self::SetFence { .. } => 4,
         }
     }
 }

@@ -125,6 +125,9 @@ fn a_successor_asks_the_lost_node_what_has_ended() {
     // Before it has chosen another shadow, so the copies that are taken over are outdated.
     stop(cluster.procs[first].as_ref().unwrap().pid());
     cluster.restart_node(shadow);
+    // The successor then waits for the end of the lease after the takeover, and the node returns meanwhile.
+    let sooner = ["settings", "set", "shadow_takeover_secs=3", "--no-wait"];
+    until(START, "two members answer", || cluster.own_ctl(leader).run(&sooner).status.success().then_some(()));
     let leader = cluster.procs[leader].as_ref().unwrap();
     until(START, "the takeover", || leader.log_text().contains("a node is lost").then_some(()));
     cluster.procs[first].as_ref().unwrap().signal(Signal::CONT);

@@ -12,6 +12,7 @@ use posthouse_tests::clients::load::demand_load;
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::cluster::{PATIENT, START, Stage};
 use posthouse_tests::dice::is_full;
+use posthouse_tests::faults::lost_nodes::times_to_first_delivery;
 use posthouse_tests::stalls::ran_since;
 use posthouse_tests::{Book, Load, NextHop, TestCluster, free_port, until};
 use rustix::process::Signal;
@@ -26,10 +27,10 @@ const MOVED_WITHIN: Duration = Duration::from_secs(90);
 /// As in the tests with SIGKILL: what a next hop accepted before that is recorded.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// From the loss of a node to the first of its messages at the next hop: nine seconds are set. Short runs share the
-/// machine with other tests.
+/// From the loss of a node to the first of its messages at the next hop: six seconds with the timeouts of these
+/// tests. Short runs share the machine with other tests.
 fn taken_over_within() -> Duration {
-    Duration::from_secs(if is_full() { 10 } else { 30 })
+    Duration::from_secs(if is_full() { 8 } else { 30 })
 }
 
 fn stage() -> Stage<'static> {
@@ -126,6 +127,15 @@ fn a_destroyed_node_loses_no_message() {
     account.demand_whole();
     assert!(account.duplicates <= in_flight, "more arrived twice than were in flight");
     assert!(slowest <= taken_over_within(), "the first message of a lost node left after {slowest:?}");
+}
+
+#[test]
+#[ignore = "extended: waits for four takeovers"]
+fn killed_and_paused_nodes_are_taken_over() {
+    for (way, took) in times_to_first_delivery(5) {
+        println!("TAKEOVER of a {way}: the first message left after {took:.2?}");
+        assert!(took <= taken_over_within(), "{way}: {took:?}");
+    }
 }
 
 /// The node that has the copies of another one.

@@ -14,6 +14,8 @@ pub(in crate::raft) struct Contacts {
     refusals: BTreeMap<Option<u64>, Removal>,
     /// The uptime at which members last answered this leader, in milliseconds.
     answered_ms: BTreeMap<u64, u64>,
+    /// The id of the last leader that this member followed, and the uptime of its last message.
+    pub(in crate::raft) last_leader: Option<(u64, u64)>,
 }
 
 /// The answer of a member that this member was removed.

@@ -9,6 +9,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use posthouse_policy::state::{Command, MemberService, StateView};
 use posthouse_proto::v1::peer_server::{Peer, PeerServer};
 use posthouse_proto::v1::{self as pb, snapshot_part::Part};
+use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
@@ -203,6 +204,7 @@ impl Peer for PeerService {
         };
         if reply.higher_vote.is_none() {
             self.handle.on_leader_contact(committed, ago_ms);
+            self.handle.inner.peers.contacts().last_leader = Some((message.from, uptime_ms()));
         }
         reply.result = result.to_owned();
         Ok(Response::new(reply))

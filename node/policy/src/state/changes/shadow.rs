@@ -39,6 +39,9 @@ pub struct ShadowAssignment {
     /// A holder whose disk is gone, until the shadow has every message again. Feature level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_holder: Option<Disk>,
+    /// The revision since which the primary does not renew its delivery lease, because it does not answer the leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fenced_since: Option<u64>,
     /// Takeovers that are not finished, the oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub takeovers: Vec<Takeover>,
@@ -60,7 +63,8 @@ pub struct Takeover {
     /// Nodes that may have messages that the successor lacks, the old primary included. They keep them until the end.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub other_holders: BTreeSet<u64>,
-    /// The revision that named the successor. Its wait begins again if it is named a second time.
+    /// The revision since which no earlier owner of these messages renews its lease for them: that of a fence, or the
+    /// revision that named the successor. The successor's wait counts from there. It rises with each new successor.
     #[serde(default)]
     pub since: u64,
     /// The first disk with these messages that is gone. Feature level 4.
@@ -113,6 +117,7 @@ impl ShadowAssignment {
             shadow: None,
             former_shadows: BTreeSet::new(),
             lost_holder: None,
+            fenced_since: None,
             takeovers: Vec::new(),
         }
     }
@@ -138,6 +143,12 @@ impl ClusterState {
     #[must_use]
     pub fn epoch_of(&self, primary: u64) -> u64 {
         self.shadow_assignment(primary).map_or(FIRST_EPOCH, |found| found.epoch)
+    }
+
+    /// Whether a node must not renew its delivery lease.
+    #[must_use]
+    pub fn is_fenced(&self, primary: u64) -> bool {
+        self.shadow_assignment(primary).is_some_and(|found| found.fenced_since.is_some())
     }
 
     /// For [`Command::if_revision`] of a change of copies: a proposal that was delayed must not undo a later one.
@@ -277,6 +288,25 @@ pub(in crate::state) fn complete_shadow(
     Ok(one(store(state, revision, assignment), what))
 }
 
+/// Sets or lifts the fence of a primary. The assignment keeps its revision, because no record changes its role: receipts
+/// and proposals stay valid.
+pub(in crate::state) fn set_fence(
+    state: &mut ClusterState,
+    command: &Command,
+    revision: u64,
+    (primary, epoch): (u64, u64),
+    is_fenced: bool,
+) -> Result<Done, Refusal> {
+    let assignment = at_epoch(state, command, primary, epoch)?;
+    check_member(state, primary)?;
+    if assignment.fenced_since.is_some() == is_fenced {
+        return Ok(Done::default());
+    }
+    let assignment = ShadowAssignment { fenced_since: is_fenced.then_some(revision), ..assignment };
+    let unchanged = state.shadow_revision(primary);
+    Ok(one(store(state, unchanged, assignment), String::new()))
+}
+
 /// Ends the epoch of a primary: all its messages go to one successor, also those that it was taking over itself.
 pub(in crate::state) fn start_takeover(
     state: &mut ClusterState,
@@ -309,15 +339,8 @@ pub(in crate::state) fn start_takeover(
     other_holders.extend(is_member.then_some(primary));
     let is_handed_over = reason.is_own();
     let lacks_copies = !is_holder;
-    lost.takeovers.push(Takeover {
-        epoch,
-        successor,
-        is_handed_over,
-        lacks_copies,
-        other_holders,
-        since: revision,
-        lost_disk,
-    });
+    let since = lost.fenced_since.take().unwrap_or(revision);
+    lost.takeovers.push(Takeover { epoch, successor, is_handed_over, lacks_copies, other_holders, since, lost_disk });
     lost.epoch += 1;
     lost.shadow = None;
     lost.former_shadows.clear();
@@ -341,7 +364,8 @@ pub(in crate::state) fn start_takeover(
             takeover.lacks_copies = !is_holder;
             // The lost successor may still be delivering these messages.
             takeover.is_handed_over &= is_handed_over;
-            takeover.since = revision;
+            // An older fence does not cover the owner before the lost successor.
+            takeover.since = if since > takeover.since { since } else { revision };
         }
     }));
     Ok(Done { touched: each_once(touched), what, ..Done::default() })
@@ -521,6 +545,37 @@ mod tests {
         apply_all(&mut state, [take_over(3, 1, 1, TakeoverReason::Silent)]);
         assert_eq!(takeovers(&state), [(1, 1, 1, vec![2]), (2, 1, 1, vec![2, 3, 4]), (3, 1, 1, vec![3])]);
         assert_eq!(lacks_copies(&state), [false, true, true]);
+    }
+
+    #[test]
+    fn a_takeover_counts_from_a_fence_that_still_stands() {
+        let fence = |primary, is_fenced| Change::SetFence { primary, epoch: 1, is_fenced };
+        let take = |primary| take_over(primary, 1, primary + 1, TakeoverReason::Silent);
+        // Changes from revision 12 on, and since when the takeovers of nodes 1 and 2 count.
+        for (changes, expected) in [
+            (vec![fence(1, true), take(1)], &[12][..]),
+            (vec![fence(1, true), fence(1, false), take(1)], &[14]),
+            (vec![fence(1, true), fence(1, false), fence(1, true), take(1)], &[14]),
+            (vec![take(1), fence(2, true), take(2)], &[13, 13]),
+            (vec![fence(2, true), take(1), take(2)], &[14, 12]),
+        ] {
+            let mut state = cluster(3);
+            apply_all(&mut state, [shadow(1, 1, Some(2)), shadow(2, 1, Some(3))].into_iter().chain(changes.clone()));
+            assert_eq!(state.takeovers().map(|(_, one)| one.since).collect::<Vec<_>>(), expected, "{changes:?}");
+            assert!(!state.is_fenced(1) && !state.is_fenced(2), "the new epoch has no fence");
+            assert_eq!(refusal(run(&mut state, 20, fence(1, true))).code, "PH-SHADOW-001");
+        }
+    }
+
+    #[test]
+    fn a_fence_changes_no_revision_and_is_not_audited() {
+        let mut state = cluster(3);
+        apply_all(&mut state, [shadow(1, 1, Some(2))]);
+        for revision in [20, 21] {
+            run(&mut state, revision, Change::SetFence { primary: 1, epoch: 1, is_fenced: true });
+        }
+        assert_eq!(state.shadow_assignment(1).unwrap().fenced_since, Some(20));
+        assert_eq!((state.shadow_revision(1), state.audit.keys().next_back()), (10, Some(&10)));
     }
 
     #[test]
