@@ -25,14 +25,14 @@ use posthouse_policy::state::{Change, JoinRole, JoinToken, Member, MemberRole, M
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, peer_client::PeerClient};
 use posthouse_runtime::clock::{now_ms, rfc3339};
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::context::Context;
 use super::problem::{internal, reject};
 use super::status::obstacles::Findings;
 use super::status::strangers::{self, Stranger};
 use super::status::warnings::add_to;
-use super::status::{copies, divergence, expiry, failures, losses, quotas, risks, seen_disks, waiting};
+use super::status::{copies, divergence, expiry, failures, losses, machines, quotas, risks, seen_disks, waiting};
 use super::write::{Actor, write};
 
 /// Time limit for a member's answer in `cluster status`.
@@ -170,6 +170,7 @@ async fn survey(
             let silent = warning(format!("{} does not answer at {}", member.name, member.rpc_address));
             warnings.push(strangers::explain(silent, &member.name, stranger.as_ref(), raft.has_quorum_recently));
         }
+        warnings.extend(answered.mail.as_ref().and_then(|mail| machines::repaired_spool(&member.name, mail)));
         if member.role == MemberRole::Voter && !voter {
             warnings.push(warning(format!("{} does not vote yet: it copies the configuration", member.name)));
         }

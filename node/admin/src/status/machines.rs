@@ -59,6 +59,19 @@ fn disk(name: &str, answer: &v1::MemberStatusReply) -> Option<Warning> {
     Some(risk)
 }
 
+/// A warning, not a risk: the node works again.
+pub(crate) fn repaired_spool(name: &str, mail: &v1::MailFacts) -> Option<Warning> {
+    (!mail.damaged_spool.is_empty()).then(|| {
+        Warning::new(WarningKind::SpoolRepaired, format!("the spool of {name} was damaged, and is repaired"))
+            .because("messages that had one copy may be missing, and its disk may lose writes")
+            .about("node", name)
+            .remedy(
+                format!("when the damaged spool is no longer needed, on {name}"),
+                command!("sudo rm -r", mail.damaged_spool),
+            )
+    })
+}
+
 fn cloned(name: &str, answer: &v1::MemberStatusReply) -> Option<Warning> {
     let v1::MemberStatusReply { address, clone, .. } = answer;
     (!clone.is_empty()).then(|| {

@@ -9,7 +9,7 @@ pub(super) mod failures;
 mod fronts;
 mod large_clients;
 pub(super) mod losses;
-mod machines;
+pub(super) mod machines;
 pub(super) mod obstacles;
 mod pickup;
 pub(super) mod quorum;

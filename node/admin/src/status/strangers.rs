@@ -59,7 +59,9 @@ async fn identify(context: &Context, member: &Member) -> Option<Stranger> {
 /// that is out of date.
 pub(crate) fn explain(warning: Warning, name: &str, stranger: Option<&Stranger>, has_quorum: bool) -> Warning {
     let cause = match stranger {
-        None => return warning,
+        None => {
+            return warning.remedy(format!("to see why, on {name}"), command!("sudo systemctl status posthouse-node"));
+        }
         Some(Stranger::OtherCluster(_)) => return warning.because("a node of another cluster answers there"),
         Some(Stranger::OtherDisk) if has_quorum => format!("a disk of {name} that was replaced runs there"),
         Some(Stranger::OtherDisk) => format!("{name} runs there with another disk than this node has on record"),

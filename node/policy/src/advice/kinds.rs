@@ -114,6 +114,7 @@ kinds! {
     NoNodeReady = Warning "node" "none_ready";
     StatesDiffer = Warning "node" "states_differ";
     FrontSilent = Warning "front" "silent";
+    SpoolRepaired = Warning "node" "spool_repaired";
     AddressHeldTwice = Warning "front" "held_twice";
     Clock = Warning "clock" "";
     Upgrade = Warning "upgrade" "";

@@ -29,6 +29,8 @@ pub(super) struct FactSources {
     pub(super) evidence: OnceLock<EvidenceReader>,
     pub(super) pickup: PickupReport,
     pub(super) directories: ServerHealth,
+    /// Where a repair has kept the damaged spool; empty: nowhere.
+    pub(super) damaged_spool: watch::Sender<String>,
     readiness: watch::Receiver<PushedReadiness>,
     mail: watch::Receiver<MailFacts>,
     dialer: Dialer,
@@ -52,6 +54,7 @@ impl FactSources {
             evidence: OnceLock::new(),
             pickup: PickupReport::default(),
             directories: ServerHealth::default(),
+            damaged_spool: watch::Sender::new(String::new()),
             readiness,
             mail,
             dialer,
@@ -91,6 +94,7 @@ impl FactSources {
         if let Some(fronts) = self.fronts.get() {
             fronts.add_to(&mut mail);
         }
+        mail.damaged_spool.clone_from(&self.damaged_spool.borrow());
         if let Some(queue) = queue {
             let kept = queue.kept();
             (mail.kept, mail.kept_newest_ms, mail.evicted) = (kept.messages, kept.newest_ms, queue.evicted().messages);

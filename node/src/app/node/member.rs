@@ -36,7 +36,7 @@ use tokio::time::Instant;
 use tonic::transport::Server;
 
 use super::local_facts::FactSources;
-use super::{Node, Running};
+use super::{Node, Running, spool_repair};
 use crate::app::identity_renewal::renew_node;
 use crate::app::{AppError, backup, bootstrap, delivery, renewal, restoring};
 
@@ -191,7 +191,13 @@ impl Node {
             bootstrap::first_command(&raft, command).await.map_err(AppError::Init)?;
         }
 
-        let spool = self.open_spool(dir, identity, scope).await?;
+        let spool = match self.open_spool(dir, identity, scope).await {
+            Err(AppError::Spool(error)) if self.repairs_spool(&error, identity, &raft.current_view().state).await => {
+                self.open_spool(dir, identity, scope).await?
+            }
+            opened => opened?,
+        };
+        scope.spawn_until_ended(spool_repair::watch_kept(dir.join("spool"), facts.damaged_spool.clone()));
         Ok(Storage { raft, spool })
     }
 

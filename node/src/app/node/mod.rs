@@ -7,6 +7,7 @@ mod local_facts;
 mod member;
 mod readiness;
 mod service_manager;
+mod spool_repair;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -44,15 +44,17 @@ pub struct WatermarkError {
     pub reason: String,
     /// How to open the database without what is missing.
     pub advice: String,
+    /// Whether the files were read, and have less than was synced.
+    pub has_lost_writes: bool,
 }
 
 impl WatermarkError {
     fn new(dir: &Path, reason: String) -> Self {
-        Self { dir: dir.to_owned(), reason, advice: String::new() }
+        Self { dir: dir.to_owned(), reason, advice: String::new(), has_lost_writes: false }
     }
 
-    fn with_advice(dir: &Path, reason: String, advice: String) -> Self {
-        Self { dir: dir.to_owned(), reason, advice: format!(". {advice}") }
+    fn lost_writes(dir: &Path, reason: String, advice: String) -> Self {
+        Self { dir: dir.to_owned(), reason, advice: format!(". {advice}"), has_lost_writes: true }
     }
 }
 
@@ -107,7 +109,7 @@ impl Watermark {
         let confirmed = read(dir)?;
         if found < confirmed.write {
             let log = wal_backup::newest_log(dir).unwrap_or_else(|| "a file of the log (*.log)".to_owned());
-            return Err(WatermarkError::with_advice(
+            return Err(WatermarkError::lost_writes(
                 dir,
                 format!(
                     "the last synced write was {}, but the database now ends at write {found}: {log} is damaged, or was \
@@ -183,7 +185,7 @@ fn unless_full(written: io::Result<()>) -> io::Result<()> {
 pub fn check_manifest(dir: &Path) -> Result<(), WatermarkError> {
     let refused = |reason: String| {
         let advice = format!("Restore it. To continue without the missing files, remove {FILE}");
-        Err(WatermarkError::with_advice(dir, reason, advice))
+        Err(WatermarkError::lost_writes(dir, reason, advice))
     };
     let failed = |error: io::Error| Err(WatermarkError::new(dir, format!("MANIFEST: {error}")));
     let (number, length) = read(dir)?.manifest;

@@ -22,6 +22,14 @@ pub enum SpoolError {
         /// The cause, and what to do about it.
         reason: String,
     },
+    /// Its log or MANIFEST has less than was synced.
+    #[error("spool {} cannot be opened: {reason}", dir.display())]
+    LostWrites {
+        /// The spool's directory.
+        dir: PathBuf,
+        /// The cause, and what to do about it.
+        reason: String,
+    },
     /// This read or write failed.
     #[error("spool: {0}")]
     Io(String),
@@ -84,6 +92,7 @@ impl SpoolError {
 
 impl From<WatermarkError> for SpoolError {
     fn from(error: WatermarkError) -> Self {
-        Self::Open { dir: error.dir, reason: super::db::store::with_repair_hint(&error.reason) }
+        let (dir, reason) = (error.dir, super::db::store::with_repair_hint(&error.reason));
+        if error.has_lost_writes { Self::LostWrites { dir, reason } } else { Self::Open { dir, reason } }
     }
 }

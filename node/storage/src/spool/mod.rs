@@ -52,7 +52,7 @@ pub use error::SpoolError;
 pub use recovery::quarantine::{Quarantine, QuarantineEntry, QuarantinedMessage};
 pub use recovery::quarantine_reason::{QuarantineReason, UnknownCopy};
 pub use recovery::recover::RecoveryReport;
-pub use recovery::repair::{RepairReport, repair};
+pub use recovery::repair::{RepairReport, has_room_for_repair, kept_by_repair, repair};
 pub use recovery::verify::VerifyReport;
 pub use tracking::failed::Failed;
 pub use tracking::query::{Tracking, TrackingPage};

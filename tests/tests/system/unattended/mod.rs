@@ -6,6 +6,7 @@ mod ansible;
 mod forming;
 mod growing;
 mod helm;
+mod repairs;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -36,6 +36,8 @@ pub(in crate::spool) use swap::finish;
 
 /// File numbers that no spool reaches.
 const TEMPLATE_NUMBER: u64 = 900_000_000;
+/// How the name of a damaged spool goes on after its repair.
+const KEPT: &str = "damaged-";
 /// Unit in which a partly unreadable file is read.
 const BLOCK_BYTES: usize = 4096;
 
@@ -87,9 +89,28 @@ pub fn repair(dir: &Path, stamp: &str) -> Result<RepairReport, SpoolError> {
     remove(&work).map_err(refused)?;
     // An administrator often repairs as root.
     disk::set_owner(&new, owner.uid(), owner.gid()).map_err(refused)?;
-    report.kept = beside(dir, &format!("damaged-{stamp}"));
+    report.kept = beside(dir, &format!("{KEPT}{stamp}"));
     swap::exchange(dir, &new, &report.kept).map_err(refused)?;
     Ok(report)
+}
+
+/// The oldest damaged spool that a repair of `dir` has kept. Blocking.
+#[must_use]
+pub fn kept_by_repair(dir: &Path) -> Option<PathBuf> {
+    let dir = dir.canonicalize().ok()?;
+    let prefix = beside(&dir, KEPT);
+    let paths = std::fs::read_dir(dir.parent()?).ok()?.flatten().map(|entry| entry.path());
+    paths.filter(|path| path.to_string_lossy().starts_with(&*prefix.to_string_lossy())).min()
+}
+
+/// Whether the disk has twice the size of the spool in `dir` free: for the new spool, and for copies of the logs.
+/// Blocking.
+#[must_use]
+pub fn has_room_for_repair(dir: &Path) -> bool {
+    let files = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let files = files.chain(wal_backup::saved_logs(dir));
+    let bytes: u64 = files.filter_map(|path| path.metadata().ok()).map(|found| found.len()).sum();
+    disk::free_bytes(dir) / 2 >= bytes
 }
 
 fn write(dir: &Path, work: &Path, new: &Path) -> Result<RepairReport, SpoolError> {
