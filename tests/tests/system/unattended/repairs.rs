@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use posthouse_tests::cluster::START;
-use posthouse_tests::{Device, Outcome, free_port, needs, try_http_get, until};
+use posthouse_tests::faults::strace::Strace;
+use posthouse_tests::{Ability, Device, Outcome, free_port, needs, try_http_get, until};
 
 use super::{Farm, arrived, start_mail_server};
 
@@ -105,4 +106,25 @@ fn a_spool_that_lost_its_last_writes_is_repaired() {
         ctl.run(&["queue", "retry", "--all"]);
         promised.is_subset(&arrived(&farm.path("maildir"))).then_some(())
     });
+}
+
+/// Its last metrics say that it leads and that its quorum has just answered.
+#[test]
+#[ignore = "extended: forms a cluster of its own"]
+fn a_removed_leader_whose_raft_stopped_joins_again() {
+    needs!(Ability::Tracing, "openssl");
+    let farm = Farm::formed(3);
+    let node = farm.leader();
+    let (other, process) = (node % 3 + 1, &farm.running[&node]);
+    let logs = farm.entries(&format!("n{node}/raft/db"), ".log");
+    let strace = Strace::inject(process.pid(), &logs, "fsync,fdatasync", "error=EIO", 1);
+    farm.ctl(other).run(&["settings", "set", "keep_sent_hours=5", "--no-wait"]);
+    until(START, "Raft has stopped", || process.log_text().contains("raft has stopped; this node").then_some(()));
+    drop(strace);
+    let remove = ["node", "remove", &format!("n{node}"), "--yes", "--force", "--if-exists"];
+    until(START, "it is removed", || farm.ctl(other).run(&remove).status.success().then_some(()));
+    farm.ctl(node).until_it_says("status", &format!("posthousectl node allow n{node}"));
+    farm.ctl(other).says(&format!("node allow n{node}"), 0, &["allowed"]);
+    farm.is_ready(node);
+    farm.healthy(3);
 }
