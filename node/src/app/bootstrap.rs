@@ -401,7 +401,7 @@ pub(super) async fn join_node(node: &Node, request: v1::JoinClusterRequest) -> R
 pub(super) async fn join_request(node: &Node, advertise: String, replaces: String) -> v1::JoinRequest {
     if !replaces.is_empty() {
         let dir = node.config.node.data_dir.clone();
-        run_blocking(move || super::restoring::mark(&dir)).await;
+        run_blocking(move || super::restoring::mark(&dir, "")).await;
     }
     let services = node.services().into_iter().map(|service| v1::ServiceAddress {
         port: u32::from(service.port),
@@ -436,9 +436,12 @@ pub(super) async fn keep_identity(node: &Node, joined: &Joined) -> Result<Identi
         ca_pem: reply.ca_pem.clone(),
     };
     let data_key = fetch_data_key(&identity).await?;
-    let (dir, saved) = (config.node.data_dir.clone(), identity.clone());
+    let (dir, saved, replaced) = (config.node.data_dir.clone(), identity.clone(), reply.replaced_spool_id.clone());
     run_blocking(move || {
         clear_half_made(&dir).map_err(|error| error.to_string())?;
+        if !replaced.is_empty() {
+            super::restoring::mark(&dir, &replaced);
+        }
         Identity::save_data_key(&dir, &data_key).map_err(|error| error.to_string())?;
         // Before the identity: an identity without a store means that votes were lost.
         let (raft, watermark) = (dir.join("raft"), dir.join(super::RAFT_WATERMARK));

@@ -19,7 +19,7 @@ const NAMED_MAX: usize = 20;
 pub fn repair_spool(data_dir: &Path) -> Result<String, AppError> {
     let stamp: String = rfc3339(now_ms()).chars().filter(char::is_ascii_alphanumeric).collect();
     let salvaged = repair(&data_dir.join("spool"), &stamp)?;
-    super::restoring::mark(data_dir);
+    super::restoring::mark(data_dir, "");
     Ok(report(&salvaged))
 }
 

@@ -6,26 +6,30 @@ use std::path::Path;
 
 use posthouse_runtime::durable_file::{self, Access};
 
-/// An empty file in the data directory.
+/// In the data directory. It has the id of the spool that was replaced, if that is known.
 const RESTORING: &str = "restoring";
 
 /// Blocking. A failure is only logged: a node that cannot write this file has no room for its stores either.
-pub(super) fn mark(data_dir: &Path) {
+pub(super) fn mark(data_dir: &Path, replaced_spool_id: &str) {
     let path = data_dir.join(RESTORING);
-    if let Err(error) = durable_file::replace(&path, Access::Owner, b"") {
+    if let Err(error) = durable_file::replace(&path, Access::Owner, replaced_spool_id.as_bytes()) {
         tracing::warn!(%error, file = %path.display(), "a file cannot be written");
     }
 }
 
 /// For a member that starts: marks it if its spool is gone. Blocking.
 pub(super) fn mark_without_spool(data_dir: &Path) {
-    if !std::fs::read_dir(data_dir.join("spool")).is_ok_and(|mut entries| entries.next().is_some()) {
-        mark(data_dir);
+    if !std::fs::read_dir(data_dir.join("spool")).is_ok_and(|mut entries| entries.next().is_some())
+        && read(data_dir).is_none()
+    {
+        mark(data_dir, "");
     }
 }
 
-pub(super) fn is_marked(data_dir: &Path) -> bool {
-    data_dir.join(RESTORING).exists()
+/// The content of the mark, if there is one.
+pub(super) fn read(data_dir: &Path) -> Option<String> {
+    let path = data_dir.join(RESTORING);
+    path.exists().then(|| std::fs::read_to_string(path).unwrap_or_default())
 }
 
 pub(super) fn unmark(data_dir: &Path) -> io::Result<()> {

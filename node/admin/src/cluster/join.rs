@@ -154,6 +154,8 @@ async fn add_member(
             implicit_tls: service.implicit_tls,
         })
         .collect();
+    let replaced = replaces.as_ref().and_then(|name| view.state.shadow_assignment(view.state.member_named(name)?.id));
+    let replaced_spool_id = replaced.map(|assignment| assignment.spool_id.clone()).unwrap_or_default();
     let change = Change::AddMember {
         token_id: request.token_id.clone(),
         secret_sha256,
@@ -173,7 +175,7 @@ async fn add_member(
         posthouse_policy::state::MemberRole::Learner => "learner",
     });
     let mut reply = reply(context, role, certificate_pem, revision)?;
-    (reply.node_id, reply.warnings) = (node_id, warnings);
+    (reply.node_id, reply.warnings, reply.replaced_spool_id) = (node_id, warnings, replaced_spool_id);
     Ok(reply)
 }
 
@@ -261,5 +263,6 @@ fn reply(context: &Context, role: &str, certificate_pem: String, revision: u64) 
         front_key: Vec::new(),
         revision,
         warnings: Vec::new(),
+        replaced_spool_id: String::new(),
     })
 }

@@ -292,6 +292,9 @@ impl Round<'_> {
             let own = self.shared.deps.spool.copies().tracked_from().await?;
             let are_known = answers.iter().all(|answer| answer.tracked_from.is_some());
             tracked_from = tracked_from.max(Some(if are_known { own } else { MessageId(u64::MAX) }));
+        } else if own.standing.wants_copy {
+            // But it may have ended on the disk that this machine had meanwhile.
+            tracked_from = tracked_from.max(Some(self.shared.deps.spool.copies().displaced_at().await?));
         }
         // No other node has had a turn at the messages of a disk that was dropped with its holder.
         let is_own = |loss: &&Loss| loss.primary.spool_id == self.shared.spool_id && !loss.is_taken_over;

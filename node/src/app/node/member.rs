@@ -99,13 +99,13 @@ impl Node {
 
         let storage = self.start_storage(&starting, first).await?;
         let marked_dir = starting.dir.clone();
-        let is_restoring = run_blocking(move || restoring::is_marked(&marked_dir)).await;
-        if is_restoring {
-            storage.spool.copies().begin_tracking().await?;
+        let replaced = run_blocking(move || restoring::read(&marked_dir)).await;
+        if let Some(spool_id) = &replaced {
+            storage.spool.copies().note_replacing(spool_id).await?;
         }
         let delivery = self.start_delivery(&starting, &storage, sockets.addresses()).await?;
         let (context, protocol_log) = self.start_administration(&starting, &storage, &delivery).await?;
-        if is_restoring {
+        if replaced.is_some() {
             self.await_restoration(&context);
         }
         self.start_cluster_services(&starting, &context, &delivery, rpc)?;

@@ -40,6 +40,8 @@ const FINISHED: u8 = b'f';
 const REPLACED: u8 = b'r';
 /// The key of the id below which message tracking was deleted.
 pub(super) const TRACKED_FROM: &[u8] = b"tracked from";
+/// The key of the id of the moment at which this spool took the place of another spool.
+const DISPLACED_AT: &[u8] = b"displaced at";
 /// Before the record of a copy: size and number of chunks of the message.
 const HEAD_BYTES: usize = 12;
 
@@ -141,7 +143,7 @@ fn parse_copy(value: &[u8]) -> Option<(u64, u32, &[u8])> {
 /// Whether a key of the default column family belongs to another node's messages, or to this node's membership.
 pub(super) fn is_kept_for_others(stored: &[u8]) -> bool {
     matches!(stored.first(), Some(&COPY | &FINISHED | &REPLACED))
-        || stored == TRACKED_FROM
+        || [TRACKED_FROM, DISPLACED_AT].contains(&stored)
         || membership::KEYS.contains(&stored)
 }
 

@@ -7,7 +7,7 @@ use posthouse_policy::shadow::Receipt;
 use posthouse_runtime::shutdown::run_blocking;
 use rocksdb::{IteratorMode, ReadOptions};
 
-use super::{COPY, RecordKey, TRACKED_FROM, finished_key, parse_copy, parse_copy_key, prefix};
+use super::{COPY, DISPLACED_AT, RecordKey, TRACKED_FROM, finished_key, parse_copy, parse_copy_key, prefix};
 use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::{META, Store, TRACKING, key, step_key};
 use crate::spool::tracking::{TrackingStatus, TrackingStep};
@@ -227,25 +227,40 @@ impl Copies<'_> {
         self.spool.store.flawed().iter().copied().collect()
     }
 
-    /// The id below which message tracking was deleted: this node cannot know whether older messages have ended.
+    /// The id below which this node cannot know whether messages have ended: their tracking was deleted, or was on the
+    /// disk that this spool has replaced.
     ///
     /// # Errors
     /// When the disk fails.
     pub async fn tracked_from(self) -> Result<MessageId, SpoolError> {
-        let store = Arc::clone(&self.spool.store);
-        run_blocking(move || Ok(MessageId(store.load_number(TRACKED_FROM)?.unwrap_or(0)))).await
+        Ok(self.load_id_at(TRACKED_FROM).await?.max(self.displaced_at().await?))
     }
 
-    /// For a spool that replaces another: if it is new, it cannot know whether older messages have ended.
+    /// The id of the moment at which this spool last took the place of another spool; zero: never.
     ///
     /// # Errors
     /// When the disk fails.
-    pub async fn begin_tracking(self) -> Result<(), SpoolError> {
-        if self.spool.newest_at_start.is_some() {
-            return Ok(());
-        }
+    pub async fn displaced_at(self) -> Result<MessageId, SpoolError> {
+        self.load_id_at(DISPLACED_AT).await
+    }
+
+    /// For a node that replaces a member, whose spool had this id, or an id that is not known. Notes the moment, unless
+    /// that was this spool.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub async fn note_replacing(self, spool_id: &str) -> Result<(), SpoolError> {
+        let is_other = match spool_id {
+            "" => self.spool.newest_at_start.is_none(),
+            known => known != self.spool_id().await?,
+        };
         let (store, now) = (Arc::clone(&self.spool.store), self.spool.now());
-        run_blocking(move || store.save(TRACKED_FROM, &key(now))).await
+        if is_other { run_blocking(move || store.save(DISPLACED_AT, &key(now))).await } else { Ok(()) }
+    }
+
+    async fn load_id_at(self, key: &'static [u8]) -> Result<MessageId, SpoolError> {
+        let store = Arc::clone(&self.spool.store);
+        run_blocking(move || Ok(MessageId(store.load_number(key)?.unwrap_or(0)))).await
     }
 
     /// Refuses from now on what was decided under other assignments, and returns when no such decision is still being
