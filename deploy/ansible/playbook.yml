@@ -89,10 +89,29 @@
       retries: 150
       delay: 2
       changed_when: false
+    # A node before 0.4.0 lacks the page. The node before it was asked after its restart.
+    - name: Wait until the node may stop
+      ansible.builtin.uri: &ok_to_stop
+        url: http://127.0.0.1:9180/ok-to-stop
+        status_code: [200, 404]
+        return_content: true
+        use_proxy: false
+      register: may_stop
+      until: may_stop.status in [200, 404]
+      retries: 300
+      delay: 1
+      when: newer.stdout != ""
     - name: Restart the node
       ansible.builtin.systemd:
         name: posthouse-node
         state: restarted
+      when: newer.stdout != ""
+    - name: Wait until all messages have their copies again
+      ansible.builtin.uri: *ok_to_stop
+      register: is_whole
+      until: is_whole.status in [200, 404]
+      retries: 300
+      delay: 1
       when: newer.stdout != ""
 
 - name: Configure the cluster and the shared address

@@ -8,8 +8,8 @@ spec:
   serviceName: {{ .Release.Name }}-nodes
   # The founders wait for each other, and are not ready before.
   podManagementPolicy: Parallel
-  # Time for a restarted node to get its copies, before the next node stops.
-  minReadySeconds: 15
+  # Time for load balancers to use a restarted node, before the next node stops.
+  minReadySeconds: 5
   persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }
   selector:
     matchLabels: {{- include "posthouse.nodes" . | nindent 6 }}
@@ -22,8 +22,8 @@ spec:
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "posthouse.pod" . | nindent 6 }}
-      # Above the pause below and node.drain_timeout together.
-      terminationGracePeriodSeconds: 60
+      # Above the waits of preStop and node.drain_timeout together.
+      terminationGracePeriodSeconds: 120
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -50,8 +50,10 @@ spec:
             - { name: {{ .name }}, containerPort: {{ .targetPort }} }
             {{- end }}
           readinessProbe: { httpGet: { path: "/readyz?serving", port: http }, periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 2 }
-          # Load balancers learn late that a pod ends.
-          lifecycle: { preStop: { sleep: { seconds: 5 } } }
+          {{- if not .Values.maintenance }}
+          # Load balancers learn late that a pod ends, and the pod before it may still be getting its copies.
+          lifecycle: { preStop: { exec: { command: [sh, -c, "sleep 5; posthousectl node ok-to-stop --wait 60s"] } } }
+          {{- end }}
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/posthouse }
