@@ -7,6 +7,7 @@ mod forming;
 mod growing;
 mod helm;
 mod repairs;
+mod replacing;
 mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};

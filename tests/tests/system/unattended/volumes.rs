@@ -15,13 +15,13 @@ const LEARNS_WITHIN: Duration = Duration::from_secs(30);
 
 impl Farm {
     /// Kills a node, and moves its data directory away.
-    fn unmount(&mut self, node: u8) {
+    pub(super) fn unmount(&mut self, node: u8) {
         self.running.remove(&node);
         std::fs::rename(self.path(&format!("n{node}")), self.path(&format!("volume{node}"))).unwrap();
     }
 
     /// Starts a node with the directory that [`Self::unmount`] has moved away.
-    fn mount(&mut self, node: u8) {
+    pub(super) fn mount(&mut self, node: u8) {
         self.destroy(node);
         std::fs::rename(self.path(&format!("volume{node}")), self.path(&format!("n{node}"))).unwrap();
         self.start(node);
