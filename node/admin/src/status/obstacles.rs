@@ -23,7 +23,9 @@ impl<'a> Findings<'a> {
         answers: &'a [Option<v1::MemberStatusReply>],
     ) -> Self {
         let raft = context.raft.status();
-        Self::of(state, answers, raft.voters, raft.has_leader && !raft.is_joint)
+        // A node that has just joined has an empty state, which names no member and no obstacle.
+        let is_member = state.members.contains_key(&context.node_id);
+        Self::of(state, answers, raft.voters, is_member && raft.has_leader && !raft.is_joint)
     }
 
     fn of(
