@@ -26,6 +26,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long a node with a new disk stays unready for copies that cannot be made.
 const STUCK_MAX: Duration = Duration::from_secs(60);
+/// For so long no other node must serve before such a node tells load balancers that it does. One round of questions can
+/// be late, or be made before the node has the list of members.
+const LAST_RESORT_AFTER: Duration = Duration::from_secs(10);
 /// 1 while a check of `/readyz?verbose` has a problem.
 const CHECK_FAILING: &str = "posthouse_ready_check_failing";
 
@@ -59,14 +62,15 @@ impl Node {
             (facts.restoring, facts.is_last_resort) = (reason, is_last_resort);
         };
         note(Some("the other nodes have not been asked yet".to_owned()), false);
-        let (member, mut stuck_since) = (Arc::clone(context), None);
+        let (member, mut stuck_since, mut alone_since) = (Arc::clone(context), None, None);
         context.scope.spawn_until_ended(async move {
             while let Some(Restoration { reason, is_stuck, is_last_resort }) = member.restoration().await {
                 if is_stuck && stuck_since.get_or_insert_with(Instant::now).elapsed() >= STUCK_MAX {
                     tracing::warn!(reason, "this node no longer waits for second copies: a disk is full or has failed");
                     break;
                 }
-                note(Some(reason), is_last_resort);
+                alone_since = is_last_resort.then(|| alone_since.unwrap_or_else(Instant::now));
+                note(Some(reason), alone_since.is_some_and(|since| since.elapsed() >= LAST_RESORT_AFTER));
                 tick(TICK).await;
             }
             note(None, false);
