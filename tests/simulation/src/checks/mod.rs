@@ -55,6 +55,8 @@ pub(crate) struct Message {
     reports_copied: BTreeSet<String>,
     /// When each machine last made it its own.
     owned_since_ms: BTreeMap<usize, u64>,
+    /// When an administrator last released it from the quarantine of each machine.
+    released_ms: BTreeMap<usize, u64>,
     /// The latest of those times among the machines that have written its end of mail data, and that machine.
     latest_sender: Option<(u64, usize)>,
     order: Option<Ordered>,
@@ -167,6 +169,7 @@ pub(crate) fn new_message(connector: Connector, lines: usize) -> usize {
             receipt_struck_ms: None,
             reports_copied: BTreeSet::new(),
             owned_since_ms: BTreeMap::new(),
+            released_ms: BTreeMap::new(),
             latest_sender: None,
             order: None,
             has_aged: false,

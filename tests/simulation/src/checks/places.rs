@@ -174,6 +174,9 @@ fn update(host: usize, id: u64) {
         if !record.is_report {
             message.wants_copy |= wants_copy && message.ever.is_empty();
             message.ever.extend((!record.place_for.is_empty()).then_some(host));
+            if record.is_queued && before.as_ref().is_some_and(|before| before.is_parked) {
+                message.released_ms.insert(host, true_ms());
+            }
             if record.is_queued && !before.as_ref().is_some_and(|before| before.is_queued || before.is_quarantined) {
                 message.owned_since_ms.insert(host, true_ms());
                 message.acknowledged_ms.inspect(|_| Aim::Takeover.happens_on(host));

@@ -115,6 +115,8 @@ pub(super) fn on_end_of_mail_data(number: usize, host: usize) {
     let Some((_, later)) = later else { return };
     if any_since(0, &[Effect::TurnsBack, Effect::Unfences]) {
         journal::count("excuse: two nodes deliver after deliver-alone, recover, restore or with old data", 1);
+    } else if with_message(number, |message| message.released_ms.contains_key(&host)) {
+        journal::count("excuse: an administrator releases an older record from quarantine", 1);
     } else if had_one_place && faults_on(host) > 0 && !super::is_story_alone() {
         journal::count("excuse: a node starts again with a disk that another node has read", 1);
     } else {
@@ -128,10 +130,14 @@ pub(super) fn on_delivery(number: usize, recipient: &str, arrival: &Arrival) {
     let (excuse, is_repeat) = with_message(number, |message| {
         let ends_with_one_copy = !message.wants_copy && message.recipients.len() == 1;
         let was_resent = message.order.is_some_and(Ordered::resends);
+        let released_ms = message.released_ms.get(&arrival.host).copied();
         let found = message.recipients.iter_mut().find(|one| one.address == recipient);
         let deliveries = &mut found.expect("it was accepted").deliveries;
         let is_interrupted = was_resent && !super::is_story_alone() && any_since(0, &INTERRUPTIONS);
+        let is_first_since = |at_ms| deliveries.iter().all(|one| one.host != arrival.host || one.at_ms < at_ms);
+        let is_released = released_ms.is_some_and(is_first_since);
         let excuse = excuse(deliveries, arrival.host, ends_with_one_copy)
+            .or_else(|| is_released.then_some(("an administrator released an older record from quarantine", None)))
             .or_else(|| is_interrupted.then_some(("a resend was interrupted", None)));
         let (at_ms, excused_by) = (true_ms(), excuse.and_then(|(_, fault)| fault));
         let replied_ms = arrival.reply_after_ms.map(|ms| at_ms + ms);
