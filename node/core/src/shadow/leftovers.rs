@@ -183,6 +183,14 @@ impl Round<'_> {
                 own.standing.claim = Claim::Ended;
             }
             let verdict = judge(&own.standing, !own.leftovers.is_empty(), &others, are_all);
+            debug_assert!(
+                verdict != Verdict::Adopt && verdict != Verdict::BeyondRepair || are_all,
+                "silence is no answer"
+            );
+            debug_assert!(
+                verdict != Verdict::Delete(Receipt::Whole) || others.iter().chain([&own.standing]).any(vouches),
+                "a copy alone is no receipt"
+            );
             let disposal = self.act(&own, verdict, &answers, index).await?;
             self.count(&own, verdict);
             disposals.extend(disposal.map(|disposal| (own.found.id, disposal)));
@@ -379,6 +387,11 @@ fn standings(own: &Own, answers: &[Answer], index: usize) -> Vec<(Standing, Vec<
 fn named(all_own: &[Own], answers: &[Answer]) -> BTreeSet<u64> {
     let own = all_own.iter().flat_map(|own| wire::numbers(&own.found.replacements));
     own.chain(answers.iter().flat_map(|answer| answer.replacements.concat())).collect()
+}
+
+/// Whether an answer can be part of a receipt for a message that has not ended.
+fn vouches(answer: &Standing) -> bool {
+    answer.claim == Claim::Owns && answer.is_whole || answer.claim == Claim::Known
 }
 
 /// Deletes tombstones once no member has a record that could need them.

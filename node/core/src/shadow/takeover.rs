@@ -192,6 +192,7 @@ impl Shared {
         (primary, ended): (u64, u64),
         epoch: u64,
     ) -> Result<u64, SpoolError> {
+        debug_assert!(self.has_given_up(epoch), "a node gives up its old epoch before it takes over messages");
         // It may have copies from an earlier time as a shadow: they are outdated.
         if deliverer_of(state, self.node_id(), primary, ended) != Some(self.node_id()) {
             return Ok(0);

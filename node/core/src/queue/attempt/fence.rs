@@ -88,7 +88,8 @@ impl FinalStep {
 
     fn end(&mut self) {
         if std::mem::take(&mut self.has_begun) {
-            self.all.running.fetch_sub(1, Ordering::SeqCst);
+            let running = self.all.running.fetch_sub(1, Ordering::SeqCst);
+            debug_assert!(running > 0, "each end of mail data is counted until its result is recorded");
         }
     }
 }

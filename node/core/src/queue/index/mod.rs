@@ -236,6 +236,8 @@ impl QueueIndex {
 
     /// Takes the next job, destinations in turn, within the limits of each and of the node.
     pub(super) fn next_job(&mut self, now_ms: i64) -> Option<Job> {
+        debug_assert_eq!(self.counts.iter().sum::<u64>(), self.messages.len() as u64, "each message has one state");
+        debug_assert!(self.held_bytes <= self.bytes && (self.bytes == 0 || !self.messages.is_empty()));
         self.throttled_until_ms = None;
         let free = self.attempts_max.saturating_sub(self.destinations.active());
         for _ in 0..self.destinations.waiting() {

@@ -323,6 +323,7 @@ impl FrameQueue {
             }
             self.seconds.get_or_init(|| metrics::histogram!(COPY_SECONDS)).record(stored.since.elapsed());
         }
+        debug_assert_eq!(state.unconfirmed.len() as u64, state.number - state.confirmed, "frames are stored in order");
         state.answered = Some(Instant::now());
         let mut settled = Vec::new();
         while let Some(round) = state.rounds.pop_front_if(|round| round.number <= number) {

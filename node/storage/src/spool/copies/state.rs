@@ -158,6 +158,7 @@ impl CopyState {
     }
 
     pub(super) fn accept(&self, required: Vec<RequiredCopy>) {
+        debug_assert!(required.iter().all(|one| one.ticket.is_some()), "with `require` the shadow has the message");
         self.frames.count_copied(required.len());
         let (mut answers, mut arrivals) = (Vec::new(), Vec::new());
         for one in required {

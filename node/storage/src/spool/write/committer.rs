@@ -369,6 +369,7 @@ fn write(
     let ended = std::mem::take(&mut batch.ended);
     let BatchBuilder { batch, sync, answers, arrivals, recent, totals, frame, settled, required, sent_again, .. } =
         batch;
+    debug_assert!(sync || totals.commits + totals.adopted == 0, "a message is synced before it is queued");
     let started = Instant::now();
     // Before the write, so that both disks work at the same time.
     let ticket = frame.and_then(|frame| state.copies.send_frame(frame));

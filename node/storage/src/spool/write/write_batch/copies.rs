@@ -240,6 +240,7 @@ impl BatchBuilder<'_> {
     }
 
     fn keep_for_successor(&mut self, record: &MessageRecord) -> Result<(), SpoolError> {
+        debug_assert!(!self.state.copies.is_own(record), "a message leaves the queue only for a successor");
         let encoded = record.stored()?;
         let owner = CopyOwner { node_id: self.store.node_id, epoch: record.epoch };
         self.batch.put(copy_key(record.id, owner), copy_value(record.length, record.chunks, &encoded));

@@ -77,6 +77,7 @@ impl BatchBuilder<'_> {
 
     /// Ends a queued message.
     pub(super) fn end(&mut self, record: &MessageRecord, end: End) -> Result<(), SpoolError> {
+        debug_assert!(end.is_deleted || record.has_ended(), "a message that waits or is kept ends only by an order");
         self.update_parent(record)?;
         self.delete_record(record.id, (RecordKey::Queued, record.length), Receipt::Ended)?;
         self.totals.uncopied -= i64::from(!record.wants_copy);

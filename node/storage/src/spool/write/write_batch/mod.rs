@@ -338,6 +338,7 @@ impl<'a> BatchBuilder<'a> {
             // Another node took over this node's messages while it arrived, and cannot know of it.
             Arc::make_mut(&mut record).epoch = self.state.copies.epoch();
         }
+        debug_assert!(!is_copied || self.frame.is_some() && record.wants_copy, "a copy travels in a frame");
         let encoded = record.stored()?;
         let head = to_json(&TrackingHead::of(&record, &self.store.node_name))?;
         let Families { meta, body, tracking } = self.families;
