@@ -83,7 +83,7 @@ use_packaged_jemalloc() {
 
 # Lets the quickstart, the tests and the older releases use one build of each library. Clones take turns with it.
 share_libraries() {
-    local clone shared last
+    local clone shared last profile
     clone=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd -P)
     shared=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/posthouse-target}")
     last=$shared/last-clone
@@ -96,7 +96,9 @@ share_libraries() {
     [[ $clone != "$shared"/* ]] || return 0
     [ "$(cat "$last" 2>/dev/null)" != "$clone" ] || return 0
     # Cargo compares only the times of files, so it would use the crates of another clone that was built later.
-    [ ! -e "$last" ] || (cd "$clone" && cargo clean --quiet --locked --workspace --profile first-look)
+    for profile in first-look simulation; do
+        [ ! -e "$last" ] || (cd "$clone" && cargo clean --quiet --locked --workspace --profile "$profile")
+    done
     rm -f "$last"
     echo "$clone" >"$last"
 }

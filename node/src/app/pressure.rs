@@ -204,7 +204,10 @@ impl Readings {
             // File systems without fixed inodes report 0.
             self.inodes.store(percent(used, disk.f_files), Ordering::Relaxed);
         }
-        if let (Some(own), Some(all)) = (resident_bytes(), self.memory_limit(now)) {
+        // All simulated machines share one process.
+        if !cfg!(feature = "simulation")
+            && let (Some(own), Some(all)) = (resident_bytes(), self.memory_limit(now))
+        {
             self.memory.store(percent(own, all), Ordering::Relaxed);
         }
     }

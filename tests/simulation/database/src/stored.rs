@@ -132,10 +132,13 @@ impl Image {
 
     fn insert(&mut self, changes: &[Change]) {
         for Change { family, key, value, until } in changes {
-            let family = Arc::make_mut(self.families.entry(family.clone()).or_default());
+            let family = Arc::make_mut(match self.families.get_mut(family) {
+                Some(known) => known,
+                None => self.families.entry(family.clone()).or_default(),
+            });
             match (value, until) {
                 (Some(value), _) => drop(family.insert(key.clone(), Arc::clone(value))),
-                (None, Some(until)) => family.retain(|other, _| other < key || other >= until),
+                (None, Some(until)) => family.extract_if(key..until.max(key), |_, _| true).for_each(drop),
                 (None, None) => drop(family.remove(key)),
             }
         }

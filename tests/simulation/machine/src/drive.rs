@@ -5,7 +5,7 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
-use rustix::fs::{FallocateFlags, StatVfs};
+use rustix::fs::{FallocateFlags, StatVfs, StatVfsMountFlags};
 use rustix::io::Errno;
 
 use crate::{Machine, thread};
@@ -47,7 +47,7 @@ impl Health {
 ///
 /// # Errors
 /// When the drive has failed under the spool. So the node's own probe notices it, which writes a small file.
-pub fn statvfs(path: &Path) -> rustix::io::Result<StatVfs> {
+pub fn statvfs(_: &Path) -> rustix::io::Result<StatVfs> {
     while thread::is_thread() && Machine::running().state().drive.spool == Health::Hangs {
         thread::sleep(Duration::from_millis(100));
     }
@@ -55,11 +55,20 @@ pub fn statvfs(path: &Path) -> rustix::io::Result<StatVfs> {
     if drive.spool.fails_writes() {
         return Err(Errno::IO);
     }
-    let mut found = rustix::fs::statvfs(path)?;
     let free_bytes = drive.free_bytes.unwrap_or(SIZE_BYTES / 2);
-    (found.f_frsize, found.f_blocks, found.f_bfree, found.f_bavail) = (1, SIZE_BYTES, free_bytes, free_bytes);
-    (found.f_files, found.f_ffree, found.f_favail) = (0, 0, 0);
-    Ok(found)
+    Ok(StatVfs {
+        f_bsize: 1,
+        f_frsize: 1,
+        f_blocks: SIZE_BYTES,
+        f_bfree: free_bytes,
+        f_bavail: free_bytes,
+        f_files: 0,
+        f_ffree: 0,
+        f_favail: 0,
+        f_fsid: 0,
+        f_flag: StatVfsMountFlags::empty(),
+        f_namemax: 255,
+    })
 }
 
 /// fallocate(2), without taking the host's space.

@@ -33,6 +33,8 @@ impl Process {
             state.origin = Some((Instant::now(), state.uptime_ms()));
             (state.is_off, state.is_woken) = (false, true);
         });
+        // Segments may have waited for its power.
+        net::look_again();
         process
     }
 
@@ -50,14 +52,21 @@ impl Process {
         drop(self.runtime.spawn(task));
     }
 
-    /// Runs up to the true time, if anything has happened or it has not run for long.
+    /// The true time at which it must run again: at once if anything has happened.
+    #[must_use]
+    pub fn due_ms(&self) -> u64 {
+        let state = self.machine.state();
+        self.ran_until_ms + if state.is_woken || state.busy_threads > 0 { 0 } else { IDLE_MS }
+    }
+
+    /// Runs up to the true time, if it is due.
     pub fn run(&mut self) {
+        if true_ms() < self.due_ms() {
+            return;
+        }
         let behind_ms = true_ms() - self.ran_until_ms;
         {
             let mut state = self.machine.state();
-            if behind_ms < IDLE_MS && !state.is_woken && state.busy_threads == 0 {
-                return;
-            }
             state.is_woken = false;
             self.owed += behind_ms.cast_signed() * (1000 + state.drift);
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use generator::Gn;
+use generator::{Generator, Gn};
 use tokio::sync::{Notify, oneshot};
 
 use crate::{Machine, random};
@@ -21,7 +21,13 @@ const SHORT_SLEEP: Duration = Duration::from_millis(20);
 
 thread_local! {
     static CURRENT: RefCell<Option<Thread>> = const { RefCell::new(None) };
+    /// Coroutines that have done their work. Mapping a new stack costs more than most work does.
+    static IDLE: RefCell<Vec<Coroutine>> = const { RefCell::new(Vec::new()) };
+    /// The work of the coroutine that is about to be resumed.
+    static NEXT: RefCell<Option<Box<dyn FnOnce() + Send>>> = const { RefCell::new(None) };
 }
+
+struct Coroutine(Generator<'static, (), Wait>);
 
 /// Why a coroutine returns to its task.
 enum Wait {
@@ -58,10 +64,10 @@ impl Builder {
     pub fn spawn(self, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
         let has_ended = Arc::new(AtomicBool::new(false));
         let noted = Arc::clone(&has_ended);
-        start(move || {
+        start(Box::new(move || {
             work();
             noted.store(true, Ordering::Relaxed);
-        });
+        }));
         Ok(JoinHandle { has_ended, result: () })
     }
 }
@@ -87,12 +93,12 @@ impl<T> JoinHandle<T> {
 /// Runs blocking work on a thread, sometimes a little later. The work goes on if the caller does not wait.
 pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let (done, result) = oneshot::channel();
-    start(move || {
+    start(Box::new(move || {
         dawdle();
         let value = work();
         dawdle();
         drop(done.send(value));
-    });
+    }));
     match result.await {
         Ok(value) => value,
         Err(_) => std::future::pending().await,
@@ -136,17 +142,24 @@ fn wait(wait: Wait) {
     }
 }
 
-fn start(work: impl FnOnce() + Send + 'static) {
-    let (thread, machine) = (Thread::default(), Machine::running());
-    let mut coroutine = Gn::<()>::new_opt(STACK_WORDS, move || {
+fn work_for_ever() -> Wait {
+    while let Some(work) = NEXT.take() {
         work();
-        Wait::End
-    });
+        wait(Wait::End);
+    }
+    Wait::End
+}
+
+fn start(work: Box<dyn FnOnce() + Send>) {
+    let (thread, machine) = (Thread::default(), Machine::running());
     #[expect(clippy::disallowed_methods, reason = "a thread ends with its process")]
     drop(tokio::spawn(async move {
+        let mut coroutine =
+            IDLE.with_borrow_mut(Vec::pop).unwrap_or_else(|| Coroutine(Gn::<()>::new_opt(STACK_WORDS, work_for_ever)));
+        NEXT.set(Some(work));
         loop {
             CURRENT.set(Some(thread.clone()));
-            let wait = coroutine.resume();
+            let wait = coroutine.0.resume();
             CURRENT.set(None);
             match wait {
                 Some(Wait::Sleep(duration)) => {
@@ -157,7 +170,7 @@ fn start(work: impl FnOnce() + Send + 'static) {
                 }
                 Some(Wait::Park(Some(duration))) => drop(tokio::time::timeout(duration, thread.0.notified()).await),
                 Some(Wait::Park(None)) => thread.0.notified().await,
-                Some(Wait::End) | None => return,
+                Some(Wait::End) | None => return IDLE.with_borrow_mut(|idle| idle.push(coroutine)),
             }
         }
     }));

@@ -38,6 +38,8 @@ struct Network {
     connections: Vec<Weak<Mutex<Connection>>>,
     /// Connections with segments under way.
     busy: Vec<Arc<Mutex<Connection>>>,
+    /// Nothing arrives before this time.
+    next_ms: u64,
     ports: u16,
     tap: Option<Tap>,
 }
@@ -78,6 +80,18 @@ pub fn set_tap(tap: Tap) {
 /// Changes the direction from one machine to another.
 pub fn change_link(from: IpAddr, to: IpAddr, change: impl FnOnce(&mut Link)) {
     NETWORK.with_borrow_mut(|network| change(network.links.entry((from, to)).or_default()));
+    look_again();
+}
+
+/// What was held back may arrive now.
+pub(crate) fn look_again() {
+    NETWORK.with_borrow_mut(|network| network.next_ms = 0);
+}
+
+/// The true time at which something may arrive next.
+#[must_use]
+pub fn due_ms() -> u64 {
+    NETWORK.with_borrow(|network| network.next_ms)
 }
 
 /// Resets all connections of a machine, as a firewall that has lost its state.
@@ -126,13 +140,23 @@ fn connections() -> Vec<Arc<Mutex<Connection>>> {
 
 /// Lets everything arrive that is due.
 pub fn deliver() {
+    if true_ms() < due_ms() {
+        return;
+    }
     for connecting in NETWORK.with_borrow_mut(|network| std::mem::take(&mut network.connecting)) {
         answer(connecting);
     }
     NETWORK.with_borrow_mut(|network| {
         let mut busy = std::mem::take(&mut network.busy);
         busy.retain(|connection| lock(connection).deliver(network));
-        network.busy = busy;
+        // What is due and still under way waits for a link or for power.
+        let mut next_ms = network.connecting.iter().map(|one| one.due_ms).filter(|ms| *ms > true_ms()).min();
+        for connection in &busy {
+            let ends = &lock(connection).0;
+            let firsts = ends.iter().filter_map(|end| end.under_way.front());
+            next_ms = firsts.map(|(due_ms, _)| *due_ms).filter(|ms| *ms > true_ms()).chain(next_ms).min();
+        }
+        (network.busy, network.next_ms) = (busy, next_ms.unwrap_or(u64::MAX));
     });
 }
 
@@ -172,6 +196,7 @@ fn send(connection: &Arc<Mutex<Connection>>, side: usize, segment: Segment) {
         }
         let due_ms = network.due_ms(ends[side].address.ip(), ends[1 - side].address.ip());
         ends[1 - side].under_way.push_back((due_ms, segment));
+        network.next_ms = network.next_ms.min(due_ms);
     });
 }
 
@@ -200,7 +225,7 @@ impl Connection {
             while let Some((_, segment)) = self.0[side].under_way.pop_front_if(is_due) {
                 match segment {
                     Segment::Data(_) if self.0[side].is_closed => {
-                        self.0[1 - side].under_way.push_back((network.due_ms(to, from), Segment::Reset));
+                        self.0[1 - side].under_way.push_back((network.due_ms(to, from) + 1, Segment::Reset));
                     }
                     segment => self.0[side].receive(segment),
                 }

@@ -77,6 +77,7 @@ impl TcpStream {
         NETWORK.with_borrow_mut(|network| {
             let due_ms = network.due_ms(from.ip(), to.ip());
             network.connecting.push(Connecting { from, to, due_ms, done });
+            network.next_ms = network.next_ms.min(due_ms);
         });
         connected.await.map_err(|_| Errno::CONNREFUSED.into())
     }
