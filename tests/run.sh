@@ -181,8 +181,8 @@ extended() {
     cat "$work/rest.log"
     [ "$status" = 0 ]
 
-    step "simulation: each story once, and as many seeds without a story"
-    with_lints tests/simulation/run.sh --count 88
+    step "simulation: each story once, and some long runs"
+    with_lints tests/simulation/run.sh --count 60
 
     step "licences, sources, bans"
     check_licences

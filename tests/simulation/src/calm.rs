@@ -1,56 +1,44 @@
 //! After the faults: the administrator does what `status` and the logs advise, and the checks *progress* and *clean*
 //! must come true in time.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::slice;
 
 use posthouse_proto::v1;
-use posthouse_simulated_machine::drive::{Drive, Health};
-use posthouse_simulated_machine::{net, true_ms};
+use posthouse_simulated_machine::drive::Health;
+use posthouse_simulated_machine::true_ms;
 
 use crate::checks::places::Record;
-use crate::checks::repeats::{self, Effect};
-use crate::checks::{self, Message, orders};
+use crate::checks::reach::{self, Effect};
+use crate::checks::{self, Message, orders, signals};
 use crate::host::Host;
 use crate::journal::{self, fail};
-use crate::outside::administrator::{self, admin, local};
+use crate::outside::administrator::{self, admin};
+use crate::outside::care::Care;
 use crate::outside::next_hop;
-use crate::world::{World, sleep, until};
+use crate::world::{World, sleep};
 
 const PROGRESS_MS: u64 = 60_000;
 const CLEAN_MS: u64 = 120_000;
-/// Without a leader for so long, the administrator counts the majority as lost.
-const LEADERLESS_MS: u64 = 20_000;
-/// An administrator who has had to act so often gives up.
-const ACTS_MAX: u32 = 30;
 
 /// The check that has not come true, the message, and what is wrong.
 type Finding = (&'static str, Option<usize>, String);
 
 struct Calm {
     world: &'static World,
-    /// Deadlines count from the administrator's last act.
-    acted_ms: Cell<u64>,
-    acts: Cell<u32>,
-    led_ms: Cell<u64>,
-    /// How often each machine was restarted for its spool.
-    restarts: Vec<Cell<u32>>,
+    care: Care,
 }
 
-pub(crate) async fn run(world: &'static World) {
-    if !until(600_000, || world.open_faults.get() == 0).await {
-        fail("truth", None, "a command of the administrator does not end");
-    }
+pub(crate) async fn run(world: &'static World, care: Care) {
     journal::note("CALM");
-    let (acted_ms, led_ms) = (Cell::new(true_ms()), Cell::new(true_ms()));
-    let calm = Calm { world, acted_ms, acts: Cell::new(0), led_ms, restarts: vec![Cell::new(0); world.plan.nodes] };
-    world.nodes().iter().filter(|host| !host.is_given_up.get()).for_each(|host| calm.mend(host));
+    let calm = Calm { world, care };
+    calm.present().for_each(|host| calm.care.mend(host));
     // A message that waits for its next attempt is not due.
     let progress_ms = PROGRESS_MS + world.plan.retry_secs * 1000;
     calm.wait_for(progress_ms, |status| calm.progress(status, false)).await;
     calm.wait_for(CLEAN_MS, |status| calm.clean(status)).await;
 
-    calm.act("the next hop takes everything");
+    calm.care.act("the next hop takes everything");
     next_hop::take_everything();
     calm.wait_for(progress_ms, |status| calm.progress(status, false)).await;
     for host in world.nodes().iter().filter(|host| host.is_given_up.get()) {
@@ -59,26 +47,25 @@ pub(crate) async fn run(world: &'static World) {
     calm.wait_for(CLEAN_MS, |status| calm.clean(status)).await;
     // Time for mail that must not arrive.
     sleep(3_000).await;
-    calm.act("all messages are released, and failed ones are sent again");
+    calm.care.act("all messages are released, and failed ones are sent again");
     orders::all_are_released();
     calm.wait_for(progress_ms, |status| calm.progress(status, true)).await;
-    calm.wait_for(CLEAN_MS, |status| calm.clean(status).or_else(|| calm.leftover(status))).await;
+    let status = calm.wait_for(CLEAN_MS, |status| calm.clean(status).or_else(|| calm.leftover(status))).await;
+    if let Some(number) = signals::untold_loss(&status, u64::MAX) {
+        fail("told", Some(number), "is lost with two disks, and no status has said so");
+    }
 }
 
 impl Calm {
-    fn act(&self, what: &str) {
-        journal::note(format!("calm: {what}"));
-        self.acted_ms.set(true_ms());
-        if self.acts.replace(self.acts.get() + 1) > ACTS_MAX {
-            fail("progress", None, &format!("the cluster does not recover by the advice: {what}"));
-        }
-    }
-
-    async fn wait_for(&self, time_max_ms: u64, check: impl Fn(&v1::ClusterStatusReply) -> Option<Finding>) {
+    async fn wait_for(
+        &self,
+        time_max_ms: u64,
+        check: impl Fn(&v1::ClusterStatusReply) -> Option<Finding>,
+    ) -> v1::ClusterStatusReply {
         loop {
-            if let Some(status) = self.look_after().await {
-                let Some((name, message, what)) = check(&status) else { return };
-                if true_ms() > self.acted_ms.get() + time_max_ms {
+            if let Some(status) = self.care.look_after().await {
+                let Some((name, message, what)) = check(&status) else { return status };
+                if true_ms() > self.care.acted_ms.get() + time_max_ms {
                     journal::note(format!("status: {:?} {:?}", status.warnings, status.takeovers));
                     fail(name, message, &what);
                 }
@@ -87,151 +74,30 @@ impl Calm {
         }
     }
 
-    /// Ends all faults of a machine.
-    fn mend(&self, host: &Host) {
-        host.is_given_up.set(false);
-        host.is_cut_off.set(false);
-        host.machine.state().drive = Drive::default();
-        for other in self.world.hosts.iter().filter(|other| !other.is_cut_off.get()) {
-            net::change_link(host.machine.ip(), other.machine.ip(), |link| *link = net::Link::default());
-            net::change_link(other.machine.ip(), host.machine.ip(), |link| *link = net::Link::default());
-        }
-    }
-
     /// A machine that was away returns, or is removed and returns as a new member.
     async fn end_absence(&self, host: &Host) {
         let world = self.world;
-        self.act(&format!("{} returns", host.name));
+        self.care.act(&format!("{} returns", host.name));
         let mut needs_restart = false;
         if world.plan.seed.is_multiple_of(3)
             && let Ok(member) = administrator::member(world).await
         {
-            repeats::fault_begins(host.number, Effect::Forgets);
-            let _ = admin!(
-                world,
-                member,
-                remove_node,
-                v1::RemoveNodeRequest { node: host.name.clone(), force: true, ..Default::default() }
-            );
+            reach::ends_when_healed(reach::begins(host.number, Effect::Forgets), slice::from_ref(host));
+            let request = v1::RemoveNodeRequest { node: host.name.clone(), force: true, ..Default::default() };
+            let _ = admin!(world, member, remove_node, request);
             self.wait_for(CLEAN_MS, |status| self.clean(status)).await;
             // A node whose Raft has stopped does not learn that it was removed, and `status` no longer lists it.
             needs_restart =
                 world.plan.has_secret && matches!(host.machine.state().drive.raft, Health::ReadOnly | Health::Dead);
         }
-        self.mend(host);
+        self.care.mend(host);
         if needs_restart && host.is_running() {
-            self.restart(host);
+            self.care.restart(host);
         }
     }
 
     fn present(&self) -> impl Iterator<Item = &'static Host> {
         self.world.nodes().iter().filter(|host| !host.is_given_up.get())
-    }
-
-    /// Returns the status if there was nothing to do.
-    async fn look_after(&self) -> Option<v1::ClusterStatusReply> {
-        let (world, acts) = (self.world, self.acts.get());
-        for host in self.present().filter(|host| !host.is_running()) {
-            self.act(&format!("{} does not run: {:?}", host.name, host.error.borrow()));
-            if host.error.borrow().as_ref().is_some_and(|error| error.contains("spool")) {
-                host.repair_spool();
-            }
-            host.start();
-        }
-        let Ok((member, status)) = administrator::status(world).await else {
-            self.without_leader().await;
-            return None;
-        };
-        self.led_ms.set(true_ms());
-        for host in self.present().filter(|_| self.acts.get() == acts) {
-            let found = status.members.iter().find(|one| one.name == host.name);
-            match found {
-                Some(one) if one.reachable && has_failed(&status, one) => self.restart(host),
-                Some(one) if one.reachable && one.state == "draining" => {
-                    self.act(&format!("{} is still drained", host.name));
-                    let request = v1::SetNodeStateRequest {
-                        node: host.name.clone(),
-                        state: "active".to_owned(),
-                        ..Default::default()
-                    };
-                    let _ = admin!(world, member, set_node_state, request);
-                }
-                Some(one) if one.reachable => {}
-                _ if found.is_some() && true_ms() < self.acted_ms.get() + 8_000 => return None,
-                _ => {
-                    let state = local!(world, host, local_status, v1::LocalStatusRequest {}).map(|local| local.state);
-                    self.act(&format!("{} is no member that answers: {state:?}", host.name));
-                    let noted = repeats::fault_begins(host.number, Effect::Forgets);
-                    let _ = administrator::join(world, host).await;
-                    repeats::fault_ends(noted);
-                    self.acted_ms.set(true_ms());
-                }
-            }
-        }
-        if orders::are_released() {
-            let _ = admin!(world, member, queue_release, v1::QueueRequest { all: true, ..Default::default() });
-            if checks::are_kept_sent() {
-                let _ = admin!(world, member, message_resend, administrator::kept(""));
-            }
-            let parked = checks::messages().into_iter().flat_map(|message| message.records.into_values());
-            let ids: Vec<String> = parked.filter(|record| record.is_parked).map(|record| record.id).collect();
-            // Two nodes may have the same one in quarantine, and both would queue it.
-            if let Some(host) = self.present().find(|host| checks::places::has_parked(host.number)) {
-                self.act(&format!("the quarantine of {} is released", host.name));
-                let request =
-                    v1::QuarantineRequest { this_node_only: true, verb: "release".to_owned(), ids, options: None };
-                let _ = admin!(world, host, queue_quarantine, request);
-                sleep(20_000).await;
-            }
-        }
-        (self.acts.get() == acts).then_some(status)
-    }
-
-    /// A spool that fails again after a restart is damaged.
-    fn restart(&self, host: &Host) {
-        self.act(&format!("{} has a failed store", host.name));
-        let noted = repeats::fault_begins(host.number, Effect::Interrupts);
-        host.crash();
-        if self.restarts[host.number].replace(self.restarts[host.number].get() + 1) > 0 {
-            host.repair_spool();
-        }
-        host.start();
-        repeats::fault_ends(noted);
-    }
-
-    async fn without_leader(&self) {
-        let world = self.world;
-        if true_ms() < self.led_ms.get().max(self.acted_ms.get()) + LEADERLESS_MS {
-            return;
-        }
-        if let Some(host) = world.nodes().iter().find(|host| host.is_given_up.get()) {
-            self.act(&format!("there is no leader without {}", host.name));
-            self.mend(host);
-            return self.restart(host);
-        }
-        if !repeats::any_since(0, &[Effect::Forgets, Effect::Leaves, Effect::TurnsBack]) {
-            fail("progress", None, "there is no leader although all members run");
-        }
-        self.act("the majority is lost");
-        let noted = repeats::fault_begins(0, Effect::TurnsBack);
-        let survivor = world.nodes().iter().find(|host| host.dir().join("identity.json").exists());
-        let host = survivor.unwrap_or(&world.hosts[0]);
-        for other in world.nodes().iter().filter(|other| other.number != host.number) {
-            let _ = administrator::leave(world, other).await;
-        }
-        administrator::recover(host);
-        administrator::lead_from(host);
-        sleep(5_000).await;
-        if administrator::status(world).await.is_err()
-            && administrator::leave(world, host).await.is_ok()
-            && administrator::init(world, host).await.is_err()
-        {
-            // As the error advises. The next turn creates the cluster.
-            host.repair_spool();
-            host.start();
-        }
-        repeats::fault_ends(noted);
-        self.acted_ms.set(true_ms());
     }
 
     /// The records of a message on machines that work.
@@ -268,9 +134,9 @@ impl Calm {
                     let is_read_only = host.machine.state().drive.spool == Health::ReadOnly;
                     is_read_only
                         && record.is_queued
-                        && repeats::faults_on(host.number) == 1
+                        && message.faults_on(host.number) == 1
                         && status.voters >= 3
-                        && !checks::may_differ()
+                        && !reach::any_since(message.began_ms, &[Effect::Uncopies])
                 });
             let records: Vec<_> = self.records(message).chain(readable).collect();
             let is_held = !with_held && message.records.values().any(|record| record.is_held || record.is_parked);
@@ -372,9 +238,4 @@ impl Calm {
             Some(("clean", Some(message.number), format!("is left on {}: {record}", self.world.hosts[host].name)))
         })
     }
-}
-
-fn has_failed(status: &v1::ClusterStatusReply, member: &v1::Member) -> bool {
-    member.reason.starts_with("spool")
-        || status.mail_risks.iter().any(|risk| risk.node == member.name && risk.cause.starts_with("Raft has stopped"))
 }

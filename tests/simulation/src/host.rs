@@ -10,13 +10,14 @@ use posthouse_core::config::NodeConfig;
 use posthouse_node::app::{self, AppError};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_simulated_database::stored;
-use posthouse_simulated_machine::{Machine, Process, lock};
+use posthouse_simulated_machine::{Machine, Process, lock, true_ms};
+use serde::Deserialize;
 use tokio::sync::oneshot;
 
-use crate::checks::places;
+use crate::checks::{places, rights};
 use crate::faults::Kind;
 use crate::journal;
-use crate::outside::Connector;
+use crate::outside::{Connector, DEFAULT_PORT};
 use crate::plan::Plan;
 use crate::world::until;
 
@@ -45,6 +46,20 @@ pub(crate) struct Host {
     pub(crate) is_cut_off: Cell<bool>,
     /// How many faults cut it off for a while.
     pub(crate) isolations: Cell<u32>,
+    /// How many faults have it now, and how many of them stop its node.
+    pub(crate) faults: Cell<usize>,
+    pub(crate) stops: Cell<usize>,
+    /// No status has shown yet that it has got over its last fault.
+    pub(crate) is_ailing: Cell<bool>,
+    /// When an older data directory last came back.
+    pub(crate) returned_ms: Cell<Option<u64>>,
+}
+
+/// The member that a data directory belongs to.
+#[derive(Clone, PartialEq, Eq, Deserialize)]
+pub(crate) struct Identity {
+    pub(crate) cluster_id: String,
+    pub(crate) node_id: u64,
 }
 
 struct Running {
@@ -64,16 +79,16 @@ impl Host {
              http = '{ip}:9100'\ndrain_timeout = '5s'\n\
              [cluster]\nlisten = '{ip}:7100'\nheartbeat = '{heartbeat_ms}ms'\nsnapshot_count = {snapshot_count}\n\
              election_timeout_min = '{election_min_ms}ms'\nelection_timeout_max = '{election_max_ms}ms'\n\
-             [dns]\nservers = ['10.0.9.53']\n[queue]\n"
+             [health]\ndisk_probe_interval = '1s'\n[dns]\nservers = ['10.0.9.53']\n[queue]\n"
         );
         // Shorter than the later intervals, or a long backlog would have no retries to spread.
-        let glitch_secs = if plan.faults.iter().any(|fault| fault.kind == Kind::HopIsDown) { 3 } else { *retry_secs };
+        let glitch_secs = if plan.count(Kind::HopIsDown) > 0 { 3 } else { *retry_secs };
         text += &format!("glitch_retry_interval = '{glitch_secs}s'\n");
         for kind in ["transient_failure", "message", "outbound_connection_failure"] {
             text += &format!("{kind}_retry_interval = '{retry_secs}s'\n");
         }
-        for connector in Connector::ALL {
-            text += &format!("[[smtp]]\nlisten = '{ip}:{}'\n", connector.port());
+        for port in Connector::ALL.map(Connector::port).into_iter().chain([DEFAULT_PORT]) {
+            text += &format!("[[smtp]]\nlisten = '{ip}:{port}'\n");
         }
         if plan.has_secret {
             let all: Vec<String> = (1..=plan.nodes).map(|number| format!("10.0.0.{number}:7100")).collect();
@@ -87,6 +102,7 @@ impl Host {
         fs::write(&file, text).expect("the run has a directory");
         let config = NodeConfig::load(&file).expect("the file is valid");
         let (running, error, is_given_up, is_cut_off, isolations) = Default::default();
+        let (faults, stops, is_ailing, returned_ms) = Default::default();
         Self {
             number,
             name,
@@ -97,11 +113,25 @@ impl Host {
             is_given_up,
             is_cut_off,
             isolations,
+            faults,
+            stops,
+            is_ailing,
+            returned_ms,
         }
     }
 
     pub(crate) fn dir(&self) -> &Path {
         &self.config.node.data_dir
+    }
+
+    pub(crate) fn identity(&self) -> Option<Identity> {
+        let text = fs::read_to_string(self.dir().join("identity.json")).ok()?;
+        Some(serde_json::from_str(&text).expect("an identity is written whole"))
+    }
+
+    /// When its process must run next.
+    pub(crate) fn due_ms(&self) -> Option<u64> {
+        self.running.borrow().as_ref().filter(|running| !running.is_paused).map(|running| running.process.due_ms())
     }
 
     pub(crate) fn is_running(&self) -> bool {
@@ -155,11 +185,12 @@ impl Host {
         for (part, ignores_syncs) in [("spool", spool_ignores_syncs), ("raft/db", false)] {
             stored::find(&self.dir().join(part)).inspect(|db| lock(db).cut_power(ignores_syncs));
         }
-        if spool_ignores_syncs {
-            // It is as old as the log.
-            let _ = fs::remove_file(self.dir().join("spool/CONFIRMED"));
-        }
         places::after_fault(self);
+    }
+
+    /// Deletes the mark of how far the spool was synced, so that the node does not notice lost writes.
+    pub(crate) fn forget_syncs(&self) {
+        let _ = fs::remove_file(self.dir().join("spool/CONFIRMED"));
     }
 
     pub(crate) fn pause(&self) {
@@ -194,10 +225,18 @@ impl Host {
         self.crash();
         let path = self.dir().join(part);
         let _ = fs::remove_dir_all(&path);
-        if let Some(copy) = copy {
-            let _ = fs::rename(copy, path.components().as_path());
-        }
+        rights::forget(self.number);
+        let Some(copy) = copy else { return places::after_lost_disk(self) };
+        let _ = fs::rename(copy, path.components().as_path());
+        self.returned_ms.set(Some(true_ms()));
         places::after_fault(self);
+    }
+
+    /// Moves the data directory away, as if its volume were not mounted.
+    pub(crate) fn hide(&self, to: &Path) {
+        self.crash();
+        let _ = fs::rename(self.dir(), to);
+        self.replace("", None);
     }
 
     /// Copies a part of the data directory as it is at this moment.

@@ -11,6 +11,9 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::run::Summary;
 use crate::{checks, host};
 
+/// A failure shows what has happened from so long before its message.
+const TOLD_MS: u64 = 60_000;
+
 thread_local! {
     static JOURNAL: RefCell<Journal> = RefCell::default();
 }
@@ -18,8 +21,8 @@ thread_local! {
 #[derive(Default)]
 struct Journal {
     verbose: u8,
-    /// With whether the line belongs to the story of every message.
-    lines: Vec<(bool, String)>,
+    /// Each with its time, and whether it belongs to the story of every message.
+    lines: Vec<(u64, bool, String)>,
     summary: Summary,
 }
 
@@ -32,7 +35,7 @@ pub(crate) fn start(verbose: u8) {
 fn add(is_general: bool, text: &str) {
     let line = format!("{:>4}.{:03} {text}", true_ms() / 1000, true_ms() % 1000);
     JOURNAL.with_borrow_mut(|journal| match journal.verbose {
-        0 => journal.lines.push((is_general, line)),
+        0 => journal.lines.push((true_ms(), is_general, line)),
         _ => println!("{line}"),
     });
 }
@@ -51,6 +54,11 @@ pub(crate) fn count(name: impl Into<String>, more: u64) {
     JOURNAL.with_borrow_mut(|journal| *journal.summary.counts.entry(name.into()).or_default() += more);
 }
 
+/// Counts that a check has let something pass for a documented cause.
+pub(crate) fn excuse(cause: &str) {
+    count(format!("excuse: {cause}"), 1);
+}
+
 /// Adds a write to the digest.
 pub(crate) fn trace(kind: &str, what: &[u8]) {
     let ip = Machine::running().ip();
@@ -66,9 +74,12 @@ pub(crate) fn trace(kind: &str, what: &[u8]) {
 /// Ends the run with the story of a message on all disks.
 pub(crate) fn fail(check: &str, message: Option<usize>, what: &str) -> ! {
     let names = message.map(checks::names_of).unwrap_or_default();
+    let began_ms = message.map_or_else(|| true_ms().saturating_sub(TOLD_MS), |number| checks::message(number).began_ms);
     JOURNAL.with_borrow(|journal| {
-        let is_told = |(is_general, line): &&(bool, String)| *is_general || names.iter().any(|one| line.contains(one));
-        journal.lines.iter().filter(is_told).for_each(|(_, line)| println!("{line}"));
+        let is_told = |(at_ms, is_general, line): &&(u64, bool, String)| {
+            *is_general && (*at_ms == 0 || *at_ms + TOLD_MS >= began_ms) || names.iter().any(|one| line.contains(one))
+        };
+        journal.lines.iter().filter(is_told).for_each(|(_, _, line)| println!("{line}"));
     });
     let about = names.first().map(|name| format!("{name} ")).unwrap_or_default();
     println!("{:>4}.{:03} FAILED {check}: {about}{what}", true_ms() / 1000, true_ms() % 1000);

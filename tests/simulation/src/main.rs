@@ -13,6 +13,7 @@ mod run;
 mod seeds;
 mod world;
 
+use std::ops::RangeInclusive;
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -39,12 +40,20 @@ struct Arguments {
     /// Go on after a failure, and report each in one line
     #[arg(long)]
     keep_going: bool,
-    /// Leave out these faults of the seed's plan, by their numbers
-    #[arg(long, value_delimiter = ',', value_name = "NUMBERS")]
-    without: Vec<usize>,
+    /// Leave out these faults of the seed's plan, by their numbers, such as 3,7-20
+    #[arg(long, value_delimiter = ',', value_name = "NUMBERS", value_parser = numbers)]
+    without: Vec<RangeInclusive<usize>>,
+    /// Tell no story: all faults come by chance
+    #[arg(long)]
+    no_stories: bool,
     /// Print the faults and the logs of all nodes; twice: also each write to a disk or socket; three times: debug logs
     #[arg(long, short, action = clap::ArgAction::Count)]
     verbose: u8,
+}
+
+fn numbers(text: &str) -> Result<RangeInclusive<usize>, std::num::ParseIntError> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Ok(first.parse()?..=last.parse()?)
 }
 
 fn main() -> ExitCode {

@@ -4,30 +4,16 @@ use std::fmt;
 
 use posthouse_simulated_machine::random::Random;
 
-use crate::faults::stories::STORIES;
+use crate::faults::stories::{STORIES, Story};
 use crate::faults::{Aim, FOR_GOOD, Fault, Kind, Target};
 use crate::outside::Connector;
 
-/// How long mail comes and faults begin.
-pub(crate) const FAULTS_MS: u64 = 60_000;
+/// How long a story is told alone, at least.
+pub(crate) const STORY_MS: u64 = 60_000;
 
 /// Faults that may last through the calm.
 const LASTING: [Kind; 6] =
     [Kind::Crash, Kind::PowerCut, Kind::Isolate, Kind::DiskFails, Kind::DiskDies, Kind::DiskHangs];
-
-/// The faults of runs with `[join]`. Most procedures count on nodes that wait for the administrator.
-const WITH_SECRET: [Kind; 10] = [
-    Kind::Crash,
-    Kind::Stop,
-    Kind::PowerCut,
-    Kind::PowerCutOfAll,
-    Kind::Pause,
-    Kind::Destroy,
-    Kind::Cut,
-    Kind::Isolate,
-    Kind::SlowLink,
-    Kind::RemoveByForce,
-];
 
 pub(crate) struct Plan {
     pub(crate) seed: u64,
@@ -38,7 +24,7 @@ pub(crate) struct Plan {
     pub(crate) retry_secs: u64,
     /// The connectors that devices use.
     pub(crate) connectors: &'static [Connector],
-    /// Whether devices stop after the first quarter, so that faults meet an idle cluster.
+    /// Whether devices send only in the first quarter of each minute, so that faults meet an idle cluster.
     pub(crate) goes_idle: bool,
     /// Whether chance has added no fault to the story.
     pub(crate) is_story_alone: bool,
@@ -46,44 +32,41 @@ pub(crate) struct Plan {
     pub(crate) keeps_failed: bool,
     /// Whether the nodes have `[join]`, and form their cluster by themselves.
     pub(crate) has_secret: bool,
-    pub(crate) faults: Vec<Fault>,
+    /// The faults of the story. Each waits from the start of the run.
+    pub(crate) opening: Vec<Fault>,
+    /// The faults after the story. Each waits until there is room for it, and then for its pause.
+    pub(crate) chain: Vec<Fault>,
 }
 
 impl Plan {
-    /// Even seeds begin with a story, each in turn.
-    pub(crate) fn new(seed: u64) -> Self {
+    /// The first seeds tell each story alone. The later even seeds begin with a story, each in turn.
+    pub(crate) fn new(seed: u64, has_stories: bool) -> Self {
         use Connector::{Off, Prefer, Require};
-        let mut random = Random::new(seed);
-        let story = seed.is_multiple_of(2).then(|| &STORIES[usize::try_from(seed / 2).unwrap_or(0) % STORIES.len()]);
+        let (mut random, index) = (Random::new(seed), usize::try_from(seed).unwrap_or(0));
+        let alone = STORIES.get(index).filter(|_| has_stories);
+        let story = alone.or_else(|| (has_stories && index % 2 == 0).then(|| &STORIES[index / 2 % STORIES.len()]));
         let nodes = random.pick(story.map_or(&[1, 2, 3, 3, 3, 3, 3, 4, 5], |story| story.nodes));
-        let mut faults = Vec::new();
-        let (hero, began_ms) = (random.below(nodes), random.within(8_000..=16_000));
-        for &(at_secs, kind, target, lasts_secs) in story.iter().flat_map(|story| story.steps) {
-            let at_ms = began_ms + at_secs * 1000 + random.within(0..=900);
-            let lasts_ms = lasts_secs.saturating_mul(1000);
-            faults.push(Fault { at_ms, kind, hero, target, lasts_ms, aim: None, salt: random.number() });
+        let has_secret = story.is_some_and(|story| story.has_secret) || alone.is_none() && random.one_in(2);
+        let keeps_failed = story.is_some_and(|story| story.keeps_failed) || alone.is_none() && random.one_in(2);
+        let mut opening = story.map(|story| steps(story, &mut random, nodes)).unwrap_or_default();
+        let mut chain = Vec::new();
+        if alone.is_none() {
+            // A few kinds meet each other more often than all would.
+            let possible: Vec<Kind> = Kind::ALL.iter().copied().filter(|kind| kind.fits(nodes, keeps_failed)).collect();
+            let kinds: Vec<Kind> = (0..random.within(4..=12)).map(|_| random.pick(&possible)).collect();
+            opening.iter_mut().for_each(|fault| fault.lasts_ms = fault.lasts_ms.min(STORY_MS));
+            for _ in 0..story.map_or(0, |_| random.pick(&[0, 1, 1, 2, 3])) {
+                let fault = random_fault(&mut random, &kinds, nodes);
+                opening.push(Fault { wait_ms: random.within(3_000..=STORY_MS - 15_000), ..fault });
+            }
+            chain.extend((0..random.pick(&[60, 200, 300, 400])).map(|_| random_fault(&mut random, &kinds, nodes)));
+            let mut bounds = 0..1;
+            chain.retain(|fault| fault.kind != Kind::SmallBound || bounds.next().is_some());
+            if nodes >= 3 && random.one_in(2) {
+                chain.push(Fault { lasts_ms: FOR_GOOD, ..random_fault(&mut random, &LASTING, nodes) });
+            }
         }
-        // A few kinds, because all at once would keep the cluster down.
-        let has_secret = story.map_or(seed % 16 == 7, |story| story.has_secret);
-        let possible = if has_secret { &WITH_SECRET } else { Kind::ALL };
-        let kinds: Vec<Kind> = (0..random.within(2..=4)).map(|_| random.pick(possible)).collect();
-        // Each story is first told alone.
-        let is_first = seed / 2 < STORIES.len() as u64;
-        let further = match story {
-            Some(_) => random.pick(&[0, 1, 1, 2, 3]) * u64::from(!is_first),
-            None => random.within(3..=9),
-        };
-        for _ in 0..further {
-            let kind = random.pick(&kinds);
-            faults.push(random_fault(&mut random, kind, nodes));
-        }
-        let is_alone = story.is_some() && further == 0;
-        if nodes >= 3 && !is_alone && faults.iter().all(|fault| fault.lasts_ms != FOR_GOOD) && random.one_in(2) {
-            let kind = random.pick(&LASTING);
-            let fault = random_fault(&mut random, kind, nodes);
-            faults.push(Fault { at_ms: random.within(40_000..=FAULTS_MS), lasts_ms: FOR_GOOD, ..fault });
-        }
-        faults.sort_by_key(|fault| fault.at_ms);
+        opening.sort_by_key(|fault| fault.wait_ms);
         let mixes: [&[Connector]; 5] =
             [&[Prefer], &[Require], &[Prefer, Require], &[Prefer, Off], &[Prefer, Require, Off]];
         Self {
@@ -95,21 +78,37 @@ impl Plan {
             retry_secs: random.pick(&[10, 20, 30]),
             connectors: story.and_then(|story| story.connectors).unwrap_or_else(|| random.pick(&mixes)),
             goes_idle: random.one_in(5) || story.is_some_and(|story| story.goes_idle),
-            is_story_alone: is_alone,
+            is_story_alone: alone.is_some(),
             has_secret,
-            keeps_failed: story.is_some_and(|story| story.keeps_failed) || !(is_first && is_alone) && random.one_in(2),
-            faults,
+            keeps_failed,
+            opening,
+            chain,
         }
+    }
+
+    /// How many faults of a kind it has.
+    pub(crate) fn count(&self, kind: Kind) -> usize {
+        self.opening.iter().chain(&self.chain).filter(|fault| fault.kind == kind).count()
     }
 }
 
-fn random_fault(random: &mut Random, kind: Kind, nodes: usize) -> Fault {
+fn steps(story: &Story, random: &mut Random, nodes: usize) -> Vec<Fault> {
+    let (hero, began_ms) = (random.below(nodes), random.within(8_000..=16_000));
+    let fault = |&(at_secs, kind, target, lasts_secs): &(u64, Kind, Target, u64)| {
+        let (wait_ms, lasts_ms) = (began_ms + at_secs * 1000 + random.within(0..=900), lasts_secs.saturating_mul(1000));
+        Fault { wait_ms, kind, hero, target, lasts_ms, aim: None, salt: random.number() }
+    };
+    story.steps.iter().map(fault).collect()
+}
+
+fn random_fault(random: &mut Random, kinds: &[Kind], nodes: usize) -> Fault {
     let longest_ms = random.pick(&[1_000, 6_000, 15_000, 30_000]);
+    let longest_pause_ms = random.pick(&[100, 500, 500, 1_000, 1_000, 5_000]);
     Fault {
-        at_ms: random.within(3_000..=FAULTS_MS - 5_000),
-        kind,
+        wait_ms: random.within(0..=longest_pause_ms),
+        kind: random.pick(kinds),
         hero: random.below(nodes),
-        target: Target::Hero,
+        target: Target::Running,
         lasts_ms: random.within(50..=longest_ms),
         aim: random.one_in(2).then(|| random.pick(&Aim::ALL)),
         salt: random.number(),

@@ -1,13 +1,15 @@
-//! One seed: a cluster forms, gets mail and faults for a minute, and calms down.
+//! One seed: a cluster forms, gets mail and faults, and calms down.
 
 use std::collections::BTreeMap;
 
-use posthouse_simulated_machine::{net, random, true_ms};
+use posthouse_simulated_machine::{net, random};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
+use crate::outside::care::Care;
 use crate::outside::{administrator, devices, next_hop};
-use crate::plan::{FAULTS_MS, Plan};
-use crate::world::{World, sleep};
+use crate::plan::Plan;
+use crate::world::{Stage, World};
 use crate::{Arguments, calm, checks, faults, journal};
 
 /// The last line that the process of a seed prints.
@@ -20,7 +22,10 @@ pub(crate) struct Summary {
 }
 
 pub(crate) fn one_seed(arguments: &Arguments) -> ! {
-    let plan = Plan::new(arguments.seed);
+    // The files of a killed process stay open.
+    let files = getrlimit(Resource::Nofile);
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files });
+    let plan = Plan::new(arguments.seed, !arguments.no_stories);
     random::seed_delays(arguments.seed);
     journal::start(arguments.verbose);
     journal::note(format!("{plan}"));
@@ -35,13 +40,15 @@ pub(crate) fn one_seed(arguments: &Arguments) -> ! {
         if let Err(error) = administrator::form_cluster(world).await {
             journal::fail("truth", None, &format!("the cluster does not form: {error}"));
         }
-        let began_ms = true_ms();
-        world.spawn(devices::send_mail(world, began_ms + FAULTS_MS));
-        for (number, fault) in world.plan.faults.iter().enumerate().filter(|(number, _)| !without.contains(number)) {
-            world.spawn(faults::strike(world, number, *fault));
-        }
-        sleep(FAULTS_MS).await;
-        calm::run(world).await;
+        world.spawn(devices::send_mail(world));
+        world.spawn(administrator::sample_quorum(world));
+        let care = Care::new(world);
+        let strike = async {
+            faults::strike_all(world, |number| without.iter().any(|range| range.contains(&number))).await;
+            world.stage.set(Stage::Calm);
+        };
+        tokio::join!(strike, care.until_calm());
+        calm::run(world, care).await;
         journal::finish(None)
     });
     world.run()

@@ -9,14 +9,21 @@ use std::time::{Duration, Instant};
 
 use posthouse_simulated_machine::lock;
 
+use crate::faults::STRUCK;
+use crate::outside::administrator::{SAMPLES, SAMPLES_WITH_QUORUM};
 use crate::plan::Plan;
 use crate::run::Summary;
 use crate::{Arguments, SEED_VARIABLE};
 
 /// One seed in so many runs twice, to show that it repeats.
-const TWICE_EVERY: u64 = 15;
+const TWICE_EVERY: u64 = 31;
+/// Runs that are spent on leaving out faults of a seed that fails.
+const SHRINK_RUNS_MAX: usize = 150;
 /// Real time after which a seed counts as hanging.
 const SEED_TIME_MAX: Duration = Duration::from_secs(300);
+
+const MALLOC: &str =
+    "glibc.malloc.tcache_count=1000:glibc.malloc.top_pad=16777216:glibc.malloc.mmap_threshold=16777216";
 
 /// What the process of one seed printed, and its last line.
 struct Outcome {
@@ -27,7 +34,7 @@ struct Outcome {
 pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     let (began, next, stops) = (Instant::now(), AtomicU64::new(0), AtomicBool::new(false));
     // A script that runs this program with `exec` leaves it the time of the build.
-    let before_secs = processor_secs().unwrap_or(0);
+    let before_ms = processor_ms().unwrap_or(0);
     let totals = Mutex::new(BTreeMap::<String, u64>::new());
     let work = || {
         loop {
@@ -57,16 +64,23 @@ pub(crate) fn run(arguments: &Arguments) -> ExitCode {
     let totals = lock(&totals);
     totals.iter().for_each(|(name, count)| println!("{count:>9}  {name}"));
     println!("{:>9}  real seconds, {jobs} seeds at a time", began.elapsed().as_secs());
-    println!("{:>9}  processor seconds", processor_secs().unwrap_or(0).saturating_sub(before_secs));
+    let used_ms = processor_ms().unwrap_or(0).saturating_sub(before_ms);
+    let total = |name| totals.get(name).copied().unwrap_or(0);
+    println!("{:>9}  processor seconds", used_ms / 1000);
+    println!(
+        "{:>9}  % of the time of the faults with a quorum",
+        total(SAMPLES_WITH_QUORUM) * 100 / total(SAMPLES).max(1)
+    );
+    println!("{:>9}  faults per core-minute", total(STRUCK) * 60_000 / used_ms.max(1));
     ExitCode::from(u8::from(totals.contains_key("seeds that failed")))
 }
 
 /// The processor time of the children of this process that have ended.
-fn processor_secs() -> Option<u64> {
+fn processor_ms() -> Option<u64> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let times = stat.rsplit_once(") ")?.1.split(' ').skip(13).take(2);
     // Linux counts them in hundredths.
-    Some(times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() / 100)
+    Some(times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * 10)
 }
 
 fn run_and_repeat(arguments: &Arguments) -> Outcome {
@@ -82,25 +96,36 @@ fn run_and_repeat(arguments: &Arguments) -> Outcome {
     outcome
 }
 
-/// Prints a failure with as few faults as still fail the same check.
+/// Prints a failure with as few faults as still fail the same check. Leaves out halves first, and single faults last.
 fn report(mut arguments: Arguments, mut text: String, failure: &str) {
     let check = |failure: &str| failure.split(':').next().map(str::to_owned);
-    let may_shrink = arguments.without.is_empty() && arguments.verbose == 0;
-    for number in (0..Plan::new(arguments.seed).faults.len()).rev().filter(|_| may_shrink) {
-        arguments.without.push(number);
-        let outcome = run_process(&arguments);
-        match outcome.summary.failure {
-            Some(other) if check(&other) == check(failure) => text = outcome.text,
-            _ => drop(arguments.without.pop()),
+    let plan = Plan::new(arguments.seed, !arguments.no_stories);
+    let all = plan.opening.len() + plan.chain.len();
+    let mut runs = if arguments.without.is_empty() && arguments.verbose == 0 { 0..SHRINK_RUNS_MAX } else { 0..0 };
+    let (mut kept, mut size): (Vec<usize>, _) = ((0..all).collect(), all.next_power_of_two());
+    while size > 0 {
+        for part in kept.clone().chunks(size).rev().take_while(|_| runs.next().is_some()) {
+            let fewer: Vec<usize> = kept.iter().copied().filter(|number| !part.contains(number)).collect();
+            let left_out: Vec<usize> = (0..all).filter(|number| !fewer.contains(number)).collect();
+            let ranges = left_out.chunk_by(|one, next| one + 1 == *next);
+            let without = ranges.map(|range| range[0]..=range[range.len() - 1]).collect();
+            let tried = Arguments { without, ..arguments.clone() };
+            let outcome = run_process(&tried);
+            if outcome.summary.failure.is_some_and(|other| check(&other) == check(failure)) {
+                (arguments, kept, text) = (tried, fewer, outcome.text);
+            }
         }
+        size /= 2;
     }
     println!("{text}\nTo repeat it with all logs: tests/simulation/run.sh {} -v\n", words(&arguments).join(" "));
 }
 
 fn words(arguments: &Arguments) -> Vec<String> {
-    let numbers: Vec<String> = arguments.without.iter().map(usize::to_string).collect();
-    let without = (!numbers.is_empty()).then(|| format!("--without={}", numbers.join(",")));
-    [format!("--seed={}", arguments.seed)].into_iter().chain(without).collect()
+    let ranges: Vec<String> =
+        arguments.without.iter().map(|range| format!("{}-{}", range.start(), range.end())).collect();
+    let without = (!ranges.is_empty()).then(|| format!("--without={}", ranges.join(",")));
+    let no_stories = arguments.no_stories.then(|| "--no-stories".to_owned());
+    [format!("--seed={}", arguments.seed)].into_iter().chain(no_stories).chain(without).collect()
 }
 
 fn run_process(arguments: &Arguments) -> Outcome {
@@ -129,6 +154,8 @@ fn output(arguments: &Arguments) -> io::Result<String> {
         // Reading the machine's trust store would take longer than a start.
         .envs([("SSL_CERT_FILE", "/dev/null")])
         .env_remove("SSL_CERT_DIR")
+        // The allocator keeps more freed blocks at hand, and asks the kernel less often.
+        .env("GLIBC_TUNABLES", MALLOC)
         .stdout(printed.try_clone()?)
         .stderr(printed.try_clone()?)
         .spawn()?;

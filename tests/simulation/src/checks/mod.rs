@@ -2,31 +2,33 @@
 
 pub(crate) mod orders;
 pub(crate) mod places;
-pub(crate) mod repeats;
+pub(crate) mod reach;
+mod repeats;
 pub(crate) mod rights;
+pub(crate) mod signals;
 pub(crate) mod single;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::rc::Rc;
 
-use posthouse_proto::v1;
+use posthouse_simulated_machine::net::UnixListener;
 use posthouse_simulated_machine::true_ms;
 
 use self::orders::Ordered;
 use self::places::Record;
+use self::reach::Effect;
 use self::repeats::Delivery;
 use crate::faults::Aim;
 use crate::host;
-use crate::journal::{self, fail};
-use crate::outside::{Connector, OUTSIDE, devices, next_hop, number_in};
+use crate::journal::{self, excuse, fail};
+use crate::outside::{Connector, devices, next_hop, number_in};
 
 thread_local! {
-    static MESSAGES: RefCell<Vec<Message>> = const { RefCell::new(Vec::new()) };
+    static MESSAGES: RefCell<Vec<Rc<Message>>> = const { RefCell::new(Vec::new()) };
     /// The message of the transaction on each connection to the next hop.
     static SENDING: RefCell<BTreeMap<SocketAddr, Option<usize>>> = const { RefCell::new(BTreeMap::new()) };
-    /// Whether an administrator has changed connectors, so that a port says nothing about copies.
-    static MAY_DIFFER: Cell<bool> = const { Cell::new(false) };
     static IS_STORY_ALONE: Cell<bool> = const { Cell::new(false) };
     static KEEPS_FAILED: Cell<bool> = const { Cell::new(false) };
 }
@@ -37,12 +39,15 @@ pub(crate) struct Message {
     pub(crate) number: usize,
     connector: Connector,
     lines: usize,
+    pub(crate) began_ms: u64,
     pub(crate) acknowledged_ms: Option<u64>,
     recipients: Vec<Recipient>,
     /// Its own id and the ids of its reports.
     ids: BTreeSet<String>,
     /// What each machine has of it and of its reports, by machine and id.
     pub(crate) records: BTreeMap<(usize, u64), Record>,
+    /// When each machine first and last had a record.
+    stays: BTreeMap<usize, (u64, u64)>,
     /// The machines that ever had a place.
     ever: BTreeSet<usize>,
     /// Whether it was accepted with `prefer` or `require`.
@@ -51,6 +56,12 @@ pub(crate) struct Message {
     struck_ms: Option<u64>,
     /// The same while there were enough places for a receipt and a leftover.
     receipt_struck_ms: Option<u64>,
+    /// When a lost disk took one of its two places, until it has two again.
+    halved_ms: Option<u64>,
+    /// The machine on which each of its ids was first kept as failed.
+    failed_on: BTreeMap<u64, usize>,
+    /// An administrator has released it from quarantine.
+    was_released: bool,
     /// The recipients whose report has had two places.
     reports_copied: BTreeSet<String>,
     /// When each machine last made it its own.
@@ -60,7 +71,7 @@ pub(crate) struct Message {
     /// The latest of those times among the machines that have written its end of mail data, and that machine.
     latest_sender: Option<(u64, usize)>,
     order: Option<Ordered>,
-    /// It had failed, and a wrong clock has ended it.
+    /// It had failed, and was deleted for its age or to make room.
     has_aged: bool,
 }
 
@@ -101,6 +112,11 @@ impl Message {
         self.recipients.iter().filter(is_open).map(|one| one.address.as_str()).collect()
     }
 
+    /// Whether it was acknowledged before this time.
+    fn is_older_than(&self, at_ms: u64) -> bool {
+        self.acknowledged_ms.is_some_and(|acknowledged_ms| acknowledged_ms < at_ms)
+    }
+
     /// The machines with a place for a recipient that is owed.
     pub(crate) fn holders(&self) -> BTreeSet<usize> {
         let owed = self.owed();
@@ -111,11 +127,16 @@ impl Message {
 
 /// Reads or changes a message. The work must not fail the run, which reads the message.
 fn with_message<T>(number: usize, work: impl FnOnce(&mut Message) -> T) -> T {
-    MESSAGES.with_borrow_mut(|messages| work(&mut messages[number]))
+    MESSAGES.with_borrow_mut(|messages| work(Rc::make_mut(&mut messages[number])))
 }
 
-pub(crate) fn messages() -> Vec<Message> {
-    MESSAGES.with_borrow(Clone::clone)
+pub(crate) fn message(number: usize) -> Rc<Message> {
+    MESSAGES.with_borrow(|messages| Rc::clone(&messages[number]))
+}
+
+/// The messages that have a record on any machine, as they are now.
+pub(crate) fn messages() -> Vec<Rc<Message>> {
+    MESSAGES.with_borrow(|messages| messages.iter().filter(|message| !message.records.is_empty()).cloned().collect())
 }
 
 /// What the lines of a message's story contain.
@@ -145,35 +166,33 @@ pub(crate) fn are_kept_sent() -> bool {
     keeps_failed() && orders::are_released()
 }
 
-pub(crate) fn connectors_may_differ() {
-    MAY_DIFFER.set(true);
-}
-
-pub(crate) fn may_differ() -> bool {
-    MAY_DIFFER.get()
-}
-
 pub(crate) fn new_message(connector: Connector, lines: usize) -> usize {
+    journal::count("messages offered", 1);
     MESSAGES.with_borrow_mut(|messages| {
-        messages.push(Message {
+        messages.push(Rc::new(Message {
             number: messages.len(),
             connector,
             lines,
+            began_ms: true_ms(),
             acknowledged_ms: None,
             recipients: Vec::new(),
             ids: BTreeSet::new(),
             records: BTreeMap::new(),
+            stays: BTreeMap::new(),
             ever: BTreeSet::new(),
             wants_copy: false,
             struck_ms: None,
             receipt_struck_ms: None,
+            halved_ms: None,
+            failed_on: BTreeMap::new(),
+            was_released: false,
             reports_copied: BTreeSet::new(),
             owned_since_ms: BTreeMap::new(),
             released_ms: BTreeMap::new(),
             latest_sender: None,
             order: None,
             has_aged: false,
-        });
+        }));
         messages.len() - 1
     })
 }
@@ -185,8 +204,11 @@ pub(crate) fn add_recipient(number: usize, address: String) {
 
 /// Sees each write to a socket.
 pub(crate) fn on_sent(from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
-    journal::trace("sends", &[from.port().to_be_bytes(), to.port().to_be_bytes()].concat());
-    let Some(host) = host::number_of(from.ip()).filter(|_| to.ip() == OUTSIDE) else { return };
+    journal::trace("sends", [from.port().to_be_bytes(), to.port().to_be_bytes()].as_flattened());
+    let Some(host) = host::number_of(from.ip()).filter(|_| host::number_of(to.ip()).is_none()) else { return };
+    if from.port() == UnixListener::PORT {
+        return;
+    }
     let text = String::from_utf8_lossy(bytes);
     if Connector::ALL.iter().any(|connector| connector.port() == from.port()) {
         text.strip_prefix("250 2.6.0 ").and_then(number_in).inspect(|number| on_acknowledged(*number, host));
@@ -208,13 +230,17 @@ pub(crate) fn on_sent(from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
 fn on_acknowledged(number: usize, host: usize) {
     journal::count("messages acknowledged", 1);
     journal::note_message(number, &format!("is acknowledged by {}", host::name(host)));
-    let (connector, places) = with_message(number, |message| {
-        message.acknowledged_ms = Some(true_ms());
-        (message.connector, message.ever.len())
-    });
-    if places < 1 + usize::from(connector == Connector::Require && !MAY_DIFFER.get()) {
+    with_message(number, |message| message.acknowledged_ms = Some(true_ms()));
+    let message = message(number);
+    let (connector, places) = (message.connector, message.ever.len());
+    if places > usize::from(connector == Connector::Require) {
+        return;
+    }
+    let changes = [Effect::Uncopies, Effect::TurnsBack, Effect::BeginsAgain];
+    if places == 0 || message.wants_copy || !reach::any_since(message.began_ms, &changes) {
         fail("synced", Some(number), &format!("was acknowledged under {connector:?} with {places} places"));
     }
+    excuse("the connector wanted no copies for a while");
 }
 
 /// The recipients that a non-delivery report names.
@@ -246,14 +272,4 @@ pub(crate) fn on_arrival(arrival: &Arrival) {
     }
     orders::on_arrival(number, arrival.port);
     arrival.recipients.iter().for_each(|recipient| repeats::on_delivery(number, recipient, arrival));
-}
-
-/// A part of the check *truth*: the same log gives the same state.
-pub(crate) fn on_status(status: &v1::ClusterStatusReply) {
-    let answering = || status.members.iter().filter(|member| member.reachable && !member.digest.is_empty());
-    let differs =
-        |one: &&v1::Member| answering().any(|other| other.applied == one.applied && other.digest != one.digest);
-    if let Some(member) = answering().find(differs).filter(|_| !repeats::was_turned_back_since(0)) {
-        fail("truth", None, &format!("{} has another state than a member with the same revision", member.name));
-    }
 }

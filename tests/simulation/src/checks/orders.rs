@@ -7,16 +7,22 @@ use posthouse_proto::v1;
 use posthouse_simulated_machine::random::Random;
 use posthouse_simulated_machine::true_ms;
 
-use super::repeats::{self, Effect};
-use super::{Message, is_story_alone, messages, with_message};
-use crate::journal::{self, fail};
+use super::reach::{self, Effect, OLD_DATA, SETTLED_MS};
+use super::{Message, is_story_alone, message, messages, with_message};
+use crate::journal::{self, excuse, fail};
 use crate::outside::administrator::admin;
 use crate::outside::next_hop;
 use crate::world::World;
 
+/// Before the calm, a message is deferred or held for so long, and for so long after an order.
+const WAITS_MS: u64 = 30_000;
+/// The newest messages stay deferred however old they are.
+const WAITING_MIN: usize = 12;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
     Hold,
+    Release,
     Delete,
     Redirect,
     Bounce,
@@ -42,9 +48,32 @@ impl Ordered {
         matches!(self.order, Order::Delete | Order::Purge)
     }
 
-    pub(super) fn resends(self) -> bool {
-        self.order == Order::Resend
+    pub(super) fn resent_ms(self) -> Option<u64> {
+        (self.order == Order::Resend).then_some(self.at_ms)
     }
+}
+
+/// Lets the next hop take old messages, so that the queues of a long run stay short.
+pub(crate) fn let_old_messages_pass() {
+    let is_old = |at_ms: u64| at_ms + WAITS_MS < true_ms();
+    for message in messages().iter().rev().skip(WAITING_MIN) {
+        if is_old(message.began_ms) && message.order.is_none_or(|order| is_old(order.at_ms)) {
+            next_hop::let_pass(message.number);
+        }
+    }
+}
+
+/// Ends the old holds for the same reason. Returns the ids of their messages.
+pub(crate) fn lift_old_holds() -> Vec<String> {
+    let is_old = |order: Ordered, by_ms| order.order == Order::Hold && order.at_ms + by_ms < true_ms();
+    let held = |by_ms| messages().into_iter().filter(move |one| one.order.is_some_and(|order| is_old(order, by_ms)));
+    let mut ids = Vec::new();
+    // Several at a time.
+    for message in held(2 * WAITS_MS).next().into_iter().flat_map(|_| held(WAITS_MS)) {
+        with_message(message.number, |message| message.order.iter_mut().for_each(|one| one.order = Order::Release));
+        ids.extend(message.ids.iter().cloned());
+    }
+    ids
 }
 
 /// Chooses a message that waits or is kept on a machine. Returns its number and id.
@@ -58,7 +87,7 @@ pub(crate) fn begin(host: usize, order: Order, random: &mut Random) -> Option<(u
         let waits = !owed.is_empty() && (is_about_failed || !owed.into_iter().any(next_hop::takes));
         (waits && message.order.is_none()).then(|| (message.number, record.id.clone()))
     };
-    let mut waiting: Vec<_> = messages().iter().filter_map(waiting).collect();
+    let mut waiting: Vec<_> = messages().iter().filter_map(|message| waiting(message)).collect();
     let (number, id) = (!waiting.is_empty()).then(|| waiting.swap_remove(random.below(waiting.len())))?;
     journal::note_message(number, &format!("gets the order {order:?}"));
     with_message(number, |message| {
@@ -69,7 +98,8 @@ pub(crate) fn begin(host: usize, order: Order, random: &mut Random) -> Option<(u
 }
 
 pub(crate) fn acknowledged(number: usize) {
-    let is_settled = !repeats::is_unsettled();
+    let since_ms = true_ms().saturating_sub(SETTLED_MS);
+    let is_settled = !reach::is_disturbed_since(since_ms, &[]);
     with_message(number, |message| {
         message.order.iter_mut().for_each(|one| one.is_binding = one.had_two_places && is_settled || is_story_alone());
     });
@@ -90,20 +120,21 @@ pub(crate) fn are_released() -> bool {
 }
 
 pub(super) fn on_arrival(number: usize, port: u16) {
-    let Some(Ordered { order, at_ms, is_binding: true, .. }) = with_message(number, |message| message.order) else {
-        return;
-    };
+    let message = message(number);
+    let Some(Ordered { order, at_ms, is_binding: true, .. }) = message.order else { return };
     let is_obeyed = match order {
         Order::Hold => ARE_RELEASED.get(),
         Order::Redirect => port == next_hop::OTHER_PORT,
         Order::Bounce => super::are_kept_sent(),
-        Order::Resend => true,
+        Order::Resend | Order::Release => true,
         Order::Delete | Order::Purge => false,
     };
     if is_obeyed {
         journal::count("orders that were seen to hold", 1);
-    } else if repeats::was_turned_back_since(at_ms) {
-        journal::count("excuse: old data undo an order", 1);
+    } else if message.is_reached_by(&OLD_DATA, at_ms) {
+        excuse("old data undo an order");
+    } else if message.was_released {
+        excuse("an administrator undoes an order by a release from quarantine");
     } else {
         fail("orders", Some(number), &format!("arrives against the order {order:?}"));
     }
@@ -111,20 +142,25 @@ pub(super) fn on_arrival(number: usize, port: u16) {
 
 /// While queues move as planned, `queue list` shows each message or says that some are moving.
 pub(crate) async fn check_listing(world: &'static World) {
-    use Effect::{FailsWrites, Forgets, Interrupts, InterruptsAll, Leaves, TurnsBack};
-    let (before, began_ms) = (messages(), true_ms());
-    let request = v1::QueueRequest { limit: 1_000, ..Default::default() };
-    let Ok(list) = admin!(world, &world.hosts[0], queue_list, request) else { return };
-    if !list.arriving.is_empty()
-        || !list.unreachable.is_empty()
-        || repeats::any_since(0, &[Leaves, Interrupts, InterruptsAll, FailsWrites, Forgets, TurnsBack])
-    {
+    use Effect::{BeginsAgain, FailsWrites, Forgets, Interrupts, InterruptsAll, Leaves, TurnsBack, Unfences};
+    let (began_ms, effects) =
+        (true_ms(), [Leaves, Interrupts, InterruptsAll, FailsWrites, Forgets, Unfences, TurnsBack, BeginsAgain]);
+    let is_disturbed = || reach::any_since(began_ms.saturating_sub(3 * SETTLED_MS), &effects);
+    if is_disturbed() {
         return;
     }
-    for (before, message) in before.iter().zip(messages()) {
+    let (before, request) = (messages(), v1::QueueRequest { limit: 1_000, ..Default::default() });
+    let Ok(list) = admin!(world, &world.hosts[0], queue_list, request) else { return };
+    if !list.arriving.is_empty() || !list.unreachable.is_empty() || is_disturbed() {
+        return;
+    }
+    for (before, message) in before.iter().map(|before| (before, message(before.number))) {
         let is_there = |message: &Message| {
             let waits = |one: &&super::Record| {
-                !one.is_report && one.kept_for.is_empty() && one.place_for.iter().any(|to| !next_hop::takes(to))
+                !one.is_report
+                    && !one.is_quarantined
+                    && one.kept_for.is_empty()
+                    && one.place_for.iter().any(|to| !next_hop::takes(to))
             };
             message.records.values().find(waits).is_some() && message.order.is_none() && message.struck_ms.is_none()
         };

@@ -3,9 +3,10 @@
 //!
 //! A *place* is a synced record with readable, correct content, on any disk.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 
 use posthouse_simulated_database::stored::{self, Change, Damage, Image, Stored, Value};
@@ -13,18 +14,19 @@ use posthouse_simulated_machine::random::Random;
 use posthouse_simulated_machine::{Machine, lock, true_ms};
 use serde::Deserialize;
 
-use super::{MESSAGES, failed_in, repeats, with_message};
+use super::reach::Effect;
+use super::{MESSAGES, Message, failed_in, message, signals, with_message};
 use crate::faults::Aim;
 use crate::host::{self, Host};
-use crate::journal::{self, fail};
+use crate::journal::{self, excuse, fail};
 use crate::outside::number_in;
 
 /// A receipt may be under way for so long after the disk that gave it was struck.
 const RECEIPT_MS: u64 = 10_000;
 
 thread_local! {
-    /// When each machine was last told to join.
-    static JOINED_MS: RefCell<BTreeMap<usize, u64>> = const { RefCell::new(BTreeMap::new()) };
+    /// The bytes of failed messages that one node keeps, once a fault has made that small.
+    static KEPT_BYTES_MAX: Cell<Option<u64>> = const { Cell::new(None) };
     static SPOOLS: RefCell<BTreeMap<usize, Arc<Mutex<Stored>>>> = const { RefCell::new(BTreeMap::new()) };
     /// The message that an id belongs to, itself or as its report.
     static NUMBERS: RefCell<BTreeMap<u64, usize>> = const { RefCell::new(BTreeMap::new()) };
@@ -44,6 +46,9 @@ pub(crate) struct Record {
     /// In quarantine until an administrator decides.
     pub(crate) is_parked: bool,
     is_beyond_repair: bool,
+    /// Its record or its content cannot be read, or is wrong.
+    pub(super) is_damaged: bool,
+    length: u64,
     /// The recipients for which it is a place. None if it is damaged or not synced.
     pub(crate) place_for: BTreeSet<String>,
     /// The recipients that have failed, and for which it is kept.
@@ -69,6 +74,7 @@ struct StoredRecord {
     message_id: String,
     recipients: Vec<StoredRecipient>,
     chunks: u32,
+    length: u64,
     checksum: String,
     held: Option<serde::de::IgnoredAny>,
     #[serde(default)]
@@ -144,11 +150,22 @@ fn read(image: &Image, id: u64) -> Option<(usize, bool, Record)> {
                 let pending = record.recipients.iter().filter(|one| one.state.is_none() || one.is_kept);
                 found.place_for.extend(pending.map(|one| one.path.clone()));
             }
-            None => {}
+            None => found.is_damaged = true,
         }
-        found.id = record.id;
+        (found.id, found.length) = (record.id, record.length);
     }
     about.map(|(number, wants_copy)| (number, wants_copy, found))
+}
+
+/// Whether a sync has confirmed all that there is under an id.
+fn is_synced(spool: &Stored, id: u64) -> bool {
+    let id = &id.to_be_bytes()[..];
+    [("meta", id), ("body", id), ("quarantine", id), ("default", &[b"c", id].concat())].into_iter().all(
+        |(family, prefix)| {
+            let [live, synced] = [&spool.live, &spool.synced].map(|image| values(image, family, prefix));
+            live.iter().map(Arc::as_ptr).eq(synced.iter().map(Arc::as_ptr))
+        },
+    )
 }
 
 /// Reads again what a machine has under an id. A place counts from its sync, and ends with the write that removes it.
@@ -156,21 +173,33 @@ fn update(host: usize, id: u64) {
     let found = SPOOLS.with_borrow(|spools| {
         let spool = lock(spools.get(&host)?);
         let (number, wants_copy, mut record) = read(&spool.live, id)?;
-        let synced = read(&spool.synced, id).map(|(_, _, record)| record.place_for).unwrap_or_default();
-        record.place_for.retain(|recipient| synced.contains(recipient));
+        if !is_synced(&spool, id) {
+            let synced = read(&spool.synced, id).map(|(_, _, record)| record.place_for).unwrap_or_default();
+            record.place_for.retain(|recipient| synced.contains(recipient));
+        }
         Some((number, wants_copy, record))
     });
     let Some(number) = found.as_ref().map(|found| found.0).or_else(|| NUMBERS.with_borrow(|all| all.get(&id).copied()))
     else {
         return;
     };
+    if message(number).records.get(&(host, id)) == found.as_ref().map(|found| &found.2) {
+        return;
+    }
     NUMBERS.with_borrow_mut(|numbers| numbers.insert(id, number));
     let told = with_message(number, |message| {
         let before = message.records.remove(&(host, id));
         let Some((_, wants_copy, record)) = found else {
-            before.as_ref().inspect(|_| Aim::Deletion.happens_on(host));
+            Aim::Deletion.happens_on(host);
+            if message.records.keys().all(|key| key.0 != host) {
+                message.stays.entry(host).and_modify(|stay| stay.1 = true_ms());
+            }
             return before.map(|before| format!("has no record of {}", before.id));
         };
+        message.stays.entry(host).or_insert_with(|| (true_ms(), 0)).1 = u64::MAX;
+        if record.is_failed {
+            message.failed_on.entry(id).or_insert(host);
+        }
         if !record.is_report {
             message.wants_copy |= wants_copy && message.ever.is_empty();
             message.ever.extend((!record.place_for.is_empty()).then_some(host));
@@ -189,9 +218,12 @@ fn update(host: usize, id: u64) {
             super::orders::held_by_quota(message);
         }
         message.ids.insert(record.id.clone());
-        let told = (before.as_ref() != Some(&record)).then(|| format!("has {record}"));
+        let told = format!("has {record}");
         message.records.insert((host, id), record);
-        told
+        if message.halved_ms.is_some() && message.holders().len() > 1 {
+            message.halved_ms = None;
+        }
+        Some(told)
     });
     told.inspect(|told| journal::note_message(number, &format!("{} {told}", host::name(host))));
 }
@@ -238,39 +270,45 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
     let ids: BTreeSet<u64> = changes.iter().filter_map(id_in).collect();
     let numbers: BTreeSet<usize> =
         NUMBERS.with_borrow(|all| ids.iter().filter_map(|id| all.get(id).copied()).collect());
-    let before: Vec<_> = numbers.into_iter().map(|number| with_message(number, |message| message.clone())).collect();
+    let before: Vec<_> = numbers.into_iter().map(message).collect();
+    let is_over_bound = KEPT_BYTES_MAX.get().is_some_and(|bytes_max| own_kept_bytes(host) > bytes_max);
     ids.into_iter().for_each(|id| update(host, id));
     for before in before {
-        let (number, name) = (before.number, host::name(host));
-        let after = with_message(number, |message| message.clone());
-        let has_place = |message: &super::Message, to: &str| message.records.values().any(|one| one.is_place_for(to));
+        let (number, after) = (before.number, message(before.number));
+        if Rc::ptr_eq(&before, &after) {
+            continue;
+        }
+        let name = host::name(host);
+        let has_place = |message: &Message, to: &str| message.records.values().any(|one| one.is_place_for(to));
         let lost = before.owed().into_iter().find(|to| has_place(&before, to) && !has_place(&after, to));
         let is_halved = before.holders().len() >= 2 && after.holders().len() == 1 && after.wants_copy;
         match lost {
             None if !is_halved => {}
             _ if is_expired_report(&before, &after) => {
-                journal::count("excuse: a report expires by a clock that is days ahead", 1);
+                excuse("a report expires by a clock that is days ahead");
                 with_message(number, |message| message.recipients.iter_mut().for_each(|one| one.is_reported = true));
             }
             _ if has_aged(&before, &after) => {
-                journal::count("excuse: a failed message ages by a clock that is days ahead", 1);
+                excuse("a failed message ages by a clock that is days ahead");
+                with_message(number, |message| message.has_aged = true);
+            }
+            _ if is_over_bound && ends_failed(&before, &after) => {
+                excuse("the messages that have failed on one node exceed its bound");
                 with_message(number, |message| message.has_aged = true);
             }
             _ if !super::keeps_failed()
                 && after.records.values().any(|record| record.is_report && record.is_beyond_repair) =>
             {
-                journal::count("excuse: the only copy of a report is damaged", 1);
+                excuse("the only copy of a report is damaged");
                 with_message(number, |message| message.recipients.iter_mut().for_each(|one| one.is_reported = true));
             }
             _ if was_returned_as_damaged(&before, host) && is_deletion(&before, &after) => {
-                journal::count("excuse: a removed machine brings a message that was returned as damaged", 1)
+                excuse("a removed machine brings a message that was returned as damaged")
             }
             _ if is_recent(after.receipt_struck_ms) && is_deletion(&before, &after) => {
-                journal::count("excuse: a disk is lost while its receipt is under way", 1)
+                excuse("a disk is lost while its receipt is under way")
             }
-            None if is_replaced_by_report(&before, &after) => {
-                journal::count("excuse: a tombstone outlives one copy of its report", 1)
-            }
+            None if is_replaced_by_report(&before, &after) => excuse("a tombstone outlives one copy of its report"),
             Some(lost) => fail("kept", Some(number), &format!("loses its last place for {lost} by a write of {name}")),
             None => fail("two", Some(number), &format!("goes from two places to one by a write of {name}")),
         }
@@ -278,13 +316,13 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
 }
 
 /// Whether a record has gone, and not only its content.
-fn is_deletion(before: &super::Message, after: &super::Message) -> bool {
-    let count = |message: &super::Message| message.records.values().map(Record::count).sum::<usize>();
+fn is_deletion(before: &Message, after: &Message) -> bool {
+    let count = |message: &Message| message.records.values().map(Record::count).sum::<usize>();
     count(after) < count(before)
 }
 
 /// Whether only records of the message itself have gone, and the reports that replace them have had two places.
-fn is_replaced_by_report(before: &super::Message, after: &super::Message) -> bool {
+fn is_replaced_by_report(before: &Message, after: &Message) -> bool {
     let mut gone = before.records.iter().filter(|(key, record)| after.records.get(key) != Some(record));
     gone.all(|(_, record)| {
         let mut owed = before.owed().into_iter().filter(|to| record.is_place_for(to));
@@ -293,40 +331,71 @@ fn is_replaced_by_report(before: &super::Message, after: &super::Message) -> boo
 }
 
 /// A report that cannot be delivered ends there.
-fn is_expired_report(before: &super::Message, after: &super::Message) -> bool {
+fn is_expired_report(before: &Message, after: &Message) -> bool {
     let has_ended =
         |(key, record): (_, &Record)| record.is_report && record.is_queued && !after.records.contains_key(key);
     Machine::running().state().wall_clock_ahead_ms > 5 * 86_400_000 && before.records.iter().any(has_ended)
 }
 
-pub(crate) fn on_join(host: usize) {
-    JOINED_MS.with_borrow_mut(|joined| joined.insert(host, true_ms()));
-}
-
 /// The sender was told to send it again, because the last whole record was on a machine that was no member then.
-fn was_returned_as_damaged(message: &super::Message, host: usize) -> bool {
+fn was_returned_as_damaged(message: &Message, host: usize) -> bool {
     message.untold().is_empty()
         && message.records.values().any(|record| !record.is_report && record.is_beyond_repair)
         && message.records.iter().any(|(key, record)| key.0 == host && record.copies > 0)
-        && JOINED_MS.with_borrow(|joined| joined.get(&host).copied()) > message.acknowledged_ms
+        && message.faults().iter().any(|fault| {
+            fault.is_on(host) && matches!(fault.effect, Effect::Forgets | Effect::TurnsBack | Effect::BeginsAgain)
+        })
 }
 
-fn has_aged(before: &super::Message, after: &super::Message) -> bool {
-    let has_ended = |(key, record): (_, &Record)| record.is_failed && !after.records.contains_key(key);
-    Machine::running().state().wall_clock_ahead_ms > 7 * 86_400_000 && before.records.iter().any(has_ended)
+fn has_aged(before: &Message, after: &Message) -> bool {
+    Machine::running().state().wall_clock_ahead_ms > 7 * 86_400_000 && ends_failed(before, after)
 }
 
-fn is_recent(struck_ms: Option<u64>) -> bool {
+fn ends_failed(before: &Message, after: &Message) -> bool {
+    before.records.iter().any(|(key, record)| record.is_failed && !after.records.contains_key(key))
+}
+
+pub(crate) fn set_kept_bytes_max(bytes_max: u64) {
+    KEPT_BYTES_MAX.set(Some(bytes_max));
+}
+
+/// The size of the kept messages that have failed on this machine, and were not taken over from another one.
+fn own_kept_bytes(host: usize) -> u64 {
+    let own = |message: &Message| -> u64 {
+        let ids = message.failed_on.iter().filter(|(_, first)| **first == host);
+        let records = ids.filter_map(|(id, _)| message.records.get(&(host, *id)));
+        records.filter(|record| record.is_failed).map(|record| record.length).sum()
+    };
+    MESSAGES.with_borrow(|all| all.iter().map(|message| own(message)).sum())
+}
+
+pub(crate) fn count_kept() -> usize {
+    MESSAGES.with_borrow(|all| {
+        all.iter().filter(|one| one.records.values().any(|record| !record.kept_for.is_empty())).count()
+    })
+}
+
+pub(super) fn is_recent(struck_ms: Option<u64>) -> bool {
     struck_ms.is_some_and(|at_ms| at_ms + RECEIPT_MS >= true_ms())
+}
+
+fn ids_on(host: usize) -> BTreeSet<u64> {
+    MESSAGES.with_borrow(|all| {
+        all.iter().flat_map(|one| one.records.keys()).filter(|key| key.0 == host).map(|key| key.1).collect()
+    })
 }
 
 fn read_all(host: usize, dir: &Path) {
     let spool = stored::find(dir);
-    let mut ids: BTreeSet<u64> = NUMBERS.with_borrow(|numbers| numbers.keys().copied().collect());
+    let mut ids = ids_on(host);
     if let Some(spool) = &spool {
         let image = &lock(spool).live;
-        let (queued, others) = (image.family("meta"), image.family("default"));
-        let keys = queued.keys().map(Vec::as_slice).chain(others.keys().filter_map(|key| key.strip_prefix(b"c")));
+        let [queued, quarantined, others] = ["meta", "quarantine", "default"].map(|name| image.family(name));
+        let keys = queued
+            .keys()
+            .chain(quarantined.keys())
+            .map(Vec::as_slice)
+            .chain(others.keys().filter_map(|key| key.strip_prefix(b"c")));
         ids.extend(keys.filter_map(|key| key.first_chunk().copied().map(u64::from_be_bytes)));
     }
     SPOOLS.with_borrow_mut(|spools| match spool {
@@ -338,50 +407,45 @@ fn read_all(host: usize, dir: &Path) {
 
 /// Reads the spool of a machine again that a fault has changed.
 pub(crate) fn after_fault(host: &Host) {
+    compare(host, false);
+}
+
+/// The same if its disk is gone as a whole.
+pub(crate) fn after_lost_disk(host: &Host) {
+    compare(host, true);
+}
+
+fn compare(host: &Host, is_disk_lost: bool) {
     let before = super::messages();
     read_all(host.number, &host.dir().join("spool"));
     for before in before {
+        let now = message(before.number);
+        let has_lost = |(key, record): (_, &Record)| {
+            !record.place_for.is_empty()
+                && now.records.get(key).is_none_or(|now| !now.place_for.is_superset(&record.place_for))
+        };
+        if !before.records.iter().any(has_lost) {
+            continue;
+        }
+        let (had, has) = (before.holders().len(), now.holders().len());
         with_message(before.number, |message| {
-            let has_lost = |(key, record): (_, &Record)| {
-                !record.place_for.is_empty()
-                    && message.records.get(key).is_none_or(|now| !now.place_for.is_superset(&record.place_for))
-            };
-            if before.records.iter().any(has_lost) {
-                message.struck_ms = Some(true_ms());
-                if before.holders().len() > 1 + usize::from(before.wants_copy) {
-                    message.receipt_struck_ms = message.struck_ms;
-                }
-                journal::count(
-                    "messages that a fault left without a place",
-                    u64::from(!before.holders().is_empty() && message.holders().is_empty()),
-                );
+            message.struck_ms = Some(true_ms());
+            if had > 1 + usize::from(before.wants_copy) {
+                message.receipt_struck_ms = message.struck_ms;
             }
+            message.halved_ms = message.struck_ms.filter(|_| is_disk_lost && had > 1 && has == 1);
         });
-    }
-}
-
-/// The check *kept* for a machine that `node remove` has let go without `--force`, in a call that began at `asked_ms`.
-pub(crate) fn before_planned_loss(host: &Host, asked_ms: u64) {
-    let is_last = |message: &&super::Message| message.holders() == BTreeSet::from([host.number]);
-    let is_unharmed = |message: &&super::Message| {
-        // Damage is not noticed at once, unlike the loss of a disk.
-        let is_damaged = message.records.values().any(|record| record.place_for.is_empty());
-        message.struck_ms.is_none_or(|at_ms| at_ms < asked_ms) && !(is_damaged && is_recent(message.struck_ms))
-    };
-    if let Some(message) = super::messages().iter().filter(is_last).find(is_unharmed)
-        && !repeats::was_turned_back_since(0)
-    {
-        fail(
-            "kept",
-            Some(message.number),
-            &format!("has its last place on {}, which was removed as planned", host.name),
-        );
+        match before.halved_ms {
+            _ if had == 0 || has > 0 => {}
+            Some(first_ms) if is_disk_lost && before.wants_copy => signals::on_loss(before.number, first_ms),
+            _ => journal::count("messages that a fault left without a place otherwise", 1),
+        }
     }
 }
 
 /// The check *progress* for a machine whose queue was to move.
 pub(crate) fn after_move(host: &Host) {
-    let is_queued = |message: &&super::Message| {
+    let is_queued = |message: &&Rc<Message>| {
         message.records.iter().any(|(key, at)| key.0 == host.number && (at.is_queued || at.is_failed))
     };
     if let Some(message) = super::messages().iter().find(is_queued) {
@@ -393,6 +457,18 @@ pub(crate) fn has_parked(host: usize) -> bool {
     MESSAGES.with_borrow(|all| {
         all.iter().flat_map(|one| &one.records).any(|(key, record)| key.0 == host && record.is_parked)
     })
+}
+
+/// Notes that an administrator releases what waits in the quarantine of a machine. Returns the ids.
+pub(crate) fn release_parked(host: usize) -> Vec<String> {
+    let mut ids = Vec::new();
+    for message in super::messages() {
+        for (_, record) in message.records.iter().filter(|(key, record)| key.0 == host && record.is_parked) {
+            with_message(message.number, |message| message.was_released = true);
+            ids.push(record.id.clone());
+        }
+    }
+    ids
 }
 
 /// The machine with a copy of the newest message that waits on another machine.
@@ -412,23 +488,23 @@ pub(crate) enum Part {
     Record,
 }
 
-/// Damages one message on a machine.
-pub(crate) fn damage(host: &Host, part: Part, damage: Damage, random: &mut Random) {
+/// Damages one message on a machine. Returns whether it had any.
+pub(crate) fn damage(host: &Host, part: Part, damage: Damage, random: &mut Random) -> bool {
     let all = stored_parts(host, part);
     if !all.is_empty() {
         set_damage(host, &all[random.below(all.len())], damage, random);
         after_fault(host);
     }
+    !all.is_empty()
 }
 
-/// Damages about two thirds of the messages and copies on a machine.
-pub(crate) fn damage_many(host: &Host, damages: &[Damage], random: &mut Random) {
-    for one in [Part::Message, Part::Copy].into_iter().flat_map(|part| stored_parts(host, part)) {
-        if !random.one_in(3) {
-            set_damage(host, &one, random.pick(damages), random);
-        }
-    }
+/// Damages about two thirds of the messages and copies on a machine. Returns whether it had any.
+pub(crate) fn damage_many(host: &Host, damages: &[Damage], random: &mut Random) -> bool {
+    let mut all: Vec<_> = [Part::Message, Part::Copy].into_iter().flat_map(|part| stored_parts(host, part)).collect();
+    all.retain(|_| !random.one_in(3));
+    all.iter().for_each(|one| set_damage(host, one, random.pick(damages), random));
     after_fault(host);
+    !all.is_empty()
 }
 
 /// The messages that have this part on a machine, each with the part's values.
@@ -444,7 +520,8 @@ fn stored_parts(host: &Host, part: Part) -> Vec<(usize, Vec<Arc<Value>>)> {
         };
         (is_meant && !values.is_empty()).then_some((*number, values))
     };
-    NUMBERS.with_borrow(|numbers| numbers.iter().filter_map(of_id).collect())
+    NUMBERS
+        .with_borrow(|numbers| ids_on(host.number).iter().filter_map(|id| of_id(numbers.get_key_value(id)?)).collect())
 }
 
 fn set_damage(host: &Host, (number, values): &(usize, Vec<Arc<Value>>), damage: Damage, random: &mut Random) {

@@ -1,29 +1,47 @@
 //! Faults of processes, disks, links, clocks, devices and next hops.
 
 use std::path::PathBuf;
+use std::slice;
 
 use posthouse_simulated_database::stored::Damage;
 use posthouse_simulated_machine::drive::{Drive, Health};
-use posthouse_simulated_machine::net;
+use posthouse_simulated_machine::{net, true_ms};
 
-use super::{FOR_GOOD, Kind, Strike};
+use super::{FOR_GOOD, Kind, Miss, Strike, procedures};
 use crate::checks::places::{self, Part};
+use crate::checks::reach::{self, Effect};
+use crate::checks::{self, signals};
 use crate::host::Host;
-use crate::outside::devices;
-use crate::outside::next_hop::{self, Mood};
+use crate::outside::FLOODER;
+use crate::outside::devices::{self, Mail};
+use crate::outside::next_hop::{self, LATER, Mood};
 use crate::world::sleep;
 
 const DAY_MS: i64 = 86_400_000;
 const BURST_MESSAGES: usize = 12;
+/// From the stop of a machine until its node starts without its volume.
+const REBOOT_MS: u64 = 2_000;
+/// The free space of each disk when a flood begins, and what each record of a message of the flood takes of it.
+const FLOOD_FREE_BYTES: u64 = 1_100 << 20;
+const FLOOD_RECORD_BYTES: u64 = 50 << 20;
 
-/// Returns false if the fault is of another sort.
-pub(super) async fn strike(strike: &mut Strike) -> bool {
+pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
     let Strike { world, host, kind, .. } = *strike;
     let other = &world.hosts[(host.number + 1 + strike.random.below(world.plan.nodes.max(2) - 1)) % world.plan.nodes];
     match kind {
+        Kind::Crash | Kind::Stop | Kind::Pause | Kind::Suspend | Kind::Reset | Kind::Burst
+            if host.due_ms().is_none() =>
+        {
+            return Err("its node does not run".to_owned());
+        }
         Kind::Crash => strike.while_down(Host::crash).await,
         Kind::PowerCut => strike.while_down(|host| host.cut_power(false)).await,
-        Kind::IgnoredSyncs => strike.while_down(|host| host.cut_power(true)).await,
+        Kind::LostWrites => strike.while_down(|host| host.cut_power(true)).await,
+        Kind::IgnoredSyncs => {
+            host.cut_power(true);
+            strike.while_down(Host::forget_syncs).await;
+        }
+        Kind::HideVolume => strike.hide_volume().await,
         Kind::Destroy => strike.while_down(|host| host.replace("", None)).await,
         Kind::NewSpool => strike.while_down(|host| host.replace("spool", None)).await,
         Kind::Repair => strike.while_down(Host::repair_spool).await,
@@ -59,17 +77,19 @@ pub(super) async fn strike(strike: &mut Strike) -> bool {
             let slow_ms = strike.random.pick(&[30, 300, 2_000]);
             strike.with_drive(|drive, is_on| drive.slow_ms = u64::from(is_on) * slow_ms).await;
         }
-        Kind::MessageRots => strike.rot(Part::Message, &[Damage::Corrupt, Damage::Changed]),
-        Kind::BadSector => strike.rot(Part::Message, &[Damage::BadSector, Damage::BadSector, Damage::FailsOnce]),
-        Kind::CopyRots => strike.rot(Part::Copy, &[Damage::Corrupt, Damage::Changed, Damage::BadSector]),
+        Kind::MessageRots => strike.rot(Part::Message, &[Damage::Corrupt, Damage::Changed])?,
+        Kind::BadSector => strike.rot(Part::Message, &[Damage::BadSector, Damage::BadSector, Damage::FailsOnce])?,
+        Kind::CopyRots => strike.rot(Part::Copy, &[Damage::Corrupt, Damage::Changed, Damage::BadSector])?,
         Kind::FileRots => {
             let damages = [Damage::Corrupt, Damage::Changed, Damage::Changed, Damage::BadSector];
-            places::damage_many(host, &damages, &mut strike.random);
+            places::damage_many(host, &damages, &mut strike.random)
+                .then_some(())
+                .ok_or("there is nothing to damage")?;
         }
-        Kind::RecordRots => strike.rot(Part::Record, &[Damage::Corrupt, Damage::FailsOnce]),
+        Kind::RecordRots => strike.rot(Part::Record, &[Damage::Corrupt, Damage::FailsOnce])?,
         Kind::OldSpool => strike.turn_back("spool").await,
         Kind::OldDirectory => strike.turn_back("").await,
-        Kind::Clone => strike.clone_machine().await,
+        Kind::Clone => strike.clone_machine().await?,
         Kind::Cut => {
             let is_both_ways = strike.random.one_in(2);
             strike.with_links(&[other], is_both_ways, |link, is_on| link.is_cut = is_on).await;
@@ -97,14 +117,15 @@ pub(super) async fn strike(strike: &mut Strike) -> bool {
             host.machine.state().drift = 0;
         }
         Kind::Burst => (0..BURST_MESSAGES).for_each(|_| devices::send_one(world, host, &mut strike.random)),
+        Kind::Flood => strike.flood().await?,
         Kind::HopDefers => strike.with_mood(Mood::Defers).await,
         Kind::HopIsSlow => strike.with_mood(Mood::IsSlow).await,
         Kind::HopIsSilent => strike.with_mood(Mood::IsSilent).await,
         Kind::HopIsGone => strike.with_mood(Mood::IsGone).await,
         Kind::HopIsDown => strike.with_mood(Mood::IsDown).await,
-        _ => return false,
+        _ => procedures::strike(strike).await?,
     }
-    true
+    Ok(())
 }
 
 fn start(host: &Host) {
@@ -162,9 +183,52 @@ impl Strike {
         }
     }
 
-    fn rot(&mut self, part: Part, damages: &[Damage]) {
+    fn rot(&mut self, part: Part, damages: &[Damage]) -> Result<(), Miss> {
         let damage = self.random.pick(damages);
-        places::damage(self.host, part, damage, &mut self.random);
+        Ok(places::damage(self.host, part, damage, &mut self.random)
+            .then_some(())
+            .ok_or("there is nothing to damage")?)
+    }
+
+    /// The machine starts without its volume, which is later mounted over what the node has written meanwhile.
+    async fn hide_volume(&mut self) {
+        let Self { world, host, noted, .. } = *self;
+        let (volume, former) = (PathBuf::from(format!("volume-{}", self.random.number())), host.identity());
+        host.hide(&volume);
+        sleep(REBOOT_MS).await;
+        start(host);
+        sleep(self.lasts_ms).await;
+        let (interim, returned) = (host.identity(), reach::begins(host.number, Effect::Forgets));
+        host.replace("", Some(&volume));
+        start(host);
+        reach::ends_when_healed(returned, slice::from_ref(host));
+        if let Some((former, interim)) = former.zip(interim).filter(|_| world.plan.has_secret)
+            && former.cluster_id == interim.cluster_id
+            && former.node_id < interim.node_id
+        {
+            world.spawn(signals::after_return(world, host, former, [noted, returned]));
+        }
+    }
+
+    /// One device sends messages that wait, and all disks fill up with them.
+    async fn flood(&mut self) -> Result<(), Miss> {
+        let Self { world, lasts_ms, .. } = *self;
+        let Ok(_alone) = world.flood.try_lock() else { return Err("another flood goes on".to_owned()) };
+        let (until_ms, mut numbers) = (true_ms() + lasts_ms, Vec::new());
+        while true_ms() < until_ms {
+            let mail = Mail { source: FLOODER, domains: &[LATER], lines: 150, ..Mail::plain(world) };
+            numbers.push(mail.send(world, &world.nodes()[self.random.below(world.plan.nodes)]).0);
+            sleep(400).await;
+            for host in world.nodes() {
+                let is_here =
+                    |number: &&usize| checks::message(**number).records.keys().any(|key| key.0 == host.number);
+                let used = numbers.iter().filter(is_here).count() as u64 * FLOOD_RECORD_BYTES;
+                // The spool keeps a reserve, so its writes never fail.
+                host.machine.state().drive.free_bytes = Some(FLOOD_FREE_BYTES.saturating_sub(used).max(1));
+            }
+        }
+        world.nodes().iter().for_each(|host| host.machine.state().drive.free_bytes = None);
+        Ok(())
     }
 
     /// Puts a copy back that was made when the fault began.
@@ -178,17 +242,20 @@ impl Strike {
     }
 
     /// A copy of the machine runs beside it under another address, and is then deleted.
-    async fn clone_machine(&mut self) {
+    async fn clone_machine(&mut self) -> Result<(), Miss> {
         let spare = &self.world.hosts[self.world.plan.nodes];
-        if spare.dir().exists() {
-            return;
+        if spare.dir().exists() || self.host.identity().is_none() {
+            return Err("there is a clone already, or no member".to_owned());
         }
+        let noted = reach::begins(spare.number, Effect::TurnsBack);
         let copy = PathBuf::from(format!("copy-{}", self.random.number()));
         self.host.copy("", &copy);
         spare.replace("", Some(&copy));
         spare.start();
         sleep(self.lasts_ms).await;
         spare.replace("", None);
+        reach::ends_when_healed(noted, slice::from_ref(self.host));
+        Ok(())
     }
 
     async fn with_links(&self, others: &[&Host], is_both_ways: bool, change: impl Fn(&mut net::Link, bool)) {

@@ -2,21 +2,31 @@
 
 mod machines;
 mod procedures;
+mod rolling;
 pub(crate) mod stories;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use posthouse_simulated_machine::random::Random;
 use posthouse_simulated_machine::true_ms;
 
 use crate::checks::places;
-use crate::checks::repeats::{self, Effect};
+use crate::checks::reach::{self, Effect};
 use crate::host::Host;
 use crate::journal;
-use crate::world::{World, sleep, until};
+use crate::plan::STORY_MS;
+use crate::world::{Stage, World, sleep, until};
 
 /// The duration of a fault that lasts through the calm.
 pub(crate) const FOR_GOOD: u64 = u64::MAX;
+/// The name of the count of faults that had an effect.
+pub(crate) const STRUCK: &str = "faults that struck";
+/// Faults of the chain that are open at a time.
+const OPEN_MAX: usize = 8;
+/// A fault waits no longer for room, in case the cluster never recovers.
+const ROOM_WAIT_MS: u64 = 90_000;
+/// Every record is read within this time.
+const CHECKED_MS: u64 = 45_000;
 
 macro_rules! kinds {
     ($($kind:ident: $effect:ident),* $(,)?) => {
@@ -40,24 +50,54 @@ kinds! {
     DiskFails: FailsWrites, DiskDies: Interrupts, DiskHangs: Interrupts, DiskIsFull: Interrupts, DiskIsLow: Interrupts,
     DiskIsSlow: Interrupts, SyncsHang: Interrupts, RaftFails: Interrupts, BothStoresFail: FailsWrites,
     MessageRots: Nothing, BadSector: Nothing, CopyRots: Nothing, FileRots: Nothing, RecordRots: Forgets,
-    Destroy: Forgets, NewSpool: Forgets, Repair: Forgets,
-    IgnoredSyncs: TurnsBack, OldSpool: TurnsBack, OldDirectory: TurnsBack, Clone: TurnsBack,
+    Destroy: Forgets, NewSpool: Forgets, Repair: Forgets, HideVolume: Forgets,
+    IgnoredSyncs: TurnsBack, LostWrites: TurnsBack, OldSpool: TurnsBack, OldDirectory: TurnsBack, Clone: TurnsBack,
 
     Cut: InterruptsAll, Isolate: Interrupts, Reset: Interrupts, SlowLink: InterruptsAll, ClockJumps: Nothing,
     ClockDrifts: Nothing,
 
-    Burst: Nothing, HopDefers: Nothing, HopIsSlow: Nothing, HopIsSilent: Nothing, HopIsGone: Nothing,
-    HopIsDown: Nothing,
+    Burst: Nothing, Flood: InterruptsAll, HopDefers: Nothing, HopIsSlow: Nothing, HopIsSilent: Nothing,
+    HopIsGone: Nothing, HopIsDown: Nothing,
 
-    Drain: Nothing, MoveQueue: Moves, Remove: Leaves, RemoveByForce: Forgets, JoinAgain: Forgets, Recover: TurnsBack,
-    Restore: TurnsBack, NewCluster: TurnsBack, DeliverAlone: Unfences, Label: Nothing, CopiesUnwanted: Nothing,
+    Drain: Nothing, MoveQueue: Moves, Remove: Leaves, RemoveByForce: Forgets, JoinAgain: Forgets, Recover: BeginsAgain,
+    Restore: BeginsAgain, NewCluster: BeginsAgain, DeliverAlone: Unfences, Label: Nothing, CopiesUnwanted: Uncopies,
     Withdraw: Nothing, Hold: Nothing, Delete: Nothing, Redirect: Nothing, Bounce: Nothing,
-    Resend: Nothing, Purge: Nothing, Quota: Nothing,
+    Resend: Nothing, Purge: Nothing, Quota: Nothing, SmallBound: Nothing,
+    // Each step notes its own effect.
+    ReplaceByStatus: Nothing, ReplaceByReadiness: Nothing,
+}
+
+impl Kind {
+    /// Whether it can have an effect in such a run.
+    pub(crate) fn fits(self, nodes: usize, keeps_failed: bool) -> bool {
+        use Kind::*;
+        match self {
+            Resend | Purge | SmallBound => keeps_failed,
+            CopyRots | Cut | Isolate | SlowLink | MoveQueue | Remove | RemoveByForce => nodes > 1,
+            JoinAgain => nodes > 2,
+            _ => !self.is_rolling() || nodes > 2,
+        }
+    }
+
+    fn is_rolling(self) -> bool {
+        matches!(self, Self::ReplaceByStatus | Self::ReplaceByReadiness)
+    }
+
+    /// Whether the cluster mostly lacks a vote while it lasts.
+    fn stops_node(self) -> bool {
+        use Kind::*;
+        match self {
+            Crash | Stop | PowerCut | PowerCutOfAll | Pause | Suspend | Isolate => true,
+            SyncsHang | RaftFails | BothStoresFail | DiskIsFull | IgnoredSyncs | LostWrites => true,
+            Destroy | NewSpool | Repair | HideVolume | RemoveByForce | JoinAgain | Remove => true,
+            _ => self.is_rolling() || self.effect() == Effect::BeginsAgain,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fault {
-    pub(crate) at_ms: u64,
+    pub(crate) wait_ms: u64,
     pub(crate) kind: Kind,
     pub(crate) hero: usize,
     pub(crate) target: Target,
@@ -71,17 +111,21 @@ pub(crate) struct Fault {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Target {
     Hero,
+    /// The hero, or the next machine whose node runs.
+    Running,
     /// The machine that has the copies of the hero's newest message.
     Shadow,
     /// The next machine that is neither.
     Third,
+    /// The machine so many places after the hero.
+    Next(usize),
     /// The founder, which mostly leads, and which a machine that joins asks first.
     First,
     Last,
 }
 
 /// An event after which a fault is most likely to do harm.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Aim {
     Proposal,
     Takeover,
@@ -106,6 +150,25 @@ impl Aim {
     }
 }
 
+/// The faults that have not ended.
+#[derive(Default)]
+pub(crate) struct Open {
+    /// With those that wait for their time or their aim.
+    pub(crate) all: Cell<usize>,
+    /// Those that stop a node, or are about to.
+    pub(crate) stopping: Cell<usize>,
+    /// Those that disturb a machine or a link, and when the last of them ended.
+    disturbing: Cell<(usize, u64)>,
+}
+
+impl Open {
+    /// For how long no fault has disturbed a machine or a link.
+    pub(crate) fn quiet_ms(&self) -> u64 {
+        let (open, ended_ms) = self.disturbing.get();
+        if open > 0 { 0 } else { true_ms() - ended_ms }
+    }
+}
+
 /// A fault that has begun.
 pub(crate) struct Strike {
     world: &'static World,
@@ -113,50 +176,138 @@ pub(crate) struct Strike {
     kind: Kind,
     lasts_ms: u64,
     random: Random,
+    /// Its number in [`reach`].
+    noted: usize,
 }
 
-pub(crate) async fn strike(world: &'static World, number: usize, fault: Fault) {
-    let Fault { at_ms, kind, mut hero, target, lasts_ms, aim, salt } = fault;
-    let (mut random, nodes) = (Random::new(salt), world.plan.nodes);
-    world.open_faults.set(world.open_faults.get() + 1);
-    sleep(at_ms).await;
+/// Why a fault had no effect, or not all of it.
+type Miss = String;
+
+/// Tells the story, and then lets one fault follow the other.
+pub(crate) async fn strike_all(world: &'static World, is_left_out: impl Fn(usize) -> bool) {
+    let (plan, open) = (&world.plan, &world.open);
+    for (number, &fault) in plan.opening.iter().enumerate().filter(|(number, _)| !is_left_out(*number)) {
+        spawn(world, async move {
+            sleep(fault.wait_ms).await;
+            strike(world, number, fault).await;
+        });
+    }
+    sleep(if plan.is_story_alone { STORY_MS } else { 5_000 }).await;
+    until_all_have_ended(world).await;
+    world.stage.set(Stage::Faults);
+    for (number, &fault) in (plan.opening.len()..).zip(&plan.chain).filter(|(number, _)| !is_left_out(*number)) {
+        until(ROOM_WAIT_MS, || open.all.get() < OPEN_MAX && has_room(world, fault)).await;
+        // A small cluster has no quorum during such a fault, and needs time between two.
+        sleep(fault.wait_ms * if plan.nodes < 3 && fault.kind.stops_node() { 8 } else { 1 }).await;
+        spawn(world, strike(world, number, fault));
+        // It takes its room.
+        sleep(1).await;
+    }
+    until_all_have_ended(world).await;
+}
+
+fn spawn(world: &'static World, fault: impl Future<Output = ()> + 'static) {
+    world.open.all.update(|count| count + 1);
+    world.spawn(async move {
+        fault.await;
+        world.open.all.update(|count| count - 1);
+    });
+}
+
+async fn until_all_have_ended(world: &World) {
+    if !until(900_000, || world.open.all.get() == 0).await {
+        journal::fail("truth", None, "a command of the administrator does not end");
+    }
+}
+
+/// A fault that stops a node mostly waits until a majority would be left, or the cluster would be down all the time.
+fn has_room(world: &World, fault: Fault) -> bool {
+    let is_reckless = fault.salt.is_multiple_of(6) && fault.lasts_ms != FOR_GOOD;
+    let ailing = world.nodes().iter().filter(|host| host.is_ailing.get() && host.stops.get() == 0).count();
+    let room = ((world.plan.nodes - 1) / 2).max(1) + usize::from(is_reckless);
+    // A cluster that has lost its majority is not worth another fault of any kind.
+    ailing < world.plan.nodes.max(2) && (!fault.kind.stops_node() || world.open.stopping.get() + ailing < room)
+}
+
+async fn strike(world: &'static World, number: usize, fault: Fault) {
+    let Fault { kind, mut hero, target, lasts_ms, aim, salt, .. } = fault;
+    let (mut random, nodes, stops) = (Random::new(salt), world.plan.nodes, usize::from(kind.stops_node()));
+    // A takeover follows another fault, so a fault that aims at a takeover leaves room for that one.
+    let reserved = if aim == Some(Aim::Takeover) { 0 } else { stops };
+    world.open.stopping.update(|count| count + reserved);
     if let Some(aim) = aim {
         let before = aim.last();
-        if until(8_000, || aim.last() != before).await && random.one_in(2) {
-            hero = aim.last().1 % nodes;
+        match until(if reserved > 0 { 1_000 } else { 8_000 }, || aim.last() != before).await {
+            true if random.one_in(2) => hero = aim.last().1 % nodes,
+            false if reserved < stops => _ = until(ROOM_WAIT_MS, || has_room(world, fault)).await,
+            _ => {}
         }
+    }
+    world.open.stopping.update(|count| count + stops - reserved);
+    if aim.is_some() {
         let longest_ms = random.pick(&[5, 50]);
         sleep(random.within(0..=longest_ms)).await;
     }
-    let shadow = places::shadow_of(hero).unwrap_or(hero + 1) % nodes;
+    let shadow = || places::shadow_of(hero).unwrap_or(hero + 1) % nodes;
     let host = &world.hosts[match target {
         Target::Hero => hero,
-        Target::Shadow => shadow,
-        Target::Third => (0..nodes).find(|other| ![hero, shadow].contains(other)).unwrap_or(hero),
+        Target::Running => world.nodes_from(hero).find(|host| host.is_running()).map_or(hero, |host| host.number),
+        Target::Shadow => shadow(),
+        Target::Third => (0..nodes).find(|other| ![hero, shadow()].contains(other)).unwrap_or(hero),
+        Target::Next(places) => (hero + places) % nodes,
         Target::First => 0,
         Target::Last => nodes - 1,
     }];
     if !host.is_given_up.get() {
         let time = if lasts_ms == FOR_GOOD { "good".to_owned() } else { format!("{lasts_ms} ms") };
         journal::note(format!("FAULT {number}: {kind:?} on {} for {time}", host.name));
-        journal::count(format!("fault: {kind:?}"), 1);
-        let noted = repeats::fault_begins(host.number, kind.effect());
-        // A record that rots strikes when it is read.
-        let mut lasts = lasts_ms == FOR_GOOD || kind == Kind::RecordRots;
-        let mut strike = Strike { world, host, kind, lasts_ms, random };
-        if !machines::strike(&mut strike).await
-            && let Err(error) = procedures::strike(&mut strike).await
-        {
-            journal::note(format!("fault {number} is given up: {error}"));
-            // The other machines may go on as a second cluster.
-            lasts |= kind.effect() == Effect::TurnsBack;
-            if world.plan.is_story_alone && kind.effect() == Effect::TurnsBack {
-                journal::fail("progress", None, &format!("a survivor cannot begin again: {error}"));
+        let noted = reach::begins(host.number, kind.effect());
+        Strike { world, host, kind, lasts_ms, random, noted }.run(number).await;
+    }
+    world.open.stopping.update(|count| count - stops);
+}
+
+impl Strike {
+    async fn run(mut self, number: usize) {
+        let Self { world, host, kind, lasts_ms, noted, .. } = self;
+        let (effect, disturbing) = (kind.effect(), &world.open.disturbing);
+        let disturbs = usize::from(effect.disturbs() || kind.stops_node());
+        let (holds, stops) = (usize::from(disturbs > 0 || kind == Kind::Drain), usize::from(kind.stops_node()));
+        let met = if kind == Kind::PowerCutOfAll { world.nodes() } else { std::slice::from_ref(host) };
+        for host in met {
+            host.faults.update(|count| count + holds);
+            host.stops.update(|count| count + stops);
+        }
+        disturbing.update(|(open, ended_ms)| (open + disturbs, ended_ms));
+        match machines::strike(&mut self).await {
+            Ok(()) => {
+                [STRUCK.to_owned(), format!("fault: {kind:?}")].into_iter().for_each(|name| journal::count(name, 1))
+            }
+            Err(miss) => {
+                journal::note(format!("fault {number} is given up: {miss}"));
+                journal::count("faults without effect, or given up", 1);
+                if world.plan.is_story_alone && (effect == Effect::BeginsAgain || kind.is_rolling()) {
+                    journal::fail("progress", None, &format!("the administrator cannot finish {kind:?}: {miss}"));
+                }
             }
         }
-        if !lasts {
-            repeats::fault_ends(noted);
+        disturbing.update(|(open, ended_ms)| (open - disturbs, if disturbs > 0 { true_ms() } else { ended_ms }));
+        for host in met {
+            host.faults.update(|count| count - holds);
+            host.stops.update(|count| count - stops);
+        }
+        match effect {
+            Effect::Uncopies if lasts_ms == FOR_GOOD => {}
+            _ if lasts_ms == FOR_GOOD => reach::ends_when_healed(noted, met),
+            // It strikes when the record is read.
+            _ if kind == Kind::RecordRots => world.spawn(async move {
+                sleep(CHECKED_MS).await;
+                reach::ends_when_healed(noted, met);
+            }),
+            // The other machines may go on as a second cluster, or with the connectors as they were.
+            Effect::BeginsAgain | Effect::Uncopies => reach::ends_when_healed(noted, world.nodes()),
+            Effect::Forgets | Effect::Leaves | Effect::TurnsBack => reach::ends_when_healed(noted, met),
+            _ => reach::ends(noted),
         }
     }
-    world.open_faults.set(world.open_faults.get() - 1);
 }

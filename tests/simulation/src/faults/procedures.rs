@@ -4,39 +4,48 @@ use posthouse_node::app;
 use posthouse_proto::v1;
 use posthouse_simulated_machine::true_ms;
 
-use super::{FOR_GOOD, Kind, Strike};
+use super::{FOR_GOOD, Kind, Strike, rolling};
 use crate::checks::orders::{self, Order};
-use crate::checks::places;
+use crate::checks::signals::{self, Signal};
+use crate::checks::{places, single};
 use crate::host::Host;
 use crate::outside::administrator::{self, Error, admin, local, member};
-use crate::outside::{Connector, OUTSIDE, devices, next_hop};
-use crate::world::sleep;
+use crate::outside::devices::{self, Mail};
+use crate::outside::{Connector, OUTSIDE, next_hop, withdrawn_device};
+use crate::world::{Stage, sleep};
 
-/// How long an administrator waits for a queue to move.
-const PATIENCE_MS: u64 = 60_000;
+/// How long an administrator waits for a queue to move, in a story and otherwise.
+const STORY_PATIENCE_MS: u64 = 60_000;
+const PATIENCE_MS: u64 = 20_000;
+/// Two messages with so many lines take more than half of the smallest bound for failed messages.
+const LARGE_LINES: usize = 7_000;
 /// A queue has moved after this time, also if a next hop is silent or another node is down.
 const MOVED_MS: u64 = 45_000;
 
 pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
     let Strike { world, host, kind, lasts_ms, .. } = *strike;
-    let node = host.name.clone();
+    let (node, is_story) = (host.name.clone(), world.stage.get() == Stage::Story);
     match kind {
         Kind::Drain | Kind::MoveQueue => {
             strike.set_state("draining", kind == Kind::MoveQueue).await?;
             let until_ms = true_ms() + lasts_ms;
-            while true_ms() < until_ms {
+            let lists = kind == Kind::MoveQueue && (is_story || strike.random.one_in(4));
+            for _ in 0..if lists { 20 } else { 0 } {
                 orders::check_listing(world).await;
                 sleep(150).await;
             }
+            sleep(until_ms.saturating_sub(true_ms())).await;
             if kind == Kind::MoveQueue && lasts_ms >= MOVED_MS && world.plan.is_story_alone {
                 places::after_move(host);
             }
-            strike.set_state("active", false).await?;
+            // Otherwise the administrator notices it later.
+            let _ = strike.set_state("active", false).await;
         }
         Kind::Remove => {
             let _alone = world.administrator.lock().await;
             strike.set_state("draining", true).await?;
-            let (deadline_ms, mut asked_ms) = (true_ms() + PATIENCE_MS, true_ms());
+            let patience_ms = if is_story { STORY_PATIENCE_MS } else { PATIENCE_MS };
+            let (deadline_ms, mut asked_ms) = (true_ms() + patience_ms, true_ms());
             while let Err(error) = strike.remove(false).await {
                 if true_ms() > deadline_ms {
                     return strike.set_state("active", false).await.and(Err(error));
@@ -45,7 +54,7 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
                 asked_ms = true_ms();
             }
             // The machine is switched off for good, and a new one takes its name.
-            places::before_planned_loss(host, asked_ms);
+            signals::before_step(host, Signal::Removal, asked_ms, |_| None);
             host.replace("", None);
             sleep(lasts_ms).await;
             administrator::join(world, host).await?;
@@ -53,7 +62,6 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
         Kind::RemoveByForce => {
             let _alone = world.administrator.lock().await;
             strike.remove(true).await?;
-            crate::checks::single::removed(host);
             sleep(lasts_ms).await;
             administrator::join(world, host).await?;
         }
@@ -64,36 +72,48 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
             administrator::join(world, host).await?;
         }
         Kind::Recover | Kind::Restore | Kind::NewCluster => strike.begin_again().await?,
-        Kind::DeliverAlone => drop(local!(world, host, deliver_alone, v1::DeliverAloneRequest {})?),
+        Kind::DeliverAlone => {
+            let (process, done) =
+                (host.machine.process(), local!(world, host, deliver_alone, v1::DeliverAloneRequest {}));
+            sleep(lasts_ms).await;
+            // It holds until a restart.
+            if host.machine.process() == process && host.is_running() {
+                host.crash();
+                host.start();
+            }
+            done?;
+        }
         Kind::Label => {
             let labels = vec![v1::Label { key: "site".to_owned(), value: Some(strike.random.below(2).to_string()) }];
             admin!(world, member(world).await?, set_node, v1::SetNodeRequest { node, labels, ..Default::default() })?;
         }
         Kind::CopiesUnwanted => {
             let disables = strike.random.one_in(2);
-            administrator::change_connectors(world, |connector| match disables {
+            let change = |connector: &mut v1::Connector| match disables {
                 true => connector.enabled = Some(false),
                 false => connector.shadow = Some("off".to_owned()),
-            })
-            .await?;
-            if lasts_ms != FOR_GOOD {
-                sleep(lasts_ms).await;
-                administrator::reset_connectors(world).await?;
-            }
+            };
+            strike.with_connectors(change).await?;
         }
         Kind::Withdraw => {
-            world.spawn(devices::try_to_relay(world));
+            let device = withdrawn_device(world.withdrawn.replace(world.withdrawn.get() + 1));
+            world.spawn(devices::try_to_relay(world, device, lasts_ms + 5_000));
             let request = v1::RemoveAllowlistEntriesRequest {
                 connector: Connector::Withdrawn.name().to_owned(),
-                ranges: vec![OUTSIDE.to_string()],
+                ranges: vec![device.to_string()],
                 options: administrator::options(),
             };
             admin!(world, member(world).await?, remove_allowlist_entries, request)?;
         }
-        Kind::Quota => {
-            administrator::change_connectors(world, |connector| connector.recipients_per_day = Some(10)).await?;
-            sleep(lasts_ms.min(40_000)).await;
-            administrator::change_connectors(world, |connector| connector.recipients_per_day = Some(0)).await?;
+        Kind::Quota => strike.with_connectors(|connector| connector.recipients_per_day = Some(10)).await?,
+        Kind::SmallBound => {
+            places::set_kept_bytes_max(1 << 20);
+            let values = vec![v1::SettingValue { key: "keep_failed_mib".to_owned(), value: Some("1".to_owned()) }];
+            let request = v1::SetSettingsRequest { values, options: administrator::options(), ..Default::default() };
+            admin!(world, member(world).await?, set_settings, request)?;
+            for host in world.nodes_from(host.number).take(2).flat_map(|host| [host; 2]) {
+                Mail { domains: &[next_hop::NEVER], lines: LARGE_LINES, ..Mail::plain(world) }.send(world, host);
+            }
         }
         Kind::Hold => strike.order(Order::Hold).await?,
         Kind::Delete => strike.order(Order::Delete).await?,
@@ -101,7 +121,7 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
         Kind::Bounce => strike.order(Order::Bounce).await?,
         Kind::Resend => strike.order(Order::Resend).await?,
         Kind::Purge => strike.order(Order::Purge).await?,
-        other => unreachable!("{other:?} is a fault of a machine"),
+        _ => rolling::strike(strike).await?,
     }
     Ok(())
 }
@@ -115,7 +135,23 @@ impl Strike {
 
     async fn remove(&self, force: bool) -> Result<(), Error> {
         let request = v1::RemoveNodeRequest { node: self.host.name.clone(), force, ..Default::default() };
-        admin!(self.world, member(self.world).await?, remove_node, request).map(drop)
+        let member = member(self.world).await?;
+        let identity = member.identity().ok_or("the node is in no cluster")?;
+        let revision = admin!(self.world, member, remove_node, request)?.revision;
+        if self.world.plan.has_secret {
+            single::removed(self.host, identity.cluster_id, revision);
+        }
+        Ok(())
+    }
+
+    async fn with_connectors(&self, change: impl Fn(&mut v1::Connector)) -> Result<(), Error> {
+        let changed = administrator::change_connectors(self.world, change).await;
+        if self.lasts_ms != FOR_GOOD {
+            sleep(if changed.is_ok() { self.lasts_ms } else { 0 }).await;
+            // Otherwise the administrator repeats it.
+            let _ = administrator::reset_connectors(self.world).await;
+        }
+        changed
     }
 
     /// All other machines go down, and one of them loses its disk. This machine goes on alone.
@@ -126,13 +162,15 @@ impl Strike {
             // It joined after the backup, so it gets its old id.
             host = &world.nodes()[world.plan.nodes - 1];
         }
-        if host.is_given_up.get() {
-            return Ok(());
+        if world.nodes().iter().any(|host| host.is_given_up.get()) {
+            return Err("a machine is away".to_owned());
         }
+        let others: Vec<&Host> = world.nodes().iter().filter(|other| other.number != host.number).collect();
+        // With `[join]` it would join the others again at once.
+        others.iter().filter(|_| world.plan.has_secret).for_each(|other| other.crash());
         if kind != Kind::Recover {
             administrator::leave(world, host).await?;
         }
-        let others: Vec<&Host> = world.nodes().iter().filter(|other| other.number != host.number).collect();
         others.iter().for_each(|other| other.crash());
         if !others.is_empty() {
             self.random.pick(&others).replace("", None);
@@ -145,11 +183,20 @@ impl Strike {
                 host.offline("restore", restore);
                 host.start();
             }
-            _ => administrator::init(world, host).await?,
+            _ => {
+                // With `[join]` no node creates a cluster while another one may be a member.
+                for other in others.iter().filter(|_| world.plan.has_secret) {
+                    administrator::leave(world, other).await?;
+                }
+                administrator::init(world, host).await?;
+            }
         }
-        administrator::lead_from(host);
+        administrator::lead_from(world, host);
         sleep(self.lasts_ms).await;
         for other in others.into_iter().filter(|other| !other.is_given_up.get()) {
+            if world.plan.has_secret && kind != Kind::NewCluster {
+                administrator::leave(world, other).await?;
+            }
             administrator::join(world, other).await?;
         }
         Ok(())
@@ -158,12 +205,14 @@ impl Strike {
     /// Gives an order about three messages that wait or are kept on this machine.
     async fn order(&mut self, order: Order) -> Result<(), Error> {
         let (world, host) = (self.world, self.host);
+        let mut result = Err("no message was changed".to_owned());
         for _ in 0..3 {
             let Some((number, id)) = orders::begin(host.number, order, &mut self.random) else { break };
             let kept = administrator::kept(&id);
             let mut request = v1::QueueRequest { ids: vec![id], ..Default::default() };
             let reply = match order {
                 Order::Hold => admin!(world, host, queue_hold, request),
+                Order::Release => admin!(world, host, queue_release, request),
                 Order::Delete => admin!(world, host, queue_delete, request),
                 Order::Bounce => admin!(world, host, queue_bounce, request),
                 Order::Resend => admin!(world, host, message_resend, kept),
@@ -175,8 +224,9 @@ impl Strike {
             }?;
             if reply.changed > 0 {
                 orders::acknowledged(number);
+                result = Ok(());
             }
         }
-        Ok(())
+        result
     }
 }

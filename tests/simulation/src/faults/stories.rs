@@ -2,7 +2,7 @@
 
 use super::FOR_GOOD;
 use super::Kind::{self, *};
-use super::Target::{self, First, Hero, Last, Shadow, Third};
+use super::Target::{self, First, Hero, Last, Next, Shadow, Third};
 use crate::outside::Connector::{self, Off, Prefer, Require};
 
 pub(crate) struct Story {
@@ -103,7 +103,7 @@ pub(crate) const STORIES: &[Story] = &[
     },
     Story {
         name: "a right is withdrawn before a power cut",
-        steps: &[(12, Withdraw, Hero, 0), (15, PowerCutOfAll, Hero, 12)],
+        steps: &[(12, Withdraw, Hero, 30), (15, PowerCutOfAll, Hero, 12)],
         ..ANY
     },
     Story {
@@ -316,6 +316,69 @@ pub(crate) const STORIES: &[Story] = &[
         name: "copies rot, and the disk with their messages and its Raft log fails for good",
         steps: &[(0, Burst, Hero, 0), (4, BothStoresFail, Hero, FOR_GOOD), (5, FileRots, Shadow, 0)],
         connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
+    Story {
+        name: "all disks are replaced as fast as status --strict allows",
+        nodes: &[3],
+        steps: &[(0, Burst, Hero, 0), (0, Burst, Next(1), 0), (0, Burst, Next(2), 0), (3, ReplaceByStatus, Hero, 0)],
+        connectors: Some(&[Require]),
+        has_secret: true,
+        ..ANY
+    },
+    Story {
+        name: "all disks are replaced as fast as readiness allows",
+        nodes: &[3],
+        steps: &[(0, Burst, Hero, 0), (0, Burst, Next(1), 0), (0, Burst, Next(2), 0), (3, ReplaceByReadiness, Hero, 0)],
+        connectors: Some(&[Require]),
+        has_secret: true,
+        ..ANY
+    },
+    Story {
+        name: "a node and its shadow start without their volumes",
+        nodes: &[5],
+        steps: &[(0, Burst, Hero, 0), (2, HideVolume, Shadow, 40), (3, HideVolume, Hero, 40)],
+        connectors: Some(&[Require]),
+        has_secret: true,
+        ..ANY
+    },
+    Story {
+        name: "all nodes start without their volumes, which are mounted one by one",
+        nodes: &[3],
+        steps: &[(0, HideVolume, Hero, 20), (0, HideVolume, Next(1), 30), (0, HideVolume, Next(2), 40)],
+        has_secret: true,
+        ..ANY
+    },
+    Story {
+        name: "a replaced disk returns after its messages were deleted and the other disks replaced",
+        nodes: &[3],
+        steps: &[
+            (0, Burst, Hero, 0),
+            (1, Burst, Hero, 0),
+            (3, HideVolume, Hero, 70),
+            (18, Delete, Hero, 0),
+            (18, Delete, Next(1), 0),
+            (18, Delete, Next(2), 0),
+            (25, Destroy, Next(1), 1),
+            (45, Destroy, Next(2), 1),
+        ],
+        connectors: Some(&[Require]),
+        has_secret: true,
+        ..ANY
+    },
+    Story {
+        name: "nodes that keep failed messages up to half their bound are taken over in turn",
+        nodes: &[3],
+        steps: &[(0, SmallBound, Hero, 0), (8, Stop, Hero, 12), (24, Stop, Next(1), 12), (40, Stop, Next(2), 12)],
+        connectors: Some(&[Require]),
+        keeps_failed: true,
+        ..ANY
+    },
+    Story {
+        name: "one device floods low disks, and a disk is lost",
+        nodes: &[3],
+        steps: &[(0, Flood, Hero, 30), (28, Destroy, Hero, 5)],
+        connectors: Some(&[Prefer]),
         ..ANY
     },
 ];

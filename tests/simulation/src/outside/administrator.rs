@@ -1,7 +1,7 @@
 //! The administrator's commands. They reach the admin service on the local socket of a node, as `sudo posthousectl`
 //! does.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,24 +11,34 @@ use posthouse_node::app;
 use posthouse_proto::v1;
 use posthouse_simulated_machine::net::{TcpStream, UnixListener};
 use posthouse_simulated_machine::true_ms;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
-use super::{Connector, OUTSIDE, next_hop};
+use super::{Connector, FLOODER, OUTSIDE, next_hop, withdrawn_device};
 use crate::faults::Kind;
 use crate::host::Host;
-use crate::world::{World, sleep};
+use crate::world::{Stage, World, sleep};
 use crate::{checks, journal};
 
-/// Made before the last node joins.
+/// Without `[join]` it is made before the last node joins.
 pub(crate) const BACKUP: &str = "cluster.backup";
 pub(crate) const PASSPHRASE: &str = "a passphrase of the simulation";
+
+/// The names of two counts.
+pub(crate) const SAMPLES: &str = "samples of the quorum";
+pub(crate) const SAMPLES_WITH_QUORUM: &str = "samples of the quorum that found one";
+const SAMPLE_INTERVAL_MS: u64 = 10_000;
 
 pub(crate) type Error = String;
 
 thread_local! {
     /// The machine that is asked first, so that the administrator stays with one cluster.
     static FIRST: Cell<usize> = const { Cell::new(0) };
+    /// The machine that gave the last status, and when.
+    static LAST: Cell<Option<(usize, u64)>> = const { Cell::new(None) };
+    /// The ids of the clusters that have their connectors and route.
+    static CONFIGURED: RefCell<BTreeSet<String>> = const { RefCell::new(BTreeSet::new()) };
 }
 
 macro_rules! admin {
@@ -85,28 +95,93 @@ pub(crate) fn kept(id: &str) -> v1::MessageResendRequest {
     v1::MessageResendRequest { letters: Some(filter), until_ms: i64::MAX, ..Default::default() }
 }
 
-/// From now on this machine's cluster is the one that counts.
-pub(crate) fn lead_from(host: &Host) {
+/// From now on this machine's cluster is the one that counts. Its state may be old.
+pub(crate) fn lead_from(world: &World, host: &Host) {
     FIRST.set(host.number);
+    LAST.set(None);
+    if world.plan.count(Kind::CopiesUnwanted) + world.plan.count(Kind::Quota) > 0 {
+        world.needs_reset.set(true);
+    }
+}
+
+/// The machines that may answer, those without a fault first.
+fn askable(world: &World) -> Vec<&Host> {
+    let nodes = world.nodes_from(FIRST.get());
+    let mut hosts: Vec<&Host> = nodes.filter(|host| host.due_ms().is_some() && !host.is_given_up.get()).collect();
+    hosts.sort_by_key(|host| (host.is_ailing.get(), host.stops.get() > 0));
+    hosts
 }
 
 /// A node that knows a leader, and the status that it gives.
 pub(crate) async fn status(world: &'static World) -> Result<(&'static Host, v1::ClusterStatusReply), Error> {
-    let nodes = world.nodes().iter().cycle().skip(FIRST.get()).take(world.plan.nodes);
-    for host in nodes.filter(|host| host.is_running() && !host.is_given_up.get()) {
+    for host in askable(world) {
+        let asked_ms = true_ms();
         if let Ok(status) = admin!(world, host, cluster_status, v1::ClusterStatusRequest::default())
             && status.leader.is_some()
             && status.mail_risks.iter().all(|risk| risk.kind != "no_quorum")
         {
-            checks::on_status(&status);
+            checks::signals::on_status(world, &status, asked_ms);
+            LAST.set(Some((host.number, true_ms())));
             return Ok((host, status));
         }
     }
+    LAST.set(None);
     Err("no node has a leader".to_owned())
 }
 
+/// A node that has lately known a leader.
 pub(crate) async fn member(world: &'static World) -> Result<&'static Host, Error> {
-    Ok(status(world).await?.0)
+    let last = LAST.get().filter(|(_, at_ms)| true_ms() < at_ms + 8_000).map(|(number, _)| &world.hosts[number]);
+    match last.filter(|host| host.is_running() && host.faults.get() == 0 && !host.is_ailing.get()) {
+        Some(host) => Ok(host),
+        None => Ok(status(world).await?.0),
+    }
+}
+
+pub(crate) async fn until_status(
+    world: &'static World,
+    time_max_ms: u64,
+    holds: impl Fn(&v1::ClusterStatusReply) -> bool,
+) -> Result<(), Error> {
+    let began_ms = true_ms();
+    while !status(world).await.is_ok_and(|(_, status)| holds(&status)) {
+        if true_ms() > began_ms + time_max_ms {
+            return Err("a node does not join by itself".to_owned());
+        }
+        sleep(700 + (true_ms() - began_ms) / 8).await;
+    }
+    Ok(())
+}
+
+/// The answer to `GET path` on the HTTP port of a node; empty if there is none.
+async fn page(world: &World, host: &Host, path: &str) -> String {
+    let (address, request) = (host.config.node.http, format!("GET {path} HTTP/1.0\r\n\r\n"));
+    let get = async move {
+        let (mut stream, mut answer) = (TcpStream::connect(address).await?, String::new());
+        stream.write_all(request.as_bytes()).await?;
+        stream.read_to_string(&mut answer).await.map(|_| answer)
+    };
+    let answer = world.outside(async move { tokio::time::timeout(Duration::from_secs(8), get).await });
+    answer.await.ok().and_then(|answer| answer.ok()?.ok()).unwrap_or_default()
+}
+
+/// Whether a health page answers with 200.
+pub(crate) async fn says_yes(world: &World, host: &Host, path: &str) -> bool {
+    page(world, host, path).await.split(' ').nth(1) == Some("200")
+}
+
+/// Counts at fixed times whether a node knows a leader, to show that the faults meet a cluster that works.
+pub(crate) async fn sample_quorum(world: &'static World) {
+    while world.stage.get() != Stage::Calm {
+        world.spawn(async move {
+            journal::count(SAMPLES, 1);
+            if let Some(host) = askable(world).first() {
+                let has_leader = page(world, host, "/readyz?verbose").await.contains("[+]leader ok");
+                journal::count(SAMPLES_WITH_QUORUM, u64::from(has_leader));
+            }
+        });
+        sleep(SAMPLE_INTERVAL_MS).await;
+    }
 }
 
 pub(crate) async fn form_cluster(world: &'static World) -> Result<(), Error> {
@@ -117,12 +192,9 @@ pub(crate) async fn form_cluster(world: &'static World) -> Result<(), Error> {
     first.start();
     sleep(100).await;
     init(world, first).await?;
-    let needs_backup = world.plan.faults.iter().any(|fault| fault.kind == Kind::Restore);
     for host in world.nodes() {
-        if needs_backup && host.number + 1 == world.plan.nodes {
-            let backup =
-                admin!(world, first, create_backup, v1::CreateBackupRequest { passphrase: PASSPHRASE.to_owned() })?;
-            std::fs::write(BACKUP, backup.file).map_err(|error| error.to_string())?;
+        if host.number + 1 == world.plan.nodes {
+            back_up(world).await?;
         }
         if host.number > 0 {
             join(world, host).await?;
@@ -131,6 +203,15 @@ pub(crate) async fn form_cluster(world: &'static World) -> Result<(), Error> {
     sleep(1_000).await;
     // In the other runs, faults meet copies that have not followed the new nodes yet.
     if world.plan.seed % 4 < 2 { until_ring(world).await } else { Ok(()) }
+}
+
+pub(super) async fn back_up(world: &'static World) -> Result<(), Error> {
+    if world.plan.count(Kind::Restore) == 0 {
+        return Ok(());
+    }
+    let request = v1::CreateBackupRequest { passphrase: PASSPHRASE.to_owned() };
+    std::fs::write(BACKUP, admin!(world, &world.hosts[0], create_backup, request)?.file)
+        .map_err(|error| error.to_string())
 }
 
 /// Waits until each node has the copies of one other node.
@@ -158,7 +239,13 @@ pub(crate) async fn init(world: &'static World, host: &Host) -> Result<(), Error
     configure(world, host).await
 }
 
+pub(crate) fn is_configured(cluster_id: &str) -> bool {
+    CONFIGURED.with_borrow(|configured| configured.contains(cluster_id))
+}
+
+/// It may be repeated after a failure.
 pub(super) async fn configure(world: &'static World, host: &Host) -> Result<(), Error> {
+    let identity = host.identity().ok_or("the node is in no cluster")?;
     if !world.plan.keeps_failed {
         let values = vec![v1::SettingValue { key: "keep_failed_hours".to_owned(), value: Some("0".to_owned()) }];
         admin!(world, host, set_settings, v1::SetSettingsRequest { values, options: options(), ..Default::default() })?;
@@ -170,7 +257,9 @@ pub(super) async fn configure(world: &'static World, host: &Host) -> Result<(), 
         ..Default::default()
     };
     let request = v1::PutRouteRequest { route: Some(route), create: true, options: options(), ..Default::default() };
-    admin!(world, host, put_route, request)?;
+    if admin!(world, host, put_route, request.clone()).is_err() {
+        admin!(world, host, put_route, v1::PutRouteRequest { create: false, ..request })?;
+    }
     let connector = |name: &str, port: u16, ranges: &[&str]| v1::Connector {
         name: name.to_owned(),
         bindings: list(&[&format!("0.0.0.0:{port}")]),
@@ -178,15 +267,24 @@ pub(super) async fn configure(world: &'static World, host: &Host) -> Result<(), 
         permission_groups: list(&["anonymous_users"]),
         ..Default::default()
     };
-    let relays = Connector::ALL.map(|one| v1::Connector {
-        rights: list(&["anonymous:accept_any_recipient"]),
-        shadow: Some(shadow_policy(one.name())),
-        ..connector(one.name(), one.port(), &[&OUTSIDE.to_string(), "10.0.8.1"])
+    let relays = Connector::ALL.map(|one| {
+        let withdrawn = if one == Connector::Withdrawn { world.plan.count(Kind::Withdraw).min(250) } else { 0 };
+        let devices = [OUTSIDE, FLOODER].into_iter().chain((0..withdrawn).map(withdrawn_device));
+        let values = devices.map(|ip| ip.to_string()).collect();
+        v1::Connector {
+            rights: list(&["anonymous:accept_any_recipient"]),
+            shadow: Some(shadow_policy(one.name())),
+            remote_ip_ranges: Some(v1::StringList { values }),
+            ..connector(one.name(), one.port(), &[])
+        }
     });
     for connector in relays.into_iter().chain([connector("others", Connector::Withdrawn.port(), &["10.0.0.0/8"])]) {
         let request = v1::PutConnectorRequest { connector: Some(connector), create: true, options: options() };
-        admin!(world, host, put_connector, request)?;
+        if admin!(world, host, put_connector, request.clone()).is_err() {
+            admin!(world, host, put_connector, v1::PutConnectorRequest { create: false, ..request })?;
+        }
     }
+    CONFIGURED.with_borrow_mut(|configured| configured.insert(identity.cluster_id));
     Ok(())
 }
 
@@ -196,7 +294,6 @@ fn shadow_policy(connector: &str) -> String {
 
 pub(crate) async fn change_connectors(world: &'static World, change: impl Fn(&mut v1::Connector)) -> Result<(), Error> {
     let host = member(world).await?;
-    checks::connectors_may_differ();
     let mut changes = Vec::new();
     for known in admin!(world, host, list_connectors, v1::ListRequest::default())?.connectors {
         let mut connector = v1::Connector { name: known.name, ..Default::default() };
@@ -213,18 +310,26 @@ pub(crate) async fn change_connectors(world: &'static World, change: impl Fn(&mu
 }
 
 pub(crate) async fn reset_connectors(world: &'static World) -> Result<(), Error> {
-    change_connectors(world, |one| (one.enabled, one.shadow) = (Some(true), Some(shadow_policy(&one.name)))).await
+    let reset = |one: &mut v1::Connector| {
+        (one.enabled, one.shadow, one.recipients_per_day) = (Some(true), Some(shadow_policy(&one.name)), Some(0));
+    };
+    let result = change_connectors(world, reset).await;
+    world.needs_reset.set(result.is_err());
+    result
 }
 
 /// Takes a machine out of whatever cluster it is in.
 pub(crate) async fn leave(world: &'static World, host: &Host) -> Result<(), Error> {
+    let before = host.identity();
     for round in 0..60 {
         if !host.is_given_up.get() {
             host.start();
         }
         sleep(if round == 0 { 300 } else { 1_000 }).await;
         match local!(world, host, local_status, v1::LocalStatusRequest {}) {
-            Ok(status) if status.state == "uninitialised" && !host.dir().join("identity.json").exists() => {
+            // With `[join]` it may have joined again already.
+            Ok(_) if world.plan.has_secret && host.identity().is_some_and(|now| Some(now) != before) => return Ok(()),
+            Ok(status) if status.state == "uninitialised" && host.identity().is_none() => {
                 return Ok(());
             }
             // It has joined and could not start, so `node add` would advise a restart.
@@ -239,16 +344,15 @@ pub(crate) async fn leave(world: &'static World, host: &Host) -> Result<(), Erro
 
 /// Makes a machine a new member, in place of the member with its name if there is one.
 pub(crate) async fn join(world: &'static World, host: &Host) -> Result<(), Error> {
+    checks::rights::forget(host.number);
     if world.plan.has_secret {
-        return super::forming::allow(world, host).await;
+        return super::forming::join(world, host).await;
     }
     leave(world, host).await?;
     let (member, status) = status(world).await?;
     let request = v1::CreateJoinTokenRequest { role: "voter".to_owned(), ttl_secs: 86_400, uses: 1, options: None };
     let token = admin!(world, member, create_join_token, request)?.token;
     let replaces = status.members.into_iter().map(|one| one.name).find(|name| *name == host.name).unwrap_or_default();
-    checks::rights::forget(host.number);
-    checks::places::on_join(host.number);
     local!(world, host, join_cluster, v1::JoinClusterRequest { token, replaces, ..Default::default() }).map(drop)
 }
 

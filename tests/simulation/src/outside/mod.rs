@@ -1,6 +1,7 @@
-//! What is outside the cluster: devices, the next hop and the administrator. They share one machine without faults.
+//! What is outside the cluster: devices, the next hop and the administrator. Their machines have no faults.
 
 pub(crate) mod administrator;
+pub(crate) mod care;
 pub(crate) mod devices;
 mod forming;
 pub(crate) mod next_hop;
@@ -8,6 +9,15 @@ pub(crate) mod next_hop;
 use std::net::{IpAddr, Ipv4Addr};
 
 pub(crate) const OUTSIDE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 9, 1));
+/// The device that floods.
+pub(crate) const FLOODER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 8, 1));
+/// The port of the connector that each new cluster has.
+pub(crate) const DEFAULT_PORT: u16 = 25;
+
+/// The device whose range is withdrawn by the fault of that kind with this number.
+pub(crate) fn withdrawn_device(number: usize) -> IpAddr {
+    Ipv4Addr::new(10, 0, 7, u8::try_from(number % 250 + 1).unwrap_or(1)).into()
+}
 
 /// The receive connectors. A device chooses by the port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

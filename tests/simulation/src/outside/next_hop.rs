@@ -1,6 +1,7 @@
 //! The next hop of all mail. The domain of a recipient decides what it replies.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use posthouse_runtime::shutdown::Scope;
 use posthouse_simulated_machine::net::{TcpListener, TcpStream};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
-use super::OUTSIDE;
+use super::{OUTSIDE, number_in};
 use crate::checks::{self, Arrival};
 use crate::host;
 
@@ -18,7 +19,7 @@ pub(crate) const PORT: u16 = 2525;
 pub(crate) const OTHER_PORT: u16 = 2526;
 
 pub(crate) const NOW: &str = "now.example";
-/// Deferred until the end of the calm, so that messages wait.
+/// Deferred until the message is old or the calm ends, so that messages wait.
 pub(crate) const LATER: &str = "later.example";
 /// Refused for good, until failed messages are sent again at the end of the calm.
 pub(crate) const NEVER: &str = "never.example";
@@ -43,6 +44,8 @@ pub(crate) enum Mood {
 thread_local! {
     static MOOD: Cell<Mood> = const { Cell::new(Mood::Works) };
     static IS_LATER: Cell<bool> = const { Cell::new(false) };
+    /// The messages that are deferred no more.
+    static PASSING: RefCell<BTreeSet<usize>> = const { RefCell::new(BTreeSet::new()) };
 }
 
 pub(crate) fn set_mood(mood: Mood) {
@@ -54,7 +57,12 @@ pub(crate) fn take_everything() {
 }
 
 pub(crate) fn takes(address: &str) -> bool {
-    IS_LATER.get() || !address.ends_with(LATER)
+    let passes = |number| PASSING.with_borrow(|passing| passing.contains(&number));
+    IS_LATER.get() || !address.ends_with(LATER) || number_in(&format!("<{}", &address[1..])).is_some_and(passes)
+}
+
+pub(crate) fn let_pass(number: usize) {
+    PASSING.with_borrow_mut(|passing| passing.insert(number));
 }
 
 pub(crate) async fn serve() {

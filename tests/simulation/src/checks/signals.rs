@@ -1,0 +1,228 @@
+//! The checks that judge what the product says: *healthy*, *paced*, *told* and *replaced*.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+
+use posthouse_proto::v1;
+use posthouse_simulated_machine::true_ms;
+
+use super::places::is_recent;
+use super::reach::{self, Effect, OLD_DATA, SETTLED_MS};
+use super::{Message, message, messages, single};
+use crate::host::{Host, Identity};
+use crate::journal::{self, excuse, fail};
+use crate::outside::{administrator, devices};
+use crate::world::{World, sleep};
+
+/// The kind of the mail risk that tells of a loss.
+pub(crate) const LOST_DISK: &str = "lost_disk";
+/// A node notices within this time that it cannot accept messages.
+const NOTICED_MS: u64 = 6_000;
+/// The pause between two messages that test whether a healthy cluster accepts mail.
+const PROBE_PAUSE_MS: u64 = 20_000;
+/// A disk that was replaced and returns stops serving within this time.
+const RETURNED_MS: u64 = 30_000;
+
+/// What lets an administrator go on with the next node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Signal {
+    /// `node remove` has let the node go without `--force`.
+    Removal,
+    /// `status --strict`.
+    Strict,
+    /// `/readyz?serving` of the node that was replaced before.
+    Ready,
+}
+
+/// A message whose two places were on disks that are lost.
+#[derive(Clone)]
+struct Loss {
+    number: usize,
+    cluster_id: String,
+    first_ms: u64,
+    second_ms: u64,
+}
+
+thread_local! {
+    static LOSSES: RefCell<Vec<Loss>> = const { RefCell::new(Vec::new()) };
+    /// When `status` last told of a loss.
+    static TOLD_MS: Cell<u64> = const { Cell::new(0) };
+    static PROBED_MS: Cell<u64> = const { Cell::new(0) };
+    /// The cluster of the last status.
+    static CLUSTER_ID: RefCell<String> = const { RefCell::new(String::new()) };
+}
+
+/// Whether `status --strict` exits with 0.
+pub(crate) fn is_strictly_healthy(status: &v1::ClusterStatusReply) -> bool {
+    status.healthy && status.has_checked_mail && status.mail_risks.is_empty()
+}
+
+pub(crate) fn is_member(host: &Host, status: &v1::ClusterStatusReply) -> bool {
+    host.identity().is_some_and(|Identity { cluster_id, node_id }| {
+        cluster_id == status.cluster_id && status.members.iter().any(|member| member.id == node_id)
+    })
+}
+
+/// Judges each status of a cluster with a quorum.
+pub(crate) fn on_status(world: &'static World, status: &v1::ClusterStatusReply, asked_ms: u64) {
+    check_states(status, asked_ms);
+    single::on_status(status);
+    CLUSTER_ID.set(status.cluster_id.clone());
+    if status.mail_risks.iter().any(|risk| risk.kind == LOST_DISK) {
+        loss_is_told();
+    }
+    if !is_strictly_healthy(status) {
+        return;
+    }
+    journal::count("signals: status --strict says healthy", 1);
+    if let Some(number) = untold_loss(status, asked_ms) {
+        fail("told", Some(number), "is lost with two disks, and status --strict says healthy");
+    }
+    check_copies(world, status, asked_ms);
+    if true_ms() > PROBED_MS.get() + PROBE_PAUSE_MS
+        && !reach::is_disturbed_since(asked_ms.saturating_sub(NOTICED_MS), &[])
+    {
+        PROBED_MS.set(true_ms());
+        world.spawn(check_accepting(world, status.cluster_id.clone(), asked_ms));
+    }
+}
+
+/// A part of the check *truth*: the same log gives the same state.
+fn check_states(status: &v1::ClusterStatusReply, asked_ms: u64) {
+    let answering = || status.members.iter().filter(|member| member.reachable && !member.digest.is_empty());
+    let differs =
+        |one: &&v1::Member| answering().any(|other| other.applied == one.applied && other.digest != one.digest);
+    match answering().find(differs) {
+        Some(_) if reach::any_since(asked_ms.saturating_sub(SETTLED_MS), &OLD_DATA) => {
+            excuse("old data have another state")
+        }
+        Some(one) => {
+            fail("truth", None, &format!("{} has another state than a member with the same revision", one.name))
+        }
+        None => {}
+    }
+}
+
+/// The check *healthy*: each message has the copies that it should have.
+fn check_copies(world: &World, status: &v1::ClusterStatusReply, asked_ms: u64) {
+    for message in messages().iter().filter(|one| one.wants_copy && one.is_older_than(asked_ms)) {
+        let [holder] = Vec::from_iter(message.holders())[..] else { continue };
+        let host = &world.hosts[holder];
+        if status.members.len() < 2 || holder == world.plan.nodes || !is_member(host, status) {
+            continue;
+        }
+        match unknowable(message, asked_ms) {
+            Some(why) => excuse(&format!("healthy, because {why}")),
+            None => {
+                let what = format!("has its only place on {}, and status --strict says healthy", host.name);
+                fail("healthy", Some(message.number), &what)
+            }
+        }
+    }
+}
+
+/// The check *healthy*: some node accepts mail.
+async fn check_accepting(world: &'static World, cluster_id: String, asked_ms: u64) {
+    // The administrator has yet to allow the devices.
+    if !administrator::is_configured(&cluster_id) {
+        return;
+    }
+    for host in world.nodes_from(usize::try_from(asked_ms % 5).unwrap_or(0)) {
+        if devices::is_accepted_by(world, host).await {
+            return;
+        }
+    }
+    let since_ms = asked_ms.saturating_sub(NOTICED_MS);
+    if !reach::is_disturbed_since(since_ms, &[]) && !reach::any_since(since_ms, &[Effect::Uncopies]) {
+        fail("healthy", None, "no node accepts a message, and status --strict says healthy");
+    }
+    excuse("healthy, because a fault came after the answer");
+}
+
+/// Why no node could know at `asked_ms` that a message has one place.
+fn unknowable(message: &Message, asked_ms: u64) -> Option<&'static str> {
+    if message.struck_ms >= Some(asked_ms) {
+        Some("a fault came after the answer")
+    } else if message.records.values().any(|record| record.is_damaged) {
+        Some("damage is not noticed before the next read")
+    } else {
+        None
+    }
+}
+
+/// The messages that have two places.
+pub(crate) fn copied() -> BTreeSet<usize> {
+    messages().iter().filter(|message| message.holders().len() > 1).map(|message| message.number).collect()
+}
+
+/// The check *paced*: a signal that was asked for at `asked_ms` has let the disk of `host` go. `limit` names why the
+/// signal says nothing about a message.
+pub(crate) fn before_step(
+    host: &Host,
+    signal: Signal,
+    asked_ms: u64,
+    limit: impl Fn(&Message) -> Option<&'static str>,
+) {
+    journal::count(format!("signals: {signal:?} says go on"), 1);
+    for message in messages().iter().filter(|message| message.holders() == BTreeSet::from([host.number])) {
+        // A queue that has moved was read.
+        let may_be_unread = signal != Signal::Removal || is_recent(message.struck_ms);
+        let why = match signal {
+            _ if message.is_reached_by(&OLD_DATA, 0) && signal == Signal::Removal => Some("old data came back"),
+            Signal::Removal => None,
+            _ if !message.is_older_than(asked_ms) => Some("the message came after the answer"),
+            _ if !message.wants_copy => Some("the message was accepted with off"),
+            _ => limit(message),
+        };
+        match why.or_else(|| unknowable(message, asked_ms).filter(|_| may_be_unread)) {
+            Some(why) => excuse(&format!("paced, because {why}")),
+            None => {
+                let what = format!("has its last place on {}, and {signal:?} says go on", host.name);
+                fail("paced", Some(message.number), &what)
+            }
+        }
+    }
+}
+
+/// A disk with the last place of a message is lost. The disk with its other place was lost at `first_ms`.
+pub(super) fn on_loss(number: usize, first_ms: u64) {
+    journal::count("messages lost with two disks", 1);
+    let cluster_id = CLUSTER_ID.with_borrow(Clone::clone);
+    LOSSES.with_borrow_mut(|losses| losses.push(Loss { number, cluster_id, first_ms, second_ms: true_ms() }));
+}
+
+/// `status` names a loss, or the administrator has accepted all.
+pub(crate) fn loss_is_told() {
+    TOLD_MS.set(true_ms());
+}
+
+/// The check *told*: a message that was lost before `asked_ms`, of which no status has told.
+pub(crate) fn untold_loss(status: &v1::ClusterStatusReply, asked_ms: u64) -> Option<usize> {
+    let losses: Vec<Loss> =
+        LOSSES.with_borrow_mut(|losses| losses.extract_if(.., |loss| loss.second_ms < asked_ms).collect());
+    let mut untold = losses.into_iter().filter(|loss| {
+        let message = message(loss.number);
+        if TOLD_MS.get() >= loss.first_ms || message.owed().is_empty() || !message.holders().is_empty() {
+            return false;
+        }
+        let is_forgotten = loss.cluster_id != status.cluster_id
+            || reach::any_since(loss.first_ms, &[Effect::BeginsAgain])
+            || message.is_reached_by(&OLD_DATA, 0);
+        if is_forgotten {
+            excuse("a loss is not told after recover, restore, in a new cluster or with old data");
+        }
+        !is_forgotten
+    });
+    untold.next().map(|loss| loss.number)
+}
+
+/// The check *replaced*: the volume of `former` is back, and the cluster has another member with its name. `own` are the
+/// numbers of that fault.
+pub(crate) async fn after_return(world: &'static World, host: &Host, former: Identity, own: [usize; 2]) {
+    let since_ms = true_ms();
+    sleep(RETURNED_MS).await;
+    let is_unchanged = || host.identity().as_ref() == Some(&former) && !reach::is_disturbed_since(since_ms, &own);
+    if is_unchanged() && devices::is_accepted_by(world, host).await && is_unchanged() {
+        fail("replaced", None, &format!("{} was replaced, and still accepts mail 30 s after its return", host.name));
+    }
+}

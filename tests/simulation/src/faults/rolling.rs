@@ -1,0 +1,90 @@
+//! An administrator who replaces the disks of node after node, as fast as a signal allows.
+
+use std::collections::BTreeSet;
+use std::slice;
+
+use posthouse_simulated_machine::true_ms;
+
+use super::{Kind, Miss, Strike};
+use crate::checks::reach::{self, Effect};
+use crate::checks::signals::{self, Signal};
+use crate::host::Host;
+use crate::journal;
+use crate::outside::administrator;
+use crate::world::{World, sleep};
+
+/// How long a tool waits for its signal. In a story the signal must come.
+const PATIENCE_MS: u64 = 15_000;
+const STORY_PATIENCE_MS: u64 = 60_000;
+/// After three steps no disk is left that had a message before.
+const STEPS: usize = 3;
+
+/// The step before.
+struct Step {
+    host: &'static Host,
+    at_ms: u64,
+    /// The messages that had two places.
+    copied: BTreeSet<usize>,
+}
+
+pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
+    let Strike { world, host, kind, .. } = *strike;
+    let _alone = world.administrator.lock().await;
+    let mut hosts: Vec<&Host> = world.nodes_from(host.number).take(STEPS).collect();
+    if strike.random.one_in(2) {
+        hosts.reverse();
+    }
+    let (mut before, mut own): (Option<Step>, _) = (None, Vec::new());
+    for host in hosts {
+        let signal = match kind {
+            Kind::ReplaceByReadiness if before.is_some() && world.plan.has_secret => Signal::Ready,
+            _ => Signal::Strict,
+        };
+        let asked_ms = match wait_for(world, signal, host, before.as_ref()).await {
+            Err(_) if before.is_some() && !world.plan.is_story_alone => break,
+            asked_ms => asked_ms?,
+        };
+        signals::before_step(host, signal, asked_ms, |message| match &before {
+            Some(before) if signal == Signal::Ready && !before.copied.contains(&message.number) => {
+                Some("the ready node never had the message")
+            }
+            Some(before) if signal == Signal::Ready && reach::is_disturbed_since(before.at_ms, &own) => {
+                Some("another fault met the replacement")
+            }
+            _ => None,
+        });
+        before = Some(Step { host, at_ms: true_ms(), copied: signals::copied() });
+        journal::note(format!("{signal:?} says go on: {} gets a new disk", host.name));
+        let noted = reach::begins(host.number, Effect::Forgets);
+        own.push(noted);
+        host.replace("", None);
+        sleep(strike.random.within(0..=1_500)).await;
+        host.start();
+        let joined = if world.plan.has_secret { Ok(()) } else { administrator::join(world, host).await };
+        reach::ends_when_healed(noted, slice::from_ref(host));
+        joined?;
+    }
+    Ok(())
+}
+
+/// Returns when the signal was asked for that lets `host` go.
+async fn wait_for(world: &'static World, signal: Signal, host: &Host, before: Option<&Step>) -> Result<u64, Miss> {
+    let began_ms = true_ms();
+    let patience_ms = if world.plan.is_story_alone { STORY_PATIENCE_MS } else { PATIENCE_MS };
+    while true_ms() < began_ms + patience_ms && !host.is_given_up.get() {
+        let asked_ms = true_ms();
+        let is_yes = match before {
+            Some(before) if signal == Signal::Ready => {
+                administrator::says_yes(world, before.host, "/readyz?serving").await
+            }
+            _ => administrator::status(world).await.is_ok_and(|(_, status)| {
+                signals::is_strictly_healthy(&status) && status.voters > 2 && signals::is_member(host, &status)
+            }),
+        };
+        if is_yes {
+            return Ok(asked_ms);
+        }
+        sleep(250 + (asked_ms - began_ms) / 8).await;
+    }
+    Err(format!("{signal:?} does not say go on"))
+}
