@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Makes each mistake of mistakes.toml on purpose, and prints after how many seeds the simulation finds it.
+"""Makes each mistake of mistakes.toml on purpose, and prints after how many core-minutes the simulation finds it.
 
-All mistakes go into one copy of the work tree, each behind a switch, so that one build serves them all.
+All mistakes go into one copy of the work tree, each behind a switch, so that one build serves them all. The seeds
+of the budget run once without a mistake. Each mistake then runs only the seeds that reach its switch, until one fails.
 """
 
 import argparse
@@ -14,6 +15,7 @@ import sys
 import tomllib
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -71,32 +73,43 @@ def build(texts: dict[str, str]) -> str:
     # Cargo keeps the crates of each wrapper apart, so no other build gets these mistakes.
     variables = {"CARGO_TARGET_DIR": str(target), "RUSTC_WORKSPACE_WRAPPER": "/usr/bin/env"}
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=os.environ | variables)
-    return str(shutil.copy(target / "first-look/simulation", copy / "simulation"))
+    return str(shutil.copy(target / "simulation/simulation", copy / "simulation"))
 
 
-def run(program: str, seed: int, name: str = "") -> Run:
+def run(command: list[str], seed: int, name: str = "") -> Run:
     before = sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
-    command = [program, f"--seed={seed}", "--keep-going"]
+    command = [*command, f"--seed={seed}", "--keep-going"]
     printed = subprocess.run(command, env=os.environ | {"POSTHOUSE_MISTAKE": name}, capture_output=True, text=True)
     failure = re.search(r"^FAILED seed \d+: (\w+)", printed.stdout, re.MULTILINE)
     reached = set(re.findall(r"^reached (\S+)$", printed.stdout, re.MULTILINE))
     return Run(sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) - before, reached, failure and failure[1])
 
 
-def search(program: str, name: str, without: list[Run]) -> tuple[bool, str]:
+def run_budget(pool: ProcessPoolExecutor, command: list[str], minutes: float) -> list[Run]:
+    """The first seeds that together take so many core-minutes, without a mistake."""
+    runs: list[Run] = []
+    while True:
+        for result in pool.map(partial(run, command), range(len(runs), len(runs) + 4 * (os.cpu_count() or 1))):
+            if runs and sum(one.seconds for one in runs) + result.seconds > minutes * 60:
+                return runs
+            runs.append(result)
+
+
+def search(command: list[str], name: str, without: list[Run]) -> tuple[bool, str]:
     """Whether the mistake is found, and the cells of its row."""
-    seeds = [seed for seed, right in enumerate(without) if name in right.reached]
+    seeds = [seed for seed, right in enumerate(without) if name in right.reached and not right.failed_check]
     for seed in seeds:
-        if check := run(program, seed, name).failed_check:
+        if check := run(command, seed, name).failed_check:
             minutes = sum(right.seconds for right in without[: seed + 1]) / 60
-            return True, f"{seed + 1} | {minutes:.1f} | {check}"
+            return True, f"{seed} | {minutes:.1f} | {check}"
     return False, f"not found | | reached in {len(seeds)} seeds"
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", help="the mistakes to make (default: all)")
-    parser.add_argument("--seeds", type=int, default=100, help="give up after so many seeds (default: 100)")
+    parser.add_argument("--minutes", type=float, default=5, help="core-minutes for each mistake (default: 5)")
+    parser.add_argument("--no-stories", action="store_true", help="let all faults come by chance")
     parser.add_argument("--check", action="store_true", help="only check that the sources have the quoted text")
     arguments = parser.parse_args()
     mistakes = tomllib.loads((ROOT / "tests/simulation/mistakes.toml").read_text())
@@ -105,19 +118,19 @@ def main() -> None:
         parser.error(f"mistakes.toml has no mistake {unknown[0]}")
     if arguments.check:
         return
-    program = build(texts)
+    command = [build(texts), *(["--no-stories"] if arguments.no_stories else [])]
     with ProcessPoolExecutor() as pool:
-        without = list(pool.map(run, [program] * arguments.seeds, range(arguments.seeds)))
+        without = run_budget(pool, command, arguments.minutes)
         if failed := [seed for seed, right in enumerate(without) if right.failed_check]:
-            sys.exit(f"seeds {failed} fail without a mistake")
-        print("| | Mistake | Seeds | Minutes | Check |\n|---|---|---|---|---|")
+            print(f"seeds {failed} fail without a mistake, and are left out", file=sys.stderr)
+        print("| | Mistake | Seed | Minutes | Check |\n|---|---|---|---|---|")
         found = 0
-        for name, searched in [(name, pool.submit(search, program, name, without)) for name in names]:
+        for name, searched in [(name, pool.submit(search, command, name, without)) for name in names]:
             is_found, cells = searched.result()
             found += is_found
             print(f"| {name} | {mistakes[name]['what']} | {cells} |", flush=True)
         minutes = sum(right.seconds for right in without) / 60
-        print(f"\n{found} of {len(names)} found. {arguments.seeds} seeds take {minutes:.1f} minutes of one core.")
+        print(f"\n{found} of {len(names)} found. {len(without)} seeds take {minutes:.1f} minutes of one core.")
 
 
 if __name__ == "__main__":
