@@ -78,21 +78,20 @@ impl Calm {
     async fn end_absence(&self, host: &Host) {
         let world = self.world;
         self.care.act(&format!("{} returns", host.name));
-        let mut needs_restart = false;
-        if world.plan.seed.is_multiple_of(3)
+        let mut must_join = false;
+        if (world.plan.seed.is_multiple_of(3) || world.plan.has_secret && world.plan.is_story_alone)
             && let Ok(member) = administrator::member(world).await
         {
             reach::ends_when_healed(reach::begins(host.number, Effect::Forgets), slice::from_ref(host));
             let request = v1::RemoveNodeRequest { node: host.name.clone(), force: true, ..Default::default() };
-            let _ = admin!(world, member, remove_node, request);
+            let is_removed = admin!(world, member, remove_node, request).is_ok();
             self.wait_for(CLEAN_MS, |status| self.clean(status)).await;
-            // A node whose Raft has stopped does not learn that it was removed, and `status` no longer lists it.
-            needs_restart =
-                world.plan.has_secret && matches!(host.machine.state().drive.raft, Health::ReadOnly | Health::Dead);
+            must_join = is_removed && world.plan.has_secret && host.machine.state().drive.raft.fails_writes();
         }
         self.care.mend(host);
-        if needs_restart && host.is_running() {
-            self.care.restart(host);
+        // The check *heals*.
+        if must_join && administrator::join(world, host).await.is_err() && host.is_running() {
+            fail("heals", None, &format!("{} was removed while its Raft had stopped, and stays out", host.name));
         }
     }
 

@@ -1,4 +1,4 @@
-//! The checks that judge what the product says: *healthy*, *paced*, *told* and *replaced*.
+//! The checks that judge what the product says: *healthy*, *paced*, *told*, *replaced* and *prompt*.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -23,6 +23,9 @@ const PROBE_PAUSE_MS: u64 = 20_000;
 /// A disk that was replaced and returns stops serving within this time.
 const RETURNED_MS: u64 = 30_000;
 
+/// Another node has the messages of a lost node within this time.
+const TAKEN_OVER_MS: u64 = 6_000;
+
 /// What lets an administrator go on with the next node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Signal {
@@ -32,6 +35,10 @@ pub(crate) enum Signal {
     Strict,
     /// `/readyz?serving` of the node that was replaced before.
     Ready,
+    /// `/ok-to-stop`.
+    OkToStop,
+    /// `/safe-to-destroy`.
+    SafeToDestroy,
 }
 
 /// A message whose two places were on disks that are lost.
@@ -155,7 +162,7 @@ pub(crate) fn copied() -> BTreeSet<usize> {
     messages().iter().filter(|message| message.holders().len() > 1).map(|message| message.number).collect()
 }
 
-/// The check *paced*: a signal that was asked for at `asked_ms` has let the disk of `host` go. `limit` names why the
+/// The check *paced*: a signal that was asked for at `asked_ms` has let `host` or its disk go. `limit` names why the
 /// signal says nothing about a message.
 pub(crate) fn before_step(
     host: &Host,
@@ -169,7 +176,8 @@ pub(crate) fn before_step(
         let may_be_unread = signal != Signal::Removal || is_recent(message.struck_ms);
         let why = match signal {
             _ if message.is_reached_by(&OLD_DATA, 0) && signal == Signal::Removal => Some("old data came back"),
-            Signal::Removal => None,
+            // The node is drained, so these signals speak for all its messages.
+            Signal::Removal | Signal::SafeToDestroy => None,
             _ if !message.is_older_than(asked_ms) => Some("the message came after the answer"),
             _ if !message.wants_copy => Some("the message was accepted with off"),
             _ => limit(message),
@@ -224,5 +232,24 @@ pub(crate) async fn after_return(world: &'static World, host: &Host, former: Ide
     let is_unchanged = || host.identity().as_ref() == Some(&former) && !reach::is_disturbed_since(since_ms, &own);
     if is_unchanged() && devices::is_accepted_by(world, host).await && is_unchanged() {
         fail("replaced", None, &format!("{} was replaced, and still accepts mail 30 s after its return", host.name));
+    }
+}
+
+/// The check *prompt*: `host` has just fallen silent in a cluster that was well. `own` is the number of that fault.
+pub(crate) async fn after_silence(host: &Host, own: usize) {
+    let since_ms = true_ms();
+    let is_queued = |message: &Message| {
+        let mut records = message.records.iter();
+        records.any(|(key, record)| key.0 == host.number && record.is_queued && !record.is_report)
+    };
+    let mut waiting = messages();
+    waiting.retain(|message| is_queued(message) && message.holders().len() > 1);
+    sleep(TAKEN_OVER_MS).await;
+    let has_moved = |number| message(number).owned_since_ms.values().any(|at_ms| *at_ms > since_ms);
+    if let Some(first) = waiting.iter().find(|one| !message(one.number).owed().is_empty())
+        && !waiting.iter().any(|message| has_moved(message.number))
+        && !reach::is_disturbed_since(since_ms.saturating_sub(SETTLED_MS), &[own])
+    {
+        fail("prompt", Some(first.number), &format!("is not taken over 6 s after {} was lost", host.name));
     }
 }

@@ -28,6 +28,13 @@ const FLOOD_RECORD_BYTES: u64 = 50 << 20;
 pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
     let Strike { world, host, kind, .. } = *strike;
     let other = &world.hosts[(host.number + 1 + strike.random.below(world.plan.nodes.max(2) - 1)) % world.plan.nodes];
+    if matches!(kind, Kind::Crash | Kind::Pause)
+        && world.plan.is_story_alone
+        && world.plan.nodes > 2
+        && strike.lasts_ms > 8_000
+    {
+        world.spawn(signals::after_silence(host, strike.noted));
+    }
     match kind {
         Kind::Crash | Kind::Stop | Kind::Pause | Kind::Suspend | Kind::Reset | Kind::Burst
             if host.due_ms().is_none() =>

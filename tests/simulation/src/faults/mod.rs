@@ -64,7 +64,7 @@ kinds! {
     Withdraw: Nothing, Hold: Nothing, Delete: Nothing, Redirect: Nothing, Bounce: Nothing,
     Resend: Nothing, Purge: Nothing, Quota: Nothing, SmallBound: Nothing,
     // Each step notes its own effect.
-    ReplaceByStatus: Nothing, ReplaceByReadiness: Nothing,
+    ReplaceByStatus: Nothing, ReplaceByReadiness: Nothing, ReplaceWhenSafe: Nothing, RestartWhenOk: Nothing,
 }
 
 impl Kind {
@@ -80,7 +80,7 @@ impl Kind {
     }
 
     fn is_rolling(self) -> bool {
-        matches!(self, Self::ReplaceByStatus | Self::ReplaceByReadiness)
+        matches!(self, Self::ReplaceByStatus | Self::ReplaceByReadiness | Self::ReplaceWhenSafe | Self::RestartWhenOk)
     }
 
     /// Whether the cluster mostly lacks a vote while it lasts.

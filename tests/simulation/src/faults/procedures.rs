@@ -127,7 +127,7 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
 }
 
 impl Strike {
-    async fn set_state(&self, state: &str, move_queue: bool) -> Result<(), Error> {
+    pub(super) async fn set_state(&self, state: &str, move_queue: bool) -> Result<(), Error> {
         let (node, state) = (self.host.name.clone(), state.to_owned());
         let request = v1::SetNodeStateRequest { node, state, move_queue, ..Default::default() };
         admin!(self.world, member(self.world).await?, set_node_state, request).map(drop)

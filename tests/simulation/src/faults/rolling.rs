@@ -1,4 +1,4 @@
-//! An administrator who replaces the disks of node after node, as fast as a signal allows.
+//! An administrator who restarts node after node or replaces their disks, as fast as a signal allows.
 
 use std::collections::BTreeSet;
 use std::slice;
@@ -10,7 +10,7 @@ use crate::checks::reach::{self, Effect};
 use crate::checks::signals::{self, Signal};
 use crate::host::Host;
 use crate::journal;
-use crate::outside::administrator;
+use crate::outside::{Connector, administrator};
 use crate::world::{World, sleep};
 
 /// How long a tool waits for its signal. In a story the signal must come.
@@ -38,13 +38,24 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
     for host in hosts {
         let signal = match kind {
             Kind::ReplaceByReadiness if before.is_some() && world.plan.has_secret => Signal::Ready,
+            Kind::ReplaceWhenSafe => Signal::SafeToDestroy,
+            Kind::RestartWhenOk => Signal::OkToStop,
             _ => Signal::Strict,
         };
+        strike.host = host;
+        if signal == Signal::SafeToDestroy {
+            // As the answer advises, because one connector wants no copies.
+            let moves_queue = world.plan.connectors.contains(&Connector::Off) || strike.random.one_in(2);
+            strike.set_state("draining", moves_queue).await?;
+        }
         let asked_ms = match wait_for(world, signal, host, before.as_ref()).await {
             Err(_) if before.is_some() && !world.plan.is_story_alone => break,
             asked_ms => asked_ms?,
         };
         signals::before_step(host, signal, asked_ms, |message| match &before {
+            _ if world.nodes().iter().filter(|other| other.identity().is_some()).count() < 2 => {
+                Some("there is no second node")
+            }
             Some(before) if signal == Signal::Ready && !before.copied.contains(&message.number) => {
                 Some("the ready node never had the message")
             }
@@ -54,6 +65,10 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
             _ => None,
         });
         before = Some(Step { host, at_ms: true_ms(), copied: signals::copied() });
+        if signal == Signal::OkToStop {
+            restart(strike, asked_ms).await;
+            continue;
+        }
         journal::note(format!("{signal:?} says go on: {} gets a new disk", host.name));
         let noted = reach::begins(host.number, Effect::Forgets);
         own.push(noted);
@@ -63,8 +78,30 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
         let joined = if world.plan.has_secret { Ok(()) } else { administrator::join(world, host).await };
         reach::ends_when_healed(noted, slice::from_ref(host));
         joined?;
+        if signal == Signal::SafeToDestroy {
+            // The new member may be drained like the member that it replaces.
+            let is_back = |status: &_| signals::is_member(host, status);
+            administrator::until_status(world, PATIENCE_MS, is_back).await?;
+            strike.set_state("active", false).await?;
+        }
     }
     Ok(())
+}
+
+/// Stops a node, which must leave a quorum, and starts it again.
+async fn restart(strike: &Strike, asked_ms: u64) {
+    let Strike { world, host, .. } = *strike;
+    journal::note(format!("OkToStop says go on: {} is restarted", host.name));
+    let noted = reach::begins(host.number, Effect::Interrupts);
+    host.stop().await;
+    if world.plan.is_story_alone && administrator::until_status(world, 5_000, |_| true).await.is_err() {
+        let what = format!("there is no quorum without {}, and OkToStop said go on at {asked_ms} ms", host.name);
+        journal::fail("paced", None, &what);
+    }
+    if !host.is_given_up.get() {
+        host.start();
+    }
+    reach::ends(noted);
 }
 
 /// Returns when the signal was asked for that lets `host` go.
@@ -74,6 +111,8 @@ async fn wait_for(world: &'static World, signal: Signal, host: &Host, before: Op
     while true_ms() < began_ms + patience_ms && !host.is_given_up.get() {
         let asked_ms = true_ms();
         let is_yes = match before {
+            _ if signal == Signal::OkToStop => administrator::says_yes(world, host, "/ok-to-stop").await,
+            _ if signal == Signal::SafeToDestroy => administrator::says_yes(world, host, "/safe-to-destroy").await,
             Some(before) if signal == Signal::Ready => {
                 administrator::says_yes(world, before.host, "/readyz?serving").await
             }

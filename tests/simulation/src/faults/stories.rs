@@ -381,4 +381,37 @@ pub(crate) const STORIES: &[Story] = &[
         connectors: Some(&[Prefer]),
         ..ANY
     },
+    Story {
+        name: "all disks are replaced as fast as safe-to-destroy allows",
+        steps: &[(0, Burst, Hero, 0), (0, Burst, Next(1), 0), (0, Burst, Next(2), 0), (3, ReplaceWhenSafe, Hero, 0)],
+        connectors: Some(&[Prefer, Require, Off]),
+        has_secret: true,
+        ..ANY
+    },
+    Story {
+        name: "all nodes are restarted as fast as ok-to-stop allows",
+        steps: &[(0, Burst, Hero, 0), (1, Destroy, Next(1), 1), (2, RestartWhenOk, Hero, 0)],
+        connectors: Some(&[Prefer, Require]),
+        has_secret: true,
+        ..ANY
+    },
+    Story {
+        name: "one node dies and another one pauses while all is well",
+        steps: &[(10, Burst, Last, 0), (12, Crash, Last, 10), (44, Burst, First, 0), (46, Pause, First, 10)],
+        connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
+    Story {
+        name: "a power cut takes writes that the spool has confirmed",
+        steps: &[(0, Burst, Hero, 0), (1, Burst, Hero, 0), (1, Burst, Hero, 0), (2, LostWrites, Hero, 1)],
+        connectors: Some(&[Prefer, Require]),
+        has_secret: true,
+        ..ANY
+    },
+    Story {
+        name: "a node whose Raft has stopped is removed, and allowed again",
+        steps: &[(10, RaftFails, Last, FOR_GOOD)],
+        has_secret: true,
+        ..ANY
+    },
 ];

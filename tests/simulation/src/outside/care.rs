@@ -113,6 +113,12 @@ impl Care {
         } else if world.needs_reset.get() {
             self.act("the connectors are still changed");
             let _ = administrator::reset_connectors(world).await;
+        } else if status.mail_risks.iter().any(|risk| risk.kind == signals::LOST_DISK) {
+            self.act("the loss is accepted");
+            let request = v1::AcceptLossRequest { node: String::new(), options: administrator::options() };
+            let _ = admin!(world, member, accept_loss, request);
+            // It may have included a loss that no status has shown.
+            signals::loss_is_told();
         }
         let mut are_all_there = true;
         for host in self.present().filter(|_| self.acts.get() == acts) {
@@ -139,7 +145,15 @@ impl Care {
         }
     }
 
+    /// The check *heals*: in a story, nodes with `[join]` get over their faults by themselves.
+    fn check_healing(&self, host: &Host, what: &str) {
+        if self.world.plan.has_secret && self.world.plan.is_story_alone {
+            fail("heals", None, &format!("{} {what}: {:?}", host.name, host.error.borrow()));
+        }
+    }
+
     fn start(&self, host: &Host) {
+        self.check_healing(host, "does not run");
         self.act(&format!("{} does not run: {:?}", host.name, host.error.borrow()));
         if host.error.borrow().as_ref().is_some_and(|error| error.contains("spool")) {
             self.repair(host);
@@ -207,6 +221,9 @@ impl Care {
         // As a member of another cluster it may have delivered what this one has too.
         let noted = reach::begins(host.number, if is_foreign { Effect::TurnsBack } else { Effect::Forgets });
         if world.plan.has_secret {
+            if !is_foreign {
+                self.check_healing(host, "does not join again");
+            }
             journal::count("nodes with [join] that the administrator told to leave", 1);
             let _ = administrator::leave(world, host).await;
         } else {
