@@ -74,7 +74,8 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
 }
 
 fn other_cluster(status: &v1::ClusterStatusReply) -> Option<Warning> {
-    let found: Vec<&v1::Member> = status.members.iter().filter(|one| !one.other_cluster_id.is_empty()).collect();
+    let mut found: Vec<&v1::Member> = status.members.iter().filter(|one| !one.other_cluster_id.is_empty()).collect();
+    found.sort_by_key(|one| &one.name);
     // An id begins with the time at which its cluster was created (RFC 9562 §5.7).
     let age = if found.first()?.other_cluster_id > status.cluster_id { "newer" } else { "older" };
     let addresses: Vec<String> = found.iter().map(|one| format!("{} ({})", one.address, one.name)).collect();
@@ -153,5 +154,9 @@ mod tests {
         assert_eq!(risk("asd", "0198"), None);
         assert!(risk("aac", "0198").unwrap().text().contains("at 10.0.0.2:7180 (c): that cluster is newer"));
         assert!(risk("aac", "019a").unwrap().text().contains("that cluster is older"));
+        let mut members = members("cc");
+        members[0].name = "z".to_owned();
+        let risk = other_cluster(&v1::ClusterStatusReply { members, ..Default::default() }).unwrap();
+        assert!(risk.text().contains("(c) and 10.0.0.2:7180 (z)"), "{}", risk.text());
     }
 }
