@@ -60,14 +60,12 @@ pub(crate) struct Message {
     halved_ms: Option<u64>,
     /// The machine on which each of its ids was first kept as failed.
     failed_on: BTreeMap<u64, usize>,
-    /// An administrator has released it from quarantine.
-    was_released: bool,
+    /// When an administrator has released it from quarantine.
+    released_ms: Vec<u64>,
     /// The recipients whose report has had two places.
     reports_copied: BTreeSet<String>,
     /// When each machine last made it its own.
     owned_since_ms: BTreeMap<usize, u64>,
-    /// When an administrator last released it from the quarantine of each machine.
-    released_ms: BTreeMap<usize, u64>,
     /// The latest of those times among the machines that have written its end of mail data, and that machine.
     latest_sender: Option<(u64, usize)>,
     order: Option<Ordered>,
@@ -185,10 +183,9 @@ pub(crate) fn new_message(connector: Connector, lines: usize) -> usize {
             receipt_struck_ms: None,
             halved_ms: None,
             failed_on: BTreeMap::new(),
-            was_released: false,
+            released_ms: Vec::new(),
             reports_copied: BTreeSet::new(),
             owned_since_ms: BTreeMap::new(),
-            released_ms: BTreeMap::new(),
             latest_sender: None,
             order: None,
             has_aged: false,

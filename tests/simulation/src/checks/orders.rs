@@ -133,7 +133,7 @@ pub(super) fn on_arrival(number: usize, port: u16) {
         journal::count("orders that were seen to hold", 1);
     } else if message.is_reached_by(&OLD_DATA, at_ms) {
         excuse("old data undo an order");
-    } else if message.was_released {
+    } else if message.released_ms.iter().any(|released_ms| *released_ms >= at_ms) {
         excuse("an administrator undoes an order by a release from quarantine");
     } else {
         fail("orders", Some(number), &format!("arrives against the order {order:?}"));

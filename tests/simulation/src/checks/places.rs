@@ -203,9 +203,6 @@ fn update(host: usize, id: u64) {
         if !record.is_report {
             message.wants_copy |= wants_copy && message.ever.is_empty();
             message.ever.extend((!record.place_for.is_empty()).then_some(host));
-            if record.is_queued && before.as_ref().is_some_and(|before| before.is_parked) {
-                message.released_ms.insert(host, true_ms());
-            }
             if record.is_queued && !before.as_ref().is_some_and(|before| before.is_queued || before.is_quarantined) {
                 message.owned_since_ms.insert(host, true_ms());
                 message.acknowledged_ms.inspect(|_| Aim::Takeover.happens_on(host));
@@ -297,7 +294,8 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
                 with_message(number, |message| message.has_aged = true);
             }
             _ if !super::keeps_failed()
-                && after.records.values().any(|record| record.is_report && record.is_beyond_repair) =>
+                && after.records.values().any(|record| record.is_report && record.is_beyond_repair)
+                && !is_deletion_of_message(&before, &after) =>
             {
                 excuse("the only copy of a report is damaged");
                 with_message(number, |message| message.recipients.iter_mut().for_each(|one| one.is_reported = true));
@@ -319,6 +317,11 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
 fn is_deletion(before: &Message, after: &Message) -> bool {
     let count = |message: &Message| message.records.values().map(Record::count).sum::<usize>();
     count(after) < count(before)
+}
+
+/// Whether a record of the message itself has gone, and not of a report.
+fn is_deletion_of_message(before: &Message, after: &Message) -> bool {
+    before.records.iter().any(|(key, record)| !record.is_report && !after.records.contains_key(key))
 }
 
 /// Whether only records of the message itself have gone, and the reports that replace them have had two places.
@@ -464,7 +467,7 @@ pub(crate) fn release_parked(host: usize) -> Vec<String> {
     let mut ids = Vec::new();
     for message in super::messages() {
         for (_, record) in message.records.iter().filter(|(key, record)| key.0 == host && record.is_parked) {
-            with_message(message.number, |message| message.was_released = true);
+            with_message(message.number, |message| message.released_ms.push(true_ms()));
             ids.push(record.id.clone());
         }
     }

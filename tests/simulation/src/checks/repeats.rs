@@ -31,7 +31,7 @@ pub(super) fn on_end_of_mail_data(number: usize, host: usize) {
     let message = message(number);
     if message.is_reached_by(&[Effect::TurnsBack, Effect::BeginsAgain, Effect::Unfences], 0) {
         excuse("two nodes deliver after deliver-alone, recover, restore or with old data");
-    } else if message.was_released {
+    } else if !message.released_ms.is_empty() {
         excuse("two nodes deliver what an administrator has released from quarantine");
     } else if !message.wants_copy && message.faults_on(host) > 0 && !super::is_story_alone() {
         excuse("a node starts again with a disk that another node has read");
@@ -96,7 +96,10 @@ fn cause(message: &Message, deliveries: &[Delivery], host: usize) -> Option<(&'s
         unused.find_map(|fault| deliveries.iter().find_map(|first| Some((row(fault, first)?, Some(fault.number)))));
     let resent_ms = message.order.and_then(|order| order.resent_ms()).filter(|_| !super::is_story_alone());
     let is_interrupted = |at_ms: u64| reaching.iter().any(|one| one.until_ms >= at_ms.saturating_sub(SETTLED_MS));
+    // Each release gives the message one more record.
+    let since = |at_ms: &u64| deliveries.iter().filter(|one| one.at_ms >= *at_ms).count();
+    let is_released = message.released_ms.first().is_some_and(|at_ms| since(at_ms) <= message.released_ms.len());
     found
         .or_else(|| resent_ms.is_some_and(is_interrupted).then_some(("a resend was interrupted", None)))
-        .or_else(|| message.was_released.then_some(("an administrator released it from quarantine", None)))
+        .or_else(|| is_released.then_some(("an administrator released it from quarantine", None)))
 }

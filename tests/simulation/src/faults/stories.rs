@@ -122,7 +122,7 @@ pub(crate) const STORIES: &[Story] = &[
     Story {
         name: "a successor dies during its takeover",
         nodes: &[4, 5],
-        steps: &[(0, Crash, Hero, 30), (9, Crash, Shadow, 25), (22, Pause, Third, 6)],
+        steps: &[(0, Crash, Hero, 30), (5, Crash, Shadow, 25), (14, Pause, Third, 6)],
         ..ANY
     },
     Story {
@@ -372,6 +372,22 @@ pub(crate) const STORIES: &[Story] = &[
         steps: &[(0, SmallBound, Hero, 0), (8, Stop, Hero, 12), (24, Stop, Next(1), 12), (40, Stop, Next(2), 12)],
         connectors: Some(&[Require]),
         keeps_failed: true,
+        ..ANY
+    },
+    Story {
+        name: "reports rot with their copies before a former shadow returns",
+        steps: &[
+            (0, Burst, Hero, 0),
+            (1, Burst, Hero, 0),
+            (3, Crash, Shadow, 40),
+            (14, Bounce, Hero, 0),
+            (15, Bounce, Hero, 0),
+            (18, FileRots, Shadow, 0),
+            (18, FileRots, Shadow, 0),
+            (19, FileRots, Hero, 0),
+            (19, FileRots, Hero, 0),
+        ],
+        connectors: Some(&[Prefer, Require]),
         ..ANY
     },
     Story {
