@@ -49,6 +49,11 @@ impl Shared {
         let last = *self.link.complete.lock().unwrap_or_else(PoisonError::into_inner);
         let last = last.filter(|complete| complete.epoch == view.state.epoch_of(id));
         let are_copied = last.is_some_and(|complete| complete.gaps == spool.copies().gaps());
+        let mut single = if are_copied { uncopied } else { messages };
+        match view.state.takeovers().any(|(of, one)| of == id && one.other_holders.contains(&id)) {
+            true => single = single.max(self.single_before.load(Ordering::Relaxed)),
+            false => self.single_before.store(single, Ordering::Relaxed),
+        }
         let adopted = self.adopted().clone();
         let mut takeovers = view.state.takeovers();
         pb::CopyEvidence {
@@ -62,7 +67,7 @@ impl Shared {
             has_compared: last.is_some(),
             finds_no_room: self.link.refuses.load(Ordering::Relaxed),
             is_adopting: takeovers.any(|(of, one)| one.successor == id && !adopted.contains(&(of, one.epoch))),
-            single: if are_copied { uncopied } else { messages },
+            single,
         }
     }
 

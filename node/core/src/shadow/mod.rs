@@ -118,6 +118,8 @@ struct Shared {
     spool_id: String,
     /// Random, and never 0. A primary learns it with each connection.
     process: u64,
+    /// How many messages had no second copy when a takeover of them began. They leave the queue before they have one.
+    single_before: AtomicU64,
     link: LinkFacts,
     /// Nodes that are not chosen until this uptime.
     avoided: Mutex<BTreeMap<u64, u64>>,
@@ -178,6 +180,7 @@ impl Shadows {
     /// When the disk fails.
     pub async fn start(deps: ShadowDeps, scope: &Scope) -> Result<Self, SpoolError> {
         let spool_id = deps.spool.copies().spool_id().await?;
+        let single_before = AtomicU64::new(deps.spool.stats().messages + deps.spool.failed().totals().messages);
         // The state may be older than the takeover of this node's messages: then the spool knows more.
         let epoch = deps.raft.current_view().state.epoch_of(deps.node_id);
         if epoch > deps.spool.copies().epoch() {
@@ -185,6 +188,7 @@ impl Shadows {
         }
         let link = LinkFacts { answered_ms: AtomicU64::new(uptime_ms()), ..LinkFacts::default() };
         let shared = Arc::new(Shared {
+            single_before,
             deps,
             spool_id,
             process: u64::from_be_bytes(crate::pki::random()).max(1),
