@@ -89,7 +89,10 @@ impl Inquiry<'_> {
         for id in self.state.members.keys().copied() {
             match self.answers.get(&id) {
                 None => found.extend((!self.is_switched_off(id)).then_some(Obstacle::Silent(id))),
-                Some(answer) if answer.has_disk_fault => found.push(Obstacle::DiskFault(id)),
+                Some(answer) if answer.has_disk_fault => {
+                    found.push(Obstacle::DiskFault(id));
+                    found.extend((answer.unclaimed > 0).then_some(Obstacle::Unclaimed(id)));
+                }
                 Some(answer) => {
                     let is_asking = answer.is_asking && answer.copies + answer.quarantined > 0;
                     found.extend((answer.is_behind || is_asking).then_some(Obstacle::Unproved(id)));
@@ -388,6 +391,8 @@ mod tests {
         assignment(&mut state, 3, Some(2), &[], vec![]);
         assert_eq!(with(&state, 1, failed).to_destroy(1), []);
         assert_eq!(with(&state, 1, failed).to_stop(2), [DiskFault(1)]);
+        let inquiry = with(&state, 1, |one| (one.has_disk_fault, one.messages, one.unclaimed) = (true, 0, 1));
+        assert_eq!((inquiry.to_destroy(1), endangered(&inquiry)), (vec![Unclaimed(1)], vec![1]));
     }
 
     #[test]
