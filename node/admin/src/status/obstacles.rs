@@ -107,8 +107,14 @@ impl<'a> Findings<'a> {
                     .remedy("", command!("posthousectl status"))
             }
             Obstacle::Uncopied(id, messages) => {
-                let (name, words) = (of(id).0, format!("has the only copy of {}", count(messages)));
-                let cause = "they were accepted with --shadow off, or there is no second node";
+                let ((name, own), number) = (of(id), count(messages));
+                let (words, cause) = match own.counts_no_uncopied {
+                    true => (format!("may have the only copy of {number}"), "its version cannot tell which have two"),
+                    false => (
+                        format!("has the only copy of {number}"),
+                        "they were accepted with --shadow off, or there is no second node",
+                    ),
+                };
                 about(Kind::OneCopy, &name, &words, cause).messages(messages).remedy("", move_queue(&name))
             }
             Obstacle::AcceptsUncopied(id) => {

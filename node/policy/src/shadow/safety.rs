@@ -151,7 +151,7 @@ impl Inquiry<'_> {
         let is_active = self.state.members.get(&id).is_some_and(|own| own.value.state == MemberState::Active);
         let mut connectors = self.state.connectors.values().map(|found| &found.value).filter(|one| one.enabled);
         let accepts_uncopied = connectors.any(|one| one.shadow == ShadowPolicy::Off || !self.makes_copies(id));
-        let are_all_uncopied = !self.makes_copies(id) || own.counts_no_uncopied && accepts_uncopied;
+        let are_all_uncopied = !self.makes_copies(id) || own.counts_no_uncopied;
         let uncopied = if are_all_uncopied { own.messages } else { own.uncopied };
         if uncopied > 0 {
             found.push(Obstacle::Uncopied(id, uncopied));
@@ -375,6 +375,7 @@ mod tests {
         let mut state = ring(3);
         let inquiry = with(&state, 1, |one| (one.uncopied, one.quarantined) = (2, 1));
         assert_eq!((inquiry.to_stop(1), inquiry.to_destroy(1)), (vec![], vec![Uncopied(1, 2), Quarantined(1)]));
+        assert_eq!(with(&state, 1, |one| one.counts_no_uncopied = true).to_destroy(1), [Uncopied(1, 5)]);
         policy(&mut state, ShadowPolicy::Off);
         assert_eq!(whole(&state).to_destroy(1), [AcceptsUncopied(1)]);
         drain(&mut state, 1, MemberState::Draining);
