@@ -91,6 +91,9 @@ impl<'a> Findings<'a> {
                 let words = format!("has damaged content of {}", count(damaged));
                 about(Kind::Damaged, &name, &words, "it is being fetched again").messages(damaged)
             }
+            Obstacle::Stopping(id) => {
+                about(Kind::Node, &of(id).0, "is stopping", "its vote and its copies will be away")
+            }
             Obstacle::LastVote(id) => {
                 let name = of(id).0;
                 let risk = about(Kind::NoQuorum, &name, "is needed for the quorum", "too few other voters answer");
@@ -192,6 +195,7 @@ fn evidence(state: &ClusterState, answer: &v1::MemberStatusReply, all: &[Option<
         can_vote: can_vote(answer),
         accepts_mail: mail.map_or(answer.ready, |mail| !mail.refuses_mail),
         has_sessions: answer.sessions > 0,
+        is_stopping: mail.is_some_and(|mail| mail.is_stopping),
         ..Evidence::default()
     };
     let Some(own) = &copies.evidence else {

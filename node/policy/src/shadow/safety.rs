@@ -40,6 +40,7 @@ pub struct Evidence {
     pub can_vote: bool,
     pub accepts_mail: bool,
     pub has_sessions: bool,
+    pub is_stopping: bool,
 }
 
 /// A reason for "no". The number is the id of a node.
@@ -59,6 +60,8 @@ pub enum Obstacle {
     NoShadow(u64),
     Unclaimed(u64),
     Damaged(u64),
+    /// Another node is about to be silent.
+    Stopping(u64),
     /// Without it there is no quorum.
     LastVote(u64),
     /// No other node accepts mail.
@@ -130,6 +133,8 @@ impl Inquiry<'_> {
             // A failed disk that has given everything away is the usual reason to stop a node.
             found.retain(|obstacle| *obstacle != Obstacle::DiskFault(id));
         }
+        let stopping = self.answers.iter().filter(|(other, answer)| **other != id && answer.is_stopping);
+        found.extend(stopping.map(|(other, _)| Obstacle::Stopping(*other)));
         if self.voters.len() > 2 && !self.has_quorum_without(Some(id)) {
             found.push(Obstacle::LastVote(id));
         }
@@ -175,6 +180,7 @@ impl Inquiry<'_> {
             Obstacle::Unclaimed(node) | Obstacle::Uncopied(node, _) | Obstacle::Quarantined(node) => node == id,
             Obstacle::Regrouping
             | Obstacle::NoShadow(_)
+            | Obstacle::Stopping(_)
             | Obstacle::LastVote(_)
             | Obstacle::LastServing(_)
             | Obstacle::AcceptsUncopied(_) => false,
@@ -358,6 +364,13 @@ mod tests {
         let inquiry = whole(&state);
         assert_eq!(inquiry.obstacles(), [Incomplete(1), Takeover(2)]);
         assert_eq!(endangered(&inquiry), [1, 3]);
+    }
+
+    #[test]
+    fn no_node_may_stop_while_another_node_stops() {
+        let state = ring(3);
+        let inquiry = with(&state, 2, |one| one.is_stopping = true);
+        assert_eq!((inquiry.to_stop(1), inquiry.to_stop(2)), (vec![Stopping(2)], vec![]));
     }
 
     #[test]

@@ -157,6 +157,7 @@ impl Node {
         let disk_fault = failing.or_else(|| self.disk.trouble().filter(|_| !self.disk.can_write()));
         MailFacts {
             refuses_mail: admission.refusing.is_some() || admission.shortage.is_some() || disk_fault.is_some(),
+            is_stopping: self.scope.is_ended(),
             disk_fault: disk_fault.or_else(|| self.raft_fault()).unwrap_or_default(),
             refused_fronts: self.running.get().map(|one| one.inbound.fronts_with_other_time()).unwrap_or_default(),
             ..MailFacts::default()
