@@ -100,12 +100,13 @@ impl Context {
         inquire(self, |findings| {
             let obstacles = findings.inquiry.obstacles();
             let has_disk_fault = obstacles.iter().any(|obstacle| matches!(obstacle, Obstacle::DiskFault(_)));
+            let is_copying = obstacles.iter().any(|obstacle| matches!(obstacle, Obstacle::Incomplete(_)));
             let serves = |answer: &v1::MemberStatusReply| {
                 answer.mail.as_ref().map_or(answer.ready, |mail| !mail.refuses_mail && !mail.is_restoring)
             };
             obstacles.first().map(|first| Restoration {
                 reason: findings.explain(*first).text(),
-                is_stuck: findings.inquiry.lacks_room() || has_disk_fault,
+                is_stuck: findings.inquiry.lacks_room() || has_disk_fault && !is_copying,
                 is_last_resort: !findings.answers.iter().flatten().filter(|one| one.id != self.node_id).any(serves),
             })
         })

@@ -26,6 +26,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long a node with a new disk stays unready for copies that cannot be made.
 const STUCK_MAX: Duration = Duration::from_secs(60);
+/// Such a wait begins again after so long without a full or failed disk. Copies are tried again sooner.
+const UNSTUCK_AFTER: Duration = Duration::from_secs(20);
 /// For so long no other node must serve before such a node tells load balancers that it does. One round of questions can
 /// be late, or be made before the node has the list of members.
 const LAST_RESORT_AFTER: Duration = Duration::from_secs(10);
@@ -64,7 +66,10 @@ impl Node {
         note(Some("the other nodes have not been asked yet".to_owned()), false);
         let (member, mut stuck_since, mut alone_since) = (Arc::clone(context), None, None);
         context.scope.spawn_until_ended(async move {
+            let mut stuck_at = Instant::now();
             while let Some(Restoration { reason, is_stuck, is_last_resort }) = member.restoration().await {
+                stuck_since = stuck_since.filter(|_| stuck_at.elapsed() < UNSTUCK_AFTER);
+                stuck_at = if is_stuck { Instant::now() } else { stuck_at };
                 if is_stuck && stuck_since.get_or_insert_with(Instant::now).elapsed() >= STUCK_MAX {
                     tracing::warn!(reason, "this node no longer waits for second copies: a disk is full or has failed");
                     break;
