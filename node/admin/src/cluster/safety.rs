@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::member_statuses;
 use crate::context::Context;
-use crate::problem::not_found;
+use crate::problem::{not_found, reject};
 use crate::status::obstacles::Findings;
 
 /// Time between two rounds of questions of a node that stops.
@@ -41,6 +41,9 @@ pub(super) async fn inquire<T>(context: &Context, judge: impl FnOnce(&Findings<'
 }
 
 pub(crate) async fn check(context: &Context, request: v1::CheckNodeRequest) -> Result<v1::CheckNodeReply, Status> {
+    if !context.is_removed() && !context.view().state.members.contains_key(&context.node_id) {
+        return Err(reject(code::NO_CLUSTER, "this node is still joining", "it does not have the cluster's state yet"));
+    }
     let node = if request.node.is_empty() { context.node_name.clone() } else { request.node };
     let found = context.view().state.member_named(&node).map(|member| member.id);
     let id = found.filter(|id| *id != context.node_id || !context.is_removed());
