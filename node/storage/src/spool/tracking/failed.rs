@@ -24,6 +24,8 @@ const ENDED_PER_WRITE: usize = 500;
 /// Messages that were taken over may take the space of so many nodes, or of all members if there are more. It does not
 /// shrink with a small cluster, because a removed node leaves its messages to the others.
 const TAKEN_OVER_NODES_MIN: u64 = 8;
+/// Tenths of the disk that they may take. A node has one more tenth of its own, and the copies of another node's.
+const TAKEN_OVER_PARTS_MAX: u64 = 3;
 /// A period that ended less long ago ends now: a command with many pages takes its time.
 const UNTIL_NOW_MS: i64 = 600_000;
 
@@ -208,7 +210,8 @@ impl Failed<'_> {
     pub async fn make_room(self, bytes_max: u64, members: u64, now_ms: i64) -> Result<u64, SpoolError> {
         let store = &self.spool.store;
         let own_max = bytes_max.min(store.plan.failed_bytes_max());
-        let taken_over_max = own_max.saturating_mul(members.max(TAKEN_OVER_NODES_MIN));
+        let disk_max = store.plan.failed_bytes_max().saturating_mul(TAKEN_OVER_PARTS_MAX);
+        let taken_over_max = own_max.saturating_mul(members.max(TAKEN_OVER_NODES_MIN)).min(disk_max);
         let excess = store.failed().beyond(own_max, taken_over_max, ENDED_PER_WRITE);
         self.end(excess, now_ms, TrackingFilter::default(), Release::Evicted, "to make room: see keep_failed_mib").await
     }
