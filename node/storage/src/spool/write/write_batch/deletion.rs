@@ -158,7 +158,9 @@ impl BatchBuilder<'_> {
         let is_foreign = !self.store.is_own_id(*id);
         let is_older = is_foreign || copies.is_older_than_link(*id);
         // The shadow's copy stands for the report until the shadow has the report.
-        let waits = is_older && end.has_earlier_report && !copies.is_reconciled();
+        let lacks_report = is_older && end.has_earlier_report && !copies.is_reconciled();
+        // The same for the message as which it was sent again, which gets no copy while the shadow is behind.
+        let waits = lacks_report || end.is_deleted && !record.replacements.is_empty() && copies.frames.is_behind();
         let mut is_noted = is_foreign || copies.had_copies() && (is_older || end.is_deleted);
         // A node that knows of a replacement must also learn of its end.
         is_noted |= copies.had_copies() && (record.parent.is_some() || !record.replacements.is_empty());
