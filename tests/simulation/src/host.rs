@@ -18,7 +18,7 @@ use crate::checks::{places, rights};
 use crate::faults::Kind;
 use crate::journal;
 use crate::outside::{Connector, DEFAULT_PORT};
-use crate::plan::Plan;
+use crate::plan::{DEFAULT_HEARTBEAT_MS, Plan};
 use crate::world::until;
 
 pub(crate) fn name(number: usize) -> String {
@@ -73,7 +73,8 @@ impl Host {
     pub(crate) fn new(number: usize, plan: &Plan) -> Self {
         let (name, ip) = (name(number), Ipv4Addr::new(10, 0, 0, u8::try_from(number + 1).expect("there are few")));
         let Plan { heartbeat_ms, retry_secs, snapshot_count, .. } = plan;
-        let (election_min_ms, election_max_ms) = (heartbeat_ms * 3, heartbeat_ms * 5);
+        let (election_min_ms, election_max_ms) =
+            if *heartbeat_ms == DEFAULT_HEARTBEAT_MS { (100, 150) } else { (heartbeat_ms * 3, heartbeat_ms * 5) };
         let mut text = format!(
             "[node]\nname = '{name}'\nfqdn = '{name}.relay.example'\ndata_dir = '{name}'\nsocket = '{name}.socket'\n\
              http = '{ip}:9100'\ndrain_timeout = '5s'\n\

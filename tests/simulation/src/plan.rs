@@ -10,6 +10,7 @@ use crate::outside::Connector;
 
 /// How long a story is told alone, at least.
 pub(crate) const STORY_MS: u64 = 60_000;
+pub(crate) const DEFAULT_HEARTBEAT_MS: u64 = 50;
 
 /// Faults that may last through the calm.
 const LASTING: [Kind; 6] =
@@ -67,13 +68,14 @@ impl Plan {
             }
         }
         opening.sort_by_key(|fault| fault.wait_ms);
+        let is_timed = random.one_in(12) || alone.is_some_and(|story| story.is_timed);
         let mixes: [&[Connector]; 5] =
             [&[Prefer], &[Require], &[Prefer, Require], &[Prefer, Off], &[Prefer, Require, Off]];
         Self {
             seed,
             story: story.map(|story| story.name),
             nodes,
-            heartbeat_ms: random.pick(&[50, 150, 150, 150, 150, 150]),
+            heartbeat_ms: if is_timed { DEFAULT_HEARTBEAT_MS } else { 3 * DEFAULT_HEARTBEAT_MS },
             snapshot_count: random.pick(&[10, 5_000]),
             retry_secs: random.pick(&[10, 20, 30]),
             connectors: story.and_then(|story| story.connectors).unwrap_or_else(|| random.pick(&mixes)),

@@ -15,6 +15,7 @@ use crate::host::Host;
 use crate::outside::FLOODER;
 use crate::outside::devices::{self, Mail};
 use crate::outside::next_hop::{self, LATER, Mood};
+use crate::plan::DEFAULT_HEARTBEAT_MS;
 use crate::world::sleep;
 
 const DAY_MS: i64 = 86_400_000;
@@ -30,6 +31,7 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
     let other = &world.hosts[(host.number + 1 + strike.random.below(world.plan.nodes.max(2) - 1)) % world.plan.nodes];
     if matches!(kind, Kind::Crash | Kind::Pause)
         && world.plan.is_story_alone
+        && world.plan.heartbeat_ms == DEFAULT_HEARTBEAT_MS
         && world.plan.nodes > 2
         && strike.lasts_ms > 8_000
     {

@@ -18,6 +18,8 @@ pub(crate) struct Story {
     pub(crate) keeps_failed: bool,
     /// Whether the nodes have `[join]`.
     pub(crate) has_secret: bool,
+    /// Whether it needs the default heartbeat. Most runs have a slower heartbeat, which costs less.
+    pub(crate) is_timed: bool,
 }
 
 const THREE: &[usize] = &[3, 3, 3, 4];
@@ -30,6 +32,7 @@ const ANY: Story = Story {
     goes_idle: false,
     keeps_failed: false,
     has_secret: false,
+    is_timed: false,
 };
 
 pub(crate) const STORIES: &[Story] = &[
@@ -414,6 +417,7 @@ pub(crate) const STORIES: &[Story] = &[
     Story {
         name: "one node dies and another one pauses while all is well",
         steps: &[(10, Burst, Last, 0), (12, Crash, Last, 10), (44, Burst, First, 0), (46, Pause, First, 10)],
+        is_timed: true,
         connectors: Some(&[Prefer, Require]),
         ..ANY
     },
