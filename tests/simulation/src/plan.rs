@@ -104,8 +104,8 @@ fn steps(story: &Story, random: &mut Random, nodes: usize) -> Vec<Fault> {
 }
 
 fn random_fault(random: &mut Random, kinds: &[Kind], nodes: usize) -> Fault {
-    let longest_ms = random.pick(&[1_000, 6_000, 15_000, 30_000]);
-    let longest_pause_ms = random.pick(&[100, 500, 500, 1_000, 1_000, 5_000]);
+    let longest_ms = random.pick(&[500, 2_000, 8_000, 8_000, 12_000, 25_000]);
+    let longest_pause_ms = random.pick(&[50, 200, 200, 500, 500, 2_000]);
     Fault {
         wait_ms: random.within(0..=longest_pause_ms),
         kind: random.pick(kinds),

@@ -5,7 +5,7 @@ use std::slice;
 
 use posthouse_simulated_machine::true_ms;
 
-use super::{Kind, Miss, Strike};
+use super::{Kind, Miss, STRUCK, Strike};
 use crate::checks::reach::{self, Effect};
 use crate::checks::signals::{self, Signal};
 use crate::host::Host;
@@ -64,6 +64,8 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
             }
             _ => None,
         });
+        // Each step stops a node or takes a disk.
+        journal::count(STRUCK, u64::from(before.is_some()));
         before = Some(Step { host, at_ms: true_ms(), copied: signals::copied() });
         if signal == Signal::OkToStop {
             restart(strike, asked_ms).await;
