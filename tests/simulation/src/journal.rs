@@ -81,6 +81,7 @@ pub(crate) fn fail(check: &str, message: Option<usize>, what: &str) -> ! {
         };
         journal.lines.iter().filter(is_told).for_each(|(_, _, line)| println!("{line}"));
     });
+    message.into_iter().for_each(checks::places::print_stored);
     let about = names.first().map(|name| format!("{name} ")).unwrap_or_default();
     println!("{:>4}.{:03} FAILED {check}: {about}{what}", true_ms() / 1000, true_ms() % 1000);
     finish(Some(format!("{check}: {about}{what}")))

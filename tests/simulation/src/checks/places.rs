@@ -108,6 +108,17 @@ fn stored_records(image: &Image, id: u64) -> [Vec<Arc<Value>>; 3] {
     [values(image, "meta", id), values(image, "quarantine", &quarantined), values(image, "default", &copies)]
 }
 
+/// Prints the records of a message as they are stored.
+pub(crate) fn print_stored(number: usize) {
+    for (host, id) in message(number).records.keys() {
+        let stored = SPOOLS.with_borrow(|spools| Some(stored_records(&lock(spools.get(host)?).live, *id)));
+        for value in stored.iter().flatten().flatten() {
+            let text = String::from_utf8_lossy(&value.bytes);
+            println!("{} stores {}", host::name(*host), &text[text.find("{\"").unwrap_or(0)..]);
+        }
+    }
+}
+
 /// The content of a message, if it is whole.
 fn content(image: &Image, id: u64, record: &StoredRecord) -> Option<Vec<u8>> {
     let (body, quarantine, id) = (image.family("body"), image.family("quarantine"), &id.to_be_bytes()[..]);
