@@ -114,7 +114,7 @@ impl Spool {
         let (epoch, had_copies) = store.load_epoch()?;
         let state = Arc::new(SpoolState::new(epoch, had_copies));
         let (report, newest) = recovery::recover::recover(&store, &state.arrivals)?;
-        let ids = Arc::new(db::id::IdSource::new(node_id, newest));
+        let ids = Arc::new(db::id::IdSource::new(node_id, newest, posthouse_runtime::clock::now_ms()));
         state.copies.link_began.store(newest.map_or(0, |id| id.0), Ordering::Relaxed);
         let committer = Committer::start(Arc::clone(&store), Arc::clone(&state), Arc::clone(&ids), watermark)
             .map_err(|error| SpoolError::Open { dir: dir.to_owned(), reason: error.to_string() })?;

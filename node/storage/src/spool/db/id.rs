@@ -13,6 +13,8 @@ const NODE_PART: u64 = (1 << NODE_BITS) - 1;
 const SEQUENCE_BITS: u32 = 12;
 const SEQUENCE_MAX: u64 = (1 << SEQUENCE_BITS) - 1;
 const TICK_MAX: u64 = (1 << 41) - 1;
+/// How far the ids of a start may jump while the clock is behind the ids on disk.
+const SKIPPED_MS_MAX: u64 = 4_000;
 /// Crockford's Base32: without I, L, O and U.
 const ALPHABET: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 const TEXT_LEN: usize = 13;
@@ -122,10 +124,13 @@ pub(in crate::spool) struct IdSource {
 }
 
 impl IdSource {
-    /// Makes ids for `node_id`, all greater than `newest`, the last one found on disk.
-    pub(in crate::spool) fn new(node_id: u64, newest: Option<MessageId>) -> Self {
-        let last = newest.map_or((0, 0), |id| (id.0 >> (NODE_BITS + SEQUENCE_BITS), id.0 & SEQUENCE_MAX));
-        Self { node: node_id & NODE_PART, last: Mutex::new(last) }
+    /// Makes ids for `node_id`, all later than `newest`, the last one found on disk. That may be an id of another node,
+    /// whose sequence says nothing about this node's.
+    pub(in crate::spool) fn new(node_id: u64, newest: Option<MessageId>, now_ms: i64) -> Self {
+        let (tick, now) = (newest.map_or(0, |id| tick_of(id.made_at_ms())), tick_of(now_ms));
+        // A clock was far ahead. A former disk of this node may have gone on from the same id.
+        let skipped = if tick > now + SKIPPED_MS_MAX { now % SKIPPED_MS_MAX } else { 0 };
+        Self { node: node_id & NODE_PART, last: Mutex::new((tick + skipped, SEQUENCE_MAX)) }
     }
 
     pub(in crate::spool) fn next(&self, now_ms: i64) -> MessageId {
@@ -169,21 +174,33 @@ mod tests {
 
     #[test]
     fn ids_grow_when_the_clock_goes_back() {
-        let source = IdSource::new(3, None);
+        let source = IdSource::new(3, None, NOW);
         let mut before = source.next(NOW);
         for step in 0..10_000 {
             let next = source.next(NOW - step);
             assert!(next > before);
             before = next;
         }
-        let after_restart = IdSource::new(3, Some(before));
+        let after_restart = IdSource::new(3, Some(before), NOW);
         assert!(after_restart.next(NOW - 60_000) > before);
     }
 
     #[test]
+    fn no_id_is_made_again_after_a_clock_was_ahead() {
+        let (own, other) = (IdSource::new(1, None, NOW), IdSource::new(2, None, NOW));
+        let made: Vec<MessageId> = (0..3).map(|_| own.next(NOW)).collect();
+        let copy = other.next(NOW);
+        let after_start = |now_ms| IdSource::new(1, Some(copy), now_ms).next(now_ms);
+        for now_ms in [NOW, NOW - 1, NOW - 86_400_000] {
+            assert!(after_start(now_ms) > copy && !made.contains(&after_start(now_ms)), "{now_ms}");
+        }
+        assert_ne!(after_start(NOW - 86_400_000), after_start(NOW - 86_390_000), "two disks of one node");
+    }
+
+    #[test]
     fn two_nodes_never_make_the_same_id() {
-        let first = IdSource::new(1, None);
-        let second = IdSource::new(2, None);
+        let first = IdSource::new(1, None, NOW);
+        let second = IdSource::new(2, None, NOW);
         for _ in 0..5_000 {
             assert_ne!(first.next(NOW), second.next(NOW));
         }
@@ -191,7 +208,7 @@ mod tests {
 
     #[test]
     fn an_id_contains_its_time() {
-        let id = IdSource::new(7, None).next(NOW);
+        let id = IdSource::new(7, None, NOW).next(NOW);
         assert_eq!(id.made_at_ms(), NOW);
         assert!(MessageId::first_at(NOW) <= id);
         assert!(MessageId::first_at(NOW + 1) > id);
