@@ -241,7 +241,10 @@ impl Inquiry<'_> {
 
     fn lack_of_copies(&self, id: u64, answer: &Evidence) -> Option<Obstacle> {
         let has_lost_holder = self.state.shadow_assignment(id).is_some_and(|found| found.lost_holder.is_some());
-        if !self.makes_copies(id) || answer.is_complete && !has_lost_holder {
+        // A message keeps the copies that it was accepted with, whatever connectors want now.
+        let has_copied =
+            self.state.members.len() > 1 && !answer.counts_no_uncopied && answer.messages > answer.uncopied;
+        if !(self.makes_copies(id) || has_copied) || answer.is_complete && !has_lost_holder {
             return None;
         }
         // An old spool may have been put back.
@@ -364,6 +367,15 @@ mod tests {
         let inquiry = whole(&state);
         assert_eq!(inquiry.obstacles(), [Incomplete(1), Takeover(2)]);
         assert_eq!(endangered(&inquiry), [1, 3]);
+    }
+
+    #[test]
+    fn older_messages_need_their_copies_when_no_connector_wants_any() {
+        let mut state = ring(3);
+        policy(&mut state, ShadowPolicy::Off);
+        assignment(&mut state, 1, None, &[], vec![]);
+        assert_eq!(with(&state, 1, |one| one.is_complete = false).obstacles(), [Incomplete(1)]);
+        assert_eq!(with(&state, 1, |one| (one.is_complete, one.uncopied) = (false, 5)).obstacles(), []);
     }
 
     #[test]
