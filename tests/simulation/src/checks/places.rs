@@ -180,7 +180,8 @@ fn is_synced(spool: &Stored, id: u64) -> bool {
 }
 
 /// Reads again what a machine has under an id. A place counts from its sync, and ends with the write that removes it.
-fn update(host: usize, id: u64) {
+/// Without `is_written`, the record has come with the disk.
+fn update(host: usize, id: u64, is_written: bool) {
     let found = SPOOLS.with_borrow(|spools| {
         let spool = lock(spools.get(&host)?);
         let (number, wants_copy, mut record) = read(&spool.live, id)?;
@@ -207,16 +208,20 @@ fn update(host: usize, id: u64) {
             }
             return before.map(|before| format!("has no record of {}", before.id));
         };
-        message.stays.entry(host).or_insert_with(|| (true_ms(), 0)).1 = u64::MAX;
+        let since_ms = if is_written { true_ms() } else { message.began_ms };
+        message.stays.entry(host).or_insert((since_ms, 0)).1 = u64::MAX;
         if record.is_failed {
             message.failed_on.entry(id).or_insert(host);
         }
         if !record.is_report {
             message.wants_copy |= wants_copy && message.ever.is_empty();
             message.ever.extend((!record.place_for.is_empty()).then_some(host));
-            if record.is_queued && !before.as_ref().is_some_and(|before| before.is_queued || before.is_quarantined) {
+            let was_own = before.as_ref().is_some_and(|before| before.is_queued || before.is_quarantined);
+            if record.is_queued && !was_own && is_written {
                 message.owned_since_ms.insert(host, true_ms());
                 message.acknowledged_ms.inspect(|_| Aim::Takeover.happens_on(host));
+            } else if record.is_queued && !was_own {
+                message.owned_since_ms.insert(host, since_ms);
             }
         }
         for (_, other) in message.records.iter().filter(|(key, _)| key.1 == id && record.is_report) {
@@ -280,7 +285,7 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
         NUMBERS.with_borrow(|all| ids.iter().filter_map(|id| all.get(id).copied()).collect());
     let before: Vec<_> = numbers.into_iter().map(message).collect();
     let is_over_bound = KEPT_BYTES_MAX.get().is_some_and(|bytes_max| own_kept_bytes(host) > bytes_max);
-    ids.into_iter().for_each(|id| update(host, id));
+    ids.into_iter().for_each(|id| update(host, id, true));
     for before in before {
         let (number, after) = (before.number, message(before.number));
         if Rc::ptr_eq(&before, &after) {
@@ -416,7 +421,7 @@ fn read_all(host: usize, dir: &Path) {
         Some(spool) => drop(spools.insert(host, spool)),
         None => drop(spools.remove(&host)),
     });
-    ids.into_iter().for_each(|id| update(host, id));
+    ids.into_iter().for_each(|id| update(host, id, false));
 }
 
 /// Reads the spool of a machine again that a fault has changed.

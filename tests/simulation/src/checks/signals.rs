@@ -66,7 +66,7 @@ pub(crate) fn is_strictly_healthy(status: &v1::ClusterStatusReply) -> bool {
 
 pub(crate) fn is_member(host: &Host, status: &v1::ClusterStatusReply) -> bool {
     host.identity().is_some_and(|Identity { cluster_id, node_id }| {
-        cluster_id == status.cluster_id && status.members.iter().any(|member| member.id == node_id)
+        cluster_id == status.cluster_id && status.members.iter().any(|one| one.id == node_id && one.name == host.name)
     })
 }
 
@@ -180,6 +180,9 @@ pub(crate) fn before_step(
             Signal::Removal | Signal::SafeToDestroy => None,
             _ if !message.is_older_than(asked_ms) => Some("the message came after the answer"),
             _ if !message.wants_copy => Some("the message was accepted with off"),
+            Signal::Ready | Signal::OkToStop if message.records.values().any(|record| record.is_parked) => {
+                Some("the message is in quarantine")
+            }
             _ => limit(message),
         };
         match why.or_else(|| unknowable(message, asked_ms).filter(|_| may_be_unread)) {
