@@ -25,6 +25,8 @@ pub(crate) const STRUCK: &str = "faults that struck";
 const OPEN_MAX: usize = 8;
 /// A fault waits no longer for room, in case the cluster never recovers.
 const ROOM_WAIT_MS: u64 = 90_000;
+/// The chain ends here at the latest, so that a seed with slow faults can still be repeated and shrunk.
+const CHAIN_MS: u64 = 600_000;
 /// Every record is read within this time.
 const CHECKED_MS: u64 = 45_000;
 
@@ -196,6 +198,9 @@ pub(crate) async fn strike_all(world: &'static World, is_left_out: impl Fn(usize
     until_all_have_ended(world).await;
     world.stage.set(Stage::Faults);
     for (number, &fault) in (plan.opening.len()..).zip(&plan.chain).filter(|(number, _)| !is_left_out(*number)) {
+        if true_ms() > CHAIN_MS && fault.lasts_ms != FOR_GOOD {
+            continue;
+        }
         until(ROOM_WAIT_MS, || open.all.get() < OPEN_MAX && has_room(world, fault)).await;
         // A small cluster has no quorum during such a fault, and needs time between two.
         sleep(fault.wait_ms * if plan.nodes < 3 && fault.kind.stops_node() { 8 } else { 1 }).await;
