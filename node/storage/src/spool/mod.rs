@@ -183,6 +183,11 @@ impl Spool {
         self.ids.next(posthouse_runtime::clock::now_ms())
     }
 
+    /// Gives later messages greater ids than `id`, which may come from a node whose clock is ahead.
+    pub fn pass_id(&self, id: MessageId) {
+        self.ids.pass(id);
+    }
+
     /// Takes messages that the queue does not have yet: those committed since the last call and, after a start, one
     /// page of those that were already here. Only the queue calls it.
     ///

@@ -11,6 +11,10 @@ use crate::queue::operator::search::FoundMessage;
 use crate::queue::{MessageState, QueueFilter};
 
 impl QueueIndex {
+    pub(in crate::queue) fn last_id(&self) -> Option<MessageId> {
+        self.messages.last_key_value().map(|(id, _)| *id)
+    }
+
     /// The messages after `after` that match `filter` as far as the index can tell, oldest first. Stops after
     /// `found_max` matches or `scan_max` messages; returns the last message scanned, or `None` at the end of the queue.
     pub(in crate::queue) fn page(

@@ -85,6 +85,7 @@ impl QueueHandle {
     /// The current end of the queue: the value of [`QueueFilter::before`] for a change that begins now.
     #[must_use]
     pub fn now(&self) -> MessageId {
+        self.index().last_id().into_iter().for_each(|id| self.spool().pass_id(id));
         self.spool().now()
     }
 

@@ -133,6 +133,14 @@ impl IdSource {
         Self { node: node_id & NODE_PART, last: Mutex::new((tick + skipped, SEQUENCE_MAX)) }
     }
 
+    /// Makes all later ids greater than `id`.
+    pub(in crate::spool) fn pass(&self, id: MessageId) {
+        let (mut last, tick) = (self.last.lock().unwrap_or_else(PoisonError::into_inner), tick_of(id.made_at_ms()));
+        if tick > last.0 || tick == last.0 && !id.is_from(self.node) {
+            *last = (tick, SEQUENCE_MAX);
+        }
+    }
+
     pub(in crate::spool) fn next(&self, now_ms: i64) -> MessageId {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         let tick = tick_of(now_ms);
@@ -195,6 +203,16 @@ mod tests {
             assert!(after_start(now_ms) > copy && !made.contains(&after_start(now_ms)), "{now_ms}");
         }
         assert_ne!(after_start(NOW - 86_400_000), after_start(NOW - 86_390_000), "two disks of one node");
+    }
+
+    #[test]
+    fn ids_pass_the_id_of_a_node_whose_clock_is_ahead() {
+        let own = IdSource::new(1, None, NOW);
+        for ahead_ms in [0, 1, 86_400_000] {
+            let (_, taken_over) = (own.next(NOW), IdSource::new(2, None, NOW).next(NOW + ahead_ms));
+            own.pass(taken_over);
+            assert!(own.next(NOW) > taken_over, "{ahead_ms}");
+        }
     }
 
     #[test]
