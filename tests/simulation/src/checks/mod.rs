@@ -66,6 +66,8 @@ pub(crate) struct Message {
     reports_copied: BTreeSet<String>,
     /// When each machine last made it its own.
     owned_since_ms: BTreeMap<usize, u64>,
+    /// The same for each node id and epoch, because an older disk may come back.
+    tenures: BTreeMap<(usize, (u64, u64)), u64>,
     /// The latest of those times among the machines that have written its end of mail data, and that machine.
     latest_sender: Option<(u64, usize)>,
     order: Option<Ordered>,
@@ -186,6 +188,7 @@ pub(crate) fn new_message(connector: Connector, lines: usize) -> usize {
             released_ms: Vec::new(),
             reports_copied: BTreeSet::new(),
             owned_since_ms: BTreeMap::new(),
+            tenures: BTreeMap::new(),
             latest_sender: None,
             order: None,
             has_aged: false,

@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -14,7 +15,7 @@ use posthouse_simulated_machine::random::Random;
 use posthouse_simulated_machine::{Machine, lock, true_ms};
 use serde::Deserialize;
 
-use super::reach::Effect;
+use super::reach::{self, Effect, OLD_DATA};
 use super::{MESSAGES, Message, failed_in, message, signals, with_message};
 use crate::faults::Aim;
 use crate::host::{self, Host};
@@ -23,8 +24,12 @@ use crate::outside::number_in;
 
 /// A receipt may be under way for so long after the disk that gave it was struck.
 const RECEIPT_MS: u64 = 10_000;
+/// A write waits no longer for a full or hanging disk.
+const WRITE_WAITS_MS: u64 = 30_000;
 
 thread_local! {
+    /// Each machine whose clock was set, when, and how far the clock was ahead before.
+    static JUMPS: RefCell<Vec<(IpAddr, u64, i64)>> = const { RefCell::new(Vec::new()) };
     /// The bytes of failed messages that one node keeps, once a fault has made that small.
     static KEPT_BYTES_MAX: Cell<Option<u64>> = const { Cell::new(None) };
     static SPOOLS: RefCell<BTreeMap<usize, Arc<Mutex<Stored>>>> = const { RefCell::new(BTreeMap::new()) };
@@ -49,6 +54,8 @@ pub(crate) struct Record {
     /// Its record or its content cannot be read, or is wrong.
     pub(super) is_damaged: bool,
     length: u64,
+    /// The node id and epoch of its owner.
+    tenure: (u64, u64),
     /// The recipients for which it is a place. None if it is damaged or not synced.
     pub(crate) place_for: BTreeSet<String>,
     /// The recipients that have failed, and for which it is kept.
@@ -71,6 +78,9 @@ impl Record {
 #[derive(Deserialize)]
 struct StoredRecord {
     id: String,
+    owner: u64,
+    #[serde(default)]
+    epoch: u64,
     message_id: String,
     recipients: Vec<StoredRecipient>,
     chunks: u32,
@@ -146,6 +156,9 @@ fn read(image: &Image, id: u64) -> Option<(usize, bool, Record)> {
         found.is_report = first.starts_with('s');
         let number = number_in(&if found.is_report { format!("<{first}>") } else { record.message_id.clone() })?;
         about = Some((number, record.wants_copy));
+        if queued.iter().any(|one| Arc::ptr_eq(one, value)) {
+            found.tenure = (record.owner, record.epoch);
+        }
         found.is_held |= record.held.is_some();
         if record.kept_since_ms.is_some() && queued.iter().any(|one| Arc::ptr_eq(one, value)) {
             (found.is_queued, found.is_failed) = (false, true);
@@ -198,7 +211,10 @@ fn update(host: usize, id: u64, is_written: bool) {
     if message(number).records.get(&(host, id)) == found.as_ref().map(|found| &found.2) {
         return;
     }
-    NUMBERS.with_borrow_mut(|numbers| numbers.insert(id, number));
+    if let Some(other) = NUMBERS.with_borrow_mut(|numbers| numbers.insert(id, number)).filter(|other| *other != number)
+    {
+        share_an_id([other, number]);
+    }
     let told = with_message(number, |message| {
         let before = message.records.remove(&(host, id));
         let Some((_, wants_copy, record)) = found else {
@@ -217,11 +233,11 @@ fn update(host: usize, id: u64, is_written: bool) {
             message.wants_copy |= wants_copy && message.ever.is_empty();
             message.ever.extend((!record.place_for.is_empty()).then_some(host));
             let was_own = before.as_ref().is_some_and(|before| before.is_queued || before.is_quarantined);
-            if record.is_queued && !was_own && is_written {
-                message.owned_since_ms.insert(host, true_ms());
+            if record.is_queued && !was_own {
+                let since_ms = message.tenures.entry((host, record.tenure)).or_insert_with(true_ms);
+                *since_ms = if is_written { true_ms() } else { *since_ms };
+                message.owned_since_ms.insert(host, *since_ms);
                 message.acknowledged_ms.inspect(|_| Aim::Takeover.happens_on(host));
-            } else if record.is_queued && !was_own {
-                message.owned_since_ms.insert(host, since_ms);
             }
         }
         for (_, other) in message.records.iter().filter(|(key, _)| key.1 == id && record.is_report) {
@@ -239,6 +255,16 @@ fn update(host: usize, id: u64, is_written: bool) {
         Some(told)
     });
     told.inspect(|told| journal::note_message(number, &format!("{} {told}", host::name(host))));
+}
+
+/// Two parts of a split cluster can have the same node id, and begin two messages in the same millisecond.
+fn share_an_id(numbers: [usize; 2]) -> ! {
+    let [first, second] = numbers.map(message);
+    if first.began_ms.abs_diff(second.began_ms) > 1_000 || !reach::any_since(0, &OLD_DATA) {
+        fail("kept", Some(first.number), &format!("has the same id as <{}@sim>", second.number));
+    }
+    excuse("two parts of a split cluster make the same id; the run ends");
+    journal::finish(None)
 }
 
 impl std::fmt::Display for Record {
@@ -353,7 +379,7 @@ fn is_replaced_by_report(before: &Message, after: &Message) -> bool {
 fn is_expired_report(before: &Message, after: &Message) -> bool {
     let has_ended =
         |(key, record): (_, &Record)| record.is_report && record.is_queued && !after.records.contains_key(key);
-    Machine::running().state().wall_clock_ahead_ms > 5 * 86_400_000 && before.records.iter().any(has_ended)
+    was_ahead_by(5) && before.records.iter().any(has_ended)
 }
 
 /// The sender was told to send it again, because the last whole record was on a machine that was no member then.
@@ -367,7 +393,22 @@ fn was_returned_as_damaged(message: &Message, host: usize) -> bool {
 }
 
 fn has_aged(before: &Message, after: &Message) -> bool {
-    Machine::running().state().wall_clock_ahead_ms > 7 * 86_400_000 && ends_failed(before, after)
+    was_ahead_by(7) && ends_failed(before, after)
+}
+
+/// The clock of a machine is about to be set.
+pub(crate) fn before_jump(host: &Host) {
+    let ahead_ms = host.machine.state().wall_clock_ahead_ms;
+    JUMPS.with_borrow_mut(|jumps| jumps.push((host.machine.ip(), true_ms(), ahead_ms)));
+}
+
+/// Whether the clock of the running machine was so many days ahead when it decided on a write.
+fn was_ahead_by(days: i64) -> bool {
+    let (machine, min_ms) = (Machine::running(), days * 86_400_000);
+    let was = |(ip, at_ms, ahead_ms): &(IpAddr, u64, i64)| {
+        *ip == machine.ip() && at_ms + WRITE_WAITS_MS > true_ms() && *ahead_ms > min_ms
+    };
+    JUMPS.with_borrow(|jumps| jumps.iter().any(was)) || machine.state().wall_clock_ahead_ms > min_ms
 }
 
 fn ends_failed(before: &Message, after: &Message) -> bool {

@@ -116,8 +116,10 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
         Kind::Reset => net::reset(host.machine.ip()),
         Kind::ClockJumps => {
             let by_ms = strike.random.pick(&[5_000, -5_000, 90_000, -7_200_000, 6 * DAY_MS, 9 * DAY_MS, -2 * DAY_MS]);
+            places::before_jump(host);
             host.machine.state().wall_clock_ahead_ms += by_ms;
             sleep(strike.lasts_ms).await;
+            places::before_jump(host);
             host.machine.state().wall_clock_ahead_ms -= by_ms;
         }
         Kind::ClockDrifts => {
