@@ -273,7 +273,8 @@ impl Strike {
         let set = |is_on| {
             let own = self.host.machine.ip();
             // The links of a machine that another fault cuts off stay so.
-            let is_cut_off = |other: &Host| other.is_cut_off.get() || other.isolations.get() > 0;
+            let cuts = self.kind != Kind::SlowLink;
+            let is_cut_off = |other: &Host| cuts && (other.is_cut_off.get() || other.isolations.get() > 0);
             for other in others.iter().filter(|other| is_on || other.number == self.host.number || !is_cut_off(other)) {
                 net::change_link(own, other.machine.ip(), |link| change(link, is_on));
                 if is_both_ways {
