@@ -349,6 +349,11 @@ pub(crate) async fn join(world: &'static World, host: &Host) -> Result<(), Error
         return super::forming::join(world, host).await;
     }
     leave(world, host).await?;
+    add(world, host).await
+}
+
+/// Adds an empty node with a token.
+pub(super) async fn add(world: &'static World, host: &Host) -> Result<(), Error> {
     let (member, status) = status(world).await?;
     let request = v1::CreateJoinTokenRequest { role: "voter".to_owned(), ttl_secs: 86_400, uses: 1, options: None };
     let token = admin!(world, member, create_join_token, request)?.token;

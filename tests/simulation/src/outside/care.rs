@@ -220,7 +220,11 @@ impl Care {
         self.act(&format!("{} is no member that answers: {state:?}", host.name));
         // As a member of another cluster it may have delivered what this one has too.
         let noted = reach::begins(host.number, if is_foreign { Effect::TurnsBack } else { Effect::Forgets });
-        if world.plan.has_secret {
+        let is_elsewhere = |one: &v1::Member| one.name == host.name && one.address != host.config.advertise();
+        if host.identity().is_none() && status.members.iter().any(is_elsewhere) {
+            // A clone has taken its place. As its log advises.
+            let _ = administrator::add(world, host).await;
+        } else if world.plan.has_secret {
             if !is_foreign {
                 self.check_healing(host, "does not join again");
             }
