@@ -8,6 +8,7 @@ use tracing::field::Field;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::checks::reach::{self, Effect};
 use crate::run::Summary;
 use crate::{checks, host};
 
@@ -29,7 +30,14 @@ struct Journal {
 pub(crate) fn start(verbose: u8) {
     JOURNAL.with_borrow_mut(|journal| journal.verbose = verbose);
     tracing::subscriber::set_global_default(Logs { has_details: verbose > 2 }).expect("it is the first");
-    std::panic::set_hook(Box::new(|panic| finish(Some(format!("truth: {panic}").replace('\n', " ")))));
+    std::panic::set_hook(Box::new(|panic| {
+        let is_of_raft = panic.location().is_some_and(|place| place.file().contains("openraft"));
+        if is_of_raft && reach::any_since(true_ms().saturating_sub(reach::SETTLED_MS), &[Effect::TurnsBack]) {
+            excuse("openraft fails an assertion on a node that has forgotten its votes; the run ends");
+            finish(None);
+        }
+        finish(Some(format!("truth: {panic}").replace('\n', " ")))
+    }));
 }
 
 fn add(is_general: bool, text: &str) {

@@ -12,7 +12,7 @@ use crate::host::Host;
 /// A write is synced and known to both nodes after this time, if nothing interferes.
 pub(super) const RECORDED_MS: u64 = 1_500;
 /// After a fault, the copies are complete again within this time.
-pub(super) const SETTLED_MS: u64 = 20_000;
+pub(crate) const SETTLED_MS: u64 = 20_000;
 pub(crate) const OLD_DATA: [Effect; 2] = [Effect::TurnsBack, Effect::BeginsAgain];
 
 /// What a fault does to the cluster's knowledge.
