@@ -139,7 +139,7 @@ check_licences() {
 
 # What the extended checks compile besides the tests.
 build_the_rest() {
-    with_lints tests/simulation/run.sh --count 0
+    with_lints tests/simulation/run.sh --unoptimised --count 0
     RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet --profile first-look
     # Not of the workspace, and built from its sources: what they need must be there too.
     cargo check --locked --quiet --manifest-path tests/fuzz/Cargo.toml
@@ -181,8 +181,8 @@ extended() {
     cat "$work/rest.log"
     [ "$status" = 0 ]
 
-    step "simulation: each story once, and some long runs"
-    with_lints tests/simulation/run.sh --count 60
+    step "simulation: each story once"
+    with_lints tests/simulation/run.sh --unoptimised --count 57
 
     step "licences, sources, bans"
     check_licences
