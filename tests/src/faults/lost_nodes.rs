@@ -1,18 +1,18 @@
-//! Loses a node in each usual way, with default settings, and measures how long its messages wait.
+//! Loses a node in each usual way, and measures how long its messages wait.
 
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::cluster::{START, stop};
+use crate::cluster::{START, Stage, stop};
 use crate::stalls::ran_since;
 use crate::{Book, Load, NextHop, TestCluster, until};
 
 /// The time from the loss of a node that has so many `messages` to the first of them at the next hop, for each way.
-/// Demands that all of them arrive.
+/// Demands that all of them arrive. `cluster_lines` may change the timeouts of Raft.
 #[must_use]
-pub fn times_to_first_delivery(messages: usize) -> [(&'static str, Duration); 4] {
-    let mut cluster = TestCluster::start();
+pub fn times_to_first_delivery(messages: usize, cluster_lines: &str) -> [(&'static str, Duration); 4] {
+    let mut cluster = TestCluster::start_on(&Stage { cluster_lines, ..Stage::loopback() });
     cluster.sink.kill();
     let hop = NextHop::start(cluster.sink_addr);
     cluster.wait_healthy();

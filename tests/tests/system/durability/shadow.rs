@@ -132,9 +132,12 @@ fn a_destroyed_node_loses_no_message() {
 #[test]
 #[ignore = "extended: waits for four takeovers"]
 fn killed_and_paused_nodes_are_taken_over() {
-    for (way, took) in times_to_first_delivery(5) {
+    // A full run has the machine to itself, and the default timeouts.
+    let (cluster_lines, time_max) =
+        if is_full() { ("", Duration::from_secs(6)) } else { (PATIENT, taken_over_within()) };
+    for (way, took) in times_to_first_delivery(5, cluster_lines) {
         println!("TAKEOVER of a {way}: the first message left after {took:.2?}");
-        assert!(took <= taken_over_within(), "{way}: {took:?}");
+        assert!(took <= time_max, "{way}: {took:?}");
     }
 }
 
