@@ -65,6 +65,8 @@ impl Contacts {
     /// voters may be gone too, or if its cluster is of a later generation: it was rebuilt without this member. An earlier
     /// generation does not count, because ids may have been given out again since.
     pub(in crate::raft) fn is_removed(&self, others: &[u64], generation: u64, is_alone: bool) -> bool {
+        // The only voter is about to lead. It may come from a backup that an older cluster came from, too.
+        let is_alone = is_alone && !others.is_empty();
         let counts = |removal: &Removal| removal.generation >= generation;
         let refusing = others.iter().filter(|id| self.refusals.get(&Some(**id)).is_some_and(counts)).count();
         self.refusals.values().any(|removal| removal.generation > generation || is_alone && counts(removal))
@@ -146,6 +148,7 @@ mod tests {
         assert!(!refused_by(&[], 0).is_removed(&[1, 2], 0, true), "silence is no answer");
         assert!(refused_by(&[Some(1)], 0).is_removed(&[1, 2], 0, true));
         assert!(refused_by(&[None], 0).is_removed(&[1, 2], 0, true));
+        assert!(!refused_by(&[None], 0).is_removed(&[], 0, true), "the only voter, just after a restore");
         assert!(!refused_by(&[Some(1), Some(2), None], 0).is_removed(&[1, 2], 1, true), "an earlier generation");
     }
 }
