@@ -228,8 +228,9 @@ impl Calm {
                 status.members.iter().any(|one| one.name == self.world.hosts[host].name && one.quarantined > 0)
             };
             // Other faults can take the report, or the record that names the sender.
-            let is_reported =
-                !self.world.plan.is_story_alone || message.untold().iter().all(|to| !to.ends_with(next_hop::LATER));
+            let is_reported = !self.world.plan.is_story_alone
+                || message.records.values().any(|record| record.is_report && record.is_quarantined)
+                || message.untold().iter().all(|to| !to.ends_with(next_hop::LATER));
             let is_beyond_repair = |host: usize, record: &Record| {
                 record.is_quarantined && record.place_for.is_empty() && is_named(host) && is_reported
             };
