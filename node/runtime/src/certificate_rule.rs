@@ -116,8 +116,10 @@ fn has_signed<'a>(
     algorithms.any(|algorithm| algorithm.verify_signature(key, message, signature).is_ok())
 }
 
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
+/// The crypto provider that the process has installed, or else aws-lc-rs.
+#[must_use]
+pub fn provider() -> Arc<CryptoProvider> {
+    CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
 }
 
 #[derive(Debug)]

@@ -19,10 +19,9 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
-use posthouse_runtime::certificate_rule::{CertificateRule, ServerChain, client_config};
+use posthouse_runtime::certificate_rule::{CertificateRule, ServerChain, client_config, provider};
 use posthouse_runtime::client_tls::certificate_probe_config;
 use posthouse_runtime::system::TcpStream;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -65,10 +64,6 @@ pub enum TlsError {
 /// Makes aws-lc-rs the process's crypto provider. Call it first in `main`; further calls have no effect.
 pub fn install_provider() {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-}
-
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
 fn roots(authorities: Vec<CertificateDer<'static>>) -> Result<RootCertStore, TlsError> {
