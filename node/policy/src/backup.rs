@@ -18,7 +18,7 @@ const SALT_BYTES: usize = 16;
 /// Plain bytes in a piece.
 const PIECE_BYTES: usize = 64 << 10;
 /// RFC 9106 §4, second recommendation: 64 MiB and three passes.
-const KDF_MEMORY_KIB: u32 = 64 << 10;
+const KDF_MEMORY_KIB: u32 = if cfg!(feature = "simulation") { 8 } else { 64 << 10 };
 const KDF_PASSES: u32 = 3;
 /// How a snapshot file of a node begins; the rest of its format is described there.
 const SNAPSHOT_MAGIC: &[u8; 4] = b"PHSN";

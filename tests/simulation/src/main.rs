@@ -4,6 +4,7 @@
 
 mod calm;
 mod checks;
+mod crypto;
 mod faults;
 mod host;
 mod journal;

@@ -10,7 +10,7 @@ use crate::outside::care::Care;
 use crate::outside::{administrator, devices, next_hop};
 use crate::plan::Plan;
 use crate::world::{Stage, World};
-use crate::{Arguments, calm, checks, faults, journal};
+use crate::{Arguments, calm, checks, crypto, faults, journal};
 
 /// The last line that the process of a seed prints.
 #[derive(Default, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub(crate) fn one_seed(arguments: &Arguments) -> ! {
     random::seed_delays(arguments.seed);
     journal::start(arguments.verbose);
     journal::note(format!("{plan}"));
-    posthouse_core::tls::install_provider();
+    crypto::install_provider();
     posthouse_simulated_database::stored::set_observer(checks::places::on_write);
     checks::set_story_alone(plan.is_story_alone);
     checks::set_keeps_failed(plan.keeps_failed);
