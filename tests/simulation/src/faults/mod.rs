@@ -88,12 +88,17 @@ impl Kind {
     /// Whether the cluster mostly lacks a vote while it lasts.
     fn stops_node(self) -> bool {
         use Kind::*;
-        match self {
-            Crash | Stop | PowerCut | PowerCutOfAll | Pause | Suspend | Isolate => true,
-            SyncsHang | RaftFails | BothStoresFail | DiskIsFull | IgnoredSyncs | LostWrites => true,
-            Destroy | NewSpool | Repair | HideVolume | RemoveByForce | JoinAgain | Remove => true,
-            _ => self.is_rolling() || self.effect() == Effect::BeginsAgain,
-        }
+        matches!(self, PowerCutOfAll | RemoveByForce | JoinAgain | Remove)
+            || self.stops_machine()
+            || self.is_rolling()
+            || self.effect() == Effect::BeginsAgain
+    }
+
+    /// Whether it stops one node, without a command to the cluster.
+    fn stops_machine(self) -> bool {
+        use Kind::*;
+        matches!(self, Crash | Stop | PowerCut | Pause | Suspend | Isolate | Destroy | NewSpool | Repair | HideVolume)
+            || matches!(self, SyncsHang | RaftFails | BothStoresFail | DiskIsFull | IgnoredSyncs | LostWrites)
     }
 }
 
@@ -201,7 +206,8 @@ pub(crate) async fn strike_all(world: &'static World, is_left_out: impl Fn(usize
         if true_ms() > CHAIN_MS && fault.lasts_ms != FOR_GOOD {
             continue;
         }
-        until(ROOM_WAIT_MS, || open.all.get() < OPEN_MAX && has_room(world, fault)).await;
+        until(ROOM_WAIT_MS, || open.all.get() < OPEN_MAX && placed(world, fault).is_some()).await;
+        let fault = placed(world, fault).unwrap_or(fault);
         // A small cluster has no quorum during such a fault, and needs time between two.
         sleep(fault.wait_ms * if plan.nodes < 3 && fault.kind.stops_node() { 8 } else { 1 }).await;
         spawn(world, strike(world, number, fault));
@@ -223,6 +229,19 @@ async fn until_all_have_ended(world: &World) {
     if !until(900_000, || world.open.all.get() == 0).await {
         journal::fail("truth", None, "a command of the administrator does not end");
     }
+}
+
+/// The fault as it can begin now. Without room, half of the faults of a machine meet a node that the majority does
+/// without already: in the middle of another fault, or of its recovery.
+fn placed(world: &World, fault: Fault) -> Option<Fault> {
+    if has_room(world, fault) {
+        return Some(fault);
+    }
+    let mut missing = world.nodes().iter().filter(|host| host.is_ailing.get() || host.stops.get() > 0);
+    let host = missing.next().filter(|host| host.due_ms().is_some() && host.stops.get() < 2)?;
+    let may_follow = fault.kind.stops_machine() && fault.lasts_ms != FOR_GOOD && fault.aim.is_none();
+    (may_follow && world.plan.nodes > 2 && missing.count() < (world.plan.nodes - 1) / 2)
+        .then_some(Fault { hero: host.number, ..fault })
 }
 
 /// A fault that stops a node mostly waits until a majority would be left, or the cluster would be down all the time.
