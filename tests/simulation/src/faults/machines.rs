@@ -104,7 +104,7 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
             strike.with_links(&[other], is_both_ways, |link, is_on| link.is_cut = is_on).await;
         }
         Kind::Isolate => {
-            let others: Vec<&Host> = world.hosts.iter().collect();
+            let others: Vec<&Host> = world.hosts.iter().filter(|other| other.number != host.number).collect();
             host.isolations.update(|count| count + 1);
             strike.with_links(&others, true, |link, is_on| link.is_cut = is_on).await;
             host.isolations.update(|count| count - 1);
@@ -275,7 +275,7 @@ impl Strike {
             // The links of a machine that another fault cuts off stay so.
             let cuts = self.kind != Kind::SlowLink;
             let is_cut_off = |other: &Host| cuts && (other.is_cut_off.get() || other.isolations.get() > 0);
-            for other in others.iter().filter(|other| is_on || other.number == self.host.number || !is_cut_off(other)) {
+            for other in others.iter().filter(|other| is_on || !is_cut_off(other)) {
                 net::change_link(own, other.machine.ip(), |link| change(link, is_on));
                 if is_both_ways {
                     net::change_link(other.machine.ip(), own, |link| change(link, is_on));
