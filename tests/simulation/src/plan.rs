@@ -11,6 +11,8 @@ use crate::outside::Connector;
 /// How long a story is told alone, at least.
 pub(crate) const STORY_MS: u64 = 60_000;
 pub(crate) const DEFAULT_HEARTBEAT_MS: u64 = 50;
+/// How often the first seeds tell each story. Its outcome depends on the times and messages of the seed.
+const STORY_ROUNDS: usize = 4;
 
 /// Faults that may last through the calm.
 const LASTING: [Kind; 6] =
@@ -40,12 +42,15 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// The first seeds tell each story alone. The later even seeds begin with a story, each in turn.
+    /// The first seeds tell each story alone, several times. Of four later seeds, one tells a story alone, because some
+    /// checks need that, and one begins with a story.
     pub(crate) fn new(seed: u64, has_stories: bool) -> Self {
         use Connector::{Off, Prefer, Require};
         let (mut random, index) = (Random::new(seed), usize::try_from(seed).unwrap_or(0));
-        let alone = STORIES.get(index).filter(|_| has_stories);
-        let story = alone.or_else(|| (has_stories && index % 2 == 0).then(|| &STORIES[index / 2 % STORIES.len()]));
+        let is_early = index < STORY_ROUNDS * STORIES.len();
+        let told = has_stories.then(|| &STORIES[if is_early { index } else { index / 4 } % STORIES.len()]);
+        let alone = told.filter(|_| is_early || index % 4 == 0);
+        let story = told.filter(|_| is_early || index % 2 == 0);
         let nodes = random.pick(story.map_or(&[1, 2, 3, 3, 3, 3, 3, 4, 5], |story| story.nodes));
         let has_secret = story.is_some_and(|story| story.has_secret) || alone.is_none() && random.one_in(2);
         let keeps_failed = story.is_some_and(|story| story.keeps_failed) || alone.is_none() && random.one_in(2);
