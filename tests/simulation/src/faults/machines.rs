@@ -29,7 +29,8 @@ const FLOOD_RECORD_BYTES: u64 = 50 << 20;
 pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
     let Strike { world, host, kind, .. } = *strike;
     let other = &world.hosts[(host.number + 1 + strike.random.below(world.plan.nodes.max(2) - 1)) % world.plan.nodes];
-    if matches!(kind, Kind::Crash | Kind::Pause)
+    if (matches!(kind, Kind::Crash | Kind::Pause)
+        || kind == Kind::DiskFails && world.plan.goes_idle && strike.lasts_ms == FOR_GOOD)
         && world.plan.is_story_alone
         && world.plan.heartbeat_ms == DEFAULT_HEARTBEAT_MS
         && world.plan.nodes > 2

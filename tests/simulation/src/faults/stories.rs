@@ -106,7 +106,7 @@ pub(crate) const STORIES: &[Story] = &[
     },
     Story {
         name: "a right is withdrawn before a power cut",
-        steps: &[(12, Withdraw, Hero, 30), (15, PowerCutOfAll, Hero, 12)],
+        steps: &[(12, Withdraw, Hero, 30), (13, PowerCutOfAll, Hero, 12)],
         ..ANY
     },
     Story {
@@ -135,7 +135,7 @@ pub(crate) const STORIES: &[Story] = &[
     },
     Story {
         name: "a queue moves while a next hop is silent",
-        steps: &[(0, HopIsSilent, Hero, 58), (9, MoveQueue, Hero, 45)],
+        steps: &[(0, HopIsSilent, Hero, 58), (1, Burst, Hero, 0), (9, MoveQueue, Hero, 45)],
         ..ANY
     },
     Story {
@@ -430,8 +430,82 @@ pub(crate) const STORIES: &[Story] = &[
     },
     Story {
         name: "a node whose Raft has stopped is removed, and allowed again",
-        steps: &[(10, RaftFails, Last, FOR_GOOD)],
+        // Raft notices the fault at its next write.
+        steps: &[(10, RaftFails, Last, FOR_GOOD), (12, Label, First, 0)],
         has_secret: true,
+        ..ANY
+    },
+    Story {
+        name: "a node deletes messages and is removed while its former shadow is away",
+        nodes: &[5],
+        steps: &[
+            (0, Burst, Hero, 0),
+            (2, Crash, Shadow, 35),
+            (12, Delete, Hero, 0),
+            (13, Delete, Hero, 0),
+            (20, Remove, Hero, 40),
+        ],
+        connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
+    Story {
+        name: "a disk fails just when its shadow is removed",
+        nodes: &[4],
+        steps: &[
+            (0, Burst, Hero, 0),
+            (3, Crash, Shadow, 20),
+            (4, DiskFails, Hero, FOR_GOOD),
+            (4, RemoveByForce, Shadow, 20),
+        ],
+        connectors: Some(&[Prefer, Off]),
+        ..ANY
+    },
+    Story {
+        name: "messages rot on both new disks after they were taken from a failed disk",
+        nodes: &[3],
+        steps: &[
+            (0, Burst, Hero, 0),
+            (1, Burst, Hero, 0),
+            (4, BothStoresFail, Hero, FOR_GOOD),
+            (15, FileRots, Next(1), 0),
+            (15, FileRots, Next(2), 0),
+        ],
+        connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
+    Story {
+        name: "a failed disk is read, and is slow when it returns",
+        steps: &[
+            (0, HopDefers, Hero, 6),
+            (1, Burst, Hero, 0),
+            (2, Burst, Hero, 0),
+            (4, DiskFails, Hero, 32),
+            (30, DiskIsSlow, Hero, 30),
+        ],
+        connectors: Some(&[Off]),
+        ..ANY
+    },
+    Story {
+        name: "a node with the only copies is removed while the other disks are slow",
+        nodes: &[3],
+        steps: &[
+            (0, Burst, Hero, 0),
+            (1, Burst, Hero, 0),
+            (2, Burst, Hero, 0),
+            (3, DiskIsSlow, Next(1), 20),
+            (3, DiskIsSlow, Next(2), 20),
+            (4, Remove, Hero, 5),
+            (5, DiskHangs, Shadow, 3),
+        ],
+        connectors: Some(&[Off]),
+        ..ANY
+    },
+    Story {
+        name: "the disk of an idle node fails",
+        steps: &[(30, DiskFails, Hero, FOR_GOOD)],
+        connectors: Some(&[Prefer, Require]),
+        goes_idle: true,
+        is_timed: true,
         ..ANY
     },
 ];
