@@ -55,6 +55,8 @@ thread_local! {
     /// When `status` last told of a loss.
     static TOLD_MS: Cell<u64> = const { Cell::new(0) };
     static PROBED_MS: Cell<u64> = const { Cell::new(0) };
+    /// When all members last had the same state. States that have diverged stay so.
+    static AGREED_MS: Cell<u64> = const { Cell::new(0) };
     /// The cluster of the last status.
     static CLUSTER_ID: RefCell<String> = const { RefCell::new(String::new()) };
 }
@@ -100,11 +102,15 @@ fn check_states(status: &v1::ClusterStatusReply, asked_ms: u64) {
     let differs =
         |one: &&v1::Member| answering().any(|other| other.applied == one.applied && other.digest != one.digest);
     match answering().find(differs) {
-        Some(_) if reach::any_since(asked_ms.saturating_sub(SETTLED_MS), &OLD_DATA) => {
+        Some(_) if status.healthy => fail("truth", None, "the members have different states, and status says healthy"),
+        Some(_) if reach::any_since(AGREED_MS.get().min(asked_ms.saturating_sub(SETTLED_MS)), &OLD_DATA) => {
             excuse("old data have another state")
         }
         Some(one) => {
             fail("truth", None, &format!("{} has another state than a member with the same revision", one.name))
+        }
+        None if status.members.iter().all(|one| one.reachable && one.applied == status.members[0].applied) => {
+            AGREED_MS.set(asked_ms)
         }
         None => {}
     }
