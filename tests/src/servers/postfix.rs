@@ -58,6 +58,8 @@ impl Postfix {
                 );
             }
         }
+        // As systemd sets it. With the 10 lines of a new namespace, all of Postfix blocks while its logger is not running.
+        inside(Some(netns), || fs::write("/proc/sys/net/unix/max_dgram_qlen", "512")).unwrap();
         // The mount is seen by Postfix alone.
         let script =
             r#"mount --bind "$1/resolv.conf" /etc/resolv.conf && LD_LIBRARY_PATH=$2 exec "$2/sbin/master" -c "$1""#;
