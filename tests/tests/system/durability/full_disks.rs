@@ -91,7 +91,9 @@ fn fill_and_empty(mib: u32, others_mib: u32, bytes: Option<usize>) {
     until(SOON, "the node is ready again", || {
         try_http_get(http, "/readyz").is_ok_and(|page| page.0 == 200).then_some(())
     });
-    until(SOON, "the space is free again", || (free_mib(&disk.path()) > free_before * 2 / 3).then_some(()));
+    // What is delivered after the last compaction may keep a third of the room, and the logs have grown. Once the disk
+    // is not short, a compaction waits up to a minute.
+    until(2 * SOON, "the space is free again", || (free_mib(&disk.path()) > free_before / 2).then_some(()));
     until(SOON, "it accepts messages again", || load("after").send(1).ok());
     book.settle(&hop, QUIET).demand_whole();
     let log = cluster.procs[NODE].as_ref().unwrap().log_text();
