@@ -149,6 +149,17 @@ pub(crate) fn entry(message: pb::LogEntry) -> Result<Entry, CodecError> {
     Ok(Entry { log_id: log_id(id), payload })
 }
 
+/// Whether `entries` can follow `prev` in the log of the leader with this `vote`.
+///
+/// In openraft 0.9 a deposed leader goes on sending while its log is purged or overwritten, and a follower that has not
+/// seen the new leader would store a log with a gap, or with the entries of two branches.
+pub(crate) fn is_sequence(vote: &Vote, mut prev: Option<LogId>, entries: &[Entry]) -> bool {
+    entries.iter().all(|Entry { log_id, .. }| {
+        let before = prev.replace(*log_id);
+        before.map(|id| id.index) == log_id.index.checked_sub(1) && before < prev && log_id.leader_id <= vote.leader_id
+    })
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -170,6 +181,25 @@ mod tests {
             let before = Entry { log_id: id, payload };
             let bytes = to_record(&log_entry(&before));
             assert_eq!(entry(from_record(&bytes).unwrap()).unwrap(), before);
+        }
+    }
+
+    #[test]
+    fn entries_of_a_changed_log_are_no_sequence() {
+        let id = |(term, index)| LogId::new(CommittedLeaderId::new(term, 2), index);
+        for (prev, ids, expected) in [
+            (None, vec![(0, 0), (1, 1)], true),
+            (Some((4, 66)), vec![], true),
+            (Some((4, 66)), vec![(4, 67), (5, 68)], true),
+            (None, vec![(5, 70)], false),
+            (Some((5, 66)), vec![(5, 70)], false),
+            (Some((5, 66)), vec![(5, 67), (5, 69)], false),
+            (Some((5, 66)), vec![(6, 67)], false),
+            (Some((5, 66)), vec![(4, 67)], false),
+        ] {
+            let entries: Vec<_> =
+                ids.iter().map(|one| Entry { log_id: id(*one), payload: EntryPayload::Blank }).collect();
+            assert_eq!(is_sequence(&Vote::new_committed(5, 2), prev.map(id), &entries), expected, "{prev:?} {ids:?}");
         }
     }
 

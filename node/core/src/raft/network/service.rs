@@ -187,6 +187,9 @@ impl Peer for PeerService {
                 .map_err(|error| invalid(&error))?,
             leader_commit: message.leader_commit.as_ref().map(codec::log_id),
         };
+        if !codec::is_sequence(&rpc.vote, rpc.prev_log_id, &rpc.entries) {
+            return Err(Status::invalid_argument("the entries do not follow the previous entry"));
+        }
         let committed = rpc.leader_commit.map(|id| id.index);
         let answer = self.handle.inner.raft.append_entries(rpc).await.map_err(core_stopped)?;
         let mut reply = pb::AppendEntriesReply::default();
