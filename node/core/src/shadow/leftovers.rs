@@ -91,7 +91,11 @@ pub(super) async fn run(shared: Arc<Shared>) {
         if known != reasons {
             (known, pause, due_at) = (reasons, CHECK_INTERVAL, began);
         }
-        if began < due_at || !shared.is_confirmed() || !shared.may_take_over(state, epoch) || spool.is_failing() {
+        if spool.is_failing() {
+            // It stays so until a restart.
+            return shared.count_unasked().await;
+        }
+        if began < due_at || !shared.is_confirmed() || !shared.may_take_over(state, epoch) {
             continue;
         }
         let left = Leftovers { asked_under: Some(assignment_digest(state)), asked_about, ..Leftovers::default() };
@@ -414,6 +418,20 @@ pub(super) async fn forget_ends(shared: Arc<Shared>) {
 impl Shared {
     pub(super) fn leftovers(&self) -> MutexGuard<'_, Leftovers> {
         self.leftovers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// For a disk that has failed before its first round was complete: no member is known to have the records that it has
+    /// brought from an earlier membership.
+    async fn count_unasked(&self) {
+        if self.leftovers().asked_under.is_some() {
+            return;
+        }
+        // All count if the disk cannot tell.
+        self.leftovers().unclaimed = self.deps.spool.stats().copies;
+        if let Ok(mut copies) = self.deps.spool.copies().count().await {
+            copies.retain(|owner, _| owner.is_brought() || *owner == CopyOwner::FOREIGN);
+            self.leftovers().unclaimed = copies.values().map(|(messages, _)| messages).sum();
+        }
     }
 
     /// Whether a quorum has just confirmed a state with this node as a member. An older state may lack members and
