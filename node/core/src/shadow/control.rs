@@ -62,7 +62,7 @@ pub(super) async fn decide(shared: Arc<Shared>) {
         let silent_ms = uptime_ms().saturating_sub(link.answered_ms.load(Ordering::Relaxed));
         // A takeover that was proposed must come about: until then this node delivers nothing that has copies.
         let is_wanted = shared.hands_over.load(Ordering::Relaxed) || shared.is_resigned(&view.state);
-        let hands_over = is_wanted && shared.deps.queue.has_messages();
+        let hands_over = is_wanted && shared.deps.queue.has_messages() && shared.stores_present_epoch(&view.state);
         let is_usable = |other| shared.is_usable(other);
         let change = primary_change(
             &view.state,
@@ -164,6 +164,14 @@ impl Shared {
         let spool = &self.deps.spool;
         spool.copies().epoch() == state.epoch_of(self.node_id())
             && (!spool_has_failed || spool.is_failing() && self.deps.queue.has_messages())
+    }
+
+    /// Whether the spool has messages that no takeover covers yet. The queue also lists messages that are being given up,
+    /// and a message that was quarantined since its last attempt.
+    fn stores_present_epoch(&self, state: &ClusterState) -> bool {
+        let spool = &self.deps.spool;
+        self.has_given_up(state.epoch_of(self.node_id()))
+            && spool.stats().messages + spool.failed().totals().messages > 0
     }
 
     /// Whether the shadow knows of each delivery, once this node has no lease and begins none.
