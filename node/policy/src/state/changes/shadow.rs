@@ -325,8 +325,10 @@ pub(in crate::state) fn start_takeover(
     if successor == primary || !(has_copies || reason == TakeoverReason::HandOver) {
         return Err(outdated(format!("{} has no copies of these messages", state.node_name(successor))));
     }
-    // A node that was removed cannot return to end what it had begun to take over.
-    if lost.takeovers.len() >= TAKEOVERS_MAX && state.members.contains_key(&primary) {
+    // A node that was removed cannot return to end what it had begun to take over. A node with a new spool ends nothing
+    // before this takeover.
+    let is_needed = reason == TakeoverReason::NewSpool && state.level() >= LOSSES_LEVEL;
+    if lost.takeovers.len() >= TAKEOVERS_MAX && state.members.contains_key(&primary) && !is_needed {
         return Err(outdated(format!("{TAKEOVERS_MAX} takeovers of {} are not finished", state.node_name(primary))));
     }
     let (is_member, is_new_spool) = (state.members.contains_key(&primary), reason == TakeoverReason::NewSpool);
@@ -622,12 +624,18 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_is_taken_over_however_often_it_was_before() {
+    fn a_lost_disk_is_taken_over_however_often_it_was_before() {
         let mut state = cluster(3);
         let again = |epoch| [shadow(1, epoch, Some(2)), take_over(1, epoch, 2, TakeoverReason::Silent)];
         let next = TAKEOVERS_MAX as u64 + 1;
         apply_all(&mut state, (1..next).flat_map(again).chain([shadow(1, next, Some(2))]));
         assert_eq!(refusal(run(&mut state, 500, take_over(1, next, 2, TakeoverReason::Silent))).code, "PH-SHADOW-001");
+        for level in [3, 4] {
+            let mut state = state.clone();
+            Arc::make_mut(state.facts.as_mut().unwrap()).level = level;
+            let outcome = run(&mut state, 501, take_over(1, next, 2, TakeoverReason::NewSpool));
+            assert_eq!(matches!(outcome, Outcome::Applied { .. }), level == 4, "{outcome:?}");
+        }
         Arc::make_mut(&mut state.members).remove(&1);
         let outcome = run(&mut state, 501, take_over(1, next, 2, TakeoverReason::Removed));
         assert!(matches!(outcome, Outcome::Applied { changed: true, .. }), "{outcome:?}");
