@@ -127,6 +127,11 @@ pub(in crate::state) fn add_member(
     let id = facts.next_node_id;
     facts.next_node_id += 1;
     state.facts = Some(Arc::new(facts));
+    let mut labels = replaced.as_ref().map(|replaced| replaced.labels.clone()).unwrap_or_default();
+    // Or the next drain would count as finished at once. Older versions keep the label, and all states must be equal.
+    if state.level() >= crate::state::LOSSES_LEVEL {
+        labels.remove(Member::MOVE_QUEUE);
+    }
     let member = Member {
         id,
         name: name.clone(),
@@ -142,7 +147,7 @@ pub(in crate::state) fn add_member(
         fqdn: String::new(),
         balancers: Vec::new(),
         public_keys: Some(public_key.clone()).filter(|key| !key.is_empty()).into_iter().collect(),
-        labels: replaced.as_ref().map(|replaced| replaced.labels.clone()).unwrap_or_default(),
+        labels,
     };
     warnings.extend(warn_of_addresses_that_relay(state, &member));
     put(&mut state.members, revision, id, member);
@@ -527,6 +532,19 @@ mod tests {
         let warned = warnings(run(&mut state, 21, set("n7", MemberRole::Learner)));
         assert!(warned[0].contains("6 voters survive no more failures than 5"), "{warned:?}");
         assert!(warnings(run(&mut state, 22, set("n8", MemberRole::Voter))).is_empty());
+    }
+
+    #[test]
+    fn a_replacement_has_not_moved_its_queue() {
+        for (level, expected) in [(3, &[Member::MOVE_QUEUE, "site"][..]), (4, &["site"])] {
+            let mut state = cluster(3);
+            Arc::make_mut(state.facts.as_mut().unwrap()).level = level;
+            let mut state = through_a_snapshot(&state);
+            let labels = [Member::MOVE_QUEUE, "site"].map(|key| (key.to_owned(), Some(Member::QUEUE_MOVED.to_owned())));
+            run(&mut state, 8, Change::SetMember { name: "n3".to_owned(), role: None, labels: labels.into() });
+            run(&mut state, 9, join("n4", Some("n3")));
+            assert_eq!(Vec::from_iter(state.member_named("n4").unwrap().labels.keys()), expected);
+        }
     }
 
     #[test]
