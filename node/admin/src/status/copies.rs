@@ -226,6 +226,14 @@ pub(super) fn single_words(cause: &str, shadow: &str) -> (String, String, Comman
         "catching_up" => {
             (format!("{shadow} is still getting the second copies"), anywhere, command!("posthousectl status -w"))
         }
+        "not_connected" => {
+            let why = format!("{shadow} runs, and the connection for the second copies is not open");
+            (
+                why,
+                format!("if that lasts, check the network and the disk of {shadow}"),
+                command!("posthousectl node show", shadow),
+            )
+        }
         _ => (format!("{shadow} does not answer"), format!("on {shadow}"), start_node()),
     }
 }

@@ -58,7 +58,10 @@ impl<'a> Findings<'a> {
         let about = |kind, name: &str, words: &str, cause: &str| {
             mail_risk(kind, format!("{name} {words}"), cause).about("node", name)
         };
-        let move_queue = |name: &str| command!("posthousectl node drain", name, "--move-queue");
+        let move_queue = |risk: Warning, name: &str| match state.members.len() {
+            ..=1 => risk.remedy("first add a node", command!("posthousectl node add --help")),
+            _ => risk.remedy("", command!("posthousectl node drain", name, "--move-queue")),
+        };
         match obstacle {
             Obstacle::Silent(id) => {
                 let name = of(id).0;
@@ -99,9 +102,9 @@ impl<'a> Findings<'a> {
                 let risk = about(Kind::NoQuorum, &name, "is needed for the quorum", "too few other voters answer");
                 match self.inquiry.voters.len() {
                     ..=1 => risk.because("it is the only voter"),
-                    2 => {
-                        risk.because("there are two voters").remedy("first", command!("posthousectl node remove", name))
-                    }
+                    2 => risk
+                        .because("there are two voters")
+                        .remedy("first", command!("posthousectl node remove", name, "--move-queue")),
                     _ => risk,
                 }
             }
@@ -118,11 +121,11 @@ impl<'a> Findings<'a> {
                         "they were accepted with --shadow off, or there is no second node",
                     ),
                 };
-                about(Kind::OneCopy, &name, &words, cause).messages(messages).remedy("", move_queue(&name))
+                move_queue(about(Kind::OneCopy, &name, &words, cause).messages(messages), &name)
             }
             Obstacle::AcceptsUncopied(id) => {
                 let (name, cause) = (of(id).0, "a connector has --shadow off, or there is no second node");
-                about(Kind::OneCopy, &name, "accepts messages with one copy", cause).remedy("", move_queue(&name))
+                move_queue(about(Kind::OneCopy, &name, "accepts messages with one copy", cause), &name)
             }
             Obstacle::Quarantined(id) => {
                 let (name, Evidence { quarantined, .. }) = of(id);
@@ -162,6 +165,7 @@ impl<'a> Findings<'a> {
             Some(false) => "no_answer",
             // Only the member knows whether its own connection works.
             Some(true) => match self.answer(id).and_then(|answer| answer.copies.as_ref()) {
+                Some(copies) if copies.cause == "no_answer" => "not_connected",
                 Some(copies) if !copies.cause.is_empty() => &copies.cause,
                 _ => "catching_up",
             },
@@ -250,6 +254,19 @@ mod tests {
     fn answer(id: u64, evidence: Option<v1::CopyEvidence>) -> Option<v1::MemberStatusReply> {
         let copies = Some(v1::CopyStatus { evidence, ..Default::default() });
         Some(v1::MemberStatusReply { id, copies, ..Default::default() })
+    }
+
+    #[test]
+    fn a_shadow_that_answers_is_not_to_be_started() {
+        let copies = Some(v1::CopyStatus { cause: "no_answer".to_owned(), ..Default::default() });
+        let (state, primary) = (pair(), Some(v1::MemberStatusReply { id: 1, copies, ..Default::default() }));
+        for (shadow, is_advised) in [(None, true), (answer(2, None), false)] {
+            let answers = [primary.clone(), shadow];
+            let mut findings = Findings::of(&state, &answers, vec![1], true);
+            findings.inquiry.answers.values_mut().for_each(|answer| answer.can_vote = true);
+            let text = findings.explain(Obstacle::Incomplete(1)).to_string();
+            assert_eq!(text.contains("systemctl start"), is_advised, "{text}");
+        }
     }
 
     #[test]
