@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::{Change, ClusterState, Disk, LOSSES_LEVEL, Loss};
+use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::tick::tick;
@@ -16,6 +17,7 @@ use super::seen_disks::Seen;
 use crate::cluster::member_statuses;
 use crate::context::Context;
 use crate::peers::others;
+use crate::problem::not_found;
 use crate::write::{Actor, write};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -73,7 +75,12 @@ pub(crate) async fn accept(
     // Another member may know of a disk that this node has never seen.
     member_statuses(context, &others(context)).await;
     let disks = all(context, &context.view().state).into_iter().map(|lost| lost.disk);
-    let disks = disks.filter(|disk| request.node.is_empty() || disk.name == request.node).collect();
+    let (disks, open): (Vec<Disk>, Vec<Disk>) =
+        disks.partition(|disk| request.node.is_empty() || disk.name == request.node);
+    // A mistyped name must not pass for an accepted loss.
+    if disks.is_empty() && !open.is_empty() && context.view().state.member_named(&request.node).is_none() {
+        return Err(not_found(code::NODE_NOT_FOUND, "node", &request.node));
+    }
     write(context, actor, request.options, Change::SettleLosses { disks, is_accepted: true }, vec![]).await
 }
 

@@ -216,7 +216,8 @@ fn one_copy_is_a_loss_too(farm: &mut Farm, node: u8) {
     farm.start(node);
     farm.healthy(5);
     assert_eq!(farm.risk(1, "lost_disk").unwrap()["messages"], 1);
-    ctl.says("node accept-loss n9", 0, &["status names no lost messages"]);
+    ctl.says("node accept-loss n9", 3, &["n9"]);
+    ctl.says("node accept-loss n1", 0, &["status names no lost messages"]);
     ctl.says(&format!("node accept-loss n{node}"), 0, &["accepted"]);
     assert_eq!(farm.risk(node, "lost_disk"), None);
 }
