@@ -83,6 +83,10 @@ pub(in crate::commands) async fn check(console: &Console) -> Result<Exit, Failur
         rows
     })?;
     let is_done = members.iter().all(|member| member.reachable && member.level == reply.level);
+    let are_upgraded = members.iter().all(|member| member.reachable && member.level == newest);
+    if !is_done && are_upgraded && !console.out.format.is_json() {
+        crate::output::note("all nodes are upgraded; to enable the new features: posthousectl cluster upgrade finish");
+    }
     Ok(if is_done { Exit::Done } else { Exit::No })
 }
 

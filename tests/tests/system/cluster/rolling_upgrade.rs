@@ -107,6 +107,7 @@ fn upgrade_under_load(old: &Path, level: u32) {
         let leader = cluster.leader();
         // The leader last, as docs/upgrading.md has it.
         let order = [(leader + 1) % 3, (leader + 2) % 3, leader];
+        cluster.ctl.until_it_says("node ok-to-stop n1", "ask an upgraded node");
         change_program(&mut cluster, order[0], &new);
         if level < 2 {
             let upgraded = cluster.nodes[order[0]].rpc.to_string();
@@ -128,6 +129,7 @@ fn upgrade_under_load(old: &Path, level: u32) {
         back.iter().for_each(|index| change_program(&mut cluster, *index, old));
         back.iter().for_each(|index| change_program(&mut cluster, *index, &new));
 
+        cluster.ctl.until_it_says("node upgrade-check", "posthousectl cluster upgrade finish");
         cluster.ctl.ok(&["cluster", "upgrade", "finish"]);
         cluster.ctl.ok(&["node", "set", "n1", "--label", "site=north"]);
         until(SOON, "all members have the same state", || cluster.agrees().then_some(()));
