@@ -321,11 +321,14 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
         let has_place = |message: &Message, to: &str| message.records.values().any(|one| one.is_place_for(to));
         let lost = before.owed().into_iter().find(|to| has_place(&before, to) && !has_place(&after, to));
         let is_halved = before.holders().len() >= 2 && after.holders().len() == 1 && after.wants_copy;
+        let expired = of_expired_report(&before, &after);
+        // An end counts at once, also if other machines still have places: they follow its tombstone.
         match lost {
-            None if !is_halved => {}
-            _ if is_expired_report(&before, &after) => {
+            _ if !expired.is_empty() => {
                 excuse("a report expires by a clock that is days ahead");
-                with_message(number, |message| message.recipients.iter_mut().for_each(|one| one.is_reported = true));
+                with_message(number, |message| {
+                    message.recipients.iter_mut().for_each(|one| one.is_reported |= expired.contains(&&*one.address))
+                });
             }
             _ if has_aged(&before, &after) => {
                 excuse("a failed message ages by a clock that is days ahead");
@@ -335,6 +338,7 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
                 excuse("the messages that have failed on one node exceed its bound");
                 with_message(number, |message| message.has_aged = true);
             }
+            None if !is_halved => {}
             _ if !super::keeps_failed()
                 && after.records.values().any(|record| record.is_report && record.is_beyond_repair)
                 && !is_deletion_of_message(&before, &after) =>
@@ -375,11 +379,16 @@ fn is_replaced_by_report(before: &Message, after: &Message) -> bool {
     })
 }
 
-/// A report that cannot be delivered ends there.
-fn is_expired_report(before: &Message, after: &Message) -> bool {
-    let has_ended =
-        |(key, record): (_, &Record)| record.is_report && record.is_queued && !after.records.contains_key(key);
-    was_ahead_by(5) && before.records.iter().any(has_ended)
+/// A report that cannot be delivered ends there. Returns the recipients that it was about.
+fn of_expired_report<'a>(before: &'a Message, after: &Message) -> Vec<&'a str> {
+    let ended = before
+        .records
+        .iter()
+        .filter(|(key, record)| record.is_report && record.is_queued && !after.records.contains_key(key));
+    let ids: Vec<&str> = ended.filter(|_| was_ahead_by(5)).map(|(_, record)| &*record.id).collect();
+    let is_named =
+        |to: &&str| before.records.values().any(|record| ids.contains(&&*record.id) && record.is_place_for(to));
+    before.owed().into_iter().filter(is_named).collect()
 }
 
 /// The sender was told to send it again, because the last whole record was on a machine that was no member then.
@@ -412,7 +421,10 @@ fn was_ahead_by(days: i64) -> bool {
 }
 
 fn ends_failed(before: &Message, after: &Message) -> bool {
-    before.records.iter().any(|(key, record)| record.is_failed && !after.records.contains_key(key))
+    // An older copy on the same machine stays, without the content.
+    let is_gone =
+        |key| after.records.get(key).is_none_or(|now: &Record| !now.is_failed && !now.is_quarantined && now.is_damaged);
+    before.records.iter().any(|(key, record)| record.is_failed && is_gone(key))
 }
 
 pub(crate) fn set_kept_bytes_max(bytes_max: u64) {
