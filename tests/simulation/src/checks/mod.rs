@@ -1,5 +1,6 @@
 //! What the run knows about each message, and the checks of `docs/internals/simulation.md` that follow each event.
 
+mod epochs;
 pub(crate) mod orders;
 pub(crate) mod places;
 pub(crate) mod reach;

@@ -306,6 +306,9 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
     if changes.is_empty() {
         return read_all(host, dir);
     }
+    if changes.iter().any(|change| change.key == b"epoch") {
+        super::epochs::on_write(host);
+    }
     let ids: BTreeSet<u64> = changes.iter().filter_map(id_in).collect();
     let numbers: BTreeSet<usize> =
         NUMBERS.with_borrow(|all| ids.iter().filter_map(|id| all.get(id).copied()).collect());

@@ -508,4 +508,11 @@ pub(crate) const STORIES: &[Story] = &[
         is_timed: true,
         ..ANY
     },
+    Story {
+        name: "a queue moves just when its messages are found damaged",
+        nodes: &[3],
+        steps: &[(0, Burst, Hero, 0), (2, NewSpool, Shadow, 2), (3, FileRots, Hero, 0), (4, MoveQueue, Hero, 20)],
+        connectors: Some(&[Prefer, Require]),
+        ..ANY
+    },
 ];
