@@ -345,6 +345,10 @@ impl<'a> CommitLoop<'a> {
         write(self.store, self.state, batch, &mut self.changes, &mut self.watermark, &self.metrics);
         self.group_commit.note_written(group.messages);
         self.overlay.end_batch();
+        if self.store.is_failing() {
+            // A record that was not stored must not be copied later: the report about its failed recipients is gone.
+            self.overlay = RecordOverlay::default();
+        }
         if let Err(error) = self.watermark.sync_if_due() {
             self.store.fail(&error.to_string());
         }
