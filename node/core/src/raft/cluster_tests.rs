@@ -380,8 +380,9 @@ fn strangers_and_other_clusters_are_refused() {
         let mut stranger = PeerClient::new(PlainDialer::new("n7").channel(&address, "n1"));
         assert_eq!(stranger.data_key(pb::DataKeyRequest {}).await.unwrap_err().code(), Code::PermissionDenied);
         let vote = pb::VoteRequest { from: 1, cluster_id: CLUSTER.to_owned(), ..pb::VoteRequest::default() };
-        assert_eq!(stranger.vote(vote).await.unwrap_err().code(), Code::PermissionDenied);
+        assert_eq!(stranger.vote(vote.clone()).await.unwrap_err().code(), Code::PermissionDenied);
         let mut member = PeerClient::new(PlainDialer::new("n1").channel(&address, "n1"));
+        assert_eq!(member.vote(vote).await.unwrap_err().code(), Code::FailedPrecondition, "it calls itself");
         let key = member.data_key(pb::DataKeyRequest {}).await.unwrap().into_inner().data_key;
         assert_eq!(key, vec![7; 32]);
         let status = member.member_status(pb::MemberStatusRequest::default()).await.unwrap().into_inner();
@@ -398,7 +399,7 @@ fn a_received_damaged_snapshot_is_refused() {
     let address = n1.address.to_string();
     let status = n1.handle.status();
     let header = pb::SnapshotHeader {
-        from: 1,
+        from: 2,
         vote: Some(pb::VoteIdent { term: status.term, node: 1, committed: true }),
         last_log: Some(pb::LogIdent { term: status.term, leader: 1, index: 999 }),
         cluster_id: CLUSTER.to_owned(),
@@ -407,7 +408,7 @@ fn a_received_damaged_snapshot_is_refused() {
     let parts = [Part::Header(header), Part::Chunk(b"PHSN\x01 and then nothing of sense".to_vec())];
     let parts = tokio_stream::iter(parts.map(|part| pb::SnapshotPart { part: Some(part) }));
     let refused = block_on(async move {
-        let mut client = PeerClient::new(PlainDialer::new("n1").channel(&address, "n1"));
+        let mut client = PeerClient::new(PlainDialer::new("n2").channel(&address, "n1"));
         client.install_snapshot(parts).await.unwrap_err()
     });
     assert_eq!(refused.code(), Code::DataLoss);

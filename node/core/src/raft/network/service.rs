@@ -105,6 +105,10 @@ impl PeerService {
         let in_group = node.as_ref().map(|node| node.name.as_str());
         let view = self.handle.current_view();
         if may_speak_as(&view, in_group, from, caller) {
+            // Until the group has changed, the member that this node has replaced is called at the same address.
+            if from == self.handle.node_id() {
+                return Err(Status::failed_precondition("a member does not follow itself"));
+            }
             return Ok(());
         }
         tracing::debug!(caller.name, from, "refused a node that is not this member");
