@@ -103,8 +103,12 @@ fn check_states(status: &v1::ClusterStatusReply, asked_ms: u64) {
         |one: &&v1::Member| answering().any(|other| other.applied == one.applied && other.digest != one.digest);
     match answering().find(differs) {
         Some(_) if status.healthy => fail("truth", None, "the members have different states, and status says healthy"),
-        Some(_) if reach::any_since(AGREED_MS.get().min(asked_ms.saturating_sub(SETTLED_MS)), &OLD_DATA) => {
+        Some(_) if reach::any_since(asked_ms.saturating_sub(SETTLED_MS), &OLD_DATA) => {
             excuse("old data have another state")
+        }
+        Some(_) if reach::any_since(AGREED_MS.get(), &OLD_DATA) => {
+            excuse("old data have divided the states for good, and status says so; the run ends");
+            journal::finish(None)
         }
         Some(one) => {
             fail("truth", None, &format!("{} has another state than a member with the same revision", one.name))
