@@ -182,7 +182,7 @@ extended() {
     [ "$status" = 0 ]
 
     step "simulation: each story once"
-    with_lints tests/simulation/run.sh --unoptimised --count 57
+    with_lints tests/simulation/run.sh --unoptimised --count 64
 
     step "licences, sources, bans"
     check_licences

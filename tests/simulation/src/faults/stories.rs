@@ -246,8 +246,8 @@ pub(crate) const STORIES: &[Story] = &[
         steps: &[
             (0, Burst, Hero, 0),
             (2, CopiesUnwanted, Third, FOR_GOOD),
-            (4, Destroy, Shadow, 5),
-            (5, JoinAgain, Hero, 5),
+            (4, Destroy, Shadow, 15),
+            (4, JoinAgain, Hero, 2),
         ],
         connectors: Some(&[Prefer, Require]),
         ..ANY
@@ -502,7 +502,7 @@ pub(crate) const STORIES: &[Story] = &[
     },
     Story {
         name: "the disk of an idle node fails",
-        steps: &[(30, DiskFails, Hero, FOR_GOOD)],
+        steps: &[(10, Hold, Hero, 0), (11, Hold, Hero, 0), (12, Hold, Hero, 0), (22, DiskFails, Hero, FOR_GOOD)],
         connectors: Some(&[Prefer, Require]),
         goes_idle: true,
         is_timed: true,
