@@ -48,7 +48,8 @@ impl Shared {
         let shadow_process = self.link.shadow_process.load(Ordering::SeqCst);
         let last = *self.link.complete.lock().unwrap_or_else(PoisonError::into_inner);
         let last = last.filter(|complete| complete.epoch == view.state.epoch_of(id));
-        let are_copied = last.is_some_and(|complete| complete.gaps == spool.copies().gaps());
+        let are_overdue = spool.copies().are_overdue();
+        let are_copied = !are_overdue && last.is_some_and(|complete| complete.gaps == spool.copies().gaps());
         let mut single = if are_copied { uncopied } else { messages };
         match view.state.takeovers().any(|(of, one)| of == id && one.other_holders.contains(&id)) {
             true => single = single.max(self.single_before.load(Ordering::Relaxed)),
@@ -63,7 +64,7 @@ impl Shared {
             uncopied,
             copies: stats.copies,
             process: self.process,
-            complete_on: self.is_complete(&view.state).then_some(shadow_process),
+            complete_on: (!are_overdue && self.is_complete(&view.state)).then_some(shadow_process),
             has_compared: last.is_some(),
             finds_no_room: self.link.refuses.load(Ordering::Relaxed),
             is_adopting: takeovers.any(|(of, one)| one.successor == id && !adopted.contains(&(of, one.epoch))),

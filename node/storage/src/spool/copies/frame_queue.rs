@@ -114,6 +114,8 @@ struct State {
     answered: Option<Instant>,
     /// Whether the last large frame was confirmed within [`FAST_CHUNK_MAX`].
     is_fast: bool,
+    /// The last frame with messages that were accepted before it was confirmed.
+    overdue: Option<Ticket>,
     rounds: VecDeque<Round>,
     required: Vec<RequiredCopy>,
 }
@@ -155,6 +157,10 @@ impl State {
             all.into_iter().partition(|one| one.ticket.is_some_and(|ticket| self.is_confirmed(ticket)));
         self.required = waiting;
         confirmed
+    }
+
+    fn has_overdue(&self) -> bool {
+        self.overdue.is_some_and(|ticket| self.link == Some(ticket.link) && !self.is_confirmed(ticket))
     }
 
     fn is_confirmed(&self, ticket: Ticket) -> bool {
@@ -412,6 +418,9 @@ impl FrameQueue {
         for round in state.rounds.iter_mut().take_while(is_late) {
             let late = Settled { patient: std::mem::take(&mut round.settled.patient), ..Settled::default() };
             let late = std::mem::replace(&mut round.settled, late);
+            if !late.arrivals.is_empty() {
+                state.overdue = state.link.map(|link| Ticket { link, number: round.number });
+            }
             if !late.is_empty() {
                 self.count_single(late.arrivals.len());
                 self.fall_behind();
@@ -420,6 +429,11 @@ impl FrameQueue {
         }
         state.rounds.retain(|round| !round.settled.is_empty());
         released
+    }
+
+    /// Whether copies of accepted messages are still under way. The end of a connection is a gap instead.
+    pub(super) fn has_overdue(&self) -> bool {
+        self.lock().has_overdue()
     }
 
     fn fall_behind(&self) {
@@ -452,6 +466,9 @@ impl FrameQueue {
     fn close(&self, state: &mut State) -> Released {
         self.is_live.store(false, Ordering::Relaxed);
         self.is_behind.store(false, Ordering::Relaxed);
+        if state.has_overdue() || state.rounds.iter().any(|round| !round.settled.arrivals.is_empty()) {
+            self.note_gap();
+        }
         state.link = None;
         state.outgoing.clear();
         let ends = state.unconfirmed.drain(..).flat_map(|frame| frame.ends).collect();

@@ -121,6 +121,12 @@ impl Copies<'_> {
         copy.may_exist(self.spool.state.copies.frames.generation())
     }
 
+    /// Whether messages were accepted whose copies are sent, and not confirmed.
+    #[must_use]
+    pub fn are_overdue(self) -> bool {
+        self.spool.state.copies.frames.has_overdue()
+    }
+
     /// Whether the other node has stored everything that was sent.
     #[must_use]
     pub fn are_settled(self) -> bool {

@@ -37,7 +37,7 @@ async fn a_slow_node_delays_messages_by_a_second_only() {
     assert!(timeout(MOMENT, &mut committed).await.is_err());
     let_wait(&first).await;
     timeout(LONG, committed).await.unwrap().unwrap().unwrap();
-    assert!(link.is_open() && first.copies().are_behind());
+    assert!(link.is_open() && first.copies().are_behind() && first.copies().are_overdue());
     // The next one does not wait, unless it must have two copies.
     let (single, committed) = send(&first, b"scan\r\n", ShadowPolicy::Prefer).await;
     timeout(LONG, committed).await.unwrap().unwrap().unwrap();
@@ -51,7 +51,7 @@ async fn a_slow_node_delays_messages_by_a_second_only() {
 
     // The other node catches up. It gets the one that is missing with the next comparison.
     copy_until(&mut committed, &link, &second).await.unwrap();
-    assert!(!first.copies().are_behind());
+    assert!(!first.copies().are_behind() && !first.copies().are_overdue());
     let copies = second.copies().count().await.unwrap();
     assert_eq!(copies.values().map(|(messages, _)| messages).sum::<u64>(), 2);
     let arrivals = first.take_arrivals().await.unwrap();
