@@ -1,6 +1,6 @@
 //! Makes lines with CRLF of the text files of all systems (RFC 5321 §2.3.8).
 
-/// Converts a file piece by piece. A line feed ends a line, with or without a carriage return before it. A carriage
+/// Converts a file piece by piece. A line feed ends a line, with or without carriage returns before it. A carriage
 /// return alone becomes a space, as in mail from devices. UTF-16 with a byte order mark becomes UTF-8.
 #[derive(Debug, Default)]
 pub(super) struct Text {
@@ -60,7 +60,7 @@ impl Text {
     fn lines(&mut self, bytes: &[u8]) -> Result<Vec<u8>, TextError> {
         let mut lines = Vec::with_capacity(bytes.len() + bytes.len() / 32);
         for &byte in bytes {
-            if std::mem::take(&mut self.after_cr) && byte != b'\n' {
+            if std::mem::take(&mut self.after_cr) && !matches!(byte, b'\r' | b'\n') {
                 lines.push(b' ');
                 self.column += 1;
             }
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn every_line_ends_with_crlf() {
         for (file, lines) in
-            [("a\nb\r\n\nc", "a\r\nb\r\n\r\nc\r\n"), ("a\rb\r", "a b\r\n"), ("a\r\r\n", "a \r\n"), ("", "")]
+            [("a\nb\r\n\nc", "a\r\nb\r\n\r\nc\r\n"), ("a\rb\r", "a b\r\n"), ("a\r\r\n\r\r\n", "a\r\n\r\n"), ("", "")]
         {
             assert_eq!(converted(file.as_bytes(), false).as_deref(), Ok(lines));
         }

@@ -4,7 +4,7 @@
 
 use std::mem;
 
-use super::chunk::{ChunkDecoder, ChunkText};
+use super::chunk::{CRS_MAX, ChunkDecoder, ChunkText};
 use super::plain::plain_run;
 use crate::mail::trace_header::{HeaderEnd, HeaderFacts, HeaderScan};
 
@@ -29,15 +29,20 @@ enum At {
     /// After a dot at the start of a line and a CR.
     DotCr,
     Text,
-    Cr,
+    /// After this many CRs, which are not written yet.
+    Cr(u8),
+    /// After a repaired line end.
+    RepairedStart,
+    /// After a dot that follows a repaired line end.
+    RepairedDot,
     End,
 }
 
 /// Removes dot-stuffing from mail data that arrives in pieces of any size, and finds its end.
 ///
 /// Neither a fault nor a repair moves the end. After a fault the message is read to its true end, so that nothing of it
-/// is taken for a command. A repaired CR or LF ends a line in the stored message, but on the wire no new line begins
-/// after it, so a following dot cannot end the message.
+/// is taken for a command. A repaired CR or LF begins a line: a doubled dot there becomes one dot. A single dot stays,
+/// because not every client doubles it, and never ends the message.
 #[derive(Debug, Default)]
 pub struct DataDecoder {
     at: At,
@@ -97,49 +102,50 @@ impl DataDecoder {
         if byte == 0 {
             self.fault.get_or_insert(DataFault::Nul);
         }
-        match (self.at, byte) {
-            (At::LineStart, b'.') => {
-                self.at = At::Dot;
-                return;
-            }
+        self.at = match (self.at, byte) {
+            (At::LineStart, b'.') => At::Dot,
             // RFC 5321 §4.5.2: a dot alone on its line is the end; any other leading dot is removed.
-            (At::Dot, b'\r') => {
-                self.at = At::DotCr;
-                return;
+            (At::Dot, b'\r') => At::DotCr,
+            (At::DotCr, b'\n') => At::End,
+            (At::DotCr, _) => {
+                self.at = At::Cr(1);
+                return self.step(byte, out);
             }
-            (At::DotCr, b'\n') => {
-                self.at = At::End;
-                return;
+            (At::Cr(_), b'\n') => {
+                out.extend_from_slice(b"\r\n");
+                At::LineStart
             }
-            (At::Cr, b'\n') => self.at = At::LineStart,
-            (At::Cr | At::DotCr, _) => {
-                if self.bare_line_end() {
-                    // After `Cr` the CR is already in `out`, after `DotCr` it is not.
-                    out.extend_from_slice(if self.at == At::Cr { &b"\n"[..] } else { &b"\r\n"[..] });
-                }
-                self.at = if byte == b'\r' { At::Cr } else { At::Text };
+            (At::Cr(count @ ..CRS_MAX), b'\r') => {
+                self.bare_line_ends(0, out);
+                At::Cr(count + 1)
             }
-            (_, b'\r') => self.at = At::Cr,
+            (At::Cr(count), _) => {
+                self.bare_line_ends(count, out);
+                self.at = At::RepairedStart;
+                return self.step(byte, out);
+            }
+            (_, b'\r') => At::Cr(1),
             (_, b'\n') => {
-                if self.bare_line_end() {
-                    out.push(b'\r');
-                }
-                self.at = At::Text;
+                self.bare_line_ends(1, out);
+                At::RepairedStart
             }
-            (_, _) => self.at = At::Text,
-        }
-        out.push(byte);
+            (At::RepairedDot, b'.') => At::Text,
+            (at, _) => {
+                out.push(byte);
+                if (at, byte) == (At::RepairedStart, b'.') { At::RepairedDot } else { At::Text }
+            }
+        };
     }
 
-    /// Records a bare CR or LF. Returns whether to repair it.
-    fn bare_line_end(&mut self) -> bool {
+    /// Records a bare CR or LF, and writes `count` line ends.
+    fn bare_line_ends(&mut self, count: u8, out: &mut Vec<u8>) {
+        (0..count).for_each(|_| out.extend_from_slice(b"\r\n"));
         if self.repair {
             self.repaired = true;
         } else {
             // Replaces a NUL fault, because after a bare line end the connection is closed.
             self.fault = Some(DataFault::BareLineEnd);
         }
-        self.repair
     }
 
     /// Whether a line end was repaired.
@@ -301,7 +307,10 @@ mod tests {
             (b"a\r.\r\n", b"a\r\n.\r\n"),
             (b"a\r\n.\n\r\n", b"a\r\n\r\n\r\n"),
             (b"a\r\n.\rb\r\n", b"a\r\n\r\nb\r\n"),
-            (b"a\r\n.\r\r\n", b"a\r\n\r\n\r\n"),
+            (b"a\r\n.\r\r\n", b"a\r\n\r\n"),
+            (b"4711=\n..pdf\r...\n..\n\r\n", b"4711=\r\n.pdf\r\n..\r\n.\r\n\r\n"),
+            (b"a\n.pdf\r\n", b"a\r\n.pdf\r\n"),
+            (b"A: b\r\r\nC: d\r\r\r\n\r\r\n..\r\r\n", b"A: b\r\nC: d\r\n\r\n.\r\n"),
         ] {
             let stream = [wire, b".\r\nNEXT"].concat();
             for at in 0..stream.len() {
