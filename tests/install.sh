@@ -26,6 +26,10 @@ if [ ! -x "$tools/venv/bin/ruff" ]; then
     echo "installing ruff"
     "$tools/venv/bin/python3" -m pip install --quiet 'ruff>=0.14,<1'
 fi
+if [ ! -x "$tools/venv/bin/mypy" ]; then
+    echo "installing mypy"
+    "$tools/venv/bin/python3" -m pip install --quiet 'mypy>=1.10,<2'
+fi
 # For Debian's aiosmtpd, which does not know SCRAM: by itself, because that runs on Debian's Python.
 if ! PYTHONPATH="$tools/scram" "$tools/venv/bin/python3" -c 'import scramp' 2>/dev/null; then
     echo "installing scramp"
@@ -37,7 +41,8 @@ modules=(nodemailer@7 eslint@9 @eslint/js@9 globals@16 typescript@5)
 if [ "${2:-}" = --extended ]; then
     install_packages chromium fonts-inter faketime slapd \
         samba samba-ad-dc samba-ad-provision samba-dsdb-modules samba-vfs-modules winbind ldb-tools \
-        ansible-core openssh-client lego pebble
+        ansible-core openssh-client lego pebble libmail-java libactivation-java
+    command -v javac >/dev/null || install_packages default-jdk-headless
     # playwright-core downloads no browser.
     modules+=(playwright-core@1 axe-core@4)
     if ! command -v pwsh >/dev/null && command -v micromamba >/dev/null && [ ! -e "$tools/powershell/bin/pwsh" ]; then

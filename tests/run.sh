@@ -116,8 +116,9 @@ quick() {
     cargo fmt --all --check
     shellcheck --external-sources --severity=warning .ci/run deploy/*.sh deploy/*/*.sh tests/*.sh tests/*/*.sh
     "$tools/venv/bin/ruff" check --quiet tests
+    "$tools/venv/bin/mypy" --strict --ignore-missing-imports --no-error-summary --cache-dir "$tools/mypy" tests/content
     NODE_PATH=$tools/node_modules "$tools/node_modules/.bin/eslint" --config tests/browser/eslint.cjs \
-        node/console/assets tests/browser
+        node/console/assets tests/browser tests/content
     "$tools/node_modules/.bin/tsc" --noEmit --allowJs --checkJs --strict --target es2022 \
         node/console/assets/console.js
     build

@@ -44,7 +44,7 @@ pub use reply_class::{ReplyClass, ReplyMeaning, host_of, names_only_recipients, 
 pub use resolve::{NextHop, Unreachable, no_route};
 pub use tls_policy::{DueReport, FindPolicySettings, PolicySettings, ReportAuthor, TlsPolicies, check_trust_anchors};
 
-pub use posthouse_smtp::smtp::client::{Downgrade, Extensions, Outcome, Transaction, WireForm};
+pub use posthouse_smtp::smtp::client::{Extensions, Outcome, Transaction};
 
 /// Attempts, by `outcome`: delivered, deferred, failed, and unreachable if no next hop could be used.
 pub const ATTEMPTS_TOTAL: &str = "posthouse_outbound_attempts_total";

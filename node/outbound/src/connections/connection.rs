@@ -380,6 +380,9 @@ impl Connection {
             match piece {
                 Ok(Some(bytes)) => {
                     self.client.handle_body(bytes);
+                    if self.client.awaits_chunk_reply() && !Box::pin(self.send_chunk_alone()).await {
+                        return;
+                    }
                     piece = body.next_piece().await;
                 }
                 Ok(None) => {}
@@ -401,6 +404,17 @@ impl Connection {
                 return;
             }
         }
+    }
+
+    /// Sends a chunk and waits for its reply. Returns whether the message goes on.
+    async fn send_chunk_alone(&mut self) -> bool {
+        let out = self.take_output();
+        self.write_while_reading(&out, out.len(), self.deadlines.data_block).await;
+        let until = Instant::now() + self.deadlines.data_block;
+        while self.client.awaits_chunk_reply() {
+            self.read(until).await;
+        }
+        self.client.phase() == Phase::Body
     }
 
     /// Takes the bytes that the client wants to send. While a message is being sent it has no other actions.

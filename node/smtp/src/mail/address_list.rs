@@ -8,6 +8,25 @@ use memchr::memchr;
 use super::Mailbox;
 use super::header_fields::{fields, name_of};
 
+/// The fields whose values are addresses.
+pub(super) const ADDRESS_FIELDS: [&[u8]; 15] = [
+    b"from",
+    b"sender",
+    b"to",
+    b"cc",
+    b"bcc",
+    b"reply-to",
+    b"resent-from",
+    b"resent-sender",
+    b"resent-to",
+    b"resent-cc",
+    b"disposition-notification-to",
+    b"return-receipt-to",
+    b"errors-to",
+    b"mail-followup-to",
+    b"mail-reply-to",
+];
+
 /// A mailbox as it is written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ListedMailbox<'a> {
@@ -58,21 +77,34 @@ pub(super) fn value_of(field: &[u8]) -> &[u8] {
 
 /// The mailboxes in the value of an address field. An unclosed quote or comment contains the rest of the value.
 pub fn mailboxes(value: &[u8]) -> impl Iterator<Item = ListedMailbox<'_>> {
-    let mut rest = value;
+    let mailboxes = items(value).filter(|item| item.separator != Some(b':')).map(|item| item.mailbox);
+    mailboxes.filter(|one| !one.address.is_empty() || !one.name.is_empty())
+}
+
+/// What stands between two separators of an address field: a mailbox, the name of a group, or nothing.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ListItem<'a> {
+    /// All of it, without the separator.
+    pub(super) text: &'a [u8],
+    pub(super) mailbox: ListedMailbox<'a>,
+    /// What follows the closing angle bracket.
+    pub(super) behind: &'a [u8],
+    /// A comma, semicolon or colon; `None` at the end.
+    pub(super) separator: Option<u8>,
+    pub(super) is_in_group: bool,
+}
+
+pub(super) fn items(value: &[u8]) -> impl Iterator<Item = ListItem<'_>> {
+    let (mut rest, mut is_in_group) = (value, false);
     std::iter::from_fn(move || {
-        while !rest.is_empty() {
-            let (item, tail) = split_item(rest);
-            rest = tail;
-            if !item.address.is_empty() || !item.name.is_empty() {
-                return Some(item);
-            }
-        }
-        None
+        let item = (!rest.is_empty()).then(|| first_item(rest, is_in_group))?;
+        rest = rest.get(item.text.len() + 1..).unwrap_or_default();
+        is_in_group = item.separator == Some(b':') || (is_in_group && item.separator == Some(b','));
+        Some(item)
     })
 }
 
-/// Splits off the first mailbox. The end of a list or group, or the name of a group, gives an empty one.
-fn split_item(value: &[u8]) -> (ListedMailbox<'_>, &[u8]) {
+fn first_item(value: &[u8], is_in_group: bool) -> ListItem<'_> {
     let (mut is_quoted, mut is_escaped, mut comments) = (false, false, 0_usize);
     // Where the address in angle brackets begins and ends, and the first comment.
     let (mut opened, mut closed, mut comment) = (None, None, None::<(usize, usize)>);
@@ -106,14 +138,9 @@ fn split_item(value: &[u8]) -> (ListedMailbox<'_>, &[u8]) {
             _ => {}
         }
     }
-    let tail = value.get(end + 1..).unwrap_or_default();
-    if value.get(end) == Some(&b':') {
-        // The name of a group.
-        return (ListedMailbox::default(), tail);
-    }
     let comment = comment.map(|(first, last)| (first, last.min(end)));
     let text = |(first, last): (usize, usize)| value.get(first + 1..last).unwrap_or_default().trim_ascii();
-    let author = match opened {
+    let mailbox = match opened {
         Some(opened) => ListedMailbox {
             name: value[..opened].trim_ascii(),
             comment: b"",
@@ -129,7 +156,8 @@ fn split_item(value: &[u8]) -> (ListedMailbox<'_>, &[u8]) {
             }
         }
     };
-    (author, tail)
+    let behind = &value[closed.map_or(end, |at| at + 1)..end];
+    ListItem { text: &value[..end], mailbox, behind, separator: value.get(end).copied(), is_in_group }
 }
 
 #[cfg(test)]

@@ -18,8 +18,7 @@ pub enum BodyType {
     SevenBit,
     /// `8BITMIME`.
     EightBitMime,
-    /// `BINARYMIME`: the body does not consist of lines, so only a next hop with `CHUNKING` and `BINARYMIME` can
-    /// receive it.
+    /// `BINARYMIME`: the body does not consist of lines.
     BinaryMime,
 }
 
@@ -34,8 +33,8 @@ pub struct Envelope {
     pub body: BodyType,
     /// The declared `SIZE=` in bytes (RFC 1870 §6).
     pub declared_size: Option<u64>,
-    /// Whether the client requested `SMTPUTF8` (RFC 6531 §3.4) and the header needs it, so that only a next hop that
-    /// offers it can receive the message. Non-ASCII addresses are checked separately.
+    /// Whether the client requested `SMTPUTF8` (RFC 6531 §3.4) and the header needs it. Non-ASCII addresses are
+    /// checked separately.
     pub smtp_utf8: bool,
     /// `RET=`.
     pub ret: Option<Ret>,

@@ -1,10 +1,8 @@
-//! Folds fields with overlong lines (RFC 5322 §2.2.3) between addresses or message ids. The encoder of outgoing mail
-//! data breaks every other overlong line, without knowledge of its syntax.
+//! Folds fields with overlong lines (RFC 5322 §2.2.3) between addresses or message ids. Other overlong fields are
+//! folded for the next hop, by `convert`.
 
+use super::convert::LINE_BYTES_MAX;
 use super::header_fields::name_of;
-
-/// Longest line, without its CRLF (RFC 5322 §2.1.1). Many servers refuse longer ones.
-const LINE_BYTES_MAX: usize = 998;
 
 /// Fields that are lists of addresses or message ids.
 const LISTS: [&[u8]; 10] = [

@@ -9,7 +9,7 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use memchr::memmem;
 
 use super::display_name::with_quoted_name;
-use super::header_fields::{fields, line_end, name_of};
+use super::header_fields::{fields, is_one_of, is_signed, line_end, name_of};
 use super::header_folding::fold;
 
 /// Notepad and some scripts write it at the beginning of a file (U+FEFF in UTF-8).
@@ -39,9 +39,6 @@ const SINGLE: [&[u8]; 11] = [
 ];
 /// How many of them, from the first, are lists of addresses.
 const SINGLE_LISTS: usize = 3;
-
-/// The fields with which a signature covers other fields (RFC 6376 §3.5, RFC 8617 §4.1.2).
-const SIGNATURES: [&[u8]; 2] = [b"dkim-signature", b"arc-message-signature"];
 
 /// Longest `Message-ID`, with angle brackets. It must fit into a line of 998 octets, also after `In-Reply-To: `.
 const MESSAGE_ID_MAX: usize = 900;
@@ -98,8 +95,7 @@ fn is_mailbox_line(header: &[u8]) -> bool {
 /// Repairs the fields of a header.
 #[must_use]
 pub(super) fn repair(header: Vec<u8>, defaults: &DefaultFields<'_>) -> RepairedHeader {
-    let is_signed = fields(&header).any(|field| is_one_of(name_of(field), &SIGNATURES));
-    let mut found = Found { is_signed, ..Found::default() };
+    let mut found = Found { is_signed: is_signed(&header), ..Found::default() };
     // Most headers need no change and are not copied.
     let (mut repaired, mut copied, mut at) = (Vec::new(), 0, 0);
     for field in fields(&header) {
@@ -232,10 +228,6 @@ fn with_more_addresses(header: &[u8], more: [Vec<u8>; SINGLE_LISTS]) -> Vec<u8> 
         merged.extend(fold(&line).unwrap_or(line));
     }
     merged
-}
-
-fn is_one_of(name: &[u8], names: &[&[u8]]) -> bool {
-    names.iter().any(|wanted| name.eq_ignore_ascii_case(wanted))
 }
 
 /// The value of a field, without white space around it; still folded.

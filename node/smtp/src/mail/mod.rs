@@ -3,6 +3,7 @@
 
 pub mod address;
 pub mod address_list;
+pub mod convert;
 pub mod display_name;
 pub mod dkim;
 pub mod dkim_import;

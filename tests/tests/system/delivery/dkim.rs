@@ -141,7 +141,7 @@ fn signatures_verify_after_every_change() {
     send(&cluster, "a@old.example", "converted");
     let plain = in_sink(&cluster, "plain");
     assert_eq!(verify(cluster.path(), &plain, &records), "2 signatures, 2 good");
-    assert!(String::from_utf8_lossy(&plain).lines().all(|line| line.len() <= 998), "long lines are broken");
+    assert!(String::from_utf8_lossy(&plain).lines().all(|line| line.len() <= 998), "long lines are encoded");
     let rewritten = in_sink(&cluster, "rewritten");
     assert_eq!(verify(cluster.path(), &rewritten, &records), "2 signatures, 2 good");
     let text = String::from_utf8_lossy(&rewritten);

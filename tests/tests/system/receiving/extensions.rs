@@ -47,7 +47,7 @@ fn extensions_on_one_cluster() {
     claims! {
         cluster;
         chunks_arrive_and_failures_are_reported,
-        binary_messages_arrive_unchanged_or_return,
+        binary_messages_arrive_unchanged_or_encoded,
         xclient_works_for_listed_proxies_only,
         plaintext_after_starttls_is_refused,
         local_loops_end_before_the_hop_limit,
@@ -124,7 +124,7 @@ fn binary_next_hop(listener: TcpListener) -> std::io::Result<(String, Vec<u8>)> 
     }
 }
 
-fn binary_messages_arrive_unchanged_or_return(cluster: &TestCluster) {
+fn binary_messages_arrive_unchanged_or_encoded(cluster: &TestCluster) {
     let listener = TcpListener::bind("127.0.31.250:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let hop = std::thread::spawn(move || binary_next_hop(listener));
@@ -149,8 +149,7 @@ fn binary_messages_arrive_unchanged_or_return(cluster: &TestCluster) {
     assert!(message.ends_with(&[b"\r\n\r\n".as_slice(), body].concat()), "{}", String::from_utf8_lossy(&message));
     // The other next hops do not accept such messages.
     send("b@partner.example");
-    let report = cluster.report_with("Final-Recipient: rfc822; b@partner.example");
-    assert!(report.contains("BINARYMIME, which the next hop does not take"), "{report}");
+    cluster.message_with("quoted-printable\r\n\r\n=00=0A.=0A=0D\r\n.\r\nbare =0D and =FF=\r\n");
     beyond_ascii(cluster);
 }
 

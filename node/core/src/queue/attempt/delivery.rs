@@ -6,7 +6,7 @@ use metrics::counter;
 use posthouse_outbound::{ATTEMPTS_TOTAL, Connection, Outcome, ReplyClass, Sent, reply_meaning};
 use posthouse_policy::route::{SendConnector, SmartHost};
 use posthouse_runtime::clock::now_ms;
-use posthouse_smtp::mail::{BodyType, Reply, TlsDemand};
+use posthouse_smtp::mail::{Reply, TlsDemand};
 use posthouse_storage::spool::MessageRecord;
 use tokio::time::Instant;
 
@@ -42,13 +42,6 @@ pub(in crate::queue) async fn deliver(
     loop {
         // The message may have been announced already, behind the last one.
         let is_announced = connection.as_ref().is_some_and(Connection::has_announced);
-        // BDAT needs a new connection: on one that has carried messages a late reply could be taken for that to a
-        // chunk.
-        if record.body == BodyType::BinaryMime
-            && let Some(used) = connection.take_if(|open| !is_announced && open.messages() > 0)
-        {
-            used.quit().await;
-        }
         // Messages with another demand need another connection.
         let demand = connection_demand(record);
         if let Some(used) = connection.take_if(|open| !is_announced && open.tls_demand() != demand) {
@@ -96,13 +89,21 @@ pub(in crate::queue) async fn deliver(
             if let Err(reply) = prepare(shared, route, record, open.offers(), &mut transaction, body).await {
                 return Some(refused(next_hop, &reply));
             }
+            // BDAT needs a new connection: after other messages, a late reply could be taken for the reply to a chunk.
+            if transaction.binary && reused {
+                if let Some(used) = connection.take() {
+                    used.quit().await;
+                }
+                continue;
+            }
             open.send(transaction, body, following).await
         };
         let Sent { outcomes, unanswered } = sent;
         // A reused connection that was closed without a reply tells nothing about this message: try a new one.
         if !(reused && unanswered) || body.has_begun() {
             let dsn_offered = open.offers().dsn;
-            return Some(AttemptResult { dsn_offered, ..AttemptResult::unsent(next_hop, outcomes) });
+            let changes = body.plan().filter(|_| body.has_begun()).map(ToString::to_string).unwrap_or_default();
+            return Some(AttemptResult { dsn_offered, changes, ..AttemptResult::unsent(next_hop, outcomes) });
         }
         *connection = None;
     }

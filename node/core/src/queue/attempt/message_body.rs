@@ -1,29 +1,36 @@
 //! The bytes of a message on their way to a next hop.
 
-use std::collections::VecDeque;
+use std::sync::Arc;
 
 use memchr::memmem;
-use posthouse_outbound::{BodySource, Downgrade};
-use posthouse_storage::spool::{BodyReader, SpoolError};
+use posthouse_outbound::BodySource;
+use posthouse_smtp::mail::convert::{ConvertError, Converter, HEADER_BYTES_MAX, Plan};
+use posthouse_storage::spool::{BodyReader, MessageId, Spool, SpoolError};
 
 use super::fence::FinalStep;
-
-/// Longer than the header of any accepted message: `max_header_size` is 4 MiB at most.
-const HEADER_BYTES_MAX: usize = 5 << 20;
 
 /// Reads a message from the spool with the changes for its next hop.
 pub(in crate::queue) struct MessageBody {
     reader: BodyReader,
-    /// Pieces that were read to see the header, and are still to be returned.
-    read: VecDeque<Vec<u8>>,
     /// Why it could not be read.
     pub(in crate::queue) error: Option<SpoolError>,
-    pub(in crate::queue) downgrade: Option<Downgrade>,
+    plan: Option<Arc<Plan>>,
+    /// Follows the plan, until the last piece.
+    converter: Option<Box<Converter>>,
     pub(in crate::queue) header: HeaderChange,
     /// Asked before the end of mail data.
     pub(in crate::queue) final_step: Option<FinalStep>,
     /// The end of mail data was withheld, because this node had no delivery lease.
     pub(super) was_fenced: bool,
+}
+
+/// Why a next hop does not get a message.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BodyError {
+    #[error(transparent)]
+    Unreadable(#[from] SpoolError),
+    #[error(transparent)]
+    Inconvertible(#[from] ConvertError),
 }
 
 /// A new header, and fields to be put before it.
@@ -61,20 +68,28 @@ impl HeaderChange {
 impl MessageBody {
     pub(in crate::queue) fn new(reader: BodyReader) -> Self {
         let header = HeaderChange::default();
-        Self {
-            reader,
-            read: VecDeque::new(),
-            error: None,
-            downgrade: None,
-            header,
-            final_step: None,
-            was_fenced: false,
-        }
+        Self { reader, error: None, plan: None, converter: None, header, final_step: None, was_fenced: false }
     }
 
-    /// Another reader of the stored message, if that needs no disk.
-    pub(super) fn share(&self) -> Option<BodyReader> {
-        self.reader.share()
+    /// Sets the conversion, before the first piece.
+    pub(super) fn convert(&mut self, plan: Option<Arc<Plan>>) {
+        self.converter = plan.clone().map(|plan| Box::new(Converter::new(plan)));
+        self.plan = plan;
+    }
+
+    pub(super) fn plan(&self) -> Option<&Plan> {
+        self.plan.as_deref()
+    }
+
+    /// Another reader of message `id` with the same changes. This reader must not have begun.
+    pub(super) async fn again(&self, spool: &Spool, id: MessageId) -> Result<Self, SpoolError> {
+        let reader = match self.reader.share() {
+            Some(reader) => reader,
+            None => spool.open_message(id).await?.ok_or(SpoolError::Gone { id })?.body,
+        };
+        let mut again = Self { header: self.header.clone(), ..Self::new(reader) };
+        again.convert(self.plan.clone());
+        Ok(again)
     }
 
     /// Whether any bytes were read. The reader cannot start again after that.
@@ -82,18 +97,17 @@ impl MessageBody {
         self.reader.has_begun()
     }
 
-    /// The stored header without the empty line that ends it. The message can still be read from its beginning.
+    /// The stored header without the empty line that ends it.
     ///
     /// # Errors
     /// When the message cannot be read.
-    pub(super) async fn read_header(&mut self) -> Result<Vec<u8>, SpoolError> {
+    pub(super) async fn into_header(mut self) -> Result<Vec<u8>, SpoolError> {
         let mut header = Vec::new();
         while header.len() < HEADER_BYTES_MAX {
             let Some(piece) = self.reader.next_chunk().await? else { break };
             // The end may lie across two pieces.
             let searched = header.len().saturating_sub(3);
             header.extend_from_slice(&piece);
-            self.read.push_back(piece);
             if let Some(at) = memmem::find(&header[searched..], b"\r\n\r\n") {
                 header.truncate(searched + at + 2);
                 break;
@@ -101,36 +115,44 @@ impl MessageBody {
         }
         Ok(header)
     }
+
+    /// Passes each piece to `take`.
+    pub(super) async fn read_all(mut self, mut take: impl FnMut(&[u8])) -> Result<(), BodyError> {
+        while let Some(piece) = self.read().await? {
+            take(&piece);
+            // A large message in memory must not keep a thread from the sessions.
+            if piece.len() > YIELD_BYTES {
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&mut self) -> Result<Option<Vec<u8>>, BodyError> {
+        let piece = self.reader.next_chunk().await?.map(|piece| self.header.replace(piece));
+        let piece = match (piece, &mut self.converter) {
+            (Some(piece), Some(converter)) => Some(converter.add(&piece)?),
+            (None, converter) => converter.take().map(|converter| converter.finish()),
+            (piece, None) => piece,
+        };
+        Ok(piece.map(|piece| self.header.sign(piece)))
+    }
 }
+
+/// Other tasks get a turn after a piece of this size.
+const YIELD_BYTES: usize = 64 * 1024;
 
 impl BodySource for MessageBody {
     async fn next_piece(&mut self) -> Result<Option<Vec<u8>>, String> {
-        let piece = match self.read.pop_front() {
-            Some(piece) => Ok(Some(piece)),
-            None => self.reader.next_chunk().await,
-        };
-        let piece = match piece {
+        match self.read().await {
             // The end of mail data follows. Another node may have begun to deliver the message.
             Ok(None) if self.final_step.as_mut().is_some_and(|step| !step.begin()) => {
                 self.was_fenced = true;
-                return Err("no quorum has confirmed that this node still delivers its messages".to_owned());
+                Err("no quorum has confirmed that this node still delivers its messages".to_owned())
             }
-            Ok(piece) => piece.map(|piece| self.header.replace(piece)),
-            Err(error) => {
-                let text = error.to_string();
-                self.error = Some(error);
-                return Err(text);
-            }
-        };
-        let Some(downgrade) = &mut self.downgrade else { return Ok(piece.map(|piece| self.header.sign(piece))) };
-        // The conversion was tried before (`body_conversion`): an error here means that the message has changed since.
-        let mut out = Vec::new();
-        match piece {
-            Some(piece) => downgrade.add(&piece, &mut out),
-            None => std::mem::take(&mut self.downgrade).map_or(Ok(()), |mut downgrade| downgrade.finish(&mut out)),
+            Ok(piece) => Ok(piece),
+            Err(BodyError::Unreadable(error)) => Err(self.error.insert(error).to_string()),
+            Err(error) => Err(error.to_string()),
         }
-        .map_err(|error| error.to_string())?;
-        let out = self.header.sign(out);
-        Ok((!out.is_empty() || self.downgrade.is_some()).then_some(out))
     }
 }

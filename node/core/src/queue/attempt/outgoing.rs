@@ -1,23 +1,25 @@
-//! Prepares a message for a next hop: the author that the route requires, 7-bit text where 8BITMIME is missing, and
-//! DKIM signatures. These come last, of the message as its receiver gets it. They stand first, so the message is read
-//! twice.
+//! Prepares a message for a next hop, in this order: the header that the route requires, the conversion for the next
+//! hop's extensions, and DKIM signatures of the result. Signatures stand first, so the message is read for them before
+//! it is sent.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use posthouse_outbound::{BodySource, Downgrade, Extensions, Transaction, WireForm};
+use posthouse_outbound::{Extensions, Transaction};
 use posthouse_policy::route::{SendConnector, SmartHost};
 use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::convert::with_short_lines;
 use posthouse_smtp::mail::dkim::Signer;
+use posthouse_smtp::mail::dkim_key::SigningKey;
 use posthouse_smtp::mail::header_fields::values_of;
 use posthouse_smtp::mail::rewrite::{author_addresses, rewrite_from};
-use posthouse_smtp::mail::{BodyType, Domain, Mailbox, Reply};
-use posthouse_storage::spool::{MessageRecord, SpoolError};
+use posthouse_smtp::mail::{BodyType, Domain, EnhancedCode, Mailbox, Reply};
+use posthouse_storage::spool::MessageRecord;
 use tokio::time::timeout;
 
-use super::body_conversion::{Conversion, find_conversion, needs_no_conversion};
-use super::message_body::{HeaderChange, MessageBody};
+use super::body_conversion::{find_conversion, needs_no_conversion};
+use super::message_body::{BodyError, HeaderChange, MessageBody};
 use crate::queue::results::dsn::is_own_report;
 use crate::queue::shared::QueueShared;
 
@@ -50,112 +52,87 @@ pub(super) async fn prepare(
     transaction: &mut Transaction,
     body: &mut MessageBody,
 ) -> Result<(), Reply> {
-    let prepared = match find_conversion(shared, record, offers).await {
-        Ok(Conversion::Impossible(reply)) => return Err(reply),
-        Ok(Conversion::None) => {
-            body.downgrade = None;
-            change_header(shared, route, record, transaction, body).await
+    body.header = HeaderChange::default();
+    body.convert(None);
+    if is_sent_unchanged(shared, Some(route), record, offers) {
+        return Ok(());
+    }
+    // In a box, because it is large and plain messages do not need it.
+    Box::pin(change(shared, route, record, offers, transaction, body)).await.map_err(|error| match error {
+        // RFC 3463 §3.7: X.6.3, conversion required but not supported.
+        BodyError::Inconvertible(error) => Reply::new(554, Some(EnhancedCode::new(5, 6, 3)), error.to_string()),
+        BodyError::Unreadable(error) => {
+            Reply::new(451, None, format!("message could not be read: {}", body.error.insert(error)))
         }
-        Ok(Conversion::SevenBit { size }) => {
-            (transaction.size, transaction.eight_bit) = (size, false);
-            body.downgrade = Some(Downgrade::default());
-            change_header(shared, route, record, transaction, body).await
-        }
-        Err(error) => Err(error),
-    };
-    prepared.map_err(|error| {
-        let reply = Reply::new(451, None, format!("message could not be read: {error}"));
-        body.error = Some(error);
-        reply
     })
 }
 
-/// Rewrites the author and signs, where the route and the keys require it.
-async fn change_header(
+async fn change(
     shared: &QueueShared,
     route: &SendConnector,
     record: &MessageRecord,
+    offers: &Extensions,
     transaction: &mut Transaction,
     body: &mut MessageBody,
-) -> Result<(), SpoolError> {
-    body.header = HeaderChange::default();
-    let is_signed = may_sign(shared, record);
-    if route.rewrite_from.is_none() && !is_signed {
-        return Ok(());
+) -> Result<(), BodyError> {
+    let (may_sign, mut header) = (may_sign(shared, record), Vec::new());
+    if may_sign || route.rewrite_from.is_some() {
+        header = body.again(&shared.spool, record.id).await?.into_header().await?;
     }
-    let reader = match body.share() {
-        Some(reader) => reader,
-        None => match shared.spool.open_message(record.id).await? {
-            Some(message) => message.body,
-            // It was deleted meanwhile: `body` finds out.
-            None => return Ok(()),
-        },
-    };
-    let mut copy = MessageBody::new(reader);
-    let mut header = copy.read_header().await?;
     if let Some(address) = &route.rewrite_from {
         // A provider that demands one sender also refuses a device without any. Our own reports stay without a sender
         // where the route has no login, so that they get no report in turn.
         if !(transaction.reverse_path.is_empty() && is_own_report(record)) {
             transaction.reverse_path = address.text();
         }
-        let rewritten = rewrite_from(&header, address, &reachable_authors(shared, &header).await);
-        body.header = HeaderChange { replaced: header.len(), header: rewritten.clone(), signatures: String::new() };
-        transaction.size = (transaction.size + rewritten.len() as u64).saturating_sub(header.len() as u64);
-        header = rewritten;
+        let replaced = header.len();
+        header = with_short_lines(&rewrite_from(&header, address, &reachable_authors(shared, &header).await));
+        body.header = HeaderChange { replaced, header: header.clone(), signatures: String::new() };
+        transaction.size = (transaction.size + header.len() as u64).saturating_sub(replaced as u64);
     }
-    // Amazon SES refuses a second signature for good: "Duplicate header 'DKIM-Signature'".
-    let takes_one = route.smart_hosts.iter().any(SmartHost::is_amazon_ses);
-    let has_room = !takes_one || values_of(&header, "dkim-signature").next().is_none();
-    if is_signed
-        && has_room
-        && let Some(author) = author_addresses(&header).first()
-    {
-        copy.header = body.header.clone();
-        copy.downgrade = body.downgrade.as_ref().map(|_| Downgrade::default());
-        body.header.signatures = signatures(shared, author.domain(), takes_one, copy).await?;
-        transaction.size += body.header.signatures.len() as u64;
+    let (plan, binary) = find_conversion(shared, record, offers, body).await?;
+    let was_binary = record.body == BodyType::BinaryMime;
+    (transaction.binary, transaction.eight_bit) = (binary, transaction.eight_bit || was_binary);
+    body.convert(plan.map(Arc::new));
+
+    // Binary content has no lines, which signatures need.
+    let keys = if may_sign && !(binary && was_binary) { signing_keys(shared, route, &header) } else { Vec::new() };
+    if keys.is_empty() && body.plan().is_none() {
+        return Ok(());
     }
+    let (mut size, mut signer) = (0, (!keys.is_empty()).then(Signer::default));
+    let measure = |piece: &[u8]| {
+        size += piece.len() as u64;
+        signer.iter_mut().for_each(|signer| signer.add(piece));
+    };
+    body.again(&shared.spool, record.id).await?.read_all(measure).await?;
+    match signer.map(|signer| signer.sign(keys.iter().map(AsRef::as_ref), now_ms() / 1000)) {
+        Some(Ok(signatures)) => body.header.signatures = signatures,
+        Some(Err(error)) => tracing::error!(message.id = %record.id, %error, "a message leaves unsigned"),
+        None => {}
+    }
+    transaction.size = size + body.header.signatures.len() as u64;
     Ok(())
 }
 
-/// Signs a message for the domain of its author; empty if there are no keys. With `takes_one`, RSA comes first.
-async fn signatures(
-    shared: &QueueShared,
-    domain: &Domain,
-    takes_one: bool,
-    mut message: MessageBody,
-) -> Result<String, SpoolError> {
+/// The keys for the domain of the author.
+fn signing_keys(shared: &QueueShared, route: &SendConnector, header: &[u8]) -> Vec<Arc<SigningKey>> {
+    let Some(author) = author_addresses(header).into_iter().next() else { return Vec::new() };
     let view = Arc::clone(&shared.deps.view.borrow());
-    let mut keys = shared.deps.dkim_keys.of(&view.state, domain);
-    if takes_one {
-        keys = keys.into_iter().min_by_key(|key| key.algorithm()).into_iter().collect();
+    let mut keys = shared.deps.dkim_keys.of(&view.state, author.domain());
+    // Amazon SES refuses a second signature for good: "Duplicate header 'DKIM-Signature'". RSA comes first.
+    if route.smart_hosts.iter().any(SmartHost::is_amazon_ses) {
+        keys.sort_by_key(|key| key.algorithm());
+        keys.truncate(usize::from(values_of(header, "dkim-signature").next().is_none()));
     }
-    if keys.is_empty() {
-        return Ok(String::new());
-    }
-    let (mut form, mut signer) = (WireForm::default(), Signer::default());
-    loop {
-        match message.next_piece().await {
-            Ok(Some(piece)) => signer.add(&form.add(piece)),
-            Ok(None) => break,
-            // Without an error of the spool the conversion failed, which was tried before.
-            Err(_) => return message.error.take().map_or_else(|| Ok(String::new()), Err),
-        }
-    }
-    signer.add(&form.finish());
-    let signed = signer.sign(keys.iter().map(AsRef::as_ref), now_ms() / 1000);
-    Ok(signed.unwrap_or_else(|error| {
-        tracing::error!(%domain, %error, "a message leaves unsigned");
-        String::new()
-    }))
+    keys
 }
 
 /// Whether a message may have signatures of this cluster: only those of clients that may relay, because any other
-/// client can write any author. `BODY=BINARYMIME` has no lines, which signatures need.
+/// client can write any author.
 fn may_sign(shared: &QueueShared, record: &MessageRecord) -> bool {
     let has_keys = !shared.deps.view.borrow().state.dkim.is_empty();
-    has_keys && record.body != BodyType::BinaryMime && shared.is_from_trusted_client(record)
+    has_keys && shared.is_from_trusted_client(record)
 }
 
 /// The authors in `header` who can receive replies.

@@ -31,6 +31,8 @@ pub(in crate::queue) struct JobFacts<'a> {
     pub(in crate::queue) still_ready: bool,
     /// The next hop gives the same refusal to every message.
     pub(super) is_repeated: bool,
+    /// How the message was converted.
+    pub(super) changes: &'a str,
     pub(in crate::queue) now_ms: i64,
     /// The next hop took the message for some recipients.
     pub(super) accepted_some: bool,
@@ -116,7 +118,7 @@ impl JobFacts<'_> {
                 next_hop: cut(self.next_hop, REPLY_BYTES_MAX).to_owned(),
                 recipient: recipient.path.text(),
                 reply: text.clone(),
-                detail: String::new(),
+                detail: self.changes.to_owned(),
             });
         }
         decisions.outcomes.push(RecipientOutcome {

@@ -43,6 +43,8 @@ pub(in crate::queue) struct AttemptResult {
     pub(in crate::queue) still_ready: bool,
     /// The next hop gives the same refusal to every message.
     pub(in crate::queue) is_repeated: bool,
+    /// How the next hop got the message, for tracking; empty if as it is stored.
+    pub(in crate::queue) changes: String,
 }
 
 impl AttemptResult {
@@ -56,6 +58,7 @@ impl AttemptResult {
             dsn_offered: false,
             still_ready: false,
             is_repeated: false,
+            changes: String::new(),
         }
     }
 }
@@ -73,7 +76,7 @@ pub(in crate::queue) async fn record_outcomes(
     result: AttemptResult,
     pending_writes: &mut PendingWrites,
 ) -> Result<(), SpoolError> {
-    let AttemptResult { next_hop, outcomes, unreached, cause, dsn_offered, still_ready, is_repeated } = result;
+    let AttemptResult { next_hop, outcomes, unreached, cause, dsn_offered, still_ready, is_repeated, changes } = result;
     let now_ms = now_ms();
     let backlog = if unreached { shared.index().unreached_on(job.destination) } else { 0 };
     let facts = JobFacts {
@@ -87,6 +90,7 @@ pub(in crate::queue) async fn record_outcomes(
         dsn_offered,
         still_ready,
         is_repeated,
+        changes: &changes,
         now_ms,
         accepted_some: outcomes.iter().any(|outcome| matches!(outcome, Outcome::Delivered { .. })),
         chance: rand::random(),

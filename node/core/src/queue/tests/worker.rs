@@ -114,32 +114,20 @@ async fn message_is_converted_for_a_7_bit_next_hop() {
     assert_eq!(wide.taken()[0].data, message.as_bytes());
     let narrowed = String::from_utf8(narrow.taken()[0].data.clone()).unwrap();
     assert!(narrowed.ends_with("quoted-printable\r\n\r\ngr=C3=BCn\r\n"), "{narrowed}");
-    // Only bodies need 8BITMIME. The last message has a line that is too long to be converted.
-    let message = "Subject: grün\r\n\r\nx = y\r\n".as_bytes();
-    let part = "Content-Type: multipart/mixed; boundary=b\r\n\r\n--b\r\nX-Name: grün\r\n\r\nx = y\r\n--b--\r\n";
-    let long = format!("Subject: grün\r\n\r\n{}\r\n", "x".repeat(70_000));
-    for message in [message, part.as_bytes(), long.as_bytes()] {
-        test.put("a@corp.example", &["x@narrow.example"], message).await;
-        test.emptied().await;
-        let taken = String::from_utf8(narrow.taken().pop().unwrap().data).unwrap();
-        assert!(taken.replace("\r\n ", "").as_bytes() == message, "{taken:.200}");
-    }
-    let untrue = format!("{}\r\ngrün\r\n", mime.replace("8bit", "base64"));
+    let untrue = format!("{}\r\ngrün\r\n", mime.replace("8bit", "x-uuencode"));
     test.put("a@corp.example", &["x@narrow.example"], untrue.as_bytes()).await;
     test.emptied().await;
     // The queue is empty for a moment between the message and its report.
     wait("the report arrives", || !home.taken().is_empty()).await;
     let report = String::from_utf8(home.taken()[0].data.clone()).unwrap();
     assert!(report.contains("5.6.3") && report.contains("8BITMIME"), "{report}");
-    // The same header in a message with SMTPUTF8.
+    // A header that was declared with SMTPUTF8.
     let to: ForwardPath = "x@narrow.example".parse().unwrap();
     let envelope = Envelope::new("a@corp.example".parse().unwrap(), [to]);
-    test.put_new(message, new_message(Envelope { smtp_utf8: true, ..envelope })).await;
+    test.put_new("Subject: grün\r\n\r\nx = y\r\n".as_bytes(), new_message(Envelope { smtp_utf8: true, ..envelope }))
+        .await;
     test.emptied().await;
-    wait("the other report arrives", || home.taken().len() == 2).await;
-    let report = String::from_utf8(home.taken()[1].data.clone()).unwrap();
-    assert!(report.contains("5.6.9") && report.contains("SMTPUTF8"), "{report}");
-    assert_eq!(narrow.taken().len(), 4);
+    assert_eq!(narrow.taken()[1].data, b"Subject: =?utf-8?b?Z3LDvG4=?=\r\n\r\nx = y\r\n");
     test.stop().await;
     scope.end();
 }

@@ -97,8 +97,6 @@ impl Client {
         };
         let for_all = if self.extensions.smtp_utf8 {
             None
-        } else if transaction.utf8_header {
-            refuse(9, "the message has a header in UTF-8 and the next hop does not offer SMTPUTF8")
         } else if !transaction.reverse_path.is_ascii() {
             refuse(7, "the sender's address is not ASCII and the next hop does not offer SMTPUTF8")
         } else {

@@ -32,11 +32,10 @@ pub struct Extensions {
 }
 
 impl Extensions {
-    /// Whether the next hop accepts `BINARYMIME` messages. Requires pipelining, because otherwise each chunk would wait
-    /// for its reply.
+    /// Whether the next hop accepts `BINARYMIME` messages.
     #[must_use]
     pub fn takes_binary(&self) -> bool {
-        self.binary_mime && self.chunking && self.pipelining
+        self.binary_mime && self.chunking
     }
 
     pub(super) fn read(reply: &Reply) -> Self {

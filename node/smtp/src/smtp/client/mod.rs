@@ -7,7 +7,6 @@
 mod auth;
 mod bearer;
 mod begin;
-mod downgrade;
 mod encoder;
 mod extensions;
 mod failed_attempt;
@@ -23,20 +22,17 @@ mod stuffing;
 #[cfg(test)]
 mod tests;
 mod transaction;
-mod wire_form;
 
 use std::collections::VecDeque;
 
 pub use auth::{ClientAuth, SCRAM_ITERATIONS_MAX};
 pub use bearer::ClientToken;
-pub use downgrade::{Downgrade, DowngradeError};
 pub use extensions::Extensions;
 pub use failed_attempt::{Cause, FailedAttempt, HopFailure, REFUSES_ALL};
 pub use outcome::{OUTCOME_BYTES_MAX, Outcome};
 pub use phase::Phase;
 pub use reply_parser::{REPLY_BYTES_MAX, REPLY_LINES_MAX, ReplyError};
 pub use transaction::Transaction;
-pub use wire_form::WireForm;
 
 use crate::mail::{EnhancedCode, Reply, ReplyCode};
 use auth::{AuthStep, Login, Mechanism, SCRAM_SHA_256};
@@ -252,6 +248,13 @@ impl Client {
                 self.actions.push_back(Action::Send(out));
             }
         }
+    }
+
+    /// Whether the reply to a chunk must arrive before more of the message is sent (RFC 3030 §2).
+    #[must_use]
+    pub fn awaits_chunk_reply(&self) -> bool {
+        !self.extensions.pipelining
+            && matches!(&self.state, State::Body(progress, _) if progress.awaiting() == Some(Expect::Chunk))
     }
 
     /// Ends the message.

@@ -637,10 +637,8 @@ fn smtputf8_is_required_when_needed() {
     client.handle_body_end();
     drain(&mut client);
     talk(&mut client, "250 ok\r\n", &["failed 553, delivered"]);
-    for transaction in [utf8("ö@x.example", &["b@x.example"], false), utf8("a@x.example", &["b@x.example"], true)] {
-        client.begin(transaction);
-        assert_eq!(drain(&mut client), ["failed 553"]);
-    }
+    client.begin(utf8("ö@x.example", &["b@x.example"], false));
+    assert_eq!(drain(&mut client), ["failed 553"]);
     client.begin(utf8("a@x.example", &["ü@x.example"], false));
     assert_eq!(drain(&mut client), ["failed 553"], "nothing is said to the next hop");
 }

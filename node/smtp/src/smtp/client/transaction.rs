@@ -26,7 +26,7 @@ pub struct Transaction {
     /// Whether to send it as `BODY=BINARYMIME` with `BDAT`. Requires
     /// [`Extensions::takes_binary`](super::Extensions::takes_binary).
     pub binary: bool,
-    /// Whether the header contains UTF-8, which requires SMTPUTF8 (RFC 6531 §3.1).
+    /// Whether the header contains UTF-8, so that SMTPUTF8 is declared if the next hop offers it (RFC 6531 §3.1).
     pub utf8_header: bool,
     /// Whether the next hop is asked for `REQUIRETLS`, if it offers that.
     pub require_tls: bool,

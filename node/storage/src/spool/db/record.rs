@@ -6,6 +6,7 @@
 use std::net::IpAddr;
 
 use posthouse_policy::connector::ShadowPolicy;
+use posthouse_smtp::mail::convert::TextForm;
 use posthouse_smtp::mail::{
     BodyType, Domain, Envelope, EnvelopeRecipient, ForwardPath, Notify, OriginalRecipient, Ret, ReversePath, TlsDemand,
 };
@@ -78,6 +79,9 @@ pub struct MessageRecord {
     pub recipients: Vec<Recipient>,
     /// The declared body type.
     pub body: BodyType,
+    /// What its lines are like. Without it, the content is read before delivery to find out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub form: Option<TextForm>,
     /// Whether the client asked for `SMTPUTF8` and the header needs it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub smtp_utf8: bool,
@@ -313,6 +317,7 @@ impl MessageRecord {
             original_recipients: new.original_recipients,
             recipients: new.envelope.recipients.into_iter().map(pending).collect(),
             body: new.envelope.body,
+            form: None,
             smtp_utf8: new.envelope.smtp_utf8,
             ret: new.envelope.ret,
             envid: new.envelope.envid,

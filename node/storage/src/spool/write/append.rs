@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use posthouse_policy::connector::ShadowPolicy;
 use posthouse_runtime::shutdown::run_blocking;
 use posthouse_runtime::system::small_in_simulation;
+use posthouse_smtp::mail::convert::FormScan;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -57,6 +58,7 @@ pub struct Append {
     /// The message that is sent again.
     pub(in crate::spool) parent: Option<Parent>,
     sum: Option<BodyHasher>,
+    lines: FormScan,
 }
 
 impl Append {
@@ -84,6 +86,7 @@ impl Append {
             compaction_wait_max: COMPACTION_WAIT_MAX,
             parent: None,
             sum: Some(BodyHasher::new()),
+            lines: FormScan::default(),
         }
     }
 
@@ -129,6 +132,7 @@ impl Append {
         if self.sum.is_none() {
             return Err(SpoolError::Closed);
         }
+        self.lines.add(&bytes);
         if self.buffer.capacity() == 0 && bytes.len() <= CHUNK_BYTES {
             self.buffer = bytes;
             return Ok(());
@@ -231,7 +235,7 @@ impl Append {
         let needs_copy = message.shadow == ShadowPolicy::Require;
         let owner = (self.store.node_id, self.state.copies.epoch());
         let record = MessageRecord::new(self.id, owner, message, sum.finish_with(&tail, chunks));
-        let record = Arc::new(MessageRecord { parent: self.parent, ..record });
+        let record = Arc::new(MessageRecord { parent: self.parent, form: Some(self.lines.form()), ..record });
         if self.chunks > 0 && !tail.is_empty() {
             // The record follows its last chunk.
             self.copy_chunk(self.chunks, Bytes::copy_from_slice(&tail)).await;
