@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
-use posthouse_core::inbound::{configure, default_domain};
+use posthouse_core::inbound::configure;
 use posthouse_policy::advice::{Remedy, command};
 use posthouse_policy::connector::{Explanation, ReceiveConnector, Step, StepKind, aliased_name};
 use posthouse_policy::state::ClusterState;
@@ -147,7 +147,7 @@ impl Sessions {
     pub(crate) fn of(connector: &ReceiveConnector, state: &ClusterState, source: IpAddr) -> Self {
         let fqdn = connector.fqdn.as_deref().or_else(|| state.own_names().next()).unwrap_or("localhost");
         let mut config = SessionConfig::new(fqdn, source);
-        if let Some(domain) = default_domain(state, connector) {
+        if let Some(domain) = state.default_domain(connector).map(str::to_owned) {
             (config.default_domain, config.completes_recipients) = (domain, true);
         }
         configure(&mut config, connector, false, false);

@@ -38,7 +38,7 @@ use tokio::sync::{Semaphore, watch};
 
 pub use front_keys::is_front_address;
 pub use metrics_names::describe;
-pub use opening::{configure, default_domain};
+pub use opening::configure;
 
 use crate::config::{ProxyProtocolSection, SmtpSection, XclientSection};
 use crate::counts::{Counts, Quotas};

@@ -7,7 +7,6 @@ use std::time::Duration;
 use posthouse_policy::connector::{
     self, Principal, ProtocolLoggingLevel, ReceiveConnector, RemoteIpRange, effective_rights,
 };
-use posthouse_policy::state::ClusterState;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::smtp::session::{Limits, Offer, SessionConfig, SizeMode, TlsMode};
 use rustls::ServerConfig;
@@ -71,7 +70,7 @@ pub(super) fn session_config(shared: &Shared, opened: &Opened, has_certificate: 
     let view = shared.view();
     // Version 0.1.0, to which a node can go back until level 2, would send such a message in clear text.
     config.offer.require_tls = view.state.level() >= 2;
-    if let Some(domain) = default_domain(&view.state, &opened.connector) {
+    if let Some(domain) = view.state.default_domain(&opened.connector).map(str::to_owned) {
         (config.default_domain, config.completes_recipients) = (domain, true);
     }
     // The driver refuses a name that has no alias.
@@ -79,13 +78,6 @@ pub(super) fn session_config(shared: &Shared, opened: &Opened, has_certificate: 
     config.xclient = shared.options.xclient.trusted.iter().any(|peer| peer.contains(opened.source));
     configure(&mut config, &opened.connector, opened.implicit_tls, has_certificate);
     config
-}
-
-/// The domain of senders such as `<root>`: the connector's, or that of the postmaster.
-#[must_use]
-pub fn default_domain(state: &ClusterState, connector: &ReceiveConnector) -> Option<String> {
-    let of_postmaster = || state.settings.postmaster.as_ref().map(|postmaster| postmaster.domain().as_str().to_owned());
-    connector.default_domain.clone().or_else(of_postmaster)
 }
 
 /// Applies the connector's parameters.

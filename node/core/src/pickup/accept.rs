@@ -21,7 +21,7 @@ use posthouse_smtp::mail::header_repair::{RepairedHeader, repair_start};
 use posthouse_smtp::mail::reply::quota_rejects;
 use posthouse_smtp::mail::rewrite::author_addresses;
 use posthouse_smtp::mail::trace_header::{HeaderEnd, HeaderScan, date_rfc5322, note_earlier_hops};
-use posthouse_smtp::mail::{BodyType, Envelope, Mailbox, ReversePath, TlsDemand};
+use posthouse_smtp::mail::{BodyType, Envelope, Mailbox, TlsDemand};
 use posthouse_storage::spool::{Append, CHUNK_BYTES, NewMessage, SpoolError};
 use tokio::fs::File;
 use tokio::io::AsyncReadExt;
@@ -170,7 +170,7 @@ impl Pickup {
         view.routes.add_archives(&connector.name, &mut envelope);
         connector.add_archive(&mut envelope);
         let header = with_new_author(&connector, &header, &own_sender, &*view).unwrap_or(header);
-        let mut header = self.header(&view, &client, header, received, &envelope.reverse_path, &append)?;
+        let mut header = self.header(&view, &client, header, received, (&envelope, &original_recipients), &append)?;
         header.added.push_str(&caught);
         envelope.tls_demand = TlsDemand::in_header(&header.header);
         let message_id = header.message_id.clone();
@@ -232,7 +232,7 @@ impl Pickup {
         client: &Client<'_>,
         header: Vec<u8>,
         received: u32,
-        sender: &ReversePath,
+        (envelope, original_recipients): (&Envelope, &[String]),
         append: &Append,
     ) -> Result<RepairedHeader, Failure> {
         let connector = client.connector;
@@ -247,7 +247,9 @@ impl Pickup {
             node_fqdn: &self.options.fqdn,
             id: &id,
             date: &date,
-            sender,
+            envelope,
+            original_recipients,
+            default_domain: view.state.default_domain(connector),
         };
         // Only a client that has logged in can be a foreign author.
         let taken = intake.take_in(header, |name| view.state.is_own_name(name), |_| false);

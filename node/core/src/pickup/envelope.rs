@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 
 use posthouse_smtp::mail::address_list::{ListedMailbox, listed, mailboxes};
+use posthouse_smtp::mail::address_repair::repaired_addresses;
 use posthouse_smtp::mail::display_name::with_quoted_name;
 use posthouse_smtp::mail::dsn_parameters::parse_envid;
 use posthouse_smtp::mail::header_fields::{fields, name_of, values_of};
@@ -37,7 +38,11 @@ pub(super) fn split(header: &[u8]) -> Result<(Envelope, Vec<u8>), String> {
     }
     if envelope.recipients.is_empty() {
         for name in ["To", "Cc", "Bcc"] {
-            for one in listed(&rest, name) {
+            // A word in lower case is taken for a user without a domain, which is an error, and not for a surname.
+            let is_user = |word: &[u8]| word.first().is_some_and(u8::is_ascii_lowercase);
+            let repaired = |value: &[u8]| repaired_addresses(value, None, &is_user).unwrap_or_else(|| value.to_vec());
+            let values: Vec<Vec<u8>> = values_of(&rest, name).map(repaired).collect();
+            for one in values.iter().flat_map(|value| mailboxes(value)) {
                 let path = one.mailbox().ok_or_else(|| wrong(name, one.address))?;
                 envelope.recipients.push(ForwardPath::Mailbox(path).into());
             }
@@ -223,5 +228,11 @@ mod tests {
         assert_eq!(only.notify, "SUCCESS,FAILURE".parse().ok());
         assert_eq!(only.orcpt.as_ref().unwrap().address, "c@corp.example");
         assert!(split(header.replace("SUCCESS", "OFTEN").as_bytes()).unwrap_err().starts_with("NOTIFY=OFTEN"));
+    }
+
+    #[test]
+    fn a_name_with_a_comma_is_no_recipient() {
+        let (envelope, _) = split(b"From: a@corp.example\r\nTo: Roe, Richard <a@partner.example>\r\n").unwrap();
+        assert_eq!(envelope.forward_paths().map(ForwardPath::text).collect::<Vec<_>>(), ["a@partner.example"]);
     }
 }

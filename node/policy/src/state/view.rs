@@ -83,6 +83,12 @@ impl ClusterState {
         self.settings.postmaster.as_ref().filter(|reader| !is_our_postmaster(reader, self))
     }
 
+    /// The domain of senders such as `<root>`: the connector's, or that of the postmaster.
+    #[must_use]
+    pub fn default_domain<'a>(&'a self, connector: &'a ReceiveConnector) -> Option<&'a str> {
+        connector.default_domain.as_deref().or_else(|| Some(self.settings.postmaster.as_ref()?.domain().as_str()))
+    }
+
     /// Warns if no mailbox is set for mail to `postmaster` (RFC 5321 §4.5.1).
     #[must_use]
     pub fn postmaster_warning(&self) -> Option<Warning> {

@@ -87,6 +87,8 @@ pub(super) struct ListItem<'a> {
     /// All of it, without the separator.
     pub(super) text: &'a [u8],
     pub(super) mailbox: ListedMailbox<'a>,
+    /// Whether it has an opening angle bracket, and a closing angle bracket.
+    pub(super) brackets: (bool, bool),
     /// What follows the closing angle bracket.
     pub(super) behind: &'a [u8],
     /// A comma, semicolon or colon; `None` at the end.
@@ -157,7 +159,14 @@ fn first_item(value: &[u8], is_in_group: bool) -> ListItem<'_> {
         }
     };
     let behind = &value[closed.map_or(end, |at| at + 1)..end];
-    ListItem { text: &value[..end], mailbox, behind, separator: value.get(end).copied(), is_in_group }
+    ListItem {
+        text: &value[..end],
+        mailbox,
+        brackets: (opened.is_some(), closed.is_some()),
+        behind,
+        separator: value.get(end).copied(),
+        is_in_group,
+    }
 }
 
 #[cfg(test)]

@@ -22,7 +22,12 @@ pub fn with_quoted_name(value: &[u8]) -> Option<Vec<u8>> {
     if may_be_list && mailboxes(name).any(|one| one.mailbox().is_some()) {
         return None;
     }
-    let (mut phrase, mut plain) = (Vec::with_capacity(value.len() + 2), Vec::new());
+    Some([&quoted_name(name), address].concat())
+}
+
+/// Any text as a display name, with a space behind it.
+pub(super) fn quoted_name(name: &[u8]) -> Vec<u8> {
+    let (mut phrase, mut plain) = (Vec::with_capacity(name.len() + 3), Vec::new());
     for word in name.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()) {
         // RFC 2047 §5: an encoded word must not be quoted.
         match split_encoded_word(word.strip_prefix(b"\"").unwrap_or(word)) {
@@ -35,12 +40,11 @@ pub fn with_quoted_name(value: &[u8]) -> Option<Vec<u8>> {
         }
     }
     put_quoted(&mut phrase, &mut plain);
-    phrase.extend_from_slice(address);
-    Some(phrase)
+    phrase
 }
 
 /// Whether special characters are only in closed quotes and comments.
-fn is_phrase(name: &[u8]) -> bool {
+pub(super) fn is_phrase(name: &[u8]) -> bool {
     let (mut is_quoted, mut is_escaped, mut comments) = (false, false, 0_usize);
     for &byte in name {
         match byte {

@@ -1,9 +1,12 @@
 //! Takes in the header of a message, whether it came by SMTP or from a pickup folder: loop check (RFC 5321 §6.3),
 //! header firewall, repair. A rule for the headers of all accepted messages belongs here.
 
+use std::cell::LazyCell;
+use std::collections::HashSet;
+
 use super::header_firewall::{self, Stripped};
 use super::header_repair::{DefaultFields, RepairedHeader, repair, repair_start};
-use super::{Mailbox, Reply, ReversePath, reply};
+use super::{Envelope, ForwardPath, Mailbox, Reply, reply};
 
 /// The connector's rules and the facts of one message.
 #[derive(Clone, Copy, Debug)]
@@ -22,8 +25,12 @@ pub struct HeaderIntake<'a> {
     pub id: &'a str,
     /// From [`date_rfc5322`](super::trace_header::date_rfc5322).
     pub date: &'a str,
-    /// The sender with which the message leaves.
-    pub sender: &'a ReversePath,
+    /// The envelope with which the message leaves.
+    pub envelope: &'a Envelope,
+    /// The recipients that aliases have replaced.
+    pub original_recipients: &'a [String],
+    /// Completes addresses without a domain. Without it, the sender's domain does.
+    pub default_domain: Option<&'a str>,
 }
 
 /// Why a header is refused.
@@ -79,8 +86,26 @@ impl HeaderIntake<'_> {
         // `concat` allocates once, `format!` up to three times.
         let message_id = [self.id, "@", self.by_fqdn].concat();
         // Some smart hosts compare `From` with the sender in the envelope.
-        let from = self.sender.mailbox().map_or_else(|| ["postmaster@", self.node_fqdn].concat(), Mailbox::text);
-        Ok((repair(header, &DefaultFields { date: self.date, from: &from, message_id: &message_id }), stripped))
+        let sender = self.envelope.reverse_path.mailbox();
+        let from = sender.map_or_else(|| ["postmaster@", self.node_fqdn].concat(), Mailbox::text);
+        let domain = self.default_domain.or_else(|| Some(sender?.domain().as_str())).unwrap_or(self.node_fqdn);
+        let recipients = LazyCell::new(|| {
+            let all =
+                self.envelope.forward_paths().map(ForwardPath::text).chain(self.original_recipients.iter().cloned());
+            all.map(|address| address.to_ascii_lowercase().into_bytes()).collect::<HashSet<_>>()
+        });
+        let is_recipient = &|name: &[u8]| {
+            [domain, "localhost"]
+                .iter()
+                .any(|domain| recipients.contains(&[name, b"@", domain.as_bytes()].concat().to_ascii_lowercase()))
+        };
+        Ok((
+            repair(
+                header,
+                &DefaultFields { date: self.date, from: &from, message_id: &message_id, domain, is_recipient },
+            ),
+            stripped,
+        ))
     }
 }
 
@@ -88,17 +113,21 @@ impl HeaderIntake<'_> {
 mod tests {
     use super::*;
 
-    const INTAKE: HeaderIntake<'_> = HeaderIntake {
-        received: 0,
-        max_hop_count: 3,
-        max_local_hop_count: 1,
-        keeps_routing: false,
-        by_fqdn: "relay.corp.example",
-        node_fqdn: "n1.corp.example",
-        id: "ID",
-        date: "Thu, 1 Jan 2026 00:00:00 +0000",
-        sender: &ReversePath::Null,
-    };
+    fn intake() -> HeaderIntake<'static> {
+        HeaderIntake {
+            received: 0,
+            max_hop_count: 3,
+            max_local_hop_count: 1,
+            keeps_routing: false,
+            by_fqdn: "relay.corp.example",
+            node_fqdn: "n1.corp.example",
+            id: "ID",
+            date: "Thu, 1 Jan 2026 00:00:00 +0000",
+            envelope: Box::leak(Box::new(Envelope::new(crate::mail::ReversePath::Null, []))),
+            original_recipients: &[],
+            default_domain: None,
+        }
+    }
 
     #[test]
     fn loops_are_refused_by_either_limit() {
@@ -110,7 +139,7 @@ mod tests {
             (&["n1.corp.example", "n2.corp.example"], local),
         ] {
             let header = hosts.iter().flat_map(|host| format!("Received: by {host}; date\r\n").into_bytes()).collect();
-            let intake = HeaderIntake { received: hosts.len() as u32, ..INTAKE };
+            let intake = HeaderIntake { received: hosts.len() as u32, ..intake() };
             let taken = intake.take_in(header, |name| name == "n2.corp.example", |_| false);
             assert_eq!(taken.err(), refusal, "{hosts:?}");
         }
@@ -118,9 +147,9 @@ mod tests {
 
     #[test]
     fn a_sound_header_is_not_copied() {
-        let header = format!("Date: {}\r\nFrom: a@corp.example\r\nMessage-ID: <1@a>\r\n", INTAKE.date).into_bytes();
+        let header = format!("Date: {}\r\nFrom: a@corp.example\r\nMessage-ID: <1@a>\r\n", intake().date).into_bytes();
         let place = header.as_ptr();
-        let (repaired, _) = INTAKE.take_in(header, |_| false, |_| false).unwrap();
+        let (repaired, _) = intake().take_in(header, |_| false, |_| false).unwrap();
         assert_eq!((repaired.header.as_ptr(), repaired.added.as_str()), (place, ""));
     }
 }

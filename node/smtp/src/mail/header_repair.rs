@@ -8,6 +8,8 @@
 use jiff::fmt::rfc2822::DateTimeParser;
 use memchr::memmem;
 
+use super::address_list::ADDRESS_FIELDS;
+use super::address_repair::{repaired_addresses, repaired_author};
 use super::display_name::with_quoted_name;
 use super::header_fields::{fields, is_one_of, is_signed, line_end, name_of};
 use super::header_folding::fold;
@@ -44,7 +46,7 @@ const SINGLE_LISTS: usize = 3;
 const MESSAGE_ID_MAX: usize = 900;
 
 /// Values for fields that are missing or unusable.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub(super) struct DefaultFields<'a> {
     /// From [`date_rfc5322`](super::trace_header::date_rfc5322).
     pub(super) date: &'a str,
@@ -52,6 +54,10 @@ pub(super) struct DefaultFields<'a> {
     pub(super) from: &'a str,
     /// Without angle brackets.
     pub(super) message_id: &'a str,
+    /// For addresses without a domain.
+    pub(super) domain: &'a str,
+    /// Whether the envelope has a recipient for this name without a domain.
+    pub(super) is_recipient: &'a dyn Fn(&[u8]) -> bool,
 }
 
 /// A repaired header.
@@ -100,7 +106,7 @@ pub(super) fn repair(header: Vec<u8>, defaults: &DefaultFields<'_>) -> RepairedH
     let (mut repaired, mut copied, mut at) = (Vec::new(), 0, 0);
     for field in fields(&header) {
         let end = at + field.len();
-        let replacement = match found.check(field, defaults.from) {
+        let replacement = match found.check(field, defaults) {
             Verdict::Keep => fold(field),
             Verdict::Drop => Some(Vec::new()),
             Verdict::Replace(line) => Some(line),
@@ -112,21 +118,23 @@ pub(super) fn repair(header: Vec<u8>, defaults: &DefaultFields<'_>) -> RepairedH
         }
         at = end;
     }
+    let Found { date, from, message_id, more, .. } = found;
+    let has_author = from.is_some();
     let header = if copied == 0 {
         header
     } else {
         repaired.extend_from_slice(&header[copied..]);
         repaired
     };
-    let header = if found.more.iter().all(Vec::is_empty) { header } else { with_more_addresses(&header, found.more) };
+    let header = if more.iter().all(Vec::is_empty) { header } else { with_more_addresses(&header, more) };
     let mut added = String::new();
-    if !found.date {
+    if !date {
         added.extend(["Date: ", defaults.date, "\r\n"]);
     }
-    if !found.from {
+    if !has_author {
         added.extend(["From: <", defaults.from, ">\r\n"]);
     }
-    let message_id = found.message_id.unwrap_or_else(|| {
+    let message_id = message_id.unwrap_or_else(|| {
         let generated = ["<", defaults.message_id, ">"].concat();
         added.extend(["Message-ID: ", generated.as_str(), "\r\n"]);
         generated
@@ -136,10 +144,11 @@ pub(super) fn repair(header: Vec<u8>, defaults: &DefaultFields<'_>) -> RepairedH
 
 /// The required fields found so far.
 #[derive(Debug, Default)]
-struct Found {
+struct Found<'a> {
     is_signed: bool,
     date: bool,
-    from: bool,
+    /// The value of the first usable `From`.
+    from: Option<&'a [u8]>,
     message_id: Option<String>,
     single: [bool; SINGLE.len()],
     /// The values of repeated lists of addresses, each after a comma.
@@ -154,13 +163,17 @@ enum Verdict {
     Replace(Vec<u8>),
 }
 
-impl Found {
-    /// `author` completes a `From` that has only a name.
-    fn check(&mut self, field: &[u8], author: &str) -> Verdict {
+impl<'a> Found<'a> {
+    fn check(&mut self, field: &'a [u8], defaults: &DefaultFields<'_>) -> Verdict {
         let (name, value) = (name_of(field), value_of(field));
         let is = |wanted: &[u8]| name.eq_ignore_ascii_case(wanted);
         let is_signed = self.is_signed && !value.is_empty();
-        if is_one_of(name, &DROPPED) {
+        let has_addresses = !self.is_signed && !is(b"from") && is_one_of(name, &ADDRESS_FIELDS);
+        // The envelope says nothing about `Reply-To`.
+        let is_user =
+            |word: &[u8]| (defaults.is_recipient)(word) || (is(b"reply-to") && word.iter().all(u8::is_ascii_lowercase));
+        let repaired = has_addresses.then(|| repaired_addresses(value, Some(defaults.domain), &is_user)).flatten();
+        if is_one_of(name, &DROPPED) || repaired.as_ref().is_some_and(Vec::is_empty) {
             Verdict::Drop
         } else if is(b"date") {
             // The first usable one counts. Some servers refuse a message with two.
@@ -168,20 +181,16 @@ impl Found {
             self.date |= is_usable;
             if is_usable { Verdict::Keep } else { Verdict::Drop }
         } else if is(b"from") {
-            // Several `From` fields stay: which of them is the author's is not known.
-            let is_usable = is_signed || !matches!(value, b"" | b"<>");
-            self.from |= is_usable;
+            // Different `From` fields stay: which of them is the author's is not known.
+            let is_usable = is_signed || !(matches!(value, b"" | b"<>") || self.from == Some(value));
+            self.from = self.from.or_else(|| is_usable.then_some(value));
             match is_usable {
                 false => Verdict::Drop,
                 true if is_signed => Verdict::Keep,
-                true if has_address(value) => match with_quoted_name(value) {
-                    Some(value) => {
-                        let line = [b"From: ", value.as_slice(), b"\r\n"].concat();
-                        Verdict::Replace(fold(&line).unwrap_or(line))
-                    }
-                    None => Verdict::Keep,
-                },
-                true => Verdict::Replace(with_address(value, author)),
+                true if has_address(value) => with_quoted_name(value)
+                    .or_else(|| repaired_author(value))
+                    .map_or(Verdict::Keep, |value| with_value(name, &value)),
+                true => Verdict::Replace(with_address(value, defaults.from)),
             }
         } else if is(b"message-id") {
             self.check_message_id(value, is_signed)
@@ -190,11 +199,11 @@ impl Found {
             && !self.is_signed
         {
             if let Some(more) = self.more.get_mut(at).filter(|_| !value.is_empty()) {
-                more.extend([b",\r\n ", value].concat());
+                more.extend([b",\r\n ", repaired.as_deref().unwrap_or(value)].concat());
             }
             Verdict::Drop
         } else {
-            Verdict::Keep
+            repaired.map_or(Verdict::Keep, |value| with_value(name, &value))
         }
     }
 
@@ -212,6 +221,11 @@ impl Found {
         self.message_id = Some(id);
         verdict
     }
+}
+
+fn with_value(name: &[u8], value: &[u8]) -> Verdict {
+    let line = [name, b": ", value, b"\r\n"].concat();
+    Verdict::Replace(fold(&line).unwrap_or(line))
 }
 
 /// Adds the addresses of repeated fields to the first field of each name.
@@ -237,7 +251,7 @@ fn value_of(field: &[u8]) -> &[u8] {
 }
 
 /// Whether `value` is a date (RFC 5322 §3.3, §4.3). Devices often write the wrong day of the week.
-fn is_date(value: &[u8]) -> bool {
+pub(super) fn is_date(value: &[u8]) -> bool {
     DateTimeParser::new().relaxed_weekday(true).parse_timestamp(value).is_ok()
 }
 
@@ -293,6 +307,8 @@ mod tests {
         date: "Tue, 22 Dec 2026 14:00:00 +0000",
         from: "scan@corp.example",
         message_id: "new@relay.example",
+        domain: "corp.example",
+        is_recipient: &|_| false,
     };
 
     /// A complete header, without its `Message-ID`, `Date` and empty line.
@@ -424,7 +440,8 @@ mod tests {
     #[test]
     fn signed_fields_are_unchanged() {
         for signature in ["DKIM-Signature: v=1; b=x\r\n", "ARC-Message-Signature: i=1; b=x\r\n"] {
-            let signed = format!("Date: today\r\n{FROM}Message-ID: 17\r\nMessage-ID: <a@b>\r\n{signature}\r\n");
+            let signed =
+                format!("Date: today\r\n{FROM}To: root\r\nMessage-ID: 17\r\nMessage-ID: <a@b>\r\n{signature}\r\n");
             assert_eq!(repaired(&signed), (signed.clone(), "17".to_owned()));
             let with_bcc = signed.replace("Message-ID: 17", "Bcc: x@y\r\nMessage-ID: 17");
             assert_eq!(repaired(&with_bcc).0, signed);
@@ -454,7 +471,8 @@ mod tests {
         #[test]
         fn repaired_header_needs_no_repair(
             lines in proptest::collection::vec(
-                "(From|Date|Message-ID|Bcc|To|DKIM-Signature|\t): ?[<>@a, ]{0,6}(1 Jan 2026 00:00 Z)?", 0..9),
+                "(From|Date|Message-ID|Bcc|DKIM-Signature|X: a\r\n\t): ?[<>@a, ]{0,6}(1 Jan 2026 00:00 Z)?|\
+                 To:( (a|a@b|A <a@b>|<a>)[,;]){0,3}", 0..9),
         ) {
             let header: String = lines.iter().map(|line| format!("{line}\r\n")).collect();
             let (once, id) = repaired(&format!("Subject: x\r\n{header}\r\n"));
@@ -466,7 +484,7 @@ mod tests {
     #[test]
     fn fields_that_may_occur_once_leave_once() {
         let repaired = |header: &str| {
-            let defaults = DefaultFields { date: "", from: "a@corp.example", message_id: "1@corp.example" };
+            let defaults = DefaultFields { date: "", from: "a@corp.example", message_id: "1@corp.example", ..DEFAULTS };
             String::from_utf8(repair(header.as_bytes().to_vec(), &defaults).header).unwrap()
         };
         let twice = "Subject: a\r\nTo: a@x.example\r\nContent-Type: text/html\r\nSUBJECT: b\r\nComments: 1\r\n\

@@ -3,6 +3,7 @@
 
 pub mod address;
 pub mod address_list;
+pub mod address_repair;
 pub mod convert;
 pub mod display_name;
 pub mod dkim;

@@ -31,6 +31,16 @@ fn headers_leave_as_they_should() {
             "\r\nX-Mailbox-Line: From root Tue Dec 22 14:00:00 2026\r\nFrom: <scan@corp.example>\r\n",
             "\r\nFrom root",
         ),
+        ("cron", format!("{from}\r\nTo: root"), "\r\nTo: <root@corp.example>\r\n", "To: root"),
+        (
+            "comma",
+            format!("{from}\r\nCc: ops, Roe, R <a@x.example>"),
+            "Cc: <ops@corp.example>,\r\n \"Roe, R\" <a@x.example>",
+            "Roe@",
+        ),
+        ("reply", format!("{from}\r\nReply-To: adm, R <a@x.example>"), "Reply-To: <adm@corp.example>,", "\"adm"),
+        ("behind", "From: <ups@corp.example> UPS 2".to_owned(), "\r\nFrom: UPS 2 <ups@corp.example>\r\n", "> UPS"),
+        ("twice", format!("{from}\r\n{from}"), from, "scan\r\nFrom"),
         ("author", "Subject: A scan".to_owned(), "\r\nFrom: <scan@corp.example>\r\n", "From: root"),
         ("name", "From: Scanner".to_owned(), "\r\nFrom: \"Scanner\" <scan@corp.example>\r\n", "From: Scanner\r\n"),
     ] {

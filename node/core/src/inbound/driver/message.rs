@@ -74,6 +74,7 @@ impl Driver<'_> {
         let Some(message) = &self.message else { return Err(reply::insufficient_system_resources()) };
         let (id, date) = (message.append.id().to_string(), date_rfc5322(now_ms()));
         let connector = self.opened.as_ref().map(|opened| &opened.connector);
+        let view = self.shared.view();
         let intake = HeaderIntake {
             received: facts.received,
             max_hop_count: connector.map_or(u32::MAX, |connector| connector.max_hop_count),
@@ -83,9 +84,11 @@ impl Driver<'_> {
             node_fqdn: &self.shared.options.fqdn,
             id: &id,
             date: &date,
-            sender: &message.envelope.reverse_path,
+            envelope: &message.envelope,
+            original_recipients: &self.aliased.originals,
+            default_domain: connector.and_then(|connector| view.state.default_domain(connector)),
         };
-        let is_cluster_name = |name: &str| self.shared.view().state.is_own_name(name);
+        let is_cluster_name = |name: &str| view.state.is_own_name(name);
         let taken = intake.take_in(block, is_cluster_name, |header| self.is_foreign_author(session.is_tls(), header));
         let (RepairedHeader { mut added, header: block, message_id }, stripped) = taken.map_err(|refusal| {
             match (refusal, connector) {
@@ -102,7 +105,6 @@ impl Driver<'_> {
                 tracing::debug!(session.id = %id, kind, count, "header fields stripped");
             }
         }
-        let view = self.shared.view();
         // A `From` that was missing has the rewritten sender already.
         let with_author = connector.filter(|_| values_of(added.as_bytes(), "from").next().is_none());
         let rewritten =

@@ -7,7 +7,6 @@ use posthouse_smtp::mail::{ForwardPath, Reply, reply};
 use posthouse_smtp::smtp::session::{Session, Verdict};
 
 use super::{Driver, closing};
-use crate::inbound::default_domain;
 use crate::inbound::policy::{self, Recheck, SessionAuth};
 
 /// What aliases have done in the current transaction.
@@ -30,7 +29,7 @@ impl Driver<'_> {
         let Recheck::Unchanged(connector, standing) = policy::recheck_connector(&view, &auth) else { return closing() };
         let name = written.mailbox().filter(|_| session.is_recipient_completed());
         let local = name.and_then(|name| aliased_name(&connector, name.local_part(), &*view)).map(ForwardPath::Mailbox);
-        if name.is_some() && local.is_none() && default_domain(&view.state, &connector).is_none() {
+        if name.is_some() && local.is_none() && view.state.default_domain(&connector).is_none() {
             "the recipient has no domain and no alias, and the connector has no default domain"
                 .clone_into(&mut self.context.cause);
             return Verdict::Deny(reply::invalid_recipient());
