@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
 use posthouse_smtp::mail::Domain;
+use posthouse_smtp::mail::header_edits::EditError;
 use serde::{Deserialize, Serialize};
 
 use super::{OAuthClient, OAuthError, SendConnector};
@@ -125,6 +126,8 @@ pub enum SendError {
     Comment,
     #[error(transparent)]
     OutOfBounds(#[from] OutOfBounds),
+    #[error(transparent)]
+    Headers(#[from] EditError),
     /// No address space.
     #[error("address_spaces must name at least one, such as *, corp.example or *.corp.example")]
     AddressSpaces,
@@ -248,6 +251,7 @@ impl SendConnector {
         self.check_next_hops()?;
         self.check_tls_and_auth()?;
         self.check_bounds()?;
+        self.header_edits().check()?;
         if !self.connectors.iter().all(|name| is_object_name(name)) {
             return Err(SendError::Connectors);
         }

@@ -3,14 +3,18 @@
 use std::net::IpAddr;
 
 use posthouse_smtp::mail::Mailbox;
+use posthouse_smtp::mail::header_edits::HeaderEdits;
 
 use super::{AddressSpace, OAuthClient, RetryOverride, RouteAuth, SendTls, SmartHost};
 use crate::connector::SenderPattern;
 use crate::setting::Group::{Addresses, General, Limits, Protocol, Retries, Security};
-use crate::setting::Kind::{Address, Choice, Date, Limit, List, Number, OptionalSwitch, Pem, Seconds, Switch, Text};
+use crate::setting::Kind::{
+    Address, Choice, Date, Limit, List, Number, OptionalSwitch, Patterns, Pem, Seconds, Switch, Text,
+};
 use crate::setting::{Reach, parsed, row, settings, time_text};
 
 const LIST_MAX: u64 = 1000;
+const HEADERS_MAX: u64 = 50;
 const RATE_MAX: u64 = 1_000_000;
 /// One year, the longest useful interval.
 const RETRY_SECS_MAX: u64 = 366 * 24 * 3600;
@@ -90,6 +94,14 @@ settings! {
         dane: Option<bool> = None => row(30, OptionalSwitch, Security).level(2);
         /// Mailbox that gets a copy of every message that is accepted for the route; empty: none
         archive_to: Option<Mailbox> = None => row(31, Address, Addresses).level(2);
+        /// Header fields to remove, such as X-Mailer; not Received, From, Date or MIME fields; empty: none
+        remove_headers: Vec<String> = Vec::new()
+            => row(38, List, Protocol).bounds(0, HEADERS_MAX).value_name("NAME").aliases(&["remove-header"]).level(4);
+        /// Header field to add, such as 'X-Site: Berlin'; it replaces the client's fields of that name; empty: none
+        add_headers: Vec<String> = Vec::new()
+            => row(39, Patterns, Protocol).bounds(0, HEADERS_MAX).value_name("FIELD").aliases(&["add-header"]).level(4);
+        /// Leave the client's name and address out of the Received fields
+        hide_client: bool = false => row(40, Switch, Protocol).alone().level(4);
     }
     parts {
         /// With --tls verified: the trusted CAs; empty: those of the machine and the cluster; --tls-ca-file
@@ -136,6 +148,11 @@ settings! {
 }
 
 impl SendConnector {
+    #[must_use]
+    pub fn header_edits(&self) -> HeaderEdits<'_> {
+        HeaderEdits { remove: &self.remove_headers, add: &self.add_headers, hides_client: self.hide_client }
+    }
+
     /// How the route gets access tokens, if it logs in with OAuth2.
     #[must_use]
     pub fn oauth(&self) -> Option<&OAuthClient> {

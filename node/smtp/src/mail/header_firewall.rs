@@ -82,7 +82,7 @@ fn is_local_hop(field: &[u8], is_ours: impl Fn(&str) -> bool) -> bool {
 }
 
 /// The number of removed hops that a Posthouse cluster noted in its own field.
-fn earlier_hops(field: &[u8]) -> u32 {
+pub(super) fn earlier_hops(field: &[u8]) -> u32 {
     let Some(end) = memmem::find(field, EARLIER_HOPS.as_bytes()) else { return 0 };
     let number = field[..end].rsplit(|byte| *byte == b'(').next().and_then(|text| std::str::from_utf8(text).ok());
     number.and_then(|text| text.parse().ok()).unwrap_or(0)
@@ -107,7 +107,7 @@ fn field_kind(field: &[u8]) -> Kind {
 }
 
 /// The name after `by`, outside comments.
-fn received_by(field: &[u8]) -> Option<&str> {
+pub(super) fn received_by(field: &[u8]) -> Option<&str> {
     let value = &field[field.iter().position(|byte| *byte == b':')? + 1..];
     let mut depth = 0_u32;
     let mut words = value.split(|byte| byte.is_ascii_whitespace()).filter(|word| !word.is_empty());

@@ -13,6 +13,7 @@ pub mod dsn;
 pub mod dsn_parameters;
 mod dsn_recipient;
 pub mod envelope;
+pub mod header_edits;
 pub mod header_fields;
 pub mod header_firewall;
 mod header_folding;

@@ -122,6 +122,21 @@ fn signatures_verify_after_every_change() {
     let (sink, old_text) = (cluster.sink_addr.to_string(), old_addr.to_string());
     cluster.ctl.ok(&["route", "add", "old.example", "--to", &old_text, "--rewrite-from", "relay@corp.example"]);
     cluster.ctl.ok(&["route", "add", "strict.example", "--to", &sink, "--rewrite-from", "relay@corp.example"]);
+    cluster.ctl.says(
+        "route set strict.example --remove-headers Received",
+        8,
+        &["--remove-headers cannot have Received"],
+    );
+    cluster.ctl.ok(&[
+        "route",
+        "set",
+        "strict.example",
+        "--remove-headers",
+        "X-Mailer,To",
+        "--add-headers",
+        "X-Site: Berlin, 2",
+        "--hide-client",
+    ]);
     let mut records = vec![
         add(&cluster, &["add", "corp.example"]),
         add(&cluster, &["add", "corp.example", "--algorithm", "ed25519"]),
@@ -145,7 +160,9 @@ fn signatures_verify_after_every_change() {
     let rewritten = in_sink(&cluster, "rewritten");
     assert_eq!(verify(cluster.path(), &rewritten, &records), "2 signatures, 2 good");
     let text = String::from_utf8_lossy(&rewritten);
+    assert!(["127.0.31.7", "device.example", "Desk"].iter().all(|part| !text.contains(part)), "{text}");
     let parts = [
+        "\r\nX-Site: Berlin, 2\r\n",
         "X-Envelope-From: <relay@corp.example>\r\n",
         "\r\nFrom: Scanner 3 <relay@corp.example>\r\n",
         "\r\nX-Original-From: Scanner 3 <scan3@corp.example>\r\n",

@@ -102,7 +102,7 @@ pub(in crate::queue) async fn deliver(
         // A reused connection that was closed without a reply tells nothing about this message: try a new one.
         if !(reused && unanswered) || body.has_begun() {
             let dsn_offered = open.offers().dsn;
-            let changes = body.plan().filter(|_| body.has_begun()).map(ToString::to_string).unwrap_or_default();
+            let changes = body.changes();
             return Some(AttemptResult { dsn_offered, changes, ..AttemptResult::unsent(next_hop, outcomes) });
         }
         *connection = None;

@@ -39,6 +39,8 @@ pub(in crate::queue) struct HeaderChange {
     /// Length of the stored header that is still to be left out.
     pub(in crate::queue) replaced: usize,
     pub(in crate::queue) header: Vec<u8>,
+    /// Fields that the route would change if the client had not signed them.
+    pub(super) spared: Vec<String>,
     /// DKIM signatures. They stand first and are not converted.
     pub(in crate::queue) signatures: String,
 }
@@ -79,6 +81,15 @@ impl MessageBody {
 
     pub(super) fn plan(&self) -> Option<&Plan> {
         self.plan.as_deref()
+    }
+
+    /// The conversion and the spared fields, for tracking. Empty if the next hop has read nothing.
+    pub(super) fn changes(&self) -> String {
+        let spared = &self.header.spared;
+        let spared =
+            (!spared.is_empty()).then(|| format!("signed by the client, so not changed: {}", spared.join(", ")));
+        let all = self.plan().map(Plan::to_string).into_iter().chain(spared).filter(|_| self.has_begun());
+        all.collect::<Vec<_>>().join("; ")
     }
 
     /// Another reader of message `id` with the same changes. This reader must not have begun.

@@ -35,8 +35,11 @@ pub(super) fn is_sent_unchanged(
     record: &MessageRecord,
     offers: &Extensions,
 ) -> bool {
-    let is_rewritten = route.is_some_and(|route| route.rewrite_from.is_some());
-    !is_rewritten && needs_no_conversion(record, offers) && !may_sign(shared, record)
+    !route.is_some_and(changes_header) && needs_no_conversion(record, offers) && !may_sign(shared, record)
+}
+
+fn changes_header(route: &SendConnector) -> bool {
+    route.rewrite_from.is_some() || !route.header_edits().is_empty()
 }
 
 /// Prepares `transaction` and `body`, which must not have begun, for a next hop with the extensions `offers`.
@@ -76,18 +79,28 @@ async fn change(
     body: &mut MessageBody,
 ) -> Result<(), BodyError> {
     let (may_sign, mut header) = (may_sign(shared, record), Vec::new());
-    if may_sign || route.rewrite_from.is_some() {
+    if may_sign || changes_header(route) {
         header = body.again(&shared.spool, record.id).await?.into_header().await?;
     }
+    let replaced = header.len();
     if let Some(address) = &route.rewrite_from {
         // A provider that demands one sender also refuses a device without any. Our own reports stay without a sender
         // where the route has no login, so that they get no report in turn.
         if !(transaction.reverse_path.is_empty() && is_own_report(record)) {
             transaction.reverse_path = address.text();
         }
-        let replaced = header.len();
         header = with_short_lines(&rewrite_from(&header, address, &reachable_authors(shared, &header).await));
-        body.header = HeaderChange { replaced, header: header.clone(), signatures: String::new() };
+    }
+    if changes_header(route) {
+        let view = Arc::clone(&shared.deps.view.borrow());
+        let (edited, spared) = route.header_edits().apply(&header, |name| view.state.is_own_name(name));
+        header = edited;
+        body.header = HeaderChange {
+            replaced,
+            header: header.clone(),
+            spared: spared.into_iter().collect(),
+            signatures: String::new(),
+        };
         transaction.size = (transaction.size + header.len() as u64).saturating_sub(replaced as u64);
     }
     let (plan, binary) = find_conversion(shared, record, offers, body).await?;
