@@ -11,7 +11,7 @@ pub enum ReplyClass {
     SlowDown,
     /// The account may not send as this sender: hold the sender's messages. Providers block accounts that go on trying.
     Sender,
-    /// Several messages in a row got the same permanent reply, which is in no table: wait, and try one each minute.
+    /// Several messages in a row got the same permanent reply, which is in no table: only these messages wait.
     Repeated,
     /// A quota is used up: wait, and try one message now and then.
     Quota,

@@ -37,7 +37,8 @@ struct Shared {
     greeted: Mutex<BTreeSet<(IpAddr, String)>>,
     is_open: Mutex<bool>,
     opened: Condvar,
-    refusal: Mutex<Option<&'static str>>,
+    /// The beginning of the ids that are refused, and the reply.
+    refusal: Mutex<(&'static str, Option<&'static str>)>,
     at_the_end: Box<AtTheEnd>,
 }
 
@@ -80,7 +81,12 @@ impl NextHop {
 
     /// Sets the reply with which it refuses every message at the end of the mail data.
     pub fn refuses(&self, reply: Option<&'static str>) {
-        *lock(&self.0.refusal) = reply;
+        self.refuses_only("", reply);
+    }
+
+    /// As [`Self::refuses`], for the messages whose id begins with `prefix`.
+    pub fn refuses_only(&self, prefix: &'static str, reply: Option<&'static str>) {
+        *lock(&self.0.refusal) = (prefix, reply);
     }
 
     /// The messages that the node `name`, killed between these moments, may send again: the last ones of each of its
@@ -146,11 +152,13 @@ fn converse(shared: &Shared, stream: &TcpStream) -> Result<()> {
                 wait_until_open();
                 writer.write_all(b"354 go on\r\n")?;
                 let message = mail_data(&mut reader)?;
-                if let Some(reply) = *lock(&shared.refusal) {
+                let (id, sum) = known_by(&message);
+                if let (prefix, Some(reply)) = *lock(&shared.refusal)
+                    && id.starts_with(prefix)
+                {
                     writer.write_all(format!("{reply}\r\n").as_bytes())?;
                     continue;
                 }
-                let (id, sum) = known_by(&message);
                 let mut promised = false;
                 (shared.at_the_end)(&id, &mut || {
                     // Counted before the reply, so that the node never has more replies than are counted here.

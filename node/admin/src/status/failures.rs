@@ -7,13 +7,14 @@ use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 
+use super::refused;
 use super::risks::{count, mail_risk};
 use super::waiting::NEXT_HOP;
 
 /// Failures from which a route is reported, if they are most of its recent messages.
 const FAILURES_MIN: u32 = 5;
 /// Characters of a reply.
-const REPLY_CHARS_MAX: usize = 200;
+pub(super) const REPLY_CHARS_MAX: usize = 200;
 
 /// What all members have seen, by route.
 fn routes(answers: &[Option<v1::MemberStatusReply>]) -> BTreeMap<&str, v1::RouteTrouble> {
@@ -31,6 +32,7 @@ fn routes(answers: &[Option<v1::MemberStatusReply>]) -> BTreeMap<&str, v1::Route
 
 /// Adds a risk for each route that is blocked, or fails most messages. `found` may have a vaguer one for its smart host.
 pub(super) fn add_risks(answers: &[Option<v1::MemberStatusReply>], found: &mut Vec<Warning>) {
+    found.extend(refused::found(answers, true));
     for (route, v1::RouteTrouble { next_hop, reply, block, ready, failed, recent, .. }) in routes(answers) {
         if !block.is_empty() {
             let summary = format!("messages wait for {next_hop}");
@@ -56,7 +58,7 @@ pub(super) fn add_risks(answers: &[Option<v1::MemberStatusReply>], found: &mut V
 /// Warnings, not risks: every site has a mistyped recipient now and then.
 pub(crate) fn warnings(state: &ClusterState, answers: &[Option<v1::MemberStatusReply>]) -> Vec<Warning> {
     let all = || answers.iter().flatten().filter_map(|answer| answer.mail.as_ref());
-    let mut warnings = Vec::new();
+    let mut warnings = refused::found(answers, false);
     let kept: u64 = all().map(|mail| mail.kept).sum();
     if let Some(newest_ms) = all().map(|mail| mail.kept_newest_ms).max().filter(|_| kept > 0) {
         let (verb, minutes) =

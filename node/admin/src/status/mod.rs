@@ -14,6 +14,7 @@ pub(super) mod obstacles;
 mod pickup;
 pub(super) mod quorum;
 pub(super) mod quotas;
+mod refused;
 pub(super) mod risks;
 pub(super) mod seen_disks;
 pub(super) mod sending;

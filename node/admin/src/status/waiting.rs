@@ -71,6 +71,8 @@ fn describe(rows: &[v1::QueueShapeRow], is_part: bool, is_smart_host: impl Fn(&s
         match failure.cause {
             // Those that wait for the quorum are a risk of their own.
             Cause::AwaitsQuorum => continue,
+            // `refused` names these messages.
+            Cause::RefusesSeveral { .. } => continue,
             Cause::NoRoute { .. } => _ = unrouted.insert(key.clone()),
             _ => {}
         }

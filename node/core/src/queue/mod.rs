@@ -33,6 +33,7 @@ pub use operator::search::QueueSpan;
 pub use operator::shape::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShapeRow};
 pub use operator::test_route::RouteTest;
 pub use scheduling::destinations::RouteTrouble;
+pub use scheduling::failure_watch::{MailScope, RefusedMail};
 pub use scheduling::other_clocks::OtherClocks;
 pub use scheduling::schedule::QueueSettings;
 

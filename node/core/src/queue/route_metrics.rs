@@ -17,7 +17,7 @@ use super::shared::QueueShared;
 const MESSAGES: &str = "posthouse_queue_route_messages";
 /// Seconds since the oldest of them was accepted.
 const OLDEST_AGE_SECONDS: &str = "posthouse_queue_route_oldest_message_age_seconds";
-/// 1 while the route's smart host is sent only probes.
+/// 1 while the route's smart host refuses messages, and accepts none.
 const BLOCKED: &str = "posthouse_queue_route_blocked";
 /// Of its last 20 messages within an hour.
 const RECENT_FAILURES: &str = "posthouse_queue_route_recent_failures";
@@ -51,7 +51,9 @@ pub(super) async fn run(shared: Arc<QueueShared>) {
         let (now, troubles) = (now_ms(), shared.troubles());
         for name in &published {
             let trouble = troubles.iter().find(|one| one.route == *name);
-            gauge!(BLOCKED, "route" => name.clone()).set(u8::from(trouble.is_some_and(|one| one.block.is_some())));
+            gauge!(BLOCKED, "route" => name.clone()).set(u8::from(
+                trouble.is_some_and(|one| one.block.is_some() || one.refused.iter().any(|one| one.may_be_block)),
+            ));
             gauge!(RECENT_FAILURES, "route" => name.clone()).set(trouble.map_or(0, |one| one.failed));
             let found = waiting.get(name);
             let age_ms = found.map_or(0, |found| now.saturating_sub(found.oldest.made_at_ms()).max(0));

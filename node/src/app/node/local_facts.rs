@@ -110,8 +110,26 @@ impl FactSources {
 }
 
 fn route_trouble(trouble: RouteTrouble) -> v1::RouteTrouble {
-    let RouteTrouble { route, next_hop, reply, block, ready, failed, recent } = trouble;
-    v1::RouteTrouble { route, next_hop, reply, block: block.unwrap_or_default().to_owned(), ready, failed, recent }
+    let RouteTrouble { route, next_hop, reply, block, ready, failed, recent, refused } = trouble;
+    let refused = refused.into_iter().map(|one| v1::RefusedMail {
+        next_hop: one.next_hop,
+        reply: one.reply,
+        client: one.scope.client.map(|client| client.to_string()).unwrap_or_default(),
+        sender: one.scope.sender.map(|sender| sender.text()).unwrap_or_default(),
+        domain: one.scope.domain.map(|domain| domain.to_string()).unwrap_or_default(),
+        messages: one.messages,
+        may_be_block: one.may_be_block,
+    });
+    v1::RouteTrouble {
+        route,
+        next_hop,
+        reply,
+        block: block.unwrap_or_default().to_owned(),
+        ready,
+        failed,
+        recent,
+        refused: refused.collect(),
+    }
 }
 
 /// Addresses that many devices seem to share.

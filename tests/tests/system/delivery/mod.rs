@@ -1,5 +1,6 @@
 //! What next hops meet: routes, providers, signatures, reports and the queue.
 
+mod bad_mail;
 mod content;
 mod dkim;
 mod failed_messages;

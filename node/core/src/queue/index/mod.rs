@@ -174,6 +174,7 @@ impl QueueIndex {
 
     /// Queues what is due at `now_ms` on its destination, and applies the queue rules.
     pub(super) fn make_ready(&mut self, now_ms: i64, find: FindRoute<'_>) {
+        self.probe_refused(now_ms);
         while let Some(&Reverse((due_ms, id))) = self.due.peek() {
             if due_ms > now_ms {
                 return;
@@ -228,6 +229,9 @@ impl QueueIndex {
         }
         let route = origin.route_under(rule.map(|rule| &rule.action), &name, find);
         let destination = self.destinations.find_or_add(route, &name);
+        if before != destination {
+            self.destinations.forget(before, id);
+        }
         // A message that has moved to another destination is tried there before it expires.
         part.seen_waiting &= part.destination == destination;
         (part.state, part.destination) = (MessageState::Ready, destination);
@@ -382,6 +386,7 @@ impl QueueIndex {
         self.origins.release(entry.origin);
         for part in entry.parts {
             self.domains.release(part.domain);
+            self.destinations.forget(part.destination, id);
             if part.unreached {
                 self.destinations.remove_unreached(part.destination, id);
             }
@@ -437,6 +442,9 @@ impl QueueIndex {
         let Some(position) = entry.parts.iter().position(|part| part.domain == domain) else { return };
         self.counts[entry.state() as usize] -= 1;
         let part = entry.parts.swap_remove(position);
+        if entry.parts.iter().all(|other| other.destination != part.destination) {
+            self.destinations.forget(part.destination, id);
+        }
         let still_waits = |other: &DomainPart| other.unreached && other.destination == part.destination;
         if part.unreached && !entry.parts.iter().any(still_waits) {
             self.destinations.remove_unreached(part.destination, id);

@@ -1,6 +1,8 @@
 //! What refusals that are not about a message mean for the others: those of the same destination, or of the same
 //! sender.
 
+use std::cmp::Reverse;
+
 use posthouse_outbound::ReplyMeaning;
 use posthouse_runtime::clock::rfc3339;
 use posthouse_smtp::mail::ReversePath;
@@ -31,14 +33,8 @@ impl QueueIndex {
 
     /// The next hop accepted the message of `job`, or refused it for a reason of its own. Returns whether other
     /// messages waited for that.
-    pub(in crate::queue) fn note_accepted(
-        &mut self,
-        job: &Job,
-        sender: &ReversePath,
-        is_delivered: bool,
-        now_ms: i64,
-    ) -> bool {
-        self.destinations.note_accepted(job.destination, sender, (job.began, is_delivered), now_ms)
+    pub(in crate::queue) fn note_accepted(&mut self, job: &Job, sender: &ReversePath, now_ms: i64) -> bool {
+        self.destinations.note_accepted(job.destination, sender, job.began, now_ms)
     }
 
     /// What the smart hosts of `job` have replied so far. `None` on a route by MX, and after a change of the route.
@@ -54,6 +50,21 @@ impl QueueIndex {
     /// Queues the message of `job` again, as if it had not been tried.
     pub(in crate::queue) fn requeue_job(&mut self, job: &Job, now_ms: i64) {
         self.finish_job(job, job.domains.iter().map(|domain| (domain.clone(), Some(NextAttempt::at(now_ms)))));
+    }
+
+    /// Makes the refused messages due whose turn as a probe has come.
+    pub(super) fn probe_refused(&mut self, now_ms: i64) {
+        let Self { destinations, messages, due, .. } = self;
+        destinations.probe_refused(now_ms, |destination, id| {
+            let (parts, mut is_sent) = (messages.get_mut(&id).into_iter().flat_map(|entry| &mut entry.parts), false);
+            for part in parts.filter(|part| part.destination == destination && part.state != MessageState::Held) {
+                // The refusal of an active message is still being stored.
+                part.rerouted |= part.state == MessageState::Active;
+                (part.due_ms, is_sent) = (part.due_ms.min(now_ms), true);
+            }
+            due.extend(is_sent.then_some(Reverse((now_ms, id))));
+            is_sent
+        });
     }
 
     /// Prepares for new attempts: queues the probes of held senders, and takes this node's shares of the routes'

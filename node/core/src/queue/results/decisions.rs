@@ -9,8 +9,8 @@ use posthouse_storage::spool::{
 };
 
 use super::dsn::ReportedRecipient;
-use crate::queue::scheduling::failure_watch::REPEATED;
-use crate::queue::scheduling::pace::{REFUSED_RETRY_MS, REPEATED_RETRY_MS};
+use crate::queue::scheduling::failure_watch::{REPEATED, REPEATED_RETRY_MS};
+use crate::queue::scheduling::pace::REFUSED_RETRY_MS;
 use crate::queue::scheduling::refusal::Refusal;
 use crate::queue::scheduling::schedule::{AfterDeferral, after_deferral};
 use crate::queue::{NodeFacts, QueueSettings};
@@ -29,7 +29,7 @@ pub(in crate::queue) struct JobFacts<'a> {
     pub(in crate::queue) dsn_offered: bool,
     /// No attempt was made, the message is still ready.
     pub(in crate::queue) still_ready: bool,
-    /// The next hop gives the same refusal to every message.
+    /// The next hop gives the same refusal to several messages.
     pub(super) is_repeated: bool,
     /// How the message was converted.
     pub(super) changes: &'a str,

@@ -18,6 +18,7 @@ use super::decisions::{Decisions, JobFacts};
 use super::dsn::{build_reports, is_own_report};
 use super::failures::retry_after_disk_error;
 use crate::queue::index::{Job, NextAttempt};
+use crate::queue::scheduling::failure_watch::PROBE_MS;
 use crate::queue::shared::QueueShared;
 use crate::queue::{DSN_TOTAL, FINISHED_TOTAL};
 
@@ -41,7 +42,7 @@ pub(in crate::queue) struct AttemptResult {
     pub(in crate::queue) dsn_offered: bool,
     /// No attempt was made. The message is still ready, and stays so unless it has expired.
     pub(in crate::queue) still_ready: bool,
-    /// The next hop gives the same refusal to every message.
+    /// The next hop gives the same refusal to several messages.
     pub(in crate::queue) is_repeated: bool,
     /// How the next hop got the message, for tracking; empty if as it is stored.
     pub(in crate::queue) changes: String,
@@ -107,7 +108,7 @@ pub(in crate::queue) async fn record_outcomes(
             facts.decide(index, recipient, outcome, &mut decisions);
         }
     }
-    let Decisions { outcomes, events, failed, delayed, relayed } = decisions;
+    let Decisions { mut outcomes, events, failed, delayed, relayed } = decisions;
     let until_ms = facts.settings.expires_at_ms(record.received_at_ms);
     let quoted_hop = cause.as_ref().map_or(&next_hop, |cause| &cause.label);
     let mut reports = Vec::new();
@@ -123,6 +124,12 @@ pub(in crate::queue) async fn record_outcomes(
         return Ok(());
     }
     let due = next_attempts(job, record, &outcomes, now_ms);
+    if is_repeated {
+        // Probes are known only in memory. After a restart or a takeover, the next attempt must not be an hour away.
+        outcomes
+            .iter_mut()
+            .for_each(|one| one.next_attempt_ms = one.next_attempt_ms.min(now_ms.saturating_add(PROBE_MS)));
+    }
     // A report that fails is not kept: the message that it is about is.
     let keeps_failed = !is_own_report(record) && shared.deps.view.borrow().state.keeps_failed();
     let update = MessageUpdate { id: job.id, at_ms: now_ms, outcomes, events, reports, keeps_failed };

@@ -4,12 +4,10 @@
 use std::sync::atomic::Ordering;
 
 use metrics::counter;
-use posthouse_outbound::{
-    ATTEMPTS_TOTAL, Outcome, ReplyClass, ReplyMeaning, host_of, names_only_recipients, reply_meaning,
-};
+use posthouse_outbound::{ATTEMPTS_TOTAL, Outcome, ReplyClass, ReplyMeaning, names_only_recipients, reply_meaning};
 use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::now_ms;
-use posthouse_smtp::mail::Reply;
+use posthouse_smtp::mail::{HopName, Reply};
 use posthouse_smtp::smtp::client::{Cause, FailedAttempt};
 use posthouse_storage::spool::MessageRecord;
 use tokio::time::Instant;
@@ -17,7 +15,7 @@ use tokio::time::Instant;
 use super::dsn::is_own_report;
 use super::outcomes::{AttemptResult, RecipientIndexes};
 use crate::queue::index::Job;
-use crate::queue::scheduling::failure_watch::{REPEATED, Refused, may_be_block};
+use crate::queue::scheduling::failure_watch::{Answered, MailScope, REPEATED, Refused, is_sending_limit, may_be_block};
 use crate::queue::shared::QueueShared;
 
 /// Defers the recipients that the next hop refused for good for a reason of ours. Returns whether it refused any, for
@@ -35,7 +33,9 @@ pub(in crate::queue) fn keep_refused(
     let AttemptResult { next_hop, outcomes, is_repeated, .. } = result;
     let mut refused_any = false;
     for outcome in outcomes {
-        if !*is_repeated && meaning_of(route, next_hop, outcome).is_none() {
+        // A limit can also be reached in the middle of the recipients.
+        let is_limit = !route.mx && is_sending_limit(outcome);
+        if !*is_repeated && !is_limit && meaning_of(route, next_hop, outcome).is_none() {
             continue;
         }
         refused_any = true;
@@ -73,19 +73,29 @@ fn is_repeated(
     let (Some(route), Some(Outcome::Failed { reply, is_about_recipient })) = (&job.route, outcomes.first()) else {
         return false;
     };
-    if !outcomes.iter().all(may_be_block) || reply_meaning(route, next_hop, reply).is_some() {
+    let is_limit = outcomes.iter().all(is_sending_limit);
+    if !(is_limit || outcomes.iter().all(may_be_block)) || reply_meaning(route, next_hop, reply).is_some() {
         return false;
     }
     let Some(first) = indexes.first().and_then(|index| record.recipients.get(*index)) else { return false };
     let refused = Refused {
-        host: host_of(next_hop),
+        is_limit,
         reply,
         recipient: is_about_recipient.then(|| first.path.text()),
-        has_waited: matches!(FailedAttempt(&first.last_reply).first().cause, Cause::RefusesAll { .. }),
+        has_waited: matches!(FailedAttempt(&first.last_reply).first().cause, Cause::RefusesSeveral { .. }),
         is_trusted: shared.is_from_trusted_client(record),
     };
     shared.has_refusals.store(true, Ordering::Relaxed);
-    shared.index().watch(job).is_some_and(|watch| watch.is_block(refused))
+    shared.index().watch(job).is_some_and(|watch| watch.is_block(&answered(job, record, next_hop), refused, now_ms()))
+}
+
+fn answered<'a>(job: &Job, record: &MessageRecord, next_hop: &'a str) -> Answered<'a> {
+    let scope = MailScope {
+        client: Some(record.source_addr).filter(|_| !is_own_report(record)),
+        sender: Some(record.reverse_path.clone()),
+        domain: job.domains.first().filter(|_| job.domains.len() == 1).cloned(),
+    };
+    Answered { id: job.id, next_hop: HopName::parse(next_hop).host_and_port, scope, began_ms: job.began.at_ms }
 }
 
 /// Counts a message that the next hop has accepted, or refused for a reason of its own.
@@ -101,9 +111,12 @@ fn note_answer(shared: &QueueShared, job: &Job, record: &MessageRecord, result: 
     // Reports to a printer's address, and spam to unknown recipients, fail all day.
     let counts = !is_delivered && !is_own_report(record) && shared.is_from_trusted_client(record);
     let mut index = shared.index();
-    let has_released = index.note_accepted(job, &record.reverse_path, is_delivered, now_ms);
+    let mut has_released = index.note_accepted(job, &record.reverse_path, now_ms);
     match index.watch(job) {
-        Some(watch) if is_delivered => watch.delivered(host_of(next_hop)),
+        Some(watch) if is_delivered => {
+            watch.delivered(&answered(job, record, next_hop));
+            has_released |= watch.holds_any();
+        }
         Some(watch) if counts => {
             watch.failed();
             watch.quote(next_hop, answer.reply(), now_ms);
@@ -174,8 +187,7 @@ pub(in crate::queue) fn note_replies(
 fn report(route: &str, sender: &str, next_hop: &str, meaning: ReplyMeaning, reply: &str) {
     let reason = meaning.reason;
     match meaning.class {
-        ReplyClass::SlowDown => {}
-        ReplyClass::Repeated => tracing::error!(route, next_hop, reply, "every message is refused, messages wait"),
+        ReplyClass::SlowDown | ReplyClass::Repeated => {}
         ReplyClass::Quota => tracing::warn!(route, next_hop, reason, reply, "quota used up, messages wait"),
         ReplyClass::Account => tracing::error!(route, next_hop, reason, reply, "account refused, messages wait"),
         ReplyClass::Sender => {

@@ -2,8 +2,7 @@
 //!
 //! After "slow down" the number of connections is halved. It grows again with the messages that are accepted, up to one
 //! below the number that was refused; that one is tried again after a while. If even one connection is too many, there
-//! are pauses. While a quota is used up, or the account is refused, only one message in a quarter of an hour is sent;
-//! one a minute if the block is known only by its pattern.
+//! are pauses. While a quota is used up, or the account is refused, only one message in a quarter of an hour is sent.
 
 use super::refusal::Refusal;
 
@@ -19,8 +18,6 @@ const FORGOTTEN_AFTER_MS: i64 = 600_000;
 const EXPLAINS_MS: i64 = 60_000;
 /// Time between two messages to a next hop whose quota is used up, or that refuses the account or the sender.
 pub(in crate::queue) const REFUSED_RETRY_MS: i64 = 15 * 60_000;
-/// The same for a block that is known only by its pattern, and may be none.
-pub(in crate::queue) const REPEATED_RETRY_MS: i64 = 60_000;
 
 #[derive(Debug, Default)]
 pub(in crate::queue) struct Pace {
@@ -54,8 +51,6 @@ struct Blocked {
     refusal: Refusal,
     since_ms: i64,
     probe_at_ms: i64,
-    /// Time between two probes.
-    every_ms: i64,
 }
 
 impl Pace {
@@ -72,14 +67,14 @@ impl Pace {
             (*until_ms > now_ms).then_some(*until_ms)
         };
         let pause = self.slowed.as_mut().and_then(|slowed| bounded(&mut slowed.paused_until_ms, PAUSE_MAX_MS));
-        let probe = self.blocked.as_mut().and_then(|blocked| bounded(&mut blocked.probe_at_ms, blocked.every_ms));
+        let probe = self.blocked.as_mut().and_then(|blocked| bounded(&mut blocked.probe_at_ms, REFUSED_RETRY_MS));
         pause.max(probe)
     }
 
     /// A message is about to be sent. While the destination is blocked, no other follows before the next probe.
     pub(in crate::queue) fn message_begins(&mut self, now_ms: i64) {
         if let Some(blocked) = &mut self.blocked {
-            blocked.probe_at_ms = now_ms.saturating_add(blocked.every_ms);
+            blocked.probe_at_ms = now_ms.saturating_add(REFUSED_RETRY_MS);
         }
     }
 
@@ -110,14 +105,9 @@ impl Pace {
 
     /// Sends nothing but probes from now on. Returns false if that was the case already.
     pub(in crate::queue) fn block(&mut self, refusal: Refusal, now_ms: i64) -> bool {
-        self.block_with_probes(refusal, REFUSED_RETRY_MS, now_ms)
-    }
-
-    /// As [`Self::block`], with a probe every `every_ms`.
-    pub(super) fn block_with_probes(&mut self, refusal: Refusal, every_ms: i64, now_ms: i64) -> bool {
-        let probe_at_ms = now_ms.saturating_add(every_ms);
+        let probe_at_ms = now_ms.saturating_add(REFUSED_RETRY_MS);
         let since_ms = self.blocked.as_ref().map_or(now_ms, |blocked| blocked.since_ms);
-        self.blocked.replace(Blocked { refusal, since_ms, probe_at_ms, every_ms }).is_none()
+        self.blocked.replace(Blocked { refusal, since_ms, probe_at_ms }).is_none()
     }
 
     /// The next hop accepted a message that began at `began_ms`, when `active` were being sent. Returns whether this

@@ -197,3 +197,37 @@ async fn a_message_goes_to_as_many_recipients_as_the_route_allows() {
     test.stop().await;
     scope.end();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sending_limit_fails_no_message() {
+    const LIMIT: &str = "550 User has exceeded outgoing email quota";
+    let usual = FakeReplies::default;
+    for replies in [
+        FakeReplies { greeting: LIMIT, ..usual() },
+        FakeReplies { to_mail: LIMIT, ..usual() },
+        FakeReplies { after_dot: LIMIT, ..usual() },
+    ] {
+        let (dir, scope) = (tempfile::tempdir().unwrap(), Scope::new());
+        let hop = FakeNextHop::start(&scope, replies).await;
+        let test = TestQueue::start(dir.path(), vec![separate(&hop)], outbound(None)).await;
+        test.put_each("a@corp.example", (0..8).map(|index| format!("r{index}@x.example"))).await;
+        while listed(&test)
+            .await
+            .iter()
+            .filter(|one| one.state == MessageState::Retry && !one.last_error.is_empty())
+            .count()
+            < 8
+        {
+            assert_eq!(test.chosen(&QueueFilter { connector: Some("dsn".into()), ..Default::default() }).await, []);
+            assert_eq!(test.spool.stats().messages, 8);
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        *hop.replies.lock().unwrap() = usual();
+        test.queue.outbound().health.forget();
+        test.put("a@corp.example", &["new@x.example"], MESSAGE).await;
+        test.emptied().await;
+        assert_eq!(hop.taken().len(), 9);
+        test.stop().await;
+        scope.end();
+    }
+}

@@ -40,16 +40,18 @@ pub enum Cause<'a> {
     NotSmtp { phase: Phase, error: &'a str },
     /// No route covers the recipient's domain.
     NoRoute { domain: &'a str },
-    /// The smart host gives the same refusal to every message. `details` has its reply, or when it is tried again.
-    RefusesAll { details: &'a str },
+    /// The smart host gives the same refusal to several messages, or names a sending limit. `details` has its reply.
+    RefusesSeveral { details: &'a str },
     /// There was no attempt, because the node has no delivery lease.
     AwaitsQuorum,
     /// Words of ours on which nothing depends.
     Other(&'a str),
 }
 
-/// The reason for [`Cause::RefusesAll`], for [`FailedAttempt::write_refusal`].
-pub const REFUSES_ALL: &str = "it refuses every message";
+/// The reason for [`Cause::RefusesSeveral`], for [`FailedAttempt::write_refusal`].
+pub const REFUSES_SEVERAL: &str = "it refuses such messages for now";
+/// The same in version 0.3.0.
+const REFUSES_ALL: &str = "it refuses every message";
 
 const LOST: &str = "connection lost during ";
 const TIMED_OUT: &str = "timed out waiting for ";
@@ -134,8 +136,8 @@ impl<'a> Cause<'a> {
             Some(Self::NotSmtp { phase: phase(words)?, error })
         } else if let Some(domain) = text.strip_prefix(NO_ROUTE) {
             Some(Self::NoRoute { domain })
-        } else if let Some(rest) = text.strip_prefix(REFUSES_ALL) {
-            Some(Self::RefusesAll { details: rest.strip_prefix(SEPARATOR)? })
+        } else if let Some(rest) = text.strip_prefix(REFUSES_SEVERAL).or_else(|| text.strip_prefix(REFUSES_ALL)) {
+            Some(Self::RefusesSeveral { details: rest.strip_prefix(SEPARATOR)? })
         } else {
             (text == AWAITS_QUORUM).then_some(Self::AwaitsQuorum)
         }
@@ -165,7 +167,7 @@ impl fmt::Display for Cause<'_> {
             Self::TimedOut { phase, may_have_it } => write!(f, "{TIMED_OUT}{}{}", phase.as_str(), doubt(may_have_it)),
             Self::NotSmtp { phase, error } => write!(f, "{NOT_SMTP}{error}{INSTEAD_OF}{}", phase.as_str()),
             Self::NoRoute { domain } => write!(f, "{NO_ROUTE}{domain}"),
-            Self::RefusesAll { details } => write!(f, "{REFUSES_ALL}{SEPARATOR}{details}"),
+            Self::RefusesSeveral { details } => write!(f, "{REFUSES_SEVERAL}{SEPARATOR}{details}"),
             Self::AwaitsQuorum => f.write_str(AWAITS_QUORUM),
             Self::Other(words) => f.write_str(words),
         }

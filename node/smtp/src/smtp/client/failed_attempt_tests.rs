@@ -31,7 +31,7 @@ const PIECES: &[&str] = &[
     " (possible duplicate)",
     "no route for domain ",
     "waits for the quorum",
-    "it refuses every message; ",
+    "it refuses such messages for now; ",
 ];
 const NEXT_HOPS: &[&str] =
     &["mx.example:25 [2001:db8::1]", "421.example:25", "192.0.2.1:25", "[::1]:587", "hub:25", "partner.example"];
@@ -122,15 +122,15 @@ proptest! {
     #[test]
     fn a_refusal_keeps_its_reason(
         next_hop in select(NEXT_HOPS),
-        reason in select(&[REFUSES_ALL, "the provider's daily quota is used up"][..]),
+        reason in select(&[REFUSES_SEVERAL, "the provider's daily quota is used up"][..]),
         reply in hostile_reply(),
     ) {
         let line = FailedAttempt::write_refusal(next_hop, reason, &reply.reason());
         let (attempt, first) = (FailedAttempt(&line), FailedAttempt(&line).first());
         prop_assert_eq!((attempt.hops().count(), first.next_hop), (1, Some(HopName::parse(next_hop))));
         prop_assert_eq!(first.cause.summary(), reason);
-        let refuses_all = matches!(first.cause, Cause::RefusesAll { .. });
-        prop_assert_eq!(refuses_all, reason == REFUSES_ALL);
+        let refuses_all = matches!(first.cause, Cause::RefusesSeveral { .. });
+        prop_assert_eq!(refuses_all, reason == REFUSES_SEVERAL);
     }
 }
 
@@ -173,7 +173,7 @@ fn lines_of_released_versions_are_read() {
             Cause::NotSmtp { phase: Phase::Rcpt, error: "not a reply" },
         ),
         ("no route for domain a.example", None, Cause::NoRoute { domain: "a.example" }),
-        ("hub:25: it refuses every message; 554 no", Some("hub:25"), Cause::RefusesAll { details: "554 no" }),
+        ("hub:25: it refuses every message; 554 no", Some("hub:25"), Cause::RefusesSeveral { details: "554 no" }),
         ("waits for the quorum", None, Cause::AwaitsQuorum),
         ("", None, Cause::Other("")),
         // Version 0.1.0. A next hop could have sent these.

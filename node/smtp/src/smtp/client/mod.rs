@@ -28,7 +28,7 @@ use std::collections::VecDeque;
 pub use auth::{ClientAuth, SCRAM_ITERATIONS_MAX};
 pub use bearer::ClientToken;
 pub use extensions::Extensions;
-pub use failed_attempt::{Cause, FailedAttempt, HopFailure, REFUSES_ALL};
+pub use failed_attempt::{Cause, FailedAttempt, HopFailure, REFUSES_SEVERAL};
 pub use outcome::{OUTCOME_BYTES_MAX, Outcome};
 pub use phase::Phase;
 pub use reply_parser::{REPLY_BYTES_MAX, REPLY_LINES_MAX, ReplyError};

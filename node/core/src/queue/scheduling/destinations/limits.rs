@@ -12,7 +12,6 @@ use posthouse_storage::spool::MessageId;
 
 use super::{Destination, DestinationId, Destinations};
 use crate::queue::ShareTotals;
-use crate::queue::scheduling::pace::REPEATED_RETRY_MS;
 use crate::queue::scheduling::refusal::Refusal;
 
 /// How often the nodes learn of one another's needs.
@@ -42,7 +41,7 @@ impl Destinations {
                 destination.pace.slow_down(refusal, began.active, began.at_ms, now_ms);
                 false
             }
-            ReplyClass::Repeated => destination.pace.block_with_probes(refusal, REPEATED_RETRY_MS, now_ms),
+            ReplyClass::Repeated => false,
             ReplyClass::Quota | ReplyClass::Account => destination.pace.block(refusal, now_ms),
             ReplyClass::Sender => {
                 let is_new = destination.held.hold(sender, message, refusal.clone(), now_ms);
@@ -65,17 +64,10 @@ impl Destinations {
         &mut self,
         id: DestinationId,
         sender: &ReversePath,
-        (began, is_delivered): (Began, bool),
+        began: Began,
         now_ms: i64,
     ) -> bool {
         let Some(destination) = self.get_mut(id).filter(|destination| destination.is_limited()) else { return false };
-        if !is_delivered
-            && destination.pace.block_cause().is_some_and(|cause| cause.meaning().class == ReplyClass::Repeated)
-        {
-            // An unknown recipient is refused before the point at which the block may show.
-            destination.pace.probe_now(now_ms);
-            return true;
-        }
         let was_blocked = destination.pace.accepted(began.active, began.at_ms, now_ms);
         let released: VecDeque<(IpAddr, MessageId)> = destination.held.accepted(sender, began.at_ms);
         if destination.held.is_empty() {

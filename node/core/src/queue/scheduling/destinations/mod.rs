@@ -105,6 +105,8 @@ pub(in crate::queue) struct Destinations {
     active_by_mx: usize,
     /// Destinations that hold senders.
     holding: BTreeSet<DestinationId>,
+    /// Destinations where refused messages may wait for a probe.
+    probing: BTreeSet<DestinationId>,
     /// Destinations of routes with totals that are in use.
     sharing: BTreeSet<DestinationId>,
 }
@@ -182,6 +184,8 @@ impl Destinations {
     /// Queues a message that is due.
     pub(in crate::queue) fn push(&mut self, id: DestinationId, source: IpAddr, message: MessageId) {
         let Some(destination) = self.all.get_mut(id as usize) else { return };
+        // Refused messages share one turn, so that they delay no other message of their client.
+        let source = if destination.watch.holds(message) { IpAddr::from([u8::MAX; 4]) } else { source };
         destination.ready.push(source, message);
         if !destination.in_turn {
             destination.in_turn = true;
@@ -387,6 +391,7 @@ impl Destinations {
             && destination.ready.is_empty()
             && destination.unreached.is_empty()
             && !destination.held.has_messages()
+            && !destination.watch.holds_any()
             && !self.sharing.contains(&id);
         let remembers = destination.has_rate() || destination.refused_since_ms.is_some() || destination.is_limited();
         if !is_unused || (remembers && self.by_key.len() <= REMEMBERED_DESTINATIONS_MAX) {

@@ -1,0 +1,64 @@
+//! Messages that wait because a smart host has refused each of them in the same words: whose they are, and whether the
+//! smart host accepts other mail.
+
+use std::collections::BTreeMap;
+
+use posthouse_policy::advice::{Warning, WarningKind, command};
+use posthouse_proto::v1::{MemberStatusReply, RefusedMail};
+
+use super::failures::REPLY_CHARS_MAX;
+use super::risks::{count, wait};
+use super::waiting::NEXT_HOP;
+
+/// Warnings of each kind at most; `queue shape` has the others.
+const WARNINGS_MAX: usize = 5;
+
+/// The risks if `may_be_block`, else the warnings.
+pub(super) fn found(answers: &[Option<MemberStatusReply>], may_be_block: bool) -> Vec<Warning> {
+    let routes = || answers.iter().flatten().flat_map(|answer| &answer.mail).flat_map(|mail| &mail.routes);
+    let all = || routes().flat_map(|route| route.refused.iter().map(|one| (route.route.as_str(), one)));
+    let mut sums = BTreeMap::<_, RefusedMail>::new();
+    for (route, one) in all() {
+        // Another node may have seen that other mail is accepted.
+        let is_block = all().filter(|(_, other)| key(other) == key(one)).all(|(_, other)| other.may_be_block);
+        if is_block != may_be_block {
+            continue;
+        }
+        // Routes to one smart host can have different logins.
+        let place = (route, &one.next_hop, (!is_block).then(|| key(one)));
+        let sum = sums.entry(place).or_insert_with(|| RefusedMail { messages: 0, may_be_block, ..one.clone() });
+        sum.messages += one.messages;
+        for (common, own) in
+            [(&mut sum.client, &one.client), (&mut sum.sender, &one.sender), (&mut sum.domain, &one.domain)]
+        {
+            if common != own {
+                common.clear();
+            }
+        }
+    }
+    let mut sums = Vec::from_iter(sums);
+    sums.sort_by_key(|(_, sum)| std::cmp::Reverse(sum.messages));
+    sums.iter().take(WARNINGS_MAX).map(|((route, ..), sum)| warning(route, sum)).collect()
+}
+
+fn key(one: &RefusedMail) -> [&str; 4] {
+    [&one.next_hop, &one.client, &one.sender, &one.domain]
+}
+
+fn warning(route: &str, sum: &RefusedMail) -> Warning {
+    let RefusedMail { next_hop, reply, client, sender, domain, messages, may_be_block } = sum;
+    let common = [(" of client ", client), (" from ", sender), (" to ", domain)];
+    let whose: String =
+        common.iter().filter(|(_, name)| !name.is_empty()).flat_map(|(word, name)| [*word, name.as_str()]).collect();
+    let (kind, what) = match may_be_block {
+        true if client.is_empty() => (WarningKind::WaitsForNextHop, format!("it refuses every message{whose}")),
+        true => (WarningKind::WaitsForNextHop, format!("it refuses messages{whose}")),
+        false => (WarningKind::Waiting, format!("it refuses messages{whose}, and has accepted other mail")),
+    };
+    Warning::new(kind, format!("{} {} for {next_hop}", count(*messages), wait(*messages)))
+        .because(format!("on route {route}, {what}: {}", reply.chars().take(REPLY_CHARS_MAX).collect::<String>()))
+        .about(NEXT_HOP, next_hop)
+        .messages(*messages)
+        .remedy("to see which", command!("posthousectl queue list --state retry"))
+        .remedy("when that is mended, to try at once", command!("posthousectl queue retry --all"))
+}
