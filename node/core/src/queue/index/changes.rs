@@ -30,7 +30,7 @@ impl QueueIndex {
                 // One message of a blocked destination is tried, and the others follow if it is accepted.
                 let waits = |part: &&DomainPart| matches!(part.state, MessageState::Ready | MessageState::Retry);
                 let waiting = entry.parts.iter().filter(waits);
-                waiting.for_each(|part| self.destinations.probe_now(part.destination, &origin.sender, now_ms));
+                waiting.for_each(|part| self.destinations.probe_now(part.destination, (&origin.sender, *id), now_ms));
             }
             self.due.push(Reverse((now_ms, *id)));
         }

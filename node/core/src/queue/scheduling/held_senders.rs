@@ -32,8 +32,8 @@ struct HeldSender {
     refusal: Refusal,
     since_ms: i64,
     probe_at_ms: i64,
-    /// An administrator has asked for the next probe.
-    is_requested: bool,
+    /// The message that an administrator has named as the next probe.
+    requested: Option<MessageId>,
     /// The message that was refused last, until it is due again. The cause may be its `From`, so others are tried first.
     refused: Option<MessageId>,
     waiting: VecDeque<Waiting>,
@@ -41,7 +41,7 @@ struct HeldSender {
 
 impl HeldSender {
     fn due_ms(&self, paused_until_ms: i64) -> i64 {
-        if self.is_requested { self.probe_at_ms } else { self.probe_at_ms.max(paused_until_ms) }
+        if self.requested.is_some() { self.probe_at_ms } else { self.probe_at_ms.max(paused_until_ms) }
     }
 }
 
@@ -57,14 +57,14 @@ impl HeldSenders {
     ) -> bool {
         let (probe_at_ms, refused) = (now_ms.saturating_add(REFUSED_RETRY_MS), Some(message));
         if let Some(held) = self.senders.get_mut(sender) {
-            (held.refusal, held.probe_at_ms, held.refused, held.is_requested) = (refusal, probe_at_ms, refused, false);
+            (held.refusal, held.probe_at_ms, held.refused, held.requested) = (refusal, probe_at_ms, refused, None);
             return false;
         }
         self.refused_in_a_row += 1;
         let has_room = self.senders.len() < SENDERS_MAX;
         if has_room {
             let waiting = VecDeque::new();
-            let held = HeldSender { refusal, since_ms: now_ms, probe_at_ms, is_requested: false, refused, waiting };
+            let held = HeldSender { refusal, since_ms: now_ms, probe_at_ms, requested: None, refused, waiting };
             self.senders.insert(sender.clone(), held);
         }
         has_room
@@ -85,11 +85,12 @@ impl HeldSenders {
         held.probe_at_ms = held.probe_at_ms.min(next_ms);
         self.paused_until_ms = self.paused_until_ms.min(next_other_ms);
         let due_ms = held.due_ms(self.paused_until_ms);
-        if held.refused.take_if(|refused| *refused == message.1).is_some() || due_ms > now_ms {
+        let was_refused = held.refused.take_if(|refused| *refused == message.1).is_some();
+        if (was_refused && held.requested != Some(message.1)) || due_ms > now_ms {
             held.waiting.push_back(message);
             return Some(due_ms);
         }
-        (held.probe_at_ms, held.is_requested, self.paused_until_ms) = (next_ms, false, next_other_ms);
+        (held.probe_at_ms, held.requested, self.paused_until_ms) = (next_ms, None, next_other_ms);
         None
     }
 
@@ -109,9 +110,13 @@ impl HeldSenders {
         let paused_until_ms = self.paused_until_ms;
         let is_due = |held: &&mut HeldSender| !held.waiting.is_empty() && held.due_ms(paused_until_ms) <= now_ms;
         let (requested, others): (Vec<_>, Vec<_>) =
-            self.senders.values_mut().filter(is_due).partition(|held| held.is_requested);
+            self.senders.values_mut().filter(is_due).partition(|held| held.requested.is_some());
         let first = others.into_iter().min_by_key(|held| held.probe_at_ms);
-        requested.into_iter().chain(first).filter_map(|held| held.waiting.pop_front()).collect()
+        let take = |held: &mut HeldSender| {
+            let named = held.requested.and_then(|named| held.waiting.iter().position(|(_, id)| *id == named));
+            held.waiting.remove(named.unwrap_or(0))
+        };
+        requested.into_iter().chain(first).filter_map(take).collect()
     }
 
     /// When the next probe is due.
@@ -121,9 +126,9 @@ impl HeldSenders {
     }
 
     /// Allows a probe now, at the request of an administrator.
-    pub(in crate::queue) fn probe_now(&mut self, sender: &ReversePath, now_ms: i64) {
+    pub(in crate::queue) fn probe_now(&mut self, sender: &ReversePath, message: MessageId, now_ms: i64) {
         if let Some(held) = self.senders.get_mut(sender) {
-            (held.probe_at_ms, held.is_requested) = (now_ms, true);
+            (held.probe_at_ms, held.requested) = (now_ms, Some(message));
         }
     }
 
@@ -233,7 +238,7 @@ mod tests {
         assert_eq!(probed, Vec::from_iter(0..12), "refusals in an hour");
 
         let now_ms = PROBE_MS + 3_500_000;
-        held.probe_now(&sender(50), now_ms);
+        held.probe_now(&sender(50), MessageId(0), now_ms);
         assert_eq!(held.take_probes(now_ms), [message(50)], "an administrator does not wait");
         assert_eq!(held.keep_back(&sender(50), message(50), now_ms), None);
         assert!(held.take_probes(now_ms).is_empty());

@@ -231,3 +231,23 @@ async fn a_sending_limit_fails_no_message() {
         scope.end();
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_named_message_is_the_probe() {
+    for after_dot in ["550 Daily user sending limit exceeded", "554 5.2.252 SendAsDenied"] {
+        let (dir, scope) = (tempfile::tempdir().unwrap(), Scope::new());
+        let hop = FakeNextHop::start(&scope, FakeReplies { after_dot, ..FakeReplies::default() }).await;
+        let test = TestQueue::start(dir.path(), vec![separate(&hop)], outbound(None)).await;
+        test.put("a@corp.example", &["first@x.example"], MESSAGE).await;
+        wait("it is refused", || test.queue.index().count(MessageState::Retry) == 1).await;
+        test.put_each("a@corp.example", (0..5).map(|index| format!("r{index}@x.example"))).await;
+        let named = test.put("a@corp.example", &["named@x.example"], MESSAGE).await;
+        wait("the others wait", || test.queue.index().count(MessageState::Ready) == 6).await;
+        hop.replies.lock().unwrap().after_dot = "250 2.0.0 taken";
+        test.queue.retry(&[named], Run::Real);
+        wait("a probe arrives", || !hop.taken().is_empty()).await;
+        assert_eq!(hop.taken()[0].to, ["named@x.example"], "{after_dot}");
+        test.stop().await;
+        scope.end();
+    }
+}

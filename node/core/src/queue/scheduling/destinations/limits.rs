@@ -108,11 +108,17 @@ impl Destinations {
         }
     }
 
-    /// Lets the destination try one message now, whatever it refused before.
-    pub(in crate::queue) fn probe_now(&mut self, id: DestinationId, sender: &ReversePath, now_ms: i64) {
+    /// Lets the destination try this message now, whatever it refused before.
+    pub(in crate::queue) fn probe_now(
+        &mut self,
+        id: DestinationId,
+        (sender, message): (&ReversePath, MessageId),
+        now_ms: i64,
+    ) {
         if let Some(destination) = self.get_mut(id) {
             destination.pace.probe_now(now_ms);
-            destination.held.probe_now(sender, now_ms);
+            destination.held.probe_now(sender, message, now_ms);
+            destination.requested = Some(message).filter(|_| destination.pace.is_blocked());
         }
     }
 

@@ -79,6 +79,8 @@ pub(in crate::queue) struct Destination {
     refused_since_ms: Option<i64>,
     /// What the next hop's replies allow.
     pace: Pace,
+    /// The message that an administrator has named as the next probe.
+    requested: Option<MessageId>,
     watch: FailureWatch,
     /// Messages of senders that the next hop refuses.
     held: HeldSenders,
@@ -149,6 +151,7 @@ impl Destinations {
             connection_limit_until_ms: 0,
             refused_since_ms: None,
             pace: Pace::default(),
+            requested: None,
             watch: FailureWatch::default(),
             held: HeldSenders::default(),
             share: RouteShare { connections: 0, messages: 0 },
@@ -208,7 +211,7 @@ impl Destinations {
             // The messages of one client may be what is refused.
             destination.ready.prefer_another_source();
         }
-        destination.ready.pop()
+        destination.requested.take().or_else(|| destination.ready.pop())
     }
 
     /// Counts a message that is about to be sent. Without a rate limit nothing is counted: a limit that is set later
