@@ -169,7 +169,12 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
             }
             let microsoft_domain = args.provider.microsoft_domain(&route);
             args.provider.complete(&mut route, &secrets)?;
-            let request = PutRouteRequest { create: true, microsoft_domain, ..PutRouteRequest::default() };
+            let request = PutRouteRequest {
+                create: true,
+                microsoft_domain,
+                preset_recipients_per_day: args.provider.recipients_per_day(),
+                ..PutRouteRequest::default()
+            };
             put(console, &mut client, route, secrets, request, &args.write).await
         }
         RouteCommand::Set(args) => {
@@ -197,7 +202,12 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
             }
             let microsoft_domain = args.provider.microsoft_domain(&route);
             args.provider.replace(&mut route, &secrets)?;
-            let request = PutRouteRequest { create: false, microsoft_domain, ..PutRouteRequest::default() };
+            let request = PutRouteRequest {
+                create: false,
+                microsoft_domain,
+                preset_recipients_per_day: args.provider.recipients_per_day(),
+                ..PutRouteRequest::default()
+            };
             put(console, &mut client, route, secrets, request, &args.write).await
         }
         RouteCommand::Remove(args) => remove(console, &mut client, &args).await,

@@ -34,6 +34,10 @@ impl PresetFlags {
         self.preset.as_deref().and_then(Preset::find).is_some_and(|preset| preset.oauth.is_some())
     }
 
+    pub(super) fn recipients_per_day(&self) -> Option<u32> {
+        self.preset.as_deref().and_then(Preset::find).map(|preset| preset.recipients_per_day)
+    }
+
     /// The domain whose MX records show the smart host. Empty if the preset, or `route` as it was typed, has the host.
     pub(super) fn microsoft_domain(&self, route: &Route) -> String {
         let preset = self.preset.as_deref().and_then(Preset::find);

@@ -30,7 +30,15 @@ pub(crate) async fn put(
     actor: &Actor,
     request: v1::PutRouteRequest,
 ) -> Result<v1::WriteReply, Status> {
-    let v1::PutRouteRequest { route, create, options, auth_password, oauth_secret, microsoft_domain } = request;
+    let v1::PutRouteRequest {
+        route,
+        create,
+        options,
+        auth_password,
+        oauth_secret,
+        microsoft_domain,
+        preset_recipients_per_day,
+    } = request;
     let secrets = Secrets { password: auth_password.as_deref(), oauth: oauth_secret.as_deref() };
     let mut from = route.unwrap_or_default();
     let guessed = match microsoft_domain.as_str() {
@@ -47,8 +55,18 @@ pub(crate) async fn put(
         if let Some(wanted) = from.tls_certificate_name.as_deref().filter(|wanted| !wanted.is_empty()) {
             route.tls_certificate_name = Some(super::tls::certificate_name(&view.state, wanted)?);
         }
+        let mut left_out = None;
+        if let Some(limit) = preset_recipients_per_day.filter(|_| from.recipients_per_day_total.is_none()) {
+            route.recipients_per_day_total = Some(limit).filter(|limit| *limit > 0);
+            if route.level() > view.state.level() && route.recipients_per_day_total.take().is_some() {
+                let set = command!("posthousectl route set", route.name, "--recipients-per-day-total", limit);
+                let warning = Warning::remark("the daily limit of the preset is not set");
+                left_out = Some(warning.remedy("after cluster upgrade finish", set));
+            }
+        }
         let revision = found.filter(|_| !create).map(|found| found.revision);
-        let warnings = warnings(&route, view.state.level()).into_iter().chain(guessed.clone()).collect();
+        let warnings =
+            warnings(&route, view.state.level()).into_iter().chain(guessed.clone()).chain(left_out).collect();
         (Change::PutRoute { create, route: Box::new(route) }, revision, warnings)
     })
 }

@@ -18,6 +18,8 @@ pub struct Preset {
     pub rate_per_minute: u32,
     /// Messages per hour of the whole cluster; 0: unlimited.
     pub rate_per_hour: u32,
+    /// Recipients in 24 hours; 0 if it depends on the contract.
+    pub recipients_per_day: u32,
     /// Recipients of one message; 0: unlimited.
     pub max_recipients: u32,
 }
@@ -69,6 +71,7 @@ const fn preset(name: &'static str, smart_host: &'static str, login: PresetLogin
         max_connections,
         rate_per_minute,
         rate_per_hour: 0,
+        recipients_per_day: 0,
         max_recipients,
     }
 }
@@ -78,12 +81,17 @@ pub const PRESETS: [Preset; 13] = [
     preset("amazon-ses", "email-smtp.REGION.amazonaws.com:465", Required, [10, 0, 50]),
     Preset { rate_per_hour: 100, ..preset("azure-communication", "smtp.azurecomm.net:587", Required, [2, 30, 50]) },
     preset("brevo", "smtp-relay.brevo.com:587", Required, [5, 0, 50]),
-    Preset { oauth: Some(GOOGLE), ..preset("gmail", "smtp.gmail.com:465", Required, [2, 0, 100]) },
+    Preset {
+        oauth: Some(GOOGLE),
+        recipients_per_day: 10_000,
+        ..preset("gmail", "smtp.gmail.com:465", Required, [2, 0, 100])
+    },
     preset("google-relay", "smtp-relay.gmail.com:587", Optional, [5, 0, 100]),
     preset("mailgun", "smtp.mailgun.org:587", Required, [5, 0, 1000]),
     preset("mailgun-eu", "smtp.eu.mailgun.org:587", Required, [5, 0, 1000]),
     Preset {
         oauth: Some(PresetOAuth { token_url: ENTRA, scope: "https://outlook.office365.com/.default" }),
+        recipients_per_day: 10_000,
         ..preset("microsoft365", "smtp.office365.com:587", Required, [3, 30, 500])
     },
     preset("microsoft365-connector", "DOMAIN.mail.protection.outlook.com:25", NoLogin, [5, 0, 100]),

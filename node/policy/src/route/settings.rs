@@ -102,6 +102,9 @@ settings! {
             => row(39, Patterns, Protocol).bounds(0, HEADERS_MAX).value_name("FIELD").aliases(&["add-header"]).level(4);
         /// Leave the client's name and address out of the Received fields
         hide_client: bool = false => row(40, Switch, Protocol).alone().level(4);
+        /// Recipients in 24 hours at one destination from all nodes together, or unlimited; further messages wait
+        recipients_per_day_total: Option<u32> = None
+            => row(41, Limit, Limits).bounds(1, 100 * RATE_MAX).aliases(&["recipients-per-day"]).level(4);
     }
     parts {
         /// With --tls verified: the trusted CAs; empty: those of the machine and the cluster; --tls-ca-file

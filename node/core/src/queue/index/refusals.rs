@@ -47,6 +47,10 @@ impl QueueIndex {
         self.destinations.troubles(now_ms)
     }
 
+    pub(in crate::queue) fn count_recipients(&mut self, job: &Job, recipients: usize) {
+        self.destinations.count_recipients(job.destination, u32::try_from(recipients).unwrap_or(u32::MAX));
+    }
+
     /// Queues the message of `job` again, as if it had not been tried.
     pub(in crate::queue) fn requeue_job(&mut self, job: &Job, now_ms: i64) {
         self.finish_job(job, job.domains.iter().map(|domain| (domain.clone(), Some(NextAttempt::at(now_ms)))));
@@ -79,6 +83,9 @@ impl QueueIndex {
         let entry = self.messages.get(&id)?;
         let sender = &self.origins.get(entry.origin)?.sender;
         let mut ready = entry.parts.iter().filter(|part| part.state == MessageState::Ready);
+        if let Some(limit) = ready.clone().find_map(|part| self.destinations.get(part.destination)?.daily_limit()) {
+            return Some(limit);
+        }
         let (refusal, next_ms) =
             ready.find_map(|part| self.destinations.get(part.destination)?.obstacle(sender, now_ms))?;
         Some(refusal.with_details(&match next_ms {

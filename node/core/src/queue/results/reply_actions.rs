@@ -139,6 +139,11 @@ pub(in crate::queue) fn note_replies(
 ) -> bool {
     let Some(route) = job.route.as_deref().filter(|_| !result.unreached) else { return false };
     let AttemptResult { next_hop, outcomes, .. } = result;
+    if route.recipients_per_day_total.is_some() {
+        shared
+            .index()
+            .count_recipients(job, outcomes.iter().filter(|one| matches!(one, Outcome::Delivered { .. })).count());
+    }
     if !route.mx {
         let now = Instant::now();
         for (&index, outcome) in indexes.iter().zip(outcomes) {

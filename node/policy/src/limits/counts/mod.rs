@@ -88,6 +88,8 @@ pub enum CountKey {
     RouteMessages { destination: Arc<str> },
     /// The same, of the last hour.
     RouteMessagesOfHour { destination: Arc<str> },
+    /// Recipients that such a destination has accepted in the last day.
+    RouteRecipientsOfDay { destination: Arc<str> },
     /// Recipients of the last hour. `owner` is the object that sets the quota, and `client` a login or an address.
     QuotaOfHour { owner: Arc<str>, client: Arc<str> },
     /// The same, of the last day.
@@ -101,7 +103,7 @@ impl CountKey {
     pub fn window_ms(&self, now_ms: u64) -> u64 {
         match self {
             Self::RouteMessagesOfHour { .. } | Self::QuotaOfHour { .. } => now_ms / 60,
-            Self::QuotaOfDay { .. } => now_ms / (24 * 60),
+            Self::RouteRecipientsOfDay { .. } | Self::QuotaOfDay { .. } => now_ms / (24 * 60),
             _ => now_ms,
         }
     }
@@ -426,7 +428,7 @@ impl ClusterCounts {
     /// Restores the message counts from before this node's restart, as reported by another.
     pub fn restore(&mut self, earlier: Vec<(CountKey, Window)>, now_ms: u64) {
         for (key, window) in earlier {
-            let is_quota = key.quota().is_some();
+            let is_quota = key.quota().is_some() || matches!(key, CountKey::RouteRecipientsOfDay { .. });
             let at_ms = key.window_ms(now_ms);
             self.change(key, CountValue::Messages(Window::default()), now_ms, |own| {
                 let earlier = own.earlier.get_or_insert_default();

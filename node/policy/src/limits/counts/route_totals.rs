@@ -1,4 +1,4 @@
-//! Divides the totals of a route, connections and messages per minute, between the nodes. Each node reports what it
+//! Divides the totals of a route, connections, messages and recipients, between the nodes. Each node reports what it
 //! uses and how many messages wait, and takes its share by need.
 //!
 //! A node that has just begun to need a share uses an equal part for a moment, until the others know of it. The equal
@@ -15,7 +15,7 @@ const KNOWN_AFTER_MS: u64 = 600;
 const TURN_MS: i64 = 10_000;
 
 /// What a node needs for one destination of a route with totals.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RouteDemand<'a> {
     /// The route, with the recipient domain if it delivers by MX.
     pub destination: &'a str,
@@ -25,27 +25,36 @@ pub struct RouteDemand<'a> {
     pub rate_total: Option<u32>,
     /// The route's `rate_per_hour_total`.
     pub hour_total: Option<u32>,
+    /// The route's `recipients_per_day_total`.
+    pub day_total: Option<u32>,
     /// Open connections of this node.
     pub connections: u32,
     /// Messages that wait or are being sent.
     pub messages: u32,
     /// Messages that were sent since the last call.
     pub sent: u32,
+    /// Recipients that were accepted since the last call.
+    pub recipients: u32,
     /// Unix milliseconds, the same on all nodes: for the turns.
     pub wall_ms: i64,
 }
 
 /// What a node may use until the next call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RouteShare {
     /// Open connections.
     pub connections: u32,
     /// Messages to send.
     pub messages: u32,
+    /// Recipients to send to, those of running attempts included.
+    pub recipients: u32,
+    /// All nodes together have reached the total of a day.
+    pub is_day_used_up: bool,
 }
 
 impl RouteShare {
-    pub const UNLIMITED: Self = Self { connections: u32::MAX, messages: u32::MAX };
+    pub const UNLIMITED: Self =
+        Self { connections: u32::MAX, messages: u32::MAX, recipients: u32::MAX, is_day_used_up: false };
 }
 
 /// What one node uses of one total, and what it could use.
@@ -68,18 +77,23 @@ impl ClusterCounts {
         let of_hour = CountKey::RouteMessagesOfHour { destination: Arc::clone(&destination) };
         self.set_open(&connections, demand.connections, now_ms);
         self.set_open(&waiting, demand.messages, now_ms);
-        for key in [Some(&sent), demand.hour_total.map(|_| &of_hour)].into_iter().flatten().filter(|_| demand.sent > 0)
-        {
+        let of_day = CountKey::RouteRecipientsOfDay { destination: Arc::clone(&destination) };
+        let added = [
+            (&sent, demand.sent),
+            (&of_hour, demand.hour_total.map_or(0, |_| demand.sent)),
+            (&of_day, demand.day_total.map_or(0, |_| demand.recipients)),
+        ];
+        for (key, count) in added.into_iter().filter(|(_, count)| *count > 0) {
             let at_ms = key.window_ms(now_ms);
             self.change(key.clone(), CountValue::Messages(super::Window::default()), now_ms, |own| {
                 if let CountValue::Messages(window) = &mut own.value {
-                    (0..demand.sent).for_each(|_| window.add(at_ms));
+                    window.add_many(at_ms, count);
                 }
             });
         }
         if demand.connections == 0 && demand.messages == 0 {
             self.needed_since.remove(&destination);
-            return RouteShare { connections: 0, messages: 0 };
+            return RouteShare::default();
         }
         let needed_since = *self.needed_since.entry(destination).or_insert(now_ms);
         let is_known = now_ms.saturating_sub(needed_since) >= KNOWN_AFTER_MS;
@@ -103,7 +117,15 @@ impl ClusterCounts {
             u32::MAX => u32::MAX,
             share => share.saturating_sub(self.own_count(sent, now_ms)),
         };
+        // A day is too long to reserve the part of a silent node: its last report counts, and the rest is divided.
+        let left = demand.day_total.map_or(u32::MAX, |total| total.saturating_sub(self.sum(&of_day, now_ms)));
+        let needs = |name: &&&str| **name == node || !is_known || self.count_of(name, &waiting, now_ms) > 0;
+        let place = members[..own].iter().filter(needs).count();
         RouteShare {
+            recipients: demand
+                .day_total
+                .map_or(left, |_| equal_part(left, members.iter().filter(needs).count(), place, turn)),
+            is_day_used_up: left == 0,
             connections: share(demand.connections_total, &connections, false),
             messages: messages(demand.rate_total, &sent).min(messages(demand.hour_total, &of_hour)),
         }
@@ -188,7 +210,7 @@ mod tests {
                     connections: needs[place].0,
                     messages: needs[place].1,
                     sent: sent[place],
-                    wall_ms: 0,
+                    ..RouteDemand::default()
                 };
                 self.nodes[place].share_route(&NODES, NODES[place], &demand, self.now_ms)
             })
@@ -279,7 +301,7 @@ mod tests {
                 connections: 1,
                 messages: 500,
                 sent,
-                wall_ms: 0,
+                ..RouteDemand::default()
             };
             let now_ms = 1_000_000 + minutes * 60_000;
             counts.sweep(now_ms);
@@ -309,9 +331,12 @@ mod tests {
             connections: 1,
             messages: 5,
             sent: 0,
-            wall_ms: 0,
+            ..RouteDemand::default()
         };
-        assert_eq!(counts.share_route(&["n1"], "n1", &demand, 0), RouteShare { connections: 3, messages: u32::MAX });
+        assert_eq!(
+            counts.share_route(&["n1"], "n1", &demand, 0),
+            RouteShare { connections: 3, ..RouteShare::UNLIMITED }
+        );
         assert_eq!(counts.report(0, 10, 0).entries.len(), 2);
         let none = RouteDemand { connections: 0, messages: 0, ..demand };
         let version = counts.report(0, 10, 0).version;
@@ -320,5 +345,29 @@ mod tests {
         let version = counts.report(0, 10, 10).version;
         counts.share_route(&["n1"], "n1", &none, 20);
         assert!(counts.report(version, 10, 20).entries.is_empty());
+    }
+
+    #[test]
+    fn a_day_counts_the_recipients_of_all_nodes() {
+        let mut cluster = Cluster::new();
+        let share = |cluster: &mut Cluster, place: usize, recipients| {
+            let demand = RouteDemand {
+                destination: "out",
+                day_total: Some(90),
+                messages: 5,
+                recipients,
+                ..RouteDemand::default()
+            };
+            cluster.nodes[place].sweep(cluster.now_ms);
+            let share = cluster.nodes[place].share_route(&NODES, NODES[place], &demand, cluster.now_ms);
+            (share.recipients, share.is_day_used_up)
+        };
+        assert_eq!([share(&mut cluster, 0, 0), share(&mut cluster, 1, 60)], [(30, false), (10, false)]);
+        cluster.exchange(&[0, 1, 2], 700);
+        assert_eq!(share(&mut cluster, 0, 0), (15, false), "two nodes divide the rest");
+        cluster.exchange(&[0, 2], 23 * 3_600_000);
+        assert_eq!([share(&mut cluster, 0, 0), share(&mut cluster, 0, 30)], [(30, false), (0, true)]);
+        cluster.exchange(&[0, 2], 3 * 3_600_000);
+        assert_eq!(share(&mut cluster, 0, 0), (60, false));
     }
 }

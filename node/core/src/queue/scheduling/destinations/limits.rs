@@ -8,6 +8,7 @@ use posthouse_outbound::ReplyClass;
 use posthouse_policy::limits::RouteDemand;
 use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::ReversePath;
+use posthouse_smtp::smtp::client::FailedAttempt;
 use posthouse_storage::spool::MessageId;
 
 use super::{Destination, DestinationId, Destinations};
@@ -122,6 +123,14 @@ impl Destinations {
         }
     }
 
+    /// Counts the recipients for which a message was accepted.
+    pub(in crate::queue) fn count_recipients(&mut self, id: DestinationId, recipients: u32) {
+        let Some(destination) = self.get_mut(id) else { return };
+        destination.recipients = destination.recipients.saturating_add(recipients);
+        destination.share.recipients = destination.share.recipients.saturating_sub(recipients.saturating_sub(1));
+        self.sharing.insert(id);
+    }
+
     /// Reports to the other nodes what this one needs of the routes' totals, and takes its shares.
     pub(in crate::queue) fn share_totals(&mut self, share: &ShareTotals, now_ms: i64) {
         for id in self.sharing.clone() {
@@ -135,12 +144,16 @@ impl Destinations {
                 connections_total: route.and_then(|route| route.max_connections_total),
                 rate_total: route.and_then(|route| route.rate_per_minute_total),
                 hour_total: route.and_then(|route| route.rate_per_hour_total),
+                day_total: route.and_then(|route| route.recipients_per_day_total),
                 connections: count(destination.active + destination.idle),
                 messages: count(destination.ready.len() + destination.active),
                 sent: std::mem::take(&mut destination.sent),
+                recipients: std::mem::take(&mut destination.recipients),
                 wall_ms: now_ms,
             };
             destination.share = share(&demand);
+            // Until its reply, a message counts as one recipient.
+            destination.share.recipients = destination.share.recipients.saturating_sub(count(destination.active));
             if demand.connections > 0 || demand.messages > 0 {
                 self.throttle_until(now_ms.saturating_add(SHARE_INTERVAL_MS));
             } else {
@@ -154,14 +167,19 @@ impl Destinations {
 impl Destination {
     /// Until when no message may be sent; `None` if one may be sent now.
     pub(super) fn wait(&mut self, now_ms: i64) -> Option<i64> {
-        let is_used_up = self.has_totals() && self.share.messages == 0;
+        let is_used_up = self.has_totals() && self.share.messages.min(self.share.recipients) == 0;
         let share = is_used_up.then(|| now_ms.saturating_add(SHARE_INTERVAL_MS));
         self.wait_for_rate(now_ms).max(self.pace.wait(now_ms)).max(share)
     }
 
     pub(super) fn has_totals(&self) -> bool {
         let has_totals = |route: &SendConnector| {
-            let totals = [route.max_connections_total, route.rate_per_minute_total, route.rate_per_hour_total];
+            let totals = [
+                route.max_connections_total,
+                route.rate_per_minute_total,
+                route.rate_per_hour_total,
+                route.recipients_per_day_total,
+            ];
             totals.iter().any(Option::is_some)
         };
         self.route.as_deref().is_some_and(has_totals)
@@ -182,6 +200,16 @@ impl Destination {
     /// Why messages of `sender` wait, and when the next one is sent, if that is known.
     pub(in crate::queue) fn obstacle(&self, sender: &ReversePath, now_ms: i64) -> Option<(&Refusal, Option<i64>)> {
         self.held.obstacle(sender).or_else(|| self.pace.obstacle(now_ms))
+    }
+
+    /// Why messages wait, if the route has reached its recipients of a day.
+    pub(in crate::queue) fn daily_limit(&self) -> Option<String> {
+        let route = self.route.as_deref().filter(|_| self.share.is_day_used_up)?;
+        let reason = format!("the route has reached its {} recipients a day", route.recipients_per_day_total?);
+        Some(match route.smart_hosts.first() {
+            Some(host) => FailedAttempt::write_refusal(&host.address(), &reason, "see --recipients-per-day-total"),
+            None => reason,
+        })
     }
 
     /// The same on all nodes.

@@ -88,6 +88,8 @@ pub(in crate::queue) struct Destination {
     share: RouteShare,
     /// Messages sent since the share was determined.
     sent: u32,
+    /// Recipients accepted since then.
+    recipients: u32,
 }
 
 #[derive(Debug, Default)]
@@ -154,8 +156,9 @@ impl Destinations {
             requested: None,
             watch: FailureWatch::default(),
             held: HeldSenders::default(),
-            share: RouteShare { connections: 0, messages: 0 },
+            share: RouteShare::default(),
             sent: 0,
+            recipients: 0,
         };
         let id = match self.unused.pop() {
             Some(id) => {
@@ -225,6 +228,7 @@ impl Destinations {
         if destination.has_totals() {
             destination.sent = destination.sent.saturating_add(1);
             destination.share.messages = destination.share.messages.saturating_sub(1);
+            destination.share.recipients = destination.share.recipients.saturating_sub(1);
         }
     }
 
