@@ -357,8 +357,8 @@ const REPLIES: &[KnownReply] = &[
     known(
         "550 5.7.1",
         "Delivery not authorized, message refused",
-        "A queue rule refuses this message.",
-        "An administrator made it.",
+        "A queue rule or an alias refuses this message.",
+        "An administrator made it. For aliases, see posthousectl alias list.",
         "posthousectl queue rules list",
     ),
     known(

@@ -282,6 +282,7 @@ fn words(message: &TracedMessage, event: &TraceEvent) -> (&'static str, &'static
         "quarantined" => ("POISONMESSAGE", "POISONMESSAGE", ""),
         "released" => ("RESUBMIT", "ADMIN", "released"),
         "resent" => ("RESUBMIT", "ADMIN", "resent"),
+        "discarded" => ("DROP", "ROUTING", "discarded"),
         "purged" => ("DROP", "QUEUE", "purged"),
         "held" => ("DEFER", "ADMIN", "held"),
         "taken_over" => ("RESUBMIT", "REDUNDANCY", "taken over"),

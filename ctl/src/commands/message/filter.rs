@@ -95,6 +95,8 @@ enum Status {
     Kept,
     /// by an administrator
     Deleted,
+    /// by aliases, for all recipients
+    Discarded,
 }
 
 impl TracedFlags {

@@ -47,19 +47,26 @@ pub(crate) enum RewriteCommand {
   posthousectl alias add 'root@*.corp.example' --to ops@corp.example
   posthousectl alias add @old.example --to @corp.example   # keeps the name
   posthousectl alias add '*' --to qa@corp.example --connector staging
+  posthousectl alias add noreply@corp.example --discard
   posthousectl alias add --from-file /etc/aliases --domain corp.example
 
 The narrowest pattern decides, and those of a connector come first. To see each step: posthousectl explain ip ADDRESS \
 --to RECIPIENT")]
 pub(crate) struct AliasArgs {
     /// An address, NAME@*.DOMAIN, NAME@*, NAME, @DOMAIN, @*.DOMAIN, or * with --connector
-    #[arg(required_unless_present = "from_file", requires = "to")]
+    #[arg(required_unless_present = "from_file", requires = "target")]
     pattern: Option<AddressPattern>,
     /// Address that gets the message, or @DOMAIN to keep the name; repeat it for several
-    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',', group = "target")]
     to: Vec<Target>,
+    /// Accept the recipient, and deliver nothing to it; message trace shows it
+    #[arg(long, group = "target")]
+    discard: bool,
+    /// Refuse the recipient with 550 5.7.1; session refused shows it
+    #[arg(long, group = "target")]
+    reject: bool,
     /// Add the lines of a file such as /etc/aliases; - is standard input
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["pattern", "to", "if_revision"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["pattern", "target", "if_revision"])]
     from_file: Option<PathBuf>,
     /// Domain of the user names in that file [default: they are left out]
     #[arg(long, value_name = "DOMAIN", conflicts_with = "pattern")]
@@ -127,7 +134,9 @@ pub(crate) async fn run_alias(command: AliasCommand, console: &Console) -> Resul
         Some(file) => alias_file::read(file, args.domain.as_deref(), &args.scope.connector)?,
         None => Rules::new(),
     };
-    let rule = AddressRule { to: args.to, ..AddressRule::default() };
+    let drops = [args.discard.then_some(Target::Discard), args.reject.then_some(Target::Reject)];
+    let rule =
+        AddressRule { to: args.to.into_iter().chain(drops.into_iter().flatten()).collect(), ..AddressRule::default() };
     rules.extend(args.pattern.map(|pattern| (args.scope.key(pattern), rule)));
     for (key, rule) in &mut rules {
         rule.open_relay = args.accept_risk && rule.open_domains(key).next().is_some();

@@ -44,6 +44,9 @@ pub(super) fn read(path: &Path, domain: Option<&str>, connector: &str) -> Result
         let (key, mut to) = (RuleKey { pattern, connector: connector.to_owned() }, Vec::new());
         let mut followed = BTreeSet::from([line.name.as_str()]);
         names.resolve(line, 0, &mut followed, &mut to).map_err(|(line, cause)| at(line, cause))?;
+        if to.len() > 1 {
+            to.retain(|target| *target != Target::Discard);
+        }
         if !to.is_empty() {
             places.insert(key.clone(), line.line);
             rules.insert(key, AddressRule { to, ..AddressRule::default() });
@@ -88,6 +91,7 @@ impl<'a> Names<'a> {
             // A name in its own line, or after a backslash, is the user's mailbox.
             let other = self.lines.get(value.to_lowercase().as_str()).copied();
             let address = match (other.filter(|other| other.name != line.name), self.domain) {
+                _ if value == "/dev/null" => Ok(value.clone()),
                 _ if is_on_the_machine(value) => Err(format!("{value}: a relay has no commands and files")),
                 _ if value.contains('@') => Ok(value.clone()),
                 (Some(other), _) => {

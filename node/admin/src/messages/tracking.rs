@@ -127,7 +127,7 @@ pub(crate) fn messages(asked: Option<&v1::LetterFilter>) -> Result<TrackingFilte
             reject(
                 "PH-TRACE-002",
                 format!("\"{word}\" is not a delivery status"),
-                "it is queued, deferred, delivered, partial, failed, kept or deleted",
+                "it is queued, deferred, delivered, partial, failed, kept, deleted or discarded",
             )
         })?),
     };

@@ -30,6 +30,7 @@ pub(super) fn state(message: &TracedMessage) -> (Tone, &'static str) {
         "delivered" => (Tone::Good, "delivered"),
         "queued" => (Tone::Warning, "queued"),
         "deferred" => (Tone::Warning, "deferred"),
+        "discarded" => (Tone::Warning, "discarded"),
         "deleted" => (Tone::Bad, "deleted"),
         _ if !message.kept && message.events.iter().any(|event| event.event == "resent") => (Tone::Warning, SENT_AGAIN),
         "partial" => (Tone::Bad, "partly failed"),
@@ -172,6 +173,7 @@ fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone, String, S
             };
             (format!("{some}{}. There is no need to send it again.", if delivered == 0 { " yet" } else { "" }), cause)
         }
+        "discarded" => ("Not delivered. An alias discards mail to this address.".to_owned(), String::new()),
         "deleted" => (format!("{some}. An administrator deleted it."), last(&["deleted"]).detail),
         SENT_AGAIN => (
             "It failed, and was sent again as a new message.".to_owned(),

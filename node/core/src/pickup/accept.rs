@@ -283,7 +283,8 @@ fn permit(view: &StateView, client: &Client<'_>, envelope: &mut Envelope) -> Res
             envelope.recipients.push(recipient);
             continue;
         };
-        results += expansion.results.len();
+        results += expansion.results.len() + expansion.dropped.len();
+        envelope.discarded.extend(expansion.dropped.iter().map(Mailbox::text));
         if results > ALIAS_RESULTS_MAX {
             return refused(format!("its aliases give more than {ALIAS_RESULTS_MAX} addresses"));
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use posthouse_smtp::mail::Mailbox;
+use posthouse_smtp::mail::{Mailbox, Reply, reply};
 
 use super::{AddressMap, AddressPattern, RuleKey, Target};
 
@@ -20,6 +20,10 @@ pub struct Expansion {
     pub results: Vec<AliasResult>,
     /// Each rule that was applied: its key, the address, and what replaced the address.
     pub steps: Vec<(String, Mailbox, Vec<Mailbox>)>,
+    /// The addresses that a rule discards or rejects.
+    pub dropped: Vec<Mailbox>,
+    /// The key of a rule that rejects one of them.
+    pub rejected_by: Option<String>,
     /// Whether the pattern `*` took part.
     pub is_caught: bool,
 }
@@ -40,6 +44,16 @@ pub enum ExpansionError {
     TooDeep(Vec<String>),
     #[error("the aliases give more than {ALIAS_RESULTS_MAX} addresses")]
     TooMany,
+    #[error("alias \"{0}\" rejects this recipient")]
+    Rejected(String),
+}
+
+impl ExpansionError {
+    /// The reply to `RCPT`.
+    #[must_use]
+    pub fn reply(&self) -> Reply {
+        if matches!(self, Self::Rejected(_)) { reply::refused_by_rule() } else { reply::alias_error() }
+    }
 }
 
 impl AddressMap<'_> {
@@ -102,7 +116,11 @@ impl Walk<'_, '_> {
         let pattern = key.parse().map_or(AddressPattern::All, |key: RuleKey| key.pattern);
         let is_final = pattern == AddressPattern::All;
         self.found.is_caught |= is_final;
-        let next: Vec<Mailbox> = rule.to.iter().map(|target| target.apply(&address)).collect();
+        let next: Vec<Mailbox> = rule.to.iter().filter_map(|target| target.apply(&address)).collect();
+        self.found.dropped.extend(rule.drops().then(|| address.clone()));
+        if rule.to == [Target::Reject] {
+            self.found.rejected_by = Some(key.clone());
+        }
         self.found.steps.push((key.clone(), address, next.clone()));
         self.path.push((key, text));
         for (target, mailbox) in rule.to.iter().zip(next) {

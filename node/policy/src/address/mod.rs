@@ -81,6 +81,6 @@ impl<'a> AddressMap<'a> {
         let (key, rule) = self.find(sender)?;
         let target = rule.to.first()?;
         let is_shared = matches!(target, Target::Mailbox(_));
-        Some(Rewritten { mailbox: target.apply(sender), key, from_line: rule.from_line, is_shared })
+        Some(Rewritten { mailbox: target.apply(sender)?, key, from_line: rule.from_line, is_shared })
     }
 }

@@ -73,12 +73,16 @@ pub enum AddressPattern {
     Address(String, Domain),
 }
 
-/// An address, or `@DOMAIN` to keep the local part.
+/// An address, `@DOMAIN` to keep the local part, or the word `discard` or `reject`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Target {
     Mailbox(Mailbox),
     Domain(Domain),
+    /// The recipient is accepted, and gets nothing. Feature level 4.
+    Discard,
+    /// The recipient is refused. Feature level 4.
+    Reject,
 }
 
 /// Why a rule is not valid.
@@ -94,6 +98,8 @@ pub enum RuleError {
     AllWithoutConnector,
     #[error("an alias has 1 to {ALIAS_RESULTS_MAX} addresses")]
     AliasTargets,
+    #[error("discard and reject stand alone, in place of the addresses of an alias")]
+    DropsAndDelivers,
     #[error("a rewrite has exactly one address")]
     RewriteTargets,
     #[error("{0} does not apply to this rule")]
@@ -110,6 +116,7 @@ impl AddressRule {
             _ if key.pattern == AddressPattern::All && key.connector.is_empty() => Err(RuleError::AllWithoutConnector),
             MapKind::Alias if !(1..=ALIAS_RESULTS_MAX).contains(&self.to.len()) => Err(RuleError::AliasTargets),
             MapKind::Rewrite if self.to.len() != 1 => Err(RuleError::RewriteTargets),
+            _ if self.drops() && (kind == MapKind::Rewrite || self.to.len() > 1) => Err(RuleError::DropsAndDelivers),
             MapKind::Alias if self.from_line => Err(RuleError::Option("from_line")),
             _ if self.open_relay && (kind == MapKind::Rewrite || self.open_domains(key).next().is_none()) => {
                 Err(RuleError::Option("open_relay"))
@@ -123,8 +130,14 @@ impl AddressRule {
         let is_wide = key.pattern.name().is_none();
         self.to.iter().filter_map(move |target| match target {
             Target::Domain(domain) if is_wide => Some(domain),
-            Target::Domain(_) | Target::Mailbox(_) => None,
+            _ => None,
         })
+    }
+
+    /// Whether it discards or rejects.
+    #[must_use]
+    pub fn drops(&self) -> bool {
+        self.to.iter().any(|target| matches!(target, Target::Discard | Target::Reject))
     }
 
     /// The targets, separated by commas.
@@ -163,10 +176,11 @@ impl AddressPattern {
 impl Target {
     /// What becomes of `address`.
     #[must_use]
-    pub fn apply(&self, address: &Mailbox) -> Mailbox {
+    pub fn apply(&self, address: &Mailbox) -> Option<Mailbox> {
         match self {
-            Self::Mailbox(mailbox) => mailbox.clone(),
-            Self::Domain(domain) => address.at(domain.clone()),
+            Self::Mailbox(mailbox) => Some(mailbox.clone()),
+            Self::Domain(domain) => Some(address.at(domain.clone())),
+            Self::Discard | Self::Reject => None,
         }
     }
 }
@@ -254,6 +268,8 @@ impl FromStr for Target {
     fn from_str(text: &str) -> Result<Self, RuleError> {
         let target = match text.trim().strip_prefix('@') {
             Some(domain) => Domain::parse_utf8(domain).map(Self::Domain),
+            None if matches!(text.trim(), "discard" | "/dev/null") => Ok(Self::Discard),
+            None if text.trim() == "reject" => Ok(Self::Reject),
             None => Mailbox::parse(text.trim()).map(Self::Mailbox),
         };
         // `*@corp.example` is a valid address, but is never meant as one.
@@ -265,6 +281,8 @@ impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Mailbox(mailbox) => mailbox.fmt(f),
+            Self::Discard => f.write_str("discard"),
+            Self::Reject => f.write_str("reject"),
             Self::Domain(domain) => write!(f, "@{domain}"),
         }
     }

@@ -7,7 +7,7 @@
 
 use posthouse_smtp::mail::header_fields::values_of;
 use posthouse_smtp::mail::rewrite::{author_addresses, rewrite_from};
-use posthouse_smtp::mail::{ForwardPath, Mailbox, ReversePath, reply};
+use posthouse_smtp::mail::{ForwardPath, Mailbox, ReversePath};
 
 use super::ReceiveConnector;
 use super::permission::{Client, Decision, Domains, Reason, Verdict, addressee, decide_rcpt};
@@ -70,11 +70,16 @@ pub fn address(client: &Client<'_>, sender: &ReversePath, written: &ForwardPath,
         let by_name = is_our_postmaster.then(|| aliased_name(client.connector, "postmaster", domains)).flatten();
         map.expand(by_name.as_ref().or_else(|| plain.path.mailbox())?).transpose()
     });
-    let aliased = match expanded {
+    // One rejected member of a list must not keep the message from the others.
+    let unless_rejected = |expansion: Expansion| match &expansion.rejected_by {
+        Some(key) if expansion.results.is_empty() => Err(ExpansionError::Rejected(key.clone())),
+        _ => Ok(expansion),
+    };
+    let aliased = match expanded.map(|expanded| expanded.and_then(unless_rejected)) {
         None => return plain,
         Some(Ok(expansion)) => judge(client, sender, &plain, expansion, domains),
         Some(Err(error)) => {
-            let decision = Decision { verdict: Verdict::Deny(reply::alias_error()), ..plain.decision.clone() };
+            let decision = Decision { verdict: Verdict::Deny(error.reply()), ..plain.decision.clone() };
             Addressed { decision, error: Some(error), ..plain.clone() }
         }
     };

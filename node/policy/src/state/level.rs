@@ -6,6 +6,7 @@
 
 use super::settings::SettingKey;
 use super::{Change, ClusterState};
+use crate::address::AddressRule;
 use crate::setting::Record;
 
 /// The newest level that this version supports.
@@ -22,7 +23,7 @@ const FEATURES: [(u32, &str); 3] = [
     ),
     (
         4,
-        "lost disks are recorded; takeovers begin sooner; a cluster that forms by itself defers mail until it is configured",
+        "lost disks are recorded; takeovers begin sooner; a cluster that forms by itself defers mail until it is configured; header changes and daily limits of routes; aliases that discard or reject; plus addressing; resending to another address, and further filters",
     ),
 ];
 
@@ -93,6 +94,7 @@ impl Change {
                 keys.map(|key| key.level).max().unwrap_or(FIRST)
             }
             Self::PutAdministrator { administrator, .. } => administrator.level(),
+            Self::PutAddressRules { rules, .. } if rules.iter().flat_map(|(_, rule)| rule).any(AddressRule::drops) => 4,
             Self::PutRoute { route, .. } => route.level(),
             Self::PutConnector { connector, .. } => connector.level(),
             Self::ChangeConnectors { changes } => changes.iter().map(|part| part.change.level()).fold(3, u32::max),

@@ -27,8 +27,11 @@ pub enum BodyType {
 pub struct Envelope {
     /// Receives non-delivery reports; null for reports themselves.
     pub reverse_path: ReversePath,
-    /// The accepted recipients in the order given; at least one once the message is accepted.
+    /// The accepted recipients in the order given; none if all are discarded.
     pub recipients: Vec<EnvelopeRecipient>,
+    /// Accepted recipients that aliases discard. Only tracking has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub discarded: Vec<String>,
     /// The declared body type.
     pub body: BodyType,
     /// The declared `SIZE=` in bytes (RFC 1870 §6).
@@ -52,6 +55,7 @@ impl Envelope {
         Self {
             reverse_path,
             recipients: recipients.into_iter().map(EnvelopeRecipient::from).collect(),
+            discarded: Vec::new(),
             body: BodyType::default(),
             declared_size: None,
             smtp_utf8: false,

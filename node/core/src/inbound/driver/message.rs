@@ -48,6 +48,8 @@ impl Driver<'_> {
             let connector = newest.unwrap_or(&opened.connector);
             envelope.reverse_path = sender_of(connector, &envelope.reverse_path, &*view);
             if !self.aliased.originals.is_empty() {
+                envelope.recipients.retain(|one| !self.aliased.emptied.contains(&one.path));
+                envelope.discarded = std::mem::take(&mut self.aliased.discarded);
                 envelope.remove_duplicates();
             }
             counted = envelope.recipients.len();

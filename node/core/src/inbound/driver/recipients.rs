@@ -1,9 +1,11 @@
 //! Decides about `RCPT`: the rights of the client, aliases, queue rules, and what next hops are known to refuse.
 
+use std::collections::HashSet;
+
 use posthouse_policy::address::ALIAS_RESULTS_MAX;
 use posthouse_policy::connector::{Addressed, ReceiveConnector, aliased_name, sender_of};
 use posthouse_policy::state::StateView;
-use posthouse_smtp::mail::{ForwardPath, Reply, reply};
+use posthouse_smtp::mail::{ForwardPath, Mailbox, Reply, reply};
 use posthouse_smtp::smtp::session::{Session, Verdict};
 
 use super::{Driver, closing};
@@ -16,6 +18,9 @@ pub(super) struct Aliased {
     pub(super) originals: Vec<String>,
     /// Those that the pattern `*` has caught.
     pub(super) caught: Vec<String>,
+    /// The addresses that aliases discard, and the recipients of which nothing else is left.
+    pub(super) discarded: Vec<String>,
+    pub(super) emptied: HashSet<ForwardPath>,
     results: usize,
 }
 
@@ -50,7 +55,9 @@ impl Driver<'_> {
                 self.context.cause = format!("an alias leads to {}: {}", addressed.path, self.context.cause);
                 return verdict;
             }
-            self.aliased.results += expansion.results.len();
+            self.aliased.results += expansion.results.len() + expansion.dropped.len();
+            self.aliased.discarded.extend(expansion.dropped.iter().map(Mailbox::text));
+            self.aliased.emptied.extend(expansion.results.is_empty().then(|| addressed.path.clone()));
             self.aliased.originals.push(recipient.text());
             self.aliased.caught.extend(expansion.is_caught.then(|| recipient.text()));
             session.expand(addressed.results().cloned().collect());

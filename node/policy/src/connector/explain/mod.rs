@@ -180,11 +180,12 @@ fn explain_session(
         let addressed = address(client, query.sender, recipient, domains);
         for (key, from, to) in addressed.expansion.iter().flat_map(|expansion| &expansion.steps) {
             let to: Vec<String> = to.iter().map(|mailbox| mailbox.text()).collect();
-            steps_so_far.accept(StepKind::Alias(key.to_string()), format_args!("{from} becomes {}", to.join(", ")));
+            let what = if to.is_empty() { "is discarded".to_owned() } else { format!("becomes {}", to.join(", ")) };
+            steps_so_far.accept(StepKind::Alias(key.to_string()), format_args!("{from} {what}"));
         }
         let step = StepKind::Rcpt(recipient.to_string());
         match &addressed.error {
-            Some(error) => steps_so_far.refuse(step, reply::alias_error(), error.to_string(), Some(Reason::Alias)),
+            Some(error) => steps_so_far.refuse(step, error.reply(), error.to_string(), Some(Reason::Alias)),
             None => _ = steps_so_far.decide(step, &addressed.decision),
         }
         steps_so_far.recipients.extend(addressed.paths());

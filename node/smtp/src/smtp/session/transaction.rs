@@ -26,6 +26,7 @@ impl Transaction {
         Envelope {
             reverse_path: self.mail.reverse_path.clone(),
             recipients: self.recipients.clone(),
+            discarded: Vec::new(),
             body: self.body(),
             declared_size: self.mail.size,
             smtp_utf8: self.mail.smtp_utf8,

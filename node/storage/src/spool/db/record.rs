@@ -75,6 +75,9 @@ pub struct MessageRecord {
     /// The recipients that the device gave, and aliases have replaced. Feature level 3.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub original_recipients: Vec<String>,
+    /// The addresses that aliases have discarded. Feature level 4.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub discarded: Vec<String>,
     /// All recipients in the order given, with their states.
     pub recipients: Vec<Recipient>,
     /// The declared body type.
@@ -316,6 +319,7 @@ impl MessageRecord {
             original_sender: new.original_sender,
             original_recipients: new.original_recipients,
             recipients: new.envelope.recipients.into_iter().map(pending).collect(),
+            discarded: new.envelope.discarded,
             body: new.envelope.body,
             form: None,
             smtp_utf8: new.envelope.smtp_utf8,

@@ -105,11 +105,13 @@ pub enum TrackingStatus {
     Partial,
     /// Deleted by an administrator.
     Deleted,
+    /// Aliases have discarded all recipients.
+    Discarded,
 }
 
 impl TrackingStatus {
-    pub const ALL: [Self; 6] =
-        [Self::Queued, Self::Deferred, Self::Delivered, Self::Failed, Self::Partial, Self::Deleted];
+    pub const ALL: [Self; 7] =
+        [Self::Queued, Self::Deferred, Self::Delivered, Self::Failed, Self::Partial, Self::Deleted, Self::Discarded];
 
     /// Parses a status, in any case.
     #[must_use]
@@ -127,6 +129,7 @@ impl TrackingStatus {
             Self::Failed => "failed",
             Self::Partial => "partial",
             Self::Deleted => "deleted",
+            Self::Discarded => "discarded",
         }
     }
 
@@ -214,6 +217,8 @@ pub enum TrackingEventKind {
     TakenOver,
     /// It had failed, and is not kept any more.
     Purged,
+    /// An alias discards a recipient.
+    Discarded,
 }
 
 impl TrackingEventKind {
@@ -228,6 +233,7 @@ impl TrackingEventKind {
             Self::Failed => "failed",
             Self::Dsn => "dsn",
             Self::Deleted => "deleted",
+            Self::Discarded => "discarded",
             Self::Held => "held",
             Self::Released => "released",
             Self::Redirected => "redirected",
@@ -307,7 +313,11 @@ impl TrackingFilter {
                 wanted.means(&head.sender) || head.original_sender.as_ref().is_some_and(|one| wanted.means(one))
             })
             && self.recipient.as_ref().is_none_or(|wanted| {
-                head.recipients.iter().chain(&*head.original_recipients).any(|one| wanted.means(one))
+                head.recipients
+                    .iter()
+                    .chain(&*head.original_recipients)
+                    .chain(&*head.discarded)
+                    .any(|one| wanted.means(one))
             })
             && self.subject.as_ref().is_none_or(|part| subject_has(&head.subject, part))
             && self.client.is_none_or(|(first, last)| {
@@ -340,6 +350,8 @@ pub(super) struct TrackingHead<'a> {
     pub(super) recipients: Vec<String>,
     #[serde(default, skip_serializing_if = "<[String]>::is_empty")]
     pub(super) original_recipients: Cow<'a, [String]>,
+    #[serde(default, skip_serializing_if = "<[String]>::is_empty")]
+    pub(super) discarded: Cow<'a, [String]>,
     pub(super) node: Cow<'a, str>,
     pub(super) session_id: Cow<'a, str>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -386,6 +398,7 @@ impl<'a> TrackingHead<'a> {
             original_sender: record.original_sender.as_ref().map(ReversePath::text),
             recipients: record.recipients.iter().map(|recipient| recipient.path.text()).collect(),
             original_recipients: record.original_recipients.as_slice().into(),
+            discarded: record.discarded.as_slice().into(),
             node: node.into(),
             session_id: record.session_id.as_str().into(),
             front: record.front.as_deref().map(Cow::from),
@@ -404,7 +417,8 @@ impl<'a> TrackingHead<'a> {
 
     /// Combines the head with the later steps, in order.
     pub(super) fn join(self, id: MessageId, steps: Vec<TrackingStep>) -> TrackingRecord {
-        let mut status = TrackingStatus::Queued;
+        let is_discarded = self.recipients.is_empty();
+        let mut status = if is_discarded { TrackingStatus::Discarded } else { TrackingStatus::Queued };
         let sender = self.original_sender.map(|original| format!("sender was {original}"));
         let aliases = Some(self.original_recipients.join(", ")).filter(|all| !all.is_empty());
         let aliases = aliases.map(|all| format!("recipient was {all}"));
@@ -417,8 +431,17 @@ impl<'a> TrackingHead<'a> {
         };
         let held =
             |by: Cow<'_, str>| TrackingEvent { event: TrackingEventKind::Held, detail: by.into(), ..accepted.clone() };
-        let held = self.held_by.map(held);
-        let mut events: Vec<TrackingEvent> = std::iter::once(accepted).chain(held).collect();
+        let discarded = self.discarded.iter().map(|recipient| TrackingEvent {
+            at_ms: accepted.at_ms,
+            event: TrackingEventKind::Discarded,
+            node: accepted.node.clone(),
+            recipient: recipient.clone(),
+            detail: "by an alias".to_owned(),
+            ..TrackingEvent::default()
+        });
+        let mut events: Vec<TrackingEvent> =
+            discarded.chain(self.held_by.filter(|_| !is_discarded).map(held)).collect();
+        events.insert(0, accepted);
         for step in steps {
             status = step.status.unwrap_or(status);
             events.extend(step.events);
@@ -429,7 +452,7 @@ impl<'a> TrackingHead<'a> {
             client_ip: self.client_ip,
             connector: self.connector.into_owned(),
             sender: self.sender,
-            recipients: self.recipients,
+            recipients: if is_discarded { self.discarded.into_owned() } else { self.recipients },
             status,
             is_kept: false,
             node: self.node.into_owned(),

@@ -63,6 +63,7 @@ impl Spool {
         let envelope = Envelope {
             reverse_path: record.reverse_path,
             recipients,
+            discarded: Vec::new(),
             body: record.body,
             declared_size: None,
             smtp_utf8: record.smtp_utf8,

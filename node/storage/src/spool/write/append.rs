@@ -205,7 +205,7 @@ impl Append {
     }
 
     /// Commits the message. When this returns `Ok`, the message is durable and in the queue. Only then may the client
-    /// receive its `250`.
+    /// receive its `250`. Of a message without recipients, only the tracking is stored.
     ///
     /// # Errors
     /// When the disk fails or the spool is closed. The message is then not accepted.
@@ -218,6 +218,16 @@ impl Append {
             return Err(SpoolError::Failing(reason));
         }
         let Some(mut sum) = self.sum.take() else { return Err(SpoolError::Closed) };
+        if message.envelope.recipients.is_empty() {
+            let digest = sum.finish_with(&self.buffer, 0);
+            let record = MessageRecord::new(self.id, (self.store.node_id, self.state.copies.epoch()), message, digest);
+            let (done, answer) = oneshot::channel();
+            drop(self.open.take());
+            self.committer
+                .send(Change::Alone { work: Box::new(move |batch| batch.put_tracking_head(&record).map(|()| 0)), done })
+                .await?;
+            return answer.await.map_err(|_| SpoolError::Closed)?.map(drop);
+        }
         if let Some(mut large) = self.large.take() {
             let last = self.take_chunk();
             sum.add(&last);

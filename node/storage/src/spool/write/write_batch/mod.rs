@@ -340,8 +340,8 @@ impl<'a> BatchBuilder<'a> {
         }
         debug_assert!(!is_copied || self.frame.is_some() && record.wants_copy, "a copy travels in a frame");
         let encoded = record.stored()?;
-        let head = to_json(&TrackingHead::of(&record, &self.store.node_name))?;
-        let Families { meta, body, tracking } = self.families;
+        self.put_tracking_head(&record)?;
+        let Families { meta, body, .. } = self.families;
         self.batch.put_cf(meta, key(record.id), &encoded);
         let mut copied_body = Bytes::new();
         if let Some((chunk, bytes)) = tail {
@@ -358,9 +358,6 @@ impl<'a> BatchBuilder<'a> {
             Some(frame) if is_copied => frame.add_message(&record, encoded, copied_body),
             _ => self.totals.single += usize::from(record.wants_copy),
         }
-        self.totals.tracking_bytes += entry_bytes(&key(record.id), &head);
-        self.batch.put_cf(tracking, key(record.id), head);
-        self.sync = true;
         self.totals.commits += 1;
         self.totals.uncopied += i64::from(!record.wants_copy);
         self.totals.bytes_added += record.length;
@@ -375,6 +372,15 @@ impl<'a> BatchBuilder<'a> {
         let arrival = Arrival { copy, ..Arrival::of(&record) };
         self.overlay.insert(record.id, Some(record));
         Ok(arrival)
+    }
+
+    /// Begins the tracking of a message. The batch is synced.
+    pub(in crate::spool) fn put_tracking_head(&mut self, record: &MessageRecord) -> Result<(), SpoolError> {
+        let head = to_json(&TrackingHead::of(record, &self.store.node_name))?;
+        self.totals.tracking_bytes += entry_bytes(&key(record.id), &head);
+        self.batch.put_cf(&self.families.tracking, key(record.id), head);
+        self.sync = true;
+        Ok(())
     }
 
     /// Stores the result of an attempt. The second value tells whether it queued a report that waits for its copy.
