@@ -54,7 +54,7 @@ pub(super) fn read(path: &Path, domain: Option<&str>, connector: &str) -> Result
     }
     // A large file takes several changes, so a circle must be found before the first.
     let table: BTreeMap<_, _> = rules.iter().map(|(key, rule)| (key.to_string(), rule.clone())).collect();
-    let map = AddressMap { table: &table, connector, is_own_name: &|_| false };
+    let map = AddressMap { table: &table, connector, ignores_tags: false, is_own_name: &|_| false };
     for (key, line) in places {
         if let Some(Err(error)) = key.pattern.sample().map(|sample| map.expand(&sample)) {
             return Err(at(line, error.to_string()));

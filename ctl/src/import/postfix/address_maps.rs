@@ -49,7 +49,11 @@ pub(super) fn read(server: &Parameters, findings: &mut Findings) -> Result<(Rule
     }
     let (aliases, rewrites) = (postfix.rules(MapKind::Alias, findings), postfix.rules(MapKind::Rewrite, findings));
     if !aliases.is_empty() && !server.written("recipient_delimiter").is_empty() {
-        findings.lose(&server.file, "recipient_delimiter", "an alias for name does not match name+extension");
+        findings.lose(
+            &server.file,
+            "recipient_delimiter",
+            "an alias for name matches name+extension only with the setting plus_addressing",
+        );
     }
     Ok((aliases, rewrites))
 }
@@ -312,7 +316,8 @@ const SOME: &str = "imported";
 
 /// What a cluster with these rules makes of an address of the pattern; `None` if it refuses the address.
 fn given(table: &BTreeMap<String, AddressRule>, kind: MapKind, pattern: &AddressPattern) -> Option<Vec<String>> {
-    let (map, sample) = (AddressMap { table, connector: SOME, is_own_name: &|_| false }, pattern.sample()?);
+    let (map, sample) =
+        (AddressMap { table, connector: SOME, ignores_tags: false, is_own_name: &|_| false }, pattern.sample()?);
     let results = match kind {
         MapKind::Alias => {
             map.expand(&sample).ok()?.map(|all| all.results.iter().map(|one| one.mailbox.text()).collect())

@@ -116,6 +116,8 @@ impl Walk<'_, '_> {
         let pattern = key.parse().map_or(AddressPattern::All, |key: RuleKey| key.pattern);
         let is_final = pattern == AddressPattern::All;
         self.found.is_caught |= is_final;
+        // A tag is the choice of the client, and may be another mailbox at the new domain.
+        let is_named = pattern.name() == Some(address.local_part().to_lowercase().as_str());
         let next: Vec<Mailbox> = rule.to.iter().filter_map(|target| target.apply(&address)).collect();
         self.found.dropped.extend(rule.drops().then(|| address.clone()));
         if rule.to == [Target::Reject] {
@@ -124,7 +126,7 @@ impl Walk<'_, '_> {
         self.found.steps.push((key.clone(), address, next.clone()));
         self.path.push((key, text));
         for (target, mailbox) in rule.to.iter().zip(next) {
-            let is_chosen = origin.is_chosen && pattern.name().is_none() && matches!(target, Target::Domain(_));
+            let is_chosen = origin.is_chosen && !is_named && matches!(target, Target::Domain(_));
             self.visit(mailbox, Origin { is_chosen, is_open: rule.open_relay, is_final })?;
         }
         self.path.pop();

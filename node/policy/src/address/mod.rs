@@ -34,6 +34,8 @@ pub struct AddressMap<'a> {
     pub connector: &'a str,
     /// Whether a domain is a name of the cluster itself.
     pub is_own_name: &'a dyn Fn(&Domain) -> bool,
+    /// Whether `name+tag` without a rule of its own has the rules of `name`.
+    pub ignores_tags: bool,
 }
 
 /// A sender after its rewrite.
@@ -55,11 +57,12 @@ impl<'a> AddressMap<'a> {
         let (name, domain) = (mailbox.local_part().to_lowercase(), mailbox.domain().as_str());
         let parents = || std::iter::successors(Some(domain), |rest| Some(rest.split_once('.')?.1));
         let mut patterns = Vec::with_capacity(12);
+        let untagged = name.split_once('+').map(|(name, _)| name).filter(|name| self.ignores_tags && !name.is_empty());
         // A quoted local part could look like another pattern.
-        if rule::is_name(&name) {
+        for name in std::iter::once(name.as_str()).chain(untagged).filter(|_| rule::is_name(&name)) {
             patterns.push(format!("{name}@{domain}"));
             patterns.extend(parents().map(|parent| format!("{name}@*.{parent}")));
-            patterns.extend([format!("{name}@*"), name.clone()]);
+            patterns.extend([format!("{name}@*"), name.to_owned()]);
         }
         patterns.push(format!("@{domain}"));
         patterns.extend(parents().map(|parent| format!("@*.{parent}")));

@@ -9,7 +9,7 @@ fn table(lines: &[(&str, &str)]) -> BTreeMap<String, AddressRule> {
 }
 
 fn map<'a>(table: &'a BTreeMap<String, AddressRule>, connector: &'a str) -> AddressMap<'a> {
-    AddressMap { table, connector, is_own_name: &|domain| domain.as_str() == "n1.corp.example" }
+    AddressMap { table, connector, ignores_tags: false, is_own_name: &|domain| domain.as_str() == "n1.corp.example" }
 }
 
 fn expanded(table: &BTreeMap<String, AddressRule>, connector: &str, address: &str) -> Result<String, ExpansionError> {
@@ -91,4 +91,31 @@ fn wrong_patterns_and_targets_are_refused() {
         assert!(text.parse::<Target>().is_err(), "{text}");
     }
     assert_eq!("*@Bücher.example on a b".parse::<RuleKey>().unwrap().to_string(), "@xn--bcher-kva.example on a b");
+}
+
+#[test]
+fn a_tag_is_ignored_only_if_that_is_on() {
+    let rule =
+        |(key, to): (&str, &str)| (key.to_owned(), AddressRule { to: vec![to.parse().unwrap()], ..Default::default() });
+    let table = BTreeMap::from(
+        [
+            ("sales@old.example", "team@corp.example"),
+            ("sales+us@old.example", "us@corp.example"),
+            ("kim@old.example", "@far.example"),
+            ("@old.example", "rest@corp.example"),
+        ]
+        .map(rule),
+    );
+    for (name, ignores_tags, result, is_granted) in [
+        ("Sales+EU+1", true, "team@corp.example", true),
+        ("sales+eu", false, "rest@corp.example", true),
+        ("sales+us", true, "us@corp.example", true),
+        ("+sales", true, "rest@corp.example", true),
+        ("kim", true, "kim@far.example", true),
+        ("kim+x", true, "kim+x@far.example", false),
+    ] {
+        let found =
+            AddressMap { ignores_tags, ..map(&table, "") }.expand(&format!("{name}@old.example").parse().unwrap());
+        assert_eq!(found.unwrap().unwrap().results, [AliasResult { mailbox: result.parse().unwrap(), is_granted }]);
+    }
 }

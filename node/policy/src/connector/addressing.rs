@@ -48,7 +48,12 @@ fn with_map<T>(
     work: impl FnOnce(AddressMap<'_>) -> Option<T>,
 ) -> Option<T> {
     let (table, is_own_name) = (domains.address_rules(kind)?, &|domain: &_| domains.is_own_host_name(domain));
-    work(AddressMap { table, connector: &connector.name, is_own_name })
+    work(AddressMap {
+        table,
+        connector: &connector.name,
+        is_own_name,
+        ignores_tags: kind == MapKind::Alias && domains.ignores_tags(),
+    })
 }
 
 /// The address by which an alias takes a recipient that the client wrote without a domain.

@@ -103,6 +103,8 @@ settings! {
         oidc_roles: Vec<String> = Vec::new() => row(47, List, Administrators).bounds(0, 100).level(3);
         /// The client secret, encrypted with the cluster's data key; empty: none.
         sealed_oidc_secret: String = String::new(), sparse;
+        /// on or off: whether name+tag@DOMAIN follows the alias of name@DOMAIN, unless it has its own alias
+        plus_addressing: bool = false => row(22, Switch, Addresses).level(4);
     }
     parts {
         /// per cent used of the spool's disk, as four thresholds: to medium/to high/back to medium/back to low
@@ -376,6 +378,7 @@ mod tests {
                 "time_zone" => "Europe/Berlin",
                 "dane" | "console_passwords" => "off",
                 "subjects_for" => "operator",
+                "plus_addressing" => "on",
                 "console_url" => "https://relay.corp.example:8443",
                 "https_proxy" => "relay@proxy.corp.example:3128",
                 "tls_report_sender" => "tls@corp.example",

@@ -170,6 +170,10 @@ impl Domains for ClusterState {
         if rules.is_empty() { None } else { Some(rules) }
     }
 
+    fn ignores_tags(&self) -> bool {
+        self.settings.plus_addressing
+    }
+
     fn defers_all_mail(&self) -> bool {
         self.is_unconfigured()
     }
@@ -186,6 +190,10 @@ impl Domains for StateView {
 
     fn address_rules(&self, kind: MapKind) -> Option<&dyn RuleTable> {
         self.state.address_rules(kind)
+    }
+
+    fn ignores_tags(&self) -> bool {
+        self.state.ignores_tags()
     }
 
     fn defers_all_mail(&self) -> bool {

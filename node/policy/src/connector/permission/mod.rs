@@ -61,6 +61,11 @@ pub trait Domains {
         None
     }
 
+    /// The setting `plus_addressing`.
+    fn ignores_tags(&self) -> bool {
+        false
+    }
+
     /// Whether the cluster was never configured, so that a refusal would be no administrator's decision.
     fn defers_all_mail(&self) -> bool {
         false

@@ -108,7 +108,12 @@ pub(in crate::state) fn check(
             continue;
         }
         let is_own_name = &|domain: &Domain| state.is_own_host_name(domain);
-        let map = AddressMap { table: &*state.aliases, connector: &key.connector, is_own_name };
+        let map = AddressMap {
+            table: &*state.aliases,
+            connector: &key.connector,
+            is_own_name,
+            ignores_tags: state.ignores_tags(),
+        };
         if let Some(Err(error)) = key.pattern.sample().map(|sample| map.expand(&sample)) {
             return Err(invalid("PH-ALIAS-002", what(), error, "change or remove one of these aliases"));
         }
