@@ -43,25 +43,27 @@ impl Addressed {
 
 fn with_map<T>(
     kind: MapKind,
-    connector: &ReceiveConnector,
+    connector: &str,
     domains: &dyn Domains,
     work: impl FnOnce(AddressMap<'_>) -> Option<T>,
 ) -> Option<T> {
     let (table, is_own_name) = (domains.address_rules(kind)?, &|domain: &_| domains.is_own_host_name(domain));
-    work(AddressMap {
-        table,
-        connector: &connector.name,
-        is_own_name,
-        ignores_tags: kind == MapKind::Alias && domains.ignores_tags(),
-    })
+    work(AddressMap { table, connector, is_own_name, ignores_tags: kind == MapKind::Alias && domains.ignores_tags() })
 }
 
 /// The address by which an alias takes a recipient that the client wrote without a domain.
 #[must_use]
 pub fn aliased_name(connector: &ReceiveConnector, name: &str, domains: &dyn Domains) -> Option<Mailbox> {
-    with_map(MapKind::Alias, connector, domains, |map| {
+    with_map(MapKind::Alias, &connector.name, domains, |map| {
         Mailbox::parse_utf8(&format!("{name}@{LOCALHOST}")).ok().filter(|local| map.find(local).is_some())
     })
+}
+
+/// What the aliases of a connector and of the cluster make of an address, without regard to rights. `None` if it has no
+/// alias that can be used.
+#[must_use]
+pub fn expansion_of(connector: &str, mailbox: &Mailbox, domains: &dyn Domains) -> Option<Expansion> {
+    with_map(MapKind::Alias, connector, domains, |map| map.expand(mailbox).ok()?)
 }
 
 /// Decides about one `RCPT TO`, with its aliases.
@@ -70,7 +72,7 @@ pub fn address(client: &Client<'_>, sender: &ReversePath, written: &ForwardPath,
     let path = addressee(client.connector, written, domains).into_owned();
     let decision = decide_rcpt(client, sender, &path, domains);
     let plain = Addressed { decision, path, expansion: None, error: None };
-    let expanded = with_map(MapKind::Alias, client.connector, domains, |map| {
+    let expanded = with_map(MapKind::Alias, &client.connector.name, domains, |map| {
         let is_our_postmaster = plain.path != *written || plain.path == ForwardPath::Postmaster;
         let by_name = is_our_postmaster.then(|| aliased_name(client.connector, "postmaster", domains)).flatten();
         map.expand(by_name.as_ref().or_else(|| plain.path.mailbox())?).transpose()
@@ -118,7 +120,7 @@ fn judge(
 /// The rewrite of a sender, unless the connector's `rewrite_sender` replaces all senders.
 #[must_use]
 pub fn rewrite_of(connector: &ReceiveConnector, sender: &Mailbox, domains: &dyn Domains) -> Option<Rewritten> {
-    with_map(MapKind::Rewrite, connector, domains, |map| map.rewrite(sender))
+    with_map(MapKind::Rewrite, &connector.name, domains, |map| map.rewrite(sender))
         .filter(|_| connector.rewrite_sender.is_none())
 }
 

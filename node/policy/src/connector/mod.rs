@@ -22,7 +22,7 @@ mod rights;
 mod sender;
 mod switches;
 
-pub use addressing::{Addressed, address, aliased_name, rewrite_of, sender_of, with_new_author};
+pub use addressing::{Addressed, address, aliased_name, expansion_of, rewrite_of, sender_of, with_new_author};
 pub use binding::Binding;
 pub use explain::{Explanation, Query, SMTP_PORT, Step, StepKind, explain};
 pub use guard::{GuardRefusal, RELAY_ADDRESSES_MAX, check as open_relay_guard, counts as guard_counts};

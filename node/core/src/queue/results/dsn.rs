@@ -5,7 +5,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
-use posthouse_policy::connector::{ShadowPolicy, is_our_postmaster};
+use posthouse_policy::connector::{ShadowPolicy, expansion_of, is_our_postmaster};
 use posthouse_policy::route::SendConnector;
 use posthouse_policy::state::StateView;
 use posthouse_smtp::mail::dsn::{
@@ -13,7 +13,7 @@ use posthouse_smtp::mail::dsn::{
     ReportKind, failure_report,
 };
 use posthouse_smtp::mail::{
-    BodyType, Envelope, ForwardPath, Mailbox, OriginalRecipient, Reply, Ret, ReversePath, TlsDemand,
+    BodyType, Envelope, EnvelopeRecipient, ForwardPath, Mailbox, OriginalRecipient, Reply, Ret, ReversePath, TlsDemand,
 };
 use posthouse_storage::spool::{BodyReader, DsnMessage, MessageId, MessageRecord, NewMessage};
 
@@ -48,7 +48,8 @@ pub(super) async fn build_reports(
     }
     let (node, view) = (&shared.deps.node, Arc::clone(&shared.deps.view.borrow()));
     let addressees = addressees(record, kind, &view);
-    let Some(to) = addressees.first() else { return Vec::new() };
+    let (envelope, original_recipients) = aliased(record, &addressees, &view);
+    let Some(to) = addressees.first().filter(|_| !envelope.recipients.is_empty()) else { return Vec::new() };
     let tls_demand = record.tls_demand.filter(|demand| *demand == TlsDemand::Required);
     // RFC 3461 §4.3: RET=FULL, if the message is small enough. A report consists of lines and cannot hold a binary
     // body.
@@ -89,10 +90,6 @@ pub(super) async fn build_reports(
         // The time alone is not unique: two attempts of a message may end in one millisecond, or one need several
         // reports.
         let unique = format!("{ID_PREFIX}{queue_id}.{now_ms}.{}", recipients.first().map_or(0, |one| one.index));
-        let paths = addressees.iter().map(|addressee| match is_our_postmaster(addressee, &*view) {
-            true => ForwardPath::Postmaster,
-            false => ForwardPath::Mailbox(addressee.clone()),
-        });
         let report = FailureReport {
             kind,
             unique: &unique,
@@ -115,10 +112,10 @@ pub(super) async fn build_reports(
                 body: BodyType::EightBitMime,
                 smtp_utf8: report.needs_smtp_utf8(),
                 tls_demand,
-                ..Envelope::new(ReversePath::Null, paths)
+                ..envelope.clone()
             },
             original_sender: None,
-            original_recipients: Vec::new(),
+            original_recipients: original_recipients.clone(),
             held_by: None,
             message_id: format!("<{unique}@{}>", node.fqdn),
             source_addr: IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -157,6 +154,29 @@ fn addressees(record: &MessageRecord, kind: ReportKind, view: &StateView) -> Vec
         all.extend(copies.filter(|copy| Some(*copy) != sender).cloned());
     }
     all
+}
+
+/// The envelope of a report, and the addressees that aliases have replaced. The aliases of the message's connector apply
+/// to its sender only.
+fn aliased(record: &MessageRecord, addressees: &[Mailbox], view: &StateView) -> (Envelope, Vec<String>) {
+    let (mut envelope, mut originals) = (Envelope::new(ReversePath::Null, []), Vec::new());
+    for addressee in addressees {
+        let connector = if record.reverse_path.mailbox() == Some(addressee) { record.connector.as_str() } else { "" };
+        let recipient = EnvelopeRecipient::from(ForwardPath::Mailbox(addressee.clone()));
+        match expansion_of(connector, addressee, view) {
+            Some(expansion) => {
+                originals.push(addressee.text());
+                envelope.discarded.extend(expansion.dropped.iter().map(Mailbox::text));
+                envelope
+                    .recipients
+                    .extend(recipient.replaced_by(expansion.results.into_iter().map(|one| one.mailbox).collect()));
+            }
+            None if is_our_postmaster(addressee, view) => envelope.recipients.push(ForwardPath::Postmaster.into()),
+            None => envelope.recipients.push(recipient),
+        }
+    }
+    envelope.remove_duplicates();
+    (envelope, originals)
 }
 
 /// The sender for `MAIL`. A service that requires a login accepts only senders that the login may use, not `<>` (RFC
