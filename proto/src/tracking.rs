@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 
 use crate::v1::TracedMessage;
 
+/// The feature level from which all nodes know `deliver_to`, and each filter in both kinds of requests. An older node
+/// would ignore these fields, and so act on other messages or addresses.
+pub const RESCUE_LEVEL: u32 = 4;
+
 /// Combines the records that nodes have of the same message. The result is sorted by id.
 #[must_use]
 pub fn merge(messages: Vec<TracedMessage>) -> Vec<TracedMessage> {

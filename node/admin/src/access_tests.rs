@@ -581,6 +581,8 @@ async fn messages_are_sent_again_as_long_as_there_is_time_and_each_once() {
     let (spool, window) = (&member.context.spool, (0, posthouse_runtime::clock::now_ms()));
     let order = Order {
         work: Work::ResendDelivered,
+        deliver_to: Vec::new(),
+        view: None,
         filter: TrackingFilter::default(),
         by: "admin".to_owned(),
         run: Run::Real,

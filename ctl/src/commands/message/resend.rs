@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::filter::MessageFlags;
 use crate::commands::shared::messages::{messages, note_arriving};
-use crate::commands::shared::nodes::{complete_change, of_which_node};
+use crate::commands::shared::nodes::{complete_change, needs_new_nodes, of_which_node};
 use crate::commands::shared::paging::Progress;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
@@ -23,21 +23,25 @@ use crate::output;
 #[command(before_help = "Examples:
   posthousectl message resend --status kept --since 2h --error 'account blocked'
   posthousectl message resend --status kept --id 01ABCDEFGHJKM
+  posthousectl message resend --id 01ABCDEFGHJKM --deliver-to jane@corp.example
   posthousectl message resend --recipient a@partner.example --since 2h --reason 'lost there'
   posthousectl message resend --all --since 2h --until 1h --dry-run
 
 Each message is sent as a new one with the same content; with --recipient, only to that recipient.
 
-With --status kept, failed messages go to the recipients for which they have failed. They are sent once, however often \
-you repeat the command.
+With --status kept, failed messages go to the recipients for which they have failed, by today's aliases and rewrites. \
+They are sent once, however often you repeat the command.
 
 Without it, delivered messages go to their recipients. They are stored only if this is set before: posthousectl \
 settings set keep_sent_hours=24. If you repeat the command, they are sent once more. If a node did not answer, repeat \
 it with --on-node for that node.")]
 pub(crate) struct ResendArgs {
-    /// Which messages [default: delivered; with --error: kept]
+    /// Which messages [default: delivered; with --error or --deliver-to: kept]
     #[arg(long, value_enum)]
     status: Option<Stored>,
+    /// Send to this address in place of the recipients; repeat it for several
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    deliver_to: Vec<String>,
     #[command(flatten)]
     selection: Selection,
 }
@@ -109,9 +113,12 @@ impl Work {
 /// # Errors
 /// When the command fails, or a node did not answer, after what is known was printed.
 pub(crate) async fn resend(args: ResendArgs, console: &Console) -> Result<Exit, Failure> {
-    let is_kept = args.status.map_or(!args.selection.messages.error.is_empty(), |status| status == Stored::Kept);
+    let is_kept =
+        args.status.map_or(!args.selection.messages.error.is_empty() || !args.deliver_to.is_empty(), |status| {
+            status == Stored::Kept
+        });
     let work = if is_kept { Work::ResendFailed } else { Work::ResendDelivered };
-    run(work, args.selection, console).await
+    run(work, args.selection, args.deliver_to, console).await
 }
 
 /// Runs `message purge`.
@@ -121,7 +128,7 @@ pub(crate) async fn resend(args: ResendArgs, console: &Console) -> Result<Exit, 
 pub(crate) async fn purge(args: PurgeArgs, console: &Console) -> Result<Exit, Failure> {
     match args.acknowledge {
         true => acknowledge(args.selection, console).await,
-        false => run(Work::Purge, args.selection, console).await,
+        false => run(Work::Purge, args.selection, Vec::new(), console).await,
     }
 }
 
@@ -148,11 +155,11 @@ async fn acknowledge(selection: Selection, console: &Console) -> Result<Exit, Fa
     complete_change(&unreachable, &errors, "its part of the warning may stay")
 }
 
-async fn run(work: Work, selection: Selection, console: &Console) -> Result<Exit, Failure> {
+async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console: &Console) -> Result<Exit, Failure> {
     let Selection { messages: filter, on_node, all, since, until, write } = selection;
-    if work != Work::ResendFailed && filter.is_empty() && on_node.is_empty() && !all {
+    if (work != Work::ResendFailed || !deliver_to.is_empty()) && filter.is_empty() && on_node.is_empty() && !all {
         let (which, or) = match work {
-            Work::Purge => ("failed", ""),
+            Work::Purge | Work::ResendFailed => ("failed", ""),
             _ => ("delivered", "; for messages that have failed, add --status kept"),
         };
         return Err(Failure::usage(
@@ -165,11 +172,18 @@ async fn run(work: Work, selection: Selection, console: &Console) -> Result<Exit
     let filter = LetterFilter { status: status.to_owned(), ..filter.request() };
     let id = filter.id.clone();
     of_which_node(console, !id.is_empty() || !on_node.is_empty())?;
+    if !deliver_to.is_empty() {
+        needs_new_nodes(console, "--deliver-to").await?;
+    }
     match work {
         _ if write.dry_run => {}
         Work::ResendDelivered => {
             console.confirm("sending messages again", "recipients who have them get them twice")?
         }
+        Work::ResendFailed if !deliver_to.is_empty() && id.is_empty() => console.confirm(
+            &format!("sending failed messages to {}", deliver_to.join(", ")),
+            "their own recipients do not get them",
+        )?,
         Work::ResendFailed => {}
         Work::Purge => console.confirm("purging failed messages", "they cannot be sent again")?,
     }
@@ -185,6 +199,7 @@ async fn run(work: Work, selection: Selection, console: &Console) -> Result<Exit
         after: std::collections::HashMap::new(),
         node: on_node,
         acknowledge: false,
+        deliver_to,
     };
     let mut client = console.client().await?;
     let mut sum = QueueChangeReply { dry_run: write.dry_run, ..QueueChangeReply::default() };
@@ -234,10 +249,31 @@ async fn run(work: Work, selection: Selection, console: &Console) -> Result<Exit
     if id.is_empty() {
         return Ok(Exit::Done);
     }
+    if let Some(LetterFilter { recipient, .. }) = request.letters.filter(|filter| !filter.recipient.is_empty())
+        && work != Work::Purge
+    {
+        return Err(Failure::new(
+            Exit::NotFound,
+            code::NOT_KEPT,
+            format!("message {id} is not stored for recipient {recipient}"),
+            "--to and --recipient choose among the recipients of a message",
+            format!(
+                "to send it to that address: {}",
+                command!(
+                    "posthousectl message resend --status",
+                    if status.is_empty() { "delivered" } else { status },
+                    "--id",
+                    id,
+                    "--deliver-to",
+                    recipient
+                )
+            ),
+        ));
+    }
     Err(Failure::new(
         Exit::NotFound,
         code::NOT_KEPT,
-        format!("message {id} is not stored any more"),
+        format!("message {id} is not stored, or does not match the filter"),
         match work {
             Work::ResendDelivered => {
                 "it was not delivered in this time or to this recipient, or is older than delivered messages are kept; \

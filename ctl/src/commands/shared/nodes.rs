@@ -4,6 +4,8 @@ use std::collections::HashMap;
 
 use posthouse_policy::advice::command;
 
+use posthouse_proto::tracking::RESCUE_LEVEL;
+
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 
@@ -68,5 +70,23 @@ pub(crate) fn complete_change(
         format!("{} did not confirm the change: {}", unreachable.join(", "), said_of(unreachable, what)),
         unreachable.iter().map(why).collect::<Vec<_>>().join("\n"),
         "posthousectl cluster status, then repeat the command",
+    ))
+}
+
+/// Refuses `what` before a node gets it that may not know it.
+///
+/// # Errors
+/// When the upgrade is not finished, or no node answers.
+pub(in crate::commands) async fn needs_new_nodes(console: &Console, what: &str) -> Result<(), Failure> {
+    let status = console.client().await?.cluster_status().await?;
+    if status.level >= RESCUE_LEVEL {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Exit::No,
+        "PH-RAFT-007",
+        format!("{what} needs a finished upgrade"),
+        "older nodes would ignore it",
+        "when all nodes run this version: posthousectl cluster upgrade finish",
     ))
 }

@@ -5,15 +5,18 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use posthouse_core::queue::Run;
+use posthouse_policy::state::{StateView, Task};
 use posthouse_proto::v1::{self, admin_client::AdminClient};
 use posthouse_runtime::clock::now_ms;
+use posthouse_smtp::mail::Mailbox;
 use posthouse_storage::spool::{
-    MessageId, RESENDS_MAX, RetainedPage, RetainedPosition, Spool, SpoolError, TrackingFilter, TrackingStatus,
+    MessageId, RESENDS_MAX, ResendOrder, RetainedPage, RetainedPosition, Spool, SpoolError, TrackingFilter,
+    TrackingStatus,
 };
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use super::tracking::messages;
+use super::tracking::{messages, needs_new_nodes};
 use crate::context::Context;
 use crate::peers::{ask_some, unknown_node};
 use crate::problem::reject;
@@ -21,6 +24,7 @@ use crate::write::Actor;
 
 /// Most messages that one call sends again on each node. The caller continues from the position in the reply.
 const MESSAGES_MAX: usize = 256;
+const OTHER_ADDRESSES_MAX: usize = 10;
 /// How long one call starts further messages. They may be large, and a node that asks another one gives up after five
 /// seconds, without learning what was sent or where to continue.
 const BEGINS_FOR: Duration = Duration::from_secs(1);
@@ -69,6 +73,10 @@ pub(crate) struct Order {
     /// The administrator and the reason, for message tracking.
     pub(crate) by: String,
     pub(crate) run: Run,
+    /// In place of the recipients.
+    pub(crate) deliver_to: Vec<Mailbox>,
+    /// The aliases and rewrites that failed messages follow.
+    pub(crate) view: Option<Arc<StateView>>,
 }
 
 impl Order {
@@ -76,11 +84,12 @@ impl Order {
     async fn on(&self, spool: &Spool, id: MessageId) -> Result<bool, SpoolError> {
         let (Self { filter, by, .. }, at_ms) = (self, now_ms());
         let recipient = filter.recipient.as_ref();
+        let order = ResendOrder { by, deliver_to: &self.deliver_to, view: self.view.as_deref() };
         Ok(match (self.work, self.run) {
-            (Work::ResendDelivered, Run::Dry) => spool.dry_run().resend_delivered(id, recipient).await?,
-            (Work::ResendDelivered, Run::Real) => spool.tracking().resend(id, at_ms, recipient, by).await?.is_some(),
-            (Work::ResendFailed, Run::Dry) => spool.dry_run().resend_failed(id, filter).await?,
-            (Work::ResendFailed, Run::Real) => spool.failed().resend(id, at_ms, filter, by).await?.is_some(),
+            (Work::ResendDelivered, Run::Dry) => spool.dry_run().resend_delivered(id, recipient, order).await?,
+            (Work::ResendDelivered, Run::Real) => spool.tracking().resend(id, at_ms, recipient, order).await?.is_some(),
+            (Work::ResendFailed, Run::Dry) => spool.dry_run().resend_failed(id, filter, order).await?,
+            (Work::ResendFailed, Run::Real) => spool.failed().resend(id, at_ms, filter, order).await?.is_some(),
             (Work::Purge, Run::Dry) => spool.dry_run().purge(id, filter).await?,
             (Work::Purge, Run::Real) => spool.failed().purge(vec![id], at_ms, filter, by).await? > 0,
         })
@@ -120,6 +129,7 @@ pub(crate) async fn resend(
     if work == Work::ResendDelivered && !request.this_node_only && context.view().state.settings.keep_sent_hours == 0 {
         return Err(reject("PH-SENT-002", "delivered messages are not stored", "keep_sent_hours is 0"));
     }
+    let deliver_to = other_addresses(context, actor, &request.deliver_to, work)?;
     let options = request.options.clone().unwrap_or_default();
     let is_meant = |name: &str| request.node.is_empty() || name == request.node;
     let goes_on = |name: &str| is_meant(name) && (request.after.is_empty() || request.after.contains_key(name));
@@ -130,13 +140,20 @@ pub(crate) async fn resend(
         let until_ms = begun.map_or_else(|| request.until_ms.min(now_ms()), |(_, until_ms)| until_ms);
         let (window, after) = ((request.since_ms, until_ms), begun.map(|(place, _)| place));
         let who = if actor.is_member && !options.reason.is_empty() { "" } else { actor.who.as_str() };
-        let by = format!("{who} {}", options.reason).trim().to_owned();
+        let mut by = format!("{who} {}", options.reason).trim().to_owned();
+        if !deliver_to.is_empty() {
+            by = format!("{by}, to {}", request.deliver_to.join(", "));
+        }
+        let view = (work == Work::ResendFailed).then(|| context.view());
         let lacks_lease =
             work != Work::ResendDelivered && context.queue.kept().messages > 0 && !context.queue.may_end_kept();
         let SentAgain { messages: sent, next, trouble } = if lacks_lease {
             SentAgain { trouble: Some(SpoolError::NoLease), ..SentAgain::default() }
         } else {
-            let (spool, order) = (context.spool.clone(), Order { work, filter, by, run: Run::dry_if(options.dry_run) });
+            let (spool, order) = (
+                context.spool.clone(),
+                Order { work, filter, by, deliver_to, view, run: Run::dry_if(options.dry_run) },
+            );
             // Between the new message and the end of the old one, a caller that goes away must not interrupt it.
             let next = async move { send_next(&order, &spool, window, after, BEGINS_FOR).await };
             context.queue.run_to_completion(next).await.ok_or_else(|| Status::unavailable("this node is stopping"))?
@@ -180,6 +197,28 @@ pub(crate) async fn resend(
     Ok(reply)
 }
 
+/// Reads `deliver_to`.
+fn other_addresses(context: &Context, actor: &Actor, texts: &[String], work: Work) -> Result<Vec<Mailbox>, Status> {
+    if texts.is_empty() {
+        return Ok(Vec::new());
+    }
+    // The caller can send the message to a mailbox of their own.
+    actor.needs(Task::ReadMessages)?;
+    needs_new_nodes(context, "sending to another address")?;
+    if work == Work::Purge || texts.len() > OTHER_ADDRESSES_MAX {
+        return Err(reject(
+            "PH-QUEUE-014",
+            "these addresses cannot be used",
+            format!("a resend takes up to {OTHER_ADDRESSES_MAX}, and a purge none"),
+        ));
+    }
+    let read = |text: &String| {
+        Mailbox::parse_utf8(text)
+            .map_err(|error| reject("PH-QUEUE-014", format!("\"{text}\" is not an address"), error))
+    };
+    texts.iter().map(read).collect()
+}
+
 /// Ends on every node the warning about kept messages that had to make room, and counts these messages.
 async fn acknowledge(context: &Context, actor: &Actor, request: v1::MessageResendRequest) -> v1::QueueChangeReply {
     let (dry_run, failed) = (request.options.as_ref().is_some_and(|options| options.dry_run), context.spool.failed());
@@ -220,7 +259,7 @@ pub(crate) async fn send_next(
     after: Option<RetainedPosition>,
     time: Duration,
 ) -> SentAgain {
-    let Order { work, filter, by, run } = order;
+    let Order { work, filter, by, run, .. } = order;
     let (mut all, began) = (SentAgain { next: after, ..SentAgain::default() }, Instant::now());
     loop {
         let page = match work.page(spool, filter, (window, all.next), RESENDS_MAX).await {

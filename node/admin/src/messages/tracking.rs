@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
 use posthouse_policy::connector::RemoteIpRange;
-use posthouse_proto::tracking::merge;
+use posthouse_proto::tracking::{RESCUE_LEVEL, merge};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_smtp::mail::AddressFilter;
@@ -93,6 +93,14 @@ fn shows_subjects(context: &Context, actor: &Actor, filter: Option<&v1::LetterFi
         actor.needs(right)?;
     }
     Ok(actor.right >= right)
+}
+
+/// Refuses `what` while a member may not know it.
+pub(super) fn needs_new_nodes(context: &Context, what: &str) -> Result<(), Status> {
+    if context.view().state.level() >= RESCUE_LEVEL {
+        return Ok(());
+    }
+    Err(reject("PH-RAFT-007", format!("{what} needs a finished upgrade"), "older nodes would ignore it"))
 }
 
 fn is_waiting(status: Option<TrackingStatus>) -> bool {

@@ -105,7 +105,7 @@ fn receivers(value: &[u8]) -> Result<Vec<EnvelopeRecipient>, String> {
     // It only labels a report.
     let orcpt = line.parameter("ORCPT", |value| OriginalRecipient::parse(value, false).ok()).unwrap_or_default();
     let recipient = |path: &String| match ForwardPath::parse_path_utf8(path) {
-        Ok(path) => Ok(EnvelopeRecipient { path, notify, orcpt: orcpt.clone() }),
+        Ok(path) => Ok(EnvelopeRecipient { notify, orcpt: orcpt.clone(), ..path.into() }),
         Err(_) => Err(wrong("X-Receiver", path.as_bytes())),
     };
     line.paths.iter().map(recipient).collect()

@@ -136,7 +136,7 @@ impl ReceiveConnector {
 pub(crate) fn add_copy(envelope: &mut Envelope, archive: &Mailbox) {
     let path = ForwardPath::Mailbox(archive.clone());
     if !envelope.forward_paths().any(|known| *known == path) {
-        envelope.recipients.push(EnvelopeRecipient { path, notify: Some(Notify::NEVER), orcpt: None });
+        envelope.recipients.push(EnvelopeRecipient { notify: Some(Notify::NEVER), ..path.into() });
     }
 }
 

@@ -70,14 +70,19 @@ impl Envelope {
         let (mut places, mut kept) = (BTreeMap::new(), Vec::<EnvelopeRecipient>::new());
         for recipient in self.recipients.drain(..) {
             let place = *places.entry(recipient.path.text().to_lowercase()).or_insert(kept.len());
-            match kept.get_mut(place) {
-                None => kept.push(recipient),
-                Some(first) if first.notify != recipient.notify => {
-                    let any = |wants: fn(Option<Notify>) -> bool| wants(first.notify) || wants(recipient.notify);
-                    let (success, failure) = (any(Notify::wants_success), any(Notify::wants_failure));
-                    first.notify = Some(Notify { success, failure, delay: any(Notify::wants_delay) });
-                }
-                Some(_) => {}
+            let Some(first) = kept.get_mut(place) else {
+                kept.push(recipient);
+                continue;
+            };
+            if first.originals != recipient.originals {
+                // An address that the client has also named itself is its own original.
+                let is_named = first.originals.is_empty() || recipient.originals.is_empty();
+                first.originals.extend(recipient.originals.into_iter().chain(is_named.then(|| first.path.text())));
+            }
+            if first.notify != recipient.notify {
+                let any = |wants: fn(Option<Notify>) -> bool| wants(first.notify) || wants(recipient.notify);
+                let (success, failure) = (any(Notify::wants_success), any(Notify::wants_failure));
+                first.notify = Some(Notify { success, failure, delay: any(Notify::wants_delay) });
             }
         }
         self.recipients = kept;
@@ -96,13 +101,16 @@ pub struct EnvelopeRecipient {
     pub notify: Option<Notify>,
     /// `ORCPT=`.
     pub orcpt: Option<OriginalRecipient>,
+    /// The recipients of the client that aliases have replaced by this address.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub originals: Vec<String>,
 }
 
 impl EnvelopeRecipient {
     /// The recipients that replace this one by an alias. They carry its address as `ORCPT`, and only the first reports
     /// a success (RFC 3461 §5.2.7.3).
     pub fn replaced_by(self, results: Vec<Mailbox>) -> impl Iterator<Item = Self> {
-        let Self { path, notify, orcpt } = self;
+        let Self { path, notify, orcpt, .. } = self;
         let address_type = if path.mailbox().is_none_or(Mailbox::is_ascii) { "rfc822" } else { "utf-8" };
         let own = || OriginalRecipient { address_type: address_type.to_owned(), address: path.text() };
         let orcpt = orcpt.or_else(|| Some(own()).filter(|own| own.to_parameter().len() <= ORCPT_MAX));
@@ -110,12 +118,13 @@ impl EnvelopeRecipient {
             path: ForwardPath::Mailbox(mailbox),
             notify: notify.map(|notify| Notify { success: notify.success && index == 0, ..notify }),
             orcpt: orcpt.clone(),
+            originals: vec![path.text()],
         })
     }
 }
 
 impl From<ForwardPath> for EnvelopeRecipient {
     fn from(path: ForwardPath) -> Self {
-        Self { path, notify: None, orcpt: None }
+        Self { path, notify: None, orcpt: None, originals: Vec::new() }
     }
 }

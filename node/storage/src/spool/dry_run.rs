@@ -8,7 +8,7 @@ use posthouse_smtp::mail::AddressFilter;
 
 use super::copies::state::CopyState;
 use super::db::store::Store;
-use super::{MessageId, MessageRecord, Recipient, Redirect, Spool, SpoolError, TrackingFilter};
+use super::{MessageId, MessageRecord, Recipient, Redirect, ResendOrder, Spool, SpoolError, TrackingFilter};
 
 /// Each method returns whether the change of the same name would change the message, or the error that it would have.
 #[derive(Clone, Copy)]
@@ -52,15 +52,25 @@ impl DryRun<'_> {
     }
 
     /// See [`super::Tracking::resend`].
-    pub async fn resend_delivered(self, id: MessageId, recipient: Option<&AddressFilter>) -> Result<bool, SpoolError> {
+    pub async fn resend_delivered(
+        self,
+        id: MessageId,
+        recipient: Option<&AddressFilter>,
+        order: ResendOrder<'_>,
+    ) -> Result<bool, SpoolError> {
         self.spool.check_writes()?;
-        Ok(self.spool.tracking().prepare_resend(id, recipient).await?.is_some())
+        Ok(self.spool.tracking().prepare_resend(id, recipient, order).await?.is_some())
     }
 
     /// See [`super::Failed::resend`].
-    pub async fn resend_failed(self, id: MessageId, filter: &TrackingFilter) -> Result<bool, SpoolError> {
+    pub async fn resend_failed(
+        self,
+        id: MessageId,
+        filter: &TrackingFilter,
+        order: ResendOrder<'_>,
+    ) -> Result<bool, SpoolError> {
         self.spool.check_writes()?;
-        Ok(self.spool.failed().prepare_resend(id, filter).await?.is_some())
+        Ok(self.spool.failed().prepare_resend(id, filter, order).await?.is_some())
     }
 
     /// See [`super::Failed::purge`].

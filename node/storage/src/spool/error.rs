@@ -59,6 +59,9 @@ pub enum SpoolError {
     /// Resending is optional, so it is refused while disk space is low.
     #[error("the disk has too little room to send messages again")]
     Tight,
+    /// The message stays kept.
+    #[error("aliases lead message {id} to no recipient that lacks it; name another address with --deliver-to")]
+    NoRecipient { id: MessageId },
     /// The last free space is reserved for writes that must not fail, so new messages are refused.
     #[error("the disk is nearly full")]
     NoRoom,

@@ -56,6 +56,7 @@ pub use recovery::repair::{RepairReport, has_room_for_repair, kept_by_repair, re
 pub use recovery::verify::VerifyReport;
 pub use tracking::failed::Failed;
 pub use tracking::query::{Tracking, TrackingPage};
+pub use tracking::readdress::ResendOrder;
 pub use tracking::retained::{RESENDS_MAX, RetainedPage, RetainedPosition, RetentionLimits};
 pub use tracking::{
     EVENTS_PER_MESSAGE_MAX, TRACKING_RECORDS_MAX, TrackingEvent, TrackingEventKind, TrackingFilter, TrackingLimits,

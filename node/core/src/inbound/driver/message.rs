@@ -48,7 +48,9 @@ impl Driver<'_> {
             let connector = newest.unwrap_or(&opened.connector);
             envelope.reverse_path = sender_of(connector, &envelope.reverse_path, &*view);
             if !self.aliased.originals.is_empty() {
-                envelope.recipients.retain(|one| !self.aliased.emptied.contains(&one.path));
+                envelope
+                    .recipients
+                    .retain(|one| !one.originals.is_empty() || !self.aliased.emptied.contains(&one.path));
                 envelope.discarded = std::mem::take(&mut self.aliased.discarded);
                 envelope.remove_duplicates();
             }

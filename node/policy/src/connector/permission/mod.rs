@@ -309,6 +309,12 @@ impl Client<'_> {
         }
     }
 
+    /// Whether the allowed and denied recipient domains of a connector admit a mailbox.
+    #[must_use]
+    pub fn is_listed(connector: &ReceiveConnector, mailbox: &Mailbox) -> bool {
+        Self::listed(connector, mailbox).is_ok()
+    }
+
     fn recipient(&self, rights: Rights, path: &ForwardPath, domains: &dyn Domains) -> Result<Reason, (Reason, Reply)> {
         let Some(mailbox) = path.mailbox() else {
             return Ok(Reason::Postmaster);

@@ -132,7 +132,7 @@ impl Session {
         match verdict {
             Verdict::Permit => {
                 if let Some(transaction) = &mut self.transaction {
-                    let recipient = EnvelopeRecipient { path: forward_path, notify, orcpt };
+                    let recipient = EnvelopeRecipient { notify, orcpt, ..forward_path.into() };
                     match results.is_empty() {
                         true => transaction.recipients.push(recipient),
                         false => transaction.recipients.extend(recipient.replaced_by(results)),

@@ -150,6 +150,9 @@ pub struct MessageRecord {
     /// The message of which the cluster has made this message.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<Parent>,
+    /// Of a message that was sent again: the other recipients of its parents, which no alias may add again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_recipients: Vec<String>,
     /// Whether it came to its owner by a takeover or a move. It does not count towards that node's own kept messages.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_taken_over: bool,
@@ -266,9 +269,20 @@ pub struct Recipient {
     /// `ORCPT=` (RFC 3461 §4.2): the address that the sender originally used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orcpt: Option<OriginalRecipient>,
+    /// The recipients of the client that aliases have replaced by this address.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub originals: Vec<String>,
     /// Whether it has failed, and the message is kept so that it can be sent again.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_kept: bool,
+}
+
+impl Recipient {
+    /// What the client has named in its place. Records of 0.3.0 have only `ORCPT`, which a client can also set itself:
+    /// [`MessageRecord::original_recipients`] tells the two apart.
+    pub(in crate::spool) fn named_as(&self) -> impl Iterator<Item = &String> {
+        self.originals.iter().chain(self.orcpt.iter().filter(|_| self.originals.is_empty()).map(|orcpt| &orcpt.address))
+    }
 }
 
 /// Whether a recipient has the message.
@@ -299,7 +313,8 @@ pub(in crate::spool) enum RecordError {
 impl MessageRecord {
     /// Creates the record of a new message.
     pub(in crate::spool) fn new(id: MessageId, (owner, epoch): (u64, u64), new: NewMessage, sum: BodyDigest) -> Self {
-        let pending = |EnvelopeRecipient { path, notify, orcpt }| Recipient {
+        let pending = |EnvelopeRecipient { path, notify, orcpt, originals }| Recipient {
+            originals,
             path,
             notify,
             orcpt,
@@ -346,6 +361,7 @@ impl MessageRecord {
             kept_since_ms: None,
             replacements: Vec::new(),
             parent: None,
+            earlier_recipients: Vec::new(),
             is_taken_over: false,
             is_reported: false,
         }

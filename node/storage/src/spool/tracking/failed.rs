@@ -10,6 +10,7 @@ use posthouse_policy::connector::ShadowPolicy;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 
+use super::readdress::ResendOrder;
 use super::resend::Resend;
 use super::retained::{PAGE_BYTES, PAGE_SCANNED_MAX};
 use super::{EventDetail, TrackingHead};
@@ -132,7 +133,7 @@ impl Failed<'_> {
     }
 
     /// Queues a new message with the same content for the failed recipients that match `filter`, and then keeps the old
-    /// one no longer for them. `by` goes to the tracking of both. Returns the new id; `None` if nothing matches.
+    /// one no longer for them. Returns the new id; `None` if nothing matches.
     ///
     /// # Errors
     /// When the disk fails or is low on space, the message is damaged, or the new one gets no second copy. Then the old
@@ -142,22 +143,22 @@ impl Failed<'_> {
         id: MessageId,
         at_ms: i64,
         filter: &TrackingFilter,
-        by: &str,
+        order: ResendOrder<'_>,
     ) -> Result<Option<MessageId>, SpoolError> {
         let (spool, copies) = (self.spool, &self.spool.state.copies);
         if !spool.store.failed().resending.insert(id) {
             return Ok(None);
         }
         let _resending = Resending(&spool.store, id);
-        let Some(resend) = self.prepare_resend(id, filter).await? else { return Ok(None) };
+        let Some(resend) = self.prepare_resend(id, filter, order).await? else { return Ok(None) };
         // The old message takes its copy with it, so the new one must have its own by then.
         let shadow = match resend.record.wants_copy {
             true if copies.frames.is_wanted() => ShadowPolicy::Require,
             true => ShadowPolicy::Prefer,
             false => ShadowPolicy::Off,
         };
-        let new_id = spool.queue_again(resend, shadow, at_ms, by).await?;
-        let detail = EventDetail::ResentAs { new_id, by }.to_string();
+        let new_id = spool.queue_again(resend, shadow, at_ms, order).await?;
+        let detail = EventDetail::ResentAs { new_id, by: order.by }.to_string();
         self.end(vec![id], at_ms, filter.clone(), Release::Resent(new_id), &detail).await?;
         Ok(Some(new_id))
     }
@@ -166,10 +167,11 @@ impl Failed<'_> {
         self,
         id: MessageId,
         filter: &TrackingFilter,
+        order: ResendOrder<'_>,
     ) -> Result<Option<Resend>, SpoolError> {
         let is_own = |record: &MessageRecord| record.kept_since_ms.is_some() && self.spool.state.copies.is_own(record);
         let Some(record) = self.spool.records(vec![id]).await?.pop().filter(is_own) else { return Ok(None) };
-        self.spool.prepare_resend(record, |one| filter.means_kept(one)).await
+        self.spool.prepare_resend(record, |one| filter.means_kept(one), order).await
     }
 
     /// Keeps these messages no longer for the recipients that match `filter`. `by` goes to message tracking. Returns how

@@ -44,12 +44,15 @@ async fn a_failed_message_is_kept_over_a_restart_and_resent_once() {
     assert_eq!((spool.stats().messages, spool.stats().bytes), (0, 0));
     assert_eq!(spool.copies().fates(vec![id]).await.unwrap(), [MessageFate::Here]);
     let only_c = TrackingFilter { recipient: AddressFilter::recipient("c@x.example").ok(), ..Default::default() };
-    let first = spool.failed().resend(id, NOW, &only_c, "admin").await.unwrap().unwrap();
+    let first = spool.failed().resend(id, NOW, &only_c, "admin".into()).await.unwrap().unwrap();
     assert_eq!(recipients(&spool, first).await, ["c@x.example"]);
-    assert_eq!(spool.failed().resend(id, NOW, &only_c, "admin").await.unwrap(), None);
+    assert_eq!(spool.failed().resend(id, NOW, &only_c, "admin".into()).await.unwrap(), None);
 
     let all = TrackingFilter::default();
-    let (one, two) = tokio::join!(spool.failed().resend(id, NOW, &all, "a"), spool.failed().resend(id, NOW, &all, "b"));
+    let (one, two) = tokio::join!(
+        spool.failed().resend(id, NOW, &all, "a".into()),
+        spool.failed().resend(id, NOW, &all, "b".into())
+    );
     let second = one.unwrap().xor(two.unwrap()).expect("of two requests, one sends it");
     assert_eq!(recipients(&spool, second).await, ["a@x.example"]);
     assert_eq!(read(&spool, second).await.unwrap(), content);
@@ -154,11 +157,11 @@ async fn a_message_that_is_retained_and_kept_has_its_content_until_both_end() {
         ids.push(id);
     }
     assert_eq!(spool.failed().purge(vec![ids[0]], NOW, &all, "admin").await.unwrap(), 1);
-    let again = spool.tracking().resend(ids[0], NOW, None, "admin").await.unwrap().unwrap();
+    let again = spool.tracking().resend(ids[0], NOW, None, "admin".into()).await.unwrap().unwrap();
     assert_eq!(read(&spool, again).await.unwrap(), b"scan");
 
     spool.state.retention.prune(&spool.store, i64::MAX, 0).unwrap();
-    let again = spool.failed().resend(ids[1], NOW, &all, "admin").await.unwrap().unwrap();
+    let again = spool.failed().resend(ids[1], NOW, &all, "admin".into()).await.unwrap().unwrap();
     assert_eq!(read(&spool, again).await.unwrap(), b"scan");
     assert!(ids.iter().all(|id| spool.store.copied_chunk(*id, 0).is_err()));
 }

@@ -8,6 +8,7 @@ pub(super) mod failed;
 #[cfg(test)]
 mod failed_tests;
 pub(super) mod query;
+pub(super) mod readdress;
 mod resend;
 pub(super) mod retained;
 #[cfg(test)]

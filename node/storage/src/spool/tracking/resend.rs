@@ -1,12 +1,14 @@
 //! Queues the content of a stored message once more, as a new message.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_policy::connector::ShadowPolicy;
 use posthouse_runtime::shutdown::run_blocking;
-use posthouse_smtp::mail::{Envelope, EnvelopeRecipient};
+use posthouse_smtp::mail::convert::HEADER_BYTES_MAX;
 
+use super::readdress::{Readdressed, ResendOrder};
 use super::retained::RESENDS_MAX;
 use crate::spool::db::reader;
 use crate::spool::{
@@ -17,7 +19,7 @@ use crate::spool::{
 /// A stored message, and the recipients to whom it can be sent again.
 pub(in crate::spool) struct Resend {
     pub(super) record: MessageRecord,
-    recipients: Vec<EnvelopeRecipient>,
+    addresses: Readdressed,
 }
 
 impl Spool {
@@ -26,28 +28,29 @@ impl Spool {
         &self,
         record: MessageRecord,
         is_meant: impl Fn(&Recipient) -> bool,
+        order: ResendOrder<'_>,
     ) -> Result<Option<Resend>, SpoolError> {
-        let recipients = record.recipients.iter().filter(|one| is_meant(one));
-        let recipients: Vec<_> = recipients
-            .map(|one| EnvelopeRecipient { path: one.path.clone(), notify: one.notify, orcpt: one.orcpt.clone() })
-            .collect();
-        if recipients.is_empty() {
+        if !record.recipients.iter().any(&is_meant) {
             return Ok(None);
+        }
+        let addresses = order.readdress(&record, is_meant);
+        if addresses.envelope.recipients.is_empty() {
+            return Err(SpoolError::NoRecipient { id: record.id });
         }
         let (store, bytes) = (Arc::clone(&self.store), record.length.saturating_mul(RESENDS_MAX as u64));
         if !run_blocking(move || store.has_room_for(bytes)).await {
             return Err(SpoolError::Tight);
         }
-        Ok(Some(Resend { record, recipients }))
+        Ok(Some(Resend { record, addresses }))
     }
 
     /// Queues the new message, and returns its id.
     pub(super) async fn queue_again(
         &self,
-        Resend { record, recipients }: Resend,
+        Resend { record, addresses: Readdressed { envelope, earlier } }: Resend,
         shadow: ShadowPolicy,
         at_ms: i64,
-        by: &str,
+        order: ResendOrder<'_>,
     ) -> Result<MessageId, SpoolError> {
         let store = Arc::clone(&self.store);
         let opened = run_blocking(move || reader::body_of(&store, &record).map(|body| (record, body)));
@@ -57,24 +60,37 @@ impl Spool {
         resent.compaction_wait_max = Duration::ZERO;
         resent.parent = Some(Parent::ResendOf(record.id));
         let new_id = resent.id();
+        resent.earlier_recipients = earlier.into_iter().collect();
+        let (mut start, mut header_end) = (Vec::new(), None);
+        while header_end.is_none()
+            && start.len() < HEADER_BYTES_MAX
+            && let Some(chunk) = body.next_chunk().await?
+        {
+            start.extend(chunk);
+            header_end = start.windows(4).position(|four| four == b"\r\n\r\n").map(|at| at + 2);
+        }
+        if let Some(end) = header_end
+            && let Some(header) = order.with_new_author(&record, &start[..end])
+        {
+            start.splice(..end, header);
+        }
+        resent.write(start).await?;
         while let Some(chunk) = body.next_chunk().await? {
             resent.write(chunk).await?;
         }
-        let envelope = Envelope {
-            reverse_path: record.reverse_path,
-            recipients,
-            discarded: Vec::new(),
-            body: record.body,
-            declared_size: None,
-            smtp_utf8: record.smtp_utf8,
-            ret: record.ret,
-            envid: record.envid,
-            tls_demand: record.tls_demand,
-        };
+        let originals: BTreeSet<String> = envelope
+            .recipients
+            .iter()
+            .flat_map(|one| one.originals.clone())
+            .chain(record.original_recipients)
+            .collect();
         let message = NewMessage {
+            original_sender: record
+                .original_sender
+                .or(Some(record.reverse_path))
+                .filter(|own| *own != envelope.reverse_path),
+            original_recipients: originals.into_iter().collect(),
             envelope,
-            original_sender: record.original_sender,
-            original_recipients: record.original_recipients,
             held_by: None,
             message_id: record.message_id,
             source_addr: record.source_addr,
@@ -91,7 +107,7 @@ impl Spool {
             received_at_ms: at_ms,
         };
         resent.commit(message).await?;
-        self.note_resent(new_id, at_ms, format!("{} once more: {by}", record.id)).await?;
+        self.note_resent(new_id, at_ms, format!("{} once more: {}", record.id, order.by)).await?;
         Ok(new_id)
     }
 

@@ -13,6 +13,7 @@ use posthouse_runtime::shutdown::run_blocking;
 use posthouse_smtp::mail::AddressFilter;
 use rocksdb::{Direction, IteratorMode, ReadOptions, WriteBatch};
 
+use super::readdress::ResendOrder;
 use super::resend::Resend;
 use super::{EventDetail, TrackingHead};
 use crate::spool::db::store::{BODY, ID_BYTES, RETAINED, Store, chunk_key, id_of, key};
@@ -280,7 +281,7 @@ impl Tracking<'_> {
     }
 
     /// Resends a kept message: queues a new message with the same content for the recipients to whom it was delivered,
-    /// or for those of them that match `recipient`. `by` goes to the tracking of both messages. Returns the id of the
+    /// or for those of them that match `recipient`. Returns the id of the
     /// new one, or `None` if the message is not kept or no recipient matches.
     ///
     /// # Errors
@@ -290,11 +291,11 @@ impl Tracking<'_> {
         id: MessageId,
         at_ms: i64,
         recipient: Option<&AddressFilter>,
-        by: &str,
+        order: ResendOrder<'_>,
     ) -> Result<Option<MessageId>, SpoolError> {
-        let Some(resend) = self.prepare_resend(id, recipient).await? else { return Ok(None) };
-        let new_id = self.spool.queue_again(resend, ShadowPolicy::Prefer, at_ms, by).await?;
-        self.spool.note_resent(id, at_ms, EventDetail::ResentAs { new_id, by }.to_string()).await?;
+        let Some(resend) = self.prepare_resend(id, recipient, order).await? else { return Ok(None) };
+        let new_id = self.spool.queue_again(resend, ShadowPolicy::Prefer, at_ms, order).await?;
+        self.spool.note_resent(id, at_ms, EventDetail::ResentAs { new_id, by: order.by }.to_string()).await?;
         Ok(Some(new_id))
     }
 
@@ -302,12 +303,13 @@ impl Tracking<'_> {
         self,
         id: MessageId,
         recipient: Option<&AddressFilter>,
+        order: ResendOrder<'_>,
     ) -> Result<Option<Resend>, SpoolError> {
         let store = Arc::clone(&self.spool.store);
         let Some(record) = run_blocking(move || store.retained_record(id)).await? else { return Ok(None) };
         let is_meant = |one: &Recipient| {
             one.state == RecipientState::Delivered && recipient.is_none_or(|wanted| wanted.means(&one.path.text()))
         };
-        self.spool.prepare_resend(record, is_meant).await
+        self.spool.prepare_resend(record, is_meant, order).await
     }
 }

@@ -57,6 +57,7 @@ pub struct Append {
     pub(in crate::spool) compaction_wait_max: Duration,
     /// The message that is sent again.
     pub(in crate::spool) parent: Option<Parent>,
+    pub(in crate::spool) earlier_recipients: Vec<String>,
     sum: Option<BodyHasher>,
     lines: FormScan,
 }
@@ -85,6 +86,7 @@ impl Append {
             copy_wait_left: COPY_WAIT_MAX,
             compaction_wait_max: COMPACTION_WAIT_MAX,
             parent: None,
+            earlier_recipients: Vec::new(),
             sum: Some(BodyHasher::new()),
             lines: FormScan::default(),
         }
@@ -245,7 +247,12 @@ impl Append {
         let needs_copy = message.shadow == ShadowPolicy::Require;
         let owner = (self.store.node_id, self.state.copies.epoch());
         let record = MessageRecord::new(self.id, owner, message, sum.finish_with(&tail, chunks));
-        let record = Arc::new(MessageRecord { parent: self.parent, form: Some(self.lines.form()), ..record });
+        let record = Arc::new(MessageRecord {
+            parent: self.parent,
+            earlier_recipients: std::mem::take(&mut self.earlier_recipients),
+            form: Some(self.lines.form()),
+            ..record
+        });
         if self.chunks > 0 && !tail.is_empty() {
             // The record follows its last chunk.
             self.copy_chunk(self.chunks, Bytes::copy_from_slice(&tail)).await;
