@@ -2,11 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use crate::v1::TracedMessage;
+use crate::v1::{LetterFilter, QueueRequest, TracedMessage};
 
 /// The feature level from which all nodes know `deliver_to`, and each filter in both kinds of requests. An older node
 /// would ignore these fields, and so act on other messages or addresses.
 pub const RESCUE_LEVEL: u32 = 4;
+
+impl LetterFilter {
+    /// Whether it has a field of [`RESCUE_LEVEL`].
+    #[must_use]
+    pub fn needs_new_nodes(&self) -> bool {
+        !(self.domain.is_empty() && self.node.is_empty()) || self.older_than_secs.or(self.younger_than_secs).is_some()
+    }
+}
+
+impl QueueRequest {
+    /// Whether it has a field of [`RESCUE_LEVEL`].
+    #[must_use]
+    pub fn needs_new_nodes(&self) -> bool {
+        [&self.message_id, &self.session_id, &self.subject].iter().any(|text| !text.is_empty())
+    }
+}
 
 /// Combines the records that nodes have of the same message. The result is sorted by id.
 #[must_use]
@@ -36,7 +52,7 @@ fn join(mut parts: Vec<TracedMessage>) -> Option<TracedMessage> {
             }
         }
         whole.events.sort_by(|a, b| a.time.cmp(&b.time));
-        whole.status = part.status;
+        (whole.status, whole.held_by) = (part.status, part.held_by);
         whole.kept |= part.kept;
     }
     Some(whole)

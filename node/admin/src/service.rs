@@ -651,12 +651,14 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::QueueRequest>,
     ) -> Result<Response<v1::QueueSummaryReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, actor) = self.open(&request, Right::View)?;
+        super::messages::queue::admit(&context, &actor, request.get_ref())?;
         super::messages::queue::summary(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn queue_list(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueListReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, actor) = self.open(&request, Right::View)?;
+        super::messages::queue::admit(&context, &actor, request.get_ref())?;
         super::messages::queue::list(&context, request.into_inner()).await.map(Response::new)
     }
 
@@ -672,7 +674,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::QueueShapeRequest>,
     ) -> Result<Response<v1::QueueShapeReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, actor) = self.open(&request, Right::View)?;
+        request
+            .get_ref()
+            .filter
+            .iter()
+            .try_for_each(|filter| super::messages::queue::admit(&context, &actor, filter))?;
         super::messages::queue_view::shape(&context, request.into_inner()).await.map(Response::new)
     }
 

@@ -118,7 +118,7 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
         ));
     }
     let mut request = MessageExportRequest {
-        letters: Some(messages.request()),
+        letters: Some(messages.request(console).await?),
         since_ms: args.since.as_millisecond(),
         until_ms: until.as_millisecond(),
         ..MessageExportRequest::default()

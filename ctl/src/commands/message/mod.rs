@@ -57,7 +57,7 @@ Without a filter, these are the newest 100 messages of the last day. For the eve
 pub(crate) struct TraceArgs {
     #[command(flatten)]
     messages: TracedFlags,
-    /// Accepted since: how long ago, or a time in the cluster's time_zone such as '2026-12-21 08:00' [default: 1d; with --id or --status kept: any time]
+    /// Accepted since: how long ago, or a time in the cluster's time_zone such as '2026-12-21 08:00' [default: 1d; with --id, an age, or messages that wait or are kept: any time]
     #[arg(long, value_name = "TIME", value_parser = parse::past)]
     since: Option<Timestamp>,
     /// Accepted before [default: now]
@@ -93,8 +93,8 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
         MessageCommand::Resend(args) => return resend::resend(args, console).await,
         MessageCommand::Purge(args) => return resend::purge(args, console).await,
     };
-    let is_kept = args.messages.is_kept();
-    let messages = args.messages.request();
+    let needs_no_period = args.messages.needs_no_period();
+    let messages = args.messages.request(console).await?;
     let since_ms = args.since.map(Timestamp::as_millisecond);
     let refused = refusals_like(&messages).map(|request| ListRefusalsRequest {
         since_ms: since_ms.or(request.since_ms),
@@ -106,7 +106,7 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
     let now = Timestamp::now();
     let since_secs = match args.since {
         Some(since) => u64::try_from(now.duration_since(since).as_secs()).unwrap_or(0),
-        None if is_named || is_kept => EVER_SECS,
+        None if is_named || needs_no_period => EVER_SECS,
         None => 24 * 3600,
     };
     if args.since.zip(args.until).is_some_and(|(since, until)| until <= since) {
@@ -121,7 +121,7 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
     let mut client = console.client_in_zone().await?;
     let found = pages::newest(&mut client, messages.clone(), since_secs, until, args.limit).await?;
     console.out.list("message-trace", &found, "messages", "id", || table(&found.messages, &messages))?;
-    if found.messages.is_empty() && args.since.is_none() && !is_named && !is_kept {
+    if found.messages.is_empty() && args.since.is_none() && !is_named && !needs_no_period {
         output::note("no message of the last day matches; --since looks further back");
     }
     if let Some(since) = args.since.filter(|_| found.messages.is_empty()) {
@@ -136,7 +136,7 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
         output::note(&format!("the newest {shown} shown; for more, use --limit N or message export"));
     }
     // One node has the message. Another one has a part of its story only after a takeover.
-    if is_named && shown > 0 {
+    if is_named && shown >= messages.id.split(',').count() {
         return Ok(Exit::Done);
     }
     complete(&found.unreachable, "its messages are not shown")
@@ -229,17 +229,28 @@ fn table(messages: &[TracedMessage], filter: &LetterFilter) -> Rows {
             or_dash(&message.user).into(),
             or_dash(&message.session_id).into(),
             or_dash(&message.message_id).into(),
-            or_dash(message.events.iter().rfind(|event| !event.reply.is_empty()).map_or("", |event| &event.reply))
-                .into(),
+            or_dash(last_reply(message)).into(),
         ]);
     }
     rows
+}
+
+/// Why the message is held or has failed, or else the last reply of a next hop.
+fn last_reply(message: &TracedMessage) -> &str {
+    let mut replies = message.events.iter().filter(|event| !event.reply.is_empty());
+    let refusal = replies.clone().rfind(|event| event.event != "delivered" && message.status != "delivered");
+    let failure = replies.clone().rfind(|event| matches!(event.event.as_str(), "failed" | "expired"));
+    match message.held_by.as_str() {
+        "" => failure.or(refusal).or_else(|| replies.next_back()).map_or("", |event| &event.reply),
+        held_by => held_by,
+    }
 }
 
 fn status(message: &TracedMessage) -> Cell {
     let word = message.status.as_str();
     let tone = match word {
         _ if message.kept => return Cell::toned(Tone::Bad, format!("{word}, kept")),
+        _ if !message.held_by.is_empty() => return Cell::toned(Tone::Warning, format!("{word}, held")),
         "delivered" => Tone::Good,
         "failed" | "partial" => Tone::Bad,
         "deferred" | "deleted" => Tone::Warning,

@@ -9,7 +9,7 @@ use posthouse_policy::advice::command;
 use posthouse_proto::v1::{LetterFilter, MessageResendRequest, QueueChangeReply};
 use serde_json::json;
 
-use super::filter::MessageFlags;
+use crate::commands::shared::message_filter::{MessageFlags, State};
 use crate::commands::shared::messages::{messages, note_arriving};
 use crate::commands::shared::nodes::{complete_change, needs_new_nodes, of_which_node};
 use crate::commands::shared::paging::Progress;
@@ -37,7 +37,7 @@ settings set keep_sent_hours=24. If you repeat the command, they are sent once m
 it with --on-node for that node.")]
 pub(crate) struct ResendArgs {
     /// Which messages [default: delivered; with --error or --deliver-to: kept]
-    #[arg(long, value_enum)]
+    #[arg(long, alias = "state", value_enum)]
     status: Option<Stored>,
     /// Send to this address in place of the recipients; repeat it for several
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
@@ -66,18 +66,19 @@ Purged messages cannot be sent again. To see them first: posthousectl message tr
 pub(crate) struct PurgeArgs {
     #[command(flatten)]
     selection: Selection,
+    /// Only kept messages can be purged, so a filter of other commands may name that state
+    #[arg(long = "status", alias = "state", value_name = "STATUS", value_parser = ["kept"], hide = true)]
+    _status: Option<String>,
     /// Delete nothing, and end the warning that failed messages had to make room
     #[arg(long)]
     acknowledge: bool,
 }
 
 #[derive(Debug, Args)]
+#[command(mut_arg("recipient", |recipient| recipient.alias("to")))]
 struct Selection {
     #[command(flatten)]
     messages: MessageFlags,
-    /// Only messages of this node
-    #[arg(long, value_name = "NODE", default_value = "", hide_default_value = true)]
-    on_node: String,
     /// All messages; needed when there is no filter
     #[arg(long)]
     all: bool,
@@ -133,8 +134,8 @@ pub(crate) async fn purge(args: PurgeArgs, console: &Console) -> Result<Exit, Fa
 }
 
 async fn acknowledge(selection: Selection, console: &Console) -> Result<Exit, Failure> {
-    let Selection { messages: filter, on_node, all, since, until, write } = selection;
-    if !filter.is_empty() || !on_node.is_empty() || all || since.or(until).is_some() {
+    let Selection { messages: filter, all, since, until, write } = selection;
+    if !filter.is_empty() || all || since.or(until).is_some() {
         return Err(Failure::usage(
             "--acknowledge takes no filter",
             "it deletes no messages, and ends the warning on all nodes",
@@ -156,7 +157,8 @@ async fn acknowledge(selection: Selection, console: &Console) -> Result<Exit, Fa
 }
 
 async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console: &Console) -> Result<Exit, Failure> {
-    let Selection { messages: filter, on_node, all, since, until, write } = selection;
+    let Selection { messages: mut filter, all, since, until, write } = selection;
+    let on_node = std::mem::take(&mut filter.on_node);
     if (work != Work::ResendFailed || !deliver_to.is_empty()) && filter.is_empty() && on_node.is_empty() && !all {
         let (which, or) = match work {
             Work::Purge | Work::ResendFailed => ("failed", ""),
@@ -168,8 +170,8 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
             format!("add a filter such as --id, --sender, --recipient or --client-ip, or add --all{or}"),
         ));
     }
-    let status = if work == Work::ResendDelivered { "" } else { "kept" };
-    let filter = LetterFilter { status: status.to_owned(), ..filter.request() };
+    let status = if work == Work::ResendDelivered { "delivered" } else { "kept" };
+    let filter = filter.tracked((work != Work::ResendDelivered).then_some(State::Kept), console).await?;
     let id = filter.id.clone();
     of_which_node(console, !id.is_empty() || !on_node.is_empty())?;
     if !deliver_to.is_empty() {
@@ -237,7 +239,7 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
     print(console, work, &sum)?;
     let QueueChangeReply { changed, unreachable, errors, .. } = sum;
     // A message is on one node, so no other node matters.
-    if !id.is_empty() && changed > 0 {
+    if !id.is_empty() && changed >= id.split(',').count() as u64 {
         return Ok(Exit::Done);
     }
     let what = match write.dry_run {
@@ -259,21 +261,17 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
             "--to and --recipient choose among the recipients of a message",
             format!(
                 "to send it to that address: {}",
-                command!(
-                    "posthousectl message resend --status",
-                    if status.is_empty() { "delivered" } else { status },
-                    "--id",
-                    id,
-                    "--deliver-to",
-                    recipient
-                )
+                command!("posthousectl message resend --status", status, "--id", id, "--deliver-to", recipient)
             ),
         ));
     }
     Err(Failure::new(
         Exit::NotFound,
         code::NOT_KEPT,
-        format!("message {id} is not stored, or does not match the filter"),
+        format!(
+            "{} {id} is not stored, or does not match the filter",
+            if id.contains(',') { "one of" } else { "message" }
+        ),
         match work {
             Work::ResendDelivered => {
                 "it was not delivered in this time or to this recipient, or is older than delivered messages are kept; \

@@ -82,7 +82,7 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
     if filter.is_empty() && !all {
         return Err(which_messages());
     }
-    let (request, limit) = (filter.request(), limit.map_or(u64::MAX, u64::from));
+    let (request, limit) = (filter.request(console).await?, limit.map_or(u64::MAX, u64::from));
     let reason = reason.unwrap_or_default();
     let dir = (to != Path::new("-")).then_some(to.as_path());
     let mut client = console.client().await?;

@@ -204,7 +204,7 @@ pub(crate) async fn run(command: QueueCommand, console: &Console) -> Result<Exit
 
 async fn summary(args: SummaryArgs, console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
-    let reply = pages::summary(&mut client, &args.filter.request(), Duration::MAX).await?;
+    let reply = pages::summary(&mut client, &args.filter.request(console).await?, Duration::MAX).await?;
     if console.out.format.is_json() {
         console.out.json("queue-summary", &reply)?;
     } else {
@@ -238,7 +238,7 @@ fn describe(reply: &QueueSummaryReply, headers: bool) -> String {
 async fn list(args: ListArgs, console: &Console) -> Result<Exit, Failure> {
     let limit = args.limit as usize;
     let mut client = console.client().await?;
-    let mut queued = Messages::new(&args.filter.request(), limit as u64);
+    let mut queued = Messages::new(&args.filter.request(console).await?, limit as u64);
     let mut reply = QueueListReply::default();
     while reply.messages.len() < limit
         && let Some(message) = queued.next(&mut client).await?
@@ -294,6 +294,7 @@ fn row(message: &QueuedMessage) -> [Cell; 12] {
         _ if message.awaits_quorum => Cell::toned(Tone::Warning, "quorum"),
         "active" => "sending".into(),
         "ready" => "now".into(),
+        "kept" => Cell::toned(Tone::Bad, "kept"),
         _ => due(&message.next_attempt_at).into(),
     };
     // In a narrow terminal the reason is worth more than the next hop before it.
@@ -304,7 +305,7 @@ fn row(message: &QueuedMessage) -> [Cell; 12] {
         sender(&message.sender).into(),
         recipients(&message.recipients).into(),
         next,
-        error,
+        if message.held_by.is_empty() { error } else { format!("held: {}", message.held_by).into() },
         message.node.as_str().into(),
         message.attempts.to_string().into(),
         size(message.size).into(),
@@ -333,7 +334,7 @@ async fn change_to(args: ChangeArgs, to: String, console: &Console, verb: Verb) 
     if filter.is_empty() && !all {
         return Err(which_messages());
     }
-    of_which_node(console, !filter.id.is_empty() || !filter.on_node.is_empty())?;
+    of_which_node(console, !filter.messages.id.is_empty() || !filter.messages.on_node.is_empty())?;
     let question = match verb {
         Verb::Delete => Some(("deleting", "they are lost, and their senders are not notified".to_owned())),
         Verb::Bounce => {
@@ -346,7 +347,7 @@ async fn change_to(args: ChangeArgs, to: String, console: &Console, verb: Verb) 
         Verb::Redirect | Verb::Retry | Verb::Hold | Verb::Release => None,
     };
     let is_everything = filter.is_empty();
-    let mut request = QueueRequest { all, to, options: Some(write.options()), ..filter.request() };
+    let mut request = QueueRequest { all, to, options: Some(write.options()), ..filter.request(console).await? };
     if let Some((doing, consequence)) = question.filter(|_| !write.dry_run) {
         let which = how_many(console, &request, is_everything).await?;
         console.confirm(&format!("{doing} {which}"), &consequence)?;

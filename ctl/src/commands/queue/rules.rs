@@ -6,8 +6,8 @@ use clap::{Args, Subcommand, ValueEnum};
 use posthouse_client::parse::{self, grouped};
 use posthouse_proto::v1::{AddQueueRuleRequest, ListQueueRulesReply, ListRequest, NameRequest, QueueRequest};
 
-use super::filter::OriginFlags;
 use super::pages;
+use crate::commands::shared::message_filter::OriginFlags;
 use crate::commands::shared::nodes::complete;
 use crate::console::Console;
 use crate::error::{Exit, Failure};

@@ -75,7 +75,7 @@ const AGES: [&str; 7] = [">5m", ">10m", ">20m", ">40m", ">1h20", ">2h40", ">OLDE
 pub(crate) async fn shape(args: ShapeArgs, console: &Console) -> Result<Exit, Failure> {
     let by = parse::word(&args.by);
     let mut client = console.client().await?;
-    let (mut reply, others) = pages::shape(&mut client, args.filter.request(), &by).await?;
+    let (mut reply, others) = pages::shape(&mut client, args.filter.request(console).await?, &by).await?;
     if console.out.format.is_json() {
         console.out.json("queue-shape", &reply)?;
     } else {

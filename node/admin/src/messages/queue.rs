@@ -10,6 +10,7 @@ use futures_util::future::OptionFuture;
 use posthouse_core::queue::{
     MessageState, QueueError, QueueFilter, QueueHandle, QueueList, QueueSpan, QueuedMessage, Run,
 };
+use posthouse_policy::advice::command;
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_policy::route::SmartHost;
 use posthouse_proto::problem::{Exit, code};
@@ -17,14 +18,16 @@ use posthouse_proto::queue::add_holds;
 use posthouse_proto::v1::{self, admin_client::AdminClient};
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_smtp::mail::{AddressError, AddressFilter, Domain};
-use posthouse_storage::spool::MessageId;
+use posthouse_storage::spool::{MessageId, TrackingStatus};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
+use super::tracking::{message_addresses, needs_new_nodes};
 use crate::context::Context;
 use crate::peers::{ask_queues, includes_us, unknown_node};
 use crate::problem::{internal, problem, reject, status};
+use crate::rights::Right;
 use crate::status::quorum;
 use crate::write::Actor;
 
@@ -131,20 +134,34 @@ fn addresses(
 
 pub(crate) fn filter(request: &v1::QueueRequest) -> Result<QueueFilter, Status> {
     let some = |text: &String| (!text.is_empty()).then(|| text.clone());
-    let state = match some(&request.state) {
-        None => None,
-        Some(word) => Some(MessageState::parse(&word).ok_or_else(|| {
-            let cause = format!("\"{word}\" is not ready, retry, active or held");
-            reject("PH-QUEUE-003", "the state is not valid", cause)
-        })?),
+    let (state, status) = match (MessageState::parse(&request.state), TrackingStatus::parse(&request.state)) {
+        (state @ Some(_), _) => (state, None),
+        (_, status @ Some(TrackingStatus::Queued | TrackingStatus::Deferred)) => (None, status),
+        (_, status @ Some(TrackingStatus::Failed | TrackingStatus::Partial)) => (Some(MessageState::Kept), status),
+        (_, Some(status)) => {
+            let (what, fix) = (
+                format!("{} messages are not in the queue", status.as_str()),
+                command!("posthousectl message trace --status", status.as_str()),
+            );
+            return Err(self::status(problem(
+                Exit::Invalid,
+                "PH-QUEUE-003",
+                what,
+                "only tracking has them",
+                &fix.to_string(),
+            )));
+        }
+        _ if request.state == MessageState::Kept.as_str() => (Some(MessageState::Kept), None),
+        _ if request.state.is_empty() => (None, None),
+        _ => {
+            return Err(reject(
+                "PH-QUEUE-003",
+                "the state is not valid",
+                format!("\"{}\" is not ready, retry, active, held, queued, deferred or kept", request.state),
+            ));
+        }
     };
-    let domain = match some(&request.domain) {
-        None => None,
-        Some(name) => Some(
-            Domain::parse_utf8(&name)
-                .map_err(|error| reject("PH-QUEUE-004", format!("\"{name}\" is not a domain"), error))?,
-        ),
-    };
+    let (sender, recipient) = message_addresses(&request.sender, &request.recipient)?;
     let client = match some(&request.client_ip) {
         None => None,
         Some(text) => Some(
@@ -152,13 +169,15 @@ pub(crate) fn filter(request: &v1::QueueRequest) -> Result<QueueFilter, Status> 
                 .map_err(|error| reject("PH-QUEUE-007", format!("\"{text}\" is not an address or a range"), error))?,
         ),
     };
-    let now = now_ms();
-    let ago = |secs: u64| now.saturating_sub(i64::try_from(secs).unwrap_or(i64::MAX).saturating_mul(1000));
     Ok(QueueFilter {
         ids: ids(&request.ids)?,
-        domain,
-        sender: senders(&request.sender)?,
-        recipient: recipients(&request.recipient)?,
+        domain: domain(&request.domain)?,
+        sender,
+        recipient,
+        status,
+        message_id: some(&request.message_id),
+        session_id: some(&request.session_id),
+        subject: some(&request.subject),
         connector: some(&request.connector),
         client,
         credential: some(&request.credential),
@@ -169,6 +188,25 @@ pub(crate) fn filter(request: &v1::QueueRequest) -> Result<QueueFilter, Status> 
         state,
         all: request.all || !request.node.is_empty(),
     })
+}
+
+/// The time so many seconds ago, in Unix milliseconds.
+pub(super) fn ago(secs: u64) -> i64 {
+    now_ms().saturating_sub(i64::try_from(secs).unwrap_or(i64::MAX).saturating_mul(1000))
+}
+
+/// Reads the domain filter, if there is one.
+pub(super) fn domain(name: &str) -> Result<Option<Domain>, Status> {
+    let read = (!name.is_empty()).then(|| Domain::parse_utf8(name)).transpose();
+    read.map_err(|error| reject("PH-QUEUE-004", format!("\"{name}\" is not a domain"), error))
+}
+
+/// Refuses a filter that the caller may not use, or that a member may not know.
+pub(crate) fn admit(context: &Context, actor: &Actor, request: &v1::QueueRequest) -> Result<(), Status> {
+    if !request.subject.is_empty() {
+        actor.needs(Right::for_subjects(&context.view().state))?;
+    }
+    if request.needs_new_nodes() { needs_new_nodes(context, "this filter") } else { Ok(()) }
 }
 
 /// The messages of this node that a request covers: all that match, or the next page.
@@ -328,6 +366,7 @@ pub(super) fn message_out(message: QueuedMessage) -> v1::QueuedMessage {
         next_attempt_at: rfc3339(message.next_attempt_at_ms),
         attempts: message.attempts,
         awaits_quorum: message.awaits_quorum,
+        held_by: message.held_by,
         last_error: message.last_error,
         message_id: message.message_id,
     }
@@ -341,6 +380,7 @@ pub(crate) async fn change(
     request: v1::QueueRequest,
     verb: Verb,
 ) -> Result<v1::QueueChangeReply, Status> {
+    admit(context, actor, &request)?;
     let (filter, to) = check_change(context, &request, verb)?;
     let options = request.options.clone().unwrap_or_default();
     // The reason that is forwarded to other nodes includes the administrator's name, which senders must not see.
@@ -385,6 +425,16 @@ fn check_change(
     if !request.node.is_empty() {
         unknown_node(context, &request.node)?;
     }
+    if filter.state == Some(MessageState::Kept) {
+        let fix = "use this filter with message resend --status kept, message purge or queue export";
+        return Err(status(problem(
+            Exit::Invalid,
+            "PH-QUEUE-003",
+            "this command changes no failed messages",
+            "they do not wait for an attempt",
+            fix,
+        )));
+    }
     let to = match (verb, request.to.as_str()) {
         (Verb::Redirect, text) if !text.is_empty() => Some(
             text.parse::<SmartHost>()
@@ -392,7 +442,10 @@ fn check_change(
         ),
         _ => None,
     };
-    let is_bare = filter.recipient.as_ref().is_some_and(|whom| whom.domain().is_none());
+    let is_bare = filter
+        .recipient
+        .as_ref()
+        .is_some_and(|whom| whom.domain().is_none() && request.recipient.trim().eq_ignore_ascii_case("postmaster"));
     if verb == Verb::Redirect && filter.domain.is_none() && is_bare {
         return Err(reject(
             "PH-QUEUE-015",
@@ -537,14 +590,11 @@ async fn do_here(queue: QueueHandle, order: Arc<Order>, chosen: Vec<MessageId>) 
         Verb::Hold => ("held", queue.hold(&chosen, true, detail, *run).await?),
         Verb::Bounce => ("returned", queue.bounce(&chosen, filter, tell, detail, *run).await?),
         Verb::Redirect => {
-            // Redirects work per domain, so only the domain of the filter is redirected and other recipients keep their
-            // route.
-            let domains: Vec<Domain> = match (&filter.domain, &filter.recipient) {
-                (Some(domain), _) => vec![domain.clone()],
-                (None, Some(whom)) => whom.domain().cloned().into_iter().collect(),
-                (None, None) => Vec::new(),
-            };
-            ("redirected", queue.redirect(&chosen, to.as_ref(), &domains, detail, *run).await?)
+            let mut changed = Vec::new();
+            for (domains, ids) in queue.by_meant_domains(chosen, filter).await? {
+                changed.extend(queue.redirect(&ids, to.as_ref(), &domains, detail, *run).await?);
+            }
+            ("redirected", changed)
         }
         Verb::Release => ("released", queue.hold(&chosen, false, detail, *run).await?),
     };

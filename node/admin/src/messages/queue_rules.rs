@@ -65,6 +65,7 @@ fn action(word: &str, to: &str) -> Result<QueueAction, Status> {
 fn filter(asked: &v1::QueueRequest) -> Result<RuleFilter, Status> {
     // Rules only match facts that are fixed when a message arrives. Others would change while it waits.
     let more = !asked.ids.is_empty()
+        || asked.needs_new_nodes()
         || [&asked.recipient, &asked.state, &asked.node, &asked.error].iter().any(|text| !text.is_empty())
         || asked.older_than_secs.or(asked.younger_than_secs).is_some();
     if more {

@@ -83,11 +83,10 @@ impl Order {
     /// Makes or tries the change of one message. Returns whether it changes the message.
     async fn on(&self, spool: &Spool, id: MessageId) -> Result<bool, SpoolError> {
         let (Self { filter, by, .. }, at_ms) = (self, now_ms());
-        let recipient = filter.recipient.as_ref();
         let order = ResendOrder { by, deliver_to: &self.deliver_to, view: self.view.as_deref() };
         Ok(match (self.work, self.run) {
-            (Work::ResendDelivered, Run::Dry) => spool.dry_run().resend_delivered(id, recipient, order).await?,
-            (Work::ResendDelivered, Run::Real) => spool.tracking().resend(id, at_ms, recipient, order).await?.is_some(),
+            (Work::ResendDelivered, Run::Dry) => spool.dry_run().resend_delivered(id, filter, order).await?,
+            (Work::ResendDelivered, Run::Real) => spool.tracking().resend(id, at_ms, filter, order).await?.is_some(),
             (Work::ResendFailed, Run::Dry) => spool.dry_run().resend_failed(id, filter, order).await?,
             (Work::ResendFailed, Run::Real) => spool.failed().resend(id, at_ms, filter, order).await?.is_some(),
             (Work::Purge, Run::Dry) => spool.dry_run().purge(id, filter).await?,
@@ -120,7 +119,7 @@ pub(crate) async fn resend(
     if !request.node.is_empty() {
         unknown_node(context, &request.node)?;
     }
-    let filter = messages(request.letters.as_ref())?;
+    let filter = messages(context, actor, request.letters.as_ref())?;
     let work = match filter.is_kept || filter.status == Some(TrackingStatus::Failed) {
         _ if purges => Work::Purge,
         true => Work::ResendFailed,

@@ -1,23 +1,24 @@
 //! Message tracking in the Admin API: follows messages over all nodes.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
+use posthouse_core::queue::MessageState;
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::tracking::{RESCUE_LEVEL, merge};
 use posthouse_proto::v1;
-use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_runtime::clock::rfc3339;
 use posthouse_smtp::mail::AddressFilter;
 use posthouse_storage::spool::{
-    MessageId, SpoolError, TrackingEventKind, TrackingFilter, TrackingRecord, TrackingStatus,
+    IdTest, MessageId, SpoolError, TrackingEventKind, TrackingFilter, TrackingRecord, TrackingStatus,
 };
 use tonic::{Request, Status};
 
-use super::queue::{ids, limit, recipients, senders};
+use super::queue::{ago, domain, ids, limit, recipients, senders};
 use crate::context::Context;
-use crate::peers::ask_some;
+use crate::peers::{ask_some, unknown_node};
 use crate::problem::{internal, reject};
 use crate::rights::Right;
 use crate::write::Actor;
@@ -31,15 +32,15 @@ pub(crate) async fn trace(
     actor: &Actor,
     request: v1::MessageTraceRequest,
 ) -> Result<v1::MessageTraceReply, Status> {
-    let shows_subjects = shows_subjects(context, actor, request.letters.as_ref())?;
+    let shows_subjects = actor.right >= Right::for_subjects(&context.view().state);
     let since_secs = if request.since_secs == 0 { 24 * 3600 } else { request.since_secs };
     let limit = limit(request.limit);
-    let since_ms = now_ms().saturating_sub(i64::try_from(since_secs).unwrap_or(i64::MAX).saturating_mul(1000));
-    let filter = TrackingFilter { since_ms: Some(since_ms), limit, ..messages(request.letters.as_ref())? };
+    let filter = messages(context, actor, request.letters.as_ref())?;
+    let filter = TrackingFilter { since_ms: filter.since_ms.max(Some(ago(since_secs))), limit, ..filter };
     let before = one(request.after.get(&context.node_name).map_or("", String::as_str))?;
     let status = filter.status;
     // While messages move, their old node leaves them out, and the new one may not have them yet.
-    let arriving = if is_waiting(status) { context.arriving() } else { Vec::new() };
+    let arriving = if is_waiting(status) || filter.waiting.is_some() { context.arriving() } else { Vec::new() };
     let search = async {
         let (found, next) = if request.in_pages {
             context.spool.tracking().search_page(filter, before).await?
@@ -61,7 +62,15 @@ pub(crate) async fn trace(
     let mut reply = v1::MessageTraceReply { unreachable, arriving, ..Default::default() };
     if let Some(found) = here {
         let (records, next) = found.map_err(|error| internal("the traces cannot be read", error))?;
-        reply.messages = records.into_iter().map(trace_out).collect();
+        let held =
+            records.iter().map(|record| record.id).filter(|id| context.queue.state_of(*id) == Some(MessageState::Held));
+        let held = context.spool.records(held.collect()).await.unwrap_or_default();
+        let mut held: HashMap<_, _> = held.iter().map(|record| (record.id, context.queue.held_by(record))).collect();
+        let with_hold = |record: TrackingRecord| v1::TracedMessage {
+            held_by: held.remove(&record.id).unwrap_or_default(),
+            ..trace_out(record)
+        };
+        reply.messages = records.into_iter().map(with_hold).collect();
         if let Some(next) = next {
             reply.more.insert(context.node_name.clone(), next.to_string());
             reply.back_to = rfc3339(next.made_at_ms());
@@ -84,15 +93,6 @@ pub(crate) async fn trace(
         reply.messages.drain(..beyond);
     }
     Ok(reply)
-}
-
-/// Whether the caller sees subjects. Otherwise a search by subject is refused, because it would reveal them.
-fn shows_subjects(context: &Context, actor: &Actor, filter: Option<&v1::LetterFilter>) -> Result<bool, Status> {
-    let right = Right::for_subjects(&context.view().state);
-    if filter.is_some_and(|filter| !filter.subject.is_empty()) {
-        actor.needs(right)?;
-    }
-    Ok(actor.right >= right)
 }
 
 /// Refuses `what` while a member may not know it.
@@ -126,27 +126,47 @@ async fn without_moved(
 }
 
 /// Reads the filter that all tracking requests share.
-pub(crate) fn messages(asked: Option<&v1::LetterFilter>) -> Result<TrackingFilter, Status> {
+pub(crate) fn messages(
+    context: &Arc<Context>,
+    actor: &Actor,
+    asked: Option<&v1::LetterFilter>,
+) -> Result<TrackingFilter, Status> {
     let Some(asked) = asked else { return Ok(TrackingFilter::default()) };
     let some = |text: &String| (!text.is_empty()).then(|| text.clone());
+    // A search by subject would reveal subjects.
+    if !asked.subject.is_empty() {
+        actor.needs(Right::for_subjects(&context.view().state))?;
+    }
+    if asked.needs_new_nodes() {
+        needs_new_nodes(context, "this filter")?;
+    }
+    if !asked.node.is_empty() {
+        unknown_node(context, &asked.node)?;
+    }
+    let queue = context.queue.clone();
+    let waiting =
+        MessageState::parse(&asked.status).map(|state| IdTest(Arc::new(move |id| queue.state_of(id) == Some(state))));
+    let ids = ids(&asked.id.split_terminator(',').map(str::to_owned).collect::<Vec<_>>())?;
     let status = match asked.status.as_str() {
+        _ if waiting.is_some() => None,
         "" | KEPT => None,
         word => Some(TrackingStatus::parse(word).ok_or_else(|| {
             reject(
                 "PH-TRACE-002",
                 format!("\"{word}\" is not a delivery status"),
-                "it is queued, deferred, delivered, partial, failed, kept, deleted or discarded",
+                "it is queued, deferred, delivered, partial, failed, kept, deleted, discarded, or a state of the queue",
             )
         })?),
     };
-    // A recipient such as `root` is stored with the domain that it was given.
-    let is_name = asked.recipient.starts_with(char::is_alphanumeric)
-        && !asked.recipient.contains(['@', '*', '.', ' '])
-        && !asked.recipient.eq_ignore_ascii_case("postmaster");
-    let recipient = format!("{}{}", asked.recipient, if is_name { "@*" } else { "" });
-    let (sender, recipient) = addresses(&asked.sender, &recipient)?;
+    let (sender, recipient) = message_addresses(&asked.sender, &asked.recipient)?;
     Ok(TrackingFilter {
-        id: one(&asked.id)?,
+        id: ids.first().copied().filter(|_| ids.len() == 1),
+        ids,
+        waiting,
+        node: some(&asked.node),
+        domain: domain(&asked.domain)?,
+        since_ms: asked.younger_than_secs.map(ago),
+        before_ms: asked.older_than_secs.map(ago),
         message_id: some(&asked.message_id),
         sender,
         recipient,
@@ -160,6 +180,19 @@ pub(crate) fn messages(asked: Option<&v1::LetterFilter>) -> Result<TrackingFilte
         error: some(&asked.error.to_lowercase()),
         ..TrackingFilter::default()
     })
+}
+
+/// As [`addresses`], for accepted messages.
+pub(super) fn message_addresses(
+    sender: &str,
+    recipient: &str,
+) -> Result<(Option<AddressFilter>, Option<AddressFilter>), Status> {
+    // A recipient such as `root` is stored with the domain that it was given.
+    let is_name = recipient.starts_with(char::is_alphanumeric)
+        && !recipient.contains(['@', '*', '.', ' '])
+        && !recipient.eq_ignore_ascii_case("postmaster");
+    let recipient = format!("{recipient}{}", if is_name { "@*" } else { "" });
+    addresses(sender, &recipient)
 }
 
 /// Reads the filters for sender and recipient, which may be patterns.
@@ -195,8 +228,8 @@ pub(crate) async fn export(
     actor: &Actor,
     request: v1::MessageExportRequest,
 ) -> Result<v1::MessageExportReply, Status> {
-    let shows_subjects = shows_subjects(context, actor, request.letters.as_ref())?;
-    let filter = messages(request.letters.as_ref())?;
+    let shows_subjects = actor.right >= Right::for_subjects(&context.view().state);
+    let filter = messages(context, actor, request.letters.as_ref())?;
     let mut reply = v1::MessageExportReply::default();
     // Ids have a fixed length and so sort as text.
     let mut through: Option<String> = None;
@@ -258,6 +291,7 @@ fn trace_out(record: TrackingRecord) -> v1::TracedMessage {
         recipients: record.recipients,
         status: record.status.as_str().to_owned(),
         kept: record.is_kept,
+        held_by: String::new(),
         node: record.node,
         events: events.collect(),
         session_id: record.session_id,

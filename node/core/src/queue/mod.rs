@@ -115,10 +115,12 @@ pub enum MessageState {
     Retry,
     /// Held by an administrator or a queue rule.
     Held,
+    /// Failed, and kept to be sent again. Only a search for this state finds such a message.
+    Kept,
 }
 
 impl MessageState {
-    /// All states, in order.
+    /// The states of messages that wait, in order.
     pub const ALL: [Self; 4] = [Self::Active, Self::Ready, Self::Retry, Self::Held];
 
     /// The word in commands, metrics and JSON.
@@ -129,6 +131,7 @@ impl MessageState {
             Self::Ready => "ready",
             Self::Retry => "retry",
             Self::Held => "held",
+            Self::Kept => "kept",
         }
     }
 

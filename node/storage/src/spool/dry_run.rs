@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use posthouse_runtime::shutdown::run_blocking;
-use posthouse_smtp::mail::AddressFilter;
 
 use super::copies::state::CopyState;
 use super::db::store::Store;
@@ -55,11 +54,11 @@ impl DryRun<'_> {
     pub async fn resend_delivered(
         self,
         id: MessageId,
-        recipient: Option<&AddressFilter>,
+        filter: &TrackingFilter,
         order: ResendOrder<'_>,
     ) -> Result<bool, SpoolError> {
         self.spool.check_writes()?;
-        Ok(self.spool.tracking().prepare_resend(id, recipient, order).await?.is_some())
+        Ok(self.spool.tracking().prepare_resend(id, filter, order).await?.is_some())
     }
 
     /// See [`super::Failed::resend`].

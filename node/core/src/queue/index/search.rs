@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use posthouse_smtp::mail::{AddressFilter, BARE_POSTMASTER, Domain, ReversePath};
+use posthouse_smtp::mail::{AddressFilter, ReversePath};
 use posthouse_storage::spool::{CopyMark, MessageId};
 
 use super::QueueIndex;
@@ -73,15 +73,15 @@ impl QueueIndex {
         }
         let domains: Vec<_> =
             entry.parts.iter().filter_map(|part| self.domains.get(part.domain).map(Arc::clone)).collect();
-        // The recipient's domain is known here, which saves reading most records. With a domain filter as well, one
-        // recipient must match both.
-        let of_recipient = filter.recipient.as_ref().map(|recipient| recipient.domain().unwrap_or(&BARE_POSTMASTER));
-        let is_wanted = |domain: &Arc<Domain>| filter.domain.iter().chain(of_recipient).all(|one| *one == **domain);
-        if !domains.iter().any(is_wanted) {
+        if filter.domain.as_ref().is_some_and(|wanted| domains.iter().all(|domain| **domain != *wanted)) {
             return None;
         }
         let due_ms = entry.parts.iter().map(|part| part.due_ms).min().unwrap_or(0);
         Some(FoundMessage { id, size: entry.size, state, due_ms, domains, record: None })
+    }
+
+    pub(in crate::queue) fn state_of(&self, id: MessageId) -> Option<MessageState> {
+        self.messages.get(&id).map(IndexEntry::state)
     }
 
     /// Whether another node may have a copy of a message that is not held.

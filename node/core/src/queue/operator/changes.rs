@@ -209,7 +209,8 @@ impl QueueHandle {
             return Ok(BTreeMap::new());
         }
         let partly = |record: &MessageRecord| {
-            let matching = record.pending().filter(|(_, one)| filter.matches_recipient(one)).count();
+            let conditions = filter.conditions();
+            let matching = record.pending().filter(|(_, one)| conditions.means(one)).count();
             (matching < record.pending().count()).then_some((record.id, matching as u64))
         };
         Ok(self.spool().records(ids.to_vec()).await?.iter().filter_map(partly).collect())
@@ -218,7 +219,8 @@ impl QueueHandle {
     async fn delete_one(&self, id: MessageId, filter: &QueueFilter, by: &str, run: Run) -> Result<bool, SpoolError> {
         let record = if filter.is_about_recipients() { self.spool().records(vec![id]).await?.pop() } else { None };
         let pending = record.iter().flat_map(MessageRecord::pending);
-        let (selected, others): (Vec<_>, Vec<_>) = pending.partition(|(_, one)| filter.matches_recipient(one));
+        let conditions = filter.conditions();
+        let (selected, others): (Vec<_>, Vec<_>) = pending.partition(|(_, one)| conditions.means(one));
         let is_kept_for_others = record.iter().flat_map(|record| &record.recipients).any(|one| one.is_kept);
         if others.is_empty() && !is_kept_for_others {
             if run == Run::Dry {

@@ -2,7 +2,7 @@
 
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_smtp::mail::{AddressFilter, Domain};
-use posthouse_storage::spool::{MessageId, MessageRecord, Recipient};
+use posthouse_storage::spool::{MessageId, MessageRecord, TrackingFilter, TrackingStatus};
 
 use crate::queue::MessageState;
 
@@ -15,7 +15,7 @@ pub struct QueueFilter {
     pub domain: Option<Domain>,
     /// The sender, also the one that the device gave before it was rewritten.
     pub sender: Option<AddressFilter>,
-    /// A pending recipient.
+    /// A pending recipient, also as the device gave it.
     pub recipient: Option<AddressFilter>,
     pub connector: Option<String>,
     /// The device's address.
@@ -31,6 +31,12 @@ pub struct QueueFilter {
     pub state: Option<MessageState>,
     /// Part of the last error of a pending recipient.
     pub error: Option<String>,
+    /// Whether it was tried: queued or deferred.
+    pub status: Option<TrackingStatus>,
+    pub message_id: Option<String>,
+    pub session_id: Option<String>,
+    /// Part of the subject.
+    pub subject: Option<String>,
     /// Explicitly selects all messages; a change requires this or another field.
     pub all: bool,
 }
@@ -51,12 +57,18 @@ impl QueueFilter {
 
     /// Whether matching needs the messages' records. The index knows the rest, recipient domains included.
     pub(super) fn needs_records(&self) -> bool {
-        self.recipient.as_ref().is_some_and(|wanted| !wanted.is_domain()) || self.error.is_some()
+        let texts = [&self.error, &self.message_id, &self.session_id, &self.subject];
+        self.recipient.is_some() || self.status.is_some() || texts.iter().any(|text| text.is_some())
     }
 
-    /// Whether a record matches what the index could not decide.
-    pub(super) fn matches_record(&self, record: &MessageRecord) -> bool {
-        !self.needs_records() || record.pending().any(|(_, recipient)| self.matches_recipient(recipient))
+    /// Decides by records what the index could not decide.
+    pub(super) fn record_test(&self) -> impl Fn(&MessageRecord) -> bool {
+        let conditions = self.conditions();
+        move |record| {
+            !(self.needs_records() || self.state == Some(MessageState::Kept))
+                || (conditions.matches_record(record, "")
+                    && self.status.is_none_or(|wanted| wanted == TrackingStatus::of(record)))
+        }
     }
 
     /// Whether there are conditions about recipients: then a change applies to matching recipients only.
@@ -64,14 +76,25 @@ impl QueueFilter {
         self.domain.is_some() || self.recipient.is_some() || self.error.is_some()
     }
 
-    /// Whether one recipient matches all conditions about recipients.
-    pub(in crate::queue) fn matches_recipient(&self, recipient: &Recipient) -> bool {
-        self.domain.as_ref().is_none_or(|wanted| recipient.path.domain() == Some(wanted))
-            && self.recipient.as_ref().is_none_or(|wanted| wanted.means(&recipient.path.text()))
-            && self.error.as_ref().is_none_or(|wanted| contains(&recipient.last_reply, wanted))
+    /// The conditions in the form that message tracking has, so that a filter selects the same messages in both.
+    pub(in crate::queue) fn conditions(&self) -> TrackingFilter {
+        let Self { ids, domain, sender, recipient, connector, credential, message_id, session_id, subject, .. } =
+            self.clone();
+        TrackingFilter {
+            ids,
+            domain,
+            sender,
+            recipient,
+            connector,
+            user: credential,
+            message_id,
+            session_id,
+            subject,
+            client: self.client.map(|range| (range.first(), range.last())),
+            error: self.error.as_deref().map(str::to_lowercase),
+            since_ms: self.accepted_since_ms,
+            before_ms: self.accepted_before_ms,
+            ..TrackingFilter::default()
+        }
     }
-}
-
-fn contains(text: &str, part: &str) -> bool {
-    text.to_lowercase().contains(&part.to_lowercase())
 }

@@ -44,6 +44,8 @@ pub struct QueuedMessage {
     pub last_error: String,
     /// It is not tried, because this node has no delivery lease.
     pub awaits_quorum: bool,
+    /// See [`QueueHandle::held_by`].
+    pub held_by: String,
     pub message_id: String,
 }
 
@@ -167,8 +169,21 @@ impl QueueHandle {
         Ok(Some(ShownMessage { listed, record, header }))
     }
 
+    /// The administrator, quota or rule that holds a message; empty if it is not held.
+    #[must_use]
+    pub fn held_by(&self, record: &MessageRecord) -> String {
+        let by_rule = || self.index().holding_rules(record.id).first().map(|rule| format!("queue rule {rule}"));
+        record
+            .held
+            .as_ref()
+            .filter(|_| record.kept_since_ms.is_none())
+            .map(|held| held.by.clone())
+            .or_else(by_rule)
+            .unwrap_or_default()
+    }
+
     fn listed(&self, found: &FoundMessage, record: &MessageRecord) -> QueuedMessage {
-        let pending: Vec<_> = record.pending().map(|(_, recipient)| recipient).collect();
+        let pending: Vec<_> = record.open_recipients().collect();
         let awaits_quorum = self.awaits_lease(record.id);
         QueuedMessage {
             id: record.id,
@@ -184,6 +199,7 @@ impl QueueHandle {
             attempts: pending.iter().map(|recipient| recipient.attempts).max().unwrap_or(0),
             last_error: self.obstacle(record.id, awaits_quorum).unwrap_or_else(|| last_error(record)),
             awaits_quorum,
+            held_by: self.held_by(record),
             message_id: record.message_id.clone(),
         }
     }
@@ -191,6 +207,6 @@ impl QueueHandle {
 
 /// The last reply for the first pending recipient that has one.
 pub(in crate::queue) fn last_error(record: &MessageRecord) -> String {
-    let answered = record.pending().find(|(_, recipient)| !recipient.last_reply.is_empty());
-    answered.map(|(_, recipient)| recipient.last_reply.clone()).unwrap_or_default()
+    let answered = record.open_recipients().find(|recipient| !recipient.last_reply.is_empty());
+    answered.map(|recipient| recipient.last_reply.clone()).unwrap_or_default()
 }

@@ -1,6 +1,7 @@
 //! Finds the messages that match a filter: by the index, and by their records where the filter needs them. Works page
 //! by page, so that a search through a million messages takes little memory and never locks the index for long.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -109,6 +110,9 @@ impl QueueHandle {
         if search.done {
             return Ok(None);
         }
+        if search.filter.state == Some(MessageState::Kept) {
+            return self.next_kept(search).await.map(Some);
+        }
         let (found, next) = self.index().page(search.filter, search.after, PAGE_MESSAGES_MAX, PAGE_SCAN_MAX);
         search.done = next.is_none();
         search.after = next;
@@ -125,8 +129,62 @@ impl QueueHandle {
             found.record = Some(Box::new(record));
             Some(found)
         });
-        let matches = |found: &FoundMessage| found.record.as_ref().is_some_and(|it| search.filter.matches_record(it));
-        Ok(Some(with_record.filter(matches).collect()))
+        let matches = search.filter.record_test();
+        Ok(Some(with_record.filter(|found| found.record.as_deref().is_some_and(&matches)).collect()))
+    }
+
+    /// As [`Self::next_page`], among the messages that have failed. The index does not have them.
+    async fn next_kept(&self, search: &mut Search<'_>) -> Result<Vec<FoundMessage>, SpoolError> {
+        let mut ids = self.spool().failed().ids(search.after, PAGE_MESSAGES_MAX);
+        search.after = ids.get(PAGE_MESSAGES_MAX - 1).copied();
+        search.done = search.after.is_none();
+        ids.retain(|id| search.filter.ids.is_empty() || search.filter.ids.contains(id));
+        let found = |record: MessageRecord| {
+            let domains: BTreeSet<_> =
+                record.open_recipients().map(|one| Arc::new(one.path.filed_under().clone())).collect();
+            FoundMessage {
+                id: record.id,
+                size: record.length,
+                state: MessageState::Kept,
+                due_ms: 0,
+                domains: domains.into_iter().collect(),
+                record: Some(Box::new(record)),
+            }
+        };
+        Ok(self.spool().records(ids).await?.into_iter().filter(search.filter.record_test()).map(found).collect())
+    }
+
+    /// Groups messages by the recipient domains that `filter` names; none if it names no recipients. Redirects work by
+    /// domain, and other recipients keep their route.
+    ///
+    /// # Errors
+    /// When the spool cannot be read.
+    pub async fn by_meant_domains(
+        &self,
+        ids: Vec<MessageId>,
+        filter: &QueueFilter,
+    ) -> Result<BTreeMap<Vec<Domain>, Vec<MessageId>>, QueueError> {
+        if filter.recipient.is_none() {
+            return Ok([(filter.domain.iter().cloned().collect(), ids)].into());
+        }
+        let (conditions, mut groups) = (filter.conditions(), BTreeMap::<Vec<Domain>, Vec<MessageId>>::new());
+        for record in self.spool().records(ids).await? {
+            let domains: BTreeSet<_> = record
+                .open_recipients()
+                .filter(|one| conditions.means(one))
+                .filter_map(|one| one.path.domain())
+                .collect();
+            if !domains.is_empty() {
+                groups.entry(domains.into_iter().cloned().collect()).or_default().push(record.id);
+            }
+        }
+        Ok(groups)
+    }
+
+    /// The state of a message that waits on this node.
+    #[must_use]
+    pub fn state_of(&self, id: MessageId) -> Option<MessageState> {
+        self.index().state_of(id)
     }
 
     /// Selects the next messages for a change, oldest first: at most `messages_max` after the message `after`. Returns

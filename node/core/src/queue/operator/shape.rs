@@ -81,6 +81,13 @@ impl QueueHandle {
             let (now, index) = (now_ms(), self.index());
             for message in &page {
                 messages += 1;
+                let origin = || {
+                    message
+                        .record
+                        .as_ref()
+                        .map(|record| (&record.reverse_path, record.connector.as_str()))
+                        .or_else(|| index.origin(message.id))
+                };
                 let keys: Vec<String> = match by {
                     ShapeBy::Domain => message.domains.iter().map(ToString::to_string).collect(),
                     ShapeBy::AllDomains => {
@@ -88,10 +95,8 @@ impl QueueHandle {
                         vec![domains.collect::<Vec<_>>().join(",")]
                     }
                     ShapeBy::Node => vec![self.node_name().to_owned()],
-                    ShapeBy::Connector => {
-                        index.origin(message.id).map(|(_, name)| name.to_owned()).into_iter().collect()
-                    }
-                    ShapeBy::Sender => index.origin(message.id).map(|(from, _)| from.to_string()).into_iter().collect(),
+                    ShapeBy::Connector => origin().map(|(_, name)| name.to_owned()).into_iter().collect(),
+                    ShapeBy::Sender => origin().map(|(from, _)| from.to_string()).into_iter().collect(),
                     ShapeBy::Error => {
                         let lacks_lease = |copy| !(self.shared().deps.has_lease)(copy);
                         let error = |record| match index.copy_mark(message.id).is_some_and(lacks_lease) {

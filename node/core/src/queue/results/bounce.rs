@@ -54,7 +54,8 @@ pub(in crate::queue) async fn would_bounce(
 
 fn returned_recipients(job: &Job, record: &MessageRecord, filter: &QueueFilter) -> RecipientIndexes {
     let mut indexes = pending_recipients(job, record);
-    indexes.retain(|&index| filter.matches_recipient(&record.recipients[index]));
+    let conditions = filter.conditions();
+    indexes.retain(|&index| conditions.means(&record.recipients[index]));
     indexes
 }
 

@@ -100,6 +100,14 @@ impl FailedIndex {
         FailedTotals { messages: self.by_id.len() as u64, bytes: self.own.bytes + self.taken_over.bytes, newest_ms }
     }
 
+    pub(in crate::spool) fn ids(&self, after: Option<MessageId>, max: usize) -> Vec<MessageId> {
+        self.by_id
+            .range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+            .take(max)
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
     /// The next message in the order of failing, with its time.
     pub(in crate::spool) fn after(&self, last: (i64, MessageId)) -> Option<(i64, MessageId)> {
         self.by_time.range((Bound::Excluded(last), Bound::Unbounded)).next().copied()

@@ -372,6 +372,13 @@ impl MessageRecord {
         self.recipients.iter().enumerate().filter(|(_, recipient)| recipient.state == RecipientState::Pending)
     }
 
+    /// The pending recipients, or of a kept message the recipients for which it is kept.
+    pub fn open_recipients(&self) -> impl Iterator<Item = &Recipient> {
+        self.recipients
+            .iter()
+            .filter(|one| if self.kept_since_ms.is_some() { one.is_kept } else { one.state == RecipientState::Pending })
+    }
+
     /// Whether a delay notice is still to be sent if `recipient` waits for long.
     #[must_use]
     pub fn delay_notice_pending(&self, recipient: &Recipient) -> bool {

@@ -10,13 +10,13 @@ use posthouse_policy::connector::ShadowPolicy;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 
+use super::EventDetail;
 use super::readdress::ResendOrder;
 use super::resend::Resend;
 use super::retained::{PAGE_BYTES, PAGE_SCANNED_MAX};
-use super::{EventDetail, TrackingHead};
 use crate::spool::db::store::Store;
 use crate::spool::{
-    Evicted, FailedTotals, MessageId, MessageRecord, REPLY_BYTES_MAX, Recipient, RetainedPage, RetainedPosition, Spool,
+    Evicted, FailedTotals, MessageId, MessageRecord, REPLY_BYTES_MAX, RetainedPage, RetainedPosition, Spool,
     SpoolError, TrackingEventKind, TrackingFilter, cut,
 };
 
@@ -34,15 +34,6 @@ const UNTIL_NOW_MS: i64 = 600_000;
 #[derive(Clone, Copy)]
 pub struct Failed<'a> {
     pub(in crate::spool) spool: &'a Spool,
-}
-
-impl TrackingFilter {
-    /// Whether a message is kept for a recipient that meets the conditions about recipients.
-    pub(in crate::spool) fn means_kept(&self, recipient: &Recipient) -> bool {
-        recipient.is_kept
-            && self.recipient.as_ref().is_none_or(|wanted| wanted.means(&recipient.path.text()))
-            && self.matches_error(&recipient.last_reply)
-    }
 }
 
 /// Why a message is no longer kept.
@@ -68,6 +59,12 @@ impl Failed<'_> {
     #[must_use]
     pub fn totals(self) -> FailedTotals {
         self.spool.store.failed().totals()
+    }
+
+    /// The ids of the kept messages after `after`, in order, at most `max`.
+    #[must_use]
+    pub fn ids(self, after: Option<MessageId>, max: usize) -> Vec<MessageId> {
+        self.spool.store.failed().ids(after, max)
     }
 
     /// The messages that had to make room, until that is acknowledged or the last of them would be too old anyway.
@@ -115,11 +112,7 @@ impl Failed<'_> {
                     Err(SpoolError::Damaged { .. }) => None,
                     found => found?,
                 };
-                let is_meant = |record: &MessageRecord| {
-                    filter.matches(id, &TrackingHead::of(record, &store.node_name))
-                        && record.recipients.iter().any(|one| filter.means_kept(one))
-                };
-                if let Some(record) = record.filter(is_meant) {
+                if let Some(record) = record.filter(|record| filter.matches_record(record, &store.node_name)) {
                     page.messages.push(id);
                     bytes = bytes.saturating_add(record.length);
                 }

@@ -157,7 +157,8 @@ async fn a_message_that_is_retained_and_kept_has_its_content_until_both_end() {
         ids.push(id);
     }
     assert_eq!(spool.failed().purge(vec![ids[0]], NOW, &all, "admin").await.unwrap(), 1);
-    let again = spool.tracking().resend(ids[0], NOW, None, "admin".into()).await.unwrap().unwrap();
+    let again =
+        spool.tracking().resend(ids[0], NOW, &TrackingFilter::default(), "admin".into()).await.unwrap().unwrap();
     assert_eq!(read(&spool, again).await.unwrap(), b"scan");
 
     spool.state.retention.prune(&spool.store, i64::MAX, 0).unwrap();

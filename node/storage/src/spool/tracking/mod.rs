@@ -7,6 +7,7 @@ mod event_detail;
 pub(super) mod failed;
 #[cfg(test)]
 mod failed_tests;
+mod filter;
 pub(super) mod query;
 pub(super) mod readdress;
 mod resend;
@@ -20,11 +21,12 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use posthouse_smtp::mail::{AddressFilter, ReversePath, subject_has};
+use posthouse_smtp::mail::ReversePath;
 use serde::{Deserialize, Serialize};
 
 use super::{MessageId, MessageRecord, RecipientState};
 pub(super) use event_detail::EventDetail;
+pub use filter::{IdTest, TrackingFilter};
 
 /// Events per message. Further ones are dropped, except those that end the message or a recipient.
 pub const EVENTS_PER_MESSAGE_MAX: u16 = 200;
@@ -250,93 +252,6 @@ impl TrackingEventKind {
     pub(super) fn is_final(self) -> bool {
         matches!(self, Self::Delivered | Self::Failed | Self::Expired | Self::Deleted | Self::Dsn)
     }
-}
-
-/// Conditions for a search. A message must meet all that are set.
-#[derive(Clone, Debug, Default)]
-pub struct TrackingFilter {
-    pub id: Option<MessageId>,
-    /// The `Message-ID`, with or without angle brackets.
-    pub message_id: Option<String>,
-    /// The sender, also as the device gave it.
-    pub sender: Option<AddressFilter>,
-    /// One of the recipients, also as the device gave it.
-    pub recipient: Option<AddressFilter>,
-    /// The device's address: first and last of a range.
-    pub client: Option<(IpAddr, IpAddr)>,
-    /// The receive connector.
-    pub connector: Option<String>,
-    /// The credential, in any case.
-    pub user: Option<String>,
-    /// The SMTP session.
-    pub session_id: Option<String>,
-    /// Part of the `Subject`, in any case.
-    pub subject: Option<String>,
-    /// The current status.
-    pub status: Option<TrackingStatus>,
-    /// Only messages that have failed and are kept.
-    pub is_kept: bool,
-    /// Part of the reply with which a recipient was deferred or has failed, in lower case.
-    pub error: Option<String>,
-    /// Accepted at this time or later, in Unix milliseconds.
-    pub since_ms: Option<i64>,
-    /// Maximum number of messages, newest first; zero means 100.
-    pub limit: usize,
-}
-
-impl TrackingFilter {
-    pub(super) fn limit(&self) -> usize {
-        if self.limit == 0 { 100 } else { self.limit.min(TRACKING_RECORDS_MAX) }
-    }
-
-    /// Whether a reply meets the condition about errors.
-    pub(super) fn matches_error(&self, reply: &str) -> bool {
-        self.error.as_ref().is_none_or(|part| reply.to_lowercase().contains(part))
-    }
-
-    /// Whether a message meets the conditions that its head cannot decide.
-    fn matches_steps(&self, record: &TrackingRecord) -> bool {
-        let is_error =
-            |one: &TrackingEvent| one.event != TrackingEventKind::Delivered && self.matches_error(&one.reply);
-        self.status.is_none_or(|wanted| wanted == record.status)
-            && (record.is_kept || !self.is_kept)
-            && (self.error.is_none() || record.events.iter().any(is_error))
-    }
-
-    /// Whether the head meets the conditions. The status is known only from the steps.
-    pub(super) fn matches(&self, id: MessageId, head: &TrackingHead<'_>) -> bool {
-        let same = |wanted: &Option<String>, found: &str| {
-            wanted.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(found))
-        };
-        self.id.is_none_or(|wanted| wanted == id)
-            && self.message_id.as_ref().is_none_or(|wanted| bare(wanted) == bare(&head.message_id))
-            && self.sender.as_ref().is_none_or(|wanted| {
-                wanted.means(&head.sender) || head.original_sender.as_ref().is_some_and(|one| wanted.means(one))
-            })
-            && self.recipient.as_ref().is_none_or(|wanted| {
-                head.recipients
-                    .iter()
-                    .chain(&*head.original_recipients)
-                    .chain(&*head.discarded)
-                    .any(|one| wanted.means(one))
-            })
-            && self.subject.as_ref().is_none_or(|part| subject_has(&head.subject, part))
-            && self.client.is_none_or(|(first, last)| {
-                let ip = head.client_ip.to_canonical();
-                ip.is_ipv4() == first.is_ipv4() && (first..=last).contains(&ip)
-            })
-            && self
-                .user
-                .as_ref()
-                .is_none_or(|wanted| head.user.as_ref().is_some_and(|user| user.eq_ignore_ascii_case(wanted)))
-            && same(&self.connector, &head.connector)
-            && same(&self.session_id, &head.session_id)
-            && self.since_ms.is_none_or(|since| head.received_at_ms >= since)
-    }
-}
-
-fn bare(message_id: &str) -> &str {
-    message_id.trim().trim_start_matches('<').trim_end_matches('>')
 }
 
 /// The facts about a message that never change, written at its commit.

@@ -104,6 +104,15 @@ impl Store {
         TrackingRecord { is_kept: self.failed().contains(id), ..head.join(id, steps) }
     }
 
+    /// Whether a message meets the conditions that its head cannot decide.
+    fn is_meant(&self, filter: &TrackingFilter, tracked: &TrackingRecord) -> bool {
+        match filter.needs_record().then(|| self.record(tracked.id)) {
+            // After a takeover, the record has replies that the tracking of this node lacks.
+            Some(Ok(Some(record))) => filter.matches_status(tracked) && filter.matches_record(&record, &self.node_name),
+            _ => filter.matches_steps(tracked),
+        }
+    }
+
     /// See [`Tracking::search_page`].
     pub(in crate::spool) fn search_tracking(
         &self,
@@ -140,7 +149,7 @@ impl Store {
             {
                 let steps = steps.iter().rev().filter_map(|step| serde_json::from_slice::<TrackingStep>(step).ok());
                 let record = self.tracked(id, head, steps.collect());
-                if filter.matches_steps(&record) {
+                if self.is_meant(filter, &record) {
                     rows += record.events.len() + record.recipients.len();
                     found.push(record);
                 }
@@ -180,7 +189,7 @@ impl Store {
         // Adds a message and returns whether the page is full.
         let mut add = |page: &mut TrackingPage, (id, head, steps): (MessageId, TrackingHead<'_>, Vec<TrackingStep>)| {
             let mut record = self.tracked(id, head, steps);
-            let is_meant = filter.matches_steps(&record);
+            let is_meant = self.is_meant(filter, &record);
             record.events.retain(|event| (since_ms..until_ms).contains(&event.at_ms));
             if !record.events.is_empty() && is_meant {
                 rows += record.events.len() + record.recipients.len();

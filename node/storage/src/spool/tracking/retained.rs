@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use posthouse_policy::connector::ShadowPolicy;
 use posthouse_runtime::shutdown::run_blocking;
-use posthouse_smtp::mail::AddressFilter;
 use rocksdb::{Direction, IteratorMode, ReadOptions, WriteBatch};
 
 use super::readdress::ResendOrder;
@@ -281,7 +280,7 @@ impl Tracking<'_> {
     }
 
     /// Resends a kept message: queues a new message with the same content for the recipients to whom it was delivered,
-    /// or for those of them that match `recipient`. Returns the id of the
+    /// or for those of them that match `filter`. Returns the id of the
     /// new one, or `None` if the message is not kept or no recipient matches.
     ///
     /// # Errors
@@ -290,10 +289,10 @@ impl Tracking<'_> {
         self,
         id: MessageId,
         at_ms: i64,
-        recipient: Option<&AddressFilter>,
+        filter: &TrackingFilter,
         order: ResendOrder<'_>,
     ) -> Result<Option<MessageId>, SpoolError> {
-        let Some(resend) = self.prepare_resend(id, recipient, order).await? else { return Ok(None) };
+        let Some(resend) = self.prepare_resend(id, filter, order).await? else { return Ok(None) };
         let new_id = self.spool.queue_again(resend, ShadowPolicy::Prefer, at_ms, order).await?;
         self.spool.note_resent(id, at_ms, EventDetail::ResentAs { new_id, by: order.by }.to_string()).await?;
         Ok(Some(new_id))
@@ -302,14 +301,14 @@ impl Tracking<'_> {
     pub(in crate::spool) async fn prepare_resend(
         self,
         id: MessageId,
-        recipient: Option<&AddressFilter>,
+        filter: &TrackingFilter,
         order: ResendOrder<'_>,
     ) -> Result<Option<Resend>, SpoolError> {
         let store = Arc::clone(&self.spool.store);
         let Some(record) = run_blocking(move || store.retained_record(id)).await? else { return Ok(None) };
-        let is_meant = |one: &Recipient| {
-            one.state == RecipientState::Delivered && recipient.is_none_or(|wanted| wanted.means(&one.path.text()))
-        };
+        // An error selects the message, and belongs to another recipient.
+        let filter = TrackingFilter { error: None, ..filter.clone() };
+        let is_meant = |one: &Recipient| one.state == RecipientState::Delivered && filter.means(one);
         self.spool.prepare_resend(record, is_meant, order).await
     }
 }

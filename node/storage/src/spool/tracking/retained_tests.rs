@@ -83,16 +83,32 @@ async fn retained_messages_can_be_resent() {
         );
     }
 
-    let again = spool.tracking().resend(sent, now + 5, None, "admin: they lost it".into()).await.unwrap().unwrap();
+    let again = spool
+        .tracking()
+        .resend(sent, now + 5, &TrackingFilter::default(), "admin: they lost it".into())
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(read(&spool, again).await.unwrap(), bytes);
     let record = spool.open_message(again).await.unwrap().unwrap().record;
     let paths: Vec<_> = record.pending().map(|(_, recipient)| recipient.path.to_string()).collect();
     assert_eq!(paths, ["a@x.example", "c@z.example"], "whoever refused it is not asked again");
-    let single =
-        spool.tracking().resend(sent, now + 5, whom("C@z.example").as_ref(), "admin".into()).await.unwrap().unwrap();
+    let single = spool
+        .tracking()
+        .resend(sent, now + 5, &TrackingFilter { recipient: whom("C@z.example"), ..Default::default() }, "admin".into())
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(spool.open_message(single).await.unwrap().unwrap().record.recipients.len(), 1);
-    assert_eq!(spool.tracking().resend(sent, now, whom("b@y.example").as_ref(), "admin".into()).await.unwrap(), None);
-    assert_eq!(spool.tracking().resend(gone, now, None, "admin".into()).await.unwrap(), None);
+    assert_eq!(
+        spool
+            .tracking()
+            .resend(sent, now, &TrackingFilter { recipient: whom("b@y.example"), ..Default::default() }, "admin".into())
+            .await
+            .unwrap(),
+        None
+    );
+    assert_eq!(spool.tracking().resend(gone, now, &TrackingFilter::default(), "admin".into()).await.unwrap(), None);
     for (id, other) in [(sent, again), (again, sent)] {
         let trace =
             spool.tracking().search(TrackingFilter { id: Some(id), ..TrackingFilter::default() }).await.unwrap();
@@ -115,7 +131,7 @@ async fn a_damaged_retained_record_hides_no_other() {
     let last = TrackingFilter { id: Some(messages[2]), ..TrackingFilter::default() };
     assert_eq!(kept(&spool, last, ALWAYS).await, messages[2..]);
     assert!(matches!(
-        spool.tracking().resend(messages[1], now, None, "admin".into()).await,
+        spool.tracking().resend(messages[1], now, &TrackingFilter::default(), "admin".into()).await,
         Err(SpoolError::Damaged { .. })
     ));
 }
@@ -146,7 +162,10 @@ async fn resending_needs_disk_space() {
     // No disk is that large.
     record.length = u64::MAX;
     spool.store.db.put_cf(&sent, &place, record.encode().unwrap()).unwrap();
-    assert_eq!(spool.tracking().resend(id, now_ms(), None, "admin".into()).await, Err(SpoolError::Tight));
+    assert_eq!(
+        spool.tracking().resend(id, now_ms(), &TrackingFilter::default(), "admin".into()).await,
+        Err(SpoolError::Tight)
+    );
     assert_eq!((spool.stats().messages, spool.is_failing()), (0, false));
 }
 

@@ -1,0 +1,157 @@
+//! Which messages a request is about. Tracking, the queue and kept messages are all searched by these conditions.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use posthouse_smtp::mail::{AddressFilter, Domain, subject_has};
+
+use super::{TRACKING_RECORDS_MAX, TrackingEvent, TrackingEventKind, TrackingHead, TrackingRecord, TrackingStatus};
+use crate::spool::{MessageId, MessageRecord, Recipient};
+
+/// Conditions for a search. A message must meet all that are set.
+#[derive(Clone, Debug, Default)]
+pub struct TrackingFilter {
+    pub id: Option<MessageId>,
+    /// One of these messages; empty: any.
+    pub ids: Vec<MessageId>,
+    /// Only messages that wait in the queue, and pass this test.
+    pub waiting: Option<IdTest>,
+    /// The node that has accepted it, or taken it over.
+    pub node: Option<String>,
+    /// The `Message-ID`, with or without angle brackets.
+    pub message_id: Option<String>,
+    /// The sender, also as the device gave it.
+    pub sender: Option<AddressFilter>,
+    /// One of the recipients, also as the device gave it.
+    pub recipient: Option<AddressFilter>,
+    /// The domain to which a recipient is delivered.
+    pub domain: Option<Domain>,
+    /// The device's address: first and last of a range.
+    pub client: Option<(IpAddr, IpAddr)>,
+    /// The receive connector.
+    pub connector: Option<String>,
+    /// The credential, in any case.
+    pub user: Option<String>,
+    /// The SMTP session.
+    pub session_id: Option<String>,
+    /// Part of the `Subject`, in any case.
+    pub subject: Option<String>,
+    /// The current status.
+    pub status: Option<TrackingStatus>,
+    /// Only messages that have failed and are kept.
+    pub is_kept: bool,
+    /// Part of the reply with which a recipient was deferred or has failed, in lower case.
+    pub error: Option<String>,
+    /// Accepted at this time or later, in Unix milliseconds.
+    pub since_ms: Option<i64>,
+    /// Accepted before this time.
+    pub before_ms: Option<i64>,
+    /// Maximum number of messages, newest first; zero means 100.
+    pub limit: usize,
+}
+
+impl TrackingFilter {
+    pub(in crate::spool) fn limit(&self) -> usize {
+        if self.limit == 0 { 100 } else { self.limit.min(TRACKING_RECORDS_MAX) }
+    }
+
+    /// Whether a reply meets the condition about errors.
+    pub(super) fn matches_error(&self, reply: &str) -> bool {
+        self.error.as_ref().is_none_or(|part| reply.to_lowercase().contains(part))
+    }
+
+    /// Whether a message meets the conditions that its head cannot decide.
+    pub(super) fn matches_steps(&self, record: &TrackingRecord) -> bool {
+        let is_error =
+            |one: &TrackingEvent| one.event != TrackingEventKind::Delivered && self.matches_error(&one.reply);
+        self.matches_status(record) && (self.error.is_none() || record.events.iter().any(is_error))
+    }
+
+    pub(super) fn matches_status(&self, record: &TrackingRecord) -> bool {
+        self.status.is_none_or(|wanted| wanted == record.status) && (record.is_kept || !self.is_kept)
+    }
+
+    /// Whether the head meets the conditions. The status is known only from the steps.
+    pub(in crate::spool) fn matches(&self, id: MessageId, head: &TrackingHead<'_>) -> bool {
+        let same = |wanted: &Option<String>, found: &str| {
+            wanted.as_ref().is_none_or(|wanted| wanted.eq_ignore_ascii_case(found))
+        };
+        self.id.is_none_or(|wanted| wanted == id)
+            && (self.ids.is_empty() || self.ids.contains(&id))
+            && same(&self.node, &head.node)
+            && self.domain.as_ref().is_none_or(|wanted| {
+                head.recipients
+                    .iter()
+                    .any(|one| one.rsplit_once('@').is_some_and(|(_, domain)| domain == wanted.as_str()))
+            })
+            && self.message_id.as_ref().is_none_or(|wanted| bare(wanted) == bare(&head.message_id))
+            && self.sender.as_ref().is_none_or(|wanted| {
+                wanted.means(&head.sender) || head.original_sender.as_ref().is_some_and(|one| wanted.means(one))
+            })
+            && self.recipient.as_ref().is_none_or(|wanted| {
+                head.recipients
+                    .iter()
+                    .chain(&*head.original_recipients)
+                    .chain(&*head.discarded)
+                    .any(|one| wanted.means(one))
+            })
+            && self.subject.as_ref().is_none_or(|part| subject_has(&head.subject, part))
+            && self.client.is_none_or(|(first, last)| {
+                let ip = head.client_ip.to_canonical();
+                ip.is_ipv4() == first.is_ipv4() && (first..=last).contains(&ip)
+            })
+            && self
+                .user
+                .as_ref()
+                .is_none_or(|wanted| head.user.as_ref().is_some_and(|user| user.eq_ignore_ascii_case(wanted)))
+            && same(&self.connector, &head.connector)
+            && same(&self.session_id, &head.session_id)
+            && self.since_ms.is_none_or(|since| head.received_at_ms >= since)
+            && self.before_ms.is_none_or(|before| head.received_at_ms < before)
+            && self.waiting.as_ref().is_none_or(|test| test.0(id))
+    }
+
+    /// Whether a message of `node` that waits or is kept meets the conditions, with a recipient that is still open.
+    #[must_use]
+    pub fn matches_record(&self, record: &MessageRecord, node: &str) -> bool {
+        self.matches(record.id, &TrackingHead::of(record, node)) && record.open_recipients().any(|one| self.means(one))
+    }
+
+    /// Whether tracking cannot decide alone: only the record knows which recipients are still open, and why.
+    pub(super) fn needs_record(&self) -> bool {
+        let is_open = self.is_kept
+            || self.waiting.is_some()
+            || matches!(self.status, Some(TrackingStatus::Queued | TrackingStatus::Deferred));
+        is_open && (self.recipient.is_some() || self.domain.is_some() || self.error.is_some())
+    }
+
+    /// Whether one recipient meets all conditions about recipients.
+    #[must_use]
+    pub fn means(&self, recipient: &Recipient) -> bool {
+        let is_named = |wanted: &AddressFilter| {
+            wanted.means(&recipient.path.text()) || recipient.named_as().any(|name| wanted.means(name))
+        };
+        self.recipient.as_ref().is_none_or(is_named)
+            && self.domain.as_ref().is_none_or(|wanted| recipient.path.domain() == Some(wanted))
+            && self.matches_error(&recipient.last_reply)
+    }
+
+    pub(in crate::spool) fn means_kept(&self, recipient: &Recipient) -> bool {
+        recipient.is_kept && self.means(recipient)
+    }
+}
+
+fn bare(message_id: &str) -> &str {
+    message_id.trim().trim_start_matches('<').trim_end_matches('>')
+}
+
+/// A condition that only the caller can decide, such as the state of a message in the queue.
+#[derive(Clone)]
+pub struct IdTest(pub Arc<dyn Fn(MessageId) -> bool + Send + Sync>);
+
+impl fmt::Debug for IdTest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("IdTest")
+    }
+}
