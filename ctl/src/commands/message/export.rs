@@ -283,6 +283,7 @@ fn words(message: &TracedMessage, event: &TraceEvent) -> (&'static str, &'static
         "released" => ("RESUBMIT", "ADMIN", "released"),
         "resent" => ("RESUBMIT", "ADMIN", "resent"),
         "discarded" => ("DROP", "ROUTING", "discarded"),
+        "exported" => ("INFO", "ADMIN", "exported"),
         "purged" => ("DROP", "QUEUE", "purged"),
         "held" => ("DEFER", "ADMIN", "held"),
         "taken_over" => ("RESUBMIT", "REDUNDANCY", "taken over"),

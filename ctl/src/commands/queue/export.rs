@@ -1,4 +1,4 @@
-//! `queue export`: saves queued messages as files. They stay in the queue.
+//! `queue export`: saves queued or kept messages as files. They stay where they are.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -26,16 +26,19 @@ use crate::output;
 
 /// Timeout of each part, longer than the timeout between the two nodes.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The state of failed messages.
+const KEPT: &str = "kept";
 
 /// Options of `queue export`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl queue export --id 01ABCDEFGHJKM --to - | less
   posthousectl queue export --domain partner.example --to messages/
+  posthousectl queue export --state kept --to failed/
 
 Each message becomes ID.eml, readable by you only. As in the replay directory of Exchange, it begins with a line X-Sender \
-and a line X-Receiver for each recipient that is still queued. Existing files are not changed, so you can repeat an \
-interrupted export. The node's log shows who exported a message.")]
+and a line X-Receiver for each recipient that lacks it. Existing files are not changed, so you can repeat an \
+interrupted export. Tracking shows who exported a message.")]
 pub(crate) struct ExportArgs {
     /// Directory, which is created if it is missing; - writes one message to standard output
     #[arg(long, value_name = "DIR")]
@@ -48,7 +51,7 @@ pub(crate) struct ExportArgs {
     /// Export at most this many new ones, the oldest first [default: all]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
-    /// Reason, kept in the node's log
+    /// Reason, kept in tracking
     #[arg(long, value_name = "TEXT", env = "POSTHOUSECTL_REASON", hide_env = true)]
     reason: Option<String>,
     /// Count the messages without reading them
@@ -86,8 +89,16 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
     let reason = reason.unwrap_or_default();
     let dir = (to != Path::new("-")).then_some(to.as_path());
     let mut client = console.client().await?;
+    let mut requests = vec![request.clone()];
+    // An id names its message, whether it waits or has failed.
+    if !request.ids.is_empty() && request.state.is_empty() && has_kept(&mut client, &request).await {
+        requests.push(QueueRequest { state: KEPT.to_owned(), ..request.clone() });
+    }
     if dir.is_none() {
-        let matched = pages::summary(&mut client, &request, Duration::MAX).await?.messages;
+        let mut matched = 0;
+        for request in &requests {
+            matched += pages::summary(&mut client, request, Duration::MAX).await?.messages;
+        }
         if matched.min(limit) > 1 {
             return Err(Failure::usage(
                 format!("{} messages do not fit into one file", grouped(matched)),
@@ -101,28 +112,32 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
         made.map_err(|error| cannot_write(dir, &error))?;
     }
     // Messages of an earlier export do not count towards the limit.
-    let (mut messages, mut sum) = (Messages::new(&request, u64::MAX), Sum::default());
-    while (sum.ids.len() as u64) < limit
-        && let Some(message) = messages.next(&mut client).await?
-    {
-        take(&mut client, message, dir, &reason, dry_run, &mut sum).await?;
-        if dir.is_none() {
-            break;
+    let (mut sum, mut may_have_more) = (Sum::default(), false);
+    for request in &requests {
+        let mut messages = Messages::new(request, u64::MAX);
+        while (sum.ids.len() as u64) < limit
+            && let Some(message) = messages.next(&mut client).await?
+        {
+            take(&mut client, message, dir, &reason, dry_run, &mut sum).await?;
+            if dir.is_none() {
+                break;
+            }
         }
+        let gone = std::mem::take(&mut sum.gone);
+        take_moved(&mut client, (gone, request), dir, &reason, &mut sum).await?;
+        may_have_more |= messages.may_have_more();
+        paging::add_names(&mut sum.arriving, messages.arriving);
+        sum.unreachable.extend(messages.unreachable);
     }
-    let gone = std::mem::take(&mut sum.gone);
-    take_moved(&mut client, gone, dir, &reason, &mut sum).await?;
     // Sync the directory too, because the messages may be deleted from the queue next.
     if let Some(dir) = dir.filter(|_| !dry_run) {
         let synced = std::fs::File::open(dir).and_then(|dir| dir.sync_all());
         synced.map_err(|error| cannot_write(dir, &error))?;
     }
-    if dir.is_some() && messages.may_have_more() {
+    if dir.is_some() && may_have_more {
         let more = if dry_run { "" } else { "; repeat the command for them" };
         output::note(&format!("there may be more messages{more}"));
     }
-    paging::add_names(&mut sum.arriving, messages.arriving);
-    sum.unreachable.extend(messages.unreachable);
     sum.unreachable.sort_unstable();
     sum.unreachable.dedup();
     if dry_run || dir.is_some() {
@@ -159,6 +174,12 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
     }
     // A message may have left the queue before it was read.
     all_are_there(&mut client, &request.ids, there.len() as u64, &there).await
+}
+
+/// Whether a message of `request` has failed and is kept. Older nodes refuse the question.
+async fn has_kept(client: &mut Client, request: &QueueRequest) -> bool {
+    let kept = QueueRequest { state: KEPT.to_owned(), ..request.clone() };
+    pages::summary(client, &kept, Duration::MAX).await.is_ok_and(|found| found.messages > 0)
 }
 
 fn print(console: &Console, sum: &Sum, dry_run: bool) -> Result<(), Failure> {
@@ -202,13 +223,15 @@ fn is_exported(file: &Path, size: u64) -> bool {
 /// Exports those of the `gone` messages that another node has taken over. The others were delivered meanwhile.
 async fn take_moved(
     client: &mut Client,
-    gone: Vec<String>,
+    (gone, listed_by): (Vec<String>, &QueueRequest),
     dir: Option<&Path>,
     reason: &str,
     sum: &mut Sum,
 ) -> Result<(), Failure> {
     for some in gone.chunks(ROWS_MAX as usize) {
-        let request = QueueRequest { ids: some.to_vec(), limit: ROWS_MAX, ..QueueRequest::default() };
+        let state = if matches!(listed_by.state.as_str(), KEPT | "failed" | "partial") { KEPT } else { "" };
+        let request =
+            QueueRequest { ids: some.to_vec(), state: state.to_owned(), limit: ROWS_MAX, ..QueueRequest::default() };
         let reply = client.read(async |mut admin| admin.queue_list(request.clone()).await).await?;
         paging::add_names(&mut sum.arriving, reply.arriving);
         sum.unreachable.extend(reply.unreachable);

@@ -107,7 +107,7 @@ pub(crate) enum QueueCommand {
   posthousectl queue delete --id 01ABCDEFGHJKM --reason 'sent by mistake'
   posthousectl queue delete --sender erp@corp.example --dry-run")]
     Delete(ChangeArgs),
-    /// Save messages as files; they stay in the queue
+    /// Save waiting or failed messages as files; they stay
     Export(export::ExportArgs),
     /// Hold, redirect, return or refuse messages for a time
     #[command(subcommand)]

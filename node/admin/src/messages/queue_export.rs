@@ -1,5 +1,5 @@
-//! Exports a queued message, envelope first and then its content, from the node that has it. The message stays in the
-//! queue. One part at a time is in memory; the next is read when the receiver is ready.
+//! Exports a queued or kept message, envelope first and then its content, from the node that has it. The message
+//! stays. One part at a time is in memory; the next is read when the receiver is ready.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,7 +8,10 @@ use std::time::Duration;
 use futures_util::stream::{self, Stream, StreamExt};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, admin_client::AdminClient};
-use posthouse_storage::spool::{SpoolError, StoredMessage};
+use posthouse_runtime::clock::now_ms;
+use posthouse_storage::spool::{
+    MessageUpdate, REPLY_BYTES_MAX, SpoolError, StoredMessage, TrackingEvent, TrackingEventKind, cut,
+};
 use tonic::{Request, Status};
 
 use super::queue::ids;
@@ -19,6 +22,8 @@ use crate::write::Actor;
 
 /// Time limit for another node's first answer and for each part.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for the entry in tracking.
+const NOTE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) type Parts = Pin<Box<dyn Stream<Item = Result<v1::LetterPart, Status>> + Send>>;
 
@@ -50,9 +55,16 @@ async fn here(context: &Context, actor: &Actor, request: &v1::QueueReadRequest) 
     let by = format!("{who} {}", request.reason).trim().to_owned();
     // Access to other people's mail must be traceable.
     tracing::info!(message.id = %id, %by, "message exported by an administrator");
+    let (at_ms, node, detail) = (now_ms(), context.node_name.clone(), cut(&by, REPLY_BYTES_MAX).to_owned());
+    let event = TrackingEvent { at_ms, event: TrackingEventKind::Exported, node, detail, ..Default::default() };
+    // An export also saves messages from a disk that takes no writes.
+    let noted = context.spool.update(MessageUpdate { events: vec![event], ..MessageUpdate::new(id, at_ms) });
+    if !matches!(tokio::time::timeout(NOTE_TIMEOUT, noted).await, Ok(Ok(_))) {
+        tracing::warn!(message.id = %id, "tracking may lack this export");
+    }
     let envelope = v1::LetterPart {
         sender: record.reverse_path.to_string(),
-        recipients: record.pending().map(|(_, recipient)| recipient.path.to_string()).collect(),
+        recipients: record.open_recipients().map(|recipient| recipient.path.to_string()).collect(),
         size: record.length,
         data: Vec::new(),
     };

@@ -220,6 +220,8 @@ pub enum TrackingEventKind {
     TakenOver,
     /// It had failed, and is not kept any more.
     Purged,
+    /// An administrator has read its content.
+    Exported,
     /// An alias discards a recipient.
     Discarded,
 }
@@ -245,12 +247,13 @@ impl TrackingEventKind {
             Self::Resent => "resent",
             Self::TakenOver => "taken_over",
             Self::Purged => "purged",
+            Self::Exported => "exported",
         }
     }
 
-    /// Whether it ends the delivery to a recipient or notifies the sender. Each recipient has few such events.
+    /// Whether it ends the delivery to a recipient or notifies the sender, or names a reader. Such events are few.
     pub(super) fn is_final(self) -> bool {
-        matches!(self, Self::Delivered | Self::Failed | Self::Expired | Self::Deleted | Self::Dsn)
+        matches!(self, Self::Delivered | Self::Failed | Self::Expired | Self::Deleted | Self::Dsn | Self::Exported)
     }
 }
 
