@@ -1,6 +1,7 @@
 //! Words about messages: senders, recipients and errors of next hops.
 
 use posthouse_proto::v1::{LetterFilter, ListRefusalsRequest, QueueRule, RuleHold};
+use posthouse_smtp::mail::decoded_words;
 use posthouse_smtp::smtp::client::FailedAttempt;
 
 use crate::parse::grouped;
@@ -40,6 +41,20 @@ pub fn recipients(list: &[String]) -> String {
         [one] => one.clone(),
         [first, rest @ ..] => format!("{first} +{}", rest.len()),
     }
+}
+
+/// A subject as its reader sees it, in one line.
+pub fn subject(stored: &str) -> String {
+    if !stored.contains("=?") {
+        return stored.to_owned();
+    }
+    // Tracking has only the beginning of a long subject, which may end inside an encoded word.
+    let is_cut = |(_, last): &(&str, &str)| last.starts_with('=') && !last.ends_with("?=");
+    let text = match stored.rsplit_once("?= ").map(|(whole, last)| (whole, last.trim_start())).filter(is_cut) {
+        Some((whole, _)) => decoded_words(&format!("{whole}?=")) + "…",
+        None => decoded_words(stored),
+    };
+    text.replace(char::is_control, " ")
 }
 
 /// A reverse-path; reports have the null one.
@@ -93,5 +108,11 @@ mod tests {
         let reply = Reply { is_received: true, ..Reply::new(451, None, "a:25: busy; b:25: busy") }.reason();
         assert_eq!([short_error(&reply), hop_error(&reply), event_reply("", &reply)], [reply.as_str(); 3]);
         assert_eq!(event_reply("mx.example", &reply), format!("mx.example: {reply}"));
+    }
+
+    #[test]
+    fn a_subject_is_decoded_into_one_line() {
+        assert_eq!(subject("=?UTF-8?Q?Best=C3=A4tigung=0A=1B1?="), "Bestätigung  1");
+        assert_eq!(subject("=?UTF-8?Q?B=C3=BCro?= =?UTF-8?Q?N"), "Büro…");
     }
 }

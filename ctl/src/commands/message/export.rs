@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use jiff::Timestamp;
-use posthouse_client::messages::HopName;
+use posthouse_client::messages::{HopName, subject};
 use posthouse_client::parse::{self, grouped};
 use posthouse_proto::v1::{MessageExportRequest, TraceEvent, TracedMessage};
 use posthouse_runtime::csv_cell::without_formula;
@@ -340,7 +340,7 @@ fn fields(message: &TracedMessage, event: &TraceEvent) -> [String; 30] {
         count.to_string(),
         String::new(),
         only(event_id == "DSN", &event.detail),
-        message.subject.clone(),
+        subject(&message.subject),
         // Exchange: the address in `Sender`, or else in `From`.
         if message.header_sender.is_empty() { sender.clone() } else { message.header_sender.clone() },
         sender,

@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
-use posthouse_client::messages::refusals_like;
+use posthouse_client::messages::{refusals_like, subject};
 use posthouse_client::parse;
 use posthouse_policy::advice::command;
 use posthouse_proto::v1::{
@@ -222,7 +222,7 @@ fn table(messages: &[TracedMessage], filter: &LetterFilter) -> Rows {
             status(message),
             or_dash(&message.client_ip).into(),
             or_dash(&message.connector).into(),
-            or_dash(&message.subject).into(),
+            or_dash(&subject(&message.subject)).into(),
             size(message.size).into(),
             or_dash(&message.node).into(),
             or_dash(&message.front).into(),
@@ -269,7 +269,7 @@ fn details(message: &TracedMessage) -> String {
     };
     fact("from", sender(&message.sender));
     fact("to", &message.recipients.join(", "));
-    fact("subject", &message.subject);
+    fact("subject", &subject(&message.subject));
     fact("message-id", &message.message_id);
     fact("received", &format!("{} ({})", short_time(&message.received_at), ago(&message.received_at)));
     fact("time zone", &posthouse_client::time_zone::name());

@@ -1,6 +1,7 @@
 //! `queue shape` and `queue show`: the ages of all messages, and everything about one.
 
 use clap::{Args, ValueEnum};
+use posthouse_client::messages::subject;
 use posthouse_client::parse::{self, grouped};
 use posthouse_policy::advice::command;
 use posthouse_proto::v1::{QueueShapeReply, QueueShowReply, QueueShowRequest, QueuedMessage, Redirection};
@@ -193,7 +194,7 @@ fn one(reply: &QueueShowReply) -> (String, Rows) {
     };
     fact("from", sender(&message.sender));
     fact("originally", &reply.original_sender);
-    fact("subject", &reply.subject);
+    fact("subject", &subject(&reply.subject));
     fact("message-id", &message.message_id);
     fact("received", &short_time(&message.received_at));
     fact("client", &message.client_ip);

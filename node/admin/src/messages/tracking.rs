@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
+use posthouse_client::messages::subject;
 use posthouse_core::queue::MessageState;
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::tracking::{RESCUE_LEVEL, merge};
@@ -83,9 +84,7 @@ pub(crate) async fn trace(
         reply.back_to = reply.back_to.max(other.back_to);
     }
     reply.messages = merge(reply.messages);
-    if !shows_subjects {
-        reply.messages.iter_mut().for_each(|message| message.subject.clear());
-    }
+    complete_subjects(&mut reply.messages, shows_subjects);
     reply.messages.sort_by(|a, b| a.received_at.cmp(&b.received_at).then_with(|| a.id.cmp(&b.id)));
     // Pages are not cut, because each node continues after all rows that it returned.
     if !request.in_pages {
@@ -93,6 +92,16 @@ pub(crate) async fn trace(
         reply.messages.drain(..beyond);
     }
     Ok(reply)
+}
+
+/// Decodes the subjects, also those of older nodes, or removes them.
+fn complete_subjects(messages: &mut [v1::TracedMessage], are_shown: bool) {
+    for message in messages {
+        if !are_shown {
+            message.subject.clear();
+        }
+        message.decoded_subject = subject(&message.subject);
+    }
 }
 
 /// Refuses `what` while a member may not know it.
@@ -265,9 +274,7 @@ pub(crate) async fn export(
         reply.messages.retain(|message| message.id <= *through);
     }
     reply.messages = merge(reply.messages);
-    if !shows_subjects {
-        reply.messages.iter_mut().for_each(|message| message.subject.clear());
-    }
+    complete_subjects(&mut reply.messages, shows_subjects);
     reply.next = through.unwrap_or_default();
     Ok(reply)
 }
@@ -292,6 +299,7 @@ fn trace_out(record: TrackingRecord) -> v1::TracedMessage {
         status: record.status.as_str().to_owned(),
         kept: record.is_kept,
         held_by: String::new(),
+        decoded_subject: String::new(),
         node: record.node,
         events: events.collect(),
         session_id: record.session_id,

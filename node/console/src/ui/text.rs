@@ -2,9 +2,9 @@
 
 use jiff::Timestamp;
 use maud::{Markup, html};
+pub(crate) use posthouse_client::messages::subject;
 use posthouse_client::parse::grouped;
 use posthouse_client::time_zone;
-use posthouse_smtp::mail::decoded_words;
 
 /// Characters of one text. An SMTP reply has at most 512.
 const CHARS_MAX: usize = 400;
@@ -25,11 +25,6 @@ pub(crate) fn cut(text: &str, chars_max: usize) -> String {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
     }
-}
-
-/// Tracking keeps subjects as encoded words (RFC 2047).
-pub(crate) fn subject(stored: &str) -> String {
-    if stored.contains("=?") { decoded_words(stored) } else { stored.to_owned() }
 }
 
 /// A phrase of the service as a sentence.
