@@ -33,11 +33,7 @@ pub(super) async fn run(since: Duration, weak_only: bool, console: &Console) -> 
         && let Ok(tls) = client.read(async |mut admin| admin.list_certificates(ListRequest::default()).await).await
     {
         let mut seen = BTreeSet::new();
-        // One certificate cannot serve both kinds of client, and an older failure may have been mended.
-        let newest = reply.handshakes.iter().find_map(needed_key_type);
-        let is_current = |one: &&FailedHandshake| one.weak || newest.is_some() && needed_key_type(one) == newest;
-        let remedies =
-            reply.handshakes.iter().filter(is_current).filter_map(|handshake| remedy(handshake, &connectors, &tls));
+        let remedies = reply.handshakes.iter().filter_map(|handshake| remedy(handshake, &connectors, &tls));
         remedies.filter(|remedy| seen.insert(remedy.clone())).take(REMEDIES_MAX).for_each(|text| output::note(&text));
     }
     let found = reply.handshakes.iter().any(|handshake| handshake.weak || !weak_only);
@@ -80,13 +76,21 @@ fn other_key(connector: &Connector, key_type: &str, tls: &ListCertificatesReply)
     let named: Vec<_> = tls.certificates.iter().filter(|found| found.connectors.contains(&connector.name)).collect();
     let presented = if named.is_empty() { tls.certificates.iter().collect() } else { named };
     let needs = format!("Clients of connector \"{}\" need an {} certificate", connector.name, key_type.to_uppercase());
-    let price = if key_type == "rsa" { "" } else { ". Clients that know only RSA, as many printers do, fail with it" };
-    let needs = format!("{needs}{price}");
-    match presented.as_slice() {
-        [own] if own.own_ca => {
-            format!("{needs}:\n  {}", command!("posthousectl tls issue", own.name, "--key-type", key_type))
+    match presented.iter().find(|found| found.name == "default").or_else(|| presented.first()) {
+        Some(own) if own.own_ca => {
+            let issue = command!(
+                "posthousectl tls issue",
+                format!("{}-{key_type}", own.name),
+                "--key-type",
+                key_type,
+                "--smtp-name",
+                own.names.join(",")
+            );
+            format!("{needs}. To add one beside the present certificate:\n  {issue}")
         }
-        _ => format!("{needs}. Order one from your CA, then:\n  posthousectl tls import NAME --cert FILE"),
+        _ => format!(
+            "{needs}. Order one for the same names from your CA, and add it beside the present certificate:\n  posthousectl tls import NEW-NAME --cert FILE"
+        ),
     }
 }
 

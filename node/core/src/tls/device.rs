@@ -89,7 +89,8 @@ impl DeviceTls {
             return Ok(Some(Arc::clone(config)));
         }
         let (usable, failed) = self.usable(&mut made, certificates, wanted.certificate);
-        let Some(by_name) = ByName::new(usable, wanted.fqdn) else { return failed.map_or(Ok(None), Err) };
+        let (all, _) = self.usable(&mut made, certificates, None);
+        let Some(by_name) = ByName::new(usable, all, wanted.fqdn) else { return failed.map_or(Ok(None), Err) };
         let config = Arc::new(make(by_name, wanted.client_certificates.then_some(authorities))?);
         if made.configs.len() >= CONFIGS_MAX {
             made.configs.clear();
@@ -207,18 +208,33 @@ fn make(by_name: ByName, client_ca_pem: Option<&str>) -> Result<ServerConfig, Tl
     Ok(config)
 }
 
-/// Selects a certificate by server name.
+/// Selects a certificate by server name, and by the types of key that the client knows.
 #[derive(Debug)]
 struct ByName {
     keys: Vec<(Vec<String>, Arc<CertifiedKey>)>,
     otherwise: Arc<CertifiedKey>,
+    /// All certificates of the cluster, also those that the connector does not name.
+    all: NamedKeys,
 }
 
 impl ByName {
     /// `keys` are in order of preference.
-    fn new(keys: Vec<(Vec<String>, Arc<CertifiedKey>)>, fqdn: Option<&str>) -> Option<Self> {
+    fn new(keys: Vec<(Vec<String>, Arc<CertifiedKey>)>, all: NamedKeys, fqdn: Option<&str>) -> Option<Self> {
         let otherwise = without_sni(&keys, fqdn)?;
-        Some(Self { keys, otherwise })
+        Some(Self { keys, otherwise, all })
+    }
+
+    /// A certificate with a name of `chosen` and a key that the client knows, if it does not know that of `chosen`.
+    fn with_other_key(&self, chosen: &Arc<CertifiedKey>, hello: &ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        // rustls has left out the schemes for which there is no common cipher suite.
+        let is_known = |key: &CertifiedKey| key.key.choose_scheme(hello.signature_schemes()).is_some();
+        if is_known(chosen) {
+            return None;
+        }
+        let known: NamedKeys = self.all.iter().filter(|(_, key)| is_known(key)).cloned().collect();
+        let (names, _) = self.keys.iter().find(|(_, key)| Arc::ptr_eq(key, chosen))?;
+        let asked = hello.server_name().filter(|name| find(&self.keys, name).is_some());
+        asked.into_iter().chain(names.iter().map(String::as_str)).find_map(|name| find(&known, name))
     }
 }
 
@@ -226,6 +242,7 @@ impl ResolvesServerCert for ByName {
     fn resolve(&self, client_hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let asked = client_hello.server_name().and_then(|name| find(&self.keys, name));
         let key = asked.unwrap_or_else(|| Arc::clone(&self.otherwise));
+        let key = self.with_other_key(&key, &client_hello).unwrap_or(key);
         note_server_key(&key);
         Some(key)
     }

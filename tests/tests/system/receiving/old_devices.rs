@@ -62,12 +62,13 @@ fn a_client_that_knows_only_rsa_is_served(cluster: &TestCluster) {
 
 fn the_key_that_a_client_needs_is_named(cluster: &TestCluster) {
     let ecdsa_only = ["-tls1_2", "-cipher", "ECDHE-RSA-AES256-SHA384:ECDHE-ECDSA-AES256-GCM-SHA384"];
-    for (source, offer, key) in [("127.0.31.41", ecdsa_only, "ECDSA"), ("127.0.31.42", RSA_ONLY, "RSA")] {
-        assert!(!shakes_hands(source, cluster.submission, &offer));
-        let advice = cluster.ctl.until_it_says("tls check --failed", &format!("the client needs an {key} certificate"));
-        assert!(!advice.contains("--tls off"), "{advice}");
-        cluster.ctl.follow(&advice, &format!("--key-type {}", key.to_lowercase()));
-        assert!(shakes_hands(source, cluster.submission, &offer));
+    assert!(!shakes_hands("127.0.31.41", cluster.submission, &ecdsa_only));
+    let advice = cluster.ctl.until_it_says("tls check --failed", "the client needs an ECDSA certificate");
+    assert!(!advice.contains("--tls off"), "{advice}");
+    cluster.ctl.follow(&advice, "--key-type ecdsa");
+    for named in ["default", "default-ecdsa", ""] {
+        cluster.ctl.ok(&["connector", "set", "printers", "--cert", named]);
+        assert!([ecdsa_only, RSA_ONLY].iter().all(|offer| shakes_hands("127.0.31.41", cluster.smtp, offer)), "{named}");
     }
 }
 
