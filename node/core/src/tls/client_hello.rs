@@ -94,16 +94,18 @@ pub struct Hello {
     /// Offered versions, oldest first; empty if there was no complete ClientHello.
     pub versions: Vec<OfferedVersion>,
     pub ciphers: OfferedCiphers,
+    /// It names signature algorithms, all with SHA-1 or MD5 (RFC 5246 §7.4.1.4.1).
+    pub has_only_sha1: bool,
     /// The requested server name (SNI).
     pub server_name: Option<String>,
 }
 
 impl Hello {
-    /// Whether it offers only versions below TLS 1.2, or no cipher suite of this server.
+    /// Whether it offers only versions below TLS 1.2, or no cipher suite or signature of this server.
     #[must_use]
     pub fn is_weak(&self) -> bool {
         let is_old = self.versions.iter().all(|version| *version < OfferedVersion::TLS12);
-        !self.versions.is_empty() && (is_old || self.ciphers != OfferedCiphers::Usable)
+        !self.versions.is_empty() && (is_old || self.has_only_sha1 || self.ciphers != OfferedCiphers::Usable)
     }
 
     /// Reads a ClientHello. Other bytes give an empty result.
@@ -175,12 +177,13 @@ fn client_hello(message: &[u8]) -> Option<Hello> {
     hello.field(1)?;
     let ciphers = OfferedCiphers::read(hello.field(2)?);
     hello.field(1)?;
-    let mut found = Hello { versions: up_to(legacy), ciphers, server_name: None };
+    let mut found = Hello { versions: up_to(legacy), ciphers, ..Hello::default() };
     let Some(extensions) = hello.field(2) else { return Some(found) };
     let mut extensions = Reader(extensions);
     while let (Some(kind), Some(body)) = (extensions.number(2), extensions.field(2)) {
         match kind {
             0 => found.server_name = server_name(body),
+            13 => found.has_only_sha1 = body.iter().step_by(2).skip(1).all(|hash| *hash <= 2),
             43 => found.versions = supported_versions(body),
             _ => {}
         }

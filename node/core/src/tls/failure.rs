@@ -8,6 +8,7 @@ use super::client_hello::{Hello, OfferedCiphers, OfferedVersion};
 
 /// A client that speaks SMTP without TLS on port 465.
 const EXPECTS_SMTP: &str = "no TLS: the client expects port 25 or STARTTLS on 587";
+const ONLY_SHA1: &str = "the client accepts only SHA-1 signatures";
 /// TLS record types (RFC 8446 §5.1).
 const RECORD_TYPES: std::ops::RangeInclusive<u8> = 20..=24;
 
@@ -56,6 +57,7 @@ pub fn describe_failure(
         return format!("no common version: only {newest}").as_str().into();
     }
     match hello.ciphers {
+        OfferedCiphers::Usable if hello.has_only_sha1 => return ONLY_SHA1.into(),
         OfferedCiphers::Usable => {}
         OfferedCiphers::OnlyRsaKeyExchange => return "no common cipher: only RSA key exchange".into(),
         OfferedCiphers::Unusable => return "no common cipher: none has both ECDHE and AEAD".into(),
@@ -69,6 +71,8 @@ pub fn describe_failure(
         Some(Error::PeerIncompatible(PeerIncompatible::NoKxGroupsInCommon)) => {
             "no common elliptic curve for the key exchange".into()
         }
+        // RFC 5246 §7.4.1.4.1: a client without the extension means SHA-1.
+        Some(Error::PeerIncompatible(PeerIncompatible::SignatureAlgorithmsExtensionRequired)) => ONLY_SHA1.into(),
         // The client has a cipher suite of ours, but none for this key.
         Some(Error::PeerIncompatible(
             PeerIncompatible::NoSignatureSchemesInCommon | PeerIncompatible::NoCipherSuitesInCommon,

@@ -70,6 +70,9 @@ fn the_key_that_a_client_needs_is_named(cluster: &TestCluster) {
         cluster.ctl.ok(&["connector", "set", "printers", "--cert", named]);
         assert!([ecdsa_only, RSA_ONLY].iter().all(|offer| shakes_hands("127.0.31.41", cluster.smtp, offer)), "{named}");
     }
+    let sha1_only = ["-tls1_2", "-cipher", "ECDHE-RSA-AES128-GCM-SHA256:@SECLEVEL=0", "-sigalgs", "RSA+SHA1"];
+    assert!(!shakes_hands("127.0.31.42", cluster.submission, &sha1_only));
+    cluster.ctl.until_it_says("tls check --failed", "accepts only SHA-1 signatures");
 }
 
 fn a_client_without_tls_keeps_its_rights(cluster: &TestCluster) {
