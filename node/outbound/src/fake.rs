@@ -343,6 +343,7 @@ pub fn outbound(trusted: Option<CertificateDer<'static>>) -> Outbound {
         roots.add(trusted).unwrap();
     }
     Outbound {
+        send_log: Default::default(),
         fqdn: "relay.example".to_owned(),
         own: Vec::new(),
         cluster: Arc::new(ClusterAddresses::default),

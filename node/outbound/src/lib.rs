@@ -24,7 +24,7 @@ mod tls_policy;
 mod web;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use posthouse_policy::route::SendConnector;
 use rustls::sign::CertifiedKey;
@@ -33,6 +33,7 @@ pub use connections::connect::{NoConnection, Probe};
 pub use connections::connection::{BodySource, Connection, NextTransaction, Sent, TlsFindings};
 pub use connections::deadlines::Deadlines;
 pub use connections::health::NextHopHealth;
+pub use connections::send_log::{LoggedSession, SendEvent, WriteSendLog};
 pub use connections::tls::TlsConfigs;
 pub use dns::{Dns, DnsFailure, DnsSettings, LOOKUP_DEADLINE, MailServers};
 pub use forbidden::ClusterAddresses;
@@ -121,4 +122,6 @@ pub struct Outbound {
     pub health: NextHopHealth,
     pub learned: Learned,
     pub deadlines: Deadlines,
+    /// Set when the log has started.
+    pub send_log: OnceLock<WriteSendLog>,
 }

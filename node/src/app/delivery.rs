@@ -73,6 +73,7 @@ pub(super) fn outbound(
         String::from_utf8(opened).map_err(|_| format!("the login of route {} is not text", route.name))
     });
     Ok(Outbound {
+        send_log: Default::default(),
         fqdn,
         own,
         cluster: Arc::new(move || cluster_addresses(&view.borrow().state, &hosts.borrow())),

@@ -23,7 +23,7 @@ use crate::output;
 pub(crate) enum LogCommand {
     /// Show the newest log lines of all nodes
     Tail(tail::TailArgs),
-    /// Show a client's SMTP dialogue, live or from the protocol log
+    /// Show the SMTP dialogues of a client or a route
     Session(SessionArgs),
     /// Set how much of a connector's sessions is logged
     Protocol(ProtocolArgs),
@@ -36,9 +36,10 @@ pub(crate) enum LogCommand {
   posthousectl log session --client-ip 10.20.31.7 --since 1h
   posthousectl log session --client-ip 10.20.31.0/24 --only-one --terse
   posthousectl log session --client-ip 10.20.31.7 -o json | jq .data
+  posthousectl log session --route default --since 10m
 
 Each line has a mark:
-  +  the session begins    <  from the client
+  +  the session begins    <  from the client or next hop
   -  the session ends      >  from the node
   *  information
 
@@ -46,8 +47,11 @@ Passwords are masked, and messages are not shown. With -o json each line is an o
 the connector logs; --since shows what it has logged (log protocol).")]
 pub(crate) struct SessionArgs {
     /// Client address, range or network
-    #[arg(long, alias = "source", value_name = "RANGE")]
-    client_ip: String,
+    #[arg(long, alias = "source", value_name = "RANGE", required_unless_present = "route")]
+    client_ip: Option<String>,
+    /// Show the dialogues with the next hops of this route instead, by default of the last hour; needs route set --protocol-log
+    #[arg(long, value_name = "NAME", conflicts_with = "client_ip")]
+    route: Option<String>,
     /// Show the past instead of waiting: how long ago, or a time in the cluster's time_zone such as '2026-12-21 08:00'
     #[arg(long, value_name = "TIME", value_parser = parse::past)]
     since: Option<Timestamp>,
@@ -137,10 +141,13 @@ pub(crate) async fn run(command: LogCommand, console: &Console) -> Result<Exit, 
 }
 
 async fn session(args: SessionArgs, console: &Console) -> Result<Exit, Failure> {
-    let request =
-        LogSessionRequest { source: args.client_ip.clone(), node: args.on_node.clone(), ..Default::default() };
+    let request = LogSessionRequest {
+        source: args.client_ip.clone().unwrap_or_default(),
+        node: args.on_node.clone(),
+        ..Default::default()
+    };
     let mut client = console.client_in_zone().await?;
-    if let Some(since) = args.since {
+    if let Some(since) = args.since.or_else(|| args.route.as_ref().and_then(|_| parse::past("1h").ok())) {
         return stored(&mut client, request, since, &args, console).await;
     }
     let mut lines = client.read(async |mut admin| admin.log_session(request.clone()).await).await?;
@@ -178,7 +185,12 @@ async fn stored(
     console: &Console,
 ) -> Result<Exit, Failure> {
     let (since_ms, until_ms) = (since.as_millisecond(), args.until.map(Timestamp::as_millisecond));
-    let request = ReadSessionsRequest { sessions: Some(sessions), since_ms, until_ms };
+    let request = ReadSessionsRequest {
+        sessions: Some(sessions),
+        since_ms,
+        until_ms,
+        route: args.route.clone().unwrap_or_default(),
+    };
     let reply = client.read(async |mut admin| admin.read_sessions(request.clone()).await).await?;
     let mut one = OnlyOne { wanted: args.only_one, session: None };
     let mut day = String::new();
@@ -193,7 +205,11 @@ async fn stored(
     }
     if reply.lines.is_empty() {
         note_period(since, args.until);
-        output::note("nothing was logged; to log from now on: posthousectl log protocol CONNECTOR verbose --for 1d");
+        let start = match &args.route {
+            Some(route) => command!("posthousectl route set", route, "--protocol-log"),
+            None => command!("posthousectl log protocol CONNECTOR verbose --for 1d"),
+        };
+        output::note(&format!("nothing was logged; to log from now on: {start}"));
     } else if reply.is_cut {
         output::note("only the newest lines are shown; for older ones, add --until");
     }

@@ -20,7 +20,7 @@ use crate::problem::{not_found, reject};
 /// Wait for the other nodes when a device is explained. Usually they know nothing more.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(1);
 
-fn known_route(context: &Context, route: &str) -> Result<(), Status> {
+pub(crate) fn known_route(context: &Context, route: &str) -> Result<(), Status> {
     let is_known = context.view().state.routes.contains_key(route);
     if is_known { Ok(()) } else { Err(not_found(code::ROUTE_NOT_FOUND, "route", route)) }
 }

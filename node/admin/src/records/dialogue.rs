@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, Stream, StreamExt};
-use posthouse_core::records::protocol_log::{LiveLine, LiveListener, search};
+use posthouse_core::records::protocol_log::{LiveLine, LiveListener, Sessions, search};
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::v1::{self, admin_client::AdminClient};
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -16,6 +16,7 @@ use tonic::{Request, Status, Streaming};
 
 use super::sessions::source;
 use crate::context::Context;
+use crate::messages::learned::known_route;
 use crate::peers::{ask, includes_us, others, unknown_node};
 use crate::problem::{internal, reject};
 
@@ -46,14 +47,23 @@ pub(crate) async fn read(
     request: v1::ReadSessionsRequest,
 ) -> Result<v1::ReadSessionsReply, Status> {
     let sessions = request.sessions.clone().unwrap_or_default();
-    let clients = clients(context, &sessions)?;
+    let wanted = match request.route.as_str() {
+        "" => Sessions::OfClients(clients(context, &sessions)?),
+        route => {
+            if !sessions.node.is_empty() {
+                unknown_node(context, &sessions.node)?;
+            }
+            known_route(context, route)?;
+            Sessions::OfRoute(route.to_owned())
+        }
+    };
     let here = async {
         if !includes_us(context, &sessions.node) {
             return Ok(Vec::new());
         }
         let (directory, period) =
             (context.protocol_log.clone(), request.since_ms..request.until_ms.unwrap_or(i64::MAX));
-        run_blocking(move || search(&directory, clients, &period, STORED_LINES_MAX)).await
+        run_blocking(move || search(&directory, &wanted, &period, STORED_LINES_MAX)).await
     };
     let there = async {
         if sessions.this_node_only {

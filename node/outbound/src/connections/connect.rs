@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::connection::Connection;
 use super::health::HopVerdict;
 use super::open::{ConnectOptions, OpenError};
+use super::send_log::LoggedSession;
 use crate::login_advice::login_advice;
 use crate::oauth::Token;
 use crate::resolve::{self, Group, NextHop, Unreachable};
@@ -451,6 +452,7 @@ impl Outbound {
             }
         };
         Ok(ConnectOptions {
+            log: LoggedSession::of(self.send_log.get(), route, hop.addr),
             auth,
             helo: route.fqdn.clone().unwrap_or_else(|| self.fqdn.clone()),
             source: route.source_for(hop.addr.ip()),

@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout, timeout_at};
 
 use super::counts::ConnectionTicket;
 use super::open::describe;
+use super::send_log::{LoggedSession, SendEvent};
 use super::stream::Stream;
 use crate::Deadlines;
 use crate::resolve::NextHop;
@@ -76,6 +78,7 @@ pub struct Connection {
     /// The demand of the messages for which it was made.
     tls_demand: Option<TlsDemand>,
     pub(crate) tls_findings: TlsFindings,
+    pub(super) log: Option<Arc<LoggedSession>>,
 }
 
 /// For administrators who test a route: what TLS had to prove, and what it did.
@@ -121,6 +124,21 @@ impl Connection {
             login_ends: None,
             tls_demand: None,
             tls_findings: TlsFindings::default(),
+            log: None,
+        }
+    }
+
+    /// Adds a remark to the send log, if the route has one.
+    pub fn note(&mut self, text: impl FnOnce() -> String) {
+        self.log_dialogue();
+        if let Some(log) = &self.log {
+            log.log(SendEvent::Note(text()));
+        }
+    }
+
+    fn log_dialogue(&mut self) {
+        if let Some(log) = &self.log {
+            self.client.take_dialogue().into_iter().for_each(|line| log.log(SendEvent::Line(line)));
         }
     }
 
@@ -236,6 +254,9 @@ impl Connection {
                 Event::Finished(sent) => {
                     // The next hop may have sent a 421 together with the last reply.
                     self.note_close();
+                    if let Some(own) = sent.outcomes.first().map(Outcome::reply).filter(|reply| !reply.is_received) {
+                        self.note(|| own.reason());
+                    }
                     return sent;
                 }
                 Event::NeedBody => self.send_body(body, following).await,
@@ -279,6 +300,7 @@ impl Connection {
         // One deadline for each reply, in however many pieces it comes.
         let mut awaited = None;
         loop {
+            self.log_dialogue();
             while let Some(action) = self.client.poll_action() {
                 match action {
                     Action::Send(bytes) => self.write(&bytes).await,
@@ -431,6 +453,7 @@ impl Connection {
     }
 
     fn note_close(&mut self) {
+        self.log_dialogue();
         if self.client.phase() == Phase::Closed {
             self.closed = true;
         }

@@ -8,5 +8,6 @@ pub(super) mod handshake;
 pub(super) mod health;
 mod logins;
 pub(super) mod open;
+pub(crate) mod send_log;
 mod stream;
 pub(super) mod tls;

@@ -17,6 +17,7 @@ use tokio_rustls::TlsConnector;
 
 use super::connection::{Connection, Event};
 use super::handshake::{HandshakeFault, handshake_fault};
+use super::send_log::{LoggedSession, SendEvent};
 use super::stream::Stream;
 use crate::Deadlines;
 use crate::resolve::NextHop;
@@ -32,9 +33,11 @@ pub(crate) struct ConnectOptions {
     pub(super) tls_config: Arc<ClientConfig>,
     /// The name for SNI; `None`: that of the host.
     pub(crate) server_name: Option<String>,
+    pub(super) log: Option<Arc<LoggedSession>>,
 }
 
 /// Why a connection could not be opened.
+#[derive(Clone)]
 pub(crate) enum OpenError {
     /// The TLS handshake failed, or the next hop closed the connection right after it.
     Handshake(Reply),
@@ -72,6 +75,16 @@ impl OpenError {
 impl Connection {
     /// Connects to `hop` until messages can be sent.
     pub(crate) async fn open(hop: &NextHop, options: ConnectOptions, deadlines: Deadlines) -> Result<Self, OpenError> {
+        let log = options.log.clone();
+        log.iter().for_each(|log| log.log(SendEvent::Connect));
+        let opened = Self::greet(hop, options, deadlines).await;
+        if let (Some(log), Err(error)) = (log, &opened) {
+            log.log(SendEvent::Note(error.clone().into_reply().reason()));
+        }
+        opened
+    }
+
+    async fn greet(hop: &NextHop, options: ConnectOptions, deadlines: Deadlines) -> Result<Self, OpenError> {
         let stream = connect(hop.addr, options.source, &deadlines).await?;
         // Commands are small and each waits for its reply. A failure here only costs speed.
         let _ = stream.set_nodelay(true);
@@ -80,8 +93,13 @@ impl Connection {
             Some(ClientLogin::Password(auth)) => auth.password.clone(),
             Some(ClientLogin::Token(_)) | None => String::new(),
         };
-        let client = Client::new(SmtpConfig { helo: options.helo, tls: options.tls, auth: options.auth });
+        let mut client = Client::new(SmtpConfig { helo: options.helo, tls: options.tls, auth: options.auth });
+        if let Some(log) = &options.log {
+            client.record_dialogue();
+            let _ = stream.local_addr().map(|local| log.local.set(local));
+        }
         let mut connection = Self::new(stream, client, hop, deadlines);
+        connection.log = options.log;
         let (mut replies_before_tls, connected) = (None, Instant::now());
         loop {
             match connection.drive().await {
@@ -131,7 +149,11 @@ impl Connection {
         let is_first = self.client.heard() == 0;
         let deadline = if is_first { self.deadlines.greeting } else { self.deadlines.ehlo };
         match timeout(deadline, handshake).await {
-            Ok(Ok(stream)) => self.stream = Stream::Tls(Box::new(stream)),
+            Ok(Ok(stream)) => {
+                let suite = stream.get_ref().1.negotiated_cipher_suite();
+                self.stream = Stream::Tls(Box::new(stream));
+                suite.iter().for_each(|suite| self.note(|| format!("TLS with {host}: {:?}", suite.suite())));
+            }
             Ok(Err(error)) if is_first && is_clear_text(&error) => {
                 let text = "the next hop greeted in clear text: its port needs --tls-on-connect no".to_owned();
                 return Err(OpenError::ClearGreeting(tls_error(text)));

@@ -105,6 +105,8 @@ settings! {
         /// Recipients in 24 hours at one destination from all nodes together, or unlimited; further messages wait
         recipients_per_day_total: Option<u32> = None
             => row(41, Limit, Limits).bounds(1, 100 * RATE_MAX).aliases(&["recipients-per-day"]).level(4);
+        /// Log the dialogues with next hops, without logins and content; to read them: log session --route
+        protocol_log: bool = false => row(42, Switch, Protocol).alone().level(4);
     }
     parts {
         /// With --tls verified: the trusted CAs; empty: those of the machine and the cluster; --tls-ca-file

@@ -275,6 +275,9 @@ impl Node {
     ) -> Result<(Arc<Context>, ProtocolLog), AppError> {
         let (Starting { identity, dir, data_key, dialer, facts, scope }, Storage { raft, spool }) = (starting, storage);
         let protocol_log = ProtocolLog::start(protocol_log_settings(&self.config, dir), scope);
+        let send_log =
+            || protocol_log::start_send_log(identity.name.clone(), protocol_log_settings(&self.config, dir), scope);
+        delivery.queue.outbound().send_log.get_or_init(send_log);
         let devices = Devices::start(dir.join("devices.jsonl"), zone_offset(raft.view()), scope).await;
         let refusals = Refusals::start(dir.join("refused"), self.config.tracking.max_age, devices.clone(), scope);
         let usages = UsageTracker::start(dir.join("usage"), still_there(raft.view()), scope).await;

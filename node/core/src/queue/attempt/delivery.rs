@@ -82,6 +82,7 @@ pub(in crate::queue) async fn deliver(
         }
         let Some(open) = connection.as_mut() else { continue };
         let (next_hop, reused) = (open.next_hop().to_owned(), open.messages() > 0);
+        open.note(|| format!("message {} {}", record.id, record.message_id));
         let sent = if is_announced {
             open.send_next(body, following).await
         } else {

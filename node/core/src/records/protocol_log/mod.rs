@@ -5,6 +5,7 @@
 mod live;
 mod record;
 mod search;
+mod send;
 mod transcript;
 mod writer;
 
@@ -17,11 +18,12 @@ use tokio::sync::mpsc;
 
 pub use live::{LiveLine, LiveListener, LiveLog};
 pub use record::{Event, Format, Record};
-pub use search::search;
+pub use search::{Sessions, search};
+pub use send::start_send_log;
 pub use transcript::{Transcript, TranscriptLevel};
 
 use super::writer_task;
-use writer::Writer;
+use writer::{Direction, Writer};
 
 /// Records that may wait for the writer: some seconds of a busy node, a few megabytes.
 const WAITING_MAX: usize = 8192;
@@ -57,7 +59,11 @@ impl ProtocolLog {
         for result in ["written", "dropped", "failed"] {
             counter!(RECORDS, "result" => result).absolute(0);
         }
-        let mut writer = Writer::new(settings);
+        Self::start_writer(Direction::Receive, settings, scope)
+    }
+
+    fn start_writer(direction: Direction, settings: ProtocolLogSettings, scope: &Scope) -> Self {
+        let mut writer = Writer::new(direction, settings);
         let records = writer_task::start(scope, WAITING_MAX, move |batch| writer.write(&batch));
         Self { records, live: LiveLog::default() }
     }

@@ -51,7 +51,7 @@ impl Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     pub at_ms: i64,
-    /// `node\connector`.
+    /// `node\connector`, or in the send log `node\route`.
     pub connector_id: String,
     /// The `session.id` of the other logs.
     pub session_id: String,
@@ -69,9 +69,9 @@ pub struct Record {
 }
 
 /// The first lines of a CSV file.
-pub(super) fn header(at_ms: i64) -> String {
+pub(super) fn header(direction: &str, at_ms: i64) -> String {
     format!(
-        "#Software: Posthouse\r\n#Version: {}\r\n#Log-Type: SMTP Receive Protocol Log\r\n#Date: {}\r\n#Fields: \
+        "#Software: Posthouse\r\n#Version: {}\r\n#Log-Type: SMTP {direction} Protocol Log\r\n#Date: {}\r\n#Fields: \
          date-time,connector-id,session-id,sequence-number,local-endpoint,remote-endpoint,event,data,context\r\n",
         env!("CARGO_PKG_VERSION"),
         rfc3339(at_ms)

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use posthouse_policy::connector::RemoteIpRange;
 use serde::Deserialize;
 
-use super::writer::PREFIX;
+use super::writer::Direction;
 use super::{Event, Record};
 use crate::records::log_files::files;
 
@@ -30,17 +30,37 @@ struct Stored {
     context: String,
 }
 
-/// The newest `limit` records of the clients in a period of unix milliseconds, the oldest first.
+/// Which sessions are searched.
+pub enum Sessions {
+    OfClients(RemoteIpRange),
+    /// With the next hops of this route.
+    OfRoute(String),
+}
+
+impl Sessions {
+    fn have(&self, record: &Record) -> bool {
+        match self {
+            Self::OfClients(clients) => clients.contains(record.remote.ip().to_canonical()),
+            Self::OfRoute(route) => record.connector_id.split_once('\\').is_some_and(|(_, name)| name == route),
+        }
+    }
+}
+
+/// The newest `limit` records of the sessions in a period of unix milliseconds, the oldest first.
 ///
 /// # Errors
 /// When the disk fails.
-pub fn search(directory: &Path, clients: RemoteIpRange, period: &Range<i64>, limit: usize) -> io::Result<Vec<Record>> {
+pub fn search(directory: &Path, sessions: &Sessions, period: &Range<i64>, limit: usize) -> io::Result<Vec<Record>> {
     // Saves parsing the lines of other clients.
-    let needle = if clients.size() == 1 { clients.first().to_string() } else { String::new() };
+    let (direction, needle) = match sessions {
+        Sessions::OfClients(clients) if clients.size() == 1 => (Direction::Receive, clients.first().to_string()),
+        Sessions::OfClients(_) => (Direction::Receive, String::new()),
+        Sessions::OfRoute(_) => (Direction::Send, String::new()),
+    };
     let needle = memchr::memmem::Finder::new(&needle);
     let is_recent = |modified| !Timestamp::try_from(modified).is_ok_and(|at| at.as_millisecond() < period.start);
     let mut found = Vec::new();
-    for file in files(directory, PREFIX).iter().rev().filter(|file| is_recent(file.modified)) {
+    for file in files(directory, direction.prefix()).iter().rev().filter(|file| is_recent(file.modified)) {
         let lines = match File::open(&file.path) {
             // Deleted meanwhile, because it is old.
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -49,8 +69,7 @@ pub fn search(directory: &Path, clients: RemoteIpRange, period: &Range<i64>, lim
         let mut newest = VecDeque::new();
         for line in lines {
             let record = Some(line?).filter(|line| needle.find(line).is_some()).and_then(|line| read(&line));
-            let is_meant =
-                |record: &Record| clients.contains(record.remote.ip().to_canonical()) && period.contains(&record.at_ms);
+            let is_meant = |record: &Record| sessions.have(record) && period.contains(&record.at_ms);
             newest.extend(record.filter(is_meant));
             if found.len() + newest.len() > limit {
                 newest.pop_front();
@@ -111,11 +130,12 @@ mod tests {
         for (name, format, times) in [("0001.log", Format::Exchange, 1..4), ("0002.jsonl", Format::Json, 4..7)] {
             let lines =
                 times.flat_map(|at| [record(at, "10.0.0.7"), record(at, "10.0.0.77")]).map(|one| one.line(format));
-            let text = header(0) + &lines.collect::<String>() + "1970-01-01T00:00:00.005Z,n1,08DE,4,10.0.0.7";
+            let text =
+                header("Receive", 0) + &lines.collect::<String>() + "1970-01-01T00:00:00.005Z,n1,08DE,4,10.0.0.7";
             std::fs::write(dir.path().join(format!("RECV19700101-{name}")), text).unwrap();
         }
         let client = RemoteIpRange::parse("10.0.0.7").unwrap().range;
-        let found = |period, limit| search(dir.path(), client, &period, limit).unwrap();
+        let found = |period, limit| search(dir.path(), &Sessions::OfClients(client), &period, limit).unwrap();
         assert_eq!(found(2..6, 100), [2, 3, 4, 5].map(|at| record(at, "10.0.0.7")));
         assert_eq!(found(0..9, 4), [3, 4, 5, 6].map(|at| record(at, "10.0.0.7")));
     }

@@ -9,8 +9,19 @@ use super::record::{Format, Record, header};
 use super::{ProtocolLogSettings, RECORDS};
 use crate::records::log_files::{LogFileSettings, LogFiles};
 
-/// Beginning of the files' names, as in Exchange.
-pub(super) const PREFIX: &str = "RECV";
+/// Whose sessions a log has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Direction {
+    Receive,
+    Send,
+}
+
+impl Direction {
+    /// Beginning of the files' names, as in Exchange.
+    pub(super) fn prefix(self) -> &'static str {
+        if self == Self::Send { "SEND" } else { "RECV" }
+    }
+}
 
 pub(super) struct Writer {
     format: Format,
@@ -20,17 +31,18 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(settings: ProtocolLogSettings) -> Self {
+    pub(super) fn new(direction: Direction, settings: ProtocolLogSettings) -> Self {
         let ProtocolLogSettings { format, directory, max_file_bytes, max_directory_bytes, max_age } = settings;
         let files = LogFiles::new(LogFileSettings {
             directory,
-            prefix: PREFIX,
+            prefix: direction.prefix(),
             suffix: match format {
                 Format::Exchange => "log",
                 Format::Json => "jsonl",
             },
             header: match format {
-                Format::Exchange => header,
+                Format::Exchange if direction == Direction::Send => |at_ms| header("Send", at_ms),
+                Format::Exchange => |at_ms| header("Receive", at_ms),
                 Format::Json => |_| String::new(),
             },
             max_file_bytes,
@@ -86,13 +98,16 @@ mod tests {
     #[test]
     fn records_follow_the_header() {
         let dir = tempfile::tempdir().unwrap();
-        let mut writer = Writer::new(ProtocolLogSettings {
-            format: Format::Exchange,
-            directory: dir.path().join("protocol-log"),
-            max_file_bytes: 2000,
-            max_directory_bytes: 6000,
-            max_age: Duration::from_secs(3600),
-        });
+        let mut writer = Writer::new(
+            Direction::Receive,
+            ProtocolLogSettings {
+                format: Format::Exchange,
+                directory: dir.path().join("protocol-log"),
+                max_file_bytes: 2000,
+                max_directory_bytes: 6000,
+                max_age: Duration::from_secs(3600),
+            },
+        );
         writer.take(&Record {
             at_ms: 1_481_678_254_808,
             connector_id: "n1\\printers".to_owned(),

@@ -22,7 +22,7 @@ impl Client {
         match self.prepare(transaction) {
             Ok((progress, out)) => {
                 self.state = State::Transaction(progress);
-                self.actions.push_back(Action::Send(out));
+                self.send(out);
             }
             Err(outcomes) => self.actions.push_back(Action::Finished { outcomes, unanswered: false }),
         }
@@ -39,7 +39,7 @@ impl Client {
         }
         let Ok((progress, out)) = self.prepare(transaction) else { return false };
         self.next = Some(progress);
-        self.actions.push_back(Action::Send(out));
+        self.send(out);
         true
     }
 

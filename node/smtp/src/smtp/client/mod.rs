@@ -7,6 +7,7 @@
 mod auth;
 mod bearer;
 mod begin;
+mod dialogue;
 mod encoder;
 mod extensions;
 mod failed_attempt;
@@ -27,6 +28,7 @@ use std::collections::VecDeque;
 
 pub use auth::{ClientAuth, SCRAM_ITERATIONS_MAX};
 pub use bearer::ClientToken;
+pub use dialogue::DialogueLine;
 pub use extensions::Extensions;
 pub use failed_attempt::{Cause, FailedAttempt, HopFailure, REFUSES_SEVERAL};
 pub use outcome::{OUTCOME_BYTES_MAX, Outcome};
@@ -140,6 +142,8 @@ pub struct Client {
     greeting: Option<Reply>,
     /// The code with which the next hop refused our login.
     login_refusal: Option<ReplyCode>,
+    /// `None`: it is not recorded.
+    dialogue: Option<Vec<DialogueLine>>,
 }
 
 impl Client {
@@ -163,6 +167,7 @@ impl Client {
             heard: 0,
             greeting: None,
             login_refusal: None,
+            dialogue: None,
         }
     }
 
@@ -261,6 +266,7 @@ impl Client {
     pub fn handle_body_end(&mut self) {
         match std::mem::replace(&mut self.state, State::Closed) {
             State::Body(mut progress, encoder) => {
+                self.note_sent(if matches!(encoder, Encoder::Dots(_)) { b"." } else { b"BDAT *** LAST" });
                 self.actions.push_back(Action::Send(encoder.finish()));
                 progress.note_end();
                 self.state = State::EndOfData(progress);
@@ -297,7 +303,7 @@ impl Client {
     pub fn quit(&mut self) {
         if matches!(self.state, State::Ready) {
             self.state = State::Quit;
-            self.actions.push_back(Action::Send(b"QUIT\r\n".to_vec()));
+            self.send(b"QUIT\r\n".to_vec());
         }
     }
 
@@ -311,6 +317,7 @@ impl Client {
 
     fn handle_reply(&mut self, reply: Reply) {
         self.heard += 1;
+        self.note_received(&reply);
         // RFC 5321 §3.8: 421 may come at any time, and the server then closes the connection.
         if reply.code.0 == 421 && !matches!(self.state, State::Quit) {
             return self.give_up(&reply);
@@ -400,7 +407,7 @@ impl Client {
         match step {
             Step::Wait => self.state = State::Transaction(progress),
             Step::Send(out) => {
-                self.actions.push_back(Action::Send(out));
+                self.send(out);
                 self.state = State::Transaction(progress);
             }
             Step::Body => {
@@ -430,7 +437,7 @@ impl Client {
     /// Ends the session with a next hop that refused it before the first message.
     fn refuse(&mut self, reply: &Reply) {
         self.state = State::Closed;
-        self.actions.push_back(Action::Send(b"QUIT\r\n".to_vec()));
+        self.send(b"QUIT\r\n".to_vec());
         self.actions.push_back(Action::Close(Some(reply.clone())));
     }
 

@@ -16,7 +16,7 @@ impl Client {
     }
 
     fn say_ehlo(&mut self) {
-        self.actions.push_back(Action::Send(format!("EHLO {}\r\n", self.config.helo).into_bytes()));
+        self.send(format!("EHLO {}\r\n", self.config.helo).into_bytes());
         self.state = State::Ehlo;
     }
 
@@ -26,7 +26,7 @@ impl Client {
             self.go_on_after_ehlo();
         } else if reply.code.is_permanent() {
             // RFC 5321 §3.2: fall back to HELO if the server does not know EHLO.
-            self.actions.push_back(Action::Send(format!("HELO {}\r\n", self.config.helo).into_bytes()));
+            self.send(format!("HELO {}\r\n", self.config.helo).into_bytes());
             self.state = State::Helo;
         } else {
             self.refuse(reply);
@@ -36,7 +36,7 @@ impl Client {
     pub(super) fn go_on_after_ehlo(&mut self) {
         match self.config.tls {
             TlsUse::Opportunistic | TlsUse::Required if !self.secure && self.extensions.start_tls => {
-                self.actions.push_back(Action::Send(b"STARTTLS\r\n".to_vec()));
+                self.send(b"STARTTLS\r\n".to_vec());
                 self.state = State::StartTls;
             }
             TlsUse::Required if !self.secure => {
@@ -104,14 +104,14 @@ impl Client {
 
     pub(super) fn log_in_by(&mut self, auth: &ClientAuth, mechanism: Mechanism) {
         let (login, out) = Login::begin(auth, mechanism);
-        self.actions.push_back(Action::Send(out));
+        self.send(out);
         self.state = State::Auth(Box::new(login));
     }
 
     fn log_in_with_token(&mut self, auth: &ClientToken, mechanism: TokenMechanism) {
         match TokenLogin::begin(auth, mechanism) {
             Ok((login, out)) => {
-                self.actions.push_back(Action::Send(out));
+                self.send(out);
                 self.state = State::TokenAuth(Box::new(login));
             }
             Err(why) => self.refuse(&ours(4, 7, 0, why)),
@@ -128,7 +128,7 @@ impl Client {
     pub(super) fn take_token_step(&mut self, login: Box<TokenLogin>, step: TokenStep) {
         match step {
             TokenStep::Send(out) => {
-                self.actions.push_back(Action::Send(out));
+                self.send(out);
                 self.state = State::TokenAuth(login);
             }
             TokenStep::Done => self.be_ready(),
@@ -140,7 +140,7 @@ impl Client {
     pub(super) fn take_auth_step(&mut self, login: Box<Login>, step: AuthStep) {
         match step {
             AuthStep::Send(out) => {
-                self.actions.push_back(Action::Send(out));
+                self.send(out);
                 self.state = State::Auth(login);
             }
             AuthStep::Derive { salt, iterations } => {
