@@ -64,7 +64,8 @@ pub(crate) fn warnings(state: &ClusterState, answers: &[Option<v1::MemberStatusR
         let (verb, minutes) =
             (if kept == 1 { "is" } else { "are" }, now_ms().saturating_sub(newest_ms).max(0) / 60_000);
         let ago = match minutes {
-            ..120 => format!("{}m", minutes.max(1)),
+            ..1 => "less than a minute".to_owned(),
+            1..120 => format!("{minutes}m"),
             120..2880 => format!("{}h", minutes / 60),
             _ => format!("{}d", minutes / 1440),
         };
