@@ -23,13 +23,21 @@ use super::write::{Actor, write};
 #[derive(Clone)]
 pub struct AdminService {
     slot: ContextSlot,
+    /// What a node with `[join]` waits for.
+    waits_to_join: Arc<dyn Fn() -> Option<String> + Send + Sync>,
 }
 
 impl AdminService {
     /// The service works once `slot` has a context. Until then every call fails and names the command to run first.
     #[must_use]
     pub fn new(slot: ContextSlot) -> Self {
-        Self { slot }
+        Self { slot, waits_to_join: Arc::new(|| None) }
+    }
+
+    /// Until the node has joined by itself, calls fail with the reason that `waits_to_join` gives.
+    #[must_use]
+    pub fn joining(self, waits_to_join: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
+        Self { waits_to_join: Arc::new(waits_to_join), ..self }
     }
 
     /// Mounts the service. As a function of this crate, it has the code of all calls compiled here and only once.
@@ -41,7 +49,17 @@ impl AdminService {
     /// Admits callers with this `right`.
     fn open<T>(&self, request: &Request<T>, right: impl Into<Right>) -> Result<(Arc<Context>, Actor), Status> {
         let context = self.slot.get().cloned().ok_or_else(|| {
-            reject(code::NO_CLUSTER, "this node is not in a cluster yet", "it has neither created nor joined one")
+            let what = "this node is not in a cluster yet";
+            match (self.waits_to_join)() {
+                Some(reason) => status(problem(
+                    Exit::Other,
+                    code::NO_CLUSTER,
+                    what,
+                    format!("it joins by itself, and waits: {reason}"),
+                    "repeat the command when posthousectl status shows the cluster",
+                )),
+                None => reject(code::NO_CLUSTER, what, "it has neither created nor joined one"),
+            }
         })?;
         let actor = authorize(&context, request, right.into())?;
         // Clients ask another member then.

@@ -180,7 +180,9 @@ async fn run_once(
         own_uid: rustix::process::geteuid().as_raw(),
     });
     let router = Server::builder().add_service(LocalServer::new(LocalService::new(Arc::clone(&node), node.own_uid)));
-    serve_local(local, AdminService::new(Arc::clone(&node.slot)).add_to(router), &edges);
+    let joining = Arc::downgrade(&node);
+    let waits = move || joining.upgrade()?.facts.lock().unwrap_or_else(PoisonError::into_inner).waits_to_join.clone();
+    serve_local(local, AdminService::new(Arc::clone(&node.slot)).joining(waits).add_to(router), &edges);
     posthouse_admin::http::serve(http, pages(&node, metrics), &edges, &edges);
     if let Some(listener) = agent {
         let asked = Arc::clone(&node);
