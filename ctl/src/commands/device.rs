@@ -108,7 +108,12 @@ fn rows(devices: &[Device]) -> Rows {
             or_dash(&device.helo).into(),
             Cell::toned(tone, word),
             ago(&device.last_sent).into(),
-            refusal.map_or_else(|| or_dash(&device.note), refusal_in_words).into(),
+            refusal
+                .map_or_else(
+                    || or_dash(if device.held_by_quota.is_empty() { &device.note } else { &device.held_by_quota }),
+                    refusal_in_words,
+                )
+                .into(),
             or_dash(&device.connector).into(),
             or_dash(&device.sender).into(),
             or_dash(&device.user).into(),

@@ -10,6 +10,7 @@ use crate::words::Tone;
 pub fn state(device: &Device) -> (Tone, &'static str) {
     match device {
         Device { is_refused: true, .. } => (Tone::Bad, "refused"),
+        _ if !device.held_by_quota.is_empty() => (Tone::Warning, "held"),
         Device { is_silent: true, .. } => (Tone::Warning, "silent"),
         Device { is_new: true, .. } => (Tone::Good, "new"),
         _ if device.last_sent.is_empty() => (Tone::Warning, "never sent"),

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
 use posthouse_core::records::devices::{DAY_MS, DAYS, Device};
-use posthouse_policy::connector::{RemoteIpRange, SMTP_PORT};
+use posthouse_policy::connector::{OverQuota, RemoteIpRange, SMTP_PORT};
+use posthouse_policy::limits::QuotaAccount;
 use posthouse_policy::state::StateView;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -47,6 +48,10 @@ pub(crate) async fn list(
     let shared: Vec<String> = shared.into_iter().flat_map(|(found, _)| found).map(|found| found.address).collect();
     let now = Present { ms: now_ms(), day: context.devices.day(now_ms()), has_all_nodes: unreachable.is_empty() };
     let view = context.view();
+    let holding =
+        context.quotas.list(&view.state).into_iter().filter(|(_, used)| used.action() == Some(OverQuota::Hold));
+    let holding: HashMap<_, _> =
+        holding.filter_map(|(account, used)| Some((account.client, used.reached()?))).collect();
     let reply = run_blocking(move || {
         let mut devices = merged(answers.into_iter().flat_map(|answer| answer.devices));
         let (new_since, refused_since) = (rfc3339(now.ms - NEW_DAYS * DAY_MS), rfc3339(now.ms - DAY_MS));
@@ -55,6 +60,10 @@ pub(crate) async fn list(
             device.is_refused = is_refused(device, &refused_since);
             device.is_silent = now.has_all_nodes && is_silent(device, now);
             device.is_shared = shared.contains(&device.address);
+            let user = Some(device.user.as_str()).filter(|user| !user.is_empty());
+            let client =
+                device.address.parse().map(|address| QuotaAccount::client_of(address, user)).unwrap_or_default();
+            device.held_by_quota = holding.get(client.as_str()).cloned().unwrap_or_default();
         }
         page(&view, devices, &request, &filter, now)
     });
