@@ -247,7 +247,7 @@ fn on_acknowledged(number: usize, host: usize) {
 /// The recipients that a non-delivery report names.
 fn failed_in(report: &str) -> Vec<String> {
     let blocks = report.split("Final-Recipient: rfc822;").skip(1).filter(|block| block.contains("Action: failed"));
-    blocks.filter_map(|block| block.lines().next()).map(|address| address.trim().to_owned()).collect()
+    blocks.filter_map(|block| block.lines().next()).map(|address| orders::recipient_of(address.trim())).collect()
 }
 
 pub(crate) fn on_arrival(arrival: &Arrival) {
@@ -268,9 +268,12 @@ pub(crate) fn on_arrival(arrival: &Arrival) {
     });
     let is_whole = arrival.content.starts_with("Received:")
         && arrival.content.ends_with(&format!("\r\n\r\n{}", devices::body(number, lines)));
-    if !is_whole || arrival.recipients.iter().any(|one| !accepted.contains(one)) {
+    if !is_whole || arrival.recipients.iter().any(|one| !accepted.contains(&orders::recipient_of(one))) {
         fail("progress", Some(number), "arrives with other content or recipients than were accepted");
     }
-    orders::on_arrival(number, arrival.port);
-    arrival.recipients.iter().for_each(|recipient| repeats::on_delivery(number, recipient, arrival));
+    orders::on_arrival(number, arrival);
+    arrival
+        .recipients
+        .iter()
+        .for_each(|recipient| repeats::on_delivery(number, &orders::recipient_of(recipient), arrival));
 }

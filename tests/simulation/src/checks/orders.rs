@@ -8,7 +8,7 @@ use posthouse_simulated_machine::random::Random;
 use posthouse_simulated_machine::true_ms;
 
 use super::reach::{self, Effect, OLD_DATA, SETTLED_MS};
-use super::{Message, is_story_alone, message, messages, with_message};
+use super::{Arrival, Message, is_story_alone, message, messages, with_message};
 use crate::journal::{self, excuse, fail};
 use crate::outside::administrator::admin;
 use crate::outside::next_hop;
@@ -18,6 +18,8 @@ use crate::world::World;
 const WAITS_MS: u64 = 30_000;
 /// The newest messages stay deferred however old they are.
 const WAITING_MIN: usize = 12;
+/// Makes the other address of a recipient.
+const ELSEWHERE: &str = ".elsewhere.example";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
@@ -27,6 +29,8 @@ pub(crate) enum Order {
     Redirect,
     Bounce,
     Resend,
+    /// With [`ELSEWHERE`] behind the address of its one failed recipient.
+    ResendElsewhere,
     Purge,
 }
 
@@ -49,7 +53,7 @@ impl Ordered {
     }
 
     pub(super) fn resent_ms(self) -> Option<u64> {
-        (self.order == Order::Resend).then_some(self.at_ms)
+        matches!(self.order, Order::Resend | Order::ResendElsewhere).then_some(self.at_ms)
     }
 }
 
@@ -79,11 +83,14 @@ pub(crate) fn lift_old_holds() -> Vec<String> {
 /// Chooses a message that waits or is kept on a machine. Returns its number and id.
 pub(crate) fn begin(host: usize, order: Order, random: &mut Random) -> Option<(usize, String)> {
     let waiting = |message: &Message| {
-        let is_about_failed = matches!(order, Order::Resend | Order::Purge);
+        let is_about_failed = matches!(order, Order::Resend | Order::ResendElsewhere | Order::Purge);
         let is_meant =
             |one: &super::Record| if is_about_failed { one.is_failed } else { one.is_queued && !one.is_report };
         let (_, record) = message.records.iter().find(|(key, one)| key.0 == host && is_meant(one))?;
         let owed = message.owed();
+        if order == Order::ResendElsewhere && owed.len() > 1 {
+            return None;
+        }
         let waits = !owed.is_empty() && (is_about_failed || !owed.into_iter().any(next_hop::takes));
         (waits && message.order.is_none()).then(|| (message.number, record.id.clone()))
     };
@@ -95,6 +102,18 @@ pub(crate) fn begin(host: usize, order: Order, random: &mut Random) -> Option<(u
         message.order = Some(Ordered { order, at_ms: true_ms(), had_two_places, is_binding: false });
     });
     Some((number, id))
+}
+
+/// The failed recipient of a message, and its other address.
+pub(crate) fn other_address(number: usize) -> (String, String) {
+    let recipient = message(number).owed().concat();
+    let other = format!("{recipient}{ELSEWHERE}");
+    (recipient, other)
+}
+
+/// The recipient that an address stands for.
+pub(super) fn recipient_of(address: &str) -> String {
+    address.trim_end_matches(ELSEWHERE).to_owned()
 }
 
 pub(crate) fn acknowledged(number: usize) {
@@ -119,14 +138,22 @@ pub(crate) fn are_released() -> bool {
     ARE_RELEASED.get()
 }
 
-pub(super) fn on_arrival(number: usize, port: u16) {
-    let message = message(number);
+pub(super) fn on_arrival(number: usize, arrival: &Arrival) {
+    let (message, is_elsewhere) = (message(number), arrival.recipients.iter().any(|one| one.ends_with(ELSEWHERE)));
+    if is_elsewhere {
+        journal::count("messages that arrived at another address", 1);
+    }
+    let was_ordered = message.order.is_some_and(|one| one.order == Order::ResendElsewhere);
+    if is_elsewhere && !was_ordered {
+        fail("orders", Some(number), "arrives at another address without an order");
+    }
     let Some(Ordered { order, at_ms, is_binding: true, .. }) = message.order else { return };
     let is_obeyed = match order {
         Order::Hold => ARE_RELEASED.get(),
-        Order::Redirect => port == next_hop::OTHER_PORT,
+        Order::Redirect => arrival.port == next_hop::OTHER_PORT,
         Order::Bounce => super::are_kept_sent(),
         Order::Resend | Order::Release => true,
+        Order::ResendElsewhere => !arrival.recipients.iter().any(|one| one.ends_with(next_hop::NEVER)),
         Order::Delete | Order::Purge => false,
     };
     if is_obeyed {

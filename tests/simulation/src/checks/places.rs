@@ -163,7 +163,9 @@ fn read(image: &Image, id: u64) -> Option<(usize, bool, Record)> {
         if record.kept_since_ms.is_some() && queued.iter().any(|one| Arc::ptr_eq(one, value)) {
             (found.is_queued, found.is_failed) = (false, true);
         }
-        found.kept_for.extend(record.recipients.iter().filter(|one| one.is_kept).map(|one| one.path.clone()));
+        found.kept_for.extend(
+            record.recipients.iter().filter(|one| one.is_kept).map(|one| super::orders::recipient_of(&one.path)),
+        );
         match content(image, id, &record).filter(|_| is_readable(value)) {
             Some(_) if found.is_report && super::keeps_failed() => {}
             Some(report) if found.is_report => {
@@ -172,7 +174,7 @@ fn read(image: &Image, id: u64) -> Option<(usize, bool, Record)> {
             }
             Some(_) => {
                 let pending = record.recipients.iter().filter(|one| one.state.is_none() || one.is_kept);
-                found.place_for.extend(pending.map(|one| one.path.clone()));
+                found.place_for.extend(pending.map(|one| super::orders::recipient_of(&one.path)));
             }
             None => found.is_damaged = true,
         }

@@ -64,7 +64,7 @@ kinds! {
     Drain: Nothing, MoveQueue: Moves, Remove: Leaves, RemoveByForce: Forgets, JoinAgain: Forgets, Recover: BeginsAgain,
     Restore: BeginsAgain, NewCluster: BeginsAgain, DeliverAlone: Unfences, Label: Nothing, CopiesUnwanted: Uncopies,
     Withdraw: Nothing, Hold: Nothing, Delete: Nothing, Redirect: Nothing, Bounce: Nothing,
-    Resend: Nothing, Purge: Nothing, Quota: Nothing, SmallBound: Nothing,
+    Resend: Nothing, ResendElsewhere: Nothing, Purge: Nothing, Quota: Nothing, SmallBound: Nothing,
     // Each step notes its own effect.
     ReplaceByStatus: Nothing, ReplaceByReadiness: Nothing, ReplaceWhenSafe: Nothing, RestartWhenOk: Nothing,
 }
@@ -74,7 +74,7 @@ impl Kind {
     pub(crate) fn fits(self, nodes: usize, keeps_failed: bool) -> bool {
         use Kind::*;
         match self {
-            Resend | Purge | SmallBound => keeps_failed,
+            Resend | ResendElsewhere | Purge | SmallBound => keeps_failed,
             CopyRots | Cut | Isolate | SlowLink | MoveQueue | Remove | RemoveByForce => nodes > 1,
             JoinAgain => nodes > 2,
             _ => !self.is_rolling() || nodes > 2,

@@ -120,6 +120,7 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
         Kind::Redirect => strike.order(Order::Redirect).await?,
         Kind::Bounce => strike.order(Order::Bounce).await?,
         Kind::Resend => strike.order(Order::Resend).await?,
+        Kind::ResendElsewhere => strike.order(Order::ResendElsewhere).await?,
         Kind::Purge => strike.order(Order::Purge).await?,
         _ => rolling::strike(strike).await?,
     }
@@ -208,7 +209,7 @@ impl Strike {
         let mut result = Err("no message was changed".to_owned());
         for _ in 0..3 {
             let Some((number, id)) = orders::begin(host.number, order, &mut self.random) else { break };
-            let kept = administrator::kept(&id);
+            let mut kept = administrator::kept(&id);
             let mut request = v1::QueueRequest { ids: vec![id], ..Default::default() };
             let reply = match order {
                 Order::Hold => admin!(world, host, queue_hold, request),
@@ -216,6 +217,11 @@ impl Strike {
                 Order::Delete => admin!(world, host, queue_delete, request),
                 Order::Bounce => admin!(world, host, queue_bounce, request),
                 Order::Resend => admin!(world, host, message_resend, kept),
+                Order::ResendElsewhere => {
+                    let (recipient, other) = orders::other_address(number);
+                    (kept.letters.get_or_insert_default().recipient, kept.deliver_to) = (recipient, vec![other]);
+                    admin!(world, host, message_resend, kept)
+                }
                 Order::Purge => admin!(world, host, message_purge, kept),
                 Order::Redirect => {
                     request.to = format!("{OUTSIDE}:{}", next_hop::OTHER_PORT);

@@ -515,4 +515,15 @@ pub(crate) const STORIES: &[Story] = &[
         connectors: Some(&[Prefer, Require]),
         ..ANY
     },
+    Story {
+        name: "failed messages go to another address, and their node is lost",
+        steps: &[
+            (8, Crash, Shadow, 8),
+            (9, ResendElsewhere, Hero, 0),
+            (25, ResendElsewhere, Hero, 0),
+            (35, Destroy, Hero, 5),
+        ],
+        keeps_failed: true,
+        ..ANY
+    },
 ];
