@@ -12,6 +12,7 @@ mod providers;
 mod queue;
 mod queue_rules;
 mod reports;
+mod rescue;
 mod route_commands;
 mod routes;
 mod smart_hosts;
