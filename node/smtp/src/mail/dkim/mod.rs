@@ -260,5 +260,4 @@ pub(super) fn sha256(bytes: &[u8]) -> impl AsRef<[u8]> {
 }
 
 #[cfg(test)]
-#[path = "dkim_tests.rs"]
 mod tests;
