@@ -1338,6 +1338,13 @@ pub const ALL: &[ProblemCode] = &[
         "posthousectl message trace --id ID; the limits: posthousectl settings list.",
     ),
     row(
+        "PH-SENT-005",
+        Exit::Invalid,
+        "There is no address to send the message to.",
+        "The other address is not valid, or aliases drop each recipient that does not have the message yet.",
+        "Give --deliver-to up to ten whole addresses, such as jane@corp.example.",
+    ),
+    row(
         "PH-SESS-001",
         Exit::Invalid,
         "No filter was given.",

@@ -224,6 +224,7 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
         };
         sum.changed += reply.changed;
         sum.ids.extend(reply.ids);
+        sum.without_recipient.extend(reply.without_recipient);
         sum.unreachable.extend(reply.unreachable);
         sum.errors.extend(reply.errors);
         if reply.more.is_empty() {
@@ -237,7 +238,7 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
     sum.unreachable.sort_unstable();
     sum.unreachable.dedup();
     print(console, work, &sum)?;
-    let QueueChangeReply { changed, unreachable, errors, .. } = sum;
+    let QueueChangeReply { changed, unreachable, errors, without_recipient, .. } = sum;
     // A message is on one node, so no other node matters.
     if !id.is_empty() && changed >= id.split(',').count() as u64 {
         return Ok(Exit::Done);
@@ -248,6 +249,16 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
     };
     complete_change(&unreachable, &errors, &what)
         .map_err(|failure| if may_go_twice { failure.not_to_be_repeated(INSTEAD) } else { failure })?;
+    if !without_recipient.is_empty() {
+        let ids = without_recipient[..without_recipient.len().min(20)].join(",");
+        return Err(Failure::new(
+            Exit::Invalid,
+            "PH-SENT-005",
+            format!("aliases leave no recipient for {}, still kept", messages(without_recipient.len() as u64)),
+            "they discard or reject each recipient, or lead to recipients that already have the message",
+            format!("add --deliver-to ADDRESS, or: {}", command!("posthousectl message purge --id", ids)),
+        ));
+    }
     if id.is_empty() {
         return Ok(Exit::Done);
     }

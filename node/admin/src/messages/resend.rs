@@ -35,6 +35,8 @@ pub(crate) struct SentAgain {
     pub(crate) messages: Vec<MessageId>,
     /// Position to continue after, if there may be more.
     pub(crate) next: Option<RetainedPosition>,
+    /// They stay kept.
+    without_recipient: Vec<MessageId>,
     /// The first error of a message, or why no more messages can be found.
     trouble: Option<SpoolError>,
 }
@@ -146,7 +148,7 @@ pub(crate) async fn resend(
         let view = (work == Work::ResendFailed).then(|| context.view());
         let lacks_lease =
             work != Work::ResendDelivered && context.queue.kept().messages > 0 && !context.queue.may_end_kept();
-        let SentAgain { messages: sent, next, trouble } = if lacks_lease {
+        let SentAgain { messages: sent, next, without_recipient, trouble } = if lacks_lease {
             SentAgain { trouble: Some(SpoolError::NoLease), ..SentAgain::default() }
         } else {
             let (spool, order) = (
@@ -164,6 +166,7 @@ pub(crate) async fn resend(
             reply.errors.insert(context.node_name.clone(), why);
         }
         reply.changed = sent.len() as u64;
+        reply.without_recipient = without_recipient.iter().map(ToString::to_string).collect();
         reply.ids = sent.iter().map(ToString::to_string).collect();
         let next = next.map(|(at_ms, id)| (context.node_name.clone(), format!("{at_ms}.{id}.{until_ms}")));
         reply.more.extend(next);
@@ -183,6 +186,7 @@ pub(crate) async fn resend(
         for other in came {
             reply.changed += other.changed;
             reply.ids.extend(other.ids);
+            reply.without_recipient.extend(other.without_recipient);
             reply.more.extend(other.more);
             reply.unreachable.extend(other.unreachable);
             reply.errors.extend(other.errors);
@@ -206,14 +210,13 @@ fn other_addresses(context: &Context, actor: &Actor, texts: &[String], work: Wor
     needs_new_nodes(context, "sending to another address")?;
     if work == Work::Purge || texts.len() > OTHER_ADDRESSES_MAX {
         return Err(reject(
-            "PH-QUEUE-014",
+            "PH-SENT-005",
             "these addresses cannot be used",
             format!("a resend takes up to {OTHER_ADDRESSES_MAX}, and a purge none"),
         ));
     }
     let read = |text: &String| {
-        Mailbox::parse_utf8(text)
-            .map_err(|error| reject("PH-QUEUE-014", format!("\"{text}\" is not an address"), error))
+        Mailbox::parse_utf8(text).map_err(|error| reject("PH-SENT-005", format!("\"{text}\" is not an address"), error))
     };
     texts.iter().map(read).collect()
 }
@@ -276,6 +279,7 @@ pub(crate) async fn send_next(
         for (id, done) in page.messages.iter().zip(join_all(again).await) {
             match done {
                 Ok(is_done) => all.messages.extend(is_done.then_some(*id)),
+                Err(SpoolError::NoRecipient { id }) => all.without_recipient.push(id),
                 // An error of one message does not stop the call, because the others would then be sent twice.
                 Err(error) => {
                     tracing::warn!(message.id = %id, %error, "message was not sent again");
@@ -286,7 +290,10 @@ pub(crate) async fn send_next(
         }
         // A failing or nearly full disk cannot store the next ones either, and neither can a node that stops.
         all.next = page.next.filter(|_| !is_over && !spool.is_failing());
-        if all.next.is_none() || all.messages.len() >= MESSAGES_MAX || began.elapsed() >= time {
+        if all.next.is_none()
+            || all.messages.len() + all.without_recipient.len() >= MESSAGES_MAX
+            || began.elapsed() >= time
+        {
             break;
         }
     }

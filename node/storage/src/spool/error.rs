@@ -60,7 +60,7 @@ pub enum SpoolError {
     #[error("the disk has too little room to send messages again")]
     Tight,
     /// The message stays kept.
-    #[error("aliases lead message {id} to no recipient that lacks it; name another address with --deliver-to")]
+    #[error("aliases leave no recipient for message {id}")]
     NoRecipient { id: MessageId },
     /// The last free space is reserved for writes that must not fail, so new messages are refused.
     #[error("the disk is nearly full")]
