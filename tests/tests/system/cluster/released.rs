@@ -269,6 +269,16 @@ impl Released {
             list.lines().map(|line| line.split_once(' ').unwrap()).filter(|(id, _)| !id.starts_with("<sent-"));
         let hashes: BTreeMap<&str, &str> = waiting.collect();
         assert_eq!(hashes.len(), 26);
+        for unknown_to_old_nodes in [
+            "message resend --status kept --deliver-to a@corp.example --all --yes",
+            "message purge --domain other.example --yes",
+            "queue delete --subject other --yes",
+            "alias add noreply@corp.example --discard",
+            "route set refusing.example --hide-client",
+            "settings set plus_addressing=on",
+        ] {
+            self.ctl.says(unknown_to_old_nodes, 1, &["cluster upgrade finish"]);
+        }
         self.ctl.ok(&["queue", "rules", "cancel", "39"]);
         self.ctl.ok(&["queue", "release", "--all", "--yes"]);
         self.ctl.ok(&["route", "set", "refusing.example", "--to", SINK]);

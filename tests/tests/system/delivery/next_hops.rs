@@ -251,7 +251,7 @@ fn aiosmtpd_takes_messages_with_tls_and_login() {
     let add = ["route", "add", "login.example", "--to", &to, "--tls", "verified", "--tls-names", "hop.example"];
     let with =
         |file: &Path| ["--auth-user", "relay", "--auth-password-file", file.to_str().unwrap()].map(str::to_owned);
-    let ca = ["--tls-ca-file", cert.to_str().unwrap()];
+    let ca = ["--protocol-log", "--tls-ca-file", cert.to_str().unwrap()];
     let first = with(&wrong);
     let first: Vec<&str> = add.iter().chain(&ca).copied().chain(first.iter().map(String::as_str)).collect();
     cluster.ctl.ok(&first);
@@ -280,6 +280,17 @@ fn aiosmtpd_takes_messages_with_tls_and_login() {
     send(&cluster, "proven", "somebody@login.example");
     let message = until(DEADLINE, "the message", || message_in(&dir("proves"), "message proven"));
     assert!(message.contains("X-Login: relay by SCRAM-SHA-256\n"), "{message}");
+    cluster.ctl.until_it_says("log session --route login.example", "AUTH SCRAM-SHA-256 ***");
+    let log = cluster.ctl.says(
+        "log session --route login.example",
+        0,
+        &["AUTH PLAIN ***", "535", "RCPT TO:<somebody@login.example>"],
+    );
+    cluster.ctl.says("log session --route nope", 3, &["nope"]);
+    // The password as PLAIN and as LOGIN encode it.
+    for hidden in ["horse", "AHJlbGF5AGhvcnNl", "aG9yc2Ug", "message logged-in"] {
+        assert!(!log.contains(hidden), "{log}");
+    }
     // A certificate that does not match the route: no message is sent, and the test command gives the reason.
     cluster.ctl.ok(&["route", "set", "login.example", "--tls-names", "other.example"]);
     let (code, said) = cluster.ctl.fails(&["route", "test", "a@login.example", "--connect"]);
@@ -317,7 +328,8 @@ fn exim_takes_messages_over_tls() {
     }
     let taken = device.command(&format!("Subject: long\r\n\r\n{} to its end\r\n.", "x".repeat(3_000))).unwrap();
     assert!(taken.starts_with("250"), "{taken}");
-    until(DEADLINE, "the message with a long line", || message_in(&dir.join("mail/new"), "x to its end\n"));
+    let long = until(DEADLINE, "the message with a long line", || message_in(&dir.join("mail/new"), "Subject: long\n"));
+    assert!(long.replace("=\n", "").contains(&format!("\n{} to its end\n", "x".repeat(3_000))), "{long}");
     send(&cluster, "unknown", "nobody-here@exim.example");
     let about = "Final-Recipient: rfc822; nobody-here@exim.example";
     let report =

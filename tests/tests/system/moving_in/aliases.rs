@@ -155,9 +155,10 @@ fn bad_input_changes_nothing(cluster: &TestCluster) {
     }
     assert_eq!(ctl.json(&["alias", "list"])["rules"], before);
 
-    let text = "# of web17\r\npostmaster: admins\nadmins: anna,\n\tbob@partner.example\nbugs: \"|/usr/bin/rt\"\n";
+    let text = "# of web17\r\npostmaster: admins\nadmins: anna,\n\tbob@partner.example\nbugs: \"|/usr/bin/rt\"\nvoid: /dev/null\n";
     let add = format!("alias add --from-file {} --domain corp.example", file(cluster, "aliases", text));
     ctl.says(&add, 0, &["aliases:5", "/usr/bin/rt"]);
+    ctl.says("alias list", 0, &["void", "discard"]);
     assert_eq!(reached(cluster, HOST, "admins"), ["anna@corp.example", "bob@partner.example"]);
 }
 

@@ -127,7 +127,11 @@ fn each_action_has_its_reply(cluster: &TestCluster) {
 
 fn a_held_flood_is_bounded_and_deleted(cluster: &TestCluster) {
     cluster.ctl.ok(&["connector", "set", "printers", "--over-quota", "hold"]);
-    let replies: Vec<String> = (0..25).map(|_| send_from(cluster, LOOPING, "flood")).collect();
+    let mut replies: Vec<String> = (0..3).map(|_| send_from(cluster, LOOPING, "flood")).collect();
+    for list in ["queue list", "message trace", "device list"] {
+        cluster.own_ctl(0).says(&format!("{list} -o wide --client-ip {LOOPING}"), 0, &["held", "quota"]);
+    }
+    replies.extend((3..25).map(|_| send_from(cluster, LOOPING, "flood")));
     assert_eq!(replies.iter().filter(|reply| reply.starts_with("250")).count(), 22, "{replies:?}");
     begins(&replies[24], "451 4.7.1");
     assert_eq!(held(cluster, LOOPING), 20);

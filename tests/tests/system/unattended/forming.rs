@@ -81,7 +81,10 @@ fn strangers_wait_and_name_the_cause(farm: &mut Farm) {
     ] {
         farm.start_with(4, change);
         farm.waits(4, reason);
-        assert!(farm.ctl(4).line("status").1.contains(reason));
+        for command in ["status", "front list"] {
+            let (_, said) = farm.ctl(4).line(command);
+            assert!(said.contains(reason) && !said.contains("cluster init"), "{said}");
+        }
     }
     farm.destroy(4);
     farm.start_with(FRONT, ("front.secret", "node.secret"));
