@@ -518,6 +518,7 @@ pub(crate) const STORIES: &[Story] = &[
     Story {
         name: "failed messages go to another address, and their node is lost",
         steps: &[
+            (0, SmallBound, Hero, 0),
             (8, Crash, Shadow, 8),
             (9, ResendElsewhere, Hero, 0),
             (25, ResendElsewhere, Hero, 0),
