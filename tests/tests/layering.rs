@@ -29,7 +29,7 @@ const IMPORTS: &[(&str, Layers)] = &[
             ("tls", &["pki"]),
             ("counts", &["pki", "tls"]),
             ("shadow", &["pki", "queue", "raft", "tls"]),
-            ("directory", &["pki", "raft"]),
+            ("directory", &["counts", "pki", "raft"]),
             ("inbound", &["config", "counts", "directory", "pki", "records", "telemetry", "tls"]),
             ("rpc", &["accept", "pki", "telemetry"]),
         ],

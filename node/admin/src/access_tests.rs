@@ -235,6 +235,7 @@ impl Member {
                 Arc::new(outbound(None)),
                 data_key.clone(),
                 Default::default(),
+                Default::default(),
                 &scope,
             ),
             queue,

@@ -230,6 +230,7 @@ async fn test(args: TestArgs, console: &Console) -> Result<Exit, Failure> {
             (false, _) => format!("{user}: refused: {}\n", reply.reason),
         };
         output::text(&words)?;
+        reply.warnings.iter().for_each(|warning| output::note(&format!("warning  {warning}")));
     }
     Ok(if reply.ok { Exit::Done } else { Exit::No })
 }

@@ -62,9 +62,9 @@ pub(crate) async fn put(
         if level < needed {
             return Err(not_committed(&ProposeError::Level { needed, level }));
         }
-        // These two can be changed while the directory is away.
-        let Directory { offline_for_secs, failures_max, .. } = directory;
-        if directory != (Directory { offline_for_secs, failures_max, ..before }) {
+        // These can be changed while the directory is away.
+        let Directory { offline_for_secs, failures_max, failures_window_secs, .. } = directory;
+        if directory != (Directory { offline_for_secs, failures_max, failures_window_secs, ..before }) {
             let domain = context.directories.read_domain(&directory).await;
             directory.domain =
                 domain.map_err(|cause| reject(AWAY, format!("directory \"{name}\" cannot be asked"), cause))?;
@@ -111,12 +111,13 @@ pub(super) async fn test_login(
     place: (Option<IpAddr>, Option<&str>),
 ) -> v1::TestCredentialReply {
     let (view, attempt) = (context.view(), Attempt { user, password: password.as_bytes(), place, is_fresh: true });
+    let warnings = context.directories.lockout_warning(&view, user).await.iter().map(ToString::to_string).collect();
     match context.directories.log_in(&view, attempt).await {
-        Err(refusal) => v1::TestCredentialReply { reason: refusal.to_string(), ..Default::default() },
+        Err(refusal) => v1::TestCredentialReply { reason: refusal.to_string(), warnings, ..Default::default() },
         Ok(login) => {
             let credential = view.state.credential_of(&login.account, place, now_ms()).map(|found| found.user.clone());
             let (account, credential) = (login.account.user.clone(), credential.unwrap_or_default());
-            v1::TestCredentialReply { ok: true, account, credential, ..Default::default() }
+            v1::TestCredentialReply { ok: true, account, credential, warnings, ..Default::default() }
         }
     }
 }
@@ -170,7 +171,7 @@ pub(crate) async fn test(context: &Context, request: v1::TestRequest) -> Result<
             node: context.node_name.clone(),
             server: server.to_string(),
             ok: result.is_ok(),
-            detail: result.err().unwrap_or_else(|| "TLS, the account for searches and its rights are fine".to_owned()),
+            detail: result.err().unwrap_or_else(|| "TLS works, and the account for searches can search".to_owned()),
         });
         v1::TestReply {
             results: results.collect(),

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use posthouse_policy::connector::ReceiveConnector;
-use posthouse_policy::limits::{ClusterCounts, LimitRefusal, RouteDemand, RouteShare};
+use posthouse_policy::limits::{ClusterCounts, CountKey, LimitRefusal, RouteDemand, RouteShare};
 use posthouse_policy::state::ClusterState;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -146,6 +146,16 @@ impl Counts {
         self.lock().may_log_in(source, user, now_ms)
     }
 
+    /// Tells the other nodes how many wrong passwords an account has on a server.
+    pub(crate) fn set_wrong_passwords(&self, place: &(String, String), count: u32) {
+        self.lock().set_open(&wrong_passwords_key(place), count, self.now_ms());
+    }
+
+    /// The sum of what all nodes have told.
+    pub(crate) fn wrong_passwords(&self, place: &(String, String)) -> u32 {
+        self.lock().sum(&wrong_passwords_key(place), self.now_ms())
+    }
+
     /// Reports what `node` needs of a route's totals, and returns what it may use.
     #[must_use]
     pub fn share_route(&self, state: &ClusterState, node: &str, demand: &RouteDemand<'_>) -> RouteShare {
@@ -161,6 +171,14 @@ impl Counts {
     /// Milliseconds since the process started, from a monotonic clock.
     fn now_ms(&self) -> u64 {
         u64::try_from(self.shared.began.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+}
+
+/// The key of an account can be longer than a report allows.
+fn wrong_passwords_key((account, server): &(String, String)) -> CountKey {
+    CountKey::WrongPasswords {
+        account: crate::pki::sha256_hex(account.as_bytes()).into(),
+        server: server.as_str().into(),
     }
 }
 

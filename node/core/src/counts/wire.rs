@@ -20,6 +20,7 @@ pub(super) fn to_wire(key: &CountKey, value: CountValue, now_ms: u64) -> pb::Cou
         CountKey::MessagesOfUser { connector, user } => ("letters_of_user", connector, user.to_string()),
         CountKey::FailedLogins { source } => ("failed_logins", "", source.to_string()),
         CountKey::FailedUser { source, user } => ("failed_user", user, source.to_string()),
+        CountKey::WrongPasswords { account, server } => ("wrong_passwords", account, server.to_string()),
         CountKey::QuotaOfHour { owner, client } => ("quota_of_hour", owner, client.to_string()),
         CountKey::QuotaOfDay { owner, client } => ("quota_of_day", owner, client.to_string()),
         CountKey::RouteConnections { destination } => ("route_connections", destination, String::new()),
@@ -77,6 +78,9 @@ pub(super) fn from_wire(entry: pb::CountEntry, now_ms: u64) -> Result<(CountKey,
         "route_messages" => Ok((CountKey::RouteMessages { destination: connector }, messages)),
         "route_messages_of_hour" => slow(CountKey::RouteMessagesOfHour { destination: connector }),
         "route_recipients_of_day" => slow(CountKey::RouteRecipientsOfDay { destination: connector }),
+        "wrong_passwords" => {
+            Ok((CountKey::WrongPasswords { account: connector, server: subject.into() }, CountValue::Open(open)))
+        }
         "quota_of_hour" => slow(CountKey::QuotaOfHour { owner: connector, client: subject.into() }),
         "quota_of_day" => slow(CountKey::QuotaOfDay { owner: connector, client: subject.into() }),
         _ => Err(BadEntry("the kind is unknown")),

@@ -7,18 +7,17 @@ use std::time::Duration;
 
 use posthouse_outbound::LdapError;
 use posthouse_policy::credential::{Account, CacheKey, Cached, Directory, DirectoryKind, LoginName};
-use posthouse_policy::state::{ClusterState, StateView};
+use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::now_ms;
 use tokio::time::{Instant, timeout};
 
 use super::accounts::{AccountRefusal, Known, named};
-use super::schema::{self, Found, Lockout};
+use super::lockout::{Bind, Lockout};
+use super::schema;
 use super::{BIND_LOCKS, Directories, lock};
 
 /// How long a login waits for another bind of its account.
 const BIND_WAIT_MAX: Duration = Duration::from_secs(10);
-/// Accounts whose refused binds a node counts.
-const FAILING_ACCOUNTS_MAX: usize = 10_000;
 const PASSWORD_OCTETS_MAX: usize = 1024;
 
 /// A user name and a password.
@@ -163,7 +162,7 @@ impl Directories {
         if self.remembered(check, account)? {
             return Ok(Arc::clone(account));
         }
-        let (found, mut connection) = match self.search(directory, name).await {
+        let (found, mut connection, server) = match self.search(directory, name).await {
             Ok(answer) => answer,
             Err(causes) => {
                 let known = self.cached(&view.state, directory, name, &causes)?;
@@ -179,8 +178,11 @@ impl Directories {
             return Err(AccountRefusal::Refused(format!("{} is locked in the directory", now.user)));
         }
         let away = |error: LdapError| AccountRefusal::Unavailable(format!("directory {}: {error}", directory.name));
-        let lockout = schema::lockout(&mut connection, directory).await.map_err(away)?;
-        if let Err(paused) = self.check_failures(&view.state, directory, &found, lockout) {
+        let lockout =
+            Lockout::read(&mut connection, &view.state, directory, found.policy.as_deref()).await.map_err(away)?;
+        let bind = Bind { state: &view.state, directory, server, found: &found, lockout };
+        if let Err(paused) = self.check_failures(&bind) {
+            self.note_failures(&bind, 0);
             // Wrong passwords of others must not keep out a known device.
             let is_known = self.matches_hash(&view.state, &now, &check.password).await == Some(true);
             return if is_known { Ok(now) } else { Err(paused) };
@@ -188,7 +190,7 @@ impl Directories {
         // A bind without an answer may have been counted, so no other server is asked.
         match connection.bind(&found.dn, &check.password).await {
             Ok(()) => {
-                lock(&self.0.failures).remove(&now.key());
+                self.forget_failures(&bind);
                 self.remember(check, &now, Cached::Verified(0));
                 self.store(view, directory, &found, check.password.clone());
                 Ok(now)
@@ -197,61 +199,21 @@ impl Directories {
                 Some(cause) => format!("{} {cause} in the directory", now.user),
                 // The password may be right, and must work once the lock has ended.
                 None if found.may_be_locked => {
-                    self.count_failure(&now, lockout.window);
+                    self.note_failures(&bind, 1);
                     format!("{} is locked in the directory, or its password is wrong", now.user)
                 }
                 None => {
-                    self.count_failure(&now, lockout.window);
+                    self.note_failures(&bind, 1);
                     self.remember(check, &now, Cached::Failed);
                     wrong(&now)
                 }
             })),
-            Err(error) => Err(away(error)),
-        }
-    }
-
-    /// Refuses a bind that could lock the account.
-    fn check_failures(
-        &self,
-        state: &ClusterState,
-        directory: &Directory,
-        found: &Found,
-        lockout: Lockout,
-    ) -> Result<(), AccountRefusal> {
-        let nodes = u32::try_from(state.members.len()).unwrap_or(u32::MAX).max(1);
-        let Some(most) = failures_max(directory, lockout.threshold, nodes) else { return Ok(()) };
-        let is_reached = match found.failures {
-            Some((count, at_ms)) => count >= most && i128::from(now_ms() - at_ms) < lockout.window.as_millis() as i128,
-            // The directory does not tell, so each node has its share.
-            None => {
-                let own = lock(&self.0.failures).get(&found.account.key()).copied();
-                own.is_some_and(|(count, at)| count >= (most / nodes).max(1) && at.elapsed() < lockout.window)
+            Err(error) => {
+                self.note_failures(&bind, 1);
+                Err(away(error))
             }
-        };
-        if !is_reached {
-            return Ok(());
-        }
-        Err(AccountRefusal::Paused(format!(
-            "{} has had wrong passwords, and more could lock it: none is tried until {} minutes after the last one, or until \
-             it is unlocked in the directory",
-            found.account.user,
-            lockout.window.as_secs() / 60
-        )))
-    }
-
-    fn count_failure(&self, account: &Account, window: Duration) {
-        let mut failures = lock(&self.0.failures);
-        failures.retain(|_, (_, at)| at.elapsed() < window);
-        if failures.len() < FAILING_ACCOUNTS_MAX {
-            let count = failures.get(&account.key()).map_or(0, |(count, _)| *count);
-            failures.insert(account.key(), (count.saturating_add(1), Instant::now()));
         }
     }
-}
-
-/// Wrong passwords after which no more are tried. Every node may be trying one when that number is reached.
-pub(super) fn failures_max(directory: &Directory, threshold: u32, nodes: u32) -> Option<u32> {
-    directory.failures_max.or_else(|| (threshold > 0).then(|| threshold.saturating_sub(nodes).max(1)))
 }
 
 /// A password as text. Old devices send Windows-1252.

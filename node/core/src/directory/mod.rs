@@ -5,6 +5,7 @@
 
 mod accounts;
 mod cache;
+mod lockout;
 mod login;
 mod schema;
 mod servers;
@@ -24,6 +25,7 @@ pub use servers::ServerHealth;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use crate::counts::Counts;
 use crate::pki::DataKey;
 use crate::raft::RaftHandle;
 
@@ -46,8 +48,8 @@ struct Shared {
     health: ServerHealth,
     lookups: Mutex<accounts::Lookups>,
     passwords: Mutex<VerifyCache>,
-    /// By account: the binds that were refused for this node, and the last of them.
-    failures: Mutex<HashMap<String, (u32, Instant)>>,
+    failures: Mutex<lockout::Failures>,
+    counts: Counts,
     /// By account: when this node last tried to change its entry in the cache.
     proposed: Mutex<HashMap<String, Instant>>,
     binds: [Semaphore; BIND_LOCKS],
@@ -62,6 +64,7 @@ impl Directories {
         outbound: Arc<Outbound>,
         data_key: DataKey,
         health: ServerHealth,
+        counts: Counts,
         scope: &Scope,
     ) -> Self {
         servers::describe_metrics();
@@ -76,6 +79,7 @@ impl Directories {
             lookups: Mutex::default(),
             passwords: Mutex::new(passwords),
             failures: Mutex::default(),
+            counts,
             proposed: Mutex::default(),
             binds: std::array::from_fn(|_| Semaphore::new(1)),
             hashes: Semaphore::new(HASHES_MAX),

@@ -1,8 +1,6 @@
 //! The searches in a directory, and what their answers mean: for Active Directory by MS-ADTS, and for other servers by
 //! RFC 4519 and the attributes of OpenLDAP's password policy.
 
-use std::time::Duration;
-
 use posthouse_outbound::{Depth, LdapConnection, LdapEntry, LdapError, ldap_escape};
 use posthouse_policy::credential::{Account, Directory, DirectoryKind, DomainFacts, LoginName, USER_IN_FILTER};
 use posthouse_runtime::clock::now_ms;
@@ -16,7 +14,9 @@ const LOCKED: i64 = 0x10;
 const PASSWORD_EXPIRED: i64 = 0x80_0000;
 /// Milliseconds from 1601 to 1970.
 const WINDOWS_EPOCH_MS: i64 = 11_644_473_600_000;
-const WINDOW_DEFAULT: Duration = Duration::from_secs(30 * 60);
+/// Members of a group whose policies `directory test` reads.
+pub(super) const MEMBERS_MAX: u16 = 500;
+const POLICY: &str = "msDS-ResultantPSO";
 const ALL: &str = "(objectClass=*)";
 pub(super) const UNREADABLE: &str = "has attributes (tokenGroups, userAccountControl, pwdLastSet) that the account for \
                                      searches can only read as a member of Pre-Windows 2000 Compatible Access";
@@ -33,16 +33,10 @@ pub(super) struct Found {
     pub(super) may_be_locked: bool,
     /// Wrong passwords on this server, and the time of the last one; `None` if they cannot be read.
     pub(super) failures: Option<(u32, i64)>,
+    /// The DN of its fine-grained password policy.
+    pub(super) policy: Option<String>,
     /// When the password was set, if the one before it may still work.
     pub(super) password_set_ms: Option<i64>,
-}
-
-/// When a domain locks an account.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Lockout {
-    /// 0: never, or not known.
-    pub(super) threshold: u32,
-    pub(super) window: Duration,
 }
 
 #[derive(Clone, Debug)]
@@ -50,6 +44,7 @@ pub struct Group {
     /// Its SID or `entryUUID`.
     pub id: String,
     pub name: String,
+    dn: String,
 }
 
 impl Group {
@@ -61,7 +56,11 @@ impl Group {
     }
 }
 
-async fn entry(connection: &mut LdapConnection, dn: &str, attributes: &[&str]) -> Result<Option<LdapEntry>, LdapError> {
+pub(super) async fn entry(
+    connection: &mut LdapConnection,
+    dn: &str,
+    attributes: &[&str],
+) -> Result<Option<LdapEntry>, LdapError> {
     Ok(connection.search(dn, Depth::Entry, ALL, attributes).await?.pop())
 }
 
@@ -153,6 +152,7 @@ async fn of_windows(connection: &mut LdapConnection, dn: &str) -> Result<Option<
         "accountExpires",
         "badPwdCount",
         "badPasswordTime",
+        POLICY,
     ];
     let Some(entry) = entry(connection, dn, &attributes).await? else { return Ok(None) };
     let (control, password_set) = (entry.number("userAccountControl"), entry.number("pwdLastSet"));
@@ -190,6 +190,7 @@ async fn of_windows(connection: &mut LdapConnection, dn: &str) -> Result<Option<
         is_locked: computed & LOCKED != 0,
         failures: failures.map(|count| (count, entry.number("badPasswordTime").map_or_else(now_ms, time))),
         password_set_ms: Some(time(password_set)),
+        policy: entry.text(POLICY).map(str::to_owned),
         ..Found::default()
     }))
 }
@@ -236,7 +237,7 @@ fn id_of(entry: &LdapEntry) -> String {
 }
 
 /// `scanner` of `uid=scanner,dc=corp`.
-fn first_value(dn: &str) -> &str {
+pub(super) fn first_value(dn: &str) -> &str {
     dn.split_once('=').map_or(dn, |(_, rest)| rest.split(',').next().unwrap_or(rest))
 }
 
@@ -283,22 +284,34 @@ pub(super) async fn groups(
             DirectoryKind::Ad => sid(entry.values("objectSid").first()?)?,
             DirectoryKind::Ldap => id_of(entry),
         };
-        Some(Group { id, name: first_value(&entry.dn).to_owned() })
+        Some(Group { id, name: first_value(&entry.dn).to_owned(), dn: entry.dn.clone() })
     };
     Ok(entries.iter().filter_map(group).collect())
 }
 
-pub(super) async fn lockout(connection: &mut LdapConnection, directory: &Directory) -> Result<Lockout, LdapError> {
-    let policy = match directory.kind {
-        DirectoryKind::Ad => {
-            entry(connection, &directory.domain.dn, &["lockoutThreshold", "lockOutObservationWindow"]).await?
-        }
-        DirectoryKind::Ldap => None,
-    };
-    let number = |attribute| policy.as_ref()?.number(attribute);
-    let window = number("lockOutObservationWindow").map(|ticks| Duration::from_millis(ticks.unsigned_abs() / 10_000));
-    let threshold = number("lockoutThreshold").and_then(|threshold| threshold.try_into().ok());
-    Ok(Lockout { threshold: threshold.unwrap_or_default(), window: window.unwrap_or(WINDOW_DEFAULT) })
+/// The fine-grained password policy of each of the first [`MEMBERS_MAX`] members of a group in Active Directory.
+pub(super) async fn policies(
+    connection: &mut LdapConnection,
+    directory: &Directory,
+    group: &Group,
+) -> Result<Vec<Option<String>>, LdapError> {
+    let (dn, rid) = (ldap_escape(&group.dn), group.id.rsplit('-').next().unwrap_or_default());
+    let filter = format!("(&(objectClass=user)(|(memberOf:1.2.840.113556.1.4.1941:={dn})(primaryGroupID={rid})))");
+    let members = connection.search(&directory.domain.dn, Depth::Below(MEMBERS_MAX.into()), &filter, &[POLICY]).await?;
+    Ok(members.iter().map(|member| member.text(POLICY).map(str::to_owned)).collect())
+}
+
+/// The name of the PDC emulator, if that is another controller.
+pub(super) async fn other_pdc(
+    connection: &mut LdapConnection,
+    directory: &Directory,
+) -> Result<Option<String>, LdapError> {
+    let root = entry(connection, "", &["dsServiceName"]).await?.unwrap_or_default();
+    let domain = entry(connection, &directory.domain.dn, &["fSMORoleOwner"]).await?.unwrap_or_default();
+    let owner = domain
+        .text("fSMORoleOwner")
+        .filter(|owner| root.texts("dsServiceName").any(|own| !own.eq_ignore_ascii_case(owner)));
+    Ok(owner.and_then(|dn| dn.split_once(',')).map(|(_, server)| first_value(server).to_owned()))
 }
 
 /// Why a bind was refused, by the code in the text of Active Directory. `None`: the password is wrong.

@@ -22,8 +22,10 @@ const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a server that has failed is passed over: twice as long each time.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// The same after the account for searches was refused. More tries would lock it.
+/// The same after the account for searches was refused, and after its password was wrong. Tries within one observation
+/// window add up, and would lock it.
 const REFUSED_PAUSE: Duration = Duration::from_secs(15 * 60);
+const WRONG_PASSWORD_PAUSE: Duration = Duration::from_secs(6 * 3600);
 
 pub(super) fn describe_metrics() {
     describe_counter!(CONNECTIONS, "Connections to servers of directories, by result.");
@@ -35,6 +37,9 @@ pub(super) fn describe_metrics() {
 /// The servers that have failed for this node, by directory. Clones share them.
 #[derive(Clone, Default)]
 pub struct ServerHealth(Arc<Mutex<HashMap<(String, LdapUrl), Failing>>>);
+
+/// How the account for searches was refused.
+pub(super) type Refusal = tokio::sync::Mutex<Option<LdapError>>;
 
 struct Failing {
     /// The settings with which it failed. Others may work.
@@ -99,7 +104,10 @@ impl ServerHealth {
         if before.is_none() {
             tracing::warn!(directory = %directory.name, %server, error = cause, "a server of a directory cannot be used");
         }
-        let pause = if is_refused { REFUSED_PAUSE } else { before.map_or(PAUSE_MIN, |pause| PAUSE_MAX.min(pause * 2)) };
+        let pause = match &error {
+            LdapError::Refused(text) => schema::refusal_cause(text).map_or(WRONG_PASSWORD_PAUSE, |_| REFUSED_PAUSE),
+            LdapError::Failed(_) => before.map_or(PAUSE_MIN, |pause| PAUSE_MAX.min(pause * 2)),
+        };
         for server in directory.servers.iter().filter(|other| is_refused || *other == server) {
             let (directory, cause) = (directory.clone(), cause.clone());
             all.insert(key(server), Failing { directory, cause, pause, until: Instant::now() + pause });
@@ -121,29 +129,42 @@ fn describe(directory: &Directory, error: &LdapError) -> String {
 impl Directories {
     /// Connects to one server, as the account for searches.
     pub(super) async fn open(&self, directory: &Directory, server: &LdapUrl) -> Result<LdapConnection, LdapError> {
+        self.open_unless(directory, server, &Refusal::default()).await
+    }
+
+    /// Of the connections that share `refusal`, only the first sends a wrong password.
+    pub(super) async fn open_unless(
+        &self,
+        directory: &Directory,
+        server: &LdapUrl,
+        refusal: &Refusal,
+    ) -> Result<LdapConnection, LdapError> {
         let sealed = SealedSecret(directory.sealed_password.clone());
         let password =
             self.0.data_key.open(&SecretName::DirectoryPassword { directory: &directory.name }.context(), &sealed);
         let password = password.map_err(|error| LdapError::Failed(error.to_string()))?;
         let mut connection = self.0.outbound.connect_ldap(server, &directory.tls_ca).await?;
-        connection.bind(&directory.user, &String::from_utf8_lossy(&password)).await?;
-        Ok(connection)
+        let mut refusal = refusal.lock().await;
+        refusal.clone().map_or(Ok(()), Err)?;
+        let bound = connection.bind(&directory.user, &String::from_utf8_lossy(&password)).await;
+        *refusal = bound.clone().err().filter(|error| matches!(error, LdapError::Refused(_)));
+        bound.map(|()| connection)
     }
 
-    /// Searches an account on the first server that answers. Returns the connection too.
+    /// Searches an account on the first server that answers. Returns the connection and the server too.
     ///
     /// # Errors
     /// How each server has failed.
-    pub(super) async fn search(
+    pub(super) async fn search<'a>(
         &self,
-        directory: &Directory,
+        directory: &'a Directory,
         name: &LoginName,
-    ) -> Result<(Option<Found>, LdapConnection), String> {
+    ) -> Result<(Option<Found>, LdapConnection, &'a LdapUrl), String> {
         let (deadline, health, mut causes) = (Instant::now() + DIRECTORY_TIMEOUT, &self.0.health, Vec::new());
         for server in &directory.servers {
             let search = async {
                 let mut connection = self.open(directory, server).await?;
-                Ok((schema::account(&mut connection, directory, name).await?, connection))
+                Ok((schema::account(&mut connection, directory, name).await?, connection, server))
             };
             let answer = match health.passes_over(directory, server) {
                 Some(cause) => Err(cause),

@@ -1,5 +1,6 @@
 //! Each node tries the servers of each directory regularly, and the leader compares the cache with the directory.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -12,7 +13,8 @@ use posthouse_runtime::tick::tick;
 use tokio::time::Instant;
 
 use super::cache::renewed;
-use super::login::failures_max;
+use super::lockout::Lockout;
+use super::servers::Refusal;
 use super::{Directories, schema};
 
 /// Time between two tests of a server, and between two readings of the cached accounts.
@@ -37,6 +39,7 @@ impl Directories {
                 return;
             }
             tick(TICK).await;
+            self.expire_failures();
             let (view, is_due) = (self.0.raft.current_view(), Instant::now() >= due);
             if is_due {
                 due = Instant::now() + READING_INTERVAL;
@@ -47,7 +50,7 @@ impl Directories {
                     if (is_due || health.is_failing(directory, server))
                         && health.passes_over(directory, server).is_none()
                     {
-                        working = working.or(self.try_server(directory, server).await.ok());
+                        working = working.or(self.try_server(directory, server, &Refusal::default()).await.ok());
                     }
                 }
                 if let Some(mut connection) = working.filter(|_| self.0.raft.status().is_leader())
@@ -60,9 +63,14 @@ impl Directories {
     }
 
     /// Connects, and searches as a login does.
-    async fn try_server(&self, directory: &Directory, server: &LdapUrl) -> Result<LdapConnection, String> {
+    async fn try_server(
+        &self,
+        directory: &Directory,
+        server: &LdapUrl,
+        refusal: &Refusal,
+    ) -> Result<LdapConnection, String> {
         let tried = async {
-            let mut connection = self.open(directory, server).await?;
+            let mut connection = self.open_unless(directory, server, refusal).await?;
             // Active Directory has the account for searches, which shows whether its groups can be read.
             let own = directory.login_name(&directory.user.to_lowercase()).map(|(name, _)| name);
             let any = || LoginName { short: Some("posthouse".to_owned()), principal: None };
@@ -115,15 +123,15 @@ impl Directories {
         is_first: bool,
     ) -> (Vec<Result<(), String>>, Vec<Warning>) {
         self.forget_lookups(&directory.name);
-        let tried = join_all(directory.servers.iter().map(|server| self.try_server(directory, server))).await;
+        let refusal = Refusal::default();
+        let tried = join_all(directory.servers.iter().map(|server| self.try_server(directory, server, &refusal))).await;
         let results = tried.iter().map(|one| one.as_ref().map(drop).map_err(Clone::clone)).collect();
         let Some(mut connection) = tried.into_iter().flatten().next().filter(|_| is_first) else {
             return (results, Vec::new());
         };
-        let warnings = self
-            .advise(view, directory, &mut connection)
-            .await
-            .unwrap_or_else(|error| vec![Warning::remark(error.to_string())]);
+        let warnings = self.advise(view, directory, &mut connection).await.unwrap_or_else(|error| {
+            vec![Warning::remark("groups and password policies were not checked").because(error.to_string())]
+        });
         // Many accounts take longer than the caller waits, so the reading goes on without it.
         let (this, view, directory) = (self.clone(), self.0.raft.current_view(), directory.clone());
         let (sender, done) = tokio::sync::oneshot::channel();
@@ -143,11 +151,31 @@ impl Directories {
         let (name, mut warnings) = (&directory.name, Vec::new());
         let groups: Vec<_> =
             view.state.credentials.values().map(|found| &found.value).filter(|one| one.directory == *name).collect();
+        let mut policies = BTreeSet::from([None]);
         for one in &groups {
-            if schema::groups(connection, directory, &one.group).await?.iter().all(|group| group.id != one.group_id) {
+            let Some(group) = schema::groups(connection, directory, &one.group)
+                .await?
+                .into_iter()
+                .find(|group| group.id == one.group_id)
+            else {
                 let text = format!("the group of credential \"{}\" is not called {} any more", one.user, one.group);
                 let set = command!("posthousectl credential set", one.user, "--group NAME");
                 warnings.push(Warning::remark(text).because("it was renamed or deleted").remedy("", set));
+                continue;
+            };
+            if directory.kind == DirectoryKind::Ad {
+                let of_members = schema::policies(connection, directory, &group).await?;
+                if of_members.len() >= schema::MEMBERS_MAX.into() {
+                    let text = format!(
+                        "the password policies of only {} members of {} were checked",
+                        of_members.len(),
+                        group.name
+                    );
+                    warnings.push(
+                        Warning::remark(text).remedy("for one account", command!("posthousectl credential test USER")),
+                    );
+                }
+                policies.extend(of_members);
             }
         }
         if groups.is_empty() {
@@ -156,25 +184,17 @@ impl Directories {
             warnings
                 .push(Warning::remark("no credential names a group of it, so no account logs in").remedy("", create));
         }
-        let (threshold, nodes) = (schema::lockout(connection, directory).await?.threshold, view.state.members.len());
-        let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
-        match failures_max(directory, threshold, nodes) {
-            Some(most) if threshold > 0 && most.saturating_add(nodes) > threshold => {
-                let text = format!(
-                    "the domain locks an account after {threshold} wrong passwords, which {nodes} nodes together can reach"
-                );
-                warnings.push(
-                    Warning::remark(text)
-                        .step(format!("raise its lockout threshold to {}", most.saturating_add(nodes))),
-                );
-            }
-            None if directory.kind == DirectoryKind::Ldap => {
-                warnings.push(Warning::remark("wrong passwords are tried without a limit").remedy(
-                    "if the server locks accounts",
-                    command!("posthousectl directory set", name, "--failures-max N"),
-                ))
-            }
-            _ => {}
+        for policy in policies {
+            warnings
+                .extend(Lockout::read(connection, &view.state, directory, policy.as_deref()).await?.warning(directory));
+        }
+        if directory.kind == DirectoryKind::Ad
+            && let Some(pdc) = schema::other_pdc(connection, directory).await?
+        {
+            warnings.push(
+                Warning::remark("wrong passwords that other programs send to other controllers are not seen")
+                    .step(format!("name the PDC emulator, {pdc}, as the first --server")),
+            );
         }
         warnings.extend(view.state.scram_warnings());
         Ok(warnings)

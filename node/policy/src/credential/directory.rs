@@ -44,6 +44,8 @@ settings! {
         /// Wrong passwords of an account after which no more are tried; 0: the lockout threshold less the number of
         /// nodes
         failures_max: Option<u32> = None => row(8, Number, General).bounds(1, 1000);
+        /// How long wrong passwords count, if the lockout policy cannot be read; 0: a day, or 30m with --kind ldap
+        failures_window_secs: Option<u64> = None => row(9, Seconds, General).bounds(60, 90 * 24 * 3600).level(4);
         /// What a server has said about its domain.
         domain: DomainFacts = DomainFacts::default();
     }

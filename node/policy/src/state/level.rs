@@ -117,8 +117,8 @@ impl Change {
             | Self::CompleteShadow { .. }
             | Self::StartTakeover { .. }
             | Self::FinishTakeover { .. } => 2,
-            Self::PutDirectory { .. }
-            | Self::DeleteDirectory { .. }
+            Self::PutDirectory { directory, .. } => directory.level().max(3),
+            Self::DeleteDirectory { .. }
             | Self::PutAccounts(_)
             | Self::ForgetAccounts { .. }
             | Self::PutAlert { .. }

@@ -294,6 +294,7 @@ impl Node {
                 Arc::clone(&delivery.outbound),
                 data_key.clone(),
                 facts.directories.clone(),
+                delivery.counts.clone(),
                 scope,
             ),
             quotas: Quotas {

@@ -90,6 +90,8 @@ pub enum CountKey {
     RouteMessagesOfHour { destination: Arc<str> },
     /// Recipients that such a destination has accepted in the last day.
     RouteRecipientsOfDay { destination: Arc<str> },
+    /// Wrong passwords of an account that a server of its directory still counts.
+    WrongPasswords { account: Arc<str>, server: Arc<str> },
     /// Recipients of the last hour. `owner` is the object that sets the quota, and `client` a login or an address.
     QuotaOfHour { owner: Arc<str>, client: Arc<str> },
     /// The same, of the last day.

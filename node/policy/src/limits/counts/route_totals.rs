@@ -132,7 +132,7 @@ impl ClusterCounts {
     }
 
     /// Sets a count of this node. One that stays the same is not reported again.
-    fn set_open(&mut self, key: &CountKey, count: u32, now_ms: u64) {
+    pub fn set_open(&mut self, key: &CountKey, count: u32, now_ms: u64) {
         let known = self.own.get(key).map(|own| own.value);
         if known != Some(CountValue::Open(count)) && !(known.is_none() && count == 0) {
             self.change(key.clone(), CountValue::Open(count), now_ms, |own| own.change_open(|_| count));
