@@ -18,8 +18,8 @@ const WINDOWS_EPOCH_MS: i64 = 11_644_473_600_000;
 pub(super) const MEMBERS_MAX: u16 = 500;
 const POLICY: &str = "msDS-ResultantPSO";
 const ALL: &str = "(objectClass=*)";
-pub(super) const UNREADABLE: &str = "has attributes (tokenGroups, userAccountControl, pwdLastSet) that the account for \
-                                     searches can only read as a member of Pre-Windows 2000 Compatible Access";
+pub(super) const UNREADABLE: &str = "came without tokenGroups, userAccountControl or pwdLastSet: the controller \
+    reaches no global catalog, or the account for searches is not in Pre-Windows 2000 Compatible Access";
 
 /// An account, and what holds for it at the moment.
 #[derive(Clone, Debug, Default)]
@@ -37,6 +37,13 @@ pub(super) struct Found {
     pub(super) policy: Option<String>,
     /// When the password was set, if the one before it may still work.
     pub(super) password_set_ms: Option<i64>,
+}
+
+impl Found {
+    /// The answer says nothing about the account.
+    pub(super) fn is_unread(&self) -> bool {
+        self.unusable == Some(UNREADABLE)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -123,6 +130,11 @@ pub(super) async fn account(
     };
     let base = if directory.base.is_empty() { &directory.domain.dn } else { &directory.base };
     let entries = connection.search(base, Depth::Below(2), &filter, &["1.1"]).await?;
+    // A server that is being restored has no entries at all.
+    if entries.is_empty() && directory.kind == DirectoryKind::Ldap && entry(connection, base, &["1.1"]).await?.is_none()
+    {
+        return fault(format!("it has no entry {base}"));
+    }
     let [LdapEntry { dn, .. }] = entries.as_slice() else { return Ok(None) };
     let found = match directory.kind {
         DirectoryKind::Ad => of_windows(connection, dn).await?,
@@ -163,11 +175,11 @@ async fn of_windows(connection: &mut LdapConnection, dn: &str) -> Result<Option<
     let time = |ticks: i64| ticks / 10_000 - WINDOWS_EPOCH_MS;
     let expires_at_ms = entry.number("accountExpires").filter(|ticks| ![0, i64::MAX].contains(ticks)).map(time);
     let causes = [
-        (!is_readable, UNREADABLE),
         (control & DISABLED != 0, "is disabled"),
         (expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms()), "has expired"),
         (password_set == 0 && computed & PASSWORD_EXPIRED != 0, "must change its password"),
         (computed & PASSWORD_EXPIRED != 0, "has an expired password"),
+        (!is_readable, UNREADABLE),
     ];
     let lower = |attribute| entry.text(attribute).unwrap_or_default().to_lowercase();
     let proxies = entry.texts("proxyAddresses").filter_map(|text| text.split_once(':'));

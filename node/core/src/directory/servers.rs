@@ -174,6 +174,10 @@ impl Directories {
                 },
             };
             match answer {
+                // The server is not paused: this may hold for one account, which any client can name.
+                Ok((Some(found), ..)) if found.is_unread() => {
+                    causes.push(format!("{server}: {} {}", found.account.user, schema::UNREADABLE))
+                }
                 Ok(answer) => return Ok(answer),
                 Err(cause) => causes.push(format!("{server}: {cause}")),
             }

@@ -75,7 +75,7 @@ impl Directories {
             let own = directory.login_name(&directory.user.to_lowercase()).map(|(name, _)| name);
             let any = || LoginName { short: Some("posthouse".to_owned()), principal: None };
             match schema::account(&mut connection, directory, &own.unwrap_or_else(any)).await? {
-                Some(found) if found.unusable == Some(schema::UNREADABLE) => {
+                Some(found) if found.is_unread() => {
                     Err(LdapError::Failed(format!("{} {}", found.account.user, schema::UNREADABLE)))
                 }
                 _ => Ok(connection),
@@ -93,19 +93,27 @@ impl Directories {
     ) -> Result<(), LdapError> {
         let (began_ms, state) = (now_ms(), &view.state);
         let all: Vec<_> = state.accounts_of(&directory.name).collect();
+        let (offline_ms, mut is_complete) =
+            (i64::try_from(directory.offline_for_secs).unwrap_or_default() * 1000, true);
         for (index, batch) in all.chunks(BATCH).enumerate() {
             let mut changes =
                 AccountChanges { directory: directory.name.clone(), since: view.revision, ..Default::default() };
             for cached in batch {
                 let name = LoginName { short: Some(cached.account.short.clone()), principal: None };
                 let found = schema::account(connection, directory, &name).await?;
+                if found.as_ref().is_some_and(schema::Found::is_unread)
+                    && began_ms < state.confirmed_at_ms(cached) + offline_ms
+                {
+                    is_complete = false;
+                    continue;
+                }
                 match renewed(state, cached, found.as_ref()).filter(|_| began_ms - cached.used_at_ms < UNUSED_MS) {
                     None => changes.remove.push(cached.account.key()),
                     Some(new) if new != ***cached => changes.put.push(new),
                     Some(_) => {}
                 }
             }
-            changes.read_at_ms = ((index + 1) * BATCH >= all.len()).then_some(began_ms);
+            changes.read_at_ms = (is_complete && (index + 1) * BATCH >= all.len()).then_some(began_ms);
             let is_empty = changes.read_at_ms.is_none() && changes.put.is_empty() && changes.remove.is_empty();
             if !is_empty && !self.propose(changes).await {
                 return Err(LdapError::Failed("the cluster did not store the result".to_owned()));
