@@ -27,7 +27,11 @@ fn context(account: &Account) -> String {
 
 /// The account as it is cached: with only the groups that credentials name.
 pub(super) fn trimmed(state: &ClusterState, account: &Account) -> Account {
-    Account { groups: state.credentials_of(account).map(|one| one.group_id.clone()).collect(), ..account.clone() }
+    Account {
+        groups: state.credentials_of(account).map(|one| one.group_id.clone()).collect(),
+        is_restricted: false,
+        ..account.clone()
+    }
 }
 
 /// What is left of an entry after the directory has answered about its name.

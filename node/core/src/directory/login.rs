@@ -110,6 +110,7 @@ impl Directories {
             if trusts_hash { self.matches_hash(&check.view.state, &account, &check.password).await } else { None };
         match (is_right, away) {
             (None, None) => Ok(Err(account)),
+            (Some(true), None) if account.is_restricted => Ok(Err(account)),
             (None, Some(away)) => {
                 Err(AccountRefusal::Unavailable(format!("{away}, and the password of the account is not cached")))
             }
@@ -142,7 +143,7 @@ impl Directories {
         let key = self.key(check, account);
         match lock(&self.0.passwords).find(&key, Instant::now().into_std()) {
             Some(Cached::Failed) => Err(AccountRefusal::RefusedAgain(wrong(account))),
-            found => Ok(found.is_some()),
+            found => Ok(found.is_some() && !account.is_restricted),
         }
     }
 
@@ -196,7 +197,12 @@ impl Directories {
                 Ok(now)
             }
             Err(LdapError::Refused(text)) => Err(AccountRefusal::Refused(match schema::refusal_cause(&text) {
-                Some(cause) => format!("{} {cause} in the directory", now.user),
+                Some(cause) => {
+                    if now.is_restricted {
+                        self.drop_outdated(view, directory, name, None);
+                    }
+                    format!("{} {cause} in the directory", now.user)
+                }
                 // The password may be right, and must work once the lock has ended.
                 None if found.may_be_locked => {
                     self.note_failures(&bind, 1);

@@ -161,6 +161,8 @@ async fn of_windows(connection: &mut LdapConnection, dn: &str) -> Result<Option<
         "pwdLastSet",
         "userAccountControl",
         COMPUTED,
+        "userWorkstations",
+        "logonHours",
         "accountExpires",
         "badPwdCount",
         "badPasswordTime",
@@ -192,6 +194,8 @@ async fn of_windows(connection: &mut LdapConnection, dn: &str) -> Result<Option<
         groups: entry.values("tokenGroups").iter().filter_map(|bytes| sid(bytes)).collect(),
         addresses: addresses(entry.texts("mail").chain(proxies)),
         password_set: password_set.to_string(),
+        is_restricted: entry.text("userWorkstations").is_some()
+            || entry.values("logonHours").iter().flatten().any(|hours| *hours != u8::MAX),
         expires_at_ms,
         ..Account::default()
     };

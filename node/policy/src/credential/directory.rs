@@ -202,6 +202,9 @@ pub struct Account {
     pub password_set: String,
     /// When it expires, in unix milliseconds.
     pub expires_at_ms: Option<i64>,
+    /// It may log in only at certain times or from certain machines, so only a bind tells. Never cached.
+    #[serde(skip)]
+    pub is_restricted: bool,
 }
 
 impl Account {
