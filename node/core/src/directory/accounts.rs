@@ -79,7 +79,7 @@ impl Directories {
         let account = match last {
             Some(last) => last.account,
             None => match self.search(directory, name).await {
-                Ok((found, _)) => self.learn(view, directory, name, found.as_ref()),
+                Ok((found, ..)) => self.learn(view, directory, name, found.as_ref()),
                 Err(causes) => return self.cached(&view.state, directory, name, &causes),
             },
         };
@@ -137,8 +137,7 @@ impl Directories {
     ) -> Result<Known, AccountRefusal> {
         let away = format!("directory {} cannot be asked ({causes})", directory.name);
         let unavailable = |why: &str| Err(AccountRefusal::Unavailable(format!("{away}, and {why}")));
-        let mut named = state.accounts_of(&directory.name).filter(|cached| cached.account.has_name(name));
-        let (Some(cached), None) = (named.next(), named.next()) else {
+        let [cached] = state.accounts_named(&directory.name, name)[..] else {
             return unavailable("the account is not cached");
         };
         let confirmed_ms = state.confirmed_at_ms(cached);

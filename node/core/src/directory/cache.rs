@@ -105,7 +105,9 @@ impl Directories {
         name: &LoginName,
         found: Option<&Found>,
     ) {
-        let named = view.state.accounts_of(&directory.name).filter(|cached| cached.account.has_name(name));
+        // An account that was found by its UPN says nothing about another account with that short name.
+        let short = name.short.clone().filter(|short| found.is_none_or(|found| found.account.short == *short));
+        let named = view.state.accounts_named(&directory.name, &LoginName { short, ..name.clone() }).into_iter();
         let outdated = named.filter(|cached| {
             renewed(&view.state, cached, found).is_none() && self.may_propose("drop", &cached.account)
         });

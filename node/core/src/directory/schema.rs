@@ -129,7 +129,11 @@ pub(super) async fn account(
         }
     };
     let base = if directory.base.is_empty() { &directory.domain.dn } else { &directory.base };
-    let entries = connection.search(base, Depth::Below(2), &filter, &["1.1"]).await?;
+    let mut entries = connection.search(base, Depth::Below(3), &filter, &["userPrincipalName"]).await?;
+    // MS-ADTS §5.1.1.1.1: the UPN comes before the name of another account at the domain.
+    if entries.len() > 1 {
+        entries.retain(|one| one.texts("userPrincipalName").any(|own| name.principal == Some(own.to_lowercase())));
+    }
     // A server that is being restored has no entries at all.
     if entries.is_empty() && directory.kind == DirectoryKind::Ldap && entry(connection, base, &["1.1"]).await?.is_none()
     {
@@ -217,8 +221,16 @@ async fn of_ldap(
     dn: &str,
     short: &str,
 ) -> Result<Option<Found>, LdapError> {
-    let attributes =
-        ["entryUUID", "mail", "pwdChangedTime", "modifyTimestamp", "pwdAccountLockedTime", "nsAccountLock"];
+    let attributes = [
+        "entryUUID",
+        "uid",
+        name_attribute(directory),
+        "mail",
+        "pwdChangedTime",
+        "modifyTimestamp",
+        "pwdAccountLockedTime",
+        "nsAccountLock",
+    ];
     let Some(entry) = entry(connection, dn, &attributes).await? else { return Ok(None) };
     let filter = format!("(|(member={0})(uniqueMember={0}))", ldap_escape(dn));
     let groups = connection.search(&directory.domain.dn, Depth::Below(GROUPS_MAX), &filter, &["entryUUID"]).await?;
@@ -228,8 +240,7 @@ async fn of_ldap(
         || entry.texts("nsAccountLock").any(|text| text.eq_ignore_ascii_case("true"));
     let account = Account {
         id: id_of(&entry),
-        // Servers match many spellings of a name, and the DN has one.
-        user: first_value(dn).to_lowercase(),
+        user: own_name(connection, directory, &entry).await?,
         short: short.to_owned(),
         groups: groups.iter().map(id_of).collect(),
         addresses: addresses(entry.texts("mail")),
@@ -246,6 +257,29 @@ async fn of_ldap(
         may_be_locked: locked_at.is_some(),
         ..Found::default()
     }))
+}
+
+/// `uid` of `(uid={user})`.
+fn name_attribute(directory: &Directory) -> &str {
+    let (before, _) = directory.user_filter.split_once(USER_IN_FILTER).unwrap_or_default();
+    before.rsplit('(').next().and_then(|term| term.split(['=', ':', '~']).next()).unwrap_or_default()
+}
+
+/// A name that finds only this account, or else its DN. The name that the device has sent will not do, because servers
+/// match many spellings.
+async fn own_name(
+    connection: &mut LdapConnection,
+    directory: &Directory,
+    account: &LdapEntry,
+) -> Result<String, LdapError> {
+    for name in std::iter::once(first_value(&account.dn)).chain(account.texts(name_attribute(directory)).min()) {
+        let filter = directory.user_filter.replace(USER_IN_FILTER, &ldap_escape(name));
+        if matches!(&connection.search(&directory.base, Depth::Below(2), &filter, &["1.1"]).await?[..], [only] if only.dn == account.dn)
+        {
+            return Ok(name.to_lowercase());
+        }
+    }
+    Ok(account.dn.to_lowercase())
 }
 
 fn id_of(entry: &LdapEntry) -> String {

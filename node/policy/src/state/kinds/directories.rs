@@ -55,13 +55,26 @@ pub struct AccountChanges {
 }
 
 impl ClusterState {
-    /// The directory that a user name in lower case belongs to: the one that it names, or else the only one.
+    /// The directory that a user name in lower case belongs to: the one that it names, or else the only one, or
+    /// else the one that has such an account cached.
     ///
     /// # Errors
     /// Why there is none.
     pub fn directory_of(&self, typed: &str) -> Result<(&Versioned<Arc<Directory>>, LoginName), String> {
-        let all = self.directories.values().filter_map(|found| Some((found, found.value.login_name(typed)?)));
-        let mut fitting = all.filter(|(_, (_, is_named))| *is_named || self.directories.len() == 1);
+        // Not in `login_name`, which `apply` uses in all versions alike.
+        let read = |directory: &Directory| match typed.split_once('\\') {
+            Some((domain, name)) if directory.domain.suffixes.first().is_some_and(|own| own == domain) => {
+                directory.login_name(&format!("{}\\{name}", directory.domain.short_name))
+            }
+            _ => directory.login_name(typed),
+        };
+        let all = || self.directories.values().filter_map(|found| Some((found, read(&found.value)?)));
+        let names_any = all().any(|(_, (_, is_named))| is_named);
+        let mut fitting = all().filter(|(found, (name, is_named))| {
+            *is_named
+                || self.directories.len() == 1
+                || !names_any && !self.accounts_named(&found.value.name, name).is_empty()
+        });
         match (fitting.next(), fitting.next()) {
             (Some((found, (name, _))), None) => Ok((found, name)),
             _ => {
@@ -121,6 +134,15 @@ impl ClusterState {
         self.accounts.values().map(|found| &found.value).filter(move |cached| cached.account.directory == directory)
     }
 
+    /// The cached accounts that a name means. A UPN comes before the name of another account.
+    #[must_use]
+    pub fn accounts_named<'a>(&'a self, directory: &'a str, name: &LoginName) -> Vec<&'a Arc<CachedAccount>> {
+        let named = self.accounts_of(directory).filter(|cached| cached.account.has_name(name));
+        let (exact, others): (Vec<_>, _) =
+            named.partition(|cached| name.principal.as_ref() == Some(&cached.account.principal));
+        if exact.is_empty() { others } else { exact }
+    }
+
     /// When the directory last confirmed a cached account, in unix milliseconds.
     #[must_use]
     pub fn confirmed_at_ms(&self, cached: &CachedAccount) -> i64 {
@@ -175,6 +197,13 @@ pub(in crate::state) fn put(
     }
     apply::put(&mut state.directories, revision, name.clone(), Arc::new(directory.clone()));
     let mut done = audited(AuditVerb::of_put(create), ObjectKey::Directory(name.clone()));
+    if create && state.directories.len() == 2 && !state.accounts.is_empty() {
+        let text = format!(
+            "a user name without a domain now works only while its account is cached, as {} are",
+            state.accounts.len()
+        );
+        done.warnings.push(Warning::remark(text).step("write DOMAIN\\NAME in the devices"));
+    }
     done.warnings.extend(state.scram_warnings());
     delete_orphans(state, &mut done);
     Ok(done)
