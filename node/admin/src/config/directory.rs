@@ -90,9 +90,13 @@ pub(super) async fn find_group(
     }
     let found = context.directories.find_groups(find(state, name)?, group).await;
     let found = found.map_err(|cause| reject(AWAY, format!("directory \"{name}\" cannot be asked"), cause))?;
+    let (others, found): (Vec<_>, Vec<_>) = found.into_iter().partition(|group| group.is_distribution);
     let [found] = found.as_slice() else {
-        let cause =
-            if found.is_empty() { "has no security group with this name" } else { "has several: name it by its DN" };
+        let cause = match (found.len(), others.len()) {
+            (0, 0) => "has no group with this name",
+            (0, _) => "has it as a distribution group, which gives no rights: make it a security group",
+            _ => "has several: name it by its DN",
+        };
         return Err(reject(UNKNOWN, format!("group \"{group}\" not found"), format!("directory {name} {cause}")));
     };
     if found.has_everyone() && !request.options.as_ref().is_some_and(|options| options.accept_risk) {

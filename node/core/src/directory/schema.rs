@@ -12,6 +12,8 @@ const OWN_ADDRESSES_MAX: usize = 500;
 const DISABLED: i64 = 0x2;
 const LOCKED: i64 = 0x10;
 const PASSWORD_EXPIRED: i64 = 0x80_0000;
+/// `groupType`.
+const SECURITY: i64 = 0x8000_0000;
 /// Milliseconds from 1601 to 1970.
 const WINDOWS_EPOCH_MS: i64 = 11_644_473_600_000;
 /// Members of a group whose policies `directory test` reads.
@@ -51,6 +53,8 @@ pub struct Group {
     /// Its SID or `entryUUID`.
     pub id: String,
     pub name: String,
+    /// Only security groups are in `tokenGroups`.
+    pub is_distribution: bool,
     dn: String,
 }
 
@@ -232,7 +236,8 @@ async fn of_ldap(
         "nsAccountLock",
     ];
     let Some(entry) = entry(connection, dn, &attributes).await? else { return Ok(None) };
-    let filter = format!("(|(member={0})(uniqueMember={0}))", ldap_escape(dn));
+    let by_uid: String = entry.texts("uid").map(|uid| format!("(memberUid={})", ldap_escape(uid))).collect();
+    let filter = format!("(|(member={0})(uniqueMember={0}){by_uid})", ldap_escape(dn));
     let groups = connection.search(&directory.domain.dn, Depth::Below(GROUPS_MAX), &filter, &["entryUUID"]).await?;
     let locked_at = entry.text("pwdAccountLockedTime");
     // That time means: until an administrator ends it.
@@ -305,7 +310,7 @@ fn sid(bytes: &[u8]) -> Option<String> {
     (rest.is_empty() && parts.len() == usize::from(*count)).then(|| format!("S-{revision}-{authority}{text}"))
 }
 
-/// The groups with this name or DN, at most two.
+/// The groups with this name or DN, at most ten.
 pub(super) async fn groups(
     connection: &mut LdapConnection,
     directory: &Directory,
@@ -318,23 +323,25 @@ pub(super) async fn groups(
         .map_or(name, |(_, rest)| rest);
     let (is_dn, value) = (name.contains('='), ldap_escape(name));
     let (class, names) = match directory.kind {
-        // Only security groups are in `tokenGroups`.
-        DirectoryKind::Ad => {
-            ("(groupType:1.2.840.113556.1.4.803:=2147483648)", format!("(|(sAMAccountName={value})(cn={value}))"))
-        }
-        DirectoryKind::Ldap => ("(|(member=*)(uniqueMember=*))", format!("(cn={value})")),
+        DirectoryKind::Ad => ("(objectClass=group)", format!("(|(sAMAccountName={value})(cn={value}))")),
+        DirectoryKind::Ldap => ("(|(member=*)(uniqueMember=*)(objectClass=posixGroup))", format!("(cn={value})")),
     };
     let (base, depth, filter) = match is_dn {
         true => (name, Depth::Entry, class.to_owned()),
-        false => (directory.domain.dn.as_str(), Depth::Below(2), format!("(&{class}{names})")),
+        false => (directory.domain.dn.as_str(), Depth::Below(10), format!("(&{class}{names})")),
     };
-    let entries = connection.search(base, depth, &filter, &["objectSid", "entryUUID"]).await?;
+    let entries = connection.search(base, depth, &filter, &["objectSid", "entryUUID", "groupType"]).await?;
     let group = |entry: &LdapEntry| {
         let id = match directory.kind {
             DirectoryKind::Ad => sid(entry.values("objectSid").first()?)?,
             DirectoryKind::Ldap => id_of(entry),
         };
-        Some(Group { id, name: first_value(&entry.dn).to_owned(), dn: entry.dn.clone() })
+        Some(Group {
+            id,
+            name: first_value(&entry.dn).to_owned(),
+            dn: entry.dn.clone(),
+            is_distribution: entry.number("groupType").is_some_and(|kind| kind & SECURITY == 0),
+        })
     };
     Ok(entries.iter().filter_map(group).collect())
 }

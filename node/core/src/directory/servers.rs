@@ -210,7 +210,7 @@ impl Directories {
         schema::domain(&mut self.open_any(directory).await?, directory).await.map_err(|error| error.to_string())
     }
 
-    /// The groups with this name, at most two.
+    /// The groups with this name.
     ///
     /// # Errors
     /// Why the directory cannot be asked.
