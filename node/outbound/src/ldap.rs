@@ -13,7 +13,6 @@ use ldap3::{
     Ldap, LdapConnAsync, LdapConnSettings, LdapResult, Scope, SearchEntry, SearchOptions, SearchResult, StdStream,
 };
 use posthouse_policy::credential::LdapUrl;
-use posthouse_policy::route::{SendConnector, SendTls};
 use tokio::time::timeout;
 
 use crate::Outbound;
@@ -101,8 +100,7 @@ impl Outbound {
     /// # Errors
     /// Why there is no connection.
     pub async fn connect_ldap(&self, server: &LdapUrl, tls_ca: &str) -> Result<LdapConnection, LdapError> {
-        let trust = SendConnector { tls: SendTls::Verified, tls_ca_pem: tls_ca.to_owned(), ..SendConnector::default() };
-        let tls = self.tls.config(&trust, None).map_err(LdapError::Failed)?;
+        let tls = self.tls.directory(tls_ca).map_err(LdapError::Failed)?;
         guarded(async {
             let stream = self.dial(server).await.map_err(LdapError::Failed)?;
             let settings = LdapConnSettings::new().set_config(tls).set_starttls(server.is_start_tls);
@@ -229,13 +227,11 @@ fn tls_fault(error: ldap3::LdapError) -> LdapError {
     };
     let fault = handshake_fault(&source);
     let advice = match fault {
-        HandshakeFault::Untrusted => "--tls-ca-file must have the CA that has signed it",
+        HandshakeFault::Untrusted => "--tls-ca-file must have the CA that has signed it, or the certificate itself",
         HandshakeFault::OtherNames => "the name in --server must be one of its subject alternative names",
-        _ if format!("{source:?}").contains("UnsupportedSignatureAlgorithm") => {
-            "one that is signed with SHA-1 must be replaced"
-        }
+        HandshakeFault::Certificate(_) => "replace it, or give the certificate itself as --tls-ca-file",
         HandshakeFault::Closed => NEEDS_ONE,
-        _ => "ldaps:// is for port 636, and ldap:// for port 389",
+        HandshakeFault::Other(_) => "ldaps:// is for port 636, and ldap:// for port 389",
     };
     LdapError::Failed(format!("TLS failed: {fault}; {advice}"))
 }

@@ -15,6 +15,7 @@ pub(crate) enum HandshakeFault {
     Untrusted,
     OtherNames,
     Closed,
+    Certificate(String),
     Other(String),
 }
 
@@ -24,7 +25,7 @@ impl fmt::Display for HandshakeFault {
             Self::Untrusted => f.write_str("its certificate is not from a trusted authority"),
             Self::OtherNames => f.write_str("its certificate is for other names"),
             Self::Closed => write!(f, "the server closed the connection: {NEEDED}"),
-            Self::Other(words) => f.write_str(words),
+            Self::Certificate(words) | Self::Other(words) => f.write_str(words),
         }
     }
 }
@@ -52,16 +53,22 @@ pub(crate) fn handshake_fault(error: &io::Error) -> HandshakeFault {
 pub(crate) fn certificate_fault(error: &CertificateError) -> HandshakeFault {
     // rustls has no variants for the last two errors of webpki.
     let is = |name: &str| format!("{error:?}").contains(name);
-    let other = |words: &str| HandshakeFault::Other(words.to_owned());
+    let other = |words: &str| HandshakeFault::Certificate(words.to_owned());
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => other("its certificate has expired"),
+        CertificateError::NotValidForNameContext { presented, .. } if presented.is_empty() => {
+            other("its certificate has no subject alternative name")
+        }
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             HandshakeFault::OtherNames
         }
         // The signature is wrong if the issuer only has the name of a trusted authority.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => HandshakeFault::Untrusted,
+        _ if is("UnsupportedSignatureAlgorithm") => {
+            other("its certificate is signed with SHA-1, or another unsupported algorithm")
+        }
         _ if is("CaUsedAsEndEntity") => other("its certificate is that of a CA, as many self-signed ones are"),
         _ if is("UnsupportedCertVersion") => other("its certificate has the outdated X.509 version 1"),
-        _ => HandshakeFault::Other(format!("its certificate is not accepted: {error}")),
+        _ => HandshakeFault::Certificate(format!("its certificate is not accepted: {error}")),
     }
 }

@@ -88,7 +88,8 @@ impl TlsConfigs {
         if let Some(known) = built.get(&key) {
             return Ok(Arc::clone(known));
         }
-        let mut config = if is_verified { self.verified(route)? } else { ClientConfig::clone(&self.unverified) };
+        let mut config =
+            if is_verified { self.verified(route, Vec::new())? } else { ClientConfig::clone(&self.unverified) };
         if let Some(certificate) = certificate {
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(certificate));
             // A clone shares its session cache, and a resumed session keeps the client certificate with which it began.
@@ -121,7 +122,14 @@ impl TlsConfigs {
         Ok(Arc::new(config))
     }
 
-    fn verified(&self, route: &SendConnector) -> Result<ClientConfig, String> {
+    /// The configuration for a directory. A server may also show a certificate of `tls_ca` itself, whatever it has:
+    /// controllers often have certificates that the standard rules refuse.
+    pub(crate) fn directory(&self, tls_ca: &str) -> Result<Arc<ClientConfig>, String> {
+        let trust = SendConnector { tls_ca_pem: tls_ca.to_owned(), ..SendConnector::default() };
+        self.verified(&trust, CertificateDer::pem_slice_iter(tls_ca.as_bytes()).flatten().collect()).map(Arc::new)
+    }
+
+    fn verified(&self, route: &SendConnector, pinned: Vec<CertificateDer<'static>>) -> Result<ClientConfig, String> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let roots = if route.tls_ca_pem.is_empty() { Arc::clone(&self.roots) } else { Arc::new(authorities(route)?) };
         let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider)
@@ -132,7 +140,7 @@ impl TlsConfigs {
             .iter()
             .map(|name| ServerName::try_from(name.clone()).map_err(|error| format!("{name}: {error}")))
             .collect::<Result<Vec<_>, _>>()?;
-        let rule = Arc::new(NamesOfRoute { verifier, names });
+        let rule = Arc::new(NamesOfRoute { verifier, names, pinned });
         client_config(rule, rustls::DEFAULT_VERSIONS).map_err(|error| error.to_string())
     }
 }
@@ -156,10 +164,15 @@ struct NamesOfRoute {
     verifier: Arc<WebPkiServerVerifier>,
     /// One of these must match; if empty, the next hop's name.
     names: Vec<ServerName<'static>>,
+    /// These certificates are accepted as they are.
+    pinned: Vec<CertificateDer<'static>>,
 }
 
 impl CertificateRule for NamesOfRoute {
     fn check(&self, shown: &ServerChain<'_>) -> Result<(), rustls::Error> {
+        if self.pinned.iter().any(|one| one == shown.end_entity) {
+            return Ok(());
+        }
         let mut last = None;
         for name in &self.names {
             match shown.verify(&self.verifier, name) {
