@@ -350,7 +350,7 @@ pub fn outbound(trusted: Option<CertificateDer<'static>>) -> Outbound {
         open_secret: Arc::new(|_| Ok("secret".to_owned())),
         tokens: Tokens::default(),
         find_certificate: Arc::new(|_| Ok(None)),
-        find_proxy: Arc::new(|| Ok(None)),
+        find_proxy: Arc::new(|_| Ok(None)),
         tls: TlsConfigs::new(posthouse_runtime::client_tls::opportunistic_client_config().unwrap(), roots),
         policies: TlsPolicies::open(None, None, Arc::new(PolicySettings::default)).unwrap(),
         dns: Dns::new(&DnsSettings { servers: vec!["127.0.0.1:1".parse().unwrap()], ..DnsSettings::default() })

@@ -28,13 +28,13 @@ pub struct Proxy {
     pub login: Option<(String, String)>,
 }
 
-/// Finds the cluster's proxy in the newest settings. The error contains no secret.
-pub type FindProxy = Arc<dyn Fn() -> Result<Option<Proxy>, String> + Send + Sync>;
+/// Finds the cluster's proxy for a host in the newest settings. The error contains no secret.
+pub type FindProxy = Arc<dyn Fn(&str) -> Result<Option<Proxy>, String> + Send + Sync>;
 
 impl Outbound {
     /// The proxy for a request: a route's `own`, otherwise the cluster's. Only the cluster's has a login.
-    pub(crate) fn proxy(&self, own: Option<&SmartHost>) -> Result<Option<Proxy>, String> {
-        let cluster = (self.find_proxy)()?.filter(|proxy| own.is_none_or(|own| *own == proxy.address));
+    pub(crate) fn proxy(&self, url: &HttpsUrl, own: Option<&SmartHost>) -> Result<Option<Proxy>, String> {
+        let cluster = (self.find_proxy)(&url.host)?.filter(|proxy| own.is_none_or(|own| *own == proxy.address));
         Ok(cluster.or_else(|| own.map(|address| Proxy { address: address.clone(), login: None })))
     }
 

@@ -35,7 +35,7 @@ impl Outbound {
     /// `way` has the proxy and the authorities, if they are not the usual ones.
     async fn request(&self, url: &HttpsUrl, way: &Alert, method: Method) -> Result<(u16, Vec<u8>), String> {
         let trust = SendConnector { tls_ca_pem: way.tls_ca.clone(), ..SendConnector::default() };
-        let (tls, proxy) = (self.tls.https(&trust)?, self.proxy(way.proxy.as_ref())?);
+        let (tls, proxy) = (self.tls.https(&trust)?, self.proxy(url, way.proxy.as_ref())?);
         let request = async {
             let addresses = addresses(url, proxy.as_ref(), &self.dns).await?;
             https::request(url, &addresses, proxy.as_ref(), tls, method).await

@@ -114,9 +114,12 @@ fn find_certificate(views: watch::Receiver<Arc<StateView>>, certificates: Device
 }
 
 fn find_proxy(views: watch::Receiver<Arc<StateView>>, data_key: DataKey) -> FindProxy {
-    Arc::new(move || {
+    Arc::new(move |host| {
         let settings = Arc::clone(&views.borrow().state.settings);
-        let Some(HttpProxy { address, user }) = settings.https_proxy.clone() else { return Ok(None) };
+        let Some(HttpProxy { address, user }) = settings.https_proxy.clone().filter(|_| !settings.bypasses_proxy(host))
+        else {
+            return Ok(None);
+        };
         if settings.sealed_proxy_password.is_empty() {
             return Ok(Some(Proxy { address, login: None }));
         }
@@ -129,8 +132,13 @@ fn find_proxy(views: watch::Receiver<Arc<StateView>>, data_key: DataKey) -> Find
 
 /// Lets mail go on at once when an administrator has corrected the proxy.
 pub(super) async fn follow_proxy(outbound: Arc<Outbound>, mut views: watch::Receiver<Arc<StateView>>) {
-    let proxy_of =
-        |view: &StateView| (view.state.settings.https_proxy.clone(), view.state.settings.sealed_proxy_password.clone());
+    let proxy_of = |view: &StateView| {
+        (
+            view.state.settings.https_proxy.clone(),
+            view.state.settings.no_proxy.clone(),
+            view.state.settings.sealed_proxy_password.clone(),
+        )
+    };
     let mut known = proxy_of(&views.borrow_and_update());
     while views.changed().await.is_ok() {
         let newest = proxy_of(&views.borrow_and_update());

@@ -175,7 +175,8 @@ impl Outbound {
         let secret = OAuthSecret::parse(&(self.open_secret)(route)?)
             .map_err(|error| format!("the OAuth2 secret of route {} cannot be used: {error}", route.name))?;
         let (mailbox, tls) = (auth.user.clone(), self.tls.https(route)?);
-        let (trust_advice, proxy) = (self.tls.trust_advice(route, FIREWALL), self.proxy(client.proxy.as_ref())?);
+        let (trust_advice, proxy) =
+            (self.tls.trust_advice(route, FIREWALL), self.proxy(&client.token_url, client.proxy.as_ref())?);
         Ok(TokenRequest { client: client.clone(), secret, mailbox, tls, trust_advice, proxy, dns: self.dns.clone() })
     }
 }

@@ -292,7 +292,7 @@ impl Outbound {
         }
         let tls = self.tls.https(&SendConnector::default()).map_err(failed)?;
         // The proxy looks the host up again. The check above is all that this node can do about its answer.
-        let proxy = self.proxy(None).map_err(failed)?;
+        let proxy = self.proxy(&url, None).map_err(failed)?;
         let addresses = match &proxy {
             Some(proxy) => proxy.addresses(&self.dns).await.map_err(failed)?,
             None => addresses,

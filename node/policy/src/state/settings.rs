@@ -83,6 +83,8 @@ settings! {
         time_zone: String = "UTC".to_owned() => row(21, Text, General).bounds(1, 64).level(3);
         /// HTTP proxy for OAuth2 tokens, OpenID Connect, MTA-STS and alerts: HOST:PORT, or USER@HOST:PORT with --password-file
         https_proxy: Option<HttpProxy> = None => row(30, Text, General).level(3);
+        /// hosts and domains that nodes reach without https_proxy, separated by commas, such as corp.example
+        no_proxy: Vec<String> = Vec::new() => row(31, List, General).bounds(0, 100).level(4);
         /// The password of its user, encrypted with the cluster's data key; empty: none.
         sealed_proxy_password: String = String::new(), sparse;
         /// receive connectors to which the role helpdesk may add single addresses, separated by commas
@@ -196,6 +198,16 @@ impl Settings {
     pub fn keep_failed_for(&self) -> Duration {
         let hours = if self.keep_failed_hours == 0 { KEEP_FAILED_HOURS_DEFAULT } else { self.keep_failed_hours };
         Duration::from_secs(hours.saturating_mul(3600))
+    }
+
+    /// Whether `no_proxy` has this host, its domain, or a range with its address.
+    #[must_use]
+    pub fn bypasses_proxy(&self, host: &str) -> bool {
+        let dotted = |name: &str| format!(".{}", name.trim_matches(['*', '.']).to_ascii_lowercase());
+        self.no_proxy.iter().any(|entry| match host.parse::<IpAddr>() {
+            Ok(address) => RemoteIpRange::parse(entry).is_ok_and(|parsed| parsed.range.contains(address)),
+            Err(_) => dotted(host).ends_with(&dotted(entry)),
+        })
     }
 
     /// The settings after a rollback to `then`. The certificate authorities stay, because restoring old ones would undo
@@ -415,5 +427,12 @@ mod tests {
     fn missing_stored_settings_get_defaults() {
         let read: Settings = serde_json::from_str(r#"{"relay_addresses_max":7}"#).unwrap();
         assert_eq!(read, Settings { relay_addresses_max: 7, ..Settings::default() });
+    }
+
+    #[test]
+    fn domains_and_ranges_bypass_the_proxy() {
+        let settings = Settings { no_proxy: vec!["*.Corp.example".into(), "10.0.0.0/8".into()], ..Settings::default() };
+        let hosts = ["corp.example", "sso.corp.example", "10.1.2.3", "othercorp.example", "11.1.2.3"];
+        assert_eq!(hosts.map(|host| settings.bypasses_proxy(host)), [true, true, true, false, false]);
     }
 }
