@@ -12,6 +12,7 @@ use crate::error::{Exit, Failure, code, nearest};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{Rows, or_dash};
 use crate::secret_files::password_file::password_in;
+use crate::secret_files::pem_file;
 
 /// `settings …`.
 #[derive(Debug, Subcommand)]
@@ -37,7 +38,7 @@ pub(crate) enum SettingsCommand {
 Back pressure has four limits in percent: where medium and high begin, and where they end. At medium, a node gets no new \
 connections from the fronts; at high, it also refuses messages with 452.")]
 pub(crate) struct SetArgs {
-    #[arg(required = true, value_name = "KEY=VALUE", value_parser = key_and_value)]
+    #[arg(required_unless_present = "oidc_ca_file", value_name = "KEY=VALUE", value_parser = key_and_value)]
     values: Vec<(String, String)>,
     /// Read the password of the user in https_proxy from the first line of a file
     #[arg(long, value_name = "FILE")]
@@ -45,6 +46,9 @@ pub(crate) struct SetArgs {
     /// Read the client secret of oidc_client_id from the first line of a file
     #[arg(long, value_name = "FILE")]
     oidc_secret_file: Option<PathBuf>,
+    /// Set oidc_tls_ca to the authorities in a file
+    #[arg(long, value_name = "FILE")]
+    oidc_ca_file: Option<PathBuf>,
     /// Override the open-relay guard; needs --reason
     #[arg(long)]
     accept_risk: bool,
@@ -79,7 +83,17 @@ pub(crate) async fn run(command: SettingsCommand, console: &Console) -> Result<E
             console.out.show("settings-show", &found, "key")?;
             Ok(Exit::Done)
         }
-        SettingsCommand::Set(SetArgs { values, password_file, oidc_secret_file, accept_risk, write }) => {
+        SettingsCommand::Set(SetArgs {
+            mut values,
+            password_file,
+            oidc_secret_file,
+            oidc_ca_file,
+            accept_risk,
+            write,
+        }) => {
+            if let Some(file) = oidc_ca_file {
+                values.push(("oidc_tls_ca".to_owned(), pem_file::certificates(&file)?.trim().to_owned()));
+            }
             let options = write.options_at_risk(accept_risk)?;
             let values = values.into_iter().map(|(key, value)| SettingValue { key, value: Some(value) }).collect();
             let read = |file: Option<PathBuf>| {
@@ -116,7 +130,7 @@ fn list(console: &Console, reply: &ListSettingsReply) -> Result<Exit, Failure> {
     console.out.list("settings-list", reply, "settings", "key", || {
         let mut rows = Rows::new(&["SETTING", "VALUE", "+MEANING", "+DEFAULT"]);
         for setting in &reply.settings {
-            let value = or_dash(&setting.value);
+            let value = or_dash(setting.value.lines().next().unwrap_or_default());
             rows.push([setting.key.clone(), value, setting.meaning.clone(), or_dash(&setting.default_value)]);
         }
         rows

@@ -65,6 +65,7 @@ fn ways(visit: &Visit) -> Markup {
         // A link, because `form-action` would stop the redirect of a form to the provider.
         @if !visit.visitor.oidc_url.is_empty() {
             a.button.primary href=(url(&visit.visitor.oidc_url, &[("next", next)])) data-without-link { "Sign in with your organization's account" }
+            p.muted data-without-link { "Signing out here does not sign you out of that account." }
         }
         @if visit.visitor.has_passwords {
             form method="post" action="/sign-in" data-without-link {

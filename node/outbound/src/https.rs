@@ -77,6 +77,7 @@ pub(crate) async fn request(
     proxy: Option<&Proxy>,
     tls: Arc<ClientConfig>,
     method: Method,
+    header: Option<(&str, &str)>,
 ) -> Result<Answer, HttpsError> {
     let host = &url.host;
     let name = ServerName::try_from(host.clone()).map_err(|error| HttpsError::Connect(format!("{host}: {error}")))?;
@@ -86,7 +87,7 @@ pub(crate) async fn request(
         proxy.open_tunnel(&mut stream, url).await?;
     }
     let stream = TlsConnector::from(tls).connect(name, stream).await.map_err(HttpsError::Handshake)?;
-    exchange(url, stream, method).await.map_err(HttpsError::Answer)
+    exchange(url, stream, method, header).await.map_err(HttpsError::Answer)
 }
 
 /// Connects to the first usable of `addresses`.
@@ -102,9 +103,15 @@ async fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, String> {
     Err(last)
 }
 
-async fn exchange(url: &HttpsUrl, stream: TlsStream<TcpStream>, method: Method) -> Result<Answer, String> {
+async fn exchange(
+    url: &HttpsUrl,
+    stream: TlsStream<TcpStream>,
+    method: Method,
+    header: Option<(&str, &str)>,
+) -> Result<Answer, String> {
     let head = Request::builder().uri(url.path.as_str()).header(HOST, url.authority().trim_end_matches(":443"));
-    let head = head.header(USER_AGENT, PRODUCT);
+    let head =
+        header.into_iter().fold(head.header(USER_AGENT, PRODUCT), |head, (name, value)| head.header(name, value));
     let (head, body) = match method {
         Method::GetText => (head.method("GET").header(ACCEPT, "text/plain"), Bytes::new()),
         Method::GetJson => (head.method("GET").header(ACCEPT, "application/json"), Bytes::new()),

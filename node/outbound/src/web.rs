@@ -17,8 +17,21 @@ impl Outbound {
     ///
     /// # Errors
     /// Why there is no answer.
-    pub async fn request_json(&self, url: &HttpsUrl, form: Option<String>) -> Result<(u16, Vec<u8>), String> {
-        self.request(url, &Alert::default(), form.map_or(Method::GetJson, Method::PostForm)).await
+    pub async fn request_json(
+        &self,
+        url: &HttpsUrl,
+        tls_ca: &str,
+        form: Option<String>,
+        authorization: Option<&str>,
+    ) -> Result<(u16, Vec<u8>), String> {
+        let way = Alert { tls_ca: tls_ca.to_owned(), ..Alert::default() };
+        self.request(
+            url,
+            &way,
+            form.map_or(Method::GetJson, Method::PostForm),
+            authorization.map(|value| ("authorization", value)),
+        )
+        .await
     }
 
     /// Posts JSON to a receiver of alerts.
@@ -26,19 +39,25 @@ impl Outbound {
     /// # Errors
     /// Why the receiver has not taken it. The text never has the path of the URL.
     pub async fn post_alert(&self, alert: &Alert, url: &HttpsUrl, json: String) -> Result<(), String> {
-        match self.request(url, alert, Method::PostJson(json)).await? {
+        match self.request(url, alert, Method::PostJson(json), None).await? {
             (200..300, _) => Ok(()),
             (status, _) => Err(format!("{} answered with HTTP status {status}", url.host)),
         }
     }
 
     /// `way` has the proxy and the authorities, if they are not the usual ones.
-    async fn request(&self, url: &HttpsUrl, way: &Alert, method: Method) -> Result<(u16, Vec<u8>), String> {
+    async fn request(
+        &self,
+        url: &HttpsUrl,
+        way: &Alert,
+        method: Method,
+        header: Option<(&str, &str)>,
+    ) -> Result<(u16, Vec<u8>), String> {
         let trust = SendConnector { tls_ca_pem: way.tls_ca.clone(), ..SendConnector::default() };
         let (tls, proxy) = (self.tls.https(&trust)?, self.proxy(url, way.proxy.as_ref())?);
         let request = async {
             let addresses = addresses(url, proxy.as_ref(), &self.dns).await?;
-            https::request(url, &addresses, proxy.as_ref(), tls, method).await
+            https::request(url, &addresses, proxy.as_ref(), tls, method, header).await
         };
         match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
             Ok(Ok(answer)) => Ok((answer.status, answer.body)),

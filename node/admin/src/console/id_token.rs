@@ -1,7 +1,8 @@
 //! Checks an ID token (OpenID Connect Core §3.1.3.7): signature, issuer, audience, end and nonce.
 
 use aws_lc_rs::signature::{
-    ECDSA_P256_SHA256_FIXED, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents, UnparsedPublicKey,
+    ECDSA_P256_SHA256_FIXED, ED25519, RSA_PKCS1_2048_8192_SHA256, RSA_PSS_2048_8192_SHA256, RsaPublicKeyComponents,
+    UnparsedPublicKey,
 };
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -22,7 +23,7 @@ pub(super) struct Expected<'a> {
 pub(super) enum TokenError {
     #[error("the ID token cannot be read")]
     Malformed,
-    #[error("the ID token has no valid signature of the provider, by RS256 or ES256")]
+    #[error("the ID token has no valid signature of the provider, by RS256, PS256, ES256 or EdDSA")]
     Signature,
     #[error("the ID token is from another issuer")]
     Issuer,
@@ -71,11 +72,13 @@ pub(super) fn verify(token: &str, keys: &Value, expected: &Expected<'_>) -> Resu
 fn is_signed_with(key: &Value, algorithm: &Value, signed: &[u8], signature: &[u8]) -> Option<()> {
     let part = |name: &str| bytes(key[name].as_str()?);
     match (algorithm.as_str()?, key["kty"].as_str()?) {
-        ("RS256", "RSA") => {
+        (name @ ("RS256" | "PS256"), "RSA") => {
+            let padding = if name == "RS256" { &RSA_PKCS1_2048_8192_SHA256 } else { &RSA_PSS_2048_8192_SHA256 };
             // Some providers begin the modulus with a zero.
             let n: Vec<u8> = part("n")?.into_iter().skip_while(|byte| *byte == 0).collect();
-            RsaPublicKeyComponents { n, e: part("e")? }.verify(&RSA_PKCS1_2048_8192_SHA256, signed, signature).ok()
+            RsaPublicKeyComponents { n, e: part("e")? }.verify(padding, signed, signature).ok()
         }
+        ("EdDSA" | "Ed25519", "OKP") => UnparsedPublicKey::new(&ED25519, part("x")?).verify(signed, signature).ok(),
         // SEC 1 §2.3.3: 4 begins a point with both coordinates.
         ("ES256", "EC") => UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, [vec![4], part("x")?, part("y")?].concat())
             .verify(signed, signature)

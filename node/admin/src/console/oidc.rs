@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use posthouse_core::pki::{DataKey, random, sha256_hex};
 use posthouse_outbound::Outbound;
 use posthouse_policy::route::HttpsUrl;
@@ -17,8 +17,9 @@ use serde_json::Value;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 
+use super::claims::Claims;
 use super::id_token::{Expected, verify};
-use super::oidc_settings::{mapping, missing};
+use super::oidc_settings::missing;
 
 /// Where the provider sends the browser back to.
 const RETURN_PATH: &str = "/sign-in/oidc/return";
@@ -42,10 +43,10 @@ struct Description {
 
 /// A person as the provider describes them.
 pub(super) struct Person {
-    /// Issuer and subject. Only these never change, and never pass to another person.
     pub(super) subject: String,
     pub(super) name: String,
-    pub(super) role: Option<AdministratorRole>,
+    /// Or why they have none.
+    pub(super) role: Result<AdministratorRole, String>,
 }
 
 impl Provider {
@@ -63,7 +64,7 @@ impl Provider {
         let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, derived("verifier", &flow).as_bytes()));
         let query = form(&[
             ("response_type", "code"),
-            ("scope", "openid profile email"),
+            ("scope", format!("openid profile email {}", settings.oidc_scopes.join(" ")).trim_end()),
             ("client_id", &settings.oidc_client_id),
             ("redirect_uri", &return_url(settings)),
             ("state", &derived("state", &flow)),
@@ -89,17 +90,9 @@ impl Provider {
                 .open(&SecretName::OidcSecret {}.context(), &SealedSecret(sealed.to_owned()))
                 .map_err(|error| error.to_string())?,
         };
-        let request = form(&[
-            ("grant_type", "authorization_code"),
-            ("code", &back.code),
-            ("redirect_uri", &return_url(settings)),
-            ("code_verifier", &derived("verifier", &back.flow)),
-            ("client_id", &settings.oidc_client_id),
-            ("client_secret", &String::from_utf8_lossy(&secret)),
-        ]);
-        let tokens = self.json(&endpoint(&description, "token_endpoint")?, Some(request)).await?;
+        let tokens = self.tokens(settings, &description, &String::from_utf8_lossy(&secret), back).await?;
         // Never kept, so that a new key works at once and a withdrawn key does not.
-        let keys = self.json(&endpoint(&description, "jwks_uri")?, None).await?;
+        let keys = self.json(settings, &endpoint(&description, "jwks_uri")?, None).await?;
         let nonce = derived("nonce", &back.flow);
         let expected = Expected {
             issuer: &settings.oidc_issuer,
@@ -109,7 +102,54 @@ impl Provider {
         };
         let claims = verify(tokens["id_token"].as_str().unwrap_or_default(), &keys, &expected)
             .map_err(|error| error.to_string())?;
-        Ok(person(settings, &claims))
+        let (subject, mut claims) = (claims["sub"].clone(), Claims(vec![claims]));
+        if (claims.leave_role_open(settings) || claims.lack_name())
+            && let (Ok(url), Some(token)) =
+                (endpoint(&description, "userinfo_endpoint"), tokens["access_token"].as_str())
+        {
+            // OpenID Connect Core §5.3.2.
+            match self.json(settings, &url, Some(&format!("Bearer {token}"))).await {
+                Ok(more) if more["sub"] == subject => claims.0.push(more),
+                Ok(_) => return Err("the provider's userinfo is about another person".to_owned()),
+                Err(cause) if claims.leave_role_open(settings) => {
+                    return Err(format!("the ID token gives no certain role, and userinfo cannot be read: {cause}"));
+                }
+                Err(_) => {}
+            }
+        }
+        Ok(Person { subject: claims.subject(settings), name: claims.name(settings), role: claims.role(settings) })
+    }
+
+    /// Sends the secret in the form or by HTTP Basic (RFC 6749 §2.3.1). A provider that names both ways, or none, may
+    /// still take only one from this client.
+    async fn tokens(
+        &self,
+        settings: &Settings,
+        description: &Value,
+        secret: &str,
+        back: &v1::OidcReturn,
+    ) -> Result<Value, String> {
+        let url = endpoint(description, "token_endpoint")?;
+        let encoded = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+        let basic = format!("Basic {}", STANDARD.encode([&settings.oidc_client_id, secret].map(encoded).join(":")));
+        let post = |is_basic: bool| {
+            let request = form(&[
+                ("grant_type", "authorization_code"),
+                ("code", &back.code),
+                ("redirect_uri", &return_url(settings)),
+                ("code_verifier", &derived("verifier", &back.flow)),
+                ("client_id", if is_basic { "" } else { &settings.oidc_client_id }),
+                ("client_secret", if is_basic { "" } else { secret }),
+            ]);
+            self.outbound.request_json(&url, &settings.oidc_tls_ca, Some(request), is_basic.then_some(&basic))
+        };
+        let ways = description["token_endpoint_auth_methods_supported"].as_array();
+        let is_basic =
+            !secret.is_empty() && ways.is_some_and(|ways| ways.iter().all(|way| way != "client_secret_post"));
+        match post(is_basic).await? {
+            (401, _) if !secret.is_empty() => object(&url, post(!is_basic).await?),
+            answer => object(&url, answer),
+        }
     }
 
     /// OpenID Connect Discovery §4.
@@ -122,33 +162,34 @@ impl Provider {
             return kept.result.clone();
         }
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-        let result =
-            self.json(&url.parse::<HttpsUrl>().map_err(|error| error.to_string())?, None).await.and_then(|found| {
-                match &found["issuer"] {
-                    own if own == issuer => Ok(Arc::new(found)),
-                    own => {
-                        Err(format!("the provider calls itself {own}; the setting oidc_issuer must be exactly that"))
-                    }
-                }
+        let result = self
+            .json(settings, &url.parse::<HttpsUrl>().map_err(|error| error.to_string())?, None)
+            .await
+            .and_then(|found| match &found["issuer"] {
+                own if own == issuer => Ok(Arc::new(found)),
+                own => Err(format!("the provider calls itself {own}; the setting oidc_issuer must be exactly that")),
             });
         let until = Instant::now() + if result.is_ok() { DESCRIPTION_KEPT } else { FAILURE_KEPT };
         *kept = Some(Description { issuer: issuer.clone(), until, result: result.clone() });
         result
     }
 
-    async fn json(&self, url: &HttpsUrl, form: Option<String>) -> Result<Value, String> {
-        let (status, body) = self.outbound.request_json(url, form).await?;
-        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
-        if status == 200 && answer.is_object() {
-            return Ok(answer);
-        }
-        let said = ["error_description", "error"].iter().find_map(|name| answer[*name].as_str()).unwrap_or("no JSON");
-        Err(format!(
-            "{} answered {status}: {}",
-            url.host,
-            said.lines().next().unwrap_or_default().chars().take(300).collect::<String>()
-        ))
+    async fn json(&self, settings: &Settings, url: &HttpsUrl, authorization: Option<&str>) -> Result<Value, String> {
+        object(url, self.outbound.request_json(url, &settings.oidc_tls_ca, None, authorization).await?)
     }
+}
+
+fn object(url: &HttpsUrl, (status, body): (u16, Vec<u8>)) -> Result<Value, String> {
+    let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
+    if status == 200 && answer.is_object() {
+        return Ok(answer);
+    }
+    let said = ["error_description", "error"].iter().find_map(|name| answer[*name].as_str()).unwrap_or("no JSON");
+    Err(format!(
+        "{} answered {status}: {}",
+        url.host,
+        said.lines().next().unwrap_or_default().chars().take(300).collect::<String>()
+    ))
 }
 
 /// Whether the browser that comes back began this sign-in.
@@ -176,21 +217,4 @@ fn endpoint(description: &Value, name: &str) -> Result<HttpsUrl, String> {
         .as_str()
         .and_then(|url| url.parse().ok())
         .ok_or_else(|| format!("the provider has no {name} with https"))
-}
-
-fn person(settings: &Settings, claims: &Value) -> Person {
-    let values = match &claims[&settings.oidc_role_claim] {
-        Value::Array(all) => all.as_slice(),
-        one => std::slice::from_ref(one),
-    };
-    let mappings = settings.oidc_roles.iter().filter_map(|entry| mapping(entry));
-    let role = mappings.filter(|(value, _)| values.iter().any(|own| own == value)).map(|(_, role)| role).max();
-    let name = ["preferred_username", "email", "sub"]
-        .iter()
-        .find_map(|claim| claims[*claim].as_str().filter(|name| !name.is_empty()));
-    let name = name
-        .unwrap_or_default()
-        .to_ascii_lowercase()
-        .replace(|c: char| !c.is_ascii_alphanumeric() && !"-._@".contains(c), "_");
-    Person { subject: format!("{} {}", settings.oidc_issuer, claims["sub"].as_str().unwrap_or_default()), name, role }
 }

@@ -2,23 +2,18 @@
 
 use posthouse_policy::advice::{CommandLine, Warning, command};
 use posthouse_policy::route::HttpsUrl;
-use posthouse_policy::state::{AdministratorRole, OIDC_SECRET_KEY, SecretName, SettingKey, Settings};
+use posthouse_policy::state::{OIDC_SECRET_KEY, SecretName, SettingKey, Settings, role_mapping};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::SettingValue;
 use tonic::Status;
 
+use super::claims::CHOSEN;
 use crate::context::Context;
 use crate::problem::{internal, invalid, not_found};
 
 const SECRET_BYTES_MAX: usize = 1024;
 const EXAMPLE: &str =
     "posthousectl settings set oidc_issuer=URL oidc_client_id=ID oidc_roles=VALUE=helpdesk --oidc-secret-file FILE";
-
-/// An entry of `oidc_roles`: the value of the claim, and its role. The name of a group may have `=` itself.
-pub(super) fn mapping(entry: &str) -> Option<(&str, AdministratorRole)> {
-    let (value, name) = entry.rsplit_once('=').filter(|(value, _)| !value.trim().is_empty())?;
-    Some((value.trim(), AdministratorRole::ALL.into_iter().find(|role| role.as_str() == name.trim())?))
-}
 
 /// The first setting that a sign-in by OpenID Connect needs and lacks.
 pub(super) fn missing(settings: &Settings) -> Option<&'static str> {
@@ -31,13 +26,13 @@ pub(super) fn missing(settings: &Settings) -> Option<&'static str> {
     needed.into_iter().find(|(_, is_missing)| *is_missing).map(|(key, _)| key)
 }
 
-/// Checks a change of the settings `before`, and adds the sealed secret. Returns a warning if nobody can sign in yet.
+/// Checks a change of the settings `before`, and adds the sealed secret. Returns warnings.
 pub(crate) fn complete(
     context: &Context,
     before: &Settings,
     values: &mut Vec<SettingValue>,
     secret: Option<&str>,
-) -> Result<Option<Warning>, Status> {
+) -> Result<Vec<Warning>, Status> {
     if values.iter().any(|one| one.key == OIDC_SECRET_KEY) {
         return Err(not_found(code::SETTING_NOT_FOUND, "setting", OIDC_SECRET_KEY));
     }
@@ -54,12 +49,15 @@ pub(crate) fn complete(
     {
         return Err(wrong("oidc_issuer", "it must be the provider's issuer, which begins with https://"));
     }
-    if let Some(entry) = after.oidc_roles.iter().find(|entry| mapping(entry).is_none()) {
+    if let Some(entry) = after.oidc_roles.iter().find(|entry| role_mapping(entry).is_none()) {
         return Err(wrong(
             "oidc_roles",
-            &format!("\"{entry}\" is not VALUE=ROLE with viewer, helpdesk, operator or admin"),
+            &format!(
+                "\"{entry}\" is not VALUE=ROLE with viewer, helpdesk, operator or admin; write a comma in a value as %2C"
+            ),
         ));
     }
+    crate::convert::check_authorities(code::SETTING_INVALID, &after.oidc_tls_ca)?;
     if let Some(secret) = secret {
         if !values.iter().any(|one| one.key == "oidc_client_id") || after.oidc_issuer.is_empty() {
             return Err(wrong("oidc_client_id", "a secret is set together with its client id, and needs oidc_issuer"));
@@ -73,7 +71,16 @@ pub(crate) fn complete(
     }
     let loses_secret =
         secret.is_none() && !before.sealed_oidc_secret.is_empty() && before.oidc_issuer != after.oidc_issuer;
-    Ok(match missing(&after) {
+    let is_chosen =
+        CHOSEN.contains(&after.oidc_role_claim.as_str()) && values.iter().any(|one| one.key.starts_with("oidc_"));
+    let chosen = is_chosen.then(|| {
+        Warning::remark(format!(
+            "at some providers people can choose their {}, and so their role",
+            after.oidc_role_claim
+        ))
+        .step("let oidc_role_claim name roles or groups")
+    });
+    let lacking = match missing(&after) {
         Some("oidc_issuer") => None,
         Some(key) => {
             let warning = Warning::remark(format!("a sign-in by OpenID Connect also needs {key}"));
@@ -83,5 +90,6 @@ pub(crate) fn complete(
             Warning::remark("the client secret belonged to the issuer before, and is deleted")
                 .remedy("", CommandLine::default().words(EXAMPLE))
         }),
-    })
+    };
+    Ok(chosen.into_iter().chain(lacking).collect())
 }

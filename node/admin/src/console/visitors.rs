@@ -10,6 +10,7 @@ use posthouse_core::rpc::peer;
 use posthouse_outbound::Outbound;
 use posthouse_policy::credential::{hash, verify_any};
 use posthouse_policy::state::{Administrator, Change, NewSignIn, SignInKind};
+use posthouse_proto::problem::Exit;
 use posthouse_proto::v1::{self, visitors_server::Visitors};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
@@ -22,7 +23,7 @@ use super::oidc_settings::missing;
 use crate::cluster::administrators::check_name;
 use crate::context::Context;
 use crate::peers::await_revision;
-use crate::problem::{carried, reject};
+use crate::problem::{carried, problem, reject, status};
 use crate::rights::{Right, bearer, signed_in};
 use crate::write::{Actor, write};
 
@@ -138,28 +139,45 @@ impl VisitorsService {
         // Not counted: any web page can make a browser send this.
         if !has_begun(back) {
             let cause = "this browser did not begin this sign-in, or took more than ten minutes";
-            return Err(reject("PH-AUTH-005", "the sign-in failed", cause));
+            return Err(advised(cause, "sign in again"));
         }
         self.check_tries(source, "")?;
         let settings = Arc::clone(&self.context.view().state.settings);
         let finished = self.provider.finish(&settings, &self.context.data_key, back).await;
-        let Person { subject, name, role } = finished.map_err(|cause| self.fail(source, "", &cause, &cause))?;
-        let refuse = |cause: &str| refused(source, &name, cause, cause);
-        let role = role.ok_or_else(|| {
-            refuse(&format!("the claim {} has no value of the setting oidc_roles", settings.oidc_role_claim))
+        let Person { subject, name, role } = finished.map_err(|cause| {
+            self.counts.failed_login(source, "");
+            log_refusal(source, "", &cause);
+            advised(&cause, "sign in again, or have an administrator compare the oidc settings with the provider")
         })?;
+        let refuse = |cause: &str, fix: &str| {
+            log_refusal(source, &name, cause);
+            advised(cause, fix)
+        };
         let view = self.context.view();
         let found = view.state.administrators.values().find(|found| found.value.oidc_subject == subject);
+        let role = match role {
+            Ok(role) => role,
+            Err(cause) => {
+                return Err(refuse(
+                    &cause,
+                    "ask for a role at the provider; the settings oidc_roles, oidc_role_claim and oidc_scopes decide what counts",
+                ));
+            }
+        };
         let administrator = match found {
             Some(found) if !found.value.is_active(now_ms()) => {
-                return Err(refuse("you are disabled here, or your access has ended"));
+                return Err(refuse(
+                    "you are disabled here, or your access has ended",
+                    "ask an administrator to enable you",
+                ));
             }
             Some(found) => Administrator { role, ..found.value.clone() },
             // People can choose their name at some providers. It must not make them another administrator.
             None if view.state.administrators.keys().any(|other| other.eq_ignore_ascii_case(&name)) => {
-                return Err(refuse(&format!(
-                    "another administrator has the name {name}; an admin can remove that user"
-                )));
+                return Err(refuse(
+                    &format!("another administrator has the name {name}"),
+                    "if that user is you, ask an admin to remove it",
+                ));
             }
             None => {
                 check_name(&name)?;
@@ -267,9 +285,18 @@ fn counted_name(user: &str) -> String {
 
 /// The visitor learns `told`, the log has `cause`.
 fn refused(source: IpAddr, user: &str, told: &str, cause: &str) -> Status {
+    log_refusal(source, user, cause);
+    reject("PH-AUTH-005", "the sign-in failed", told)
+}
+
+/// A refusal after the provider, where a new link does not help.
+fn advised(cause: &str, fix: &str) -> Status {
+    status(problem(Exit::NotPermitted, "PH-AUTH-005", "the sign-in failed", cause, fix))
+}
+
+fn log_refusal(source: IpAddr, user: &str, cause: &str) {
     let user: String = user.chars().take(128).collect();
     tracing::info!(source.addr = %source, user, cause, "sign-in to the console refused");
-    reject("PH-AUTH-005", "the sign-in failed", told)
 }
 
 fn too_many() -> Status {

@@ -3,7 +3,7 @@
 use maud::html;
 use posthouse_client::history::change;
 use posthouse_client::words::Tone;
-use posthouse_policy::setting::{Record, Setting};
+use posthouse_policy::setting::{Kind, Record, Setting};
 use posthouse_policy::state::Settings;
 use posthouse_proto::v1;
 
@@ -91,7 +91,7 @@ pub(super) async fn settings_form(visit: &Visit) -> Result<Form, Failure> {
     let all = call!(visit, list_settings, v1::ListRequest::default()).await?;
     let fields = html! {
         (hidden(visit, "if_revision", &all.revision.to_string()))
-        (grouped(Settings::settings(), |setting| setting_field(visit, setting, present(&all, setting))))
+        (grouped(Settings::settings().filter(|setting| setting.kind != Kind::Pem), |setting| setting_field(visit, setting, present(&all, setting))))
     };
     Ok(Form { title: "Edit the settings".to_owned(), fields })
 }

@@ -249,7 +249,7 @@ impl TokenRequest {
         let url = &client.token_url;
         let answer = async {
             let addresses = crate::web::addresses(url, proxy.as_ref(), &dns).await?;
-            https::request(url, &addresses, proxy.as_ref(), tls, Method::PostForm(form)).await
+            https::request(url, &addresses, proxy.as_ref(), tls, Method::PostForm(form), None).await
         };
         match timeout(REQUEST_TIMEOUT, answer).await {
             Ok(Ok(answer)) => answer::read(&answer, &url.host, client.grant),

@@ -298,13 +298,17 @@ impl Outbound {
             None => addresses,
         };
         let answer =
-            https::request(&url, &addresses, proxy.as_ref(), tls, Method::GetText).await.map_err(|error| match error {
-                HttpsError::Connect(why) | HttpsError::ProxyLogin(why) => failed(format!("{host}: {why}")),
-                HttpsError::Handshake(error) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) => {
-                    (Failure::StsWebpkiInvalid, format!("{host}: {}", handshake_fault(&error)))
+            https::request(&url, &addresses, proxy.as_ref(), tls, Method::GetText, None).await.map_err(|error| {
+                match error {
+                    HttpsError::Connect(why) | HttpsError::ProxyLogin(why) => failed(format!("{host}: {why}")),
+                    HttpsError::Handshake(error)
+                        if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) =>
+                    {
+                        (Failure::StsWebpkiInvalid, format!("{host}: {}", handshake_fault(&error)))
+                    }
+                    HttpsError::Handshake(error) => failed(format!("{host}: {error}")),
+                    HttpsError::Answer(why) => failed(format!("{host} gave no valid answer: {why}")),
                 }
-                HttpsError::Handshake(error) => failed(format!("{host}: {error}")),
-                HttpsError::Answer(why) => failed(format!("{host} gave no valid answer: {why}")),
             });
         self.policies.sts.note_request(answer.as_ref().err().map(|(_, why)| why.as_str()));
         let answer = answer?;

@@ -62,7 +62,7 @@ pub use objects::{
 };
 pub use settings::{
     OIDC_SECRET_KEY, OnQuorumLoss, PROXY_PASSWORD_KEY, RELAY_ADDRESSES_MAX_DEFAULT, SettingKey, Settings,
-    ShadowPlacement, SubjectsFor,
+    ShadowPlacement, SubjectsFor, role_mapping,
 };
 pub use snapshot::{SnapshotError, StateDigest};
 pub use tasks::Task;

@@ -13,7 +13,7 @@ use serde_json::Value;
 use super::apply::{Done, one};
 use super::changes::connectors::pass_virtual_addresses;
 use super::refusals::{invalid, not_found, revision_moved};
-use super::{AuditEvent, ClusterState, Command, ObjectKey, Refusal};
+use super::{AdministratorRole, AuditEvent, ClusterState, Command, ObjectKey, Refusal};
 use crate::connector::RemoteIpRange;
 use crate::health::{PressureSettings, Thresholds};
 use crate::route::HttpProxy;
@@ -99,10 +99,14 @@ settings! {
         oidc_issuer: String = String::new() => row(44, Text, Administrators).bounds(0, 300).level(3);
         /// client id of the console at that provider; its secret comes with --oidc-secret-file
         oidc_client_id: String = String::new() => row(45, Text, Administrators).bounds(0, 300).level(3);
-        /// claim of the ID token that decides the role
+        /// claim that decides the role, or a path to it such as realm_access.roles
         oidc_role_claim: String = "roles".to_owned() => row(46, Text, Administrators).bounds(1, 300).level(3);
         /// values of that claim with their roles, separated by commas, such as Relay.Helpdesk=helpdesk; others may not sign in
         oidc_roles: Vec<String> = Vec::new() => row(47, List, Administrators).bounds(0, 100).level(3);
+        /// scopes that are requested besides openid, profile and email, separated by commas, such as groups
+        oidc_scopes: Vec<String> = Vec::new() => row(48, List, Administrators).bounds(0, 20).level(4);
+        /// authorities of the provider's certificate, trusted beside those of the machine; --oidc-ca-file
+        oidc_tls_ca: String = String::new() => row(49, Kind::Pem, Administrators).bounds(0, 1 << 16).level(4);
         /// The client secret, encrypted with the cluster's data key; empty: none.
         sealed_oidc_secret: String = String::new(), sparse;
         /// on or off: whether name+tag@DOMAIN follows the alias of name@DOMAIN, unless it has its own alias
@@ -218,6 +222,13 @@ impl Settings {
     }
 }
 
+/// An entry of `oidc_roles`: the value of the claim, and its role. The name of a group may have `=` itself.
+#[must_use]
+pub fn role_mapping(entry: &str) -> Option<(&str, AdministratorRole)> {
+    let (value, name) = entry.rsplit_once('=').filter(|(value, _)| !value.trim().is_empty())?;
+    Some((value.trim(), AdministratorRole::ALL.into_iter().find(|role| role.as_str() == name.trim())?))
+}
+
 /// Changes settings by key, all or none.
 pub(super) fn set(
     state: &mut ClusterState,
@@ -239,6 +250,7 @@ pub(super) fn set(
         })?;
         words.push(match key.value(&settings) {
             value if value.is_empty() => format!("{name} to nothing"),
+            _ if key.kind == Kind::Pem => name.clone(),
             value => format!("{name} = {value}"),
         });
     }
@@ -331,6 +343,7 @@ impl SettingKey {
                 text.parse::<u64>().map_err(|_| format!("\"{text}\" is not a number from {min} to {max}"))?.into()
             }
             List => text.split(',').map(str::trim).filter(|entry| !entry.is_empty()).collect(),
+            Kind::Pem => text.trim().into(),
             _ => text.into(),
         };
         let mut changed = settings.clone();
@@ -363,7 +376,8 @@ mod tests {
             assert_eq!(settings, Settings::default(), "{}", key.name);
             let wrong = match key.name {
                 "time_zone" => "",
-                "helpdesk_connectors" | "oidc_roles" => &"name,".repeat(101),
+                "oidc_tls_ca" => &"x".repeat(70_000),
+                "no_proxy" | "oidc_scopes" | "helpdesk_connectors" | "oidc_roles" => &"name,".repeat(101),
                 "console_url" | "oidc_issuer" | "oidc_client_id" | "oidc_role_claim" => &"x".repeat(1025),
                 _ => "nonsense",
             };
