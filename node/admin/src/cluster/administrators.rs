@@ -73,6 +73,8 @@ pub(crate) async fn put(
     if has_role {
         administrator.role = role(&request.role)?;
     }
+    // The provider may be gone, and the person have a certificate.
+    administrator.has_lost_role &= request.disabled != Some(false);
     administrator.disabled = request.disabled.unwrap_or(administrator.disabled);
     match request.expires_in_secs {
         None => {}
@@ -119,6 +121,7 @@ fn administrator_out(cluster: &ClusterState, found: &Versioned<Administrator>) -
     let state = match (one.disabled, one.is_active(now_ms())) {
         (true, _) => "disabled",
         (false, true) => "active",
+        (false, false) if one.has_lost_role => "no_role",
         (false, false) => "expired",
     };
     let sessions = cluster.sign_ins.values().map(|found| &found.value).filter(|session| {

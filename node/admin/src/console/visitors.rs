@@ -9,7 +9,7 @@ use posthouse_core::pki::{random, sha256_hex};
 use posthouse_core::rpc::peer;
 use posthouse_outbound::Outbound;
 use posthouse_policy::credential::{hash, verify_any};
-use posthouse_policy::state::{Administrator, Change, NewSignIn, SignInKind};
+use posthouse_policy::state::{Administrator, Change, ClusterState, NewSignIn, SignInKind, Versioned};
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1::{self, visitors_server::Visitors};
 use posthouse_runtime::clock::now_ms;
@@ -158,6 +158,9 @@ impl VisitorsService {
         let role = match role {
             Ok(role) => role,
             Err(cause) => {
+                if let Some(found) = found {
+                    self.withdraw_role(&view.state, found, &source.to_string()).await?;
+                }
                 return Err(refuse(
                     &cause,
                     "ask for a role at the provider; the settings oidc_roles, oidc_role_claim and oidc_scopes decide what counts",
@@ -165,13 +168,13 @@ impl VisitorsService {
             }
         };
         let administrator = match found {
-            Some(found) if !found.value.is_active(now_ms()) => {
+            Some(found) if !(Administrator { has_lost_role: false, ..found.value.clone() }).is_active(now_ms()) => {
                 return Err(refuse(
                     "you are disabled here, or your access has ended",
                     "ask an administrator to enable you",
                 ));
             }
-            Some(found) => Administrator { role, ..found.value.clone() },
+            Some(found) => Administrator { role, has_lost_role: false, ..found.value.clone() },
             // People can choose their name at some providers. It must not make them another administrator.
             None if view.state.administrators.keys().any(|other| other.eq_ignore_ascii_case(&name)) => {
                 return Err(refuse(
@@ -198,6 +201,28 @@ impl VisitorsService {
             self.change("oidc", &source.to_string(), found.map(|found| found.revision), change).await?;
         }
         Ok(Proof { user, method: "oidc", revision: None, spends: None, password_phc: None })
+    }
+
+    /// Ends the sessions of a person, and notes why if the cluster can store that.
+    async fn withdraw_role(
+        &self,
+        state: &ClusterState,
+        found: &Versioned<Administrator>,
+        from: &str,
+    ) -> Result<(), Status> {
+        let change = Change::PutAdministrator {
+            create: false,
+            administrator: Administrator { has_lost_role: true, ..found.value.clone() },
+        };
+        if state.supports(&change) && !found.value.has_lost_role {
+            self.change("oidc", from, Some(found.revision), change).await?;
+        }
+        for (sha256, sign_in) in state.sign_ins.iter() {
+            if sign_in.value.user == found.value.name {
+                self.change("oidc", from, None, Change::EndSignIn { sha256: sha256.clone() }).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Makes a change in the name of `user`, and waits for the other nodes.

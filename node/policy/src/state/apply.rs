@@ -82,6 +82,7 @@ pub fn apply(state: &mut ClusterState, command: &Command, revision: u64) -> Appl
     }
     configured::note(state, &mut touched);
     touched.extend(history::remember(state, &before, &touched, revision));
+    touched.extend(administrators::withdraw_roles(state, &before.settings, revision));
     if state.history.get(&revision).is_some_and(|record| !record.is_complete()) {
         warnings.push(Warning::remark(format!(
             "history rollback cannot undo this change: it has more than {HISTORY_OBJECTS_PER_CHANGE_MAX} ranges"

@@ -378,6 +378,9 @@ pub struct Administrator {
     /// level 3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub oidc_subject: String,
+    /// The provider or the settings have withdrawn the role, until a sign-in gives one again. Feature level 4.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_lost_role: bool,
     /// The only right, instead of the role: to replace the certificate with this name. Feature level 3.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub certificate: String,
@@ -399,13 +402,19 @@ impl Administrator {
     /// The lowest feature level of a cluster that can store this.
     pub(super) fn level(&self) -> u32 {
         let newer = [&self.password_phc, &self.oidc_subject, &self.certificate];
-        if self.role == AdministratorRole::Helpdesk || newer.iter().any(|field| !field.is_empty()) { 3 } else { 2 }
+        if self.has_lost_role {
+            4
+        } else if self.role == AdministratorRole::Helpdesk || newer.iter().any(|field| !field.is_empty()) {
+            3
+        } else {
+            2
+        }
     }
 
-    /// Whether the access is neither disabled nor expired.
+    /// Whether the access is not disabled, expired or withdrawn.
     #[must_use]
     pub fn is_active(&self, now_ms: i64) -> bool {
-        !self.disabled && self.expires_at_ms.is_none_or(|end| now_ms < end)
+        !self.has_lost_role && !self.disabled && self.expires_at_ms.is_none_or(|end| now_ms < end)
     }
 }
 

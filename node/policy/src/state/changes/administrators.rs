@@ -4,7 +4,9 @@ use super::sign_ins;
 use crate::advice::{Warning, WarningKind};
 use crate::state::apply::{Done, check_put, delete as delete_object, one, put as put_object};
 use crate::state::refusals::invalid;
-use crate::state::{Administrator, AdministratorRole, ClusterState, Command, ObjectKey, Refusal};
+use crate::state::{
+    Administrator, AdministratorRole, ClusterState, Command, ObjectKey, Refusal, Settings, role_mapping,
+};
 
 /// Most administrators, tokens included.
 const ADMINISTRATORS_MAX: usize = 1_000;
@@ -46,6 +48,30 @@ pub(in crate::state) fn delete(state: &mut ClusterState, command: &Command, name
     let mut done = Done { warnings, ..one(ObjectKey::Administrator(name.to_owned()), format!("removed user {name}")) };
     done.touched.extend(sign_ins::end_all(state, name));
     Ok(done)
+}
+
+/// Withdraws the roles that may rest on the settings `before`, whichever change has replaced these settings.
+pub(in crate::state) fn withdraw_roles(state: &mut ClusterState, before: &Settings, revision: u64) -> Vec<ObjectKey> {
+    let now = &state.settings;
+    if state.level() < 4 || now.revision == before.revision {
+        return Vec::new();
+    }
+    let source = |one: &Settings| [&one.oidc_issuer, &one.oidc_client_id, &one.oidc_role_claim].map(String::clone);
+    let gone =
+        before.oidc_roles.iter().filter(|entry| source(now) != source(before) || !now.oidc_roles.contains(entry));
+    let roles: Vec<_> = gone.filter_map(|entry| Some(role_mapping(entry)?.1)).collect();
+    let people = state.administrators.values().map(|found| &found.value);
+    let people: Vec<_> =
+        people.filter(|one| !one.oidc_subject.is_empty() && roles.contains(&one.role)).cloned().collect();
+    let mut touched = Vec::new();
+    for person in people {
+        // A certificate must still mend a mistyped setting.
+        let has_lost_role = person.has_lost_role || person.public_key.is_empty();
+        touched.extend(sign_ins::end_all(state, &person.name));
+        touched.push(ObjectKey::Administrator(person.name.clone()));
+        put_object(&mut state.administrators, revision, person.name.clone(), Administrator { has_lost_role, ..person });
+    }
+    touched
 }
 
 fn warn_of_no_admin(state: &ClusterState, now_ms: i64) -> Vec<Warning> {
