@@ -414,9 +414,10 @@ fn alert() -> Row {
         }),
         phase: Phase::Route,
         put: Some(|mut put| {
-            let (alert, create) = (Some(put.message(fields::message::<Alert, _>)?), put.found.is_none());
-            let url = if create { put.secret_or("https://never-used.invalid/")? } else { None };
-            Ok(Some(Change::PutAlert(v1::PutAlertRequest { alert, create, url, options: put.options })))
+            let (alert, create) = (put.message(fields::message::<Alert, v1::Alert>)?, put.found.is_none());
+            let key = if alert.format() == "pagerduty" { "KEY" } else { "" };
+            let url = if create { put.secret_or(&format!("https://never-used.invalid/ {key}"))? } else { None };
+            Ok(Some(Change::PutAlert(v1::PutAlertRequest { alert: Some(alert), create, url, options: put.options })))
         }),
         delete: Some((Phase::DeleteRoute, Change::DeleteAlert)),
         secret: Some(Secret {

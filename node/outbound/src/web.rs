@@ -37,12 +37,15 @@ impl Outbound {
     /// Posts JSON to a receiver of alerts.
     ///
     /// # Errors
-    /// Why the receiver has not taken it. The text never has the path of the URL.
-    pub async fn post_alert(&self, alert: &Alert, url: &HttpsUrl, json: String) -> Result<(), String> {
-        match self.request(url, alert, Method::PostJson(json), None).await? {
-            (200..300, _) => Ok(()),
-            (status, _) => Err(format!("{} answered with HTTP status {status}", url.host)),
-        }
+    /// Why there is no answer. The text never has the path of the URL.
+    pub async fn post_alert(
+        &self,
+        alert: &Alert,
+        url: &HttpsUrl,
+        header: Option<(&str, &str)>,
+        json: String,
+    ) -> Result<(u16, Vec<u8>), String> {
+        self.request(url, alert, Method::PostJson(json), header).await
     }
 
     /// `way` has the proxy and the authorities, if they are not the usual ones.

@@ -26,10 +26,9 @@ pub(crate) enum AlertCommand {
         mut_arg("url_file", |arg| arg.required(true)),
         before_help = "Examples:
   posthousectl alert add ops --url-file url
-  posthousectl alert add ops --url-file url --proxy proxy.corp.example:3128
+  posthousectl alert add pager --url-file url --mail-risks-only
 
-The receiver gets a POST with JSON when a warning has lasted a minute, and when it ends. Slack and Mattermost show its \
-field text."
+The receiver is told when a warning has lasted a minute, and when it ends."
     )]
     Add(PutArgs),
     /// Change a receiver; other settings stay as they are
@@ -49,7 +48,7 @@ field text."
 #[derive(Debug, Args)]
 pub(crate) struct PutArgs {
     name: String,
-    /// File with the URL, which is a secret; - is standard input
+    /// File with the URL, which is a secret, and behind a space PagerDuty's key or a header; - is standard input
     #[arg(long, value_name = "FILE")]
     url_file: Option<PathBuf>,
     /// Authorities that are trusted beside those of the nodes' machines

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use posthouse_policy::advice::{Warning, WarningKind};
+use posthouse_policy::advice::{Severity, Warning, WarningKind};
 use posthouse_policy::state::{OPEN_WARNINGS_MAX, OpenWarnings};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -18,6 +18,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// Quick tries. After them a receiver gets one try a minute.
 const QUICK_TRIES: u32 = 3;
 const TEXT_CHARS_MAX: usize = 1000;
+/// Begins the key of the only event that is no warning of `status`.
+pub(super) const NO_LEADER: &str = "no_leader";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -57,13 +59,15 @@ impl Event {
         Self { is_urgent: matches!(warning.kind, WarningKind::Quota | WarningKind::NoFrontReports), ..event }
     }
 
-    pub(super) fn json(&self, cluster: &str) -> String {
-        let Self { key, state, text, fix, .. } = self;
-        let ended = if *state == EventState::Ended { "ended: " } else { "" };
-        // Chats show only `text`. They take `<!channel>` and `<URL|name>` for markup, and a next hop's reply may have
-        // it.
-        let text = format!("Posthouse {cluster}: {ended}{text}").replace('<', "‹").replace('>', "›");
-        serde_json::json!({"text": text, "cluster": cluster, "key": key, "state": state, "fix": fix}).to_string()
+    /// By the key, because only key and text of an open warning are stored.
+    pub(super) fn severity(&self) -> Severity {
+        match self.key.split(':').next().unwrap_or_default() {
+            NO_LEADER => Severity::AtRisk,
+            word => WarningKind::ALL
+                .iter()
+                .find(|kind| kind.word() == word)
+                .map_or(Severity::Notice, |kind| kind.severity()),
+        }
     }
 }
 
@@ -88,10 +92,13 @@ impl Seen {
     }
 
     /// The next thing that a receiver must be told, which knows of the warnings `open`.
-    pub(super) fn next(&self, open: &OpenWarnings, now: Instant) -> Option<Event> {
+    pub(super) fn next(&self, open: &OpenWarnings, only_risks: bool, now: Instant) -> Option<Event> {
         let is_due = |(event, first, last): &&(Event, Instant, Instant)| {
             let has_lasted = *last - *first >= ALERT_AFTER || event.is_urgent;
-            has_lasted && !open.contains_key(&event.key) && open.len() < OPEN_WARNINGS_MAX
+            (!only_risks || event.severity().is_mail_risk())
+                && has_lasted
+                && !open.contains_key(&event.key)
+                && open.len() < OPEN_WARNINGS_MAX
         };
         let ended = || {
             let (key, text) = open.iter().find(|(key, _)| !self.warnings.contains_key(*key))?;
@@ -99,6 +106,11 @@ impl Seen {
             (now - self.began >= ALERT_ENDS_AFTER).then_some(event)
         };
         self.warnings.values().find(is_due).map(|(event, ..)| event.clone()).or_else(ended)
+    }
+
+    /// The present form of the warnings that a receiver knows of.
+    pub(super) fn again<'a>(&'a self, open: &'a OpenWarnings) -> impl Iterator<Item = Event> + 'a {
+        open.keys().filter_map(|key| Some(self.warnings.get(key)?.0.clone()))
     }
 }
 
@@ -137,7 +149,7 @@ mod tests {
         for second in (0..300).step_by(5) {
             let now = start + Duration::from_secs(second);
             seen.note(present(second), now);
-            if let Some(event) = seen.next(&open, now) {
+            if let Some(event) = seen.next(&open, false, now) {
                 if open.remove(&event.key).is_none() {
                     open.insert(event.key, event.text);
                 }
@@ -176,6 +188,16 @@ mod tests {
                 }
             }
             assert_eq!(tries, expected);
+        }
+    }
+
+    #[test]
+    fn a_pager_gets_only_mail_risks() {
+        let (start, open) = (Instant::now(), OpenWarnings::new());
+        for (kind, is_told) in [(WarningKind::FailedKept, false), (WarningKind::WaitsForNextHop, true)] {
+            let mut seen = Seen::new(start);
+            [start, start + MINUTE].into_iter().for_each(|now| seen.note([warning(kind, "x")], now));
+            assert_eq!(seen.next(&open, true, start + MINUTE).is_some(), is_told);
         }
     }
 }

@@ -2,25 +2,31 @@
 //! API.
 
 mod events;
+mod formats;
 mod watch;
 
 use std::time::Duration;
 
-use posthouse_policy::route::{Alert, HttpsUrl};
+use posthouse_core::raft::ProposeError;
+use posthouse_policy::route::Alert;
 use posthouse_policy::setting::Record;
 use posthouse_policy::state::{Change, SealedSecret, SecretName, StateView};
 use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
 pub use watch::watch;
 
 use self::events::{Event, EventState};
+use self::formats::Target;
 use super::peers::test_everywhere;
-use super::problem::{internal, not_found, reject};
+use super::problem::{internal, not_committed, not_found, reject};
 use super::write::{Actor, merged_write};
 use super::{Context, convert};
 
 const MISSING: &str = "PH-ALERT-001";
 const INVALID: &str = "PH-ALERT-003";
+/// Older nodes take the whole secret for the URL.
+const HEADER_LEVEL: u32 = 4;
 /// Time limit of a test, below that for another node's answer.
 const TEST_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -32,26 +38,26 @@ pub(super) async fn put(
     let v1::PutAlertRequest { alert, create, url, options } = request;
     let from = alert.unwrap_or_default();
     let name = from.name.trim();
-    // The error of the parser would repeat the secret.
-    let wrong =
-        || reject(INVALID, "the URL is not valid", "it must begin with https://, and have no spaces and no login");
-    let url = match url.as_deref().map(str::trim) {
-        None if create => return Err(wrong()),
-        None => None,
-        Some(text) => {
-            let host = text.parse::<HttpsUrl>().map_err(|_| wrong())?.authority();
-            let sealed = context.data_key.seal(&SecretName::AlertUrl { alert: name }.context(), text.as_bytes());
-            Some((sealed.map_err(|error| internal("the URL cannot be sealed", error))?.0, host))
-        }
-    };
+    let wrong = |cause: &str| reject(INVALID, "the URL is not valid", cause);
+    if create && url.is_none() {
+        return Err(wrong("it is missing"));
+    }
+    let sealed =
+        url.map(|text| context.data_key.seal(&SecretName::AlertUrl { alert: name }.context(), text.trim().as_bytes()));
+    let sealed = sealed.transpose().map_err(|error| internal("the URL cannot be sealed", error))?;
     merged_write!(context, actor, options, |view| {
         let found = view.state.alerts.get(name).filter(|_| !create);
         let mut alert =
             found.map_or_else(|| Alert { name: name.to_owned(), ..Alert::default() }, |found| (*found.value).clone());
         convert::merge_settings(INVALID, &mut alert, &from)?;
         convert::check_authorities(INVALID, &alert.tls_ca)?;
-        if let Some(url) = &url {
-            (alert.sealed_url, alert.host) = url.clone();
+        alert.sealed_url = sealed.clone().map_or(alert.sealed_url, |sealed| sealed.0);
+        if create || found.is_some() {
+            let (target, level) = (target(context, &alert).map_err(|cause| wrong(&cause))?, view.state.level());
+            if level < HEADER_LEVEL && !target.more.is_empty() {
+                return Err(not_committed(&ProposeError::Level { needed: HEADER_LEVEL, level }));
+            }
+            alert.host = target.url.authority();
         }
         (Change::PutAlert { create, alert }, found.map(|found| found.revision), vec![])
     })
@@ -74,23 +80,41 @@ pub(super) async fn test(context: &Context, request: v1::TestRequest) -> Result<
     let here = async {
         let text = format!("this is a test from node {}", context.node_name);
         let event = Event::plain("test", EventState::Test, &text);
-        let sent = tokio::time::timeout(TEST_TIMEOUT, send(context, alert, &event)).await;
+        let sent = tokio::time::timeout(TEST_TIMEOUT, send(context, alert, &[event])).await;
         let sent = sent.unwrap_or_else(|_| Err("no answer in time".to_owned()));
         let (node, server) = (context.node_name.clone(), alert.host.clone());
-        let result =
-            v1::TestResult { node, server, ok: sent.is_ok(), detail: sent.err().unwrap_or_else(|| "sent".into()) };
+        let result = v1::TestResult {
+            node,
+            server,
+            ok: sent.is_ok(),
+            detail: sent.map_or_else(|cause| cause, |answer| format!("{answer}; look there whether the test is shown")),
+        };
         v1::TestReply { results: vec![result], ..Default::default() }
     };
     Ok(test_everywhere(context, &request, here, |mut client, asked| async move { client.test_alert(asked).await })
         .await)
 }
 
-async fn send(context: &Context, alert: &Alert, event: &Event) -> Result<(), String> {
-    let url = context
+fn target(context: &Context, alert: &Alert) -> Result<Target, String> {
+    let secret = context
         .data_key
         .open(&SecretName::AlertUrl { alert: &alert.name }.context(), &SealedSecret(alert.sealed_url.clone()));
-    let url = String::from_utf8(url.map_err(|error| error.to_string())?).unwrap_or_default();
-    let url = url.parse().map_err(|_| "the stored URL is not valid")?;
+    Ok(Target::parse(&String::from_utf8_lossy(&secret.map_err(|error| error.to_string())?), alert.format)?)
+}
+
+/// Returns the answer in words.
+async fn send(context: &Context, alert: &Alert, events: &[Event]) -> Result<String, String> {
+    let target = target(context, alert)?;
     let cluster = context.view().state.facts.as_ref().map(|facts| facts.name.clone()).unwrap_or_default();
-    context.queue.outbound().post_alert(alert, &url, event.json(&cluster)).await
+    let body = target.body(events, &cluster, &rfc3339(now_ms())).to_string();
+    let (status, answer) = context.queue.outbound().post_alert(alert, &target.url, target.header(), body).await?;
+    let said = format!(
+        "{} answered format {} with HTTP status {status} {}",
+        target.url.host,
+        target.format,
+        target.quote(&answer)
+    )
+    .trim_end()
+    .to_owned();
+    if (200..300).contains(&status) { Ok(said) } else { Err(said) }
 }

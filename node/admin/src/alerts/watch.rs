@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use metrics::{counter, describe_counter};
-use posthouse_policy::route::Alert;
+use posthouse_policy::route::{Alert, AlertFormat};
 use posthouse_policy::state::{Change, OpenWarnings};
 use tokio::time::{Instant, sleep};
 
-use super::events::{Event, EventState, Pace, Seen};
+use super::events::{Event, EventState, NO_LEADER, Pace, Seen};
 use crate::Context;
 use crate::cluster::status_and_warnings;
 use crate::status::quotas;
@@ -22,6 +22,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Time between two looks at the whole cluster, which search the queues of all nodes.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Alertmanager ends an alert that is not repeated.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+
 /// What this node knows of one receiver.
 #[derive(Default)]
 struct Receiver {
@@ -30,6 +33,7 @@ struct Receiver {
     open: Option<OpenWarnings>,
     /// What this node has told the receiver without a leader.
     own: OpenWarnings,
+    repeated_at: Option<Instant>,
 }
 
 /// Runs until the node stops.
@@ -71,7 +75,7 @@ pub async fn watch(context: Arc<Context>) {
 
 fn without_leader(node: &str) -> Event {
     let text = format!("{node} has no leader: it cannot reach a majority of the voters");
-    Event::began(format!("no_leader:{node}"), &text, "posthousectl status".to_owned())
+    Event::began(format!("{NO_LEADER}:{node}"), &text, "posthousectl status".to_owned())
 }
 
 /// The present warnings: all, or only those of quotas.
@@ -90,13 +94,23 @@ async fn serve(
 ) {
     let stored =
         context.view().state.open_warnings.get(&alert.name).map(|found| found.value.clone()).unwrap_or_default();
-    let Receiver { pace, open, own: told_alone } = receiver;
-    if let Some(event) = own.next(told_alone, now) {
+    let Receiver { pace, open, own: told_alone, repeated_at } = receiver;
+    if repeated_at.is_none_or(|at| now - at >= REPEAT_INTERVAL) {
+        *repeated_at = Some(now);
+        let events: Vec<Event> =
+            own.again(told_alone).chain(seen.into_iter().flat_map(|seen| seen.again(&stored))).collect();
+        if !events.is_empty()
+            && super::target(context, alert).is_ok_and(|target| target.format == AlertFormat::Alertmanager)
+        {
+            send(context, alert, &events).await;
+        }
+    }
+    if let Some(event) = own.next(told_alone, false, now) {
         return tell(context, alert, pace, told_alone, event).await;
     }
     let Some(seen) = seen else { return };
     let open = open.get_or_insert_with(|| stored.clone());
-    if let Some(event) = seen.next(open, now) {
+    if let Some(event) = seen.next(open, alert.mail_risks_only, now) {
         tell(context, alert, pace, open, event).await;
     }
     if *open != stored {
@@ -110,12 +124,18 @@ async fn tell(context: &Context, alert: &Alert, pace: &mut Pace, open: &mut Open
     if !pace.allows(Instant::now()) {
         return;
     }
-    let sent = super::send(context, alert, &event).await;
-    pace.note(sent.is_ok(), Instant::now());
-    counter!(ALERTS, "result" => if sent.is_ok() { "sent" } else { "failed" }).increment(1);
-    match (sent, event.state) {
-        (Err(error), _) => tracing::warn!(alert = %alert.name, %error, "an alert could not be sent"),
-        (Ok(()), EventState::Ended) => _ = open.remove(&event.key),
-        (Ok(()), _) => _ = open.insert(event.key, event.text),
+    let is_sent = send(context, alert, std::slice::from_ref(&event)).await;
+    pace.note(is_sent, Instant::now());
+    match event.state {
+        _ if !is_sent => {}
+        EventState::Ended => _ = open.remove(&event.key),
+        _ => _ = open.insert(event.key, event.text),
     }
+}
+
+/// Returns whether the receiver has taken the events.
+async fn send(context: &Context, alert: &Alert, events: &[Event]) -> bool {
+    let sent = super::send(context, alert, events).await;
+    counter!(ALERTS, "result" => if sent.is_ok() { "sent" } else { "failed" }).increment(1);
+    sent.inspect_err(|error| tracing::warn!(alert = %alert.name, %error, "an alert could not be sent")).is_ok()
 }

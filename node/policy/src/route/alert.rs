@@ -1,9 +1,11 @@
 //! Receivers of alerts: a chat or a pager that is told by HTTPS when a warning of `status` begins and ends.
 
+use serde::{Deserialize, Serialize};
+
 use super::SmartHost;
-use crate::connector::{SMTP_PORT, is_object_name};
+use crate::connector::{SMTP_PORT, is_object_name, words};
 use crate::setting::Group::General;
-use crate::setting::Kind::{Pem, Text};
+use crate::setting::Kind::{Pem, Switch, Text, Word};
 use crate::setting::{Reach, row, settings};
 
 settings! {
@@ -11,7 +13,7 @@ settings! {
     pub struct Alert {
         /// Unique, 1 to 64 printable characters.
         name: String = String::new();
-        /// The URL, sealed: its path is the secret of a webhook.
+        /// The URL, sealed: its path is the secret of a webhook. From feature level 4, a key or a header may follow it.
         sealed_url: String = String::new();
         /// Host and port of the URL.
         host: String = String::new();
@@ -19,8 +21,38 @@ settings! {
         proxy: Option<SmartHost> = None => row(1, Text, General).value_name("HOST:PORT");
         /// Authorities that are trusted beside those of the machine; --tls-ca-file
         tls_ca: String = String::new() => row(2, Pem, General).bounds(0, 1 << 16).reach(Reach::Files);
+        /// What the receiver reads; auto goes by the host of the URL
+        format: AlertFormat = AlertFormat::Auto => row(3, Word, General).level(4);
+        /// Send only mail risks, as for a pager, and no other warnings
+        mail_risks_only: bool = false => row(4, Switch, General).alone().level(4);
     }
 }
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AlertFormat {
+    Auto,
+    Json,
+    Teams,
+    Slack,
+    Mattermost,
+    GoogleChat,
+    Discord,
+    Pagerduty,
+    Alertmanager,
+}
+
+words!(AlertFormat, "a format of alerts", "", {
+    Auto => "auto",
+    Json => "json",
+    Teams => "teams",
+    Slack => "slack",
+    Mattermost => "mattermost",
+    GoogleChat => "google_chat",
+    Discord => "discord",
+    Pagerduty => "pagerduty",
+    Alertmanager => "alertmanager",
+});
 
 impl Alert {
     /// Checks the receiver by itself.

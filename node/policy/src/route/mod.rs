@@ -12,7 +12,7 @@ mod send;
 mod settings;
 mod table;
 
-pub use alert::Alert;
+pub use alert::{Alert, AlertFormat};
 pub use oauth::{HttpsUrl, OAuthClient, OAuthError, OAuthGrant};
 pub use oauth_secret::{OAUTH_SECRET_BYTES_MAX, OAuthSecret, OAuthSecretError};
 pub use preset::{PRESETS, Preset, PresetError, PresetLogin, PresetOAuth};

@@ -23,7 +23,7 @@ const FEATURES: [(u32, &str); 3] = [
     ),
     (
         4,
-        "lost disks are recorded; takeovers begin sooner; a cluster that forms by itself defers mail until it is configured; header changes and daily limits of routes; aliases that discard or reject; plus addressing; resending to another address, and further filters",
+        "lost disks are recorded; takeovers begin sooner; a cluster that forms by itself defers mail until it is configured; header changes and daily limits of routes; aliases that discard or reject; plus addressing; resending to another address, and further filters; formats of alerts; more OpenID providers, and withdrawn roles; no_proxy; wrong passwords are counted across controllers",
     ),
 ];
 
@@ -117,11 +117,11 @@ impl Change {
             | Self::CompleteShadow { .. }
             | Self::StartTakeover { .. }
             | Self::FinishTakeover { .. } => 2,
+            Self::PutAlert { alert, .. } => alert.level().max(3),
             Self::PutDirectory { directory, .. } => directory.level().max(3),
             Self::DeleteDirectory { .. }
             | Self::PutAccounts(_)
             | Self::ForgetAccounts { .. }
-            | Self::PutAlert { .. }
             | Self::DeleteAlert { .. }
             | Self::PutOpenWarnings { .. }
             | Self::PutAddressRules { .. }
