@@ -100,6 +100,14 @@ groups:
           summary: "The smart host of route {{ $labels.route }} refuses the messages of {{ $labels.instance }}"
           description: "They wait. `posthousectl status` has its reply."
 
+      - alert: PosthouseAlertsFail
+        expr: increase(posthouse_alerts_total{result="failed"}[3m]) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A receiver does not take the alerts of {{ $labels.instance }}"
+          description: "`posthousectl alert list` has its answer."
+
       - alert: PosthouseRouteFails
         expr: posthouse_queue_route_recent_failures > 10
         labels: { severity: critical }

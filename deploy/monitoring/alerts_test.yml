@@ -28,6 +28,7 @@ tests:
       - { series: 'posthouse_queue_route_oldest_message_age_seconds{job="posthouse", instance="n1", route="partner"}', values: "7200x40" }
       - { series: 'posthouse_outbound_attempts_total{job="posthouse", instance="n1", outcome="unreachable"}', values: "0+1x40" }
       - { series: 'posthouse_outbound_attempts_total{job="posthouse", instance="n1", outcome="delivered"}', values: "9x40" }
+      - { series: 'posthouse_alerts_total{job="posthouse", instance="n1", result="failed"}', values: "0+1x40" }
       - { series: 'posthouse_queue_route_blocked{job="posthouse", instance="n1", route="partner"}', values: "1x40" }
       - { series: 'posthouse_queue_route_recent_failures{job="posthouse", instance="n1", route="partner"}', values: "20x40" }
       - { series: 'posthouse_queue_kept_messages{job="posthouse", instance="n1"}', values: "0+1x40" }
@@ -48,6 +49,7 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 40m
         exp_samples:
+          - { labels: '{alertname="PosthouseAlertsFail"}', value: 1 }
           - { labels: '{alertname="PosthouseCertificateExpires"}', value: 1 }
           - { labels: '{alertname="PosthouseDown"}', value: 1 }
           - { labels: '{alertname="PosthouseFailedMessagesDropped"}', value: 1 }

@@ -260,6 +260,7 @@ impl Member {
             quotas: Default::default(),
             silent: Default::default(),
             seen_disks: Default::default(),
+            alert_results: Default::default(),
             last_backup: LastBackup::load(dir.join("last-backup")),
             fronts: FrontReports::default(),
             local_facts: Arc::new(LocalFacts::default),

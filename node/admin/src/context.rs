@@ -67,6 +67,7 @@ pub struct Context {
     pub console_url: Option<String>,
     /// Nodes that the pages of the console do not wait for.
     pub silent: super::peers::SilentNodes,
+    pub alert_results: super::alerts::results::AlertResults,
     /// What the disks of all members had when they last answered.
     pub seen_disks: super::status::seen_disks::SeenDisks,
     /// The user that this process runs as. It may use the local socket, as root may.

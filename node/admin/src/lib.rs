@@ -26,6 +26,7 @@ mod write;
 
 use posthouse_proto::problem::Exit;
 
+pub use alerts::results::AlertResults;
 pub use alerts::watch as watch_alerts;
 pub use cluster::backup::{Backup, LastBackup};
 pub use cluster::formation::{FormationService, Phase};

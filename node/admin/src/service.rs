@@ -492,7 +492,7 @@ impl Admin for AdminService {
 
     async fn list_alerts(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListAlertsReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        Ok(Response::new(super::alerts::list(&context.view())))
+        Ok(Response::new(super::alerts::list(&context, request.get_ref().with_usage).await))
     }
 
     async fn test_alert(&self, request: Request<v1::TestRequest>) -> Result<Response<v1::TestReply>, Status> {

@@ -11,7 +11,7 @@ use crate::commands::shared::tested;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};
-use crate::output::{Rows, or_dash};
+use crate::output::{Rows, ago, or_dash};
 use crate::secret_files::password_file::secret_in;
 use crate::setting_values::Given;
 
@@ -66,7 +66,8 @@ pub(crate) async fn run(command: AlertCommand, console: &Console) -> Result<Exit
         AlertCommand::Add(args) => (args, true),
         AlertCommand::Set(args) => (args, false),
         AlertCommand::List => {
-            let reply = client.read(async |mut admin| admin.list_alerts(ListRequest::default()).await).await?;
+            let reply =
+                client.read(async |mut admin| admin.list_alerts(ListRequest { with_usage: true }).await).await?;
             console.out.list("alert-list", &reply, "alerts", "name", || rows(&reply.alerts))?;
             return Ok(Exit::Done);
         }
@@ -92,10 +93,26 @@ pub(crate) async fn run(command: AlertCommand, console: &Console) -> Result<Exit
 }
 
 fn rows(alerts: &[Alert]) -> Rows {
-    let mut rows = Rows::new(&["NAME", "HOST", "PROXY", "OPEN WARNINGS", "+>REVISION"]);
+    let mut rows =
+        Rows::new(&["NAME", "HOST", "PROXY", "OPEN WARNINGS", "LAST RESULT", "+FORMAT", "+TAKES", "+>REVISION"]);
     for one in alerts {
         let (proxy, open) = (or_dash(one.proxy()), or_dash(&one.open.join(", ")));
-        rows.push([one.name.clone(), one.host.clone(), proxy, open, one.revision.to_string()]);
+        let result = match (one.last_tried.as_str(), one.last_error.as_str()) {
+            ("", _) => "not known".to_owned(),
+            (at, "") => format!("accepted {}", ago(at)),
+            (at, error) => format!("failed {}: {error}", ago(at)),
+        };
+        let takes = if one.mail_risks_only() { "mail risks" } else { "all" };
+        rows.push([
+            one.name.clone(),
+            one.host.clone(),
+            proxy,
+            open,
+            result,
+            or_dash(one.format()),
+            takes.to_owned(),
+            one.revision.to_string(),
+        ]);
     }
     rows
 }

@@ -3,6 +3,7 @@
 
 mod events;
 mod formats;
+pub(crate) mod results;
 mod watch;
 
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use posthouse_core::raft::ProposeError;
 use posthouse_policy::route::Alert;
 use posthouse_policy::setting::Record;
-use posthouse_policy::state::{Change, SealedSecret, SecretName, StateView};
+use posthouse_policy::state::{Change, SealedSecret, SecretName};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
@@ -18,6 +19,7 @@ pub use watch::watch;
 
 use self::events::{Event, EventState};
 use self::formats::Target;
+use super::cluster::member_statuses;
 use super::peers::test_everywhere;
 use super::problem::{internal, not_committed, not_found, reject};
 use super::write::{Actor, merged_write};
@@ -63,12 +65,19 @@ pub(super) async fn put(
     })
 }
 
-pub(super) fn list(view: &StateView) -> v1::ListAlertsReply {
+pub(super) async fn list(context: &Context, with_results: bool) -> v1::ListAlertsReply {
+    let view = context.view();
+    let members: Vec<_> =
+        view.state.members.values().filter(|_| with_results).map(|found| found.value.clone()).collect();
+    let answers = member_statuses(context, &members).await;
+    let last = |name| results::last(&view.state, &answers, name);
     let alerts = view.state.alerts.iter().map(|(name, found)| v1::Alert {
         name: name.clone(),
         host: found.value.host.clone(),
         open: view.state.open_warnings.get(name).into_iter().flat_map(|open| open.value.keys().cloned()).collect(),
         revision: found.revision,
+        last_tried: last(name).map(|last| rfc3339(last.at_ms)).unwrap_or_default(),
+        last_error: last(name).map(|last| last.error.clone()).unwrap_or_default(),
         ..found.value.message()
     });
     v1::ListAlertsReply { alerts: alerts.collect(), revision: view.revision }
@@ -82,6 +91,7 @@ pub(super) async fn test(context: &Context, request: v1::TestRequest) -> Result<
         let event = Event::plain("test", EventState::Test, &text);
         let sent = tokio::time::timeout(TEST_TIMEOUT, send(context, alert, &[event])).await;
         let sent = sent.unwrap_or_else(|_| Err("no answer in time".to_owned()));
+        context.alert_results.note(&view.state, &alert.name, sent.as_ref().err());
         let (node, server) = (context.node_name.clone(), alert.host.clone());
         let result = v1::TestResult {
             node,

@@ -135,7 +135,9 @@ async fn tell(context: &Context, alert: &Alert, pace: &mut Pace, open: &mut Open
 
 /// Returns whether the receiver has taken the events.
 async fn send(context: &Context, alert: &Alert, events: &[Event]) -> bool {
+    let view = context.view();
     let sent = super::send(context, alert, events).await;
+    context.alert_results.note(&view.state, &alert.name, sent.as_ref().err());
     counter!(ALERTS, "result" => if sent.is_ok() { "sent" } else { "failed" }).increment(1);
     sent.inspect_err(|error| tracing::warn!(alert = %alert.name, %error, "an alert could not be sent")).is_ok()
 }

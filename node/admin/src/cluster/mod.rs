@@ -228,6 +228,7 @@ async fn survey(
     warnings.extend(view.state.unencrypted_logins());
     warnings.extend(super::status::address_names::status_warnings(&view.state));
     warnings.extend(super::config::directory::warnings(&view.state, &answers));
+    warnings.extend(super::alerts::results::warnings(&view.state, &answers));
     warnings.extend(view.state.postmaster_warning());
     warnings.extend(super::status::sending::warnings(&view.state, &answers));
     warnings.extend(shared_warnings(&merged(&answers)));

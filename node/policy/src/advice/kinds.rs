@@ -138,6 +138,7 @@ kinds! {
     Held = Warning "held" "";
     DirectoryFails = Warning "directory" "";
     DirectoryScram = Warning "directory" "scram";
+    AlertFails = Warning "alert" "";
 
     GuardOverridden = Notice "guard_overridden" "";
     NoAdmin = Notice "no_admin" "";

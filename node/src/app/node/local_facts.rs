@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use posthouse_admin::AlertResults;
 use posthouse_admin::{CopyReport, FrontReports, LastBackup, PushedReadiness};
 use posthouse_core::directory::ServerHealth;
 use posthouse_core::pickup::PickupReport;
@@ -29,6 +30,7 @@ pub(super) struct FactSources {
     pub(super) evidence: OnceLock<EvidenceReader>,
     pub(super) pickup: PickupReport,
     pub(super) directories: ServerHealth,
+    pub(super) alerts: AlertResults,
     /// Where a repair has kept the damaged spool; empty: nowhere.
     pub(super) damaged_spool: watch::Sender<String>,
     readiness: watch::Receiver<PushedReadiness>,
@@ -54,6 +56,7 @@ impl FactSources {
             evidence: OnceLock::new(),
             pickup: PickupReport::default(),
             directories: ServerHealth::default(),
+            alerts: AlertResults::default(),
             damaged_spool: watch::Sender::new(String::new()),
             readiness,
             mail,
@@ -91,6 +94,7 @@ impl FactSources {
     fn mail_facts(&self, queue: Option<&QueueHandle>) -> MailFacts {
         let mut mail = MailFacts { pickup: self.pickup.folders(), ..self.mail.borrow().clone() };
         mail.directories = self.directories.troubles();
+        mail.alerts = self.alerts.all();
         if let Some(fronts) = self.fronts.get() {
             fronts.add_to(&mut mail);
         }

@@ -325,6 +325,7 @@ impl Node {
             console_url: self.config.console_url(),
             silent: Default::default(),
             seen_disks: Default::default(),
+            alert_results: facts.alerts.clone(),
             own_uid: self.own_uid,
         });
         let _ = self.slot.set(Arc::clone(&context));
