@@ -6,11 +6,24 @@ metadata:
   name: {{ .Release.Name }}-resize
   labels: {{- include "posthouse.release" . | nindent 4 }}
   annotations:
-    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook: pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
   {{- $before := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "replicas" 0 }}
   {{- $args := list "resize" .Release.Name (toString .Values.replicas) (toString $before) }}
+  {{- include "posthouse.job" (dict "root" . "args" $args "files" (list $token)) | nindent 2 }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ .Release.Name }}-revert
+  labels: {{- include "posthouse.release" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation
+spec:
+  {{- /* A rollback runs the stored hook, in which a lookup would be outdated. The job uses the list of members alone. */}}
+  {{- $args := list "resize" .Release.Name (toString .Values.replicas) "0" }}
   {{- include "posthouse.job" (dict "root" . "args" $args "files" (list $token)) | nindent 2 }}
 {{- if .Values.configuration }}
 ---

@@ -46,6 +46,8 @@ fn the_chart_forms_grows_and_shrinks_a_cluster() {
     site.resize(5);
     assert_eq!(site.get("statefulset/posthouse")["spec"]["template"], first_file, "growing restarts no pod");
     assert!(text(&site.get("configmap/posthouse")["data"]["node.toml"]).contains("\"posthouse-4.posthouse-nodes."));
+    // The rollback returns to this revision, which did not change the replicas.
+    site.shell(UPGRADE);
     // The next hop is down, so these wait on the pods that go away.
     let ids = [3, 4].map(|number| {
         let (id, printer) =
@@ -62,9 +64,13 @@ fn the_chart_forms_grows_and_shrinks_a_cluster() {
         ids.iter().all(|id| arrived(&site.path("maildir")).contains(id)).then_some(())
     });
     // On the claims that were kept.
-    site.resize(5);
+    site.roll_back(5);
     site.ctl().says("node remove posthouse-4 --move-queue --yes", 0, &[]);
     assert!(!site.run_job("posthouse-resize").contains("allowed"), "an upgrade with the same replicas allows no node");
+    site.shell("kubectl scale statefulset/posthouse --replicas 4");
+    assert!(site.run_job("posthouse-resize").contains("allowed"), "an upgrade with more replicas allows the node");
+    site.shell("kubectl scale statefulset/posthouse --replicas 5");
+    site.is_healthy(5);
     site.a_certificate_is_imported_daily();
     site.shell(&format!("{UPGRADE} --set maintenance=true"));
     let container = site.get("statefulset/posthouse")["spec"]["template"]["spec"]["containers"][0].take();
@@ -260,6 +266,22 @@ impl Kubernetes {
         // Kubernetes repeats a job whose pod was lost.
         self.run_job("posthouse-resize");
         self.shell(UPGRADE);
+        self.run_pods(replicas);
+        self.is_healthy(replicas);
+    }
+
+    /// Returns to the previous revision, with the hook that Helm has stored for that revision.
+    fn roll_back(&mut self, replicas: u8) {
+        self.shell(&format!(
+            "sed -i 's/^replicas.*/replicas: {replicas}/' values.yaml
+             helm rollback posthouse --no-hooks
+             helm get hooks posthouse | kubectl replace --force --cascade=background -f -"
+        ));
+        let jobs = self.get("jobs");
+        let hook = list(&jobs["items"])
+            .map(|job| &job["metadata"])
+            .find(|job| text(&job["annotations"]["helm.sh/hook"]).contains("pre-rollback"));
+        self.run_pod_of(text(&hook.unwrap()["name"]));
         self.run_pods(replicas);
         self.is_healthy(replicas);
     }
