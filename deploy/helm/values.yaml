@@ -53,6 +53,7 @@ certificate:
   tokenSecret: ""
   schedule: "17 3 * * *"
 
+# A later change needs the steps of "Grow the volumes" in docs/kubernetes.md.
 storage:
   size: 10Gi
   # Empty: the default class.

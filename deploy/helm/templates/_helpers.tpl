@@ -57,6 +57,20 @@ securityContext:
 {{ required "existingSecret is required: a Secret with the keys cluster-secret and admin-token" .Values.existingSecret }}
 {{- end }}
 
+{{/* A quantity in bytes. The API server rewrites quantities, such as 1.5Gi to 1536Mi. */}}
+{{- define "posthouse.bytes" -}}
+{{- $units := dict "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 }}
+{{- $unit := regexFind "[A-Za-z]*$" . }}
+{{- mulf (trimSuffix $unit .) (get $units $unit | default 1) | ceil | int64 }}
+{{- end }}
+
+{{- define "posthouse.storageSteps" -}}
+Keep these values, or grow the volumes while the pods run:
+  kubectl get pvc -n {{ .Release.Namespace }} -l app.kubernetes.io/name=posthouse,app.kubernetes.io/instance={{ .Release.Name }} -o name | xargs kubectl patch -n {{ .Release.Namespace }} -p '{"spec":{"resources":{"requests":{"storage":"{{ .Values.storage.size }}"}}}}'
+  kubectl delete statefulset -n {{ .Release.Namespace }} {{ .Release.Name }} --cascade=orphan
+Then upgrade with --no-hooks, and change only the storage. For a smaller size or another class, see "Grow the volumes" in docs/kubernetes.md
+{{- end }}
+
 {{/* The spec of a job that runs jobs.sh. "root": the chart; "args"; "files": the sources of /etc/posthouse-job. */}}
 {{- define "posthouse.job" -}}
 backoffLimit: 4

@@ -1,3 +1,13 @@
+{{- /* The API server would refuse other claims only after the hook has removed nodes. */}}
+{{- range lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "volumeClaimTemplates" list }}
+{{- $size := .spec.resources.requests.storage }}
+{{- $class := .spec.storageClassName | default "" }}
+{{- $isSameSize := eq (include "posthouse.bytes" $size) (include "posthouse.bytes" $.Values.storage.size) }}
+{{- $isSameClass := eq $class ($.Values.storage.className | default "") }}
+{{- if and (eq .metadata.name "data") (not (and $isSameSize $isSameClass)) }}
+{{- fail (printf "the StatefulSet has storage.size=%s and storage.className=%q, and Kubernetes cannot change them. %s" $size $class (include "posthouse.storageSteps" $)) }}
+{{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -72,6 +72,7 @@ fn the_chart_forms_grows_and_shrinks_a_cluster() {
     site.shell("kubectl scale statefulset/posthouse --replicas 5");
     site.is_healthy(5);
     site.a_certificate_is_imported_daily();
+    site.volumes_grow_as_the_manual_says();
     site.shell(&format!("{UPGRADE} --set maintenance=true"));
     let container = site.get("statefulset/posthouse")["spec"]["template"]["spec"]["containers"][0].take();
     assert!(container["command"][0] == "sh" && container["livenessProbe"].is_null(), "{container}");
@@ -112,7 +113,7 @@ impl Kubernetes {
              --service-account-key-file sa.key --service-account-signing-key-file sa.key \
              --service-account-issuer https://test --service-cluster-ip-range 10.96.0.0/24",
             "kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0 \
-             --controllers statefulset,serviceaccount,job,persistentvolumeclaim-protection-controller",
+             --controllers statefulset,serviceaccount,job,garbagecollector,persistentvolumeclaim-protection-controller",
         ] {
             let script = format!("cd \"$0\"; exec {}/{line}", tools().join("kubernetes/bin").display());
             let args = ["-c".to_owned(), script, site.dir.path().display().to_string()];
@@ -299,6 +300,27 @@ impl Kubernetes {
                 self.lab.at("office", || try_http_get(address, path)).ok().filter(|page| page.0 == 200)
             });
         }
+    }
+
+    fn volumes_grow_as_the_manual_says(&self) {
+        for value in ["size=20Gi", "className=fast"] {
+            let (succeeded, said) = output(&mut self.command(&format!("{UPGRADE} --set storage.{value}")));
+            assert!(!succeeded && said.contains("--cascade=orphan"), "{value}: {said}");
+        }
+        self.shell(&format!("{UPGRADE} --set storage.size=10240Mi"));
+        // As a provisioner does: only bound claims of a class with expansion can grow.
+        self.shell(
+            r#"echo '{"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "disk"},
+                   "provisioner": "test", "allowVolumeExpansion": true}' | kubectl create -f -
+               kubectl patch $(kubectl get pvc -o name) -p '{"spec": {"storageClassName": "disk"}}'
+               kubectl patch $(kubectl get pvc -o name) --subresource status -p '{"status": {"phase": "Bound"}}'
+               echo 'storage: { size: 20Gi }' >>values.yaml"#,
+        );
+        let pod = self.get("pod/posthouse-0");
+        self.shell(&blocks("docs/kubernetes.md", "sh")[1]);
+        self.until("[ $(kubectl get statefulset/posthouse -o jsonpath={.status.updatedReplicas}) = 5 ]");
+        assert_eq!(self.get("pod/posthouse-0")["metadata"]["uid"], pod["metadata"]["uid"], "the pod keeps running");
+        assert_eq!(self.get("pvc/data-posthouse-4")["spec"]["resources"]["requests"]["storage"], "20Gi");
     }
 
     fn a_certificate_is_imported_daily(&self) {
