@@ -42,6 +42,8 @@ trustedProxies: []
 console:
   enabled: true
   serviceType: ClusterIP
+  # Addresses of the Ingress controller, whose X-Forwarded-For is trusted. They get no right in SMTP.
+  trustedProxies: []
 
 # A daily import of the certificate that cert-manager keeps in a Secret.
 certificate:
@@ -79,5 +81,5 @@ networkPolicy: true
 # Pods run no node, so that "posthouse recover", "restore" and "repair-spool" can use their volumes.
 maintenance: false
 
-# Further sections of the node file, such as [log] or [queue].
+# Further sections of the node file, such as [log] or [queue]. A section that the chart writes cannot be repeated.
 nodeFile: ""

@@ -35,6 +35,9 @@ trusted = {{ toJson .Values.trustedProxies }}
 
 [console]
 listen = "0.0.0.0:8443"
+{{- with .Values.console.trustedProxies }}
+trusted_proxies = {{ toJson . }}
+{{- end }}
 {{- end }}
 {{- range include "posthouse.ports" . | fromYamlArray }}
 

@@ -32,12 +32,15 @@ fn the_chart_forms_grows_and_shrinks_a_cluster() {
         return skip("needs Kubernetes from conda-forge, which tests/install.sh installs if micromamba is there");
     }
     let mut site = Kubernetes::start();
-    std::fs::write(site.path("values.yaml"), &blocks("docs/kubernetes.md", "yaml")[0]).unwrap();
+    std::fs::write(site.path("values.yaml"), blocks("docs/kubernetes.md", "yaml").join("\n")).unwrap();
     site.shell("helm lint --strict deploy/helm --values values.yaml");
     site.dangerous_values_are_refused();
     let said = site.shell(&format!("{} --no-hooks", blocks("docs/kubernetes.md", "sh")[0]));
     assert!(!said.contains("Warning") && said.contains("EHLO test"), "{said}");
     site.shell("kubectl get service/posthouse-console pdb/posthouse networkpolicy/posthouse");
+    site.shell(&blocks("docs/kubernetes.md", "sh")[2]);
+    let files = site.get("configmap/posthouse");
+    assert!(text(&files["data"]["node.toml"]).contains("trusted_proxies = [\"10.244.8.0/28\"]"), "{files}");
     site.run_pods(3);
     site.run_job("posthouse-apply");
     site.is_healthy(3);
