@@ -452,9 +452,7 @@ impl NodeConfig {
     }
 
     fn check(&self, path: &Path) -> Result<(), ConfigError> {
-        let bad = |key: &str, cause: &str| {
-            Err(ConfigError::Value { path: path.to_owned(), key: key.to_owned(), cause: cause.to_owned() })
-        };
+        let bad = |key: &str, cause: &str| Err(ConfigError::value(path, key, cause));
         if !is_name(&self.node.name) {
             return bad("node.name", "must be 1 to 63 letters, digits or hyphens, such as \"n1\"");
         }

@@ -52,6 +52,20 @@ pub enum ConfigError {
     },
 }
 
+impl ConfigError {
+    /// The error of a key in the file at `path`, with the variables that its value came from.
+    #[must_use]
+    pub fn value(path: &Path, key: &str, cause: &str) -> Self {
+        let written = || {
+            let table: toml::Table = text_file::read_toml(path, FILE_BYTES_MAX).ok()?.parse().ok()?;
+            let (section, name) = key.split_once('.').filter(|_| table.contains_key("join"))?;
+            Some(table.get(section)?.get(name)?.to_string())
+        };
+        let variables = variables::values_in(path, &path.is_file().then(written).flatten().unwrap_or_default());
+        Self::Value { path: path.to_owned(), key: key.to_owned(), cause: format!("{cause}{variables}") }
+    }
+}
+
 /// Reads a TOML file into `T`, which should have `deny_unknown_fields`.
 ///
 /// # Errors
@@ -91,7 +105,7 @@ pub fn parse_toml<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, Con
                 (error.message().to_owned(), "; variables work only in a file with a section [join]".to_owned())
             }
             Some((message, right)) => (message, format!("; write {right}")),
-            None => (error.message().to_owned(), did_you_mean(error.message())),
+            None => (error.message().to_owned(), did_you_mean(error.message()) + &variables::values_in(path, &excerpt)),
         };
         ConfigError::Parse { path: path.to_owned(), line, column, message, hint, excerpt }
     })

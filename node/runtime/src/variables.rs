@@ -57,6 +57,14 @@ fn expand(text: &str, find: impl Fn(&str) -> Result<String, String>) -> Result<S
     Ok(expanded + rest)
 }
 
+/// `; ${NAME} is "n 1"` for each variable in `text`, a part of the file at `path`.
+pub(crate) fn values_in(path: &Path, text: &str) -> String {
+    let names = text.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
+    names
+        .filter_map(|name| Some(format!("; ${{{name}}} is {:?}", find(name, &path.with_file_name(FILE_NAME)).ok()?)))
+        .collect()
+}
+
 /// The value in the environment, or else in the file.
 fn find(name: &str, file: &Path) -> Result<String, String> {
     if let Some(value) = std::env::var(name).ok().filter(|value| !value.is_empty()) {
@@ -67,7 +75,20 @@ fn find(name: &str, file: &Path) -> Result<String, String> {
         read => read.map_err(|error| format!("{} cannot be read: {error}", file.display()))?,
     };
     let mut lines = text.lines().rev().filter_map(|line| line.split_once('='));
-    let value = lines.find(|(key, _)| key.trim() == name).map(|(_, value)| value.trim().trim_matches(['"', '\'']));
+    let value = lines
+        .find(|(key, _)| key.split_whitespace().skip_while(|word| *word == "export").eq([name]))
+        .map(|(_, value)| value.trim());
+    // Released versions took it for a part of the value. Left out, it would move such a node to another directory.
+    if value.is_some_and(|value| {
+        value.trim_matches(['"', '\'']).len() + 2 > value.len()
+            && value.split_whitespace().any(|word| word.starts_with('#'))
+    }) {
+        return Err(format!(
+            "in {}, a comment follows the value of {name}; give it a line of its own, or quote the whole value",
+            file.display()
+        ));
+    }
+    let value = value.map(|value| value.trim_matches(['"', '\'']));
     value.filter(|value| !value.is_empty()).map(str::to_owned).ok_or_else(|| {
         format!("the variable {name} is empty or not set; set it in the environment, or in {}", file.display())
     })
@@ -118,5 +139,20 @@ mod tests {
         type File = std::collections::BTreeMap<String, std::net::SocketAddr>;
         let error = parse_toml::<File>("node.toml".as_ref(), "listen = '${ADDRESS}:25'").unwrap_err().to_string();
         assert!(error.contains("variables work only in a file with a section [join]"), "{error}");
+    }
+
+    #[test]
+    fn the_file_has_exports_and_no_trailing_comments() -> std::io::Result<()> {
+        let dir = tempfile::tempdir()?;
+        let (file, path) = (dir.path().join(super::FILE_NAME), dir.path().join("node.toml"));
+        std::fs::write(&file, "export PH_A=n 1\nPH_B=/srv # disk\nPH_C='x' # y\nPH_D=\"a # b\"\n")?;
+        assert_eq!(
+            ["PH_A", "PH_B", "PH_C", "PH_D"].map(|name| super::find(name, &file).unwrap_or_default()),
+            ["n 1", "", "", "a # b"]
+        );
+        std::fs::write(&path, "[join]\n[node]\nname = '${PH_A}'\n")?;
+        let error = crate::config_file::ConfigError::value(&path, "node.name", "wrong").to_string();
+        assert!(error.ends_with("wrong; ${PH_A} is \"n 1\""), "{error}");
+        Ok(())
     }
 }
