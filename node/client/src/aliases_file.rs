@@ -30,7 +30,17 @@ pub fn read(text: &str) -> Result<Vec<AliasLine>, (usize, &'static str)> {
         }
         Ok(AliasLine { line, name: name.trim_matches('"').to_lowercase(), values })
     };
-    logical_lines(text).into_iter().map(one).collect()
+    logical_lines(&text.lines().map(without_comment).collect::<Vec<_>>().join("\n")).into_iter().map(one).collect()
+}
+
+/// A line up to the first word that begins with `#` outside quotes and parentheses.
+fn without_comment(line: &str) -> &str {
+    let (mut is_inside, mut before) = (false, ' ');
+    let mut parts = line.split(|c| {
+        is_inside ^= matches!(c, '"' | '(' | ')');
+        matches!((std::mem::replace(&mut before, c), c), (' ' | '\t' | ',', '#')) && !is_inside
+    });
+    parts.next().unwrap_or_default()
 }
 
 /// The addresses, names, commands and files on the right side of a line.
@@ -90,5 +100,12 @@ mod tests {
         assert_eq!(lines[1].values, ["|/bin/x a, b", ":include:/l"]);
         assert_eq!(read("a: b\nroot anna\n").unwrap_err().0, 2);
         assert_eq!(read("root:\n").unwrap_err().0, 1);
+    }
+
+    #[test]
+    fn a_comment_ends_with_its_line() {
+        let lines =
+            read("root: ops (room #2), # on call, night shift\n  a#b@corp.example # x, y\n").unwrap_or_default();
+        assert_eq!(lines[0].values, ["ops", "a#b@corp.example"]);
     }
 }
