@@ -145,5 +145,10 @@ fn quoted(text: &str) -> String {
 
 fn key(name: &str) -> String {
     let is_bare = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
-    if is_bare { name.to_owned() } else { quoted(name) }
+    match quoted(name) {
+        _ if is_bare => name.to_owned(),
+        // A key is never a multi-line string.
+        long if long.starts_with("'''") || long.starts_with("\"\"\"") => Value::from(name).to_string(),
+        short => short,
+    }
 }
