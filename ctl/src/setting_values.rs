@@ -153,9 +153,12 @@ pub(crate) fn value_name(setting: &Setting) -> &'static str {
 
 /// Whether a file may call a setting so: by its key, or by any name of its flag.
 pub(crate) fn is_key(setting: &Setting, key: &str) -> bool {
-    let others = setting.flag.iter().chain(&setting.short_name).chain(setting.aliases).copied();
-    let key = key.replace('-', "_");
-    setting.reach != Reach::Shown && others.chain([setting.key()]).any(|name| name.replace('-', "_") == key)
+    setting.reach != Reach::Shown && keys(setting).any(|name| name.replace('-', "_") == key.replace('-', "_"))
+}
+
+/// The key of a setting, and then the names of its flag.
+pub(crate) fn keys(setting: &Setting) -> impl Iterator<Item = &'static str> {
+    std::iter::once(setting.key()).chain(setting.flag).chain(setting.short_name).chain(setting.aliases.iter().copied())
 }
 
 /// The error of a key whose value cannot be read.

@@ -104,8 +104,8 @@ fn words(text: &str) -> Vec<String> {
     words
 }
 
-/// One range.
-fn range(text: &str) -> Result<String, String> {
+/// One range, in any of the forms that people write.
+pub fn range(text: &str) -> Result<String, String> {
     let words = words(text);
     match words.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
         [] => Err("an address is missing".to_owned()),

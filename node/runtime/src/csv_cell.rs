@@ -6,22 +6,40 @@ use std::borrow::Cow;
 /// spreadsheets begin a new cell at each semicolon, also inside quotes.
 #[must_use]
 pub fn without_formula(text: &str) -> Cow<'_, str> {
-    // Excel also knows the wide forms of the signs.
-    let is_sign = |c: char| matches!(c, '=' | '+' | '-' | '@' | '\t' | '\r' | '＝' | '＋' | '－' | '＠');
-    let (mut safe, mut copied, mut is_start) = (String::new(), 0, true);
-    for (at, c) in text.char_indices() {
-        if is_start && is_sign(c) {
-            safe.push_str(&text[copied..at]);
-            safe.push('\'');
-            copied = at;
-        }
-        is_start = matches!(c, ';' | '\t') || is_start && matches!(c, ' ' | '"');
+    let (mut safe, mut copied) = (String::new(), 0);
+    for at in signs(text) {
+        safe.push_str(&text[copied..at]);
+        safe.push('\'');
+        copied = at;
     }
     if safe.is_empty() {
         return Cow::Borrowed(text);
     }
     safe.push_str(&text[copied..]);
     Cow::Owned(safe)
+}
+
+/// The reverse of [`without_formula`]. People write such apostrophes, too.
+#[must_use]
+pub fn original(cell: &str) -> String {
+    let (mut text, mut copied) = (String::new(), 0);
+    for at in signs(cell) {
+        let before = &cell[copied..at];
+        text.push_str(before.strip_suffix('\'').unwrap_or(before));
+        copied = at;
+    }
+    text + &cell[copied..]
+}
+
+/// Where a formula would begin, if there were no apostrophes.
+fn signs(text: &str) -> impl Iterator<Item = usize> {
+    let mut is_start = true;
+    text.char_indices().filter_map(move |(at, c)| {
+        // Excel also knows the wide forms of the signs.
+        let begins = is_start && matches!(c, '=' | '+' | '-' | '@' | '\t' | '\r' | '＝' | '＋' | '－' | '＠');
+        is_start = matches!(c, ';' | '\t') || is_start && matches!(c, ' ' | '"' | '\'');
+        begins.then_some(at)
+    })
 }
 
 #[cfg(test)]

@@ -13,6 +13,8 @@ pub enum Foreign {
     /// They become U+FFFD. For lists of ranges and PEM, where everything that counts is ASCII: they can only be in
     /// comments, or make a line wrong.
     Replaced,
+    /// A line that has them is Windows-1252, as Excel saves it.
+    Windows,
 }
 
 /// More than any device can store; a longer first line is probably the wrong file.
@@ -134,11 +136,17 @@ fn decode_toml(bytes: &[u8]) -> Result<String, String> {
 }
 
 fn utf_8(bytes: &[u8], foreign: Foreign) -> Result<String, String> {
+    if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xd0\xcf\x11\xe0") {
+        return Err("it is an Excel workbook or an archive: save the sheet as CSV UTF-8".to_owned());
+    }
     if bytes.contains(&0) {
         return Err("it is not a text file, or UTF-16 without a byte order mark: save it as UTF-8".to_owned());
     }
     match std::str::from_utf8(bytes) {
         Ok(text) => Ok(text.to_owned()),
+        Err(_) if foreign == Foreign::Windows => {
+            Ok(bytes.split_inclusive(|byte| *byte == b'\n').map(utf_8_or_windows).collect())
+        }
         Err(_) if foreign == Foreign::Replaced => Ok(String::from_utf8_lossy(bytes).into_owned()),
         Err(error) => {
             let before = bytes.iter().take(error.valid_up_to());
@@ -146,6 +154,16 @@ fn utf_8(bytes: &[u8], foreign: Foreign) -> Result<String, String> {
             Err(format!("line {line} is not UTF-8: save the file as UTF-8"))
         }
     }
+}
+
+/// Text that is UTF-8, or else Windows-1252, as old devices and Excel write it.
+#[must_use]
+pub fn utf_8_or_windows(bytes: &[u8]) -> String {
+    const FROM_0X80: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
+    let one = |byte: &u8| {
+        byte.checked_sub(0x80).and_then(|at| FROM_0X80.chars().nth(at.into())).unwrap_or_else(|| char::from(*byte))
+    };
+    std::str::from_utf8(bytes).map_or_else(|_| bytes.iter().map(one).collect(), str::to_owned)
 }
 
 fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {

@@ -1,10 +1,11 @@
 //! `allowlist`: the address ranges of receive connectors, each with its note, owner, ticket and expiry.
 
+mod file;
 mod narrow;
 mod stale;
 mod whole_list;
 
-use std::path::Path;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -15,11 +16,10 @@ use posthouse_client::range_list;
 use posthouse_policy::advice::{WarningKind, command};
 use posthouse_policy::state::HISTORY_OBJECTS_MAX;
 use posthouse_proto::v1::{
-    AddAllowlistEntriesRequest, ChangeConfigurationRequest, ConfigurationChange, ConfigurationChangeResult,
-    LintAllowlistRequest, ListAllowlistEntriesReply, ListAllowlistEntriesRequest, RemoveAllowlistEntriesRequest,
-    WriteOptions, WriteReply, configuration_change,
+    AddAllowlistEntriesRequest, AllowlistEntry, ChangeConfigurationRequest, ConfigurationChange,
+    ConfigurationChangeResult, LintAllowlistRequest, ListAllowlistEntriesReply, ListAllowlistEntriesRequest,
+    RemoveAllowlistEntriesRequest, WriteOptions, WriteReply, configuration_change,
 };
-use posthouse_runtime::text_file::{self, Foreign};
 
 use super::connector::lookup::{self, CONNECTOR};
 use super::shared::nodes::complete;
@@ -28,7 +28,7 @@ use super::shared::ranges::{BATCH, pages};
 use super::shared::usage::note_missing;
 use crate::client::Client;
 use crate::console::Console;
-use crate::error::{Exit, Failure, code};
+use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, confirm_gains, finish};
 use crate::output::{self, Cell, Rows, Tone, addresses, ago, due, or_dash, short_time};
 
@@ -82,7 +82,7 @@ pub(crate) struct AddArgs {
     /// When the permission ends: 90d, 2026-12-21 or never
     #[arg(long, value_name = "TIME", value_parser = parse::expiry)]
     expires: Option<Expiry>,
-    /// File with more ranges, one per line; # starts a comment; - reads standard input. All are added, or none
+    /// File with more ranges, one per line, or a spreadsheet with a column address; - reads standard input. All are added, or none
     #[arg(long, value_name = "FILE")]
     from_file: Option<String>,
     /// Who is responsible for the client
@@ -234,21 +234,6 @@ const LARGE_BATCH: usize = 5_000;
 /// Changes that are tried in one request, which has at most 4 MiB.
 const TRIED_MAX: usize = 8;
 
-/// Largest file of ranges: about a million lines.
-const FILE_BYTES_MAX: u64 = 32 << 20;
-
-fn read_ranges(path: &str) -> Result<Vec<String>, Failure> {
-    let text = text_file::read(Path::new(path), FILE_BYTES_MAX, Foreign::Replaced).map_err(|error| {
-        let message = format!("\"{path}\" cannot be read");
-        let fix = "name a readable file, or - for standard input";
-        Failure::new(Exit::Invalid, code::FILE, message, error.to_string(), fix)
-    })?;
-    range_list::parse(&text).map_err(|wrong| {
-        let fix = "write one range on each line: an address, first-last or a CIDR block";
-        Failure::new(Exit::Invalid, code::RANGE_INVALID, format!("no range of \"{path}\" was added"), wrong, fix)
-    })
-}
-
 /// Adds up the answers to the changes of one list.
 fn add_up(written: &mut WriteReply, reply: WriteReply) {
     written.revision = reply.revision;
@@ -306,16 +291,39 @@ const TRIAL_TIME: Duration = Duration::from_secs(60);
 
 async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
     let mut ranges = range_list::typed(&args.ranges)?;
-    if let Some(path) = &args.from_file {
-        ranges.extend(read_ranges(path)?);
+    let file = args.from_file.as_ref().map(|path| file::RangeFile::read(path, &args.connector)).transpose()?;
+    let sheet = file.as_ref().filter(|file| file.is_spreadsheet());
+    if sheet.is_some() && !ranges.is_empty() {
+        return Err(Failure::usage(
+            "a spreadsheet is added alone",
+            "ranges were typed, too",
+            "add them with a second command",
+        ));
     }
+    ranges.extend(file.iter().flat_map(|file| &file.ranges).cloned());
     if ranges.is_empty() {
         let fix = command!("posthousectl allowlist add", args.connector, "10.20.31.70").to_string();
         return Err(Failure::usage("no range was given", "there is nothing to add", fix));
     }
     let options = args.write.options_at_risk(args.accept_risk)?;
-    let mut client = if args.expires.is_some() { console.client_in_zone().await? } else { console.client().await? };
+    let mut client = if args.expires.is_some() || sheet.is_some() {
+        console.client_in_zone().await?
+    } else {
+        console.client().await?
+    };
     let end = args.expires.map(|expires| end(expires, Timestamp::now())).transpose()?;
+    let typed = AllowlistEntry {
+        connector: args.connector.clone(),
+        note: args.note.clone(),
+        owner: args.owner.clone(),
+        ticket: args.ticket.clone(),
+        expires_at: end.map(|end| end.map(|at| at.to_string()).unwrap_or_default()),
+        ..AllowlistEntry::default()
+    };
+    let entries = match sheet {
+        Some(sheet) => sheet.entries(&mut client, &typed).await?,
+        None => BTreeMap::new(),
+    };
     let request = |batch: &[String], first: bool| AddAllowlistEntriesRequest {
         connector: args.connector.clone(),
         ranges: batch.to_vec(),
@@ -325,7 +333,7 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
         expires_in_secs: end.map(|end| end.map_or(0, |at| secs_until(at, Timestamp::now()))),
         // The first batch changes the revision.
         options: Some(WriteOptions { if_revision: options.if_revision.filter(|_| first), ..options.clone() }),
-        entries: Vec::new(),
+        entries: batch.iter().filter_map(|range| entries.get(range)).cloned().collect(),
     };
     let is_short = ranges.len() <= HISTORY_OBJECTS_MAX / 2;
     let batch_size = if is_short { BATCH } else { LARGE_BATCH };
@@ -382,7 +390,7 @@ async fn add(args: AddArgs, console: &Console) -> Result<Exit, Failure> {
     } else {
         deed.extra.insert("range_count".to_owned(), ranges.len().into());
     }
-    if let Some(end) = end {
+    if let Some(end) = end.filter(|_| sheet.is_none()) {
         let end = end.map(|at| at.to_string());
         let until = end.as_deref().map_or_else(|| "it is removed".to_owned(), short_time);
         let grants = if args.write.dry_run { "would grant" } else { "grants" };

@@ -4,27 +4,38 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use posthouse_policy::credential::Credential;
-use posthouse_policy::setting::Record;
+use posthouse_client::time_zone;
+use posthouse_policy::credential::{CREATED_MAX, Credential};
+use posthouse_policy::setting::{Kind, Record};
 use posthouse_proto::v1::{CreateCredentialsRequest, PutCredentialRequest};
-use posthouse_runtime::text_file::{self, Foreign};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::flags::{CreateArgs, CredentialFlags, Password, request};
+use crate::commands::shared::sheet::{self, FIX, Layout, PASSWORD, Row, Sheet};
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, finish};
 use crate::output;
-use crate::setting_values::is_key;
+use crate::setting_values::{invalid, keys};
 
 const FILE_BYTES_MAX: u64 = 2 << 20;
 /// Time for the cluster to hash the passwords of the longest list.
 const HASHING_TIME: Duration = Duration::from_secs(120);
-const FIX: &str = "correct the file; no login was created";
 
 pub(super) async fn create(path: &Path, args: &CreateArgs, console: &Console) -> Result<Exit, Failure> {
-    let credentials = read(path, args)?;
-    let users: Vec<String> = credentials.iter().filter_map(|one| Some(one.credential.as_ref()?.user.clone())).collect();
+    let sheet = Sheet::open(path, FILE_BYTES_MAX)?;
+    let rows = sheet
+        .rows(&layout())?
+        .ok_or_else(|| sheet.wrong(1, "no column is called user; the headings are such as user,sender,note"))?;
+    let mut credentials = read(&sheet, &rows, args)?;
+    if time_zone::was_assumed() {
+        console.client_in_zone().await?;
+        credentials = read(&sheet, &rows, args)?;
+    }
+    for row in rows.iter().filter(|row| row.text(PASSWORD).is_some_and(|password| is_rounded(&password))) {
+        sheet.note(&format!("the password in line {} looks like a number that a spreadsheet has rounded", row.line));
+    }
+    let users: Vec<String> = credentials.iter().map(|one| user(one).to_owned()).collect();
     let request = CreateCredentialsRequest { credentials, options: Some(args.write.options(false)) };
     let mut client = console.client().await?;
     client.set_timeout(console.global.timeout.max(HASHING_TIME));
@@ -53,89 +64,79 @@ pub(super) async fn create(path: &Path, args: &CreateArgs, console: &Console) ->
     finish(console, &mut client, &args.write, written, deed).await
 }
 
-fn read(path: &Path, args: &CreateArgs) -> Result<Vec<PutCredentialRequest>, Failure> {
-    let wrong = |place: &str, cause: String| {
-        Failure::new(Exit::Invalid, code::FILE, format!("{}{place} cannot be used", path.display()), cause, FIX)
-    };
-    let text = text_file::read(path, FILE_BYTES_MAX, Foreign::Refused).map_err(|error| wrong("", error.to_string()))?;
-    // Excel may name its separator in a first line, and PowerShell the type of the objects.
-    let is_preamble = text.starts_with("sep=") || text.starts_with("#TYPE");
-    let table = if is_preamble { text.split_once('\n').map_or("", |(_, rest)| rest) } else { &text };
-    let first_line = table.lines().next().unwrap_or_default();
-    let separator = [b';', b'\t'].into_iter().find(|byte| first_line.as_bytes().contains(byte)).unwrap_or(b',');
-    let mut reader = csv::ReaderBuilder::new().delimiter(separator).flexible(true).from_reader(table.as_bytes());
-    let headings = reader.headers().map_err(|error| wrong("", error.to_string()))?;
-    let column = |heading: &str| match heading.trim().to_lowercase().replace([' ', '-'], "_") {
-        name if matches!(name.as_str(), "username" | "user_name" | "login") => "user".to_owned(),
-        name => name,
-    };
-    let columns: Vec<String> = headings.iter().map(column).collect();
-    check_columns(&columns).map_err(|cause| wrong(", line 1", cause))?;
+fn layout() -> Layout {
+    let settings = Credential::settings().map(|setting| keys(setting).chain([setting.name]).collect());
+    Layout {
+        columns: [vec!["user", "username", "login"], vec![PASSWORD]].into_iter().chain(settings).collect(),
+        needed: 1,
+        alike: &["expired"],
+        rows_max: CREATED_MAX,
+    }
+}
+
+/// `1,23457E+11`.
+fn is_rounded(password: &str) -> bool {
+    password.contains("E+") && password.replace(',', ".").parse::<f64>().is_ok()
+}
+
+fn read(sheet: &Sheet, rows: &[Row], args: &CreateArgs) -> Result<Vec<PutCredentialRequest>, Failure> {
     let (mut requests, mut lines) = (Vec::new(), BTreeMap::new());
-    for row in reader.records() {
-        let row = row.map_err(|error| wrong("", error.to_string()))?;
-        let start = row.position().map_or(0, |at| usize::try_from(at.byte()).unwrap_or(usize::MAX));
-        // The position is before the line ends and empty lines that precede the row.
-        let before = text.len() - table.get(start..).unwrap_or_default().trim_start_matches(['\r', '\n']).len();
-        let line = text.bytes().take(before).filter(|byte| *byte == b'\n').count() + 1;
-        let named = |at: usize| columns.get(at).map_or("", String::as_str);
-        let cells: Vec<_> = row
-            .iter()
-            .enumerate()
-            .filter(|(_, cell)| !cell.trim().is_empty())
-            .map(|(at, cell)| (named(at), cell))
-            .collect();
-        if cells.is_empty() {
-            continue;
+    for Row { line, cells } in rows {
+        for (column, cell) in cells.iter().filter(|(column, _)| ["user", PASSWORD].contains(column)) {
+            if cell.contains('\n') {
+                return Err(sheet.wrong(*line, format!("the {column} has a line break")));
+            }
+            if sheet.is_guessed && !cell.is_ascii() {
+                return Err(sheet.wrong(*line, format!("the {column} is not UTF-8: save the file as CSV UTF-8")));
+            }
         }
         let one =
-            login(&cells, args).map_err(|failure| failure.in_file(&format!("{}, line {line}", path.display()), FIX))?;
-        let user = one.credential.as_ref().map(|credential| Credential::canonical_user(&credential.user));
-        if let Some(earlier) = lines.insert(user, line) {
-            return Err(wrong(&format!(", line {line}"), format!("line {earlier} has the same user")));
+            login(cells, args).map_err(|failure| failure.in_file(&format!("{}, line {line}", sheet.name), FIX))?;
+        if let Some(earlier) = lines.insert(Credential::canonical_user(user(&one)), line) {
+            return Err(sheet.wrong(*line, format!("line {earlier} has the same user")));
         }
         requests.push(one);
-    }
-    if requests.is_empty() {
-        return Err(wrong("", "it has no login below its headings".to_owned()));
     }
     Ok(requests)
 }
 
-fn check_columns(columns: &[String]) -> Result<(), String> {
-    let is_known = |name: &&String| {
-        matches!(name.as_str(), "" | "user" | "password") || Credential::settings().any(|setting| is_key(setting, name))
-    };
-    if !columns.iter().any(|name| name == "user") {
-        return Err("no column is called user; the first line has the headings, such as user,sender,note".to_owned());
-    }
-    let Some(unknown) = columns.iter().find(|name| !is_known(name)) else { return Ok(()) };
-    let known: Vec<String> = Credential::settings().map(|setting| setting.long_flag()).collect();
-    Err(format!("the column \"{unknown}\" is unknown; there are user, password, {}", known.join(", ")))
+fn user(request: &PutCredentialRequest) -> &str {
+    request.credential.as_ref().map_or("", |credential| &credential.user)
 }
 
-/// The request for one row, from its cells that are not empty.
-fn login(cells: &[(&str, &str)], args: &CreateArgs) -> Result<PutCredentialRequest, Failure> {
+/// The values of a cell as options take them.
+fn values(key: &str, cell: &str) -> Result<Vec<String>, String> {
+    Ok(match Credential::settings().find(|setting| setting.key() == key).map(|setting| setting.kind) {
+        Some(Kind::Expiry) => vec![sheet::date(cell)?],
+        Some(Kind::List) => vec![sheet::entries(cell).collect::<Vec<_>>().join(",")],
+        // The subject of a certificate has commas itself.
+        Some(Kind::Patterns) => ["sha256:", "dns:", "email:", "subject:"]
+            .iter()
+            .fold(cell.to_owned(), |cell, kind| cell.replace(&format!(", {kind}"), &format!("\n{kind}")))
+            .lines()
+            .map(str::to_owned)
+            .collect(),
+        _ => vec![cell.replace('\n', " ")],
+    })
+}
+
+/// The request for one row.
+fn login(cells: &[(&str, String)], args: &CreateArgs) -> Result<PutCredentialRequest, Failure> {
     let (mut flags, mut user, mut password) = (CredentialFlags::default(), None, None);
     for (column, cell) in cells {
         match *column {
-            "user" => user = Some(cell.trim()),
-            "password" => password = Some(Password::Given((*cell).to_owned())),
-            "" => {
-                return Err(Failure::usage(
-                    "a cell has no heading",
-                    "a text with the separator in it needs quotes",
-                    "",
-                ));
+            "user" if user.is_none() => user = Some(cell),
+            PASSWORD if password.is_none() => password = Some(Password::Given(cell.clone())),
+            "user" | PASSWORD => return Err(Failure::usage(format!("two columns have a {column}"), "", "")),
+            key => {
+                for value in values(key, cell).map_err(|cause| invalid(key, cell, cause))? {
+                    flags.settings.add(key, &value)?;
+                }
+                // The cluster would name neither the line nor the value.
+                Credential::default()
+                    .merge(&flags.settings.message::<Value>()?)
+                    .map_err(|error| invalid(key, cell, error.cause))?;
             }
-            // `-o csv` writes an apostrophe before `@corp.example`, and so do people, because Excel takes it for a formula.
-            key => flags.settings.add(
-                key,
-                cell.trim()
-                    .strip_prefix("'@")
-                    .map_or_else(|| cell.trim().to_owned(), |rest| format!("@{rest}"))
-                    .as_str(),
-            )?,
         }
     }
     flags.settings.complete(&args.settings.settings);
@@ -144,6 +145,7 @@ fn login(cells: &[(&str, &str)], args: &CreateArgs) -> Result<PutCredentialReque
     let has_certificate = credential.certificates.as_ref().is_some_and(|list| !list.values.is_empty());
     let password = match password {
         Some(given) => given,
+        None if !credential.group().is_empty() => Password::Kept,
         None if args.password.generate => Password::Generated,
         None if has_certificate => Password::Kept,
         None => {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use posthouse_policy::address::{AddressPattern, AddressRule, MapKind, RuleError, RuleKey, Target};
+use posthouse_policy::state::ADDRESS_RULES_MAX;
 use posthouse_proto::v1::{PutAddressRulesRequest, WriteReply};
 
 use super::alias_file;
@@ -65,7 +66,7 @@ pub(crate) struct AliasArgs {
     /// Refuse the recipient with 550 5.7.1; session refused shows it
     #[arg(long, group = "target")]
     reject: bool,
-    /// Add the lines of a file such as /etc/aliases; - is standard input
+    /// Add the lines of a file such as /etc/aliases, or a spreadsheet with the columns pattern and to; - is standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["pattern", "target", "if_revision"])]
     from_file: Option<PathBuf>,
     /// Domain of the user names in that file [default: they are left out]
@@ -177,8 +178,25 @@ async fn add(
     }
     let mut client = console.client().await?;
     let (mut all, mut added) = (WriteReply::default(), 0);
+    let batches = batches(rules.iter());
+    if batches.len() > 1 {
+        let listed = address_rules::list(&mut client, kind).await?.rules;
+        let count = rules.len()
+            + listed.iter().filter_map(address_rules::stored).filter(|(key, _)| !rules.contains_key(key)).count();
+        if count > ADDRESS_RULES_MAX {
+            let cause =
+                format!("the cluster would have {count}, and has at most {ADDRESS_RULES_MAX}; nothing was changed");
+            return Err(Failure::new(
+                Exit::No,
+                "PH-ALIAS-004",
+                "these are too many rules",
+                cause,
+                "use patterns such as @DOMAIN",
+            ));
+        }
+    }
     // The widest patterns come first, and only they can be refused by the guard.
-    for put in batches(rules.iter()) {
+    for put in batches {
         let request =
             PutAddressRulesRequest { kind: noun.to_owned(), put, remove: Vec::new(), options: options.clone() };
         let reply = client.write(async |mut admin| admin.put_address_rules(request.clone()).await).await;

@@ -1,14 +1,18 @@
-//! `alias add --from-file`: the lines of `/etc/aliases` as aliases. A name on the right side is replaced by the
+//! `alias add --from-file`: the lines of `/etc/aliases`, or the rows of a spreadsheet, as aliases.
+//! A name on the right side is replaced by the
 //! addresses of its own line. What only a machine with mailboxes can do is named and left out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use posthouse_client::aliases_file::{self, AliasLine, is_on_the_machine};
-use posthouse_policy::address::{ALIAS_DEPTH_MAX, AddressMap, AddressRule, RuleKey, Target};
-use posthouse_runtime::text_file::{self, Foreign};
+use posthouse_policy::address::{
+    ALIAS_DEPTH_MAX, ALIAS_RESULTS_MAX, AddressMap, AddressRule, MapKind, RuleKey, Target,
+};
+use posthouse_policy::state::ADDRESS_RULES_MAX;
 
 use crate::commands::shared::address_rules::Rules;
+use crate::commands::shared::sheet::{Layout, Row, Sheet};
 use crate::error::{Exit, Failure, code};
 use crate::output;
 
@@ -27,10 +31,16 @@ pub(super) fn read(path: &Path, domain: Option<&str>, connector: &str) -> Result
     if let Some(Err(error)) = domain.map(|domain| format!("@{domain}").parse::<Target>()) {
         return Err(Failure::usage("--domain is not valid", error.to_string(), "write it as corp.example"));
     }
-    let text = text_file::read(path, FILE_BYTES_MAX, Foreign::Replaced)
-        .map_err(|error| wrong(format!("{file} cannot be read"), error.to_string()))?;
-    let lines = aliases_file::read(&text).map_err(|(line, cause)| at(line, cause.to_owned()))?;
-
+    let sheet = Sheet::open(path, FILE_BYTES_MAX)?;
+    let columns = vec![vec!["pattern", "alias"], vec!["to", "target"], vec!["connector"]];
+    let rows = sheet.rows(&Layout { columns, needed: 2, alike: &[], rows_max: ADDRESS_RULES_MAX })?;
+    let lines = match rows {
+        Some(_) => Vec::new(),
+        None => aliases_file::read(&sheet.text).map_err(|(line, cause)| at(line, cause.to_owned()))?,
+    };
+    if let Some(line) = lines.get(ADDRESS_RULES_MAX) {
+        return Err(sheet.wrong(line.line, format!("a cluster has at most {ADDRESS_RULES_MAX} aliases")));
+    }
     let mut names = Names { lines: BTreeMap::new(), domain, left_out: BTreeSet::new() };
     for line in &lines {
         let first = names.lines.entry(&line.name).or_insert(line).line;
@@ -52,10 +62,17 @@ pub(super) fn read(path: &Path, domain: Option<&str>, connector: &str) -> Result
             rules.insert(key, AddressRule { to, ..AddressRule::default() });
         }
     }
+    for row in rows.iter().flatten() {
+        let (key, rule) = of_row(row, domain, connector).map_err(|cause| at(row.line, cause))?;
+        if let Some(earlier) = places.insert(key.clone(), row.line) {
+            return Err(at(row.line, format!("line {earlier} has the same pattern")));
+        }
+        rules.insert(key, rule);
+    }
     // A large file takes several changes, so a circle must be found before the first.
     let table: BTreeMap<_, _> = rules.iter().map(|(key, rule)| (key.to_string(), rule.clone())).collect();
-    let map = AddressMap { table: &table, connector, ignores_tags: false, is_own_name: &|_| false };
     for (key, line) in places {
+        let map = AddressMap { table: &table, connector: &key.connector, ignores_tags: false, is_own_name: &|_| false };
         if let Some(Err(error)) = key.pattern.sample().map(|sample| map.expand(&sample)) {
             return Err(at(line, error.to_string()));
         }
@@ -66,6 +83,20 @@ pub(super) fn read(path: &Path, domain: Option<&str>, connector: &str) -> Result
         return Err(Failure::new(Exit::Invalid, code::FILE, what, "nothing was changed", fix));
     }
     Ok(rules)
+}
+
+/// A row has the values of the command's options. `connector` fills an empty cell.
+fn of_row(row: &Row, domain: Option<&str>, connector: &str) -> Result<(RuleKey, AddressRule), String> {
+    let pattern = row.text("pattern").unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
+    let key = RuleKey { pattern, connector: row.text("connector").unwrap_or_else(|| connector.to_owned()) };
+    let target = |text: &str| {
+        text.parse::<Target>()
+            .or_else(|error| domain.and_then(|domain| format!("{text}@{domain}").parse().ok()).ok_or(error))
+    };
+    let to = row.entries("to").take(ALIAS_RESULTS_MAX + 1).map(target).collect::<Result<_, _>>();
+    let rule = AddressRule { to: to.map_err(|error| error.to_string())?, ..AddressRule::default() };
+    rule.check(MapKind::Alias, &key).map_err(|error| error.to_string())?;
+    Ok((key, rule))
 }
 
 struct Names<'a> {
@@ -109,6 +140,9 @@ impl<'a> Names<'a> {
                     let target = address.parse().map_err(|error| (line.line, format!("{error}")))?;
                     if !to.contains(&target) {
                         to.push(target);
+                    }
+                    if to.len() > ALIAS_RESULTS_MAX {
+                        return Err((line.line, format!("an alias has at most {ALIAS_RESULTS_MAX} addresses")));
                     }
                 }
             }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::connector::Domains;
 use posthouse_policy::credential::{
-    self, Alphabet, Credential, NewSecret, Recipe, ScramKeys, verify_any, verify_dummy,
+    self, Alphabet, CREATED_MAX, Credential, NewSecret, Recipe, ScramKeys, verify_any, verify_dummy,
 };
 use posthouse_policy::state::{Change, StateView, Versioned};
 use posthouse_proto::problem::code;
@@ -26,8 +26,6 @@ use crate::write::{Actor, merged_write, write};
 /// How long the old password works during a rotation, unless the request says otherwise. A week leaves time to update
 /// every device, and no second command is needed.
 const KEEP_OLD_SECS: u64 = 7 * 24 * 3600;
-/// Credentials of one change. Hashing their passwords takes 20 seconds.
-const CREATED_MAX: usize = 1000;
 
 /// What a request does with a credential's secrets.
 enum Secrets {
@@ -95,6 +93,7 @@ pub(crate) async fn create_all(
     let (mut credentials, mut generated_passwords, mut warnings) = (Vec::new(), Vec::new(), BTreeSet::new());
     for one in request.credentials {
         let user = one.credential.as_ref().map(|credential| credential.user.clone()).unwrap_or_default();
+        let is_given = one.password.is_some();
         let made = async {
             let one = v1::PutCredentialRequest { create: true, rotate: false, options: request.options.clone(), ..one };
             let prepared = prepare(context, actor, &one).await?;
@@ -109,7 +108,8 @@ pub(crate) async fn create_all(
         })?;
         credentials.push(credential);
         generated_passwords.push(prepared.generated);
-        warnings.extend(prepared.warnings);
+        let named = |warning: Warning| if is_given { Warning::remark(format!("{user}: {warning}")) } else { warning };
+        warnings.extend(prepared.warnings.into_iter().map(named));
     }
     let change = Change::CreateCredentials { credentials };
     let written = write(context, actor, request.options, change, warnings.into_iter().collect()).await?;

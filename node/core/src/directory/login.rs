@@ -9,6 +9,7 @@ use posthouse_outbound::LdapError;
 use posthouse_policy::credential::{Account, CacheKey, Cached, Directory, DirectoryKind, LoginName};
 use posthouse_policy::state::StateView;
 use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::text_file::utf_8_or_windows;
 use tokio::time::{Instant, timeout};
 
 use super::accounts::{AccountRefusal, Known, named};
@@ -70,7 +71,7 @@ impl Directories {
             return Err(AccountRefusal::Refused("the password is empty, too long, or has a NUL".to_owned()));
         }
         let (directory, name) = named(&view.state, user)?;
-        let check = Check { view, directory, name, password: text_of(password), place };
+        let check = Check { view, directory, name, password: utf_8_or_windows(password), place };
         let known = self.known(view, directory, &check.name, is_fresh).await?;
         let account = match self.without_bind(&check, known).await? {
             Ok(account) => account,
@@ -220,13 +221,4 @@ impl Directories {
             }
         }
     }
-}
-
-/// A password as text. Old devices send Windows-1252.
-fn text_of(password: &[u8]) -> String {
-    const FROM_0X80: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
-    let one = |byte: &u8| {
-        byte.checked_sub(0x80).and_then(|at| FROM_0X80.chars().nth(at.into())).unwrap_or_else(|| char::from(*byte))
-    };
-    std::str::from_utf8(password).map_or_else(|_| password.iter().map(one).collect(), str::to_owned)
 }

@@ -172,7 +172,13 @@ impl Recipe {
         random
             .chunks_exact(8)
             .take(self.length)
-            .filter_map(|chunk| {
+            .enumerate()
+            .filter_map(|(place, chunk)| {
+                // Spreadsheets drop a leading zero.
+                let characters = characters
+                    .strip_prefix(b"0")
+                    .filter(|_| place == 0 && self.alphabet == Alphabet::Digits)
+                    .unwrap_or(characters);
                 let number = chunk.iter().fold(0_u64, |number, byte| (number << 8) | u64::from(*byte));
                 let index = usize::try_from(number % characters.len() as u64).ok()?;
                 characters.get(index).map(|byte| char::from(*byte))

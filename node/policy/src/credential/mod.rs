@@ -36,6 +36,8 @@ const USER_CHARS_MAX: usize = 254;
 const TEXT_CHARS_MAX: u64 = 1024;
 const LIST_MAX: u64 = 1000;
 const QUOTA_MAX: u64 = 2_147_483_647;
+/// Credentials of one change. Hashing their passwords takes 20 seconds.
+pub const CREATED_MAX: usize = 1000;
 
 settings! {
     /// A user name with its passwords, certificates and restrictions.

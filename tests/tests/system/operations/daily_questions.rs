@@ -78,7 +78,7 @@ fn logins_come_from_a_spreadsheet_all_or_none(cluster: &TestCluster) {
     for (last, code, words) in [
         ("MFP-7;a@corp.example;\r\n", 8, "line 8 has the same user"),
         ("late;;\r\n", 8, "line 52: no sender address"),
-        ("late;not an address;\r\n", 8, "late: "),
+        ("late;not an address;\r\n", 8, "line 52: 'not an address'"),
         ("scanner@corp.example;a@corp.example;\r\n", 6, "exists"),
     ] {
         save(last);

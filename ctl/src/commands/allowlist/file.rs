@@ -1,0 +1,134 @@
+//! `allowlist add --from-file`: a list of ranges, or a spreadsheet with a column of them.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use jiff::Timestamp;
+use posthouse_client::{parse, range_list};
+use posthouse_policy::connector::RemoteIpRange;
+use posthouse_policy::state::ALLOWLIST_ENTRIES_MAX;
+use posthouse_proto::v1::{AllowlistEntry, ListAllowlistEntriesRequest};
+
+use crate::client::Client;
+use crate::commands::shared::ranges::pages;
+use crate::commands::shared::sheet::{self, Layout, Row, Sheet};
+use crate::error::{Exit, Failure, code};
+
+/// About a million lines.
+const FILE_BYTES_MAX: u64 = 32 << 20;
+/// A column of `import clients --out`.
+const BALANCER: &str = "is_likely_balancer";
+
+pub(super) struct RangeFile {
+    pub(super) ranges: Vec<String>,
+    sheet: Sheet,
+    /// Of a spreadsheet: its rows, and the place of each range among them.
+    rows: Vec<Row>,
+    places: BTreeMap<String, usize>,
+}
+
+impl RangeFile {
+    pub(super) fn read(path: &str, connector: &str) -> Result<Self, Failure> {
+        let sheet = Sheet::open(Path::new(path), FILE_BYTES_MAX)?;
+        let wrong = match range_list::parse(&sheet.text) {
+            Ok(ranges) => return Ok(Self { ranges, sheet, rows: Vec::new(), places: BTreeMap::new() }),
+            Err(wrong) => wrong,
+        };
+        let columns = vec![
+            vec!["range", "address", "ip", "ip address", "client ip"],
+            vec!["note", "notes", "comment"],
+            vec!["owner"],
+            vec!["ticket"],
+            vec!["expires", "expires_at"],
+            vec!["connector"],
+            vec![BALANCER],
+        ];
+        let Some(mut rows) = sheet.rows(&Layout {
+            columns,
+            needed: 1,
+            alike: &["expired", "connectors", "commands"],
+            rows_max: ALLOWLIST_ENTRIES_MAX,
+        })?
+        else {
+            let fix = "write one range on each line: an address, first-last or a CIDR block; in a spreadsheet, call their column address";
+            return Err(Failure::new(
+                Exit::Invalid,
+                code::RANGE_INVALID,
+                format!("no range of \"{path}\" was added"),
+                wrong,
+                fix,
+            ));
+        };
+        let mut leave_out = |what: &str, is_meant: &dyn Fn(&Row) -> bool| {
+            let lines: Vec<usize> = rows.extract_if(.., |row| is_meant(row)).map(|row| row.line).collect();
+            lines.first().into_iter().for_each(|first| {
+                sheet.note(&format!("rows of {what} are left out: {}, first line {first}", lines.len()))
+            });
+        };
+        leave_out("other connectors", &|row| row.text("connector").is_some_and(|own| own != connector));
+        leave_out("likely load balancers", &|row| {
+            row.text(BALANCER).is_some_and(|text| parse::boolean(&text) != Ok(false))
+        });
+        let mut places = BTreeMap::new();
+        for (place, row) in rows.iter().enumerate() {
+            if let Some(earlier) = places.insert(range_of(row).map_err(|cause| sheet.wrong(row.line, cause))?, place) {
+                return Err(sheet.wrong(row.line, format!("line {} has the same range", rows[earlier].line)));
+            }
+        }
+        Ok(Self { ranges: places.keys().cloned().collect(), sheet, rows, places })
+    }
+
+    pub(super) fn is_spreadsheet(&self) -> bool {
+        !self.rows.is_empty()
+    }
+
+    /// The entries of a spreadsheet, by range. The command line, `typed`, fills empty cells, and then what is listed.
+    pub(super) async fn entries(
+        &self,
+        client: &mut Client,
+        typed: &AllowlistEntry,
+    ) -> Result<BTreeMap<String, AllowlistEntry>, Failure> {
+        let listed =
+            pages(client, ListAllowlistEntriesRequest { connector: typed.connector.clone(), ..Default::default() })
+                .await?;
+        let mut listed: BTreeMap<_, _> = listed.entries.into_iter().map(|entry| (entry.range.clone(), entry)).collect();
+        let entry = |(range, place): (&String, &usize)| {
+            let (row, before) = (&self.rows[*place], listed.remove(range).unwrap_or_default());
+            let text = |column, typed: &String, before| {
+                row.text(column).unwrap_or_else(|| if typed.is_empty() { before } else { typed.clone() })
+            };
+            let expires = row
+                .text("expires")
+                .map(|cell| parse::expiry(&sheet::date(&cell)?).map_err(|cause| format!("{cell}: {cause}")));
+            let expires_at = match expires.transpose().map_err(|cause| self.sheet.wrong(row.line, cause))? {
+                Some(expires) => expires.at(Timestamp::now()).map(|at| at.to_string()),
+                None => typed.expires_at.clone().or(before.expires_at).filter(|at| !at.is_empty()),
+            };
+            Ok((
+                range.clone(),
+                AllowlistEntry {
+                    range: range.clone(),
+                    note: text("note", &typed.note, before.note),
+                    owner: text("owner", &typed.owner, before.owner),
+                    ticket: text("ticket", &typed.ticket, before.ticket),
+                    expires_at,
+                    ..AllowlistEntry::default()
+                },
+            ))
+        };
+        self.places.iter().map(entry).collect()
+    }
+}
+
+/// As the cluster writes it.
+fn range_of(row: &Row) -> Result<String, String> {
+    let cell = row.text("range").unwrap_or_default();
+    let parsed =
+        range_list::range(&cell).and_then(|range| RemoteIpRange::parse(&range).map_err(|error| error.to_string()));
+    match parsed.map_err(|cause| format!("\"{cell}\": {cause}"))? {
+        parsed if parsed.host_bits_set => {
+            Err(format!("is {cell} one address or its network? Write the address alone, or {}", parsed.range))
+        }
+        parsed => Ok(parsed.range.to_string()),
+    }
+}
