@@ -1,8 +1,5 @@
 //! `user` and `api-token`: people and scripts that manage the cluster.
 
-use std::fs::OpenOptions;
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,6 +21,7 @@ use crate::context::{Context, Contexts};
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{self, Rows, due, or_dash};
+use crate::secret_files::new_file::{NewFile, unwritable};
 
 /// `user …`.
 #[derive(Debug, Subcommand)]
@@ -301,23 +299,12 @@ async fn create(
 ) -> Result<Exit, Failure> {
     let name = request.name.clone();
     let path = out.unwrap_or_else(|| PathBuf::from(format!("{name}.toml")));
-    let unwritable = |error: &std::io::Error| {
-        let fix = "choose another file: --out FILE";
-        Failure::new(Exit::Invalid, code::FILE, format!("{} cannot be written", path.display()), error.to_string(), fix)
-    };
-    let mut file = if write.dry_run {
-        None
-    } else {
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-        Some(file.map_err(|error| unwritable(&error))?)
-    };
+    let file = (!write.dry_run).then(|| NewFile::create(&path)).transpose()?;
     let mut client = console.client().await?;
     let request = PutAdministratorRequest { create: true, ..request };
-    let written = client.write(async |mut admin| admin.put_administrator(request.clone()).await).await;
-    let reply = written.inspect_err(|_| drop(file.as_ref().map(|_| std::fs::remove_file(&path))))?;
-    if let Some(file) = &mut file {
-        let text = context(&reply)?;
-        file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(|error| unwritable(&error))?;
+    let reply = client.write(async |mut admin| admin.put_administrator(request.clone()).await).await?;
+    if let Some(file) = file {
+        file.write(&context(&reply)?).map_err(|error| unwritable(&path, &error))?;
     }
     let mut deed = Deed::new(schema, USER.name, &name, "added");
     deed.extra.insert("role".to_owned(), json!(reply.role));

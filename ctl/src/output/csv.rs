@@ -31,6 +31,11 @@ pub(crate) fn of_rows(rows: impl Iterator<Item = Vec<String>>) -> io::Result<Str
     Ok(if is_new_file && !text.is_ascii() { format!("\u{feff}{text}") } else { text })
 }
 
+/// The text for a file of `--out`, which Excel may open.
+pub(crate) fn for_file(text: String) -> String {
+    if text.is_ascii() || text.starts_with('\u{feff}') { text } else { format!("\u{feff}{text}") }
+}
+
 fn cell(value: &Value) -> String {
     match value {
         Value::Null => String::new(),

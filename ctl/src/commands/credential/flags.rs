@@ -64,7 +64,7 @@ pub(crate) struct CredentialFlags {
   posthousectl credential create fax --sender fax@corp.example --generate --alphabet digits --length 12
   posthousectl credential create gateway --sender '*' --source-ranges 10.30.4.11 --generate
   posthousectl credential create printers --directory corp --group SMTP-Relay --own-addresses
-  posthousectl credential create --from-file printers.csv --generate > passwords.csv")]
+  posthousectl credential create --from-file printers.csv --generate --out passwords.csv")]
 pub(crate) struct CreateArgs {
     #[arg(required_unless_present = "from_file")]
     pub(super) user: Option<String>,
@@ -72,6 +72,12 @@ pub(crate) struct CreateArgs {
     /// options such as sender and note; the command line fills empty cells
     #[arg(long, value_name = "FILE", conflicts_with_all = ["user", "password_stdin", "password_file", "if_revision"])]
     pub(super) from_file: Option<PathBuf>,
+    /// With --from-file: write the passwords to this new file, which only you can read
+    #[arg(long, value_name = "FILE", conflicts_with = "user")]
+    pub(super) out: Option<PathBuf>,
+    /// With --from-file: leave logins that exist as they are
+    #[arg(long, conflicts_with = "user")]
+    pub(super) skip_existing: bool,
     #[command(flatten)]
     pub(super) settings: CredentialFlags,
     #[command(flatten)]

@@ -1,13 +1,13 @@
 //! `credential create --from-file`: the logins of a spreadsheet, as Excel and PowerShell save it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
 use posthouse_client::time_zone;
 use posthouse_policy::credential::{CREATED_MAX, Credential};
 use posthouse_policy::setting::{Kind, Record};
-use posthouse_proto::v1::{CreateCredentialsRequest, PutCredentialRequest};
+use posthouse_proto::v1::{CreateCredentialsRequest, ListRequest, PutCredentialRequest};
 use serde_json::{Value, json};
 
 use super::flags::{CreateArgs, CredentialFlags, Password, request};
@@ -16,6 +16,7 @@ use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, finish};
 use crate::output;
+use crate::secret_files::new_file::NewFile;
 use crate::setting_values::{invalid, keys};
 
 const FILE_BYTES_MAX: u64 = 2 << 20;
@@ -35,9 +36,16 @@ pub(super) async fn create(path: &Path, args: &CreateArgs, console: &Console) ->
     for row in rows.iter().filter(|row| row.text(PASSWORD).is_some_and(|password| is_rounded(&password))) {
         sheet.note(&format!("the password in line {} looks like a number that a spreadsheet has rounded", row.line));
     }
+    let file = args.out.as_deref().map(NewFile::create).transpose()?;
+    let mut client = console.client().await?;
+    if args.skip_existing {
+        let listed = client.read(async |mut admin| admin.list_credentials(ListRequest::default()).await).await?;
+        let known: BTreeSet<_> = listed.credentials.into_iter().map(|one| one.user).collect();
+        credentials.retain(|one| !known.contains(&Credential::canonical_user(user(one))));
+        sheet.note(&format!("logins that exist, and stay as they are: {}", rows.len() - credentials.len()));
+    }
     let users: Vec<String> = credentials.iter().map(|one| user(one).to_owned()).collect();
     let request = CreateCredentialsRequest { credentials, options: Some(args.write.options(false)) };
-    let mut client = console.client().await?;
     client.set_timeout(console.global.timeout.max(HASHING_TIME));
     let reply = client.write(async |mut admin| admin.create_credentials(request.clone()).await).await?;
     let written = reply.write.unwrap_or_default();
@@ -50,10 +58,23 @@ pub(super) async fn create(path: &Path, args: &CreateArgs, console: &Console) ->
     deed.extra.clear();
     deed.extra
         .insert("credentials".to_owned(), rows.iter().map(|row| json!({"user": row[0], "password": row[1]})).collect());
-    if !written.dry_run && !console.out.format.is_json() {
+    if let Some(out) = &args.out {
+        deed.extra.extend([
+            ("credentials".to_owned(), rows.iter().map(|row| json!({"user": row[0]})).collect()),
+            ("file".to_owned(), json!(out.display().to_string())),
+        ]);
+    }
+    if rows.iter().any(|row| row[1].parse::<f64>().is_ok()) {
+        output::note("Excel changes passwords that look like numbers: import the column as text");
+    }
+    if !written.dry_run && !rows.is_empty() && (file.is_some() || !console.out.format.is_json()) {
+        let write = |text: String| match file {
+            Some(file) => file.write(&output::csv::for_file(text)),
+            None => output::raw(&text),
+        };
         // Before the wait for the nodes, which may fail or be interrupted: the passwords are told only once.
         let heading = console.out.headers.then(|| vec!["user".to_owned(), "password".to_owned()]);
-        output::csv::of_rows(heading.into_iter().chain(rows)).and_then(|text| output::raw(&text)).map_err(|error| {
+        output::csv::of_rows(heading.into_iter().chain(rows)).and_then(write).map_err(|error| {
             let what = format!("{} created, but the passwords cannot be written", deed.object);
             let fix = "for each login: posthousectl credential set USER --generate";
             Failure::new(Exit::Other, code::FILE, what, error.to_string(), fix)
@@ -116,7 +137,7 @@ fn values(key: &str, cell: &str) -> Result<Vec<String>, String> {
             .lines()
             .map(str::to_owned)
             .collect(),
-        _ => vec![cell.replace('\n', " ")],
+        _ => vec![cell.replace(['\n', '\t'], " ")],
     })
 }
 

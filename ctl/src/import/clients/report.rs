@@ -122,9 +122,7 @@ impl Report {
 
     pub(super) fn write_csv(&self, path: &Path) -> Result<(), Failure> {
         let items: Vec<Value> = self.clients.iter().map(output::flattened).collect();
-        let text = output::csv::of_items(&items, "address", true)?;
-        // Excel reads UTF-8 only behind a byte order mark.
-        let text = if text.is_ascii() || text.starts_with('\u{feff}') { text } else { format!("\u{feff}{text}") };
+        let text = output::csv::for_file(output::csv::of_items(&items, "address", true)?);
         durable_file::replace(path, durable_file::Access::Umask, text.as_bytes()).map_err(|error| {
             let message = format!("\"{}\" cannot be written", path.display());
             Failure::new(
