@@ -164,7 +164,7 @@ struct Resolver<'a> {
 
 impl<'a> Resolver<'a> {
     fn read(server: &'a Parameters, logins: &'a Logins, findings: &mut Findings) -> Result<Self, Failure> {
-        let is_sender = |key: &str| key.contains('@') && !key.starts_with('*') && key.parse::<SenderPattern>().is_ok();
+        let is_sender = |key: &str| key.contains('@') && !key.contains('*') && key.parse::<SenderPattern>().is_ok();
         let mut by_sender = |parameter: &str| -> Result<BTreeMap<String, String>, Failure> {
             let (known, others): (BTreeMap<_, _>, _) =
                 server.map(parameter, findings)?.into_iter().partition(|(key, _)| is_sender(key));

@@ -139,7 +139,11 @@ async fn prepare(context: &Context, actor: &Actor, request: &v1::PutCredentialRe
     let patterns = from.senders.iter().flat_map(|senders| &senders.values);
     for pattern in patterns.clone() {
         // Older versions stored them. They match only an address with an asterisk in it.
-        if pattern.contains('*') && pattern.trim() != "*" && !pattern.trim().starts_with("*@") {
+        if pattern.contains('*')
+            && !pattern.trim().starts_with("@*.")
+            && pattern.trim() != "*"
+            && !pattern.trim().starts_with("*@")
+        {
             return Err(reject(
                 "PH-CRED-009",
                 format!("\"{pattern}\" is no sender address"),

@@ -14,6 +14,8 @@ pub enum SenderPattern {
     Any,
     /// Every address of exactly this domain.
     Domain(Domain),
+    /// `@*.corp.example`: every address of this domain and below it. Feature level 4.
+    Subdomains(Domain),
     /// This address; case is ignored.
     Address(Mailbox),
 }
@@ -50,6 +52,11 @@ impl SenderRule {
             (SenderPattern::Any, _) => true,
             (_, None) => false,
             (SenderPattern::Domain(domain), Some(sender)) => sender.domain() == domain,
+            (SenderPattern::Subdomains(domain), Some(sender)) => sender
+                .domain()
+                .as_str()
+                .strip_suffix(domain.as_str())
+                .is_some_and(|rest| rest.is_empty() || rest.ends_with('.')),
             // RFC 5321 §2.4 allows case-sensitive local parts; Exchange ignores case.
             (SenderPattern::Address(address), Some(sender)) => {
                 sender.domain() == address.domain() && sender.local_part().eq_ignore_ascii_case(address.local_part())
@@ -63,6 +70,7 @@ impl fmt::Display for SenderPattern {
         match self {
             Self::Any => f.write_str("*"),
             Self::Domain(domain) => write!(f, "@{domain}"),
+            Self::Subdomains(domain) => write!(f, "@*.{domain}"),
             Self::Address(address) => address.fmt(f),
         }
     }
@@ -76,6 +84,9 @@ impl FromStr for SenderPattern {
             return Ok(Self::Any);
         }
         match text.strip_prefix('@').or_else(|| text.strip_prefix("*@")) {
+            Some(domain) if let Some(parent) = domain.strip_prefix("*.") => {
+                Domain::parse_utf8(parent).map(Self::Subdomains)
+            }
             Some(domain) => Domain::parse_utf8(domain).map(Self::Domain),
             None => Mailbox::parse(text).map(Self::Address),
         }
@@ -137,5 +148,12 @@ mod tests {
         for text in ["", "@", "corp.example", "**", "a b@c.example"] {
             assert!(text.parse::<SenderPattern>().is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn a_pattern_can_include_subdomains() {
+        let rule = SenderRule(vec!["@*.Corp.example".parse().unwrap()]);
+        let allows = |sender| rule.allows(&ReversePath::Mailbox(Mailbox::parse(sender).unwrap()));
+        assert_eq!(["a@corp.example", "a@web.CORP.example", "a@othercorp.example"].map(allows), [true, true, false]);
     }
 }

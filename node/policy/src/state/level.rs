@@ -7,6 +7,7 @@
 use super::settings::SettingKey;
 use super::{Change, ClusterState};
 use crate::address::AddressRule;
+use crate::connector::SenderPattern;
 use crate::setting::Record;
 
 /// The newest level that this version supports.
@@ -56,6 +57,10 @@ impl ClusterState {
     }
 }
 
+fn has_subdomains(senders: &[SenderPattern]) -> bool {
+    senders.iter().any(|sender| matches!(sender, SenderPattern::Subdomains(_)))
+}
+
 impl Change {
     /// The lowest level of a cluster that can apply this change. There is no default, so that a new change cannot be
     /// forgotten. A new field of an older change counts as soon as it is set; a setting has its level in its row.
@@ -95,6 +100,9 @@ impl Change {
             }
             Self::PutAdministrator { administrator, .. } => administrator.level(),
             Self::PutAddressRules { rules, .. } if rules.iter().flat_map(|(_, rule)| rule).any(AddressRule::drops) => 4,
+            Self::PutRoute { route, .. } if has_subdomains(&route.senders) => 4,
+            Self::PutCredential { credential, .. } if has_subdomains(&credential.senders.0) => 4,
+            Self::CreateCredentials { credentials } if credentials.iter().any(|one| has_subdomains(&one.senders.0)) => 4,
             Self::PutRoute { route, .. } => route.level(),
             Self::PutConnector { connector, .. } => connector.level(),
             Self::ChangeConnectors { changes } => changes.iter().map(|part| part.change.level()).fold(3, u32::max),
