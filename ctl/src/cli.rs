@@ -26,7 +26,7 @@ use crate::{backup, import, output, parser_error};
     before_help = "Examples:
   posthousectl status
   posthousectl connector create printers --template anonymous-relay --from 10.20.31.0/26
-  posthousectl explain ip 10.20.31.7 --from scan@corp.example --to a@partner.example
+  posthousectl explain ip 10.20.31.7 --sender scan@corp.example --recipient a@partner.example
   posthousectl message trace --client-ip 10.20.31.7 --since 1h",
     after_help = "Each global option is also a variable: POSTHOUSECTL_TIMEOUT for --timeout.
 
@@ -205,7 +205,7 @@ pub(crate) fn refuse_empty(command: &clap::Command, given: &ArgMatches) -> Resul
     }
     let is_empty = |arg: &&clap::Arg| {
         let id = arg.get_id().as_str();
-        // Elsewhere an empty value clears a setting, as in connector set --comment ''.
+        // Elsewhere an empty value clears a setting, as in connector set --note ''.
         let means_all = arg.is_positional() || arg.get_default_values().iter().any(|value| value.is_empty());
         means_all
             && !MAY_BE_EMPTY.contains(&id)

@@ -669,7 +669,7 @@ pub const ALL: &[ProblemCode] = &[
         Exit::Invalid,
         "The sender or a recipient is not a mail address.",
         "An address is NAME@DOMAIN, with or without angle brackets. Non-delivery reports have the sender '<>'.",
-        "posthousectl explain ip 10.1.2.3 --from scan@corp.example --to a@partner.example",
+        "posthousectl explain ip 10.1.2.3 --sender scan@corp.example --recipient a@partner.example",
     ),
     row(
         "PH-FRONT-001",

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use posthouse_client::parse;
 use posthouse_proto::v1::{ListRequest, ListSettingsReply, SetSettingsRequest, SettingValue};
 
 use super::shared::noun::Noun;
@@ -67,7 +68,9 @@ pub(crate) struct ResetArgs {
 
 fn key_and_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
-        Some((key, value)) if !key.trim().is_empty() => Ok((key.trim().to_owned(), value.trim().to_owned())),
+        Some((key, value)) if !key.trim().is_empty() => {
+            Ok((key.trim().to_owned(), parse::in_unit_of(key.trim(), value.trim())?))
+        }
         _ => Err("write KEY=VALUE; for the keys: posthousectl settings list".to_owned()),
     }
 }

@@ -77,8 +77,8 @@ pub(crate) struct AddArgs {
     /// What they may do
     #[arg(long, value_enum)]
     role: Role,
-    /// End the access after this time [default: never]
-    #[arg(long, value_name = "TIME", value_parser = parse::duration)]
+    /// When the access ends: 90d, 2027-12-31 or never [default: never]
+    #[arg(long, value_name = "TIME", value_parser = parse::lifetime)]
     expires: Option<Duration>,
     /// File to write [default: NAME.toml]
     #[arg(long, value_name = "FILE")]
@@ -122,7 +122,7 @@ pub(crate) struct ConsoleArgs {
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl api-token create monitoring --expires 365d
-  posthousectl api-token create acme --certificate public --expires 0
+  posthousectl api-token create acme --certificate public --expires never
   posthousectl context add prod --from-file monitoring.toml
 
 For the JSON API and gRPC, the token in the file belongs into the header \"authorization: Bearer TOKEN\". To revoke it:
@@ -135,8 +135,8 @@ pub(crate) struct TokenArgs {
     /// Instead of a role: the script may replace this certificate with tls import, and do nothing else
     #[arg(long, value_name = "NAME", conflicts_with = "role", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     certificate: Option<String>,
-    /// End the access after this time; 0: never
-    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse::duration)]
+    /// When the access ends: 90d, 2027-12-31 or never
+    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = parse::lifetime)]
     expires: Duration,
     /// File to write [default: NAME.toml]
     #[arg(long, value_name = "FILE")]
@@ -155,8 +155,8 @@ pub(crate) struct SetArgs {
     /// What they may do
     #[arg(long, value_enum, required_unless_present = "expires")]
     role: Option<Role>,
-    /// End the access after this time; 0: never
-    #[arg(long, value_name = "TIME", value_parser = parse::duration)]
+    /// When the access ends: 90d, 2027-12-31 or never
+    #[arg(long, value_name = "TIME", value_parser = parse::lifetime)]
     expires: Option<Duration>,
     #[command(flatten)]
     write: WriteFlags,

@@ -60,7 +60,7 @@ pub fn tls_word(connector: &Connector) -> &'static str {
     if connector.require_tls == Some(true) {
         "required"
     } else if has(values(&connector.auth_mechanism), "tls") {
-        "optional"
+        "opportunistic"
     } else {
         "off"
     }

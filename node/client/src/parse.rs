@@ -96,7 +96,7 @@ fn past_of(text: &str, now: Timestamp) -> Result<Timestamp, String> {
 /// When something ends: a time from now, a date or an RFC 3339 time (in [`time_zone`] unless it has a zone), or never.
 pub fn expiry(text: &str) -> Result<Expiry, String> {
     let text = text.trim();
-    if text.eq_ignore_ascii_case("never") {
+    if is_endless(text) {
         return Ok(Expiry::Never);
     }
     // Only the hyphens of a date distinguish it from a number.
@@ -106,6 +106,43 @@ pub fn expiry(text: &str) -> Result<Expiry, String> {
         return at.map(Expiry::At).map_err(|_| "write a date such as 2027-01-01 or 2027-01-01T08:00:00Z".to_owned());
     }
     duration(text).map(Expiry::After).map_err(|error| format!("{error}; or a date such as 2027-01-01, or never"))
+}
+
+/// Whether a value says "no end" or "no limit".
+#[must_use]
+pub fn is_endless(text: &str) -> bool {
+    ["never", "unlimited"].iter().any(|word| text.trim().eq_ignore_ascii_case(word))
+}
+
+/// An [`expiry`] as the time that is left; zero for never.
+pub fn lifetime(text: &str) -> Result<Duration, String> {
+    match expiry(text)? {
+        Expiry::Never => Ok(Duration::ZERO),
+        Expiry::After(time) => Ok(time),
+        Expiry::At(at) => Duration::try_from(at.duration_since(Timestamp::now()))
+            .ok()
+            .filter(|left| left.as_secs() > 0)
+            .ok_or_else(|| "this is in the past".to_owned()),
+    }
+}
+
+/// The value of something whose `name` ends with its unit, as a plain number: `7d` is 168 for `keep_failed_hours`.
+pub fn in_unit_of(name: &str, text: &str) -> Result<String, String> {
+    let unit = name.rsplit('_').next().unwrap_or_default();
+    let (amount, one) = match unit {
+        _ if !text.starts_with(|c: char| c.is_ascii_digit()) || !text.ends_with(char::is_alphabetic) => {
+            return Ok(text.to_owned());
+        }
+        "secs" => (duration(text)?.as_millis(), 1000),
+        "hours" => (duration(text)?.as_millis(), 3_600_000),
+        "days" => (duration(text)?.as_millis(), 86_400_000),
+        "mib" => (size(text)?.into(), 1 << 20),
+        _ => return Ok(text.to_owned()),
+    };
+    amount
+        .is_multiple_of(one)
+        .then(|| (amount / one).to_string())
+        .ok_or_else(|| format!("{text} is no whole number of {unit}"))
 }
 
 fn exchange_time_span(text: &str) -> Option<Duration> {
@@ -124,7 +161,7 @@ fn exchange_time_span(text: &str) -> Option<Duration> {
 
 /// A number, or `unlimited`, which the cluster writes as 0.
 pub fn limit(text: &str) -> Result<u32, String> {
-    if text.trim().eq_ignore_ascii_case("unlimited") {
+    if is_endless(text) {
         return Ok(0);
     }
     text.trim().parse().map_err(|_| "write a whole number, or unlimited".to_owned())

@@ -18,6 +18,8 @@ pub fn read(setting: &Setting, text: &str) -> Result<Value, String> {
         Kind::Switch => parse::boolean(text)?.into(),
         Kind::OptionalSwitch | Kind::Date if is_empty => "".into(),
         Kind::OptionalSwitch => if parse::boolean(text).map_err(|_| "write yes or no")? { "yes" } else { "no" }.into(),
+        // Here 0 means "not set".
+        Kind::Number if parse::is_endless(text) && setting.bounds == Some((1, i32::MAX as u64)) => i32::MAX.into(),
         Kind::Number if !matches!(setting.bounds, Some((0, _))) => {
             text.parse::<u32>().map_err(|_| "write a whole number")?.into()
         }

@@ -78,6 +78,7 @@ pub enum Tls {
     /// TLS is not offered
     Off,
     /// clients may use TLS
+    #[value(aliases = ["optional", "offered"])]
     Opportunistic,
     /// clients must use TLS
     Required,

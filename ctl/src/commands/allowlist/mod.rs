@@ -77,7 +77,7 @@ pub(crate) struct AddArgs {
     /// Address, first-last or CIDR
     ranges: Vec<String>,
     /// What the client is
-    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    #[arg(long, alias = "comment", value_name = "TEXT", default_value = "", hide_default_value = true)]
     note: String,
     /// When the permission ends: 90d, 2026-12-21 or never
     #[arg(long, value_name = "TIME", value_parser = parse::expiry)]

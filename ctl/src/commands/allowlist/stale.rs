@@ -28,22 +28,22 @@ use crate::output::{self, Rows, ago, or_dash, short_time};
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl allowlist stale
-  posthousectl allowlist stale scanners --days 30
-  posthousectl allowlist stale --days 365 --remove --reason 'yearly review'")]
+  posthousectl allowlist stale scanners --since 30d
+  posthousectl allowlist stale --since 365d --remove --reason 'yearly review'")]
 #[command(
-    after_help = "A range that was added less than --days ago is never stale. Exits 0 when there are none or they were \
+    after_help = "A range that was added less than --since ago is never stale. Exits 0 when there are none or they were \
                   removed, 1 when there are some, and 5 when a node does not answer; then nothing is removed."
 )]
 pub(crate) struct StaleArgs {
     /// Name of the connector [default: all]
     connector: Option<String>,
-    /// Not used for this many days
-    #[arg(long, value_name = "N", default_value_t = 90, value_parser = clap::value_parser!(u16).range(1..))]
+    /// Not used for this time, in whole days
+    #[arg(long = "since", alias = "days", value_name = "TIME", default_value = "90d", value_parser = days)]
     days: u16,
     /// Remove these ranges
     #[arg(long)]
     remove: bool,
-    /// Remove them although a node has recorded their use for less than --days
+    /// Remove them although a node has recorded their use for less than --since
     #[arg(long, requires = "remove")]
     accept_gap: bool,
     /// Make the change although the open-relay guard refuses it; needs --reason
@@ -59,7 +59,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 struct Found {
     stale: Vec<AllowlistEntry>,
     usage: UsageScope,
-    /// Whether a node has recorded the use of ranges for less than `--days`, so that a range may have been used before.
+    /// Whether a node has recorded the use of ranges for less than `--since`, so that a range may have been used before.
     has_gap: bool,
 }
 
@@ -99,7 +99,7 @@ pub(crate) async fn run(args: StaleArgs, console: &Console) -> Result<Exit, Fail
             "PH-ALLOW-010",
             format!("it is unknown whether these ranges were used in the last {} days", args.days),
             gap,
-            "choose fewer --days, wait, or add --accept-gap",
+            "choose a shorter --since, wait, or add --accept-gap",
         ));
     }
     remove(console, &mut client, &args, &options, found).await
@@ -116,6 +116,14 @@ async fn find(client: &mut Client, args: &StaleArgs) -> Result<Found, Failure> {
         Ok(reply) => Ok(stale(reply, args.days)),
         Err(failure) => Err(suggest(CONNECTOR, failure, &name, lookup::names(client)).await),
     }
+}
+
+fn days(text: &str) -> Result<u16, String> {
+    posthouse_client::parse::in_unit_of("days", text)?
+        .parse()
+        .ok()
+        .filter(|days| *days > 0)
+        .ok_or_else(|| "write a number of days, such as 90d".to_owned())
 }
 
 fn stale(reply: ListAllowlistEntriesReply, days: u16) -> Found {

@@ -99,13 +99,13 @@ enum JoinRole {
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl cluster join-token create
-  posthousectl cluster join-token create --role front --ttl 10m --print-command")]
+  posthousectl cluster join-token create --role front --expires 10m --print-command")]
 pub(crate) struct CreateArgs {
     /// Role of the machine
     #[arg(long, value_enum, default_value = "voter")]
     role: JoinRole,
     /// How long the token is valid
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse::duration)]
+    #[arg(long = "expires", alias = "ttl", value_name = "TIME", default_value = "1h", value_parser = parse::duration)]
     ttl: Duration,
     /// How many machines may use it
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]

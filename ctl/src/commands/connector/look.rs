@@ -15,22 +15,22 @@ use crate::output::{self, Format, Rows};
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl connector test scanners --recipient a@partner.example
-  posthousectl connector test submission --tls --auth erp --sender erp@corp.example --recipient a@partner.example")]
+  posthousectl connector test submission --tls --credential erp --sender erp@corp.example --recipient a@partner.example")]
 #[command(after_help = "Nothing is sent. Exits 0 when the connector would accept the message, else 1.")]
 pub(crate) struct TestArgs {
     /// Name of the connector
     name: String,
     /// A recipient; repeat it for more
-    #[arg(long, visible_alias = "recipient", value_name = "ADDRESS", value_delimiter = ',')]
+    #[arg(long = "recipient", aliases = ["to", "rcpt-to"], value_name = "ADDRESS", value_delimiter = ',')]
     rcpt_to: Vec<String>,
     /// The sender; '<>' for none
-    #[arg(long, visible_alias = "sender", value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    #[arg(long = "sender", aliases = ["from", "mail-from"], value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     mail_from: String,
     /// The client's address [default: the connector's first one]
-    #[arg(long, visible_alias = "client-ip", value_name = "IP")]
+    #[arg(long = "client-ip", alias = "from-ip", value_name = "IP")]
     from_ip: Option<std::net::IpAddr>,
     /// As if the client had logged in with this credential
-    #[arg(long, value_name = "USER", default_value = "", hide_default_value = true)]
+    #[arg(long = "credential", aliases = ["auth", "user"], value_name = "USER", default_value = "", hide_default_value = true)]
     auth: String,
     /// As if the client used TLS
     #[arg(long)]

@@ -417,7 +417,7 @@ mod tests {
             Connector { auth_mechanism: list_of(&["tls"]), relay: "internal".into(), ..Connector::default() };
         assert_eq!(
             (relay_word(&connector), auth_word(&connector), tls_word(&connector)),
-            ("internal", "-", "optional")
+            ("internal", "-", "opportunistic")
         );
     }
 }

@@ -195,7 +195,7 @@ async fn create(args: CreateArgs, console: &Console) -> Result<Exit, Failure> {
 
 /// `7d`, `0`, or `forever`, as the cluster reads it.
 fn keep_old(text: &str) -> Result<u64, String> {
-    if text.eq_ignore_ascii_case("forever") {
+    if ["forever", "unlimited"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
         return Ok(u64::MAX);
     }
     if text == "0" {

@@ -20,7 +20,7 @@ use crate::output::{Cell, Format, Page, Rows, Tone, addresses, is_any, or_dash};
 /// `explain …`.
 #[derive(Debug, Subcommand)]
 #[command(before_help = "Examples:
-  posthousectl explain ip 10.20.31.7 --from scan@corp.example --to a@partner.example
+  posthousectl explain ip 10.20.31.7 --sender scan@corp.example --recipient a@partner.example
   posthousectl explain PH-ALLOW-007
   posthousectl explain '550 5.7.54'
   posthousectl explain connector.message-rate-limit")]
@@ -35,18 +35,18 @@ pub(crate) enum ExplainCommand {
 /// Flags of `explain ip`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
-  posthousectl explain ip 10.20.31.7 --to a@partner.example
-  posthousectl explain ip 10.20.31.7 --from scan@corp.example --to a@partner.example --size 30MB
-  posthousectl explain ip 10.30.4.11 --port 587 --tls --auth erp --to b@partner.example")]
+  posthousectl explain ip 10.20.31.7 --recipient a@partner.example
+  posthousectl explain ip 10.20.31.7 --sender scan@corp.example --recipient a@partner.example --size 30MB
+  posthousectl explain ip 10.30.4.11 --port 587 --tls --credential erp --recipient b@partner.example")]
 #[command(after_help = "Nothing is sent. Exits 0 when the message would be accepted, 1 when it would be refused.")]
 pub(crate) struct IpArgs {
     /// The client's address
     ip: IpAddr,
     /// A recipient; repeat it for more
-    #[arg(long, visible_alias = "recipient", value_name = "ADDRESS", value_delimiter = ',')]
+    #[arg(long = "recipient", aliases = ["to", "rcpt-to"], value_name = "ADDRESS", value_delimiter = ',')]
     to: Vec<String>,
     /// The sender; '<>' for none
-    #[arg(long, visible_alias = "sender", value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    #[arg(long = "sender", aliases = ["from", "mail-from"], value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     from: String,
     /// Size of the message, such as 30MB
     #[arg(long, value_name = "SIZE", value_parser = parse::size)]
@@ -55,7 +55,7 @@ pub(crate) struct IpArgs {
     #[arg(long, value_name = "PORT", default_value_t = 25, value_parser = clap::value_parser!(u16).range(1..))]
     port: u16,
     /// As if the client had logged in with this credential
-    #[arg(long, value_name = "USER", default_value = "", hide_default_value = true)]
+    #[arg(long = "credential", aliases = ["auth", "user"], value_name = "USER", default_value = "", hide_default_value = true)]
     auth: String,
     /// As if the client used TLS
     #[arg(long)]

@@ -68,7 +68,7 @@ enum LogFormat {
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl message export --all --since 1d > tracking.csv
-  posthousectl message export --all --since yesterday --until today --file tracking.csv
+  posthousectl message export --all --since yesterday --until today --out tracking.csv
   posthousectl message export --client-ip 10.20.31.0/24 --since 1h --format jsonl
 
 Each event between --since and --until is one line, so exports of consecutive days neither overlap nor leave a gap. The \
@@ -91,7 +91,7 @@ pub(crate) struct ExportArgs {
     #[arg(long, value_enum)]
     format: Option<LogFormat>,
     /// Write to this file instead of standard output
-    #[arg(long, value_name = "FILE")]
+    #[arg(long = "out", alias = "file", value_name = "FILE")]
     file: Option<PathBuf>,
 }
 

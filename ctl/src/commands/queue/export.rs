@@ -32,16 +32,16 @@ const KEPT: &str = "kept";
 /// Options of `queue export`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
-  posthousectl queue export --id 01ABCDEFGHJKM --to - | less
-  posthousectl queue export --domain partner.example --to messages/
-  posthousectl queue export --state kept --to failed/
+  posthousectl queue export --id 01ABCDEFGHJKM --out - | less
+  posthousectl queue export --domain partner.example --out messages/
+  posthousectl queue export --state kept --out failed/
 
 Each message becomes ID.eml, readable by you only. As in the replay directory of Exchange, it begins with a line X-Sender \
 and a line X-Receiver for each recipient that lacks it. Existing files are not changed, so you can repeat an \
 interrupted export. Tracking shows who exported a message.")]
 pub(crate) struct ExportArgs {
     /// Directory, which is created if it is missing; - writes one message to standard output
-    #[arg(long, value_name = "DIR")]
+    #[arg(long = "out", alias = "to", value_name = "DIR")]
     to: PathBuf,
     #[command(flatten)]
     filter: FilterFlags,
@@ -103,7 +103,7 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
             return Err(Failure::usage(
                 format!("{} messages do not fit into one file", grouped(matched)),
                 "standard output takes one message",
-                "select it with --id, or use a directory: --to DIR",
+                "select it with --id, or use a directory: --out DIR",
             ));
         }
     }

@@ -58,7 +58,7 @@ pub(crate) struct ShowArgs {
     /// Add the message's header
     #[arg(long)]
     headers: bool,
-    /// Add the message, up to 64 KB; for all of it: queue export --id ID --to -
+    /// Add the message, up to 64 KB; for all of it: queue export --id ID --out -
     #[arg(long)]
     body: bool,
 }

@@ -36,7 +36,7 @@ pub(crate) struct RefusedArgs {
     #[arg(long, alias = "session-id", value_name = "ID", default_value = "", hide_default_value = true)]
     id: String,
     /// User name of a login
-    #[arg(long, alias = "credential", value_name = "USER", default_value = "", hide_default_value = true)]
+    #[arg(long = "credential", alias = "user", value_name = "USER", default_value = "", hide_default_value = true)]
     user: String,
     /// Sender address; @corp.example matches the whole domain, * any characters
     #[arg(long, alias = "from", value_name = "ADDRESS", default_value = "", hide_default_value = true)]

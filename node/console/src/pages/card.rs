@@ -102,7 +102,7 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
     let encryption = match tls_word(connector) {
         _ if is_implicit => "SSL/TLS",
         "off" => "None",
-        "optional" if login.is_none() => "STARTTLS, or none",
+        "opportunistic" if login.is_none() => "STARTTLS, or none",
         _ => "STARTTLS",
     };
     let wanted = connector.tls_certificate_name.as_deref().filter(|name| !name.is_empty()).unwrap_or("default");

@@ -31,7 +31,7 @@ settings! {
         /// Unique, 1 to 64 printable characters.
         name: String = String::new();
         /// Comment
-        comment: String = String::new() => row(3, Text, General).bounds(0, 1024);
+        comment: String = String::new() => row(3, Text, General).bounds(0, 1024).flag("note");
         /// Whether the connector accepts connections
         enabled: bool = true => row(1, Switch, General);
         /// Port, or ADDRESS:PORT for one address

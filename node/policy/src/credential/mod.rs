@@ -62,14 +62,14 @@ settings! {
         /// Whether the login works
         enabled: bool = true => row(1, Switch, General);
         /// What the login is for
-        note: String = String::new() => row(2, Text, General).bounds(0, TEXT_CHARS_MAX);
+        note: String = String::new() => row(2, Text, General).bounds(0, TEXT_CHARS_MAX).aliases(&["comment"]);
         /// Who is responsible for the login
         owner: String = String::new() => row(3, Text, General).bounds(0, TEXT_CHARS_MAX);
         /// When it expires, in unix milliseconds.
         expires_at_ms: Option<i64> = None;
-        /// Quota in place of the connector's: recipients in an hour in the whole cluster; 0: not set
+        /// Quota in place of the connector's: recipients in an hour in the whole cluster, or unlimited; 0: not set
         recipients_per_hour: Option<u32> = None => row(12, Number, Limits).bounds(1, QUOTA_MAX).level(3);
-        /// Quota in place of the connector's: recipients in a day in the whole cluster; 0: not set
+        /// Quota in place of the connector's: recipients in a day in the whole cluster, or unlimited; 0: not set
         recipients_per_day: Option<u32> = None => row(13, Number, Limits).bounds(1, QUOTA_MAX).level(3);
         /// What happens to messages over the login's own quota
         over_quota: OverQuota = OverQuota::Hold => row(14, Word, Limits).level(3);

@@ -32,7 +32,7 @@ settings! {
         /// Unique, 1 to 64 printable characters.
         name: String = String::new();
         /// Comment
-        comment: String = String::new() => row(2, Text, General).bounds(0, 1024);
+        comment: String = String::new() => row(2, Text, General).bounds(0, 1024).flag("note");
         /// Whether the route is used
         enabled: bool = true => row(1, Switch, General);
         /// Recipient domains: `*`, corp.example, or `*.corp.example` with all subdomains; the arguments of route add
