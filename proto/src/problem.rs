@@ -546,6 +546,13 @@ pub const ALL: &[ProblemCode] = &[
         "posthousectl device list --state refused",
     ),
     row(
+        "PH-DEVICE-002",
+        Exit::NotFound,
+        "No node knows this device.",
+        "A device is forgotten after 90 days without a session.",
+        "posthousectl device list",
+    ),
+    row(
         "PH-DIR-001",
         Exit::NotFound,
         "There is no such directory.",

@@ -7,6 +7,7 @@ use posthouse_client::parse::{self, grouped};
 use posthouse_proto::v1::{Device, ListDevicesRequest};
 
 use super::shared::nodes::complete;
+use super::shared::noun::Noun;
 use super::shared::paging::note_more;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
@@ -17,6 +18,8 @@ use crate::output::{Cell, Rows, ago, or_dash};
 pub(crate) enum DeviceCommand {
     /// List the clients that sent or were refused, the last seen first
     List(ListArgs),
+    /// Show one device
+    Show { address: std::net::IpAddr },
 }
 
 /// Options of `device list`.
@@ -67,7 +70,10 @@ enum State {
 }
 
 pub(crate) async fn run(command: DeviceCommand, console: &Console) -> Result<Exit, Failure> {
-    let DeviceCommand::List(ListArgs { state, connector, since, new, silent, client_ip, search, limit }) = command;
+    let ListArgs { state, connector, since, new, silent, client_ip, search, limit } = match command {
+        DeviceCommand::List(args) => args,
+        DeviceCommand::Show { address } => return show(&address.to_canonical().to_string(), console).await,
+    };
     let text = |time: Option<Timestamp>| time.map(|time| time.to_string()).unwrap_or_default();
     let request = ListDevicesRequest {
         state: state.as_ref().map(parse::word).unwrap_or_default(),
@@ -85,6 +91,17 @@ pub(crate) async fn run(command: DeviceCommand, console: &Console) -> Result<Exi
     console.out.list("device-list", &reply, "devices", "address", || rows(&reply.devices))?;
     note_more(reply.devices.len(), reply.matched, console.out.format);
     complete(&reply.unreachable, "its devices are not shown, and no device counts as silent")
+}
+
+async fn show(address: &str, console: &Console) -> Result<Exit, Failure> {
+    let request = ListDevicesRequest { client_ip: address.to_owned(), limit: 1, ..ListDevicesRequest::default() };
+    let reply = console.client().await?.read(async |mut admin| admin.list_devices(request.clone()).await).await?;
+    let found =
+        Noun { name: "device", missing: "PH-DEVICE-002", list: "device list" }
+            .find(reply.devices, address, |one| &one.address);
+    found.iter().try_for_each(|device| console.out.show("device-show", device, "address"))?;
+    complete(&reply.unreachable, "what it knows of the device is missing")?;
+    found.map(|_| Exit::Done)
 }
 
 fn rows(devices: &[Device]) -> Rows {

@@ -48,8 +48,13 @@ pub(crate) enum UserCommand {
 /// `api-token …`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
+    /// List tokens
+    List,
     /// Create a token for a script, and write a file that gives it access
     Create(TokenArgs),
+    /// Remove a token
+    #[command(visible_alias = "delete")]
+    Remove(NamedArgs),
 }
 
 /// What an administrator may do.
@@ -206,7 +211,24 @@ pub(crate) async fn run(command: UserCommand, console: &Console) -> Result<Exit,
 }
 
 pub(crate) async fn run_token(command: TokenCommand, console: &Console) -> Result<Exit, Failure> {
-    let TokenCommand::Create(TokenArgs { name, role, certificate, expires, out, write }) = command;
+    let tokens = async || {
+        users(&mut console.client().await?).await.map(|mut all| {
+            all.administrators.retain(|one| one.has_token);
+            all
+        })
+    };
+    let TokenArgs { name, role, certificate, expires, out, write } = match command {
+        TokenCommand::Create(args) => args,
+        TokenCommand::List => return list(console, &tokens().await?),
+        TokenCommand::Remove(NamedArgs { name, write }) => {
+            Noun { name: "token", list: "api-token list", ..USER }.find(
+                tokens().await?.administrators,
+                &name,
+                |one| &one.name,
+            )?;
+            return remove(console, &name, &write).await;
+        }
+    };
     let mut request = request(&name, Some(role), Some(expires), &write);
     if certificate.is_some() {
         // An older node refuses this word, where it would ignore the certificate and make a viewer.

@@ -46,6 +46,10 @@ pub(crate) enum RouteCommand {
     Add(AddArgs),
     /// Change a route; other settings stay as they are
     Set(SetArgs),
+    /// Use a route again
+    Enable(RemoveArgs),
+    /// Stop using a route; its messages take the next route that fits
+    Disable(RemoveArgs),
     /// Remove a route; messages without another route stay queued until they expire
     #[command(visible_alias = "delete")]
     Remove(RemoveArgs),
@@ -176,6 +180,14 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
                 ..PutRouteRequest::default()
             };
             put(console, &mut client, route, secrets, request, &args.write).await
+        }
+        RouteCommand::Enable(ref args) | RouteCommand::Disable(ref args) => {
+            let route = Route {
+                name: named(&args.route),
+                enabled: Some(matches!(command, RouteCommand::Enable(_))),
+                ..Route::default()
+            };
+            put(console, &mut client, route, Default::default(), PutRouteRequest::default(), &args.write).await
         }
         RouteCommand::Set(args) => {
             let mut secrets = args.flags.login.secrets()?;

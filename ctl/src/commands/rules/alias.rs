@@ -10,6 +10,7 @@ use posthouse_proto::v1::{PutAddressRulesRequest, WriteReply};
 use super::alias_file;
 use crate::commands::shared::address_rules::{self, Rules, batches, message};
 use crate::commands::shared::messages::recipients;
+use crate::commands::shared::noun::Noun;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};
@@ -20,8 +21,13 @@ use crate::output::{Cell, Rows};
 pub(crate) enum AliasCommand {
     /// List aliases
     List,
+    /// Show one alias
+    Show {
+        /// The pattern, or 'PATTERN on CONNECTOR'
+        pattern: RuleKey,
+    },
     /// Add an alias, or replace its addresses
-    #[command(visible_alias = "create")]
+    #[command(visible_aliases = ["create", "set"])]
     Add(AliasArgs),
     /// Remove an alias
     #[command(visible_alias = "delete")]
@@ -33,8 +39,13 @@ pub(crate) enum AliasCommand {
 pub(crate) enum RewriteCommand {
     /// List rewrites
     List,
+    /// Show one rewrite
+    Show {
+        /// The pattern, or 'PATTERN on CONNECTOR'
+        pattern: RuleKey,
+    },
     /// Add a rewrite, or replace its address
-    #[command(visible_alias = "create")]
+    #[command(visible_aliases = ["create", "set"])]
     Add(RewriteArgs),
     /// Remove a rewrite
     #[command(visible_alias = "delete")]
@@ -128,6 +139,7 @@ impl Scope {
 pub(crate) async fn run_alias(command: AliasCommand, console: &Console) -> Result<Exit, Failure> {
     let args = match command {
         AliasCommand::List => return list(MapKind::Alias, console).await,
+        AliasCommand::Show { pattern } => return show(MapKind::Alias, &pattern, console).await,
         AliasCommand::Remove(args) => return remove(MapKind::Alias, args, console).await,
         AliasCommand::Add(args) => args,
     };
@@ -148,6 +160,7 @@ pub(crate) async fn run_alias(command: AliasCommand, console: &Console) -> Resul
 pub(crate) async fn run_rewrite(command: RewriteCommand, console: &Console) -> Result<Exit, Failure> {
     match command {
         RewriteCommand::List => list(MapKind::Rewrite, console).await,
+        RewriteCommand::Show { pattern } => show(MapKind::Rewrite, &pattern, console).await,
         RewriteCommand::Remove(args) => remove(MapKind::Rewrite, args, console).await,
         RewriteCommand::Add(RewriteArgs { pattern, to, from_line, scope }) => {
             let rules = [(scope.key(pattern), AddressRule { to: vec![to], from_line, open_relay: false })];
@@ -231,6 +244,22 @@ async fn remove(kind: MapKind, args: RemoveArgs, console: &Console) -> Result<Ex
     let reply = client.write(async |mut admin| admin.put_address_rules(request.clone()).await).await?;
     let schema = if kind == MapKind::Alias { "alias-remove" } else { "rewrite-remove" };
     finish(console, &mut client, write, reply, Deed::new(schema, kind.as_str(), &key.to_string(), "removed")).await
+}
+
+async fn show(kind: MapKind, key: &RuleKey, console: &Console) -> Result<Exit, Failure> {
+    let mut rules = address_rules::list(&mut console.client().await?, kind).await?.rules;
+    rules.retain(|rule| rule.connector == key.connector);
+    let noun = Noun {
+        name: kind.as_str(),
+        missing: "PH-ALIAS-001",
+        list: if kind == MapKind::Alias { "alias list" } else { "rewrite list" },
+    };
+    console.out.show(
+        &format!("{}-show", kind.as_str()),
+        &noun.find(rules, &key.pattern.to_string(), |rule| &rule.pattern)?,
+        "pattern",
+    )?;
+    Ok(Exit::Done)
 }
 
 async fn list(kind: MapKind, console: &Console) -> Result<Exit, Failure> {
