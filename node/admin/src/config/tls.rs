@@ -22,6 +22,7 @@ use crate::context::Context;
 use crate::peers::ask;
 use crate::problem::{internal, invalid, not_found, reject};
 use crate::rights::Right;
+use crate::status::address_names::import_warnings;
 use crate::write::{Actor, write};
 
 /// Largest PEM input; no chain or bundle is as long.
@@ -80,7 +81,12 @@ pub(crate) async fn import(
         issuer: checked.issuer,
         not_after_ms: checked.not_after_ms,
     };
-    let warnings = checked.warnings.iter().map(Warning::remark).collect();
+    let warnings = checked
+        .warnings
+        .iter()
+        .map(Warning::remark)
+        .chain(import_warnings(&actor.view(context).state, &certificate))
+        .collect();
     write(context, actor, options, Change::PutCertificate { certificate }, warnings).await
 }
 

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use posthouse_core::pki::is_issued_by;
 use posthouse_core::tls::{Wanted, certificate_without_sni};
 use posthouse_policy::advice::{Warning, WarningKind, command};
-use posthouse_policy::state::ClusterState;
+use posthouse_policy::state::{Certificate, ClusterState};
 use posthouse_proto::v1::SettingValue;
 
 /// The setting that lists them.
@@ -33,6 +33,14 @@ pub(crate) fn change_warnings(state: &ClusterState, values: &[SettingValue]) -> 
     let addresses = texts.flat_map(|text| text.split(',')).filter_map(|text| text.trim().parse::<IpAddr>().ok());
     let added: Vec<IpAddr> = addresses.filter(|address| !state.settings.virtual_addresses.contains(address)).collect();
     lacking(state, &added).iter().map(words).collect()
+}
+
+/// Warnings for a certificate that replaces a certificate with a virtual address.
+pub(crate) fn import_warnings(state: &ClusterState, new: &Certificate) -> Vec<Warning> {
+    let Some(old) = state.certificates.get(&new.name) else { return Vec::new() };
+    let has = |one: &Certificate, address: &IpAddr| one.names.iter().any(|name| name.parse() == Ok(*address));
+    let lost = state.settings.virtual_addresses.iter().filter(|address| has(&old.value, address) && !has(new, address));
+    lost.map(|address| words(&Lacking { certificate: new.name.clone(), address: *address, own_ca: false })).collect()
 }
 
 fn lacking(state: &ClusterState, addresses: &[IpAddr]) -> Vec<Lacking> {
