@@ -218,3 +218,34 @@ fn a_full_table_of_clients_is_reported() {
     let ran = import(&[("mail.log", &log)], "-o name").exits(1);
     assert!(ran.out.lines().count() == 50_000 && ran.err.contains("more than 50,000 client addresses"), "{}", ran.err);
 }
+
+const CLIENT: (&str, &str) = ("smtpd", "A1: client=mfp[10.20.31.7]");
+const QUEUED: (&str, &str) = ("qmgr", "A1: from=<scan@corp.example>, size=300, nrcpt=1 (queue active)");
+const PLAIN: &str = "Dec 21 08:00:00 mx postfix/DAEMON[8]: TEXT";
+
+fn in_form(form: &str, lines: &[(&str, &str)]) -> Vec<u8> {
+    lines
+        .iter()
+        .map(|(daemon, text)| form.replace("DAEMON", daemon).replace("TEXT", text) + "\n")
+        .collect::<String>()
+        .into()
+}
+
+#[test]
+fn each_form_of_syslog_gives_the_client() {
+    let times = ["Dez 21 08:00:00", "2026-12-21 08:00:00", "2026-12-21T08:00:00", "Mon 2026-12-21 08:00:00 CET"]
+        .map(|time| PLAIN.replace("Dec 21 08:00:00", time));
+    let prefixed = ["<22>", "postfix-1  | ", "mail.log.1:", "mail.log:12:", "Dec 21 08:00:01 host relay[7]: "]
+        .map(|prefix| format!("{prefix}{PLAIN}"));
+    let others = [
+        PLAIN.replace("[8]", ""),
+        json!({"log": format!("{PLAIN}\n")}).to_string(),
+        "<22>1 2026-12-21T08:00:00.123+01:00 mx postfix/DAEMON 8 - -  TEXT".to_owned(),
+    ];
+    for form in times.into_iter().chain(prefixed).chain(others) {
+        let report = import(&[("log", &in_form(&form, &[CLIENT, QUEUED]))], "-o json").exits(0).json();
+        assert_eq!(addresses(&report), ["10.20.31.7"], "{form}");
+    }
+    let unknown = import(&[("log", &in_form("mx;postfix/DAEMON;TEXT", &[CLIENT]))], "").exits(8);
+    assert!(unknown.err.contains("line 1") && unknown.err.contains("that form"), "{}", unknown.err);
+}

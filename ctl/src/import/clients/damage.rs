@@ -14,12 +14,16 @@ pub(super) enum Damage {
     Quote,
     #[error("\"{0}\" is not a time such as 2026-12-21T08:00:00Z")]
     Time(String),
-    #[error("\"{0}\" is not a time of syslog; from the journal, use journalctl -o short-iso")]
+    #[error(
+        "\"{0}\" is not a time of syslog, such as Dec 21 08:00:00 or 2026-12-21 08:00:00; from the journal, use journalctl -o short-iso"
+    )]
     SyslogTime(String),
     #[error("\"{0}\" is not an IP address")]
     Address(String),
     #[error("\"{0}\" is not a size in bytes")]
     Size(String),
+    #[error("it names a client, and is not like Dec 21 08:00:00 HOST postfix/smtpd[812]: TEXT")]
+    Form,
     #[error("the file ends in the middle of it")]
     Unfinished,
 }

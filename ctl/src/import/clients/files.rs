@@ -52,7 +52,7 @@ pub(super) fn read(
             KINDS,
         ));
     }
-    let year = "Times without a year are taken as UTC, in the twelve months before the last change of their file.";
+    let year = "Times without a zone are taken as UTC; without a year, in the twelve months before the last change of their file.";
     let notes = [
         reader.damaged.note("Damaged lines were left out, so a client can be missing"),
         reader.unfinished.note("Files end in the middle of a line, which was left out"),
@@ -205,6 +205,14 @@ impl Reader {
             // The server was writing this line when the file was copied.
             Err(_) if line.is_unfinished => self.unfinished.add(|| format!("{}, line {number}", path.display())),
             Err(Damage::Quote) if !is_syslog => progress.begun = Some((number, text.to_owned())),
+            Err(damage @ (Damage::SyslogTime(_) | Damage::Form)) => {
+                self.leave_out(path, number, &damage).map_err(|stop| match stop {
+                    Stop::Failed(failure) => Stop::Failed(
+                        failure.with_fix("bring the log into that form, or leave single lines out: --skip-damaged"),
+                    ),
+                    other => other,
+                })?
+            }
             Err(damage) => self.leave_out(path, number, &damage)?,
         }
         Ok(())
@@ -281,6 +289,7 @@ fn first_time(file: &LogFile) -> Option<Timestamp> {
     let (mut lines, written) = file.path.is_file().then(|| open(&file.path).ok())??;
     (0..FIRST_LINES).find_map(|_| {
         let text = lines.next_line().ok()??.text;
+        let text = syslog::of_docker(&text).map_or(text, Into::into);
         exchange_log::leading_time(&text).or_else(|| Some(syslog::leading_time(&text, written)?.0))
     })
 }

@@ -7,7 +7,7 @@ use super::bounds::{Bound, LOG_RECIPIENTS_MAX, Open, key, short};
 use super::damage::Damage;
 use super::inventory::{Inventory, LogKind};
 use super::message::{Access, Message, Recipients, Source, Tls, address};
-use super::syslog::{SyslogLine, leading_time};
+use super::syslog::{SyslogLine, leading_time, of_docker, time_of};
 
 const DELIVERY_AGENTS: [&str; 7] = ["smtp", "lmtp", "local", "virtual", "pipe", "error", "discard"];
 
@@ -17,7 +17,7 @@ pub(super) struct PostfixLog {
     sessions: Open<Session>,
     /// By host and queue id.
     queue: Open<Queued>,
-    /// A time had no year and no zone.
+    /// A time had no zone.
     pub(super) has_assumed_year: bool,
 }
 
@@ -42,13 +42,16 @@ struct Queued {
 impl PostfixLog {
     /// Returns whether the line is one of Postfix. `written` is when its file was last changed.
     pub(super) fn read(&mut self, line: &str, written: Timestamp, inventory: &mut Inventory) -> Result<bool, Damage> {
-        let Some(line) = SyslogLine::parse(line) else { return Ok(false) };
-        let Some((name, daemon)) = line.program.rsplit_once('/') else { return Ok(false) };
-        let is_agent = DELIVERY_AGENTS.contains(&daemon);
-        // `syslog_name` can be any name.
-        if !is_agent && !name.contains("postfix") && !matches!(daemon, "smtpd" | "qmgr" | "cleanup" | "pickup") {
-            return Ok(false);
-        }
+        let unwrapped = of_docker(line);
+        let outer = SyslogLine::parse(unwrapped.as_deref().unwrap_or(line));
+        // The journal has a container's whole line as the text.
+        let inner = outer
+            .as_ref()
+            .filter(|outer| daemon_of(outer).is_none() && time_of(outer.text, written).is_some())
+            .and_then(|outer| SyslogLine::parse(outer.text));
+        let Some((daemon, line)) = inner.or(outer).and_then(|line| Some((daemon_of(&line)?, line))) else {
+            return if line.contains("smtpd") && line.contains(": client=") { Err(Damage::Form) } else { Ok(false) };
+        };
         let (at, is_whole) = leading_time(line.time, written).ok_or_else(|| Damage::SyslogTime(short(line.time)))?;
         self.has_assumed_year |= !is_whole;
         inventory.add_line(LogKind::Postfix, at);
@@ -138,6 +141,9 @@ impl PostfixLog {
     }
 
     fn session(&mut self, line: &SyslogLine<'_>) -> Option<&mut Session> {
+        if line.process.is_empty() {
+            return None;
+        }
         let session_key = key((line.host, line.process));
         if self.sessions.get(session_key).is_none() {
             // No server has so many processes, so the oldest sessions have ended.
@@ -182,6 +188,15 @@ impl Queued {
         }
         Ok(())
     }
+}
+
+/// `smtpd`, if the line is one of Postfix. `syslog_name` can be any name.
+fn daemon_of<'a>(line: &SyslogLine<'a>) -> Option<&'a str> {
+    let (name, daemon) = line.program.rsplit_once('/')?;
+    let is_known = DELIVERY_AGENTS.contains(&daemon) || matches!(daemon, "smtpd" | "qmgr" | "cleanup" | "pickup");
+    // Without a process, it can be a path in the log of another program.
+    let is_tag = !line.process.is_empty() || is_known && !name.starts_with('/');
+    (is_tag && (is_known || name.contains("postfix")) && !name.contains(['"', '='])).then_some(daemon)
 }
 
 /// By the `syslog_name` that the services have in the usual `master.cf`.
