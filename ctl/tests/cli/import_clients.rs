@@ -249,3 +249,27 @@ fn each_form_of_syslog_gives_the_client() {
     let unknown = import(&[("log", &in_form("mx;postfix/DAEMON;TEXT", &[CLIENT]))], "").exits(8);
     assert!(unknown.err.contains("line 1") && unknown.err.contains("that form"), "{}", unknown.err);
 }
+
+#[test]
+fn a_log_of_iis_names_its_clients() {
+    let lines = [
+        "mfp3 MAIL +FROM:<scan+1@corp.example>+SIZE=9 250 9",
+        "mfp3 RCPT +TO:+<a@partner.example> 250 9",
+        "mfp3 RCPT +TO:<b@partner.example> 550 9",
+        "OutboundConnectionCommand DATA - 0 0",
+        "mfp3 DATA +<1@mfp3> 250 2413",
+    ];
+    let log = format!(
+        "#Fields: date time c-ip cs-username cs-method cs-uri-query sc-status cs-bytes \r\n{}",
+        lines.map(|line| format!("2026-12-09 05:00:50 10.20.31.7 {line}\r\n")).concat()
+    );
+    let expected =
+        json!({"name": "mfp3", "logins": [], "messages": 1, "recipients": 1, "senders": ["scan+1@corp.example"]});
+    assert_client(&import(&[("ex.log", log.as_bytes())], "-o json").exits(0).json(), "10.20.31.7", expected);
+    assert!(
+        import(&[("ex.log", log.replace("date ", "").as_bytes())], "")
+            .exits(8)
+            .err
+            .contains("IIS without the column date")
+    );
+}

@@ -1,4 +1,4 @@
-//! What Exchange's logs have in common: a line `#Fields` that names the columns, and comma-separated records. The
+//! What the logs of Exchange and IIS have in common: a line `#Fields` that names the columns of the records. The
 //! columns differ between versions, and a log may have several such lines.
 
 use std::borrow::Cow;
@@ -21,7 +21,13 @@ impl Columns {
     /// Of a line `#Fields: a,b`, or of the same without `#Fields:`, as scripts write it for `Import-Csv`.
     pub(super) fn parse(line: &str) -> Option<Self> {
         let names = line.strip_prefix("#Fields:").or_else(|| line.starts_with("date-time,").then_some(line))?;
-        Some(Self(names.split(',').map(|name| name.trim().to_ascii_lowercase()).collect()))
+        Some(Self(
+            names
+                .trim()
+                .split(if names.contains(',') { ',' } else { ' ' })
+                .map(|name| name.trim().to_ascii_lowercase())
+                .collect(),
+        ))
     }
 
     /// The first of `needed` that is no column.
@@ -30,7 +36,15 @@ impl Columns {
     }
 
     pub(super) fn record<'a>(&'a self, line: &'a str) -> Result<Record<'a>, Damage> {
-        let fields = split(line)?;
+        self.of(split(line)?)
+    }
+
+    /// A record whose fields are separated by spaces.
+    pub(super) fn words<'a>(&'a self, line: &'a str) -> Result<Record<'a>, Damage> {
+        self.of(line.trim_end().split(' ').map(Cow::Borrowed).collect())
+    }
+
+    fn of<'a>(&'a self, fields: Vec<Cow<'a, str>>) -> Result<Record<'a>, Damage> {
         if fields.len() != self.0.len() {
             return Err(Damage::Fields { found: fields.len(), named: self.0.len() });
         }

@@ -13,6 +13,7 @@ use posthouse_runtime::text_lines::{Line, TEXT_LINE_BYTES_MAX, TextLines, peek};
 
 use super::damage::Damage;
 use super::exchange_log::{self, Columns};
+use super::iis::{self, IisLog};
 use super::inventory::Inventory;
 use super::postfix::PostfixLog;
 use super::protocol::{self, ProtocolLog};
@@ -24,7 +25,7 @@ const LOG_FILES_MAX: usize = 100_000;
 const FIRST_LINES: usize = 20;
 /// Lines of one record. A quote that is open for longer is damage.
 const RECORD_LINES_MAX: u64 = 20;
-const KINDS: &str = "give MSGTRK*.LOG and RECV*.LOG as Exchange writes them, or the log of Postfix";
+const KINDS: &str = "give MSGTRK*.LOG and RECV*.LOG as Exchange writes them, the W3C log of IIS, or the log of Postfix";
 
 /// Reads all logs into `inventory`, and returns notes for the report. `out` is the file that the report will replace.
 pub(super) fn read(
@@ -74,6 +75,7 @@ struct Reader {
     skips_damaged: bool,
     protocol: ProtocolLog,
     postfix: PostfixLog,
+    iis: IisLog,
     damaged: LeftOut,
     unfinished: LeftOut,
     foreign: LeftOut,
@@ -98,6 +100,7 @@ enum Layout {
     Syslog,
     Tracking(Columns),
     Protocol(Columns),
+    Iis(Columns),
 }
 
 #[derive(Default)]
@@ -192,6 +195,7 @@ impl Reader {
             _ if text.contains('\0') && progress.has_log_line => Err(Damage::Binary),
             Layout::Tracking(columns) => columns.record(text).and_then(|record| tracking::read(&record, inventory)),
             Layout::Protocol(columns) => columns.record(text).and_then(|record| self.protocol.read(&record, inventory)),
+            Layout::Iis(columns) => self.iis.read(columns, text, inventory),
             // Half of a login is another login.
             Layout::Syslog if line.is_unfinished && text.contains(" sasl_") => Err(Damage::Unfinished),
             Layout::Syslog => self.postfix.read(text, written, inventory).map(|is_of_postfix| {
@@ -234,6 +238,14 @@ impl Progress {
     fn read_header(&mut self, line: &str) -> Result<bool, String> {
         if let Some(log_type) = line.strip_prefix("#Log-type:") {
             self.log_type = log_type.trim_matches([' ', ',']).chars().take(80).collect();
+        } else if let Some(columns) = Columns::parse(line).filter(|_| !line.contains(',')) {
+            if let Some(column) = columns.lacks(&iis::COLUMNS) {
+                return Err(format!(
+                    "it is a log of IIS without the column {column}; switch on {}",
+                    iis::COLUMNS.join(", ")
+                ));
+            }
+            (self.layout, self.has_log_line) = (Layout::Iis(columns), true);
         } else if let Some(columns) = Columns::parse(line) {
             let (log_type, is_tracking) = (std::mem::take(&mut self.log_type), columns.lacks(&["event-id"]).is_none());
             let lacks = columns.lacks(if is_tracking { &tracking::COLUMNS } else { &protocol::COLUMNS });

@@ -40,6 +40,7 @@ pub(super) enum LogKind {
     Tracking,
     Protocol,
     Postfix,
+    Iis,
 }
 
 /// The time that the logs of one kind cover.

@@ -1,5 +1,5 @@
-//! `import clients`: who uses the old server, from its logs. `files` reads them line by line; `tracking`, `protocol`
-//! and `postfix` make messages of the lines; `inventory` sums these up by client address; `check` asks the cluster
+//! `import clients`: who uses the old server, from its logs. `files` reads them line by line; `tracking`, `protocol`,
+//! `iis` and `postfix` make messages of the lines; `inventory` sums these up by client address; `check` asks the cluster
 //! about each client. Every table has a limit (`bounds`), so logs of any size need bounded memory.
 
 mod advice;
@@ -9,6 +9,7 @@ mod client;
 mod damage;
 mod exchange_log;
 mod files;
+mod iis;
 mod inventory;
 mod message;
 mod postfix;
@@ -37,7 +38,7 @@ use crate::error::{Exit, Failure};
   posthousectl import clients /var/log/mail.log* --out clients.csv
   posthousectl import clients MSGTRK*.LOG RECV*.LOG --check
 
-It reads Exchange's message tracking (MSGTRK*.LOG) and receive protocol logs (RECV*.LOG), and the log of Postfix, also as .gz or UTF-16. Give the logs of all servers, for 35 days or more. Of Exchange's logs, only the protocol log shows logins and TLS.
+It reads Exchange's message tracking (MSGTRK*.LOG) and receive protocol logs (RECV*.LOG), and the logs of IIS and Postfix, also as .gz or UTF-16. Give the logs of all servers, for 35 days or more. Of Exchange's logs, only the protocol log shows logins and TLS.
 
 Nothing is changed, and only --check needs a cluster. Exits 1 if a client would be refused or is missing in the list.")]
 pub(crate) struct ClientsArgs {

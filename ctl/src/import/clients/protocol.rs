@@ -194,7 +194,7 @@ fn endpoint(text: &str) -> Result<(IpAddr, u16), Damage> {
 }
 
 /// The address in `FROM:<a@corp.example> SIZE=1`. Exchange also takes it without brackets.
-fn path(argument: &str) -> String {
+pub(super) fn path(argument: &str) -> String {
     let rest = argument.split_once(':').map_or("", |(_, rest)| rest.trim_start());
     short(match rest.split_once('<') {
         Some((_, inside)) => inside.split('>').next().unwrap_or_default().trim(),

@@ -301,6 +301,7 @@ fn log_name(kind: LogKind) -> &'static str {
         LogKind::Tracking => "Tracking logs",
         LogKind::Protocol => "Protocol logs",
         LogKind::Postfix => "Postfix logs",
+        LogKind::Iis => "IIS logs",
     }
 }
 
