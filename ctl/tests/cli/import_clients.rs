@@ -273,3 +273,22 @@ fn a_log_of_iis_names_its_clients() {
             .contains("IIS without the column date")
     );
 }
+
+#[test]
+fn a_filter_before_the_queue_hides_no_client() {
+    for place in [2, 5] {
+        let mut lines = vec![
+            ("smtpd", "NOQUEUE: client=mfp[10.20.31.9]"),
+            ("after/smtpd", "A1: client=localhost[127.0.0.1]"),
+            QUEUED,
+            ("smtp", "A1: to=<a@partner.example>, relay=x"),
+            ("qmgr", "A1: removed"),
+        ];
+        lines.insert(
+            place,
+            ("smtpd", "proxy-accept: END-OF-MESSAGE: 250 Ok: queued as A1; from=<scan@corp.example> proto=ESMTP"),
+        );
+        let report = import(&[("log", &in_form(PLAIN, &lines))], "-o json").exits(0).json();
+        assert_client(&report, "10.20.31.9", json!({"messages": 1, "recipients": 1, "largest_message_bytes": 300}));
+    }
+}

@@ -1,6 +1,8 @@
 //! The log of Postfix. `smtpd` logs the client of a queue id, `qmgr` its sender, and the delivery agents each
 //! recipient, again at every attempt. A queue id is used again after its message has left the queue.
 
+use std::collections::VecDeque;
+
 use jiff::Timestamp;
 
 use super::bounds::{Bound, LOG_RECIPIENTS_MAX, Open, key, short};
@@ -11,8 +13,14 @@ use super::syslog::{SyslogLine, leading_time, of_docker, time_of};
 
 const DELIVERY_AGENTS: [&str; 7] = ["smtp", "lmtp", "local", "virtual", "pipe", "error", "discard"];
 
+/// The queue id of a message that goes to a filter before the queue (`smtpd_proxy_filter`).
+const NOQUEUE: &str = "NOQUEUE";
+const ENDED_MAX: usize = 64;
+
 #[derive(Default)]
 pub(super) struct PostfixLog {
+    /// The last messages that left the queue. The line that names a filtered message can come after that.
+    ended: VecDeque<(u64, Message)>,
     /// By host and process.
     sessions: Open<Session>,
     /// By host and queue id.
@@ -56,9 +64,10 @@ impl PostfixLog {
         self.has_assumed_year |= !is_whole;
         inventory.add_line(LogKind::Postfix, at);
         let (id, text) = line.text.split_once(": ").unwrap_or_default();
-        let queue_key = key((line.host, id));
+        let queue_key = key((line.host, id, if id == NOQUEUE { line.process } else { "" }));
         match daemon {
             "smtpd" if text.starts_with("client=") => self.handle_client(&line, text, queue_key, at, inventory)?,
+            "smtpd" if id == "proxy-accept" => self.handle_filtered(&line, text, inventory),
             "smtpd" => self.handle_session(&line, at, inventory),
             "pickup" if text.starts_with("uid=") => {
                 self.end(queue_key, inventory);
@@ -120,6 +129,29 @@ impl PostfixLog {
         Ok(())
     }
 
+    /// `END-OF-MESSAGE: 250 2.0.0 Ok: queued as B1; from=<a> to=<b>`, with `to` only for a single recipient.
+    fn handle_filtered(&mut self, line: &SyslogLine<'_>, text: &str, inventory: &mut Inventory) {
+        let Some(Queued { mut message, .. }) = self.queue.end(key((line.host, NOQUEUE, line.process))) else { return };
+        let part = |before, after| between(text, before, after).unwrap_or_default();
+        message.source.helo = short(part(" helo=<", ">"));
+        let behind = key((line.host, part("queued as ", ";"), ""));
+        if let Some(queued) = self.queue.get(behind) {
+            queued.message.source = message.source;
+            return;
+        }
+        match self.ended.iter().find(|(key, _)| *key == behind) {
+            Some((_, ended)) => (message.recipients, message.size) = (ended.recipients.clone(), ended.size),
+            None => between(text, " to=<", ">")
+                .into_iter()
+                .for_each(|to| message.recipients.add(to, &inventory.scope.domains)),
+        }
+        inventory.add_message(&Message {
+            key: key((message.key, text)),
+            sender: short(part(" from=<", ">")),
+            ..message
+        });
+    }
+
     fn handle_session(&mut self, line: &SyslogLine<'_>, at: Timestamp, inventory: &mut Inventory) {
         let (text, session_key) = (line.text, key((line.host, line.process)));
         if text.starts_with("connect from ") {
@@ -155,6 +187,8 @@ impl PostfixLog {
     fn end(&mut self, queue_key: u64, inventory: &mut Inventory) {
         if let Some(queued) = self.queue.end(queue_key).filter(|queued| queued.is_accepted) {
             inventory.add_message(&queued.message);
+            self.ended.push_front((queue_key, queued.message));
+            self.ended.truncate(ENDED_MAX);
         }
     }
 
