@@ -139,7 +139,7 @@ fn bad_input_gets_its_line_and_cause() {
         (with(",2100,", ",2,1 KB,"), "line 6 ", "it has 31 fields", true),
         (with("1\"\"\",", "1\"\","), "line 6 ", "a quote is not closed", true),
         (packed[..packed.len() - 20].to_vec(), "line ", "cannot be read from here on", true),
-        (b"Dez 21 08:00:00 mx1 postfix/qmgr[1]: 4A: removed\n".to_vec(), "line 1 ", "short-iso", false),
+        (b"12/21 08:00:00 mx1 postfix/qmgr[1]: 4A: removed\n".to_vec(), "line 1 ", "short-iso", false),
         (with(",message-id,", ",id,"), "", "no column message-id", false),
         (b"\"Timestamp\",\"Source\",\"EventId\"\n".to_vec(), "", "export of Get-MessageTrackingLog", false),
         (b"PK\x03\x04".to_vec(), "", "unzip", false),
@@ -182,6 +182,7 @@ fn queue_ids_are_followed_across_files_and_reuse() {
             "mx1 smtp: 4A1: to=<a@partner.example>, relay=none, delay=1, status=deferred (timed out)",
             "mx2 qmgr: 4A1: from=<>, size=500, nrcpt=1 (queue active)",
             "mx1 smtpd: 4B2: client=unknown[10.0.0.9]",
+            "mx1 smtpd: timeout after DATA from unknown[10.0.0.9]",
         ],
     );
     let newer = syslog(
@@ -290,5 +291,37 @@ fn a_filter_before_the_queue_hides_no_client() {
         );
         let report = import(&[("log", &in_form(PLAIN, &lines))], "-o json").exits(0).json();
         assert_client(&report, "10.20.31.9", json!({"messages": 1, "recipients": 1, "largest_message_bytes": 300}));
+    }
+}
+
+#[test]
+fn what_leads_to_no_client_is_named() {
+    let cut = import(&[("log", &in_form(PLAIN, &[CLIENT]))], "").exits(1);
+    assert!(cut.err.contains("qmgr") && cut.err.contains("10.20.31.7"), "{}", cut.err);
+    import(
+        &[("log", &in_form(PLAIN, &[CLIENT, ("smtpd", "disconnect from mfp[10.20.31.7] mail=1 rcpt=1 quit=1")]))],
+        "",
+    )
+    .exits(0);
+    let later = [
+        CLIENT,
+        ("smtpd", "connect from mfp[10.20.31.7]"),
+        ("smtpd", "lost connection after CONNECT from mfp[10.20.31.7]"),
+    ];
+    for lines in [&later[..], &[QUEUED]] {
+        import(&[("log", &in_form(PLAIN, lines))], "").exits(1);
+    }
+    for (name, bytes, is_complete) in [
+        ("eipp.log.xz", &b"\xfd7zXZ\0"[..], true),
+        ("mail.log.2.xz", b"\xfd7zXZ\0", false),
+        ("in.log", b"10.0.0.1, SMTPSVC1\n", false),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(name), bytes).unwrap();
+        let read = |flags| {
+            import(&[("log", &in_form(PLAIN, &[CLIENT, QUEUED]))], &format!("{} -o json {flags}", dir.path().display()))
+        };
+        assert!(read("").exits((!is_complete).into()).json()["notes"].to_string().contains(name));
+        assert_eq!(read("--skip-damaged").exits(0).json()["is_complete"], is_complete);
     }
 }

@@ -25,15 +25,21 @@ const LOG_FILES_MAX: usize = 100_000;
 const FIRST_LINES: usize = 20;
 /// Lines of one record. A quote that is open for longer is damage.
 const RECORD_LINES_MAX: u64 = 20;
+/// Parts of the names of packed files that may have mail logs.
+const PACKED_LOGS: [&str; 12] =
+    ["mail", "smtp", "postfix", "syslog", "messages", "msgtrk", "recv", "ex2", ".zip", ".7z", ".tar", ".tgz"];
+/// Words of the logs of any mail server.
+const MAIL_WORDS: [&str; 5] = ["from=<", "FROM:<", "RCPT", "SMTPSVC", " P=esmtp"];
 const KINDS: &str = "give MSGTRK*.LOG and RECV*.LOG as Exchange writes them, the W3C log of IIS, or the log of Postfix";
 
-/// Reads all logs into `inventory`, and returns notes for the report. `out` is the file that the report will replace.
+/// Reads all logs into `inventory`, and returns notes for the report, and whether a client can be missing. `out` is
+/// the file that the report will replace.
 pub(super) fn read(
     paths: &[PathBuf],
     out: Option<&Path>,
     skips_damaged: bool,
     inventory: &mut Inventory,
-) -> Result<Vec<String>, Failure> {
+) -> Result<(Vec<String>, bool), Failure> {
     let mut files = list(paths)?;
     if let Some(out) = out.and_then(|out| out.canonicalize().ok())
         && files.iter().any(|file| file.path.canonicalize().is_ok_and(|path| path == out) && first_time(file).is_some())
@@ -46,7 +52,7 @@ pub(super) fn read(
         reader.read_file(file, inventory)?;
     }
     if inventory.is_empty() {
-        let first = reader.damaged.first.or(reader.foreign.first);
+        let first = reader.damaged.first.or_else(|| reader.unread.pop()).or(reader.foreign.first);
         return Err(invalid(
             "no line of a mail log was found",
             first.unwrap_or_else(|| "the files have no records".to_owned()),
@@ -54,14 +60,23 @@ pub(super) fn read(
         ));
     }
     let year = "Times without a zone are taken as UTC; without a year, in the twelve months before the last change of their file.";
+    let lacks_clients = reader.postfix.lacks_clients();
     let notes = [
+        lacks_clients.then(|| "The logs have messages, and no line of smtpd, which names their clients.".to_owned()),
         reader.damaged.note("Damaged lines were left out, so a client can be missing"),
         reader.unfinished.note("Files end in the middle of a line, which was left out"),
         reader.foreign.note("Files were left out"),
         reader.postfix.has_assumed_year.then(|| year.to_owned()),
     ];
     reader.postfix.finish(inventory);
-    Ok(notes.into_iter().flatten().collect())
+    let unread = reader
+        .unread
+        .iter()
+        .map(|file| format!("A file that may be a mail log was left out, so a client can be missing: {file}."));
+    Ok((
+        unread.chain(notes.into_iter().flatten()).collect(),
+        lacks_clients || !reader.unread.is_empty() || reader.damaged.count > 0,
+    ))
 }
 
 struct LogFile {
@@ -79,6 +94,8 @@ struct Reader {
     damaged: LeftOut,
     unfinished: LeftOut,
     foreign: LeftOut,
+    /// Files that may have clients, each with its cause.
+    unread: Vec<String>,
 }
 
 /// What is known about the file that is being read.
@@ -92,6 +109,7 @@ struct Progress {
     has_log_line: bool,
     has_other_line: bool,
     has_syslog_line: bool,
+    has_mail_word: bool,
 }
 
 #[derive(Default)]
@@ -123,6 +141,8 @@ impl LeftOut {
 /// Why a file is not read to its end.
 enum Stop {
     Foreign(String),
+    /// It may have clients.
+    Unread(String),
     Failed(Failure),
 }
 
@@ -132,8 +152,12 @@ impl Reader {
         match self.read_lines(&file.path, inventory) {
             Ok(()) => Ok(()),
             Err(Stop::Failed(failure)) => Err(failure),
-            Err(Stop::Foreign(cause)) if file.is_named => {
+            Err(Stop::Foreign(cause) | Stop::Unread(cause)) if file.is_named => {
                 Err(invalid(format!("\"{name}\" cannot be imported"), cause, KINDS))
+            }
+            Err(Stop::Unread(cause)) => {
+                self.unread.push(format!("{name}: {cause}"));
+                Ok(())
             }
             Err(Stop::Foreign(cause)) => {
                 self.foreign.add(|| format!("{name}: {cause}"));
@@ -143,7 +167,16 @@ impl Reader {
     }
 
     fn read_lines(&mut self, path: &Path, inventory: &mut Inventory) -> Result<(), Stop> {
-        let (mut lines, written) = open(path).map_err(|error| Stop::Failed(unreadable(path, &error)))?;
+        let (mut lines, written) = open(path).map_err(|error| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+            match error.kind() {
+                io::ErrorKind::Unsupported if PACKED_LOGS.iter().any(|part| name.contains(part)) => {
+                    Stop::Unread(error.to_string())
+                }
+                io::ErrorKind::Unsupported => Stop::Foreign(error.to_string()),
+                _ => Stop::Failed(unreadable(path, &error)),
+            }
+        })?;
         let mut progress = Progress::default();
         loop {
             match lines.next_line() {
@@ -159,6 +192,11 @@ impl Reader {
             self.leave_out(path, number, &Damage::Quote)?;
         }
         if progress.has_other_line && !progress.has_log_line {
+            if progress.has_mail_word {
+                return Err(Stop::Unread(
+                    "it is about mail, but has no line #Fields and no line of Postfix".to_owned(),
+                ));
+            }
             if !progress.has_syslog_line {
                 return Err(Stop::Foreign("it has no line #Fields of Exchange and no line of Postfix".to_owned()));
             }
@@ -186,7 +224,7 @@ impl Reader {
                 (number, text) = (first, joined);
             }
         }
-        if text.trim().is_empty() || progress.read_header(text).map_err(Stop::Foreign)? {
+        if text.trim().is_empty() || progress.read_header(text)? {
             return Ok(());
         }
         let is_syslog = matches!(progress.layout, Layout::Syslog);
@@ -201,6 +239,7 @@ impl Reader {
             Layout::Syslog => self.postfix.read(text, written, inventory).map(|is_of_postfix| {
                 progress.has_log_line |= is_of_postfix;
                 progress.has_other_line |= !is_of_postfix;
+                progress.has_mail_word |= !progress.has_log_line && MAIL_WORDS.iter().any(|word| text.contains(word));
                 progress.has_syslog_line = progress.has_syslog_line || syslog::leading_time(text, written).is_some();
             }),
         };
@@ -234,16 +273,16 @@ impl Reader {
 }
 
 impl Progress {
-    /// Returns whether the line is one of a header. The error says why the file is no log of clients.
-    fn read_header(&mut self, line: &str) -> Result<bool, String> {
+    /// Returns whether the line is one of a header.
+    fn read_header(&mut self, line: &str) -> Result<bool, Stop> {
         if let Some(log_type) = line.strip_prefix("#Log-type:") {
             self.log_type = log_type.trim_matches([' ', ',']).chars().take(80).collect();
         } else if let Some(columns) = Columns::parse(line).filter(|_| !line.contains(',')) {
             if let Some(column) = columns.lacks(&iis::COLUMNS) {
-                return Err(format!(
+                return Err(Stop::Unread(format!(
                     "it is a log of IIS without the column {column}; switch on {}",
                     iis::COLUMNS.join(", ")
-                ));
+                )));
             }
             (self.layout, self.has_log_line) = (Layout::Iis(columns), true);
         } else if let Some(columns) = Columns::parse(line) {
@@ -251,17 +290,19 @@ impl Progress {
             let lacks = columns.lacks(if is_tracking { &tracking::COLUMNS } else { &protocol::COLUMNS });
             // The logs of POP3 and of sending have similar columns.
             if !is_tracking && !log_type.is_empty() && !log_type.contains("SMTP Receive") {
-                return Err(format!("its type is \"{log_type}\""));
+                return Err(Stop::Foreign(format!("its type is \"{log_type}\"")));
             }
             if let Some(column) = lacks {
-                return Err(format!("its line #Fields has no column {column}"));
+                return Err(Stop::Unread(format!("its line #Fields has no column {column}")));
             }
             self.layout = if is_tracking { Layout::Tracking(columns) } else { Layout::Protocol(columns) };
             self.has_log_line = true;
         } else if !self.has_log_line && line.contains("EventId") && line.contains("Source") {
-            return Err(
-                "it is an export of Get-MessageTrackingLog, whose times depend on the language of Windows".to_owned()
-            );
+            return Err(Stop::Unread(
+                "it is an export of Get-MessageTrackingLog, whose times depend on the language of Windows; copy the \
+                 files in (Get-TransportService).MessageTrackingLogPath"
+                    .to_owned(),
+            ));
         } else {
             return Ok(line.starts_with('#'));
         }
@@ -316,7 +357,9 @@ fn open(path: &Path) -> io::Result<(TextLines, Timestamp)> {
         (Box::new(file), written)
     };
     let (first, source) = peek(source, 4)?;
-    let packed = |how: &str| Err(io::Error::other(format!("only gzip is unpacked here; use {how} first")));
+    let packed = |how: &str| {
+        Err(io::Error::new(io::ErrorKind::Unsupported, format!("only gzip is unpacked here; use {how} first")))
+    };
     let source = match first.as_slice() {
         [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(source)),
         b"PK\x03\x04" => return packed("unzip"),

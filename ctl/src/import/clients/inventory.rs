@@ -24,6 +24,8 @@ pub(super) struct Inventory {
     hours: HashMap<(u32, i32), u32>,
     servers: HashSet<IpAddr>,
     mailbox_users: HashSet<IpAddr>,
+    /// By client: the messages that it has begun, less those that a line shows to have failed.
+    begun: BTreeMap<IpAddr, i64>,
     periods: BTreeMap<LogKind, Period>,
 }
 
@@ -57,6 +59,8 @@ pub(super) struct Summary {
     pub(super) clients: BTreeMap<IpAddr, Client>,
     /// Addresses of the old servers that appear as clients.
     pub(super) servers: Vec<IpAddr>,
+    /// Addresses that have begun a message whose end the logs lack, and that are not listed.
+    pub(super) unexplained: Vec<IpAddr>,
     pub(super) periods: BTreeMap<LogKind, Period>,
     pub(super) reached: BTreeSet<Bound>,
     pub(super) local_messages: u64,
@@ -79,6 +83,7 @@ impl Inventory {
             hours: HashMap::new(),
             servers: [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()].into(),
             mailbox_users: HashSet::new(),
+            begun: BTreeMap::new(),
             periods: BTreeMap::new(),
         }
     }
@@ -105,6 +110,13 @@ impl Inventory {
     pub(super) fn add_mailbox_user(&mut self, address: IpAddr) {
         if self.mailbox_users.len() < LOG_CLIENTS_MAX {
             self.mailbox_users.insert(address);
+        }
+    }
+
+    /// Counts a message that has begun; -1 takes that back.
+    pub(super) fn add_begun(&mut self, source: &Source, at: Timestamp, count: i64) {
+        if let Some(address) = self.client(source, at) {
+            *self.begun.entry(address).or_default() += count;
         }
     }
 
@@ -224,7 +236,13 @@ impl Inventory {
             }
         }
         servers.sort_unstable();
+        let unexplained = self
+            .begun
+            .into_iter()
+            .filter_map(|(address, count)| (count > 0).then_some(address))
+            .filter(|address| !clients.contains_key(address) && !self.servers.contains(address))
+            .collect();
         let (scope, periods, local_messages) = (self.scope, self.periods, self.local_messages);
-        Summary { scope, clients, servers, periods, reached: self.bounds.reached, local_messages }
+        Summary { scope, clients, unexplained, servers, periods, reached: self.bounds.reached, local_messages }
     }
 }

@@ -65,7 +65,8 @@ pub(crate) struct ClientsArgs {
     /// fits, or else a new one]
     #[arg(long, value_name = "NAME", requires = "check")]
     connector: Option<String>,
-    /// Leave out damaged lines and count them, instead of stopping at the first
+    /// Leave out damaged lines and count them, instead of stopping at the first; exit with 0 although lines or files
+    /// were left out
     #[arg(long)]
     skip_damaged: bool,
 }
@@ -85,16 +86,16 @@ pub(super) async fn run(args: ClientsArgs, console: &Console) -> Result<Exit, Fa
         false => None,
     };
     let mut inventory = Inventory::new(Scope { domains, ranges: args.client_ip, since });
-    let notes = files::read(&args.files, args.out.as_deref(), args.skip_damaged, &mut inventory)?;
+    let (notes, has_gaps) = files::read(&args.files, args.out.as_deref(), args.skip_damaged, &mut inventory)?;
     let summary = inventory.finish();
     let findings = match checker {
         Some(checker) => Some(checker.check(&summary).await?),
         None => None,
     };
-    let report = Report::new(&summary, findings, notes);
+    let report = Report::new(&summary, findings, notes, has_gaps);
     if let Some(path) = &args.out {
         report.write_csv(path)?;
     }
     report.print(console)?;
-    Ok(if report.is_fine() { Exit::Done } else { Exit::No })
+    Ok(if report.is_fine(args.skip_damaged) { Exit::Done } else { Exit::No })
 }

@@ -27,6 +27,9 @@ pub(super) struct PostfixLog {
     queue: Open<Queued>,
     /// A time had no zone.
     pub(super) has_assumed_year: bool,
+    /// Whether any line tells where messages come from, and whether there are messages.
+    has_origins: bool,
+    has_messages: bool,
 }
 
 #[derive(Default)]
@@ -37,11 +40,13 @@ struct Session {
     helo: String,
     /// The client of its last message, while the TLS of that message is unknown.
     without_tls_line: Option<Source>,
+    last_message: Option<u64>,
 }
 
 struct Queued {
     message: Message,
     has_header: bool,
+    has_failed: bool,
     /// It has reached the queue manager.
     is_accepted: bool,
     counted_recipients: Vec<u64>,
@@ -58,13 +63,29 @@ impl PostfixLog {
             .filter(|outer| daemon_of(outer).is_none() && time_of(outer.text, written).is_some())
             .and_then(|outer| SyslogLine::parse(outer.text));
         let Some((daemon, line)) = inner.or(outer).and_then(|line| Some((daemon_of(&line)?, line))) else {
-            return if line.contains("smtpd") && line.contains(": client=") { Err(Damage::Form) } else { Ok(false) };
+            return if line.contains("smtpd")
+                && between(line, ": client=", "]").is_some_and(|client| !client.contains(' '))
+            {
+                Err(Damage::Form)
+            } else {
+                Ok(false)
+            };
         };
         let (at, is_whole) = leading_time(line.time, written).ok_or_else(|| Damage::SyslogTime(short(line.time)))?;
         self.has_assumed_year |= !is_whole;
         inventory.add_line(LogKind::Postfix, at);
         let (id, text) = line.text.split_once(": ").unwrap_or_default();
-        let queue_key = key((line.host, id, if id == NOQUEUE { line.process } else { "" }));
+        let queue_key = key(if [NOQUEUE, "proxy-reject"].contains(&id) {
+            (line.host, NOQUEUE, line.process)
+        } else {
+            (line.host, id, "")
+        });
+        let refused = text.trim_start_matches("milter-").strip_prefix("reject: ");
+        if id == "proxy-reject" || refused.is_some_and(|step| !step.starts_with("RCPT")) {
+            self.fail(queue_key, inventory);
+        }
+        self.has_origins |= matches!(daemon, "smtpd" | "pickup");
+        self.has_messages |= daemon == "qmgr" && text.starts_with("from=");
         match daemon {
             "smtpd" if text.starts_with("client=") => self.handle_client(&line, text, queue_key, at, inventory)?,
             "smtpd" if id == "proxy-accept" => self.handle_filtered(&line, text, inventory),
@@ -112,6 +133,8 @@ impl PostfixLog {
         let mut source = Source::new(address(client)?, Access::Known { login, mechanism, port });
         source.host_name = if name == "unknown" { String::new() } else { short(name) };
         source.connector = short(line.program);
+        inventory.add_begun(&source, at, 1);
+        self.session(line).into_iter().for_each(|session| session.last_message = Some(queue_key));
         let session = self.session(line);
         source.helo = session.as_ref().map(|session| session.helo.clone()).unwrap_or_default();
         match session.as_ref().and_then(|session| session.tls).or_else(|| (port == 465).then_some(Tls::Unnamed)) {
@@ -121,7 +144,13 @@ impl PostfixLog {
         self.end(queue_key, inventory);
         let (key, recipients) = (key((queue_key, at)), Recipients::default());
         let message = Message { source, at, key, sender: String::new(), recipients, size: 0 };
-        let queued = Queued { message, has_header: false, is_accepted: false, counted_recipients: Vec::new() };
+        let queued = Queued {
+            message,
+            has_header: false,
+            has_failed: false,
+            is_accepted: false,
+            counted_recipients: Vec::new(),
+        };
         for old in self.queue.begin(queue_key, queued).into_iter().filter(|old| old.is_accepted) {
             inventory.bounds.reached.insert(Bound::Open);
             inventory.add_message(&old.message);
@@ -137,13 +166,14 @@ impl PostfixLog {
         let behind = key((line.host, part("queued as ", ";"), ""));
         if let Some(queued) = self.queue.get(behind) {
             queued.message.source = message.source;
+            queued.add_recipient(part(" to=<", ">"), inventory);
             return;
         }
-        match self.ended.iter().find(|(key, _)| *key == behind) {
-            Some((_, ended)) => (message.recipients, message.size) = (ended.recipients.clone(), ended.size),
-            None => between(text, " to=<", ">")
-                .into_iter()
-                .for_each(|to| message.recipients.add(to, &inventory.scope.domains)),
+        if let Some((_, ended)) = self.ended.iter().find(|(key, _)| *key == behind) {
+            (message.recipients, message.size) = (ended.recipients.clone(), ended.size);
+        }
+        if let Some(to) = between(text, " to=<", ">").filter(|_| message.recipients.examples.is_empty()) {
+            message.recipients.add(to, &inventory.scope.domains);
         }
         inventory.add_message(&Message {
             key: key((message.key, text)),
@@ -154,6 +184,18 @@ impl PostfixLog {
 
     fn handle_session(&mut self, line: &SyslogLine<'_>, at: Timestamp, inventory: &mut Inventory) {
         let (text, session_key) = (line.text, key((line.host, line.process)));
+        let has_data = [" data=", " bdat="]
+            .iter()
+            .any(|count| text.split_once(count).is_some_and(|(_, rest)| !rest.starts_with('0')));
+        let is_broken = ["lost connection after ", "timeout after "]
+            .iter()
+            .filter_map(|words| text.strip_prefix(words))
+            .any(|step| !step.starts_with("END"));
+        if (is_broken || text.starts_with("disconnect from ") && text.contains(" rcpt=") && !has_data)
+            && let Some(last) = self.sessions.get(session_key).and_then(|session| session.last_message.take())
+        {
+            self.fail(last, inventory);
+        }
         if text.starts_with("connect from ") {
             self.sessions.end(session_key);
         } else if text.starts_with("disconnect from ") {
@@ -184,6 +226,18 @@ impl PostfixLog {
         self.sessions.get(session_key)
     }
 
+    /// A line explains why a message may never reach the queue manager.
+    fn fail(&mut self, queue_key: u64, inventory: &mut Inventory) {
+        if let Some(queued) = self.queue.get(queue_key).filter(|queued| !queued.has_failed) {
+            queued.has_failed = true;
+            inventory.add_begun(&queued.message.source, queued.message.at, -1);
+        }
+    }
+
+    pub(super) fn lacks_clients(&self) -> bool {
+        self.has_messages && !self.has_origins
+    }
+
     fn end(&mut self, queue_key: u64, inventory: &mut Inventory) {
         if let Some(queued) = self.queue.end(queue_key).filter(|queued| queued.is_accepted) {
             inventory.add_message(&queued.message);
@@ -200,6 +254,16 @@ impl PostfixLog {
 }
 
 impl Queued {
+    fn add_recipient(&mut self, recipient: &str, inventory: &mut Inventory) {
+        let (known, recipient_key) = (&mut self.counted_recipients, key(recipient));
+        if !recipient.is_empty() && !known.contains(&recipient_key) {
+            self.message.recipients.add(recipient, &inventory.scope.domains);
+            known.extend(
+                inventory.bounds.allow(known.len(), LOG_RECIPIENTS_MAX, Bound::Recipients).then_some(recipient_key),
+            );
+        }
+    }
+
     fn handle(&mut self, daemon: &str, text: &str, inventory: &mut Inventory) -> Result<(), Damage> {
         if let Some((sender, rest)) = text.strip_prefix("from=<").and_then(|rest| rest.rsplit_once(">, size=")) {
             let size = rest.split(',').next().unwrap_or_default();
@@ -209,14 +273,7 @@ impl Queued {
             // `orig_to` is what the client wrote, before aliases.
             let addresses = text.split_once(" relay=").map_or(text, |(addresses, _)| addresses);
             let recipient = between(addresses, " orig_to=<", ">,").or_else(|| between(addresses, "to=<", ">,"));
-            let recipient = recipient.unwrap_or_default();
-            let (known, recipient_key) = (&mut self.counted_recipients, key(recipient));
-            if !recipient.is_empty() && !known.contains(&recipient_key) {
-                self.message.recipients.add(recipient, &inventory.scope.domains);
-                known.extend(
-                    inventory.bounds.allow(known.len(), LOG_RECIPIENTS_MAX, Bound::Recipients).then_some(recipient_key),
-                );
-            }
+            self.add_recipient(recipient.unwrap_or_default(), inventory);
         } else if let Some(helo) = between(text, " helo=<", ">").filter(|_| daemon == "cleanup") {
             self.message.source.helo = short(helo);
         }

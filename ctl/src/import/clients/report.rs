@@ -31,8 +31,11 @@ pub(super) struct Report {
     clients: Vec<Row>,
     periods: Vec<Covered>,
     notes: Vec<String>,
-    /// No client was left out for lack of memory.
+    /// Nothing was left out that can have a client.
     is_complete: bool,
+    /// Clients were left out for lack of memory.
+    #[serde(skip)]
+    is_cut: bool,
     /// With `--check`: the commands for all clients, in their order, each once.
     #[serde(skip_serializing_if = "Option::is_none")]
     commands: Option<Vec<String>>,
@@ -83,7 +86,7 @@ struct Covered {
 }
 
 impl Report {
-    pub(super) fn new(summary: &Summary, findings: Option<Findings>, mut notes: Vec<String>) -> Self {
+    pub(super) fn new(summary: &Summary, findings: Option<Findings>, mut notes: Vec<String>, has_gaps: bool) -> Self {
         let rows = summary.clients.iter().map(|(address, client)| {
             let found = findings.as_ref().map(|all| all.get(address).map(Vec::as_slice).unwrap_or_default());
             Row::new(*address, client, !summary.scope.domains.0.is_empty(), found)
@@ -101,18 +104,21 @@ impl Report {
         let reached = summary.reached.iter().filter(|bound| findings.is_some() || **bound != Bound::Domains);
         notes.extend(reached.map(|bound| bound.words()));
         notes.extend(client_notes(summary, &clients, findings.is_some()));
+        let is_cut = summary.reached.iter().any(|bound| bound.hides_clients());
         Self {
             clients,
             periods: periods.collect(),
             notes,
-            is_complete: !summary.reached.iter().any(|bound| bound.hides_clients()),
+            is_complete: !is_cut && !has_gaps && summary.unexplained.is_empty(),
+            is_cut,
             commands: findings.as_ref().map(|all| commands(all.values().flatten())),
             findings,
         }
     }
 
-    pub(super) fn is_fine(&self) -> bool {
-        self.is_complete && self.count(Verdict::Refused) + self.count(Verdict::Unknown) == 0
+    pub(super) fn is_fine(&self, accepts_gaps: bool) -> bool {
+        (self.is_complete || accepts_gaps && !self.is_cut)
+            && self.count(Verdict::Refused) + self.count(Verdict::Unknown) == 0
     }
 
     fn count(&self, verdict: Verdict) -> u64 {
@@ -147,6 +153,9 @@ impl Report {
                 output::note(&format!("{log}: {first} to {last}; days with lines: {days_with_lines}"));
             }
             self.notes.iter().for_each(|note| output::note(&format!("! {note}")));
+            if !self.is_complete {
+                output::note("! The list is incomplete.");
+            }
         }
         Ok(())
     }
@@ -329,6 +338,7 @@ fn client_notes(summary: &Summary, rows: &[Row], is_checked: bool) -> Vec<String
         }
     };
     let those = |is: fn(&Row) -> bool| rows.iter().filter(|row| is(row)).map(|row| row.address).collect();
+    name("Not listed, because no line of qmgr follows their lines client=, are", summary.unexplained.clone());
     name("Left out, with the programs on them, are the old servers themselves", summary.servers.clone());
     name(
         "Many EHLO names, as of a load balancer or source NAT that hides devices",
