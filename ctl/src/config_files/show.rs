@@ -132,7 +132,12 @@ pub(super) fn left(plan: &Plan) -> Option<String> {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
-    (!plan.left.is_empty()).then(|| format!("only in the cluster, and left there: {names}{more}; --prune deletes them"))
+    // The files of an import lack the connectors that every cluster has.
+    let is_partial = ["default", "submission", "submissions"]
+        .iter()
+        .any(|name| plan.left.contains(&called(&(Kind::Connector, (*name).to_owned()))));
+    let advice = if is_partial { "" } else { "; --prune deletes them" };
+    (!plan.left.is_empty()).then(|| format!("only in the cluster, and left there: {names}{more}{advice}"))
 }
 
 /// The differences for programs, as in `history diff`.

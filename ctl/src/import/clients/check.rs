@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use posthouse_policy::connector::StepKind;
+use posthouse_policy::connector::{RemoteIpRange, StepKind};
 use posthouse_proto::v1::{ExplainIpRequest, ListRequest};
 use serde::Serialize;
 
@@ -42,6 +42,8 @@ pub(super) struct Finding {
 #[serde(rename_all = "lowercase")]
 pub(super) enum Verdict {
     Accepted,
+    /// It was not checked.
+    Settled,
     /// The logs lack what decides.
     Unknown,
     Refused,
@@ -74,9 +76,16 @@ impl Checker {
         Ok(Self { cluster, adviser })
     }
 
-    pub(super) async fn check(mut self, summary: &Summary) -> Result<Findings, Failure> {
+    pub(super) async fn check(mut self, summary: &Summary, settled: &[RemoteIpRange]) -> Result<Findings, Failure> {
         let mut all = Findings::new();
         for (address, client) in &summary.clients {
+            if settled.iter().any(|range| range.contains(*address)) {
+                all.insert(
+                    *address,
+                    vec![Finding::new(Verdict::Settled, "--settled names it, so it was not checked", Vec::new())],
+                );
+                continue;
+            }
             for (access, way) in &client.ways {
                 let found = self.check_way(*address, client, access, way, &summary.scope).await?;
                 if !found.is_empty() {
@@ -118,7 +127,7 @@ impl Checker {
             }
         };
         let is_of_windows = WINDOWS_MECHANISMS.contains(&mechanism);
-        let request = ExplainIpRequest {
+        let mut request = ExplainIpRequest {
             ip: address.to_string(),
             port: port.into(),
             helo: client.helos.first().cloned().unwrap_or_default(),
@@ -128,6 +137,10 @@ impl Checker {
             size: Some(way.largest_size),
             ..ExplainIpRequest::default()
         };
+        // TLS that is off is the cure for such a client, and no fault.
+        let old = way.tls.iter().find(|tls| matches!(tls, Tls::Old(_)));
+        let is_cured = old.is_some() && self.lacks_tls(&request).await?;
+        request.tls &= !is_cured;
         let mut findings = self.explain(address, client, &request, way, scope).await?;
         if is_of_windows {
             let why = format!("{login} logs in with {mechanism}, which the cluster does not offer");
@@ -149,14 +162,35 @@ impl Checker {
                 },
             );
         }
-        if let Some(old) = way.tls.iter().find(|tls| matches!(tls, Tls::Old(_))) {
-            let advice = Advice::words(
-                "update the device, switch its TLS off, or put a TLS proxy before the cluster: docs/logins-and-tls.md",
-            );
+        if let Some(old) = old {
             let why = format!("its TLS version is {}, and the cluster has only 1.2 and 1.3", old.word());
-            findings.push(Finding::new(Verdict::Refused, why, vec![advice]));
+            findings.push(match is_cured {
+                true => Finding::new(
+                    Verdict::Accepted,
+                    format!("{why}; its connector offers no TLS"),
+                    vec![Advice::words("if the device insists on TLS, switch that off")],
+                ),
+                false => Finding::new(
+                    Verdict::Refused,
+                    why,
+                    vec![
+                        Advice::words("give it a connector with --tls off, or a TLS proxy: docs/logins-and-tls.md"),
+                        Advice::words(format!("or update the device, and check with --settled {address}")),
+                    ],
+                ),
+            });
         }
         Ok(findings)
+    }
+
+    /// Whether the connector of a client offers no TLS.
+    async fn lacks_tls(&mut self, session: &ExplainIpRequest) -> Result<bool, Failure> {
+        let request = ExplainIpRequest { tls: true, user: String::new(), ..session.clone() };
+        let reply = self.cluster.read(async |mut admin| admin.explain_ip(request.clone()).await).await?;
+        Ok(reply
+            .steps
+            .iter()
+            .any(|step| step.decision == "reject" && StepKind::parse(&step.step) == Some(StepKind::StartTls)))
     }
 
     /// Asks about each sender, with the recipients inside and then with those outside.

@@ -65,6 +65,9 @@ pub(crate) struct ClientsArgs {
     /// fits, or else a new one]
     #[arg(long, value_name = "NAME", requires = "check")]
     connector: Option<String>,
+    /// Do not check these clients, because you have updated or removed them; the old logs do not show that
+    #[arg(long, value_name = "RANGE", value_delimiter = ',', value_parser = range, requires = "check")]
+    settled: Vec<RemoteIpRange>,
     /// Leave out damaged lines and count them, instead of stopping at the first; exit with 0 although lines or files
     /// were left out
     #[arg(long)]
@@ -89,7 +92,7 @@ pub(super) async fn run(args: ClientsArgs, console: &Console) -> Result<Exit, Fa
     let (notes, has_gaps) = files::read(&args.files, args.out.as_deref(), args.skip_damaged, &mut inventory)?;
     let summary = inventory.finish();
     let findings = match checker {
-        Some(checker) => Some(checker.check(&summary).await?),
+        Some(checker) => Some(checker.check(&summary, &args.settled).await?),
         None => None,
     };
     let report = Report::new(&summary, findings, notes, has_gaps);

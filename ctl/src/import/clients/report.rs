@@ -207,6 +207,7 @@ impl Report {
             match verdict(findings) {
                 Verdict::Refused => page.paint(Tone::Bad, "REFUSED"),
                 Verdict::Unknown => page.paint(Tone::Warning, "UNKNOWN"),
+                Verdict::Settled => page.paint(Tone::Warning, "SETTLED"),
                 Verdict::Accepted => page.paint(Tone::Warning, "ACCEPTED"),
             }
             let (name, messages) = (or_dash(&row.name), grouped(row.messages));
@@ -318,6 +319,7 @@ fn period_notes(kind: LogKind, period: &Period, since: Option<Timestamp>) -> imp
     let (name, first) = (log_name(kind), since.map_or(period.first, |since| since.max(period.first)));
     let short = match period.last < first {
         true => Some(format!("{name} end before --since.")),
+        false if first > period.first => None,
         false => short_period(period.last.duration_since(first)).map(|short| format!("{name} cover {short}.")),
     };
     let gaps = period.days.iter().zip(period.days.iter().skip(1)).map(|(day, next)| (next - day - 1, day + 1));
