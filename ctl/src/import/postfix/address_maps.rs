@@ -15,6 +15,7 @@ use super::file::Parameters;
 use crate::commands::shared::address_rules::Rules;
 use crate::error::Failure;
 use crate::import::findings::Findings;
+use crate::import::record::wrong;
 
 /// Lookups behind one another.
 const DEPTH_MAX: usize = 30;
@@ -29,7 +30,7 @@ pub(super) fn read(server: &Parameters, findings: &mut Findings) -> Result<(Rule
     let mut tables = |parameter| Tables::read(server, parameter, findings);
     // A name of the machine that the file lacks stays a variable, and is no domain.
     let names = |parameter| server.text_with_machine(parameter).map(|text| super::file::words(&text.to_lowercase()));
-    let postfix = Postfix {
+    let mut postfix = Postfix {
         aliases: tables("alias_maps")?,
         virtual_aliases: tables("virtual_alias_maps")?,
         canonical: tables("canonical_maps")?,
@@ -37,13 +38,35 @@ pub(super) fn read(server: &Parameters, findings: &mut Findings) -> Result<(Rule
         of_recipients: tables("recipient_canonical_maps")?,
         generic: tables("smtp_generic_maps")?,
         masquerade: names("masquerade_domains")?,
-        // Debian names a file here.
         origin: names("myorigin")?.pop().filter(|name| is_domain(name)).unwrap_or_else(|| LOCALHOST.to_owned()),
         destinations: names("mydestination")?.into_iter().filter(|name| is_domain(name)).collect(),
         host: names("myhostname")?.pop().unwrap_or_default(),
         changes_headers: !server.written("smtp_generic_maps").is_empty()
             || server.has("local_header_rewrite_clients") && !server.written("local_header_rewrite_clients").is_empty(),
     };
+    // Debian names a file here. Only names without a domain need it.
+    let origin = server.text_with_machine("myorigin")?;
+    if origin.starts_with('/') {
+        let Postfix { aliases, virtual_aliases, canonical, of_senders, of_recipients, generic, .. } = &postfix;
+        let mut lines = [aliases, virtual_aliases, canonical, of_senders, of_recipients, generic]
+            .into_iter()
+            .flat_map(Tables::lines);
+        let is_needed =
+            lines.any(|line| line.values.iter().chain([&line.pattern.to_string()]).any(|text| !text.contains('@')));
+        drop(lines);
+        if is_needed {
+            let (file, text) = server.file_of(&origin, &origin, "myorigin")?;
+            let name = text.split_whitespace().next().filter(|name| is_domain(name)).map(str::to_lowercase);
+            postfix.origin = name.ok_or_else(|| {
+                wrong(
+                    &file.display().to_string(),
+                    "it has no domain",
+                    "myorigin names this file",
+                    "write the domain into its first line",
+                )
+            })?;
+        }
+    }
     for word in postfix.masquerade.iter().filter(|word| !is_domain(word)) {
         findings.lose(&server.file, format!("{word} in masquerade_domains"), "a rewrite has no exceptions");
     }
