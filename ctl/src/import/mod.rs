@@ -22,6 +22,7 @@ mod sending;
 mod servers;
 #[cfg(test)]
 mod tests;
+mod unread;
 mod versions;
 mod xml;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::findings::Findings;
+use super::unread::Asked;
 use crate::error::{Exit, Failure, code};
 
 /// A value.
@@ -28,11 +29,12 @@ pub(super) struct Record {
     /// `ex01.xml:12`
     pub(super) place: String,
     pub(super) fields: BTreeMap<String, Field>,
+    pub(super) asked: Asked,
 }
 
 impl Record {
     pub(super) fn new(place: String, fields: BTreeMap<String, Field>) -> Self {
-        Self { place, fields }
+        Self { place, fields, asked: Asked::default() }
     }
 
     pub(super) fn has(&self, name: &str) -> bool {
@@ -44,7 +46,7 @@ impl Record {
     /// # Errors
     /// When the export has something else in its place.
     pub(super) fn text(&self, name: &str) -> Result<Option<String>, Failure> {
-        let text = match self.fields.get(&name.to_ascii_lowercase()) {
+        let text = match self.fields.get(&self.asked.note(name)) {
             None => return Ok(None),
             Some(Field::Text(text)) => text.clone(),
             Some(Field::List(list)) => list.join(", "),
@@ -86,7 +88,7 @@ impl Record {
     /// # Errors
     /// When the export has something else in its place, or only a part.
     pub(super) fn list(&self, name: &str, is_between: fn(char) -> bool) -> Result<Vec<String>, Failure> {
-        let items = match self.fields.get(&name.to_ascii_lowercase()) {
+        let items = match self.fields.get(&self.asked.note(name)) {
             None => Vec::new(),
             Some(Field::List(list)) => list.clone(),
             Some(Field::Text(text)) => {
@@ -103,6 +105,20 @@ impl Record {
             );
         }
         Ok(items)
+    }
+
+    /// All values as texts, by their names in lower case.
+    pub(super) fn texts(&self) -> impl Iterator<Item = (&String, String)> {
+        self.fields.iter().map(|(name, field)| {
+            (
+                name,
+                match field {
+                    Field::Text(text) => text.clone(),
+                    Field::List(list) => list.join(", "),
+                    Field::Object => "(not exported)".to_owned(),
+                },
+            )
+        })
     }
 
     fn without_value(&self, name: &str) -> Failure {

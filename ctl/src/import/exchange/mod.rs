@@ -16,6 +16,7 @@ use super::found::{Found, check_connector_count, slug};
 use super::record::{self, CONNECTORS, Record, UNKNOWN_IPV6, is_list_separator};
 use super::records::{self, Content};
 use super::servers::DEFAULT;
+use super::unread::NOT_READ;
 use super::versions::{ANONYMOUS_RELAY, Relay, Version, ports};
 use crate::config_files::imported::{Keys, connector_keys};
 use crate::error::{Failure, code};
@@ -82,7 +83,17 @@ pub(super) fn read(files: &[PathBuf], findings: &mut Findings) -> Result<Found, 
     for record in &connectors {
         let (server, original) = identity(record)?;
         found.servers.insert(server.clone());
-        if let Some((version, settings)) = version(record, server, original, &rights, findings)? {
+        let made = version(record, server.clone(), original.clone(), &rights, findings)?;
+        let why = if made.is_some() {
+            NOT_READ
+        } else {
+            "this connector is left out; clients that log in get the connector submission: connector set submission"
+        };
+        let own = |(name, value): &(&String, String)| {
+            *name == "fqdn" && value.split('.').next().is_some_and(|host| host.eq_ignore_ascii_case(&server))
+        };
+        record.asked.list_others(record.texts().filter(|value| !own(value)), &original, why, findings);
+        if let Some((version, settings)) = made {
             found.versions.push(version);
             later.push(settings);
         }
@@ -95,6 +106,14 @@ pub(super) fn read(files: &[PathBuf], findings: &mut Findings) -> Result<Found, 
         }
     }
     found.objects.extend(routes(&sending, findings)?);
+    for record in accepted.iter().chain(&sending) {
+        record.asked.list_others(
+            record.texts(),
+            &record.text("Name")?.unwrap_or_else(|| record.place.clone()),
+            NOT_READ,
+            findings,
+        );
+    }
     if !found.versions.iter().any(|version| version.name == DEFAULT) {
         findings.leave(
             "no server has a connector for all addresses on port 25; the cluster has one, for mail to accepted domains",
@@ -224,7 +243,16 @@ fn leave_out(record: &Record, original: &str, purpose: BuiltIn, findings: &mut F
         let why = "devices that use its port without a login need a connector of their own";
         findings.lose(original, "AnonymousUsers", why);
     }
-    if purpose == BuiltIn::Logins {
+    if purpose == BuiltIn::Servers {
+        // They say which servers of Exchange connect, and how.
+        ["RemoteIPRanges", "AuthMechanism"].iter().for_each(|name| drop(record.asked.note(name)));
+    } else {
+        for binding in needed(record, "Bindings")?
+            .iter()
+            .filter(|binding| !LOGIN_PORTS.iter().any(|port| binding.ends_with(&format!(":{port}"))))
+        {
+            findings.lose(original, format!("binding {binding}"), "clients log in on ports 587 and 465 here");
+        }
         if !takes_all(&ranges(record, original, findings)?) {
             findings.lose(
                 original,

@@ -17,6 +17,7 @@ use super::found::{Found, slug};
 use super::record::{METABASE, wrong};
 use super::records::{self, Content};
 use super::sending::Routes;
+use super::unread::{Asked, NOT_READ};
 use super::versions::{ANONYMOUS_RELAY, Version};
 use super::xml::Element;
 use crate::config_files::imported::{Keys, connector_keys};
@@ -59,6 +60,14 @@ pub(super) fn read(files: &[PathBuf], findings: &mut Findings) -> Result<Found, 
             sending(&connectors, &mut own, &mut Findings::default())?;
             routes.name_differences(&used, &own, &name, findings);
         }
+        for server in &servers {
+            server.asked.list_others(
+                server.values.iter().map(|(name, value)| (name, value.clone())),
+                &server.title(),
+                NOT_READ,
+                findings,
+            );
+        }
         for Domain { name, host } in domains {
             let command = command!("posthousectl domain add", name);
             findings.leave(format!("the domain {name}, if the server takes mail for it from everyone"), command);
@@ -81,7 +90,7 @@ fn export(file: &Path, findings: &mut Findings) -> Result<(Vec<VirtualServer>, V
         return Err(wrong(&place, "the output of adsutil.vbs cannot be imported", cause, METABASE));
     }
     match records::parse(&place, &text)? {
-        Content::Xml(document) => Ok(metabase(&place, &document)),
+        Content::Xml(document) => Ok(metabase(&place, &document, findings)),
         Content::Records(records) => {
             findings.lose(&place, "domains and their routes", "they are read from MetaBase.xml only");
             Ok((wmi::servers(&records)?, Vec::new()))
@@ -104,7 +113,7 @@ struct Domain {
 }
 
 /// The virtual servers of a metabase, each with the values of the service, and its domains.
-fn metabase(file: &str, document: &Element) -> (Vec<VirtualServer>, Vec<Domain>) {
+fn metabase(file: &str, document: &Element, findings: &mut Findings) -> (Vec<VirtualServer>, Vec<Domain>) {
     let values = |element: &Element| -> BTreeMap<String, String> {
         let custom = element.children.iter().filter(|child| child.name == "Custom");
         let custom = custom
@@ -125,12 +134,20 @@ fn metabase(file: &str, document: &Element) -> (Vec<VirtualServer>, Vec<Domain>)
                     place,
                     number: last,
                     values: values(key),
+                    asked: Default::default(),
                     may_connect: Ok(RelayList::default()),
                 });
             }
             // The folder `/LM/SmtpSvc/1/Domain` has this type too; the domains are below it.
             "IIsSmtpDomain" if location.to_ascii_lowercase().contains("/domain/") && !last.is_empty() => {
-                let host = values(key).remove("routeactionstring").unwrap_or_default();
+                let mut values = values(key);
+                let host = values.remove("routeactionstring").unwrap_or_default();
+                Asked::default().list_others(
+                    values.iter().map(|(name, value)| (name, value.clone())),
+                    &last,
+                    NOT_READ,
+                    findings,
+                );
                 domains.push(Domain {
                     name: last,
                     host: hosts(&host).collect::<Vec<_>>().join(",").replace(['[', ']'], ""),

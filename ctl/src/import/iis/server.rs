@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::relay_list::RelayList;
+use crate::import::unread::Asked;
 
 /// A virtual server: its values by name, those of the whole service included.
 #[derive(Clone, Debug)]
@@ -12,6 +13,7 @@ pub(super) struct VirtualServer {
     pub(super) number: String,
     /// The names are in lower case.
     pub(super) values: BTreeMap<String, String>,
+    pub(super) asked: Asked,
     /// `IPSecurity`: the computers that may connect, or why they are not known.
     pub(super) may_connect: Result<RelayList, &'static str>,
 }
@@ -24,7 +26,7 @@ impl VirtualServer {
     }
 
     pub(super) fn get(&self, name: &str) -> &str {
-        self.values.get(&name.to_ascii_lowercase()).map_or("", String::as_str)
+        self.values.get(&self.asked.note(name)).map_or("", String::as_str)
     }
 
     pub(super) fn number(&self, name: &str) -> Option<u64> {

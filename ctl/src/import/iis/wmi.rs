@@ -44,7 +44,14 @@ pub(in crate::import) fn servers(records: &[Record]) -> Result<Vec<VirtualServer
         let mut server = VirtualServer {
             place: record.place.clone(),
             number: number.to_owned(),
-            values: [].into(),
+            values: record
+                .texts()
+                .filter(|(name, _)| {
+                    *name != "serverbindings" && !VALUES.iter().any(|own| own.eq_ignore_ascii_case(name))
+                })
+                .map(|(name, text)| (name.clone(), text))
+                .collect(),
+            asked: Default::default(),
             may_connect: may_connect(records, &path)?,
         };
         for name in VALUES {

@@ -4,6 +4,7 @@
 use super::file::Parameters;
 use super::restrictions::{PASSED, RELAYING};
 use crate::import::findings::Findings;
+use crate::import::unread::NOT_READ;
 
 /// Names every parameter that is not read.
 pub(super) fn others(server: &Parameters, findings: &mut Findings) {
@@ -20,7 +21,7 @@ pub(super) fn others(server: &Parameters, findings: &mut Findings) {
         {
             findings.lose(&server.file, line, *why);
         } else if !is_idle && !OF_THE_MACHINE.iter().any(|pattern| matches(pattern, name)) {
-            findings.lose(&server.file, line, "it has no counterpart, or is not read");
+            findings.lose(&server.file, line, NOT_READ);
         }
     }
     findings.lose(&server.file, "master.cf", "postconf -P shows what it changes for one port, such as 587");
@@ -139,7 +140,6 @@ const OF_THE_MACHINE: &[&str] = &[
     "*_session_cache_timeout",
     "*_loglevel",
     "*_use_tls",
-    "*_tls_CAfile",
     "*_tls_CApath",
     "alias_database",
     "biff",
@@ -155,8 +155,6 @@ const OF_THE_MACHINE: &[&str] = &[
     "process_*",
     "recipient_delimiter",
     "setgid_group",
-    "smtpd_banner",
-    "smtpd_tls_auth_only",
     "smtpd_tls_key_file",
     "syslog_*",
     "unknown_local_recipient_reject_code",
