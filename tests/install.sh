@@ -41,10 +41,10 @@ modules=(nodemailer@7 eslint@9 @eslint/js@9 globals@16 typescript@5)
 if [ "${2:-}" = --extended ]; then
     install_packages chromium fonts-inter faketime slapd \
         samba samba-ad-dc samba-ad-provision samba-dsdb-modules samba-vfs-modules winbind ldb-tools \
-        ansible-core openssh-client lego pebble libmail-java libactivation-java
+        ansible-core openssh-client lego pebble libmail-java libactivation-java prometheus-alertmanager
     command -v javac >/dev/null || install_packages default-jdk-headless
     # playwright-core downloads no browser.
-    modules+=(playwright-core@1 axe-core@4)
+    modules+=(playwright-core@1 axe-core@4 oidc-provider@8)
     if ! command -v pwsh >/dev/null && command -v micromamba >/dev/null && [ ! -e "$tools/powershell/bin/pwsh" ]; then
         echo "installing PowerShell"
         micromamba create --quiet --yes --prefix "$tools/powershell" --channel conda-forge powershell

@@ -174,3 +174,20 @@ fn subdomains_that_exchange_matches_are_named() {
     let domains = "DomainName,DomainType,MatchSubDomains\ncorp.example,InternalRelay,True\n";
     assert!(Written::of("exchange", &[CONNECTOR, ("domains.csv", domains)]).has_lost("*.corp.example"));
 }
+
+#[test]
+fn a_value_that_is_not_used_is_listed() {
+    let csv = "Name,Server,Bindings,RemoteIPRanges,PermissionGroups,AuthMechanism,Fqdn,MaxMessageSize,MaxHopCount,Novel\n\
+        Client Frontend EX01,EX01,0.0.0.0:587,0.0.0.0/0,ExchangeUsers,Tls,smtp.corp.example,100 MB,60,\n\
+        Relay,EX01,0.0.0.0:25,10.20.31.7,AnonymousUsers,Tls,EX01.corp.example,50 MB,60,7\n";
+    let written = Written::of("exchange", &[("all.csv", csv)]);
+    let lost = ["MaxMessageSize 100 MB", "Fqdn smtp.corp", "novel 7", "50 MB", "MaxHopCount"]
+        .map(|what| written.has_lost(what));
+    assert_eq!(lost, [true, true, true, false, false], "{}", written.markdown);
+    let metabase = std::fs::read_to_string(fixture("iis/MetaBase.xml")).unwrap();
+    let written = Written::of(
+        "iis-smtp",
+        &[("a.xml", &metabase.replace("ServerComment=", "HopCount='30' RoutePassword='s3cret' ServerComment="))],
+    );
+    assert!(written.has_lost("HopCount 30") && !written.markdown.contains("s3cret"), "{}", written.markdown);
+}

@@ -267,3 +267,17 @@ fn the_time_for_networks_grows_about_linearly() {
     let (few, many) = (secs(1_000), secs(19_000));
     assert!(many < 60.0 * few, "19 times as many took {many} s after {few} s");
 }
+
+#[test]
+fn myorigin_can_be_a_file() {
+    let files = [
+        ("main.cf", "myorigin = /etc/mailname\nsender_canonical_maps = hash:/etc/postfix/senders"),
+        ("senders", "www-data webshop"),
+        ("mailname", "corp.example\n"),
+    ];
+    assert_eq!(Written::of("postfix", &files).config["rewrite"]["www-data@corp.example"], "webshop@corp.example");
+    let dir = tempfile::tempdir().unwrap();
+    assert!(
+        import(dir.path(), &with_files(dir.path(), "postfix", &files[..2])).exits(8).err.contains("copy /etc/mailname")
+    );
+}

@@ -44,8 +44,36 @@ impl DomainController {
 
     /// Starts it again.
     pub fn run(&mut self) {
-        let args = ["-s", self.dir.join("etc/smb.conf").to_str().unwrap(), "-i", "-M", "single"].map(str::to_owned);
-        self.samba = Some(Proc::start("samba", &self.dir, Path::new("/usr/sbin/samba"), &args));
+        self.run_with(&[]);
+    }
+
+    /// Starts it again with a clock that is an hour behind.
+    pub fn run_late(&mut self) {
+        self.run_with(&[
+            "LD_PRELOAD=/usr/$LIB/faketime/libfaketime.so.1",
+            "FAKETIME=-1h",
+            "LDB_MODULES_DISABLE_DEEPBIND=1",
+        ]);
+    }
+
+    /// Runs `samba-tool` on its database.
+    pub fn tool(&self, line: &str) -> String {
+        run(
+            "samba-tool",
+            &format!("{line} -H {} -s {}", self.database(), self.dir.join("etc/smb.conf").display())
+                .split(' ')
+                .collect::<Vec<_>>(),
+        )
+    }
+
+    fn run_with(&mut self, variables: &[&str]) {
+        let settings = self.dir.join("etc/smb.conf");
+        let args: Vec<String> = variables
+            .iter()
+            .chain(&["/usr/sbin/samba", "-s", settings.to_str().unwrap(), "-i", "-M", "single"])
+            .map(ToString::to_string)
+            .collect();
+        self.samba = Some(Proc::start("samba", &self.dir, Path::new("/usr/bin/env"), &args));
         until(START, "Samba listens", || TcpStream::connect("127.0.0.1:636").ok());
     }
 
@@ -152,6 +180,7 @@ const SLAPD_CONF: &str = "\
 include /etc/ldap/schema/core.schema
 include /etc/ldap/schema/cosine.schema
 include /etc/ldap/schema/inetorgperson.schema
+include /etc/ldap/schema/nis.schema
 modulepath /usr/lib/ldap
 moduleload back_mdb
 TLSCertificateFile DIR/localhost.crt

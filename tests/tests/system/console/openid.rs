@@ -4,9 +4,12 @@
 use std::path::Path;
 
 use posthouse_tests::clients::visitor::{CONSOLE, Page, Visitor};
+use posthouse_tests::cluster::{START, repository};
+use posthouse_tests::faults::netns::run;
 use posthouse_tests::servers::openid_provider::{CLIENT_ID, CLIENT_SECRET, OpenIdProvider};
 use posthouse_tests::servers::tls_server::TlsServer;
-use posthouse_tests::{TestCluster, claims, needs};
+use posthouse_tests::tools::tools;
+use posthouse_tests::{Proc, TestCluster, claims, free_port, needs, until};
 use serde_json::{Value, json};
 
 use super::site::{blocks, restart_under};
@@ -39,7 +42,7 @@ impl Site {
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn the_provider_names_person_and_role() {
-    needs!("curl", "openssl");
+    needs!("curl", "openssl", "node", tools().join("node_modules/oidc-provider"));
     let mut cluster = TestCluster::start_with(CONSOLE);
     let tls = TlsServer::new(cluster.path());
     let provider = OpenIdProvider::start(&tls);
@@ -60,6 +63,10 @@ fn the_provider_names_person_and_role() {
         the_first_sign_in_creates_the_person_and_each_sets_the_role,
         a_name_is_not_taken_over,
         the_secret_is_never_shown,
+        names_can_be_told_apart,
+        a_withdrawn_role_ends_its_sessions,
+        an_unverified_address_gives_no_role,
+        another_provider_gives_a_role,
     }
 }
 
@@ -76,7 +83,8 @@ fn each_check_refuses(site: &Site) {
         (json!({"alg": "none"}), "no valid signature"),
         (json!({"alg": "HS256"}), "no valid signature"),
         (json!({"roles": ["Other"]}), "oidc_roles"),
-        (json!({"roles": null}), "oidc_roles"),
+        (json!({"roles": null}), "no claim roles, only"),
+        (json!({"roles": null, "_claim_names": {"roles": "src1"}}), "too many values"),
     ] {
         site.sign_in(&claims).1.has(403, &[cause]);
     }
@@ -122,4 +130,75 @@ fn the_secret_is_never_shown(site: &Site) {
         let said = site.cluster.ctl.line(line).1;
         assert!(said.contains("oidc") && !said.contains("Zx8~") && !said.contains("sealed"), "{line}: {said}");
     }
+}
+
+fn names_can_be_told_apart(site: &Site) {
+    for name in ["иван", "олег"] {
+        site.sign_in(&json!({"sub": name, "preferred_username": name})).1.has(303, &[]);
+    }
+    let claims = json!({"sub": "adfs", "preferred_username": null, "email": "x@corp.example", "email_verified": false, "upn": "Eva@corp.example"});
+    site.sign_in(&claims).0.get("/").has(200, &["eva@corp.example"]);
+}
+
+fn a_withdrawn_role_ends_its_sessions(site: &Site) {
+    let (ctl, sign_in) = (&site.cluster.ctl, |role: &str| site.sign_in(&json!({"sub": "adfs", "roles": role})));
+    let (first, other) = (sign_in("Posthouse.Admin").0, site.sign_in(&json!({"sub": "иван"})).0);
+    assert!(!sign_in("Other").1.has(403, &[]).text().contains("user invite"));
+    ctl.says("user show eva@corp.example", 0, &["no_role"]);
+    let second = sign_in("Posthouse.Admin").0;
+    assert_eq!([&first, &second].map(|one| one.get("/").status), [303, 200]);
+    ctl.says("settings set oidc_roles=Posthouse.Helpdesk=helpdesk", 0, &[]);
+    assert_eq!([&second, &other].map(|one| one.get("/").status), [303, 200]);
+}
+
+fn an_unverified_address_gives_no_role(site: &Site) {
+    site.cluster.ctl.says("settings set oidc_role_claim=email oidc_roles=boss@corp.example=admin", 0, &["can choose"]);
+    for (is_verified, status) in [(json!(false), 403), (json!("false"), 403), (json!(true), 303)] {
+        site.sign_in(&json!({"sub": "adfs", "email": "boss@corp.example", "email_verified": is_verified}))
+            .1
+            .has(status, &[]);
+    }
+}
+
+fn another_provider_gives_a_role(Site { cluster, .. }: &Site) {
+    let (tls, port, origin) =
+        (TlsServer::named(cluster.path(), &["localhost"], None), free_port(), cluster.stranger(0).origin);
+    let [modules, script, certificate, key, secret] = [
+        tools().join("node_modules"),
+        repository().join("tests/browser/provider.cjs"),
+        tls.certificate,
+        tls.key,
+        cluster.path().join("secret.txt"),
+    ]
+    .map(|path| path.display().to_string());
+    let args = [
+        format!("NODE_PATH={modules}"),
+        "node".to_owned(),
+        script,
+        port.to_string(),
+        certificate.clone(),
+        key,
+        format!("{origin}/sign-in/oidc/return"),
+    ];
+    let _provider = Proc::start("provider", cluster.path(), Path::new("/usr/bin/env"), &args);
+    until(START, "it listens", || std::net::TcpStream::connect(("127.0.0.1", port)).ok());
+    std::fs::write(&secret, "a secret:+%").unwrap();
+    for (settings, words) in [
+        (
+            format!(
+                "oidc_issuer=https://localhost:{port} oidc_client_id=PS256 --oidc-secret-file {secret} --oidc-ca-file {certificate}"
+            ),
+            "no claim",
+        ),
+        ("oidc_role_claim=realm_access.roles oidc_roles=CN=Mail%2CDC=corp=operator".to_owned(), "no claim"),
+        ("oidc_scopes=groups".to_owned(), "Sign out"),
+        ("oidc_client_id=EdDSA".to_owned(), "Sign out"),
+    ] {
+        cluster.ctl.says(&format!("settings set {settings}"), 0, &[]);
+        let page = run("curl", &["-skL4", "--noproxy", "*", "-b", "", &format!("{origin}/sign-in/oidc")]);
+        assert!(page.contains(words), "{settings}: {page}");
+    }
+    cluster.ctl.says("user show ida", 0, &["operator"]);
+    cluster.ctl.says(&format!("export > {secret}.toml"), 0, &[]);
+    cluster.ctl.says(&format!("diff -f {secret}.toml"), 0, &[]);
 }

@@ -319,8 +319,17 @@ fn devices_log_in_with_accounts_of_slapd() {
     };
     let group =
         "dn: cn=relay,dc=corp,dc=example\nobjectClass: groupOfNames\ncn: relay\nmember: uid=mfp,dc=corp,dc=example\n";
-    let mut slapd =
-        Slapd::start(&cluster.path().join("slapd"), &(["svc", "mfp", "outsider"].map(person).concat() + group));
+    let twin = |place: &str| {
+        format!("\ndn: ou={place},dc=corp,dc=example\nobjectClass: organizationalUnit\nou: {place}\n\n")
+            + &person(place)
+                .replace(&format!("dn: uid={place}"), &format!("dn: cn=Scanner,ou={place}"))
+                .replace(&format!("cn: {place}"), "cn: Scanner")
+    };
+    let posix = "dn: cn=posix,dc=corp,dc=example\nobjectClass: posixGroup\ncn: posix\ngidNumber: 7\nmemberUid: berlin\nmemberUid: paris\n";
+    let mut slapd = Slapd::start(
+        &cluster.path().join("slapd"),
+        &(["svc", "mfp", "outsider"].map(person).concat() + group + &twin("berlin") + &twin("paris") + posix),
+    );
     let add = format!(
         "directory add corp --kind ldap --server {} --tls-ca-file {} --base dc=corp,dc=example --user-filter '(uid={{user}})' \
          --user uid=svc,dc=corp,dc=example --offline-for 1h --password-file",
@@ -341,6 +350,18 @@ fn devices_log_in_with_accounts_of_slapd() {
     begins(&submit(&mut wire, ["mfp@corp.example", TO], "Subject: own"), "250");
     begins(&submit(&mut wire, ["svc@corp.example", TO], "Subject: other"), "550 5.7.60");
     until_cached(&cluster, "corp\\mfp");
+    cluster.ctl.says("credential create scanners --directory corp --group posix --own-addresses", 0, &[]);
+    for place in ["berlin", "paris"] {
+        answers(&cluster, 0, place, PASSWORD, "235");
+        until_cached(&cluster, &format!("corp\\{place}"));
+    }
+    cluster.ctl.says(
+        &format!("{} {}", add.replace("add corp", "add other"), file(&cluster, "password", PASSWORD)),
+        0,
+        &["without a domain"],
+    );
+    answers(&cluster, 1, "paris", PASSWORD, "235");
+    cluster.ctl.says("directory remove other --yes", 0, &[]);
     // After one wrong password the node tries no more, and the cache lets the device in.
     cluster.ctl.says("directory set corp --failures-max 3", 0, &[]);
     for (password, reply) in [("first guess", "535"), ("second guess", "454"), (PASSWORD, "235")] {

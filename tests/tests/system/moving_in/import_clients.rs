@@ -12,7 +12,7 @@ use base64::Engine as _;
 use posthouse_tests::cluster::START;
 use posthouse_tests::faults::netns::Lab;
 use posthouse_tests::servers::postfix::Postfix;
-use posthouse_tests::{Ability, TestCluster, Trust, Wire, needs, repository, until};
+use posthouse_tests::{Ability, NextHop, TestCluster, Trust, Wire, needs, repository, until};
 use serde_json::{Value, json};
 
 const PASSWORD: &str = "the password of the old server";
@@ -84,6 +84,9 @@ fn advice_for_clients_of_exchange_works() {
     assert_eq!(cluster.ctl.ok(&["allowlist", "list", "old-clients", "-o", "name"]), "10.20.31.7\n10.30.4.20\n");
     let followed = follow_advice(&cluster, &format!("{logs} --domain branch.example"));
     assert_eq!(followed, "posthousectl domain add branch.example\n");
+    cluster.ctl.says("connector create ups --like default --from 10.20.31.9 --tls off", 0, &[]);
+    assert!(!follow_advice(&cluster, &logs).contains("--tls"));
+    cluster.ctl.says(&format!("{check} --settled 10.40.0.1,203.0.113.10,10.30.4.30"), 0, &["offers no TLS", "SETTLED"]);
 }
 
 /// Address, whether it uses TLS, its login, and its recipients.
@@ -157,6 +160,13 @@ fn clients_in_the_log_of_postfix_can_move() {
         ]);
         assert_eq!(json!(rows), expected, "{log}");
     }
+
+    let _filter = lab.at("old", || NextHop::start((Ipv4Addr::LOCALHOST, 2527).into()));
+    let postfix =
+        Postfix::start(&netns, old, &format!("{MAIN_CF}smtpd_proxy_filter = 127.0.0.1:2527\n"), tables.path());
+    lab.at("old", || send(DEVICES[1], old, &trust).unwrap());
+    let log = until(START, "its log", || Some(postfix.log()).filter(|log| log.contains(" quit=1")));
+    assert_eq!(with_verdict(&cluster, &super::file(&cluster, "filtered.log", &log), "refused"), "127.80.0.1", "{log}");
 
     let log = cluster.path().join("mail.log").display().to_string();
     let moves = || DEVICES.map(|device| send(device, cluster.smtp, &cluster.trust()).is_ok());

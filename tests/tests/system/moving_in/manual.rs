@@ -25,7 +25,8 @@ fn the_manual_switches_off_exchange() {
 fn follow() {
     let cluster = TestCluster::start();
     let here = cluster.path();
-    cluster.ctl.ok(&["connector", "delete", "printers", "--yes"]);
+    // As after `docs/install.md`.
+    cluster.ctl.says("allowlist add printers 10.20.31.0/26", 0, &[]);
     let controller = Dc::start(&here.join("dc"));
     let erp = Dc::account("erp", "mail: erp@corp.example\nproxyAddresses: smtp:invoices@corp.example");
     controller.change(2, &[Dc::account("svc-posthouse", ""), erp, Dc::group("SMTP-Relay", &["erp"])].concat());
@@ -52,13 +53,21 @@ fn follow() {
     };
     succeeds(list);
     assert!(fs::read_to_string(here.join("clients.csv")).unwrap().contains("CORP\\erp"));
-    [import, directory, others].into_iter().for_each(|step| _ = succeeds(step));
+    assert!(in_shell(&cluster, import).1.contains("PH-CONN-005"));
+    let again = format!("posthousectl allowlist remove printers 10.20.31.0/26\n{}", import.lines().last().unwrap());
+    assert!(!succeeds(&again).contains("--prune"));
+    succeeds(directory);
+    succeeds("posthousectl settings set virtual_addresses=10.20.0.25; posthousectl tls issue");
+    assert!(succeeds(others).contains("is not for 10.20.0.25"));
+    succeeds("posthousectl settings reset virtual_addresses");
     let (code, said) = in_shell(&cluster, check);
     assert!(code == 1 && said.contains("NTLM") && !said.contains("login CORP\\erp"), "{said}");
     let logs = format!("{} --domain corp.example", here.join("logs").display());
     println!("{said}{}", follow_advice(&cluster, &logs));
     let accepted = with_verdict(&cluster, &logs, "accepted");
     assert!(["10.20.31.7", "10.30.4.11"].iter().all(|address| accepted.contains(address)), "{accepted}");
+
+    succeeds(&format!("{} --settled 10.20.31.9,10.40.0.1,203.0.113.10,10.30.4.30", check.trim()));
 
     // The name has moved: the devices of the logs come as they are.
     begins(&send(cluster.smtp, "10.20.31.7", ["scan@corp.example", "a@partner.example root"], "scan"), "250");

@@ -2,13 +2,16 @@
 //! alerts.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod alerts;
 mod aliases;
 mod directory;
 mod import_clients;
+mod lockout;
 mod manual;
 mod narrow;
 mod postfix_tables;
 mod quotas;
+mod saved_files;
 
 use std::net::SocketAddr;
 

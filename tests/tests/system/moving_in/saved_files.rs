@@ -1,0 +1,132 @@
+//! Spreadsheets, and what the product writes itself, with a real cluster. Also the names of options.
+
+use std::os::unix::fs::PermissionsExt;
+
+use posthouse_tests::{TestCluster, claims};
+use proptest::strategy::{Strategy, ValueTree};
+use proptest::test_runner::TestRunner;
+
+use super::file;
+
+#[test]
+fn saved_files_are_read() {
+    let mut cluster = TestCluster::start();
+    claims! {
+        cluster;
+        passwords_go_to_a_new_file,
+        an_inventory_keeps_what_it_does_not_give,
+        any_accepted_name_is_read_back,
+        one_thing_has_one_name,
+    }
+}
+
+fn passwords_go_to_a_new_file(cluster: &TestCluster) {
+    let (ctl, out) = (&cluster.ctl, cluster.path().join("passwords.csv"));
+    let rows = "Printers,,\nuser,sender,expires,floor,password\nmfp,a@corp.example;b@corp.example,31.12.2099,3\n";
+    let create = |rows: &str| {
+        format!("credential create --from-file {} --generate --out {}", file(cluster, "in.csv", rows), out.display())
+    };
+    let said = ctl.says(&create(rows), 0, &["left out: floor"]);
+    let written = std::fs::read_to_string(&out).unwrap();
+    assert!(
+        written.contains("mfp,") && !said.contains("mfp,") && out.metadata().unwrap().permissions().mode() & 0o77 == 0
+    );
+    ctl.says("credential show mfp -o json", 0, &["\"b@corp.example", "2099-12-31"]);
+    let more = create(&format!("{rows}fax,a@corp.example,,,\"1,23457E+11\"\n"));
+    ctl.says(&more, 8, &["another file"]);
+    ctl.says(&format!("{more}2"), 6, &["exists"]);
+    ctl.says(&format!("{more}2 --skip-existing"), 0, &["1 credential created", "line 4 looks like a number"]);
+    ctl.says(&format!("{more}3 --skip-existing"), 0, &["unchanged"]);
+    assert_eq!(std::fs::read_to_string(&out).unwrap(), written);
+}
+
+fn an_inventory_keeps_what_it_does_not_give(cluster: &TestCluster) {
+    let add = |rows| format!("allowlist add printers --from-file {}", file(cluster, "in.csv", rows));
+    cluster.ctl.says(&add("Name;IP Address;Owner;Expires\nmfp;127.0.44.1;Anna;12/31/2099\n"), 0, &[]);
+    cluster.ctl.says(
+        &add("address,note,is_likely_balancer\n127.0.44.1,hall,false\n127.0.44.2,,true\n"),
+        0,
+        &["balancers"],
+    );
+    cluster.ctl.says(&add("address\n127.0.44.2\n127.0.44.3/24\n"), 8, &["line 3"]);
+    assert!(!cluster.ctl.says("allowlist list printers -o csv", 0, &["Anna", "hall", "2099-12-31"]).contains("44.2"));
+}
+
+fn any_accepted_name_is_read_back(cluster: &TestCluster) {
+    let (ctl, mut runner) = (&cluster.ctl, TestRunner::deterministic());
+    let mut text = |pattern: &str| pattern.new_tree(&mut runner).unwrap().current();
+    let (before, mut accepted) = (file(cluster, "before.toml", &ctl.ok(&["export"])), [0; 4]);
+    for number in 0..20 {
+        let [name, note] = [(); 2].map(|()| text("['=@a\"-]['\"\\\\=+;,#. ü\\[-]{0,5}[a'\"]"));
+        let (note, local, range) = (format!("--note={note}"), text("[a'=+#-]{1,3}"), format!("127.0.45.{number}"));
+        let (to, pattern) = (format!("--to={local}@far.example,@corp.example"), format!("{local}@old.example"));
+        let certificates =
+            [format!("--certificate=subject:CN=a{number}, O=b"), format!("--certificate=dns:a{number}.example")];
+        let commands: [&[&str]; 4] = [
+            &[
+                "credential",
+                "create",
+                &note,
+                "--sender=@*.corp.example,a@corp.example",
+                "--generate",
+                &certificates[0],
+                &certificates[1],
+                "--",
+                &name,
+            ],
+            &["allowlist", "add", "printers", &range, &note, "--expires=2099-01-01"],
+            &["alias", "add", &to, "--", &pattern],
+            &["connector", "create", &note, "--from", &format!("127.0.46.{number}"), "--", &name],
+        ];
+        accepted
+            .iter_mut()
+            .zip(commands)
+            .for_each(|(count, command)| *count += u32::from(ctl.run(command).status.success()));
+    }
+    assert!(accepted.iter().all(|count| *count >= 5), "{accepted:?}");
+    let all = file(cluster, "all.toml", &ctl.ok(&["export"]));
+    ctl.says(&format!("diff -f {all} --prune"), 0, &[]);
+    let lists =
+        ["credential", "allowlist", "alias"].map(|noun| file(cluster, noun, &ctl.ok(&[noun, "list", "-o", "csv"])));
+    ctl.says(&format!("apply -f {before} --prune --yes"), 0, &[]);
+    for (command, list) in
+        ["credential create --generate --skip-existing", "allowlist add printers", "alias add"].iter().zip(lists)
+    {
+        ctl.says(&format!("{command} --from-file {list}"), 0, &[]);
+    }
+    let differences: serde_json::Value =
+        serde_json::from_slice(&ctl.run(&["diff", "-f", &all, "--prune", "-o", "json"]).stdout).unwrap();
+    for one in differences["objects"].as_array().unwrap() {
+        assert!(
+            one["object"].as_str().unwrap().starts_with("connector/") && one["object"] != "connector/printers",
+            "{one}"
+        );
+    }
+}
+
+fn one_thing_has_one_name(cluster: &TestCluster) {
+    let dir = cluster.path().display();
+    super::send(cluster.smtp, "127.0.31.7", ["a@corp.example"; 2], "seen");
+    for (line, words) in [
+        ("credential set mfp --recipients-per-day unlimited --sender '@*.corp.example'", "changed"),
+        ("explain ip 127.0.50.1 --port 465 --tls --credential mfp --sender a@web.corp.example", "250"),
+        ("connector test printers --from a@corp.example", "Sender OK"),
+        ("connector set printers --tls optional --note x", "changed"),
+        ("allowlist stale --since 30d -o json", "\"days\": 30"),
+        ("settings set keep_failed_hours=3d keep_failed_mib=2GB", "set"),
+        ("history list --limit 1 -o json", "72, keep_failed_mib = 2048"),
+        (&format!("message export --all --since 1h --out {dir}/x.csv"), ""),
+        (&format!("api-token create script --expires never --out {dir}/x.toml"), "added"),
+        ("api-token list", "script"),
+        ("api-token remove script --yes", "removed"),
+        ("route disable default", "changed"),
+        ("route list", "disabled"),
+        ("alias set root --to ops@corp.example", "set"),
+        ("alias show root", "ops@corp.example"),
+        ("device show 127.0.31.7", "printers"),
+    ] {
+        cluster.ctl.says(line, 0, &[words]);
+    }
+    cluster.ctl.says("api-token remove admin --yes", 3, &[]);
+    cluster.ctl.says("settings set keep_failed_hours=90m", 2, &["whole number of hours"]);
+}
