@@ -541,6 +541,10 @@ impl TestCluster {
             first.ok(&["route", "add", "*", "--to", &self.sink_addr.to_string()]);
             self.make_credential(&first, &self.user)
         });
+        // The front answers as soon as one node is ready, and tests also connect to the last node itself.
+        until(START, "n3 has caught up", || {
+            (!first.try_json(&["cluster", "status"])?.to_string().contains("catching-up")).then_some(())
+        });
         self.wait_for_front();
     }
 
