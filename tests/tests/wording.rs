@@ -66,6 +66,7 @@ const SEARCHES: &[(&str, &[&str])] = &[
             "node/storage/src/spool/write/large_body.rs",
         ],
     ),
+    ("codes of Active Directory", &["node/core/src/directory/schema.rs"]),
     ("words of HTTP and PEM", &["ctl/src/secret_files/pem_file.rs", "node/admin/src/rights.rs"]),
     (
         "logs and settings of other mail servers",

@@ -22,7 +22,7 @@ const WINDOW_UNREAD: Duration = Duration::from_secs(24 * 3600);
 const SKEW_MS: i64 = 5 * 60 * 1000;
 /// Accounts with wrong passwords that a node remembers.
 const FAILING_ACCOUNTS_MAX: usize = 10_000;
-/// Older nodes refuse a report with counts of wrong passwords.
+/// Older nodes do not know counts of wrong passwords.
 const SHARED_LEVEL: u32 = 4;
 
 /// By account and server: the wrong passwords that this node knows of, and for how long from when they count.

@@ -176,8 +176,14 @@ impl Directories {
             return Err(AccountRefusal::Unavailable("the name has just passed to another account".to_owned()));
         };
         check.needs_group(&now)?;
+        // Wrong passwords of others must not keep out a known device.
+        let known = || self.matches_hash(&view.state, &now, &check.password);
         if found.is_locked {
-            return Err(AccountRefusal::Refused(format!("{} is locked in the directory", now.user)));
+            return if known().await == Some(true) {
+                Ok(now)
+            } else {
+                Err(AccountRefusal::Refused(format!("{} is locked in the directory", now.user)))
+            };
         }
         let away = |error: LdapError| AccountRefusal::Unavailable(format!("directory {}: {error}", directory.name));
         let lockout =
@@ -185,9 +191,7 @@ impl Directories {
         let bind = Bind { state: &view.state, directory, server, found: &found, lockout };
         if let Err(paused) = self.check_failures(&bind) {
             self.note_failures(&bind, 0);
-            // Wrong passwords of others must not keep out a known device.
-            let is_known = self.matches_hash(&view.state, &now, &check.password).await == Some(true);
-            return if is_known { Ok(now) } else { Err(paused) };
+            return if known().await == Some(true) { Ok(now) } else { Err(paused) };
         }
         // A bind without an answer may have been counted, so no other server is asked.
         match connection.bind(&found.dn, &check.password).await {
@@ -199,7 +203,7 @@ impl Directories {
             }
             Err(LdapError::Refused(text)) => Err(AccountRefusal::Refused(match schema::refusal_cause(&text) {
                 Some(cause) => {
-                    if now.is_restricted {
+                    if schema::is_for_other_machines(&text) {
                         self.drop_outdated(view, directory, name, None);
                     }
                     format!("{} {cause} in the directory", now.user)

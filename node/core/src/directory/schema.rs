@@ -384,3 +384,8 @@ pub(super) fn refusal_cause(text: &str) -> Option<&'static str> {
     ];
     causes.into_iter().find_map(|(code, cause)| text.contains(code).then_some(cause))
 }
+
+/// Whether a bind was refused for the list of workstations, which no time ends.
+pub(super) fn is_for_other_machines(text: &str) -> bool {
+    text.contains("data 531")
+}

@@ -23,6 +23,8 @@ const READING_INTERVAL: Duration = Duration::from_secs(5 * 60);
 const TICK: Duration = Duration::from_secs(5);
 /// An account that has not logged in for so long is removed from the cache.
 const UNUSED_MS: i64 = 90 * 24 * 3600 * 1000;
+/// How long an account stays cached that cannot be read while others can. No account is confirmed meanwhile.
+const UNREAD_MS: i64 = 3600 * 1000;
 /// Accounts in one change of the cache.
 const BATCH: usize = 100;
 
@@ -93,8 +95,7 @@ impl Directories {
     ) -> Result<(), LdapError> {
         let (began_ms, state) = (now_ms(), &view.state);
         let all: Vec<_> = state.accounts_of(&directory.name).collect();
-        let (offline_ms, mut is_complete) =
-            (i64::try_from(directory.offline_for_secs).unwrap_or_default() * 1000, true);
+        let mut is_complete = true;
         for (index, batch) in all.chunks(BATCH).enumerate() {
             let mut changes =
                 AccountChanges { directory: directory.name.clone(), since: view.revision, ..Default::default() };
@@ -102,7 +103,7 @@ impl Directories {
                 let name = LoginName { short: Some(cached.account.short.clone()), principal: None };
                 let found = schema::account(connection, directory, &name).await?;
                 if found.as_ref().is_some_and(schema::Found::is_unread)
-                    && began_ms < state.confirmed_at_ms(cached) + offline_ms
+                    && began_ms < state.confirmed_at_ms(cached) + UNREAD_MS
                 {
                     is_complete = false;
                     continue;
