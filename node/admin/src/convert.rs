@@ -204,6 +204,17 @@ pub(super) fn check_settings(view: &StateView, values: &[v1::SettingValue]) -> R
         let fix = "posthousectl settings set console_url=https://relay.corp.example:8443";
         return Err(invalid(code::SETTING_INVALID, "setting \"console_url\" is not valid", cause, fix));
     }
+    let is_host = |entry: &str| {
+        entry.is_empty() || RemoteIpRange::parse(entry).is_ok() || Domain::parse(entry.trim_matches(['*', '.'])).is_ok()
+    };
+    if let Some(entry) = named("no_proxy").flat_map(|list| list.split(',')).find(|entry| !is_host(entry.trim())) {
+        return Err(invalid(
+            code::SETTING_INVALID,
+            "setting \"no_proxy\" is not valid",
+            format!("\"{entry}\" is no host, domain or range"),
+            "leave out https:// and the port",
+        ));
+    }
     for text in named("postmaster") {
         if text.parse::<Mailbox>().is_ok_and(|reader| is_our_postmaster(&reader, view)) {
             let cause = format!(

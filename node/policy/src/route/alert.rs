@@ -64,7 +64,7 @@ impl Alert {
             return Err("the name must have 1 to 64 printable characters".to_owned());
         }
         if self.proxy.as_ref().is_some_and(|proxy| proxy.port == SMTP_PORT || proxy.weight > 0) {
-            return Err("proxy must name host and port, such as proxy.corp.example:3128".to_owned());
+            return Err("proxy must name host and port, such as proxy.corp.example:3128; for no proxy, see the setting no_proxy".to_owned());
         }
         crate::setting::Record::check_bounds(self).map_err(|error| error.to_string())
     }
