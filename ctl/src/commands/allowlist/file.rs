@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use posthouse_client::{parse, range_list};
@@ -42,6 +43,7 @@ impl RangeFile {
             vec!["expires", "expires_at"],
             vec!["connector"],
             vec![BALANCER],
+            vec!["logins", "login"],
         ];
         let Some(mut rows) = sheet.rows(&Layout {
             columns,
@@ -68,6 +70,9 @@ impl RangeFile {
         leave_out("other connectors", &|row| row.text("connector").is_some_and(|own| own != connector));
         leave_out("likely load balancers", &|row| {
             row.text(BALANCER).is_some_and(|text| parse::boolean(&text) != Ok(false))
+        });
+        leave_out("clients that always log in", &|row| {
+            row.text("logins").is_some() && row.entries("logins").all(|login| login != "none")
         });
         let mut places = BTreeMap::new();
         for (place, row) in rows.iter().enumerate() {
@@ -101,7 +106,13 @@ impl RangeFile {
                 .text("expires")
                 .map(|cell| parse::expiry(&sheet::date(&cell)?).map_err(|cause| format!("{cell}: {cause}")));
             let expires_at = match expires.transpose().map_err(|cause| self.sheet.wrong(row.line, cause))? {
-                Some(expires) => expires.at(Timestamp::now()).map(|at| at.to_string()),
+                Some(expires) => {
+                    let at = expires.at(Timestamp::now()).filter(|_| expires != parse::Expiry::After(Duration::ZERO));
+                    if at.is_some_and(|at| at < Timestamp::now()) {
+                        self.sheet.note(&format!("by line {}, {range} has expired, and permits no relay", row.line));
+                    }
+                    at.map(|at| at.to_string())
+                }
                 None => typed.expires_at.clone().or(before.expires_at).filter(|at| !at.is_empty()),
             };
             Ok((

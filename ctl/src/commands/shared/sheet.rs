@@ -11,6 +11,8 @@ use crate::output;
 
 /// Lines in which the headings are looked for.
 const FIRST_LINES: usize = 50;
+/// Parts of headings that must not be left out.
+const LIMITING: [&str; 7] = ["expir", "until", "disabled", "sourceip", "quota", "limit", "mask"];
 pub(crate) const FIX: &str = "correct the file; nothing was changed";
 /// The only column whose cells are taken exactly as they are.
 pub(crate) const PASSWORD: &str = "password";
@@ -49,7 +51,8 @@ impl Row {
 
     /// The text of a column, on one line.
     pub(crate) fn text(&self, column: &str) -> Option<String> {
-        let cells = self.cells.iter().filter(|(own, _)| *own == column).map(|(_, cell)| cell.replace('\n', " "));
+        let cells =
+            self.cells.iter().filter(|(own, _)| *own == column).map(|(_, cell)| cell.replace(['\n', '\t'], " "));
         cells.reduce(|all, cell| format!("{all}; {cell}"))
     }
 }
@@ -142,6 +145,11 @@ impl Sheet {
         let Some((Some(_), at, separator)) = tries.max_by_key(|(fit, ..)| *fit) else { return Ok(None) };
         let is_title =
             |line: &&str| line.contains(char::is_alphanumeric) && !line.starts_with("sep=") && !line.starts_with('#');
+        if first[..at].iter().copied().filter(is_title).count() > 1
+            && first[..at].iter().any(|line| layout.fit(line, separator).is_some())
+        {
+            return Err(self.wrong(at + 1, "a second table begins here; a file has one table"));
+        }
         if first[..at].iter().any(is_title) {
             self.note(&format!("what stands above the headings in line {} is left out", at + 1));
         }
@@ -187,6 +195,18 @@ impl Sheet {
             _ if heading.is_empty() => Ok(Heading::Missing),
             (None, Some(meant)) => {
                 Err(self.wrong(line, format!("the column \"{heading}\" is unknown; call it {meant}, or remove it")))
+            }
+            (None, None)
+                if !layout.alike.contains(&heading) && LIMITING.iter().any(|stem| folded(heading).contains(stem)) =>
+            {
+                let known: Vec<_> = layout.columns.iter().flat_map(|names| names.first().copied()).collect();
+                Err(self.wrong(
+                    line,
+                    format!(
+                        "the column \"{heading}\" looks like a limit, and is unknown; there are {}",
+                        known.join(", ")
+                    ),
+                ))
             }
             (None, None) => {
                 others.push(heading);
@@ -237,6 +257,7 @@ pub(crate) fn date(cell: &str) -> Result<String, String> {
         }
         Some(&[month, day @ 13..=31, year @ 1000..=9999]) => [year, month, day],
         Some([_, _, _]) => return Err(format!("{cell} can mean two dates; write it as 2027-12-31")),
+        Some([10_000..=u16::MAX]) => return Err(format!("{cell} is a number; give the column the format of a date")),
         _ => return Ok(cell.to_owned()),
     };
     let mut times = ["%H:%M", "%H:%M:%S", "%I:%M %p", "%I:%M:%S %p"].into_iter();
@@ -278,6 +299,8 @@ mod tests {
             ("user,note\na,\"x\nb,y", ["line 2", "not closed"]),
             ("user,note\na,\"x\nb,\"y\"", ["line 2", "not closed"]),
             ("user,note\na,\"x\ny\"\nb,c,d", ["line 4", "no heading"]),
+            ("user,Expiry date\na,b", ["line 1", "like a limit"]),
+            ("user\na\nuser,note\nb,c", ["line 3", "second table"]),
             ("user,noet\na,b", ["line 1", "call it note"]),
             ("user\na\nb\nc\n\"", ["line 4", "at most 2"]),
             ("PK\x03\x04\0", ["Excel workbook", "CSV"]),
