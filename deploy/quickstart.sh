@@ -278,8 +278,8 @@ say "In another terminal:  source $dir/cluster.env   and then try"
 cat <<'END'
   $PH_CTL console      # a new link
   $PH_CTL status
-  $PH_CTL explain ip 127.0.31.7 --from scan@corp.example --to somebody@partner.example
-  $PH_CTL explain ip 127.0.9.9 --from scan@corp.example --to somebody@partner.example
+  $PH_CTL explain ip 127.0.31.7 --sender scan@corp.example --recipient somebody@partner.example
+  $PH_CTL explain ip 127.0.9.9 --sender scan@corp.example --recipient somebody@partner.example
   $PH_CTL node drain n2 && $PH_CTL node resume n2
   $PH_CTL message trace --client-ip 127.0.31.7
 

@@ -837,7 +837,7 @@ pub const ALL: &[ProblemCode] = &[
         Exit::Invalid,
         "The role or lifetime of the join token is not valid.",
         "The role is voter, learner or front. A token lives at most 7 days, because its owner can join the cluster.",
-        "Use --role voter, learner or front, and --ttl 168h at most.",
+        "Use --role voter, learner or front, and --expires 7d at most.",
     ),
     row(
         "PH-JOIN-004",

@@ -134,9 +134,9 @@ erp-and-warehouse  :25   10.30.4.11 +2  external  -     2m ago     disabled
         160,
         "connector list",
         "\
-NAME               BIND  FROM                       RELAY     AUTH  LAST SEEN  STATE     TLS       MAX SIZE       RATE  HITS  REVISION  COMMENT
-scanners           :25   10.20.31.0/26              internal  -     2m ago     enabled   optional     36 MB  unlimited     0         9  -
-erp-and-warehouse  :25   10.30.4.11, 10.30.4.12 +1  external  -     2m ago     disabled  optional     36 MB    600/min     0         9  -
+NAME               BIND  FROM                       RELAY     AUTH  LAST SEEN  STATE     TLS            MAX SIZE       RATE  HITS  REVISION  COMMENT
+scanners           :25   10.20.31.0/26              internal  -     2m ago     enabled   opportunistic     36 MB  unlimited     0         9  -
+erp-and-warehouse  :25   10.30.4.11, 10.30.4.12 +1  external  -     2m ago     disabled  opportunistic     36 MB    600/min     0         9  -
 ",
     );
 }

@@ -114,7 +114,7 @@ const REPLIES: &[KnownReply] = &[
         "",
         "The aliases of the recipient have no end.",
         "They form a circle, more than ten follow one another, or they give more than 1,000 addresses.",
-        "posthousectl explain ip ADDRESS --to RECIPIENT",
+        "posthousectl explain ip ADDRESS --recipient RECIPIENT",
     ),
     known(
         "451 4.4.0",
@@ -373,7 +373,7 @@ const REPLIES: &[KnownReply] = &[
         "",
         "The recipient's domain is no accepted domain, and this client may not relay.",
         "The connector with the narrowest range that contains the client's address decides.",
-        "To see the connector, and the command that permits it: posthousectl explain ip ADDRESS --to RECIPIENT",
+        "To see the connector, and the command that permits it: posthousectl explain ip ADDRESS --recipient RECIPIENT",
     ),
     known(
         "550 5.7.60",

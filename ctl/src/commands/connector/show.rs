@@ -165,7 +165,7 @@ mod tests {
                 "bind: :587",
                 "anonymous clients: may not send",
                 "logins: may send anywhere, as their allowed senders",
-                "TLS: optional",
+                "TLS: opportunistic",
                 "recipients: not in partner.example",
             ]
         );

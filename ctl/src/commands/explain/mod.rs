@@ -139,7 +139,7 @@ pub(super) fn describe(page: &mut Page, request: &ExplainIpRequest, reply: &Expl
         page.line(&format!("Next hop: {}", reply.next_hop));
     }
     if is_accepted && request.recipients.is_empty() {
-        page.line("Relaying was not checked; add --to ADDRESS.");
+        page.line("Relaying was not checked; add --recipient ADDRESS.");
     } else if !is_accepted && !reply.why.is_empty() {
         page.line(&format!("Why  {}", reply.why));
     }

@@ -63,7 +63,7 @@ pub(crate) enum RewriteCommand {
   posthousectl alias add --from-file /etc/aliases --domain corp.example
 
 The narrowest pattern decides, and those of a connector come first. To see each step: posthousectl explain ip ADDRESS \
---to RECIPIENT")]
+--recipient RECIPIENT")]
 pub(crate) struct AliasArgs {
     /// An address, NAME@*.DOMAIN, NAME@*, NAME, @DOMAIN, @*.DOMAIN, or * with --connector
     #[arg(required_unless_present = "from_file", requires = "target")]

@@ -321,10 +321,10 @@ fn facts(device: &Device) -> Markup {
 }
 
 fn command(request: &ExplainIpRequest) -> Command {
-    let command = Command::new("explain ip").argument(&request.ip).option("from", &request.sender);
+    let command = Command::new("explain ip").argument(&request.ip).option("sender", &request.sender);
     let port = if matches!(request.port, 0 | 25) { String::new() } else { request.port.to_string() };
-    let command = request.recipients.iter().fold(command, |command, recipient| command.option("to", recipient));
-    command.option("port", &port).option("auth", &request.user).switch("tls", request.tls)
+    let command = request.recipients.iter().fold(command, |command, recipient| command.option("recipient", recipient));
+    command.option("port", &port).option("credential", &request.user).switch("tls", request.tls)
 }
 
 /// The form that allows the device, with the connectors that would accept the attempt `request`.
