@@ -142,6 +142,7 @@ fn remove_with_a_message(cluster: &mut TestCluster) {
 
 /// Without a message that waits, one command is enough.
 fn remove_leader(cluster: &TestCluster) {
+    until(START, "the takeover of the removed node has ended", || cluster.has_no_takeover().then_some(()));
     let leader = cluster.nodes[cluster.leader()].name.clone();
     cluster.ctl.ok(&["node", "remove", &leader, "--yes"]);
     assert_ne!(healthy(cluster, 2)["leader"], leader.as_str());
