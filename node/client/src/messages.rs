@@ -1,12 +1,28 @@
 //! Words about messages: senders, recipients and errors of next hops.
 
-use posthouse_proto::v1::{LetterFilter, ListRefusalsRequest, QueueRule, RuleHold};
+use std::collections::BTreeSet;
+
+use posthouse_proto::v1::{LetterFilter, ListRefusalsRequest, QueueRule, RecordGap, RuleHold};
 use posthouse_smtp::mail::decoded_words;
 use posthouse_smtp::smtp::client::FailedAttempt;
 
 use crate::parse::grouped;
 
 pub use posthouse_smtp::mail::HopName;
+
+/// A sentence for each gap, however many pages have named it. `time` shows a time.
+pub fn gaps_in_words(gaps: &[RecordGap], time: impl Fn(&str) -> String) -> Vec<String> {
+    let words = gaps.iter().map(|RecordGap { node, to, cause }| {
+        let cause = match cause.as_str() {
+            "disk_replaced" => "its disk was replaced",
+            "deleted" => "they were deleted by the limits in [tracking]",
+            other => other,
+        };
+        format!("{node} has no records before {}: {cause}", time(to))
+    });
+    words.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
 /// The refusals that a search for messages should find too. `None` if it names no client, session or address, or
 /// something that only accepted messages have.
 pub fn refusals_like(filter: &LetterFilter) -> Option<ListRefusalsRequest> {

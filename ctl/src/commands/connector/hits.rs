@@ -14,7 +14,7 @@ use crate::commands::shared::ranges::pages;
 use crate::commands::shared::usage::{before, was_seen_since};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
-use crate::output::{Rows, ago, or_dash};
+use crate::output::{self, Rows, ago, or_dash};
 
 /// Flags of `connector hits`.
 #[derive(Debug, Args)]
@@ -59,6 +59,13 @@ pub(crate) async fn run(args: HitsArgs, console: &Console) -> Result<Exit, Failu
         None => of_all(&args, console).await?,
         Some(name) => of_one(&args, name, console).await?,
     };
+    if let Some(known) = scope.as_ref().filter(|known| !known.since.is_empty() && !console.out.format.is_json()) {
+        output::note(&format!(
+            "use before {} may be missing: {} has counted since then",
+            output::short_time(&known.since),
+            known.since_node
+        ));
+    }
     complete(&scope.unwrap_or_default().unreachable, "its use of connectors is unknown")
 }
 

@@ -15,7 +15,7 @@ use posthouse_runtime::csv_cell::without_formula;
 use serde_json::{Map, Value};
 
 use super::filter::TracedFlags;
-use crate::commands::shared::nodes::complete;
+use crate::commands::shared::nodes::{complete, note_gaps};
 use crate::commands::shared::paging::Progress;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
@@ -132,6 +132,7 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
         false => LogFormat::Csv,
     });
     let mut sink = Sink::open(args.file.as_deref(), format)?;
+    note_gaps(&page.gaps);
     sink.begin(now)?;
     loop {
         for message in &page.messages {

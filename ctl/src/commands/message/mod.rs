@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
-use posthouse_client::messages::{refusals_like, subject};
+use posthouse_client::messages::{gaps_in_words, refusals_like, subject};
 use posthouse_client::parse;
 use posthouse_policy::advice::command;
 use posthouse_proto::v1::{
@@ -19,7 +19,7 @@ use posthouse_proto::v1::{
 
 use super::session::refused;
 use super::shared::messages::{event_reply, note_arriving, note_period, recipients, sender};
-use super::shared::nodes::complete;
+use super::shared::nodes::{complete, note_gaps};
 use super::shared::paging::ROWS_MAX;
 use crate::client::Client;
 use crate::console::Console;
@@ -121,7 +121,7 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
     let mut client = console.client_in_zone().await?;
     let found = pages::newest(&mut client, messages.clone(), since_secs, until, args.limit).await?;
     console.out.list("message-trace", &found, "messages", "id", || table(&found.messages, &messages))?;
-    if found.messages.is_empty() && args.since.is_none() && !is_named && !needs_no_period {
+    if found.messages.is_empty() && found.gaps.is_empty() && args.since.is_none() && !is_named && !needs_no_period {
         output::note("no message of the last day matches; --since looks further back");
     }
     if let Some(since) = args.since.filter(|_| found.messages.is_empty()) {
@@ -129,6 +129,9 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
     }
     if let Some(refused) = refused.filter(|_| found.messages.is_empty() || !console.out.format.is_json()) {
         hint_at_refusals(&mut client, refused).await;
+    }
+    if !console.out.format.is_json() {
+        note_gaps(&found.gaps);
     }
     note_arriving(&found.arriving);
     let shown = found.messages.len();
@@ -179,12 +182,19 @@ async fn show(args: ShowArgs, console: &Console) -> Result<Exit, Failure> {
             Exit::NotFound,
             code::MESSAGE_MISSING,
             format!("no node has a tracking entry of message {}", args.id),
-            "tracking is deleted after the time in [tracking] of the node file",
+            if reply.gaps.is_empty() {
+                "the id is wrong, or its node was removed or has deleted its tracking".to_owned()
+            } else {
+                gaps_in_words(&reply.gaps, short_time).join("; ")
+            },
             "posthousectl message trace --sender ADDRESS --since 30d",
         ));
     };
     match console.out.format {
-        Format::Table | Format::Wide => output::text(&details(message))?,
+        Format::Table | Format::Wide => {
+            output::text(&details(message))?;
+            note_gaps(&reply.gaps);
+        }
         _ => console.out.show("message", message, "id")?,
     }
     Ok(Exit::Done)

@@ -7,7 +7,7 @@ use std::time::Instant;
 use jiff::Timestamp;
 use posthouse_client::parse::grouped;
 use posthouse_proto::tracking::merge;
-use posthouse_proto::v1::{LetterFilter, MessageTraceRequest, TracedMessage};
+use posthouse_proto::v1::{LetterFilter, MessageTraceRequest, RecordGap, TracedMessage};
 use serde::Serialize;
 
 use crate::client::Client;
@@ -24,6 +24,7 @@ pub(in crate::commands) struct Found {
     pub(in crate::commands) unreachable: Vec<String>,
     /// Nodes whose queued messages are moving to another one.
     pub(in crate::commands) arriving: Vec<String>,
+    pub(super) gaps: Vec<RecordGap>,
 }
 
 /// Finds the newest `limit` messages of all nodes that match and were accepted in the last `since_secs`, before
@@ -56,7 +57,7 @@ pub(in crate::commands) async fn newest(
     }
     let mut messages: Vec<TracedMessage> = found.into_values().collect();
     messages.sort_by(|a, b| a.received_at.cmp(&b.received_at));
-    Ok(Found { messages, unreachable: pages.unreachable, arriving: pages.arriving })
+    Ok(Found { messages, unreachable: pages.unreachable, arriving: pages.arriving, gaps: pages.gaps })
 }
 
 /// A search that is under way.
@@ -69,6 +70,7 @@ pub(super) struct Pages {
     /// How far back every node has searched; `None` before the first page.
     back_to: Option<String>,
     pub(super) unreachable: Vec<String>,
+    pub(super) gaps: Vec<RecordGap>,
     arriving: Vec<String>,
 }
 
@@ -83,7 +85,17 @@ impl Pages {
             ..MessageTraceRequest::default()
         };
         let (began, progress) = (Instant::now(), Progress::new());
-        Self { request, since_secs, until, began, progress, back_to: None, unreachable: vec![], arriving: vec![] }
+        Self {
+            request,
+            since_secs,
+            until,
+            began,
+            progress,
+            back_to: None,
+            unreachable: vec![],
+            arriving: vec![],
+            gaps: vec![],
+        }
     }
 
     /// The next page, if a node has more. `found` is the number for the report of progress.
@@ -103,6 +115,10 @@ impl Pages {
         }
         let request = &self.request;
         let mut reply = client.read(async |mut admin| admin.message_trace(request.clone()).await).await?;
+        // Only the first page asks every node.
+        if self.back_to.is_none() {
+            self.gaps = reply.gaps;
+        }
         (self.request.after, self.back_to) = (reply.more, Some(reply.back_to));
         self.unreachable.extend(reply.unreachable);
         add_names(&mut self.arriving, reply.arriving);

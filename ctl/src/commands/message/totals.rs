@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::pages::Pages;
 use crate::commands::shared::messages::sender;
-use crate::commands::shared::nodes::complete;
+use crate::commands::shared::nodes::{complete, note_gaps};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Rows, or_dash, size};
@@ -79,7 +79,7 @@ pub(super) async fn run(
     totals.sort_by_key(|total| std::cmp::Reverse(total.messages));
     let all = totals.len();
     totals.truncate(limit);
-    let reply = json!({"by": parse::word(&by), "totals": totals, "unreachable": pages.unreachable});
+    let reply = json!({"by": parse::word(&by), "totals": totals, "unreachable": pages.unreachable, "gaps": pages.gaps});
     console.out.list("message-totals", &reply, "totals", "key", || {
         let mut rows = Rows::new(&[by.heading(), ">MESSAGES", ">RECIPIENTS", ">SIZE"]);
         for Total { key, messages, recipients, bytes } in &totals {
@@ -89,6 +89,9 @@ pub(super) async fn run(
     })?;
     if all > limit {
         output::note(&format!("the {limit} largest of {} shown; --limit {all} shows all", grouped(all as u64)));
+    }
+    if !console.out.format.is_json() {
+        note_gaps(&pages.gaps);
     }
     complete(&pages.unreachable, "its messages are not counted")
 }

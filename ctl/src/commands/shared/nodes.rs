@@ -4,10 +4,13 @@ use std::collections::HashMap;
 
 use posthouse_policy::advice::command;
 
+use posthouse_client::messages::gaps_in_words;
 use posthouse_proto::tracking::RESCUE_LEVEL;
+use posthouse_proto::v1::RecordGap;
 
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
+use crate::output::{self, short_time};
 
 /// Refuses `--node` for a change of messages unless the messages of one node or single ones are selected
 /// (`is_selected`). `--node` selects the node that answers, and the messages of all nodes would be changed.
@@ -89,4 +92,9 @@ pub(in crate::commands) async fn needs_new_nodes(console: &Console, what: &str) 
         "older nodes would ignore it",
         "when all nodes run this version: posthousectl cluster upgrade finish",
     ))
+}
+
+/// Names the times of which nodes lack their records.
+pub(in crate::commands) fn note_gaps(gaps: &[RecordGap]) {
+    gaps_in_words(gaps, short_time).iter().for_each(|gap| output::note(&format!("! {gap}")));
 }

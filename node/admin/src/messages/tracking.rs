@@ -40,6 +40,7 @@ pub(crate) async fn trace(
     let filter = TrackingFilter { since_ms: filter.since_ms.max(Some(ago(since_secs))), limit, ..filter };
     let before = one(request.after.get(&context.node_name).map_or("", String::as_str))?;
     let status = filter.status;
+    let oldest_ms = filter.ids.iter().map(|id| id.made_at_ms()).min().max(filter.since_ms).unwrap_or_default();
     // While messages move, their old node leaves them out, and the new one may not have them yet.
     let arriving = if is_waiting(status) || filter.waiting.is_some() { context.arriving() } else { Vec::new() };
     let search = async {
@@ -72,6 +73,7 @@ pub(crate) async fn trace(
             ..trace_out(record)
         };
         reply.messages = records.into_iter().map(with_hold).collect();
+        reply.gaps.extend(gap(context, oldest_ms).await?);
         if let Some(next) = next {
             reply.more.insert(context.node_name.clone(), next.to_string());
             reply.back_to = rfc3339(next.made_at_ms());
@@ -79,6 +81,7 @@ pub(crate) async fn trace(
     }
     for other in came {
         reply.messages.extend(other.messages);
+        reply.gaps.extend(other.gaps);
         reply.arriving.extend(other.arriving);
         reply.more.extend(other.more);
         reply.back_to = reply.back_to.max(other.back_to);
@@ -92,6 +95,18 @@ pub(crate) async fn trace(
         reply.messages.drain(..beyond);
     }
     Ok(reply)
+}
+
+/// What this node lacks of the messages that were accepted since `since_ms`.
+async fn gap(context: &Context, since_ms: i64) -> Result<Option<v1::RecordGap>, Status> {
+    let read = tokio::try_join!(context.spool.copies().tracked_from(), context.spool.copies().displaced_at());
+    let (first, displaced) = read.map_err(|error| internal("the tracking cannot be read", error))?;
+    let cause = if first == displaced { "disk_replaced" } else { "deleted" };
+    Ok((first.0 > 0 && first.made_at_ms() >= since_ms).then(|| v1::RecordGap {
+        node: context.node_name.clone(),
+        to: rfc3339(first.made_at_ms()),
+        cause: cause.to_owned(),
+    }))
 }
 
 /// Decodes the subjects, also those of older nodes, or removes them.
@@ -253,6 +268,7 @@ pub(crate) async fn export(
         let page = page.map_err(|error| internal("the tracking cannot be read", error))?;
         until(page.next.map(|id| id.to_string()).unwrap_or_default());
         reply.messages = page.messages.into_iter().map(trace_out).collect();
+        reply.gaps.extend(gap(context, request.since_ms).await?);
     }
     if !request.this_node_only {
         let asked = v1::MessageExportRequest { this_node_only: true, ..request.clone() };
@@ -265,6 +281,7 @@ pub(crate) async fn export(
         for other in came {
             until(other.next);
             reply.messages.extend(other.messages);
+            reply.gaps.extend(other.gaps);
         }
         reply.unreachable = unreachable;
     }

@@ -13,7 +13,7 @@ use posthouse_smtp::mail::HopName;
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
-use crate::ui::parts::{answer, answered, begin, changes, gap, mark};
+use crate::ui::parts::{answer, answered, begin, changes, gap, mark, record_gaps};
 use crate::ui::text::{capital, count, cut, distance, local, moment, sentence, subject, text, when};
 use crate::visit::{Visit, call};
 
@@ -56,8 +56,9 @@ pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Markup), 
     )?;
     let missing =
         gap(&traced.unreachable, "What happened to the message there is missing. It may have been delivered.");
+    let missing = html! { (missing) (record_gaps(&traced.gaps)) };
     let Some(message) = traced.messages.first() else {
-        let cause = format!("{} searched. Tracking is deleted after some weeks.", answered(visit, &traced.unreachable));
+        let cause = format!("{} searched.", answered(visit, &traced.unreachable));
         let card = html! { article.card.detail #message { div { h2 { "Message " (text(id)) } (missing) (answer(Tone::Warning, "This id was not found.", &cause)) } } };
         return Ok((format!("Message {id}"), card));
     };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use maud::{Markup, html};
 use posthouse_client::devices::refusal_in_words;
-use posthouse_client::messages::{recipients, refusals_like, sender};
+use posthouse_client::messages::{gaps_in_words, recipients, refusals_like, sender};
 use posthouse_client::parse;
 use posthouse_client::words::{Tone, printable};
 use posthouse_proto::tracking::merge;
@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::Field;
-use crate::ui::parts::{answered, badge, begin, changes, gap, problem};
+use crate::ui::parts::{answered, badge, begin, changes, gap, problem, record_gaps};
 use crate::ui::text::{count, moment, short, subject, when};
 use crate::visit::{Answer, Page, ROWS, Visit, call};
 
@@ -53,6 +53,7 @@ struct Found {
     /// The newest of each device.
     refusals: Vec<Refusal>,
     unreachable: Vec<String>,
+    gaps: Vec<v1::RecordGap>,
     /// Where to go on, if the period is not searched to its beginning, and the time of that place.
     further: Option<(String, String)>,
 }
@@ -147,6 +148,7 @@ impl Search {
         let (mut found, mut of_devices) = (Found::default(), BTreeMap::<String, Refusal>::new());
         for (trace, refused) in visit.scan(futures_util::future::try_join_all(rounds)).await? {
             found.messages.extend(trace.messages);
+            found.gaps.extend(trace.gaps);
             found.unreachable.extend(trace.unreachable.into_iter().chain(refused.unreachable));
             found.further = found.further.max(trace.more.into_values().max().map(|place| (place, trace.back_to)));
             for refusal in refused.refusals.into_iter().filter(|refusal| !refusal.reply.starts_with("503 ")) {
@@ -202,6 +204,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
             Ok(None) => div.narrow { (detail) },
             Ok(Some(found)) => {
                 (gap(&found.unreachable, "Messages that were accepted or delivered there are missing. Do not ask for them to be sent again yet."))
+                (record_gaps(&found.gaps))
                 div.split { (list(visit, &search, found, shown)) (detail) }
                 (search.commands())
             },
@@ -306,6 +309,7 @@ pub(crate) async fn csv(visit: &Visit) -> Result<Answer, Failure> {
         ]
     }));
     rows.extend(found.unreachable.iter().map(|node| vec![format!("{node} did not answer")]));
+    rows.extend(gaps_in_words(&found.gaps, str::to_owned).into_iter().map(|gap| vec![gap]));
     rows.extend(
         found.further.map(|(_, time)| vec![format!("searched back to {time}; posthousectl message export has all")]),
     );

@@ -83,6 +83,12 @@ pub(crate) fn gap(unreachable: &[String], missing: &str) -> Markup {
     html! { @if !names.is_empty() { (answer(Tone::Warning, &format!("{} did not answer.", names.join(" and ")), missing)) } }
 }
 
+/// Names the times of which nodes lack their records.
+pub(crate) fn record_gaps(gaps: &[v1::RecordGap]) -> Markup {
+    let words = posthouse_client::messages::gaps_in_words(gaps, super::text::moment).join("; ");
+    html! { @if !gaps.is_empty() { (answer(Tone::Warning, &format!("{words}."), "An earlier message can be missing here although it was delivered.")) } }
+}
+
 /// `All 3 nodes`, or `2 of 3 nodes`.
 pub(crate) fn answered(visit: &Visit, unreachable: &[String]) -> String {
     let nodes = &visit.visitor.nodes;
