@@ -181,7 +181,7 @@ fn a_command_with_a_gap_says_so_and_is_refused(site: &Site) {
     send(site.cluster.smtp, ["127.0.46.1", "mfp"], ["\"a';ni M10;#\"@corp.example", "a@partner.example"], "Scan");
     site.cluster.ctl.until_it_says("device list --state refused", "127.0.46.1");
     let page = site.admin.get("/devices?address=127.0.46.1");
-    let command = format!("explain ip 127.0.46.1 --from {LEFT_OUT} --to a@partner.example");
+    let command = format!("explain ip 127.0.46.1 --sender {LEFT_OUT} --recipient a@partner.example");
     assert_eq!(page.has(200, &["VALUE_LEFT_OUT stands for a value"]).commands()[0], command);
     site.cluster.ctl.says(&command, 2, &["VALUE_LEFT_OUT is not a value"]);
 }
