@@ -31,7 +31,14 @@ pub(in crate::state) fn put(
     let has_expired = found.is_some_and(|found| !found.value.is_active(command.at_ms));
     // The certificate before may be lost, and its finder signed in.
     let has_new_key = found.is_some_and(|found| found.value.public_key != administrator.public_key);
-    let verb = if create { "added" } else { "changed" };
+    // Nodes of all versions must write the same words.
+    let is_switched = state.level() >= 4 && found.is_some_and(|found| found.value.disabled != administrator.disabled);
+    let verb = match administrator.disabled {
+        _ if create => "added",
+        true if is_switched => "disabled",
+        false if is_switched => "enabled",
+        _ => "changed",
+    };
     let what = format!("{verb} user {name} ({})", administrator.role_name());
     put_object(&mut state.administrators, revision, name.clone(), administrator.clone());
     let warnings = warn_of_no_admin(state, command.at_ms);
