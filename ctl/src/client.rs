@@ -386,6 +386,10 @@ pub(crate) struct Authorization(Option<MetadataValue<Ascii>>);
 
 impl Interceptor for Authorization {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        // The node reads it only on its local socket, where it knows no name.
+        if let Some(name) = std::env::var("SUDO_USER").ok().and_then(|name| name.parse().ok()) {
+            request.metadata_mut().insert(posthouse_proto::SUDO_METADATA, name);
+        }
         if let Some(value) = &self.0 {
             request.metadata_mut().insert("authorization", value.clone());
         }

@@ -21,5 +21,8 @@ pub const ADMIN_CALLS: &[&str] = include!(concat!(env!("OUT_DIR"), "/call_names.
 /// Metadata key under which a failed call carries an encoded [`v1::Problem`] (`-bin`: binary, see gRPC).
 pub const PROBLEM_METADATA: &str = "posthouse-problem-bin";
 
+/// Metadata key under which root on the local socket names the person who ran `sudo`.
+pub const SUDO_METADATA: &str = "posthouse-sudo-user";
+
 /// Begins a token, so that it is recognised in a file that was published by mistake.
 pub const TOKEN_PREFIX: &str = "PHT1-";

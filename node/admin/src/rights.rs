@@ -114,6 +114,12 @@ pub(super) fn bearer<T>(request: &Request<T>) -> Option<&str> {
     request.metadata().get("authorization")?.to_str().ok()?.strip_prefix("Bearer ").map(str::trim)
 }
 
+/// Who ran `sudo`, as the caller states it. It gives no right.
+fn sudo_user<T>(request: &Request<T>) -> Option<&str> {
+    let name = request.metadata().get(posthouse_proto::SUDO_METADATA)?.to_str().ok()?;
+    Some(name).filter(|name| (1..=100).contains(&name.len()))
+}
+
 /// The person whose session of the console has this secret.
 pub(super) fn signed_in<'a>(state: &'a ClusterState, secret: &str) -> Option<&'a Administrator> {
     let session = &state.sign_ins.get(&sha256_hex(secret.as_bytes()))?.value;
@@ -158,11 +164,17 @@ fn identify(context: &Context, info: &PeerInfo, token: Option<&str>) -> Option<(
 /// Admits administrators with this `right`, root, this process's own user, and members.
 pub(super) fn authorize<T>(context: &Context, request: &Request<T>, right: Right) -> Result<Actor, Status> {
     let info = peer(request);
-    let Some((who, has)) = identify(context, &info, bearer(request)) else {
+    let Some((mut who, has)) = identify(context, &info, bearer(request)) else {
         tracing::info!(caller = %info.identity, from = %info.from, "refused a caller that is no administrator");
         let cause = format!("{} is not an administrator of this cluster, or their access has ended", info.identity);
         return Err(reject("PH-AUTH-001", "not permitted", cause));
     };
+    if matches!(info.identity, PeerIdentity::Local { .. })
+        && bearer(request).is_none()
+        && let Some(person) = sudo_user(request)
+    {
+        who = format!("{who} (sudo: {person})");
+    }
     let is_member = matches!(info.identity, PeerIdentity::Node { .. });
     let administrator_key = matches!(info.identity, PeerIdentity::Admin { .. }).then_some(info.key);
     let actor = Actor { who, right: has, from: info.from, is_member, administrator_key, trial: None };
