@@ -86,7 +86,8 @@ fn past_of(text: &str, now: Timestamp) -> Result<Timestamp, String> {
         let day = now.to_zoned(time_zone::get()).checked_sub(jiff::Span::new().days(days));
         return day.and_then(|day| day.start_of_day()).map(|day| day.timestamp()).map_err(|error| error.to_string());
     }
-    match expiry(text) {
+    // A month stands for its first day.
+    match expiry(text).or_else(|_| expiry(&format!("{text}-01"))) {
         Ok(Expiry::At(at)) => Ok(at),
         Ok(Expiry::After(ago)) => now.checked_sub(ago).map_err(|_| "this is too long ago".to_owned()),
         Ok(Expiry::Never) | Err(_) => Err("write how long ago, such as 2h, or a date such as 2026-12-21".to_owned()),
