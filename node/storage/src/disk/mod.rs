@@ -47,6 +47,6 @@ pub fn set_owner(path: &Path, uid: u32, gid: u32) -> io::Result<()> {
 }
 
 /// The size of the disk in bytes.
-pub(crate) fn size_bytes(dir: &Path) -> u64 {
+pub fn size_bytes(dir: &Path) -> u64 {
     statvfs(dir).map_or(u64::MAX, |disk| disk.f_blocks.saturating_mul(disk.f_frsize))
 }

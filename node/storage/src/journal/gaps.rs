@@ -1,0 +1,121 @@
+//! Finds the periods that the journals of a node do not cover. Pure.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Head, JournalId, Kind};
+
+/// What a process that dies may have recorded after its last write.
+const UNWRITTEN_MS: i64 = 2000;
+
+/// A period of which records may be missing.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Gap {
+    /// `i64::MAX`: it has not ended.
+    pub to_ms: i64,
+    pub from_ms: i64,
+    /// Empty: all nodes.
+    pub node: String,
+    pub cause: GapCause,
+}
+
+/// Why records may be missing. The names are stored, and are those of the API.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GapCause {
+    /// The node does not answer, and may be accepting mail.
+    Silent,
+    /// Its process has ended.
+    Stopped,
+    Crash,
+    DiskReplaced,
+    Removed,
+    OlderVersion,
+    /// Another member has the records, and this node does not yet.
+    Fetching,
+    /// The node cannot write its records, or could not.
+    Unwritten,
+    /// The node that answers cannot read its database.
+    Unreadable,
+    /// Deleted because of their age.
+    Expired,
+    /// Deleted because their kind had used up its share of the disk.
+    SizeLimit,
+    /// Deleted to make room for mail.
+    DiskFull,
+    /// The node began without its records. Also any cause of a later version.
+    #[default]
+    #[serde(other)]
+    RecordsLost,
+}
+
+/// What is known of a member after the last entry that this node has of it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Tail {
+    /// It writes this journal, and has just sent all of it.
+    Current(JournalId),
+    Open(GapCause),
+}
+
+/// The gaps in the records of one kind since the cluster was created.
+#[must_use]
+pub fn find_gaps(heads: &[&Head], members: &BTreeMap<String, Tail>, kind: Kind, created_ms: i64) -> Vec<Gap> {
+    let removals: Vec<(&String, &i64)> = heads.iter().flat_map(|head| &head.removals).collect();
+    let names = members.keys().chain(removals.iter().map(|(name, _)| *name));
+    let mut nodes: BTreeMap<&String, Vec<&Head>> = names.map(|name| (name, Vec::new())).collect();
+    for head in heads.iter().filter(|head| !head.is_import) {
+        nodes.entry(&head.node).or_default().push(head);
+    }
+    let mut gaps = Vec::new();
+    for (node, mut journals) in nodes {
+        let tail = members.get(node).copied().unwrap_or(Tail::Open(GapCause::Removed));
+        // The running journal is the last, also after a clock was set back.
+        journals.sort_by_key(|head| (tail == Tail::Current(head.id), head.began_ms, head.id));
+        let mut add = |from_ms, to_ms, cause| {
+            gaps.extend((from_ms < to_ms).then(|| Gap { node: node.clone(), from_ms, to_ms, cause }));
+        };
+        // A node records nothing for the cluster between its removal and its return.
+        let cut = |since_ms: i64, end: (i64, GapCause)| {
+            let later = removals.iter().filter(|(name, at_ms)| *name == node && **at_ms >= since_ms);
+            later.map(|(_, at_ms)| (**at_ms, GapCause::Removed)).fold(end, Ord::min)
+        };
+        // The following journal, and the time from which its disk lacks nothing.
+        let mut next: Option<(&Head, i64)> = None;
+        for head in journals.into_iter().rev() {
+            let chained = next.filter(|(next, _)| next.continues(head));
+            let end = match (next, tail) {
+                (Some((next, from_ms)), _) if chained.is_some() && from_ms < next.began_ms => {
+                    Some((from_ms, next.cause_before))
+                }
+                // A clone, or a clock that was set back.
+                (Some((next, _)), _) if !head.is_ended && next.began_ms <= head.complete_to_ms => {
+                    Some((head.complete_to_ms.saturating_add(UNWRITTEN_MS), next.cause_before))
+                }
+                (Some((next, _)), _) => Some((next.began_ms, next.cause_before)),
+                (None, Tail::Open(cause)) => Some((i64::MAX, cause)),
+                (None, Tail::Current(_)) => None,
+            };
+            if let Some(end) = end {
+                let is_back = next.is_none() && members.contains_key(node);
+                let (to_ms, cause) = if is_back { end } else { cut(head.began_ms, end) };
+                add(head.complete_to_ms, to_ms, cause);
+            }
+            for (from_ms, to_ms) in head.holes.get(&kind).into_iter().flatten() {
+                add(*from_ms, chained.map_or(*to_ms, |(_, covered_ms)| covered_ms.min(*to_ms)), GapCause::Unwritten);
+            }
+            next = Some((head, head.covers_from(kind).min(chained.map_or(i64::MAX, |(_, from_ms)| from_ms))));
+        }
+        match (next, tail) {
+            (Some((first, from_ms)), _) => match cut(0, (first.began_ms, first.cause_before)) {
+                // An earlier node of this name had no journal.
+                (removed_ms, cause @ GapCause::Removed) if removed_ms > from_ms => add(created_ms, removed_ms, cause),
+                _ => add(created_ms, from_ms, first.cause_before),
+            },
+            (None, Tail::Open(cause @ GapCause::Removed)) => add(created_ms, cut(0, (i64::MAX, cause)).0, cause),
+            (None, Tail::Open(cause)) => add(created_ms, i64::MAX, cause),
+            (None, Tail::Current(_)) => add(created_ms, i64::MAX, GapCause::Fetching),
+        }
+    }
+    gaps
+}
