@@ -66,6 +66,12 @@ impl AddressFilter {
         }
     }
 
+    /// The address, `@domain` or pattern.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+
     /// Whether the filter matches a whole domain.
     #[must_use]
     pub fn is_domain(&self) -> bool {

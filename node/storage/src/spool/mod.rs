@@ -54,7 +54,10 @@ pub use recovery::quarantine_reason::{QuarantineReason, UnknownCopy};
 pub use recovery::recover::RecoveryReport;
 pub use recovery::repair::{RepairReport, has_room_for_repair, kept_by_repair, repair};
 pub use recovery::verify::VerifyReport;
+pub use tracking::blocks::{TrackingBlocks, TrackingItem};
+pub use tracking::counting::Via;
 pub use tracking::failed::Failed;
+pub use tracking::journal_search::JournalSearch;
 pub use tracking::query::{Tracking, TrackingPage};
 pub use tracking::readdress::ResendOrder;
 pub use tracking::retained::{RESENDS_MAX, RetainedPage, RetainedPosition, RetentionLimits};
@@ -70,6 +73,7 @@ pub use db::record::cut;
 
 use crate::disk::wal_backup::WalBackup;
 use crate::disk::watermark::{self, Watermark};
+use crate::sums::Sums;
 use db::store::Store;
 use state::SpoolState;
 use write::change::{Answer, Change};
@@ -135,6 +139,12 @@ impl Spool {
     #[must_use]
     pub fn tracking(&self) -> Tracking<'_> {
         Tracking { spool: self }
+    }
+
+    /// The counts for reports that are not in the journal yet.
+    #[must_use]
+    pub fn sums(&self) -> &Arc<Sums> {
+        &self.state.sums
     }
 
     /// Messages that have failed, and are kept.

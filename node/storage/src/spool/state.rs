@@ -1,7 +1,7 @@
 //! The spool's state in memory. Each feature defines its part; this joins the parts for the committer and for upkeep,
 //! which work for all features.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::Notify;
 
@@ -9,8 +9,10 @@ use super::arrivals::Arrivals;
 use super::copies::state::CopyState;
 use super::db::recent_cache::SharedRecentCache;
 use super::recovery::quarantine::QuarantineLock;
+use super::tracking::blocks::TrackingBlocks;
 use super::tracking::retained::Retention;
 use super::write::append::AbandonedChunks;
+use crate::sums::Sums;
 
 pub(super) struct SpoolState {
     pub(super) arrivals: Arc<Arrivals>,
@@ -19,6 +21,9 @@ pub(super) struct SpoolState {
     pub(super) quarantine: QuarantineLock,
     pub(super) recent: SharedRecentCache,
     pub(super) abandoned: AbandonedChunks,
+    /// The journal's writer takes these two.
+    pub(super) tracking_blocks: Mutex<TrackingBlocks>,
+    pub(super) sums: Arc<Sums>,
     /// Starts upkeep before its interval is over.
     pub(super) upkeep_wanted: Arc<Notify>,
 }
@@ -34,6 +39,8 @@ impl SpoolState {
             quarantine: QuarantineLock::default(),
             recent: SharedRecentCache::default(),
             abandoned: AbandonedChunks::default(),
+            tracking_blocks: Mutex::default(),
+            sums: Arc::default(),
             upkeep_wanted: Arc::default(),
         }
     }

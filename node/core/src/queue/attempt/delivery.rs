@@ -102,9 +102,9 @@ pub(in crate::queue) async fn deliver(
         let Sent { outcomes, unanswered } = sent;
         // A reused connection that was closed without a reply tells nothing about this message: try a new one.
         if !(reused && unanswered) || body.has_begun() {
-            let dsn_offered = open.offers().dsn;
+            let (dsn_offered, is_tls) = (open.offers().dsn, open.is_secure());
             let changes = body.changes();
-            return Some(AttemptResult { dsn_offered, changes, ..AttemptResult::unsent(next_hop, outcomes) });
+            return Some(AttemptResult { dsn_offered, is_tls, changes, ..AttemptResult::unsent(next_hop, outcomes) });
         }
         *connection = None;
     }

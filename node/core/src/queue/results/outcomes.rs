@@ -11,7 +11,7 @@ use posthouse_smtp::mail::Domain;
 use posthouse_smtp::mail::dsn::ReportKind;
 use posthouse_storage::spool::{
     MessageId, MessageRecord, MessageUpdate, PendingUpdate, Recipient, RecipientOutcome, RecipientState, SpoolError,
-    TrackingStatus, UpdateResult,
+    TrackingStatus, UpdateResult, Via,
 };
 
 use super::decisions::{Decisions, JobFacts};
@@ -40,6 +40,8 @@ pub(in crate::queue) struct AttemptResult {
     pub(in crate::queue) cause: Option<Unreachable>,
     /// The next hop offers DSN, and reports to the sender itself.
     pub(in crate::queue) dsn_offered: bool,
+    /// The connection to the next hop was encrypted.
+    pub(in crate::queue) is_tls: bool,
     /// No attempt was made. The message is still ready, and stays so unless it has expired.
     pub(in crate::queue) still_ready: bool,
     /// The next hop gives the same refusal to several messages.
@@ -57,6 +59,7 @@ impl AttemptResult {
             unreached: false,
             cause: None,
             dsn_offered: false,
+            is_tls: false,
             still_ready: false,
             is_repeated: false,
             changes: String::new(),
@@ -77,7 +80,8 @@ pub(in crate::queue) async fn record_outcomes(
     result: AttemptResult,
     pending_writes: &mut PendingWrites,
 ) -> Result<(), SpoolError> {
-    let AttemptResult { next_hop, outcomes, unreached, cause, dsn_offered, still_ready, is_repeated, changes } = result;
+    let AttemptResult { next_hop, outcomes, unreached, cause, dsn_offered, is_tls, still_ready, is_repeated, changes } =
+        result;
     let now_ms = now_ms();
     let backlog = if unreached { shared.index().unreached_on(job.destination) } else { 0 };
     let facts = JobFacts {
@@ -117,9 +121,10 @@ pub(in crate::queue) async fn record_outcomes(
     {
         reports.extend(build_reports(shared, record, quoted_hop, kind, &recipients, now_ms).await);
     }
+    let via = Via { route: job.route.as_ref().map(|route| route.name.clone()).unwrap_or_default(), is_tls };
     let is_delivered = |outcome: &RecipientOutcome| outcome.state == RecipientState::Delivered;
     if reports.is_empty() && outcomes.len() == record.recipients.len() && outcomes.iter().all(is_delivered) {
-        let update = MessageUpdate { outcomes, events, ..MessageUpdate::new(job.id, now_ms) };
+        let update = MessageUpdate { outcomes, events, via, ..MessageUpdate::new(job.id, now_ms) };
         record_delivered(shared, update, pending_writes).await;
         return Ok(());
     }
@@ -132,7 +137,7 @@ pub(in crate::queue) async fn record_outcomes(
     }
     // A report that fails is not kept: the message that it is about is.
     let keeps_failed = !is_own_report(record) && shared.deps.view.borrow().state.keeps_failed();
-    let update = MessageUpdate { id: job.id, at_ms: now_ms, outcomes, events, reports, keeps_failed };
+    let update = MessageUpdate { id: job.id, at_ms: now_ms, outcomes, events, reports, keeps_failed, via };
     match shared.spool.update(update).await {
         Ok(updated) => {
             count_finished(&updated);

@@ -56,6 +56,26 @@ impl TrackingFilter {
         if self.limit == 0 { 100 } else { self.limit.min(TRACKING_RECORDS_MAX) }
     }
 
+    /// The longest text that each matching head has in its JSON, in lower case.
+    pub(super) fn needle(&self) -> String {
+        let addresses =
+            [&self.sender, &self.recipient].into_iter().flatten().map(|address| address.as_str().to_owned());
+        let client = self.client.filter(|(first, last)| first == last).map(|(address, _)| address.to_string());
+        let texts = [&self.message_id, &self.user, &self.session_id, &self.connector, &self.subject];
+        let all: Vec<String> = texts.into_iter().flatten().cloned().chain(addresses).chain(client).collect();
+        // JSON may escape other characters.
+        let plain = all.iter().flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && !"@.-_".contains(c)));
+        plain.max_by_key(|text| text.len()).unwrap_or_default().to_ascii_lowercase()
+    }
+
+    /// Whether it selects messages that wait or are kept. Only the queues know which do.
+    #[must_use]
+    pub fn is_about_queues(&self) -> bool {
+        self.is_kept
+            || self.waiting.is_some()
+            || matches!(self.status, Some(TrackingStatus::Queued | TrackingStatus::Deferred))
+    }
+
     /// Whether a reply meets the condition about errors.
     pub(super) fn matches_error(&self, reply: &str) -> bool {
         self.error.as_ref().is_none_or(|part| reply.to_lowercase().contains(part))
@@ -120,10 +140,7 @@ impl TrackingFilter {
 
     /// Whether tracking cannot decide alone: only the record knows which recipients are still open, and why.
     pub(super) fn needs_record(&self) -> bool {
-        let is_open = self.is_kept
-            || self.waiting.is_some()
-            || matches!(self.status, Some(TrackingStatus::Queued | TrackingStatus::Deferred));
-        is_open && (self.recipient.is_some() || self.domain.is_some() || self.error.is_some())
+        self.is_about_queues() && (self.recipient.is_some() || self.domain.is_some() || self.error.is_some())
     }
 
     /// Whether one recipient meets all conditions about recipients.

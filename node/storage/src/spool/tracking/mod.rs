@@ -3,11 +3,14 @@
 //!
 //! The field names of the serialized types are a storage format that released versions read.
 
+pub(super) mod blocks;
+pub(super) mod counting;
 mod event_detail;
 pub(super) mod failed;
 #[cfg(test)]
 mod failed_tests;
 mod filter;
+pub(super) mod journal_search;
 pub(super) mod query;
 pub(super) mod readdress;
 mod resend;

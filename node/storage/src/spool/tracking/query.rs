@@ -12,18 +12,18 @@ use crate::spool::db::store::{ID_BYTES, Store, TRACKING, id_of, key};
 use crate::spool::{MessageId, Spool, SpoolError, TrackingFilter, TrackingRecord};
 
 /// Time spent on one page. Another node that asked for it gives up after five seconds.
-const PAGE_TIME: Duration = Duration::from_secs(1);
+pub(super) const PAGE_TIME: Duration = Duration::from_secs(1);
 /// Events and recipients on one page, not counting those of its last message: a few megabytes.
-const PAGE_ROWS_MAX: usize = 20_000;
+pub(super) const PAGE_ROWS_MAX: usize = 20_000;
 /// Messages on one page of an export.
-const EXPORT_PAGE_MESSAGES: usize = 500;
+pub(super) const EXPORT_PAGE_MESSAGES: usize = 500;
 /// Messages examined for one page of an export, so that a filter with few matches still answers in time.
 const EXPORT_PAGE_SCANNED_MAX: usize = 20_000;
 /// How long a message may take to arrive. Its id is made with the first byte, and its time of acceptance is later.
-const ARRIVAL_MAX_MS: i64 = 3600 * 1000;
+pub(super) const ARRIVAL_MAX_MS: i64 = 3600 * 1000;
 /// How far ids may be ahead of the clock. Ids always grow, also after a clock that was ahead is set back; one set to
 /// local time instead of UTC is ahead by half a day at most.
-const IDS_AHEAD_MAX_MS: i64 = 24 * 3600 * 1000;
+pub(super) const IDS_AHEAD_MAX_MS: i64 = 24 * 3600 * 1000;
 
 /// Message tracking, and the delivered messages that are kept for resending. See [`Spool::tracking`].
 #[derive(Clone, Copy)]
@@ -31,10 +31,10 @@ pub struct Tracking<'a> {
     pub(in crate::spool) spool: &'a Spool,
 }
 
-/// One page of an export.
+/// One page of a search or an export.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrackingPage {
-    /// The messages in order of acceptance, each with its events in the requested period.
+    /// In the order of the search. In an export each has only its events in the requested period.
     pub messages: Vec<TrackingRecord>,
     /// The last message examined, from which the next page continues; `None` at the end.
     pub next: Option<MessageId>,
@@ -119,6 +119,20 @@ impl Store {
         filter: &TrackingFilter,
         scan: TrackingScan,
     ) -> Result<(Vec<TrackingRecord>, Option<MessageId>), SpoolError> {
+        if filter.id.is_none() && !filter.ids.is_empty() {
+            let (mut ids, mut found) = (filter.ids.clone(), Vec::new());
+            let mut one = TrackingFilter { ids: Vec::new(), ..filter.clone() };
+            ids.sort_unstable();
+            ids.dedup();
+            for id in ids.into_iter().rev() {
+                one.id = Some(id);
+                found.extend(self.search_tracking(&one, scan)?.0);
+                if found.len() >= filter.limit() {
+                    return Ok((found, one.id));
+                }
+            }
+            return Ok((found, None));
+        }
         let began = Instant::now();
         let family = self.family(TRACKING)?;
         let mut options = ReadOptions::default();

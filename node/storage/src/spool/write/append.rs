@@ -24,6 +24,7 @@ use crate::spool::db::recent_cache::ArrivingBody;
 use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::Store;
 use crate::spool::state::SpoolState;
+use crate::spool::tracking::counting::count_accepted;
 use crate::spool::{MessageId, MessageRecord, NewMessage, Parent, SpoolError};
 
 /// Size of a chunk, and the most content that a session needs in memory besides the cache.
@@ -220,15 +221,20 @@ impl Append {
             return Err(SpoolError::Failing(reason));
         }
         let Some(mut sum) = self.sum.take() else { return Err(SpoolError::Closed) };
+        let is_tls = message.tls.is_some();
         if message.envelope.recipients.is_empty() {
             let digest = sum.finish_with(&self.buffer, 0);
             let record = MessageRecord::new(self.id, (self.store.node_id, self.state.copies.epoch()), message, digest);
+            let accepted = record.clone();
             let (done, answer) = oneshot::channel();
             drop(self.open.take());
             self.committer
                 .send(Change::Alone { work: Box::new(move |batch| batch.put_tracking_head(&record).map(|()| 0)), done })
                 .await?;
-            return answer.await.map_err(|_| SpoolError::Closed)?.map(drop);
+            return answer
+                .await
+                .map_err(|_| SpoolError::Closed)?
+                .map(|_| count_accepted(&self.state.sums, &accepted, is_tls));
         }
         if let Some(mut large) = self.large.take() {
             let last = self.take_chunk();
@@ -260,6 +266,8 @@ impl Append {
         let tail = (!tail.is_empty()).then_some((self.chunks, tail));
         let (done, answer) = oneshot::channel();
         let cached = self.cached.take();
+        // A message that is sent again was counted before.
+        let accepted = self.parent.is_none().then(|| Arc::clone(&record));
         self.committer.send(Change::Commit { record, tail, cached, needs_copy, sent_on: self.sent_on, done }).await?;
         drop(self.open.take());
         // The committer owns the chunks from here, so that dropping this does not delete them.
@@ -267,6 +275,8 @@ impl Append {
         let committed = answer.await.map_err(|_| SpoolError::Closed)?;
         if committed.is_err() {
             self.chunks = chunks;
+        } else if let Some(record) = accepted {
+            count_accepted(&self.state.sums, &record, is_tls);
         }
         committed
     }

@@ -28,12 +28,12 @@ use super::message_update::{MessageUpdate, UpdateResult};
 use super::write_batch::{BatchBuilder, BatchTotals, Families};
 use crate::disk::FullDisk;
 use crate::disk::watermark::Watermark;
-use crate::spool::SpoolError;
 use crate::spool::copies::frame_queue::RequiredCopy;
 use crate::spool::db::id::IdSource;
 use crate::spool::db::record_overlay::RecordOverlay;
 use crate::spool::db::store::Store;
 use crate::spool::state::SpoolState;
+use crate::spool::{SpoolError, TrackingItem};
 
 /// How long a complete delivery may be written without a sync. The sync of the next message usually covers it.
 pub const SYNC_DELAY_MAX: Duration = Duration::from_millis(50);
@@ -406,6 +406,7 @@ fn write(
         state.copies.frames.note_gap();
     }
     totals.count(store, metrics);
+    totals.hand_to_journal(state);
     if !recent.is_empty() {
         let now_ms = posthouse_runtime::clock::uptime_ms();
         let mut cache = state.recent.lock();
@@ -521,6 +522,13 @@ impl CommitMetrics {
 }
 
 impl BatchTotals {
+    /// Only adds to memory.
+    fn hand_to_journal(self, state: &SpoolState) {
+        self.changed.iter().for_each(|changed| changed.count(&state.sums));
+        let mut blocks = state.tracking_blocks.lock().unwrap_or_else(PoisonError::into_inner);
+        self.tracking.iter().for_each(|(id, step, json)| blocks.add(TrackingItem { id: *id, step: *step, json }));
+    }
+
     fn count(&self, store: &Store, metrics: &CommitMetrics) {
         let (counters, mut failed) = (&store.counters, store.failed());
         self.failed.iter().for_each(|(id, kept)| failed.set(*id, *kept));

@@ -3,7 +3,7 @@
 
 use crate::spool::db::record::{MessageRecord, REPLY_BYTES_MAX, RecipientState, cut};
 use crate::spool::tracking::{TrackingEvent, TrackingEventKind, TrackingStatus};
-use crate::spool::{MessageId, NewMessage};
+use crate::spool::{MessageId, NewMessage, Via};
 
 /// Changes to one message that are written together.
 #[derive(Clone, Debug)]
@@ -20,13 +20,22 @@ pub struct MessageUpdate {
     pub reports: Vec<DsnMessage>,
     /// Whether the message is kept for the recipients that fail now.
     pub keeps_failed: bool,
+    pub via: Via,
 }
 
 impl MessageUpdate {
     /// An update that changes nothing yet.
     #[must_use]
     pub fn new(id: MessageId, at_ms: i64) -> Self {
-        Self { id, at_ms, outcomes: Vec::new(), events: Vec::new(), reports: Vec::new(), keeps_failed: false }
+        Self {
+            id,
+            at_ms,
+            outcomes: Vec::new(),
+            events: Vec::new(),
+            reports: Vec::new(),
+            keeps_failed: false,
+            via: Via::default(),
+        }
     }
 
     /// Whether it answers only when another node has it, too: a takeover must not undo what an administrator has done,

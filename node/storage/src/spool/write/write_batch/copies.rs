@@ -6,12 +6,12 @@ use posthouse_policy::shadow::Receipt;
 use posthouse_runtime::clock::now_ms;
 
 use super::super::change::CopyToSend;
+use super::BatchBuilder;
 use super::deletion::End;
-use super::{BatchBuilder, to_json};
 use crate::spool::copies::frame::{FinishedMessage, Frame};
 use crate::spool::copies::{CopyOwner, RecordKey, copy_key, copy_value};
 use crate::spool::db::store::{chunk_key, key};
-use crate::spool::tracking::{EventDetail, TrackingEventKind, TrackingHead, TrackingStatus, entry_bytes};
+use crate::spool::tracking::{EventDetail, TrackingEventKind, TrackingStatus};
 use crate::spool::{
     Arrival, CopyMark, MessageFate, MessageId, MessageRecord, QuarantineReason, SpoolError, TrackingEvent, UnknownCopy,
 };
@@ -184,9 +184,7 @@ impl BatchBuilder<'_> {
         }
         // A disk that was lost had the head, too.
         if !self.store.is_tracked(id) {
-            let head = to_json(&TrackingHead::of(&record, from))?;
-            self.totals.tracking_bytes += entry_bytes(&key(id), &head);
-            self.batch.put_cf(&self.families.tracking, key(id), head);
+            self.put_head(&record, from)?;
         }
         record.is_taken_over |= (record.owner, record.epoch) != self.own_epoch();
         (record.owner, record.epoch) = self.own_epoch();

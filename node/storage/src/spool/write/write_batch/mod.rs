@@ -24,6 +24,7 @@ use crate::spool::db::record::{BodyHasher, Held, RecipientState, Redirect};
 use crate::spool::db::record_overlay::RecordOverlay;
 use crate::spool::db::store::{BODY, Family, META, Store, TRACKING, chunk_key, key, step_key};
 use crate::spool::state::SpoolState;
+use crate::spool::tracking::counting::Changed;
 use crate::spool::tracking::{
     EVENTS_PER_MESSAGE_MAX, EventDetail, TrackingEvent, TrackingEventKind, TrackingHead, TrackingStatus, TrackingStep,
     entry_bytes,
@@ -107,6 +108,9 @@ pub(in crate::spool) struct BatchTotals {
     /// The part of `bytes_removed` that stays on disk for resending.
     pub(super) bytes_retained: u64,
     pub(in crate::spool) tracking_bytes: u64,
+    /// Heads and steps, for the journal.
+    pub(super) tracking: Vec<(MessageId, u64, Vec<u8>)>,
+    pub(super) changed: Vec<Changed>,
     /// Content of messages that were never committed.
     pub(super) bytes_abandoned: u64,
     /// Messages taken over from other nodes.
@@ -376,16 +380,22 @@ impl<'a> BatchBuilder<'a> {
 
     /// Begins the tracking of a message. The batch is synced.
     pub(in crate::spool) fn put_tracking_head(&mut self, record: &MessageRecord) -> Result<(), SpoolError> {
-        let head = to_json(&TrackingHead::of(record, &self.store.node_name))?;
-        self.totals.tracking_bytes += entry_bytes(&key(record.id), &head);
-        self.batch.put_cf(&self.families.tracking, key(record.id), head);
+        self.put_head(record, &self.store.node_name)?;
         self.sync = true;
+        Ok(())
+    }
+
+    fn put_head(&mut self, record: &MessageRecord, node: &str) -> Result<(), SpoolError> {
+        let head = to_json(&TrackingHead::of(record, node))?;
+        self.totals.tracking_bytes += entry_bytes(&key(record.id), &head);
+        self.batch.put_cf(&self.families.tracking, key(record.id), &head);
+        self.totals.tracking.push((record.id, 0, head));
         Ok(())
     }
 
     /// Stores the result of an attempt. The second value tells whether it queued a report that waits for its copy.
     fn update(&mut self, update: MessageUpdate) -> Result<(UpdateResult, bool), SpoolError> {
-        let MessageUpdate { id, at_ms, outcomes, mut events, reports, keeps_failed } = update;
+        let MessageUpdate { id, at_ms, outcomes, mut events, reports, keeps_failed, via } = update;
         let Some(mut found) = self.take_record(id)? else {
             self.overlay.insert(id, None);
             // An administrator removed the message during the attempt. Tracking still gets the events.
@@ -416,7 +426,10 @@ impl<'a> BatchBuilder<'a> {
         if record.has_ended() {
             self.end(record, End { has_earlier_report, is_deleted, is_retained })?;
         } else {
-            self.put_record(found)?;
+            self.put_record(Arc::clone(&found))?;
+        }
+        if !is_deleted {
+            self.totals.changed.push(Changed { record: found, recipients: changed, at_ms, via });
         }
         self.sync = true;
         Ok((UpdateResult { status: Some(status), reports: queued }, is_copied))
@@ -596,7 +609,8 @@ impl<'a> BatchBuilder<'a> {
         let value = to_json(step)?;
         let stored = step_key(id, *self.last_step);
         self.totals.tracking_bytes += entry_bytes(&stored, &value);
-        self.batch.put_cf(&self.families.tracking, stored, value);
+        self.batch.put_cf(&self.families.tracking, stored, &value);
+        self.totals.tracking.push((id, *self.last_step, value));
         Ok(())
     }
 }

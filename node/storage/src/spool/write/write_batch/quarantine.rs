@@ -7,6 +7,7 @@ use super::{BatchBuilder, limit_events};
 use crate::spool::copies::{RecordKey, copy_key};
 use crate::spool::db::store::key;
 use crate::spool::recovery::quarantine::{held_copy, move_to_quarantine, put_quarantined};
+use crate::spool::tracking::counting::Changed;
 use crate::spool::write::message_update::apply;
 use crate::spool::{
     MessageId, MessageRecord, MessageUpdate, QuarantineReason, RecipientState, SpoolError, TrackingEventKind,
@@ -116,7 +117,7 @@ impl BatchBuilder<'_> {
     /// Ends a quarantined message that no member has whole, and queues its reports. Its entry stays, so that `status`
     /// names it. Returns whether it was there.
     pub(in crate::spool) fn fail_quarantined(&mut self, update: MessageUpdate) -> Result<bool, SpoolError> {
-        let MessageUpdate { id, at_ms, outcomes, mut events, reports, .. } = update;
+        let MessageUpdate { id, at_ms, outcomes, mut events, reports, via, .. } = update;
         let Some(mut record) = self.store.quarantined(id)?.and_then(|found| found.record) else { return Ok(false) };
         if (record.owner, record.epoch) != self.own_epoch() || record.has_ended() {
             return Ok(false);
@@ -136,6 +137,7 @@ impl BatchBuilder<'_> {
         put_quarantined(self.store, &mut self.batch, &key(id), &record.stored()?, &reason)?;
         self.announce_end(&record, end);
         self.store.flawed().remove(&id);
+        self.totals.changed.push(Changed { record: record.into(), recipients: changed, at_ms, via });
         Ok(true)
     }
 
