@@ -7,8 +7,9 @@ use clap::{ArgMatches, CommandFactory, Parser, Subcommand};
 use posthouse_policy::advice::LEFT_OUT;
 use serde_json::json;
 
+use crate::commands::records::{device};
 use crate::commands::{
-    allowlist, cluster, completion, connector, context, credential, device, dkim, domain, explain, front, history, log,
+    allowlist, cluster, completion, connector, context, credential, dkim, domain, explain, front, history, log,
     message, node, queue, route, rules, session, settings, status, tls, user,
 };
 use crate::config_files::{apply, export};

@@ -227,15 +227,15 @@ pub const ALL: &[ProblemCode] = &[
         "PH-ALLOW-010",
         Exit::Unreachable,
         "It is not known whether the ranges were used in this time.",
-        "Each node records the last use in a file of its own. A node did not answer, or its file is newer than the time that was asked for.",
+        "The records have gaps of more than a minute in all, or the cluster is newer than the time that was asked for.",
         "Use fewer --days, wait, or add --accept-gap.",
     ),
     row(
         "PH-ALLOW-011",
         Exit::No,
         "It is not known which addresses have used the range.",
-        "A node did not answer, or the records or the range are newer than --since. Records begin later when a node was added or removed, or had too many devices.",
-        "Wait, or choose a later --since.",
+        "A node did not answer, the range is newer than --since, or the records have gaps of more than a minute in all.",
+        "Wait, choose a later --since, or add --accept-gap.",
     ),
     row(
         "PH-ALLOW-012",
@@ -1217,6 +1217,13 @@ pub const ALL: &[ProblemCode] = &[
         "This needs all nodes to be upgraded, and the upgrade to be finished.",
         "Older nodes would stop at a change that they cannot read.",
         "When all nodes run the new version: posthousectl cluster upgrade finish.",
+    ),
+    row(
+        "PH-REPORT-001",
+        Exit::Invalid,
+        "This report or list cannot be made.",
+        "A word or the period is not valid, or the result would be too large.",
+        "Correct the request; --help has examples.",
     ),
     row(
         "PH-REV-001",

@@ -21,7 +21,7 @@ const IMPORTS: &[(&str, Layers)] = &[
             ("config", &[]),
             ("pki", &[]),
             ("queue", &[]),
-            ("records", &[]),
+            ("records", &["pki", "tls"]),
             ("health", &["accept"]),
             ("pickup", &["config", "counts"]),
             ("raft", &["pki", "tls"]),
@@ -34,7 +34,10 @@ const IMPORTS: &[(&str, Layers)] = &[
             ("rpc", &["accept", "pki", "telemetry"]),
         ],
     ),
-    ("node/storage/src", &[("disk", &[]), ("spool", &["disk"])]),
+    (
+        "node/storage/src",
+        &[("disk", &[]), ("journal", &["disk"]), ("sums", &["journal"]), ("spool", &["disk", "journal", "sums"])],
+    ),
     (
         "node/policy/src",
         &[
@@ -62,6 +65,8 @@ const OWNS: &[(&str, &str)] = &[("openraft::", "raft"), ("rocksdb::", "raft")];
 const RENAMES: &[&str] = &[
     "node/runtime/src/durable_file.rs",
     // These move whole directories.
+    "node/core/src/records/journal/import.rs",
+    "node/core/src/records/journal/writer.rs",
     "node/src/app/leave.rs",
     "node/src/app/recover.rs",
     "node/storage/src/disk/wal_backup.rs",

@@ -25,7 +25,6 @@ const SEARCHES: &[(&str, &[&str])] = &[
             "ctl/src/config_files/imported.rs",
             "ctl/src/error.rs",
             "node/client/src/connector.rs",
-            "node/core/src/records/usage/file.rs",
             "node/outbound/src/tls_policy/secure_dns.rs",
             "node/policy/src/address/rule.rs",
             "node/policy/src/route/send.rs",
@@ -35,6 +34,7 @@ const SEARCHES: &[(&str, &[&str])] = &[
         "sentences of nodes up to 0.3.0, which send no fields",
         &[
             "ctl/src/commands/tls/failed.rs",
+            "node/core/src/records/journal/import.rs",
             "node/admin/src/status/machines.rs",
             "node/client/src/advice.rs",
             "node/policy/src/advice/warning.rs",
@@ -61,6 +61,7 @@ const SEARCHES: &[(&str, &[&str])] = &[
             "node/runtime/src/config_file.rs",
             "node/src/start_check.rs",
             "node/storage/src/disk/mod.rs",
+            "node/storage/src/journal/mod.rs",
             "node/storage/src/spool/db/store.rs",
             "node/storage/src/spool/recovery/quarantine.rs",
             "node/storage/src/spool/write/large_body.rs",

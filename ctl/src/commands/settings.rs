@@ -98,6 +98,11 @@ pub(crate) async fn run(command: SettingsCommand, console: &Console) -> Result<E
                 values.push(("oidc_tls_ca".to_owned(), pem_file::certificates(&file)?.trim().to_owned()));
             }
             let options = write.options_at_risk(accept_risk)?;
+            if let Some((key, days)) =
+                values.iter().find(|(key, _)| key.replace('-', "_") == "report_names_days" && !write.dry_run)
+            {
+                console.confirm(&format!("setting {key}={days}"), "older counts by name are deleted for good")?;
+            }
             let values = values.into_iter().map(|(key, value)| SettingValue { key, value: Some(value) }).collect();
             let read = |file: Option<PathBuf>| {
                 file.as_deref().map(password_in).transpose().map_err(|error| {

@@ -165,6 +165,7 @@ fn entries(since: &str, unreachable: &[&str]) -> ListAllowlistEntriesReply {
         usage: Some(UsageScope {
             since: since.into(),
             since_node: "n2".into(),
+            gaps: vec![],
             answered_at: "2026-06-30T00:00:00.000Z".into(),
             unreachable: unreachable.iter().map(|&name| name.to_owned()).collect(),
         }),

@@ -20,9 +20,8 @@ use posthouse_core::raft::fake::{CLUSTER, command, init_cluster};
 use posthouse_core::raft::{
     ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, HEARTBEAT, LocalFacts, LogLimits, RaftHandle, RaftOptions,
 };
-use posthouse_core::records::devices::Devices;
+use posthouse_core::records::journal::{Journal, JournalDeps, JournalService, MemberStart};
 use posthouse_core::records::protocol_log::LiveLog;
-use posthouse_core::records::refusals::Refusals;
 use posthouse_core::records::sessions::Sessions;
 use posthouse_core::records::usage::UsageTracker;
 use posthouse_core::rpc::serve_tls;
@@ -130,8 +129,16 @@ async fn answers(channel: Channel, name: &str) -> [Answer; 7] {
         answer(join.join(join_request(name, "guess")).await),
         answer(FrontLinkClient::new(channel.clone()).report(v1::FrontReport::default()).await),
         answer(PeerClient::new(channel.clone()).data_key(v1::DataKeyRequest {}).await),
-        answer(CountsClient::new(channel).tell(v1::CountsReport::default()).await),
+        for_members(channel).await,
     ]
+}
+
+/// The answer of the two services that admit the same callers.
+async fn for_members(channel: Channel) -> Answer {
+    let pulled =
+        answer(v1::journals_client::JournalsClient::new(channel.clone()).pull(v1::PullRequest::default()).await);
+    assert_eq!(answer(CountsClient::new(channel).tell(v1::CountsReport::default()).await), pulled);
+    pulled
 }
 
 /// An identity with this certificate that trusts `ca_pem`.
@@ -228,6 +235,21 @@ impl Member {
             node_id: 1,
             lease: Lease::default(),
         };
+        let usages = UsageTracker::default();
+        let journal = JournalDeps {
+            data_dir: dir.to_owned(),
+            cluster_id: CLUSTER.to_owned(),
+            node_name: "n1".to_owned(),
+            node_id: 1,
+            start: MemberStart::New,
+            tracking: TrackingLimits::default(),
+            full_below: (0, 100),
+            spool: spool.clone(),
+            usages: usages.clone(),
+            views: raft.view(),
+            dialer: dialer.clone(),
+            trouble: Arc::default(),
+        };
         let context = Arc::new(Context {
             shadows: Shadows::start(copied, &scope).await.unwrap(),
             directories: posthouse_core::directory::Directories::start(
@@ -248,14 +270,13 @@ impl Member {
             live: LiveLog::default(),
             protocol_log: Default::default(),
             scope: scope.clone(),
-            usages: UsageTracker::start(dir.join("usage"), |_| true, &scope).await,
+            usages,
             sessions: Sessions::default(),
             node_name: "n1".to_owned(),
             node_id: 1,
             process: 1,
             data_dir: dir.to_owned(),
-            refusals: Refusals::start(dir.join("refused"), Duration::from_secs(3600), Devices::default(), &scope),
-            devices: Devices::default(),
+            journal: Journal::start(journal, &scope),
             console_url: None,
             quotas: Default::default(),
             silent: Default::default(),
@@ -273,6 +294,7 @@ impl Member {
         let router = Server::builder()
             .add_service(context.raft.peer_server())
             .add_service(CountsService::server(&Counts::new(), context.raft.view()))
+            .add_service(JournalService::server(&context.journal))
             .add_service(AdminServer::new(service.clone()))
             .add_service(JoinServer::new(JoinService::new(Arc::clone(&slot))))
             .add_service(FrontLinkServer::new(FrontLinkService::new(slot, readiness, scope.clone())));
@@ -538,9 +560,9 @@ async fn tracking_is_told_page_by_page_the_newest_messages_first() {
     }
     found.reverse();
     assert_eq!(found, ids);
-    // A node that the request does not name returns nothing.
+    // Any node goes on from the place of another node.
     let told = page(HashMap::from([("n2".to_owned(), ids[2].clone())])).await;
-    assert_eq!(told, v1::MessageTraceReply::default());
+    assert_eq!(Vec::from_iter(told.messages.into_iter().map(|message| message.id)), ids[1..2]);
     member.stop().await;
 }
 

@@ -8,9 +8,8 @@ use posthouse_core::directory::Directories;
 use posthouse_core::pki::DataKey;
 use posthouse_core::queue::QueueHandle;
 use posthouse_core::raft::{LocalFacts, RaftHandle};
-use posthouse_core::records::devices::Devices;
+use posthouse_core::records::journal::Journal;
 use posthouse_core::records::protocol_log::LiveLog;
-use posthouse_core::records::refusals::Refusals;
 use posthouse_core::records::sessions::Sessions;
 use posthouse_core::records::usage::UsageTracker;
 use posthouse_core::shadow::Shadows;
@@ -55,10 +54,8 @@ pub struct Context {
     /// The latest status reports of fronts.
     pub fronts: super::FrontReports,
     pub data_dir: PathBuf,
-    /// Why clients were refused here.
-    pub refusals: Refusals,
-    /// The clients that this node has seen.
-    pub devices: Devices,
+    /// The records of all nodes.
+    pub journal: Arc<Journal>,
     /// When this node last backed up the configuration.
     pub last_backup: LastBackup,
     /// Collects this node's own status.

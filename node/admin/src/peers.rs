@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use posthouse_core::tls::was_refused;
 use posthouse_policy::state::{Member, MemberState};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, admin_client::AdminClient, peer_client::PeerClient};
@@ -44,6 +45,11 @@ tokio::task_local! {
 /// Runs a call for a page that a person waits for. It names slow and silent nodes sooner than it waits for them.
 pub(super) async fn hurried<T>(call: impl Future<Output = T>) -> T {
     HURRIED.scope((), call).await
+}
+
+/// How long a question waits for the newest records of other nodes.
+pub(super) fn patience() -> Duration {
+    HURRIED.try_with(|()| SILENCE_MIN).unwrap_or(NODE_TIMEOUT / 2)
 }
 
 /// When nodes last kept a hurried call waiting, by id.
@@ -245,16 +251,4 @@ async fn confirm(context: &Context, member: &Member, revision: u64, deadline: In
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
-}
-
-/// Whether the machine answered that nothing listens there.
-fn was_refused(status: &Status) -> bool {
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
-        if let Some(error) = error.downcast_ref::<std::io::Error>() {
-            return error.kind() == std::io::ErrorKind::ConnectionRefused;
-        }
-        cause = error.source();
-    }
-    false
 }

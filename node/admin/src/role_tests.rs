@@ -38,7 +38,7 @@ const CALLS: [(Role, &str); 4] = [
         ListAlerts ListDirectories ListDirectoryAccounts ListCertificates ListFailedHandshakes ListFronts \
         ListSettings AwaitRevision ExplainIp QueueSummary QueueList QueueShape QueueShow QueueQuarantine \
         ListQueueRules ListLeniencies ReadLog ReadUsage SessionList ListRefusals ListDevices MessageTrace \
-        MessageExport ListAudit HistoryDiff CheckNode"),
+        MessageExport ListAudit HistoryDiff CheckNode Report"),
     (Helpdesk, "Undo"),
     (Operator, "SetNodeState AddAllowlistEntries RemoveAllowlistEntries NarrowAllowlistEntry ForgetLearnedRefusals \
         TestCredential ResetQuota TestAlert TestDirectory ForgetDirectoryAccounts SetFrontState \
@@ -50,7 +50,7 @@ const CALLS: [(Role, &str); 4] = [
         DeleteDomain PutRoute DeleteRoute AddDkimKey FinishDkimRotation DeleteDkimKey PutCredential \
         CreateCredentials DeleteCredential PutAddressRules PutAlert DeleteAlert PutDirectory DeleteDirectory \
         AllowAgain ImportCertificate IssueCertificate DeleteCertificate PutClientAuthorities RotateFrontKey \
-        RemoveFront SetSettings Rollback AcceptLoss"),
+        RemoveFront SetSettings Rollback AcceptLoss ListActions"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -360,7 +360,7 @@ async fn a_public_address_that_was_never_seen_is_a_warning() {
     site.connector("printers", true, &["172.16.1.1"]).await;
     let (helo, sender, connector, user) = Default::default();
     let message = LastMessage { at_ms: now_ms(), helo, sender, connector, user };
-    site.member.context.devices.count_message("203.0.113.8".parse().unwrap(), message, false);
+    site.member.context.journal.devices.count_message("203.0.113.8".parse().unwrap(), message, false);
     for (address, warns) in
         [("203.0.113.9", true), ("2001:db8::9", true), ("203.0.113.8", false), ("172.16.1.9", false)]
     {

@@ -1,6 +1,6 @@
 //! The Admin service checks who may call and passes each request to the module that handles it. Requests become
-//! commands for the cluster (`write`); answers are read from the replicated state. What only one node knows (its queue,
-//! message tracking, sessions) is collected from all nodes.
+//! commands for the cluster (`write`); answers are read from the replicated state. What only one node knows (its queue
+//! and sessions) is collected from all nodes, and records are read from the journals.
 
 use std::sync::Arc;
 
@@ -16,7 +16,9 @@ use tonic::{Request, Response, Status};
 
 use super::context::{Context, ContextSlot};
 use super::convert;
+use super::messages::queue::Verb;
 use super::problem::{problem, reject, status};
+use super::records::audit::Audit;
 use super::rights::{Right, authorize, bearer};
 use super::write::{Actor, write};
 
@@ -44,6 +46,22 @@ impl AdminService {
     #[must_use]
     pub fn add_to(self, router: Router) -> Router {
         router.add_service(AdminServer::new(self))
+    }
+
+    async fn change_queue(
+        &self,
+        request: Request<v1::QueueRequest>,
+        task: Task,
+        verb: Verb,
+        name: &str,
+    ) -> Result<Response<v1::QueueChangeReply>, Status> {
+        let (context, actor) = self.open(&request, task)?;
+        let audit = Audit::action(&context, &actor, name, request.get_ref());
+        audit
+            .end(super::messages::queue::change(&context, &actor, request.into_inner(), verb).await, |reply| {
+                reply.changed as usize
+            })
+            .await
     }
 
     /// Admits callers with this `right`.
@@ -188,8 +206,9 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::CreateBackupRequest>,
     ) -> Result<Response<v1::CreateBackupReply>, Status> {
-        let (context, _) = self.open(&request, Right::Administer)?;
-        super::cluster::backup::create(&context, request.into_inner()).await.map(Response::new)
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let audit = Audit::action(&context, &actor, "backup create", &());
+        audit.end(super::cluster::backup::create(&context, request.into_inner()).await, |_| 1).await
     }
 
     async fn put_administrator(
@@ -677,15 +696,15 @@ impl Admin for AdminService {
     async fn queue_list(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueListReply>, Status> {
         let (context, actor) = self.open(&request, Right::View)?;
         super::messages::queue::admit(&context, &actor, request.get_ref())?;
-        super::messages::queue::list(&context, request.into_inner()).await.map(Response::new)
+        let audit = Audit::search(&context, &actor, "queue list", request.get_ref());
+        audit
+            .end(super::messages::queue::list(&context, request.into_inner()).await, |reply| reply.messages.len())
+            .await
     }
 
     async fn queue_retry(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
         let task = if request.get_ref().ids.len() == 1 { Task::RetryMessage } else { Task::ChangeMessages };
-        let (context, actor) = self.open(&request, task)?;
-        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Retry)
-            .await
-            .map(Response::new)
+        self.change_queue(request, task, Verb::Retry, "queue retry").await
     }
 
     async fn queue_shape(
@@ -703,11 +722,14 @@ impl Admin for AdminService {
 
     async fn queue_show(&self, request: Request<v1::QueueShowRequest>) -> Result<Response<v1::QueueShowReply>, Status> {
         let (context, actor) = self.open(&request, Right::View)?;
-        let mut reply = super::messages::queue_view::show(&context, request.into_inner()).await?;
-        if actor.right < Right::for_subjects(&context.view().state) {
+        let audit = Audit::search(&context, &actor, "queue show", request.get_ref());
+        let mut shown = super::messages::queue_view::show(&context, request.into_inner()).await;
+        if let Ok(reply) = &mut shown
+            && actor.right < Right::for_subjects(&context.view().state)
+        {
             (reply.subject, reply.header) = Default::default();
         }
-        Ok(Response::new(reply))
+        audit.end(shown, |reply| reply.found.into()).await
     }
 
     type QueueReadStream = super::messages::queue_export::Parts;
@@ -717,24 +739,19 @@ impl Admin for AdminService {
         request: Request<v1::QueueReadRequest>,
     ) -> Result<Response<Self::QueueReadStream>, Status> {
         let (context, actor) = self.open(&request, Task::ReadMessages)?;
-        super::messages::queue_export::read(&context, &actor, request.into_inner()).await.map(Response::new)
+        let audit = Audit::action(&context, &actor, "queue export", request.get_ref());
+        audit.end(super::messages::queue_export::read(&context, &actor, request.into_inner()).await, |_| 1).await
     }
 
     async fn queue_bounce(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
-        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Bounce)
-            .await
-            .map(Response::new)
+        self.change_queue(request, Task::ChangeMessages, Verb::Bounce, "queue bounce").await
     }
 
     async fn queue_redirect(
         &self,
         request: Request<v1::QueueRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
-        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Redirect)
-            .await
-            .map(Response::new)
+        self.change_queue(request, Task::ChangeMessages, Verb::Redirect, "queue redirect").await
     }
 
     async fn queue_quarantine(
@@ -743,7 +760,16 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::QuarantineReply>, Status> {
         let task = if request.get_ref().verb.is_empty() { Task::View } else { Task::ChangeMessages };
         let (context, actor) = self.open(&request, task)?;
-        super::messages::quarantine::decide(&context, &actor, request.into_inner()).await.map(Response::new)
+        let audit = match request.get_ref().verb.as_str() {
+            "delete" => Audit::action(&context, &actor, "queue quarantine delete", request.get_ref()),
+            "release" => Audit::action(&context, &actor, "queue quarantine release", request.get_ref()),
+            _ => Audit::search(&context, &actor, "queue quarantine list", request.get_ref()),
+        };
+        audit
+            .end(super::messages::quarantine::decide(&context, &actor, request.into_inner()).await, |reply| {
+                reply.messages.len()
+            })
+            .await
     }
 
     async fn add_queue_rule(
@@ -751,12 +777,14 @@ impl Admin for AdminService {
         request: Request<v1::AddQueueRuleRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Task::ChangeMessages)?;
-        super::messages::queue_rules::add(&context, &actor, request.into_inner()).await.map(Response::new)
+        let audit = Audit::action(&context, &actor, "queue rule add", request.get_ref());
+        audit.end(super::messages::queue_rules::add(&context, &actor, request.into_inner()).await, |_| 1).await
     }
 
     async fn cancel_queue_rule(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
         let (context, actor) = self.open(&request, Task::ChangeMessages)?;
-        super::messages::queue_rules::cancel(&context, &actor, request.into_inner()).await.map(Response::new)
+        let audit = Audit::action(&context, &actor, "queue rule cancel", request.get_ref());
+        audit.end(super::messages::queue_rules::cancel(&context, &actor, request.into_inner()).await, |_| 1).await
     }
 
     async fn list_queue_rules(
@@ -768,27 +796,18 @@ impl Admin for AdminService {
     }
 
     async fn queue_hold(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
-        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Hold)
-            .await
-            .map(Response::new)
+        self.change_queue(request, Task::ChangeMessages, Verb::Hold, "queue hold").await
     }
 
     async fn queue_release(
         &self,
         request: Request<v1::QueueRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
-        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Release)
-            .await
-            .map(Response::new)
+        self.change_queue(request, Task::ChangeMessages, Verb::Release, "queue release").await
     }
 
     async fn queue_delete(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
-        super::messages::queue::change(&context, &actor, request.into_inner(), super::messages::queue::Verb::Delete)
-            .await
-            .map(Response::new)
+        self.change_queue(request, Task::ChangeMessages, Verb::Delete, "queue delete").await
     }
 
     async fn list_leniencies(
@@ -815,16 +834,18 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::LogSessionRequest>,
     ) -> Result<Response<Self::LogSessionStream>, Status> {
-        let (context, _) = self.open(&request, Task::ReadMessages)?;
-        super::records::dialogue::listen(&context, request.into_inner()).map(Response::new)
+        let (context, actor) = self.open(&request, Task::ReadMessages)?;
+        let audit = Audit::action(&context, &actor, "log session", request.get_ref());
+        audit.end(super::records::dialogue::listen(&context, request.into_inner()), |_| 0).await
     }
 
     async fn read_sessions(
         &self,
         request: Request<v1::ReadSessionsRequest>,
     ) -> Result<Response<v1::ReadSessionsReply>, Status> {
-        let (context, _) = self.open(&request, Task::ReadMessages)?;
-        super::records::dialogue::read(&context, request.into_inner()).await.map(Response::new)
+        let (context, actor) = self.open(&request, Task::ReadMessages)?;
+        let audit = Audit::action(&context, &actor, "log session", request.get_ref());
+        audit.end(super::records::dialogue::read(&context, request.into_inner()).await, |reply| reply.lines.len()).await
     }
 
     async fn session_list(
@@ -840,23 +861,49 @@ impl Admin for AdminService {
         request: Request<v1::SessionRequest>,
     ) -> Result<Response<v1::SessionKillReply>, Status> {
         let (context, actor) = self.open(&request, Task::ResetClients)?;
-        super::records::sessions::kill(&context, &actor, request.into_inner()).await.map(Response::new)
+        let audit = Audit::action(&context, &actor, "session kill", request.get_ref());
+        audit
+            .end(super::records::sessions::kill(&context, &actor, request.into_inner()).await, |reply| {
+                reply.killed as usize
+            })
+            .await
     }
 
     async fn list_refusals(
         &self,
         request: Request<v1::ListRefusalsRequest>,
     ) -> Result<Response<v1::ListRefusalsReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
-        super::records::refusals::list(&context, request.into_inner()).await.map(Response::new)
+        let (context, actor) = self.open(&request, Right::View)?;
+        let audit = Audit::search(&context, &actor, "session refused", request.get_ref());
+        audit
+            .end(super::records::refusals::list(&context, request.into_inner()).await, |reply| reply.refusals.len())
+            .await
     }
 
     async fn list_devices(
         &self,
         request: Request<v1::ListDevicesRequest>,
     ) -> Result<Response<v1::ListDevicesReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
-        super::records::devices::list(&context, request.into_inner()).await.map(Response::new)
+        let (context, actor) = self.open(&request, Right::View)?;
+        let audit = Audit::search(&context, &actor, "device list", request.get_ref());
+        audit
+            .end(super::records::devices::list(&context, request.into_inner()).await, |reply| reply.devices.len())
+            .await
+    }
+
+    async fn report(&self, request: Request<v1::ReportRequest>) -> Result<Response<v1::ReportReply>, Status> {
+        let (context, actor) = self.open(&request, Right::View)?;
+        let audit = Audit::search(&context, &actor, "report", request.get_ref());
+        audit.end(super::records::report::report(&context, request.into_inner()).await, |reply| reply.rows.len()).await
+    }
+
+    async fn list_actions(
+        &self,
+        request: Request<v1::ListActionsRequest>,
+    ) -> Result<Response<v1::ListActionsReply>, Status> {
+        let (context, actor) = self.open(&request, Right::Administer)?;
+        let audit = Audit::search(&context, &actor, "audit", request.get_ref());
+        audit.end(super::records::audit::list(&context, request.into_inner()).await, |reply| reply.actions.len()).await
     }
 
     async fn message_trace(
@@ -864,7 +911,12 @@ impl Admin for AdminService {
         request: Request<v1::MessageTraceRequest>,
     ) -> Result<Response<v1::MessageTraceReply>, Status> {
         let (context, actor) = self.open(&request, Right::View)?;
-        super::messages::tracking::trace(&context, &actor, request.into_inner()).await.map(Response::new)
+        let audit = Audit::search(&context, &actor, "message trace", request.get_ref());
+        audit
+            .end(super::messages::trace::trace(&context, &actor, request.into_inner()).await, |reply| {
+                reply.messages.len()
+            })
+            .await
     }
 
     async fn message_export(
@@ -872,7 +924,12 @@ impl Admin for AdminService {
         request: Request<v1::MessageExportRequest>,
     ) -> Result<Response<v1::MessageExportReply>, Status> {
         let (context, actor) = self.open(&request, Right::View)?;
-        super::messages::tracking::export(&context, &actor, request.into_inner()).await.map(Response::new)
+        let audit = Audit::action(&context, &actor, "message export", request.get_ref());
+        audit
+            .end(super::messages::trace::export(&context, &actor, request.into_inner()).await, |reply| {
+                reply.messages.len()
+            })
+            .await
     }
 
     async fn message_resend(
@@ -880,7 +937,12 @@ impl Admin for AdminService {
         request: Request<v1::MessageResendRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
         let (context, actor) = self.open(&request, Task::ChangeMessages)?;
-        super::messages::resend::resend(&context, &actor, request.into_inner(), false).await.map(Response::new)
+        let audit = Audit::action(&context, &actor, "message resend", request.get_ref());
+        audit
+            .end(super::messages::resend::resend(&context, &actor, request.into_inner(), false).await, |reply| {
+                reply.changed as usize
+            })
+            .await
     }
 
     async fn message_purge(
@@ -888,7 +950,12 @@ impl Admin for AdminService {
         request: Request<v1::MessageResendRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
         let (context, actor) = self.open(&request, Task::ChangeMessages)?;
-        super::messages::resend::resend(&context, &actor, request.into_inner(), true).await.map(Response::new)
+        let audit = Audit::action(&context, &actor, "message purge", request.get_ref());
+        audit
+            .end(super::messages::resend::resend(&context, &actor, request.into_inner(), true).await, |reply| {
+                reply.changed as usize
+            })
+            .await
     }
 
     async fn list_audit(&self, request: Request<v1::ListAuditRequest>) -> Result<Response<v1::ListAuditReply>, Status> {

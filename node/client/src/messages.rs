@@ -10,17 +10,47 @@ use crate::parse::grouped;
 
 pub use posthouse_smtp::mail::HopName;
 
-/// A sentence for each gap, however many pages have named it. `time` shows a time.
+/// Gaps that get a sentence each.
+const GAPS_SHOWN: usize = 5;
+
+/// A sentence for each of the newest gaps, however many pages have named it. `time` shows a time.
 pub fn gaps_in_words(gaps: &[RecordGap], time: impl Fn(&str) -> String) -> Vec<String> {
-    let words = gaps.iter().map(|RecordGap { node, to, cause }| {
-        let cause = match cause.as_str() {
-            "disk_replaced" => "its disk was replaced",
-            "deleted" => "they were deleted by the limits in [tracking]",
-            other => other,
+    let gaps: BTreeSet<_> =
+        gaps.iter().map(|RecordGap { node, from, to, cause }| (to.is_empty(), to, from, node, cause)).collect();
+    let mut words = Vec::new();
+    for (_, to, from, node, cause) in gaps.iter().rev().take(GAPS_SHOWN) {
+        let period = match (from.as_str(), to.as_str()) {
+            ("", "") => String::new(),
+            ("", to) => format!(" before {}", time(to)),
+            (from, "") => format!(" since {}", time(from)),
+            (from, to) if time(from) == time(to) => format!(" of some seconds at {}", time(from)),
+            (from, to) => format!(" from {} to {}", time(from), time(to)),
         };
-        format!("{node} has no records before {}: {cause}", time(to))
-    });
-    words.collect::<BTreeSet<_>>().into_iter().collect()
+        let cause = match cause.as_str() {
+            "silent" => "it does not answer",
+            "fetching" => "the node that answers has not fetched them yet",
+            "unwritten" => "it could not store them",
+            "unreadable" => "it cannot read its database; ask another node",
+            "expired" => "deleted because of their age",
+            "size_limit" => "deleted at their size limit",
+            "disk_full" => "deleted to make room for mail",
+            other => &other.replace('_', " "),
+        };
+        words.push(format!(
+            "{}: records{period} may be missing ({cause})",
+            if node.is_empty() { "all nodes" } else { node }
+        ));
+    }
+    if let Some((_, to, ..)) = gaps.iter().rev().nth(GAPS_SHOWN) {
+        let until = if to.is_empty() { "now".to_owned() } else { time(to) };
+        words.push(format!("further gaps until {until}: {}; -o json lists all", gaps.len() - GAPS_SHOWN));
+    }
+    words
+}
+
+/// Whether another node has what this gap lacks, so that there is no reason to accept the gap.
+pub fn is_local_gap(gap: &RecordGap) -> bool {
+    matches!(gap.cause.as_str(), "unreadable" | "fetching")
 }
 
 /// The refusals that a search for messages should find too. `None` if it names no client, session or address, or

@@ -10,6 +10,7 @@ use posthouse_core::pki::{
     SUBMISSION_CERTIFICATE_NAME, chain_public_key, server_names, sha256_hex,
 };
 use posthouse_core::raft::{ProposeError, RaftHandle, create_store};
+use posthouse_core::records::journal::MemberStart;
 use posthouse_core::tls::{self, Dialer, issue_certificate};
 use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::connector::{ReceiveConnector, RemoteIpRange};
@@ -221,7 +222,9 @@ async fn create(
     })
     .await
     .map_err(|error| broken("the data directory cannot be used", error))?;
-    node.start_member(identity.clone(), Some(command)).await.map_err(|error| broken("the node cannot start", error))?;
+    node.start_member(identity.clone(), Some(command), MemberStart::New)
+        .await
+        .map_err(|error| broken("the node cannot start", error))?;
     let dir = config.node.data_dir.clone();
     run_blocking(move || identity.save(&dir)).await.map_err(|error| broken("the identity cannot be kept", error))?;
     let warning = if postmaster.is_empty() {
@@ -382,7 +385,7 @@ pub(super) async fn join_node(node: &Node, request: v1::JoinClusterRequest) -> R
     let asked = join_request(node, advertise, request.replaces).await;
     let joined = ask_to_join(&request.token, &["voter", "learner"], asked).await?;
     let (identity, reply) = (keep_identity(node, &joined).await?, joined.reply);
-    node.start_member(identity, None).await.map_err(|error| {
+    node.start_member(identity, None, MemberStart::New).await.map_err(|error| {
         tracing::error!(%error, "this node has joined, and cannot start");
         let fix = "it has joined: mend the cause, then sudo systemctl restart posthouse-node";
         failure(Exit::Other, code::INTERNAL, "the node cannot start", error, fix)

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use crate::client::Client;
 use crate::commands::connector::lookup::{self, CONNECTOR};
+use crate::commands::shared::nodes::note_gaps;
 use crate::commands::shared::noun::suggest;
 use crate::commands::shared::usage::short_period;
 use crate::console::Console;
@@ -22,7 +23,7 @@ use crate::output::{self, Cell, Format, Rows, Tone, ago, or_dash, short_time};
   posthousectl allowlist narrow legacy 10.20.0.0/16 --dry-run
   posthousectl allowlist narrow legacy 10.20.0.0/16 --since 60d --expires never
 
-It is one change, which posthousectl history undo takes back. Nothing is changed while a node does not answer, or while the range or the records of a node are newer than --since.")]
+It is one change, which posthousectl history undo takes back. Nothing is changed while the range is newer than --since.")]
 pub(crate) struct NarrowArgs {
     /// Name of the connector
     connector: String,
@@ -37,6 +38,9 @@ pub(crate) struct NarrowArgs {
     /// Go on although an address looks like many devices; it is not kept
     #[arg(long)]
     drop_shared: bool,
+    /// Go on although a node does not answer, or the records have gaps of more than a minute in all
+    #[arg(long)]
+    accept_gap: bool,
     /// When the permission of the addresses ends: 90d, 2026-12-21 or never [default: with that of the range]
     #[arg(long, value_name = "TIME", value_parser = parse::expiry)]
     expires: Option<Expiry>,
@@ -64,6 +68,7 @@ pub(crate) async fn run(args: NarrowArgs, console: &Console) -> Result<Exit, Fai
         since: args.since.to_string(),
         outside_only: args.outside_only,
         drop_shared: args.drop_shared,
+        accept_gap: args.accept_gap,
         expires_at: end.map(|end| end.map(|at| at.to_string()).unwrap_or_default()),
         options: Some(args.write.options_at_risk(args.accept_risk)?),
     };
@@ -74,6 +79,7 @@ pub(crate) async fn run(args: NarrowArgs, console: &Console) -> Result<Exit, Fai
     let warning = short_period(now.duration_since(args.since));
     if matches!(console.out.format, Format::Table | Format::Wide) {
         show(console, &reply)?;
+        note_gaps(&reply.gaps);
         warning.iter().for_each(|warning| output::note(&format!("! --since covers {warning}")));
     }
     if !args.write.dry_run {
@@ -95,6 +101,7 @@ pub(crate) async fn run(args: NarrowArgs, console: &Console) -> Result<Exit, Fai
     deed.extra.extend([
         ("range".to_owned(), json!(args.range)),
         ("since".to_owned(), json!(request.since)),
+        ("gaps".to_owned(), json!(reply.gaps)),
         ("addresses".to_owned(), json!(reply.addresses)),
         ("consequences".to_owned(), json!(reply.consequences)),
         ("expires_at".to_owned(), json!(reply.expires_at)),

@@ -1,11 +1,12 @@
 //! `allowlist stale`: ranges that no client has used for a long time. A range that is younger than this time is never
-//! stale, and nothing is removed while a node does not answer or has recorded the use of ranges for a shorter time.
+//! stale, and nothing is removed while a node does not answer or the records of this time have gaps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
 use jiff::Timestamp;
+use posthouse_client::messages::{gaps_in_words, is_local_gap};
 use posthouse_client::parse::grouped;
 use posthouse_proto::v1::{
     AllowlistEntry, ListAllowlistEntriesReply, ListAllowlistEntriesRequest, RemoveAllowlistEntriesRequest, UsageScope,
@@ -15,10 +16,10 @@ use serde_json::json;
 
 use crate::client::Client;
 use crate::commands::connector::lookup::{self, CONNECTOR};
-use crate::commands::shared::nodes::complete;
+use crate::commands::shared::nodes::{complete, note_gaps};
 use crate::commands::shared::noun::suggest;
 use crate::commands::shared::ranges::{BATCH, pages};
-use crate::commands::shared::usage::{before, was_seen_since};
+use crate::commands::shared::usage::{before, gaps_within, was_seen_since};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish, gains_table};
@@ -43,7 +44,7 @@ pub(crate) struct StaleArgs {
     /// Remove these ranges
     #[arg(long)]
     remove: bool,
-    /// Remove them although a node has recorded their use for less than --since
+    /// Remove them although the records since --since have gaps of more than a minute in all
     #[arg(long, requires = "remove")]
     accept_gap: bool,
     /// Make the change although the open-relay guard refuses it; needs --reason
@@ -59,7 +60,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 struct Found {
     stale: Vec<AllowlistEntry>,
     usage: UsageScope,
-    /// Whether a node has recorded the use of ranges for less than `--since`, so that a range may have been used before.
+    /// Whether the records lack more than a minute of `--since`, so that a range may have been used.
     has_gap: bool,
 }
 
@@ -71,13 +72,20 @@ pub(crate) async fn run(args: StaleArgs, console: &Console) -> Result<Exit, Fail
     let options = args.write.options_at_risk(args.accept_risk)?;
     let mut client = console.client_in_zone().await?;
     let found = find(&mut client, &args).await?;
-    let gap = format!(
-        "{} has recorded the use of ranges only since {}: earlier use is unknown",
-        found.usage.since_node,
-        short_time(&found.usage.since)
-    );
+    let gaps = gaps_within(&found.usage, Some(DAY * u32::from(args.days)));
+    let UsageScope { since, since_node, .. } = &found.usage;
+    let gap = match gaps.is_empty() {
+        true => format!(
+            "{since_node} has recorded the use of ranges only since {}: earlier use is unknown",
+            short_time(since)
+        ),
+        false => gaps_in_words(&gaps, short_time).join("; "),
+    };
     if !args.remove || !console.out.format.is_json() {
         print(console, &found, args.days)?;
+    }
+    if console.out.format != output::Format::Json {
+        note_gaps(&gaps);
     }
     complete(&found.usage.unreachable, "its use of ranges is unknown, and nothing was removed")?;
     if found.stale.is_empty() {
@@ -88,18 +96,23 @@ pub(crate) async fn run(args: StaleArgs, console: &Console) -> Result<Exit, Fail
         };
     }
     if !args.remove {
-        if found.has_gap && !console.out.format.is_json() {
+        if found.has_gap && gaps.is_empty() && !console.out.format.is_json() {
             output::note(&format!("! {gap}"));
         }
         return Ok(Exit::No);
     }
-    if found.has_gap && !args.accept_gap {
+    let is_local = gaps.iter().any(is_local_gap);
+    if is_local || found.has_gap && !args.accept_gap {
         return Err(Failure::new(
             Exit::No,
             "PH-ALLOW-010",
             format!("it is unknown whether these ranges were used in the last {} days", args.days),
             gap,
-            "choose a shorter --since, wait, or add --accept-gap",
+            if is_local {
+                "wait, or ask another node: --node NAME"
+            } else {
+                "choose a shorter --since, wait, or add --accept-gap"
+            },
         ));
     }
     remove(console, &mut client, &args, &options, found).await

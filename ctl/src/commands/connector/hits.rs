@@ -8,10 +8,10 @@ use posthouse_proto::v1::{ListAllowlistEntriesRequest, UsageScope};
 use serde_json::json;
 
 use super::lookup::{CONNECTOR, names, with_usage};
-use crate::commands::shared::nodes::complete;
+use crate::commands::shared::nodes::complete_records;
 use crate::commands::shared::noun::suggest;
 use crate::commands::shared::ranges::pages;
-use crate::commands::shared::usage::{before, was_seen_since};
+use crate::commands::shared::usage::{before, gaps_within, was_seen_since};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Rows, ago, or_dash};
@@ -24,7 +24,7 @@ use crate::output::{self, Rows, ago, or_dash};
   posthousectl connector hits --unused --since 90d")]
 #[command(
     after_help = "A hit is a connection, also one that a limit refused. --since selects by the last use; the counts are \
-                  always totals. Exits 5 when a node does not answer."
+                  always totals. Exits 5 when a node that may be running does not answer."
 )]
 pub(crate) struct HitsArgs {
     /// Show the ranges of this connector [default: all connectors]
@@ -59,18 +59,15 @@ pub(crate) async fn run(args: HitsArgs, console: &Console) -> Result<Exit, Failu
         None => of_all(&args, console).await?,
         Some(name) => of_one(&args, name, console).await?,
     };
-    if let Some(known) = scope.as_ref().filter(|known| !known.since.is_empty() && !console.out.format.is_json()) {
-        output::note(&format!(
-            "use before {} may be missing: {} has counted since then",
-            output::short_time(&known.since),
-            known.since_node
-        ));
+    let scope = scope.unwrap_or_default();
+    if !scope.since.is_empty() && !console.out.format.is_json() {
+        output::note(&format!("use before {} may be missing", output::short_time(&scope.since)));
     }
-    complete(&scope.unwrap_or_default().unreachable, "its use of connectors is unknown")
+    complete_records(console, &gaps_within(&scope, args.since), &scope.unreachable)
 }
 
 async fn of_all(args: &HitsArgs, console: &Console) -> Result<Option<UsageScope>, Failure> {
-    let mut reply = with_usage(&mut console.client().await?).await?;
+    let mut reply = with_usage(&mut console.client_in_zone().await?).await?;
     let scope = reply.usage.take();
     reply.connectors.retain(|connector| args.wants(scope.as_ref(), &connector.last_seen));
     let hits = reply.connectors.iter().map(|found| {
@@ -91,7 +88,7 @@ async fn of_all(args: &HitsArgs, console: &Console) -> Result<Option<UsageScope>
 }
 
 async fn of_one(args: &HitsArgs, name: &str, console: &Console) -> Result<Option<UsageScope>, Failure> {
-    let mut client = console.client().await?;
+    let mut client = console.client_in_zone().await?;
     let request = ListAllowlistEntriesRequest {
         connector: name.to_owned(),
         with_usage: true,

@@ -12,9 +12,9 @@ use serde_json::json;
 
 use super::lookup::{CONNECTOR, connectors, names};
 use super::words::values;
-use crate::commands::shared::nodes::complete;
+use crate::commands::shared::nodes::complete_records;
 use crate::commands::shared::noun::suggest;
-use crate::commands::shared::usage::{before, was_seen_since};
+use crate::commands::shared::usage::{before, gaps_within, was_seen_since};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Rows, ago};
@@ -89,7 +89,7 @@ pub(crate) async fn run(args: LenienciesArgs, console: &Console) -> Result<Exit,
             ));
         }
     }
-    complete(&scope.unreachable, "what its devices needed is unknown")
+    complete_records(console, &gaps_within(&scope, args.since), &scope.unreachable)
 }
 
 fn rows(uses: &[LeniencyUse]) -> Rows {

@@ -209,7 +209,7 @@ async fn stored(
             Some(route) => command!("posthousectl route set", route, "--protocol-log"),
             None => command!("posthousectl log protocol CONNECTOR verbose --for 1d"),
         };
-        output::note(&format!("nothing was logged; to log from now on: {start}"));
+        output::note(&format!("nothing was logged; if the log is off, switch it on: {start}"));
     } else if reply.is_cut {
         output::note("only the newest lines are shown; for older ones, add --until");
     }

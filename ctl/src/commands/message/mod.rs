@@ -130,7 +130,7 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
     if let Some(refused) = refused.filter(|_| found.messages.is_empty() || !console.out.format.is_json()) {
         hint_at_refusals(&mut client, refused).await;
     }
-    if !console.out.format.is_json() {
+    if console.out.format != Format::Json {
         note_gaps(&found.gaps);
     }
     note_arriving(&found.arriving);
@@ -142,7 +142,7 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
     if is_named && shown >= messages.id.split(',').count() {
         return Ok(Exit::Done);
     }
-    complete(&found.unreachable, "its messages are not shown")
+    complete(&found.unreachable, "its messages may be missing")
 }
 
 /// Refers to the newest refusal that matches the search. The command succeeds without it, too.
@@ -183,7 +183,7 @@ async fn show(args: ShowArgs, console: &Console) -> Result<Exit, Failure> {
             code::MESSAGE_MISSING,
             format!("no node has a tracking entry of message {}", args.id),
             if reply.gaps.is_empty() {
-                "the id is wrong, or its node was removed or has deleted its tracking".to_owned()
+                "the id is wrong, or the message is older than the records".to_owned()
             } else {
                 gaps_in_words(&reply.gaps, short_time).join("; ")
             },
@@ -263,7 +263,7 @@ fn status(message: &TracedMessage) -> Cell {
         _ if !message.held_by.is_empty() => return Cell::toned(Tone::Warning, format!("{word}, held")),
         "delivered" => Tone::Good,
         "failed" | "partial" => Tone::Bad,
-        "deferred" | "deleted" => Tone::Warning,
+        "deferred" | "deleted" | "unknown" => Tone::Warning,
         _ => return word.into(),
     };
     Cell::toned(tone, word)
@@ -294,6 +294,9 @@ fn details(message: &TracedMessage) -> String {
     }
     fact("client", client.trim_start_matches(", "));
     fact("session", &message.session_id);
+    if message.status == "unknown" {
+        fact("outcome", "no queue has it, and no record has its end; it may have been delivered");
+    }
     if message.kept {
         fact(
             "kept",

@@ -115,12 +115,11 @@ impl Pages {
         }
         let request = &self.request;
         let mut reply = client.read(async |mut admin| admin.message_trace(request.clone()).await).await?;
-        // Only the first page asks every node.
         if self.back_to.is_none() {
             self.gaps = reply.gaps;
         }
         (self.request.after, self.back_to) = (reply.more, Some(reply.back_to));
-        self.unreachable.extend(reply.unreachable);
+        add_names(&mut self.unreachable, reply.unreachable);
         add_names(&mut self.arriving, reply.arriving);
         reply.messages.retain(|message| match (self.until, message.received_at.parse::<Timestamp>()) {
             (Some(until), Ok(received)) => received < until,

@@ -93,5 +93,5 @@ pub(super) async fn run(
     if !console.out.format.is_json() {
         note_gaps(&pages.gaps);
     }
-    complete(&pages.unreachable, "its messages are not counted")
+    complete(&pages.unreachable, "its messages may be missing")
 }

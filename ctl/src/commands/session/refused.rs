@@ -10,7 +10,7 @@ use posthouse_proto::v1::{ListRefusalsReply, ListRefusalsRequest, Refusal};
 
 use crate::client::Client;
 use crate::commands::shared::messages::note_period;
-use crate::commands::shared::nodes::complete;
+use crate::commands::shared::nodes::complete_records;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Rows, ago, or_dash};
@@ -82,7 +82,7 @@ pub(in crate::commands) async fn run(args: RefusedArgs, console: &Console) -> Re
     if let Some(since) = since.filter(|_| reply.refusals.is_empty()) {
         note_period(since, until);
     }
-    complete(&reply.unreachable, "its refusals are not shown")
+    complete_records(console, &reply.gaps, &reply.unreachable)
 }
 
 pub(in crate::commands) async fn find(

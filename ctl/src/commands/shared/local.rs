@@ -134,7 +134,8 @@ pub(crate) async fn leave(console: &Console, default_socket: &str, force: bool) 
             _ => "nothing: it has joined again by itself",
         };
         output::text(&format!(
-            "{} has left {}; {} messages stay in its queue{copies}\nNext   {next}\n",
+            "{} has left {}; {} messages stay in its queue{copies}\n\
+             The folder records in its data directory has the records of the whole cluster: delete it before the disk is given away\nNext   {next}\n",
             left.name, left.cluster, left.queued
         ))?;
     }

@@ -10,7 +10,7 @@ use posthouse_proto::v1::RecordGap;
 
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
-use crate::output::{self, short_time};
+use crate::output::{self, Format, short_time};
 
 /// Refuses `--node` for a change of messages unless the messages of one node or single ones are selected
 /// (`is_selected`). `--node` selects the node that answers, and the messages of all nodes would be changed.
@@ -49,7 +49,7 @@ pub(crate) fn complete(unreachable: &[String], what: &str) -> Result<Exit, Failu
         Exit::Unreachable,
         code::PARTIAL,
         format!("{} did not answer: {}", unreachable.join(", "), said_of(unreachable, what)),
-        "each node has its own messages and sessions",
+        "a node that does not answer may have messages and sessions that no other node knows",
         "posthousectl cluster status, then repeat the command",
     ))
 }
@@ -97,4 +97,19 @@ pub(in crate::commands) async fn needs_new_nodes(console: &Console, what: &str) 
 /// Names the times of which nodes lack their records.
 pub(in crate::commands) fn note_gaps(gaps: &[RecordGap]) {
     gaps_in_words(gaps, short_time).iter().for_each(|gap| output::note(&format!("! {gap}")));
+}
+
+/// Ends an answer from the records with its gaps. Only `-o json` has them as a field.
+///
+/// # Errors
+/// When a node did not answer, and may be accepting mail.
+pub(in crate::commands) fn complete_records(
+    console: &Console,
+    gaps: &[RecordGap],
+    unreachable: &[String],
+) -> Result<Exit, Failure> {
+    if console.out.format != Format::Json {
+        note_gaps(gaps);
+    }
+    complete(unreachable, "its newest records may be missing")
 }

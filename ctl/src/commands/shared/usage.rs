@@ -1,15 +1,18 @@
 //! Reads when something was last used, as recorded by the nodes.
 
 use jiff::Timestamp;
-use posthouse_proto::v1::UsageScope;
+use posthouse_proto::v1::{RecordGap, UsageScope};
 
 use crate::console::Console;
 use crate::output;
 
 pub(in crate::commands) use crate::output::ago as seen;
 
-/// Names the nodes that did not answer, because their records are missing from the answer.
+/// Names the gaps of the records, and the nodes that did not answer.
 pub(in crate::commands) fn note_missing(console: &Console, scope: Option<&UsageScope>) {
+    if let Some(scope) = scope.filter(|_| console.out.format != output::Format::Json) {
+        super::nodes::note_gaps(&scope.gaps);
+    }
     let missing = scope.map(|scope| scope.unreachable.join(", ")).unwrap_or_default();
     if !missing.is_empty() && !console.out.format.is_json() {
         output::note(&format!("! {missing} did not answer: the last use may be later"));
@@ -40,4 +43,10 @@ pub(crate) fn short_period(period: jiff::SignedDuration) -> Option<String> {
         days => format!("only {days} days"),
     };
     Some(format!("{days}: with less than {DAYS_MIN} days, a device that sends once a month can be missing"))
+}
+
+/// The gaps that reach into the time since `ago`.
+pub(in crate::commands) fn gaps_within(scope: &UsageScope, ago: Option<std::time::Duration>) -> Vec<RecordGap> {
+    let since = ago.and_then(|ago| before(Some(scope), ago));
+    scope.gaps.iter().filter(|gap| gap.to.is_empty() || was_seen_since(&gap.to, since)).cloned().collect()
 }

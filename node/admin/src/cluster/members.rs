@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use posthouse_policy::advice::command;
 use posthouse_policy::shadow::Obstacle;
-use posthouse_policy::state::{Change, Member, MemberRole};
+use posthouse_policy::state::{Change, Member, MemberRole, MemberState};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
 use tokio::time::Instant;
@@ -84,6 +84,7 @@ pub(crate) async fn remove(
     if let Some(answer) = answer.as_mut().filter(|_| when_empty && actor.is_dry_run(options.as_ref())) {
         (answer.queued, answer.sessions, answer.mail) = (0, 0, None);
     }
+    let answers = answer.is_some();
     match answer {
         _ if force => {}
         // The removal is a change, and needs a quorum of the voters so far.
@@ -100,7 +101,7 @@ pub(crate) async fn remove(
             return Err(reject(
                 "PH-NODE-016",
                 format!("{node} does not answer, and messages that only {node} has are lost with it"),
-                format!("nothing shows how many there are, because {node} has their tracking too"),
+                format!("only {node} can tell which of its messages have no second copy"),
             ));
         }
         Some(answer) if answer.queued + answer.quarantined + answer.sessions > 0 => {
@@ -124,7 +125,21 @@ pub(crate) async fn remove(
         }
         Some(_) => check_copies(context, &member).await?,
     }
-    write(context, actor, options, Change::RemoveMember { name: node }, vec![]).await
+    // A removed node answers no pull.
+    let complete_to_ms = match (node == context.node_name, answers) {
+        (_, false) => None,
+        (true, true) => {
+            context.journal.replicate().await;
+            None
+        }
+        (false, true) => context.journal.catch_up(SETTLING_MAX).await.complete_to_ms(&node),
+    };
+    let written = write(context, actor, options, Change::RemoveMember { name: node.clone() }, vec![]).await?;
+    if let Some(at_ms) = complete_to_ms.filter(|_| !force && !written.dry_run && member.state == MemberState::Draining)
+    {
+        context.journal.note_removal(node, at_ms).await;
+    }
+    Ok(written)
 }
 
 /// Refuses while the disk of a node may have the last record of a message.

@@ -171,6 +171,7 @@ async fn survey(
             warnings.push(strangers::explain(silent, &member.name, stranger.as_ref(), raft.has_quorum_recently));
         }
         warnings.extend(answered.mail.as_ref().and_then(|mail| machines::repaired_spool(&member.name, mail)));
+        warnings.extend(answered.mail.iter().flat_map(|mail| machines::records(&member.name, mail)));
         if member.role == MemberRole::Voter && !voter {
             warnings.push(warning(format!("{} does not vote yet: it copies the configuration", member.name)));
         }

@@ -10,6 +10,7 @@ use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::mail::is_internal;
+use posthouse_storage::journal::Kind;
 use tonic::Status;
 
 use crate::cluster::shared_addresses;
@@ -17,7 +18,7 @@ use crate::context::Context;
 use crate::convert;
 use crate::peers::hurried;
 use crate::problem::{not_found, reject};
-use crate::records::devices::of_each_node;
+use crate::records::devices;
 use crate::write::{Actor, write};
 
 /// Connectors that lose clients, in the warnings of one change.
@@ -58,9 +59,9 @@ pub(crate) async fn unseen_address(context: &Context, request: &v1::AddAllowlist
         return None;
     }
     // A warning must not keep the change waiting for a silent node.
-    let (answers, unreachable) = hurried(of_each_node(context, Some(range))).await;
-    let nodes = if unreachable.is_empty() { "no node" } else { "no node that answers" };
-    answers.iter().all(|answer| answer.devices.is_empty()).then(|| {
+    let (seen, scope) = hurried(devices::read(context, Some(range), false, &[Kind::DEVICE], 0)).await;
+    let nodes = if scope.unreachable.is_empty() { "no node" } else { "no node that answers" };
+    seen.is_empty().then(|| {
         format!("{range} is a public address, and {nodes} has seen it; check that it belongs to your organization")
     })
 }

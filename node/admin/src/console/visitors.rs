@@ -24,6 +24,7 @@ use crate::cluster::administrators::check_name;
 use crate::context::Context;
 use crate::peers::await_revision;
 use crate::problem::{carried, problem, reject, status};
+use crate::records::audit;
 use crate::rights::{Right, bearer, signed_in};
 use crate::write::{Actor, write};
 
@@ -45,8 +46,7 @@ pub(super) struct VisitorsService {
 /// A person who has proved who they are.
 struct Proof {
     user: String,
-    /// For the log.
-    method: &'static str,
+
     /// The revision of the person when their password was checked.
     revision: Option<u64>,
     spends: Option<String>,
@@ -101,7 +101,7 @@ impl VisitorsService {
         match found {
             Some(found) if is_right && found.value.is_active(now_ms()) => {
                 let (user, revision) = (found.value.name.clone(), Some(found.revision));
-                Ok(Proof { user, method: "password", revision, spends: None, password_phc: None })
+                Ok(Proof { user, revision, spends: None, password_phc: None })
             }
             Some(_) if is_right => Err(refused(source, user, WRONG, "disabled, or the access has ended")),
             Some(_) => Err(refused(source, user, WRONG, "wrong password")),
@@ -117,8 +117,7 @@ impl VisitorsService {
         let Some(link) = link.filter(|link| link.kind != SignInKind::Session && now_ms() < link.expires_at_ms) else {
             return Err(self.fail(source, "", SPENT, SPENT));
         };
-        let mut proof =
-            Proof { user: link.user.clone(), method: "link", revision: None, spends: Some(sha256), password_phc: None };
+        let mut proof = Proof { user: link.user.clone(), revision: None, spends: Some(sha256), password_phc: None };
         if link.kind == SignInKind::Invitation {
             if !view.state.settings.console_passwords {
                 return Err(self.fail(source, "", "passwords are switched off", "console_passwords is off"));
@@ -200,7 +199,7 @@ impl VisitorsService {
             let change = Change::PutAdministrator { create: found.is_none(), administrator };
             self.change("oidc", &source.to_string(), found.map(|found| found.revision), change).await?;
         }
-        Ok(Proof { user, method: "oidc", revision: None, spends: None, password_phc: None })
+        Ok(Proof { user, revision: None, spends: None, password_phc: None })
     }
 
     /// Ends the sessions of a person, and notes why if the cluster can store that.
@@ -266,17 +265,24 @@ impl Visitors for VisitorsService {
         let from = peer(&request).from;
         let source = from.parse().unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
         let request = request.into_inner();
-        let proof = if let Some(back) = &request.oidc {
-            self.by_provider(source, back).await?
+        let (method, proof) = if let Some(back) = &request.oidc {
+            ("oidc", self.by_provider(source, back).await)
         } else if request.link.is_empty() {
-            self.by_password(source, request.user.trim(), request.password).await?
+            ("password", self.by_password(source, request.user.trim(), request.password).await)
         } else {
-            self.by_link(source, &request.link, request.password).await?
+            ("link", self.by_link(source, &request.link, request.password).await)
         };
-        let Proof { user, method, revision, spends, password_phc } = proof;
+        let record = |user: &str, failure: Option<&Status>| {
+            let code =
+                failure.map(|status| carried(status).map_or_else(|| status.code().to_string(), |problem| problem.code));
+            audit::visit(&self.context, "sign-in", (user, &from), method, &code.unwrap_or_default());
+        };
+        let Proof { user, revision, spends, password_phc } =
+            proof.inspect_err(|status| record(request.user.trim(), Some(status)))?;
         let (secret, new) = new_sign_in(SignInKind::Session, &user, &from);
         let opened =
             self.change(&user, &from, revision, Change::PutSignIn(NewSignIn { spends, password_phc, ..new })).await;
+        record(&user, opened.as_ref().err());
         match opened.as_ref().map_err(carried) {
             Ok(()) => tracing::info!(source.addr = from, user, method, "signed in to the console"),
             Err(problem) => {
@@ -298,6 +304,7 @@ impl Visitors for VisitorsService {
         if let Some(person) = signed_in(&view.state, secret) {
             self.change(&person.name, &from, None, Change::EndSignIn { sha256: sha256_hex(secret.as_bytes()) }).await?;
             tracing::info!(source.addr = from, user = person.name, "signed out of the console");
+            audit::visit(&self.context, "sign-out", (&person.name, &from), "", "");
         }
         Ok(Response::new(v1::SignOutReply {}))
     }

@@ -7,4 +7,5 @@ pub(super) mod queue_export;
 pub(super) mod queue_rules;
 pub(super) mod queue_view;
 pub(super) mod resend;
+pub(crate) mod trace;
 pub(super) mod tracking;

@@ -196,7 +196,7 @@ pub(super) fn ago(secs: u64) -> i64 {
 }
 
 /// Reads the domain filter, if there is one.
-pub(super) fn domain(name: &str) -> Result<Option<Domain>, Status> {
+pub(crate) fn domain(name: &str) -> Result<Option<Domain>, Status> {
     let read = (!name.is_empty()).then(|| Domain::parse_utf8(name)).transpose();
     read.map_err(|error| reject("PH-QUEUE-004", format!("\"{name}\" is not a domain"), error))
 }

@@ -6,22 +6,23 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
-use posthouse_core::records::devices::{DAY_MS, DAYS, Device};
+use posthouse_core::records::devices::{DAYS, Device};
 use posthouse_policy::connector::{OverQuota, RemoteIpRange, SMTP_PORT};
 use posthouse_policy::limits::QuotaAccount;
 use posthouse_policy::state::StateView;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_runtime::shutdown::run_blocking;
-use tonic::{Request, Status};
+use posthouse_storage::journal::{DAY_MS, Kind, Retention};
+use tonic::Status;
 
+use super::reading::Reading;
 use super::refusals::refusal_out;
 use super::sessions::source;
 use crate::cluster::shared_addresses;
 use crate::config::allowlist::check_connector;
 use crate::context::Context;
 use crate::messages::queue::limit;
-use crate::peers::ask;
 use crate::problem::reject;
 
 /// Days on which a device must have sent before a pause means anything.
@@ -40,20 +41,39 @@ pub(crate) async fn list(
         return Err(reject("PH-DEVICE-001", "the state is not valid", cause));
     }
     if request.this_node_only {
-        return Ok(here(context, range).await);
+        let (devices, complete) = read(context, range, true, &[Kind::DEVICE], 0).await;
+        return Ok(v1::ListDevicesReply { devices, complete: Some(complete), ..Default::default() });
     }
     let filter = Filter::of(&context.view(), &request)?;
     let shared = OptionFuture::from(range.map(|_| shared_addresses(context)));
-    let ((answers, unreachable), shared) = tokio::join!(of_each_node(context, range), shared);
+    // Whether a device is new depends on all the time before.
+    let since = [&filter.seen_since, &filter.silent_since].into_iter().filter(|_| filter.new_since.is_empty());
+    let since_ms = since.filter_map(|since| since.parse().ok()).min().map(jiff::Timestamp::as_millisecond);
+    let days = match request.state.as_str() {
+        "refused" => 1,
+        "silent" => DAYS as i64,
+        _ => Retention::DEVICE_MS / DAY_MS,
+    };
+    let found = read(
+        context,
+        range,
+        false,
+        &[Kind::DEVICE, Kind::REFUSED_DEVICE],
+        since_ms.unwrap_or_else(|| now_ms() - days * DAY_MS),
+    );
+    let ((mut devices, v1::UsageScope { unreachable, gaps, .. }), shared) = tokio::join!(found, shared);
+    let is_blind = |gap: &v1::RecordGap| {
+        gap.to.is_empty() && unreachable.contains(&gap.node) && gap.from < rfc3339(now_ms() - DAY_MS)
+    };
     let shared: Vec<String> = shared.into_iter().flat_map(|(found, _)| found).map(|found| found.address).collect();
-    let now = Present { ms: now_ms(), day: context.devices.day(now_ms()), has_all_nodes: unreachable.is_empty() };
+    let now =
+        Present { ms: now_ms(), day: context.journal.devices.day(now_ms()), has_all_nodes: !gaps.iter().any(is_blind) };
     let view = context.view();
     let holding =
         context.quotas.list(&view.state).into_iter().filter(|(_, used)| used.action() == Some(OverQuota::Hold));
     let holding: HashMap<_, _> =
         holding.filter_map(|(account, used)| Some((account.client, used.reached()?))).collect();
     let reply = run_blocking(move || {
-        let mut devices = merged(answers.into_iter().flat_map(|answer| answer.devices));
         let (new_since, refused_since) = (rfc3339(now.ms - NEW_DAYS * DAY_MS), rfc3339(now.ms - DAY_MS));
         for device in &mut devices {
             device.is_new = device.first_seen >= new_since;
@@ -67,36 +87,30 @@ pub(crate) async fn list(
         }
         page(&view, devices, &request, &filter, now)
     });
-    Ok(v1::ListDevicesReply { unreachable, ..reply.await })
+    Ok(v1::ListDevicesReply { unreachable, gaps, ..reply.await })
 }
 
-/// The records that each node has of the addresses in `range`, and the nodes that did not answer.
-pub(crate) async fn of_each_node(
+/// The devices in `range`, and what their records of these `kinds` may lack since a time.
+pub(crate) async fn read(
     context: &Context,
     range: Option<RemoteIpRange>,
-) -> (Vec<v1::ListDevicesReply>, Vec<String>) {
+    this_node_only: bool,
+    kinds: &[Kind],
+    since_ms: i64,
+) -> (Vec<v1::Device>, v1::UsageScope) {
+    let mut reading = Reading::begin(context, this_node_only).await;
+    let (devices, only) = (context.journal.devices.clone(), reading.only.clone());
+    let mut found: Vec<_> = reading
+        .read(move |store| Ok(devices.list(store, range, only.as_deref())?.into_iter().map(device_out).collect()))
+        .await;
     let client_ip = range.map(|range| range.to_string()).unwrap_or_default();
-    let asked = v1::ListDevicesRequest { this_node_only: true, client_ip, ..v1::ListDevicesRequest::default() };
-    let others = ask(context, "", |mut client| {
-        let asked = asked.clone();
-        async move { client.list_devices(Request::new(asked)).await }
-    });
-    let (here, (mut answers, unreachable)) = tokio::join!(here(context, range), others);
-    answers.insert(0, here);
-    (answers, unreachable)
-}
-
-async fn here(context: &Context, range: Option<RemoteIpRange>) -> v1::ListDevicesReply {
-    let (devices, node) = (context.devices.clone(), context.node_name.clone());
-    run_blocking(move || {
-        let found = devices.list(|address| range.is_none_or(|range| range.contains(address)));
-        let found = found.into_iter().map(|(address, device)| device_out(&node, address, device)).collect();
-        let since = rfc3339(devices.complete_since_ms());
-        let complete =
-            v1::UsageScope { since, since_node: node, answered_at: rfc3339(now_ms()), unreachable: Vec::new() };
-        v1::ListDevicesReply { devices: found, complete: Some(complete), ..Default::default() }
-    })
-    .await
+    let asked = &v1::ListDevicesRequest { this_node_only: true, client_ip, ..v1::ListDevicesRequest::default() };
+    for other in reading.ask_older(&[], &[], |mut client| async move { client.list_devices(asked.clone()).await }).await
+    {
+        reading.note_older(other.complete.as_ref());
+        found = run_blocking(move || merged(found.into_iter().chain(other.devices))).await;
+    }
+    (found, reading.scope(kinds, &(since_ms..i64::MAX)))
 }
 
 /// The connector and the times of a request. The times are written like those of devices, so that they sort as text.
@@ -145,20 +159,22 @@ pub(crate) fn time_ms(code: &str, text: &str) -> Result<i64, Status> {
 struct Present {
     ms: i64,
     day: i32,
-    /// A device may send to the node that is missing.
+    /// A device may send to a node of which nothing is known for more than a day.
     has_all_nodes: bool,
 }
 
-fn device_out(node: &str, address: IpAddr, device: Device) -> v1::Device {
-    let Device { first_ms, last_ms, last_message, last_refusal, day, sent, refused, uses } = device;
+fn device_out((address, device): (IpAddr, Device)) -> v1::Device {
+    let Device { first_ms, last_ms, last_message, last_refusal, refused_by, nodes, day, sent, refused, uses } = device;
     let uses = uses.into_iter().map(|used| v1::ConnectorUse {
         connector: used.connector,
         last_sent: rfc3339(used.last_ms),
         last_outside: used.outside_ms.map(rfc3339).unwrap_or_default(),
     });
-    let counts =
-        |counts: [u32; DAYS]| counts[..counts.iter().rposition(|count| *count > 0).map_or(0, |at| at + 1)].to_vec();
-    let last_refusal = last_refusal.map(|refusal| refusal_out(node, Arc::unwrap_or_clone(refusal)));
+    // As released: only the counts of one node end with their last day.
+    let counts = |counts: [u32; DAYS]| {
+        counts[..counts.iter().rposition(|count| *count > 0 || nodes.len() > 1).map_or(0, |at| at + 1)].to_vec()
+    };
+    let last_refusal = last_refusal.map(|refusal| refusal_out(&refused_by, Arc::unwrap_or_clone(refusal)));
     let (helo, sender, connector, user, last_sent) = match (last_message, last_refusal.clone()) {
         (Some(last), _) => (last.helo, last.sender, last.connector, last.user, rfc3339(last.at_ms)),
         (None, Some(last)) => (last.helo, last.sender, last.connector, last.user, String::new()),
@@ -183,7 +199,7 @@ fn device_out(node: &str, address: IpAddr, device: Device) -> v1::Device {
 }
 
 /// Combines the records that nodes have of the same address. Times sort as text.
-pub(crate) fn merged(parts: impl Iterator<Item = v1::Device>) -> Vec<v1::Device> {
+fn merged(parts: impl Iterator<Item = v1::Device>) -> Vec<v1::Device> {
     let mut all: HashMap<String, v1::Device> = HashMap::new();
     for mut part in parts {
         let known = match all.entry(part.address.clone()) {

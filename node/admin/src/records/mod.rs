@@ -1,9 +1,14 @@
-//! Requests for what the nodes record: logs, dialogues, sessions, refusals and usage.
+//! Requests for what the nodes record: logs, dialogues, sessions, refusals, usage, reports and the audit trail.
 
+pub(super) mod audit;
 pub(super) mod devices;
 pub(super) mod dialogue;
 pub(super) mod log;
 pub(super) mod narrow;
+pub(super) mod reading;
 pub(crate) mod refusals;
+pub(super) mod report;
 pub(crate) mod sessions;
+#[cfg(test)]
+mod tests;
 pub(crate) mod usage;

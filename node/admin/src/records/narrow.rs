@@ -1,19 +1,21 @@
 //! `allowlist narrow`: finds the addresses that have sent through a range, in the device records of all nodes, and
-//! replaces the range by them. Nothing is changed while the records may lack a device.
+//! replaces the range by them. A gap in the records must be accepted.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use posthouse_client::messages::{gaps_in_words, is_local_gap};
 use posthouse_policy::advice::command;
 use posthouse_policy::connector::{Principal, ReceiveConnector, RemoteIpRange, Right, effective_rights};
-use posthouse_policy::state::{AllowlistEntry, AuditEvent, Change, ClusterState, StateView};
+use posthouse_policy::state::{Change, ClusterState, StateView};
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1;
-use posthouse_runtime::clock::rfc3339;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_storage::journal::{HOUR_MS, Kind, Retention};
 use tonic::Status;
 
-use super::devices::{merged, of_each_node, time_ms};
+use super::devices::{read, time_ms};
 use crate::cluster::shared_addresses;
 use crate::context::Context;
 use crate::problem::{not_found, problem, reject, status};
@@ -39,39 +41,58 @@ pub(crate) async fn narrow(
         return Err(status(problem(Exit::NotFound, "PH-ALLOW-001", message, "a range is narrowed whole", &fix)));
     };
     let (connector, entry) = (&connector.value, &entry.value);
-    let since = rfc3339(time_ms(code::RANGE_INVALID, &request.since)?);
+    let since_ms = time_ms(code::RANGE_INVALID, &request.since)?;
+    let since = rfc3339(since_ms);
     let expires_at_ms = match request.expires_at.as_deref() {
         None => entry.expires_at_ms,
         Some("") => None,
         Some(at) => Some(time_ms(code::RANGE_INVALID, at)?),
     };
 
-    let ((answers, mut unreachable), (shared, silent)) =
-        tokio::join!(of_each_node(context, Some(range)), shared_addresses(context));
-    unreachable.extend(silent);
-    if let Some(node) = unreachable.first() {
+    let ((devices, scope), (shared, silent)) =
+        tokio::join!(read(context, Some(range), false, &[Kind::DEVICE], since_ms), shared_addresses(context));
+    if scope.gaps.iter().any(is_local_gap) {
+        let (message, cause) =
+            (format!("{range} was not narrowed"), gaps_in_words(&scope.gaps, str::to_owned).join("; "));
+        return Err(status(problem(
+            Exit::Unreachable,
+            USE_UNKNOWN,
+            message,
+            cause,
+            "wait, or ask another node: --node NAME",
+        )));
+    }
+    if let Some(node) = scope.unreachable.iter().chain(&silent).next().filter(|_| !request.accept_gap) {
         let (message, fix) = (
             format!("{node} did not answer: {range} was not narrowed"),
-            "posthousectl cluster status, then repeat the command",
+            "posthousectl cluster status, then repeat the command; or add --accept-gap",
         );
         return Err(status(problem(
             Exit::Unreachable,
             USE_UNKNOWN,
             message,
-            "each node has its own records of devices",
+            "it may know of further devices, and of addresses that many devices share",
             fix,
         )));
     }
-    let (known_since, cause) = known_since(&view.state, entry, &answers);
+    let kept_ms = now_ms() - Retention::DEVICE_MS;
+    // Times sort as text.
+    let (known_since, cause, or) = match rfc3339(entry.created_at_ms) {
+        _ if since_ms.max(entry.created_at_ms) < kept_ms - HOUR_MS => {
+            (rfc3339(kept_ms), "devices are forgotten after 90 days".to_owned(), "")
+        }
+        added if request.accept_gap || added >= scope.since => (added, "the range was added then".to_owned(), ""),
+        _ => (scope.since, gaps_in_words(&scope.gaps, str::to_owned).join("; "), "add --accept-gap, "),
+    };
     if since < known_since {
         let message = format!("it is unknown which addresses used {range} before {known_since}");
         let shorter = command!("posthousectl allowlist narrow", name, range, "--since", known_since, "--dry-run");
-        let fix = format!("wait, or accept a shorter time: {shorter}");
+        let fix = format!("{or}wait, or accept a shorter time: {shorter}");
         return Err(status(problem(Exit::No, USE_UNKNOWN, message, cause, &fix)));
     }
 
     let (mut found, mut kept) = (Vec::new(), Vec::new());
-    for device in merged(answers.into_iter().flat_map(|answer| answer.devices)) {
+    for device in devices {
         let used = device.uses.into_iter().find(|used| used.connector == *name && used.last_sent >= since);
         let (Some(used), Ok(address)) = (used, device.address.parse::<IpAddr>()) else { continue };
         let result = if !decides(&view, connector, &range, address) {
@@ -106,20 +127,8 @@ pub(crate) async fn narrow(
         addresses: found.into_iter().map(|(_, found)| found).collect(),
         consequences: consequences(&view.state, connector, &range),
         expires_at: expires_at_ms.map(rfc3339).unwrap_or_default(),
+        gaps: scope.gaps,
     })
-}
-
-/// The time from which every use of the entry is in the answers of the nodes, and why not earlier. Times sort as text.
-fn known_since(state: &ClusterState, entry: &AllowlistEntry, answers: &[v1::ListDevicesReply]) -> (String, String) {
-    let of_entry = (rfc3339(entry.created_at_ms), "the range was added then".to_owned());
-    let of_nodes = answers.iter().filter_map(|answer| answer.complete.as_ref()).map(|scope| {
-        (scope.since.clone(), format!("the records of {} are complete only since then", scope.since_node))
-    });
-    let removed =
-        state.audit.values().rev().find(|record| matches!(record.event(), Some(AuditEvent::RemovedNode { .. })));
-    let of_removed =
-        removed.map(|record| (rfc3339(record.at_ms), "a node was removed then, with its records".to_owned()));
-    of_nodes.chain(of_removed).fold(of_entry, Ord::max)
 }
 
 /// Whether the address gets its connector by this range, and not by a narrower one.

@@ -5,16 +5,14 @@ use std::sync::Arc;
 use posthouse_core::records::refusals::{Refusal, RefusalFilter};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
-use tonic::{Request, Status};
+use posthouse_storage::journal::{DAY_MS, Kind};
+use tonic::Status;
 
+use super::reading::Reading;
 use super::sessions::source;
 use crate::context::Context;
 use crate::messages::queue::limit;
 use crate::messages::tracking::addresses;
-use crate::peers::ask;
-use crate::problem::internal;
-
-const DAY_MS: i64 = 24 * 3600 * 1000;
 
 /// The newest refusals of all nodes that match, newest first.
 pub(crate) async fn list(
@@ -24,6 +22,7 @@ pub(crate) async fn list(
     let limit = limit(request.limit);
     let (sender, recipient) = addresses(&request.sender, &request.recipient)?;
     let filter = RefusalFilter {
+        node: request.this_node_only.then(|| context.node_name.clone()),
         sender,
         recipient,
         client: source(&request.client_ip)?.map(|range| (range.first(), range.last())),
@@ -34,21 +33,12 @@ pub(crate) async fn list(
         until_ms: request.until_ms,
         limit,
     };
-    let others = async {
-        if request.this_node_only {
-            return (Vec::new(), Vec::new());
-        }
-        let asked = v1::ListRefusalsRequest { this_node_only: true, ..request.clone() };
-        ask(context, "", |mut client| {
-            let asked = asked.clone();
-            async move { client.list_refusals(Request::new(asked)).await }
-        })
-        .await
-    };
-    // Searches here and asks the other nodes at the same time.
-    let (here, (came, unreachable)) = tokio::join!(context.refusals.search(filter), others);
-    let here = here.map_err(|error| internal("the refusals cannot be read", error))?;
-    let mut refusals: Vec<_> = here.into_iter().map(|refusal| refusal_out(&context.node_name, refusal)).collect();
+    let period = filter.since_ms..filter.until_ms.unwrap_or(i64::MAX);
+    let mut reading = Reading::begin(context, request.this_node_only).await;
+    let found = reading.read(move |store| filter.search(store)).await;
+    let mut refusals: Vec<_> = found.into_iter().map(|(node, refusal)| refusal_out(&node, refusal)).collect();
+    let asked = &v1::ListRefusalsRequest { this_node_only: true, ..request.clone() };
+    let came = reading.ask_older(&[], &[], |mut client| async move { client.list_refusals(asked.clone()).await }).await;
     // A node of version 0.2.0 does not know these filters.
     let (sender, recipient) = addresses(&request.sender, &request.recipient)?;
     let others = came.into_iter().flat_map(|other| other.refusals);
@@ -58,7 +48,8 @@ pub(crate) async fn list(
     }));
     refusals.sort_by(|a, b| b.time.cmp(&a.time));
     refusals.truncate(limit);
-    Ok(v1::ListRefusalsReply { refusals, unreachable })
+    let v1::UsageScope { unreachable, gaps, .. } = reading.scope(&[Kind::REFUSAL], &period);
+    Ok(v1::ListRefusalsReply { refusals, unreachable, gaps })
 }
 
 pub(super) fn refusal_out(node: &str, refusal: Refusal) -> v1::Refusal {

@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use posthouse_core::records::usage::{Usage, UsageKey};
+use posthouse_core::records::usage::{Usage, UsageKey, read_leniencies};
 use posthouse_policy::connector::RemoteIpRange;
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
-use posthouse_runtime::clock::{now_ms, rfc3339};
-use tonic::{Request, Status};
+use posthouse_runtime::clock::rfc3339;
+use posthouse_storage::journal::Kind;
+use tonic::Status;
 
+use super::reading::Reading;
 use crate::config::allowlist::check_connector;
 use crate::context::Context;
-use crate::peers::ask_some;
 use crate::problem::reject;
 
 /// Most keys in one request.
@@ -24,9 +25,16 @@ pub(crate) struct Known {
     pub(crate) scope: v1::UsageScope,
 }
 
-/// Collects usage from every node except those in `without`.
-pub(super) async fn gather(context: &Arc<Context>, keys: &[UsageKey], without: &[String]) -> Known {
-    let mut usages: Vec<Option<Usage>> = keys.iter().map(|key| here(context, key)).collect();
+/// The usage on all nodes. Older nodes in `without` are not asked.
+async fn gather(context: &Context, keys: &[UsageKey], without: &[String]) -> Known {
+    read_keys(Reading::begin(context, false).await, keys, without).await
+}
+
+async fn read_keys(mut reading: Reading<'_>, keys: &[UsageKey], without: &[String]) -> Known {
+    let (wanted, only) = (keys.to_vec(), reading.only.clone());
+    let mut usages: Vec<_> =
+        reading.read(move |store| wanted.iter().map(|key| key.read(store, only.as_deref())).collect()).await;
+    usages.resize(keys.len(), None);
     let mut request = v1::ReadUsageRequest { this_node_only: true, ..v1::ReadUsageRequest::default() };
     for key in keys {
         match key {
@@ -39,49 +47,18 @@ pub(super) async fn gather(context: &Arc<Context>, keys: &[UsageKey], without: &
             UsageKey::Leniency(..) => {}
         }
     }
-    let (came, mut unreachable, _) = ask_some(
-        context,
-        |name| !without.iter().any(|without| without == name),
-        |mut client| {
-            let asked = request.clone();
-            async move { client.read_usage(Request::new(asked)).await }
-        },
-    )
-    .await;
-    unreachable.extend(without.iter().cloned());
-    let mut since = (context.usages.since_ms(), context.node_name.clone());
-    for other in came {
+    let asked = &request;
+    for other in
+        reading.ask_older(&[], without, |mut client| async move { client.read_usage(asked.clone()).await }).await
+    {
         for row in other.rows {
-            let usage = Usage::new(row.first_ms, row.last_ms, row.count);
             if let Some(known) = usages.get_mut(row.index as usize) {
-                *known = Some(known.map_or(usage, |known| known.and(usage)));
+                Usage::new(row.first_ms, row.last_ms, row.count).add_to(known);
             }
         }
-        since = later(since, other.usage);
+        reading.note_older(other.usage.as_ref());
     }
-    Known { usages, scope: scope(since, unreachable) }
-}
-
-/// The later start of two periods: before it, some node's data may be missing.
-fn later(known: (i64, String), other: Option<v1::UsageScope>) -> (i64, String) {
-    let scope = other.unwrap_or_default();
-    match scope.since.parse::<jiff::Timestamp>().map(jiff::Timestamp::as_millisecond) {
-        Ok(theirs) if theirs > known.0 => (theirs, scope.since_node),
-        Ok(_) | Err(_) => known,
-    }
-}
-
-fn scope((since_ms, since_node): (i64, String), unreachable: Vec<String>) -> v1::UsageScope {
-    v1::UsageScope { unreachable, since: rfc3339(since_ms), since_node, answered_at: rfc3339(now_ms()) }
-}
-
-fn here(context: &Context, key: &UsageKey) -> Option<Usage> {
-    match key {
-        UsageKey::Connector(name) => context.usages.of_connector(name),
-        UsageKey::Range(connector, range) => context.usages.of_range(connector, range),
-        UsageKey::Credential(user) => context.usages.of_credential(user),
-        UsageKey::Leniency(..) => None,
-    }
+    Known { usages, scope: reading.scope(&[Kind::USAGE], &(0..i64::MAX)) }
 }
 
 /// Returns usage as recorded by this node, or by all nodes.
@@ -102,12 +79,7 @@ pub(crate) async fn read(context: &Arc<Context>, request: v1::ReadUsageRequest) 
     });
     let credentials = credentials.into_iter().map(|user| Ok(UsageKey::Credential(user.into())));
     let keys: Vec<UsageKey> = connectors.chain(ranges).chain(credentials).collect::<Result<_, Status>>()?;
-    let Known { usages, scope } = if this_node_only {
-        let usages = keys.iter().map(|key| here(context, key)).collect();
-        Known { usages, scope: scope((context.usages.since_ms(), context.node_name.clone()), Vec::new()) }
-    } else {
-        gather(context, &keys, &without).await
-    };
+    let Known { usages, scope } = read_keys(Reading::begin(context, this_node_only).await, &keys, &without).await;
     let rows = (0..).zip(usages).filter_map(|(index, usage)| {
         let usage = usage?;
         Some(v1::UsageRow { index, first_ms: usage.first_ms(), last_ms: usage.last_ms(), count: usage.count })
@@ -127,32 +99,23 @@ pub(crate) async fn leniencies(
     let mut add = |key, usage: Usage| {
         known.entry(key).and_modify(|known| *known = known.and(usage)).or_insert(usage);
     };
-    for ((connector, leniency, source), usage) in context.usages.leniencies() {
-        if wanted(&connector) {
+    let mut reading = Reading::begin(context, request.this_node_only).await;
+    let only = reading.only.clone();
+    for (key, usage) in reading.read(move |store| read_leniencies(store, only.as_deref())).await {
+        if let UsageKey::Leniency(connector, leniency, source) = key
+            && wanted(&connector)
+        {
             add((connector.to_string(), leniency.as_str().to_owned(), source.to_string()), usage);
         }
     }
-    let mut since = (context.usages.since_ms(), context.node_name.clone());
-    let mut unreachable = Vec::new();
-    if !request.this_node_only {
-        let asked = v1::ListLenienciesRequest { this_node_only: true, ..request.clone() };
-        let (came, missing, _) = ask_some(
-            context,
-            |_| true,
-            |mut client| {
-                let asked = asked.clone();
-                async move { client.list_leniencies(Request::new(asked)).await }
-            },
-        )
-        .await;
-        for other in came {
-            for used in other.uses {
-                let usage = Usage::new(used.first_ms, used.last_ms, used.count);
-                add((used.connector, used.leniency, used.device), usage);
-            }
-            since = later(since, other.usage);
+    let asked = &v1::ListLenienciesRequest { this_node_only: true, ..request.clone() };
+    for other in
+        reading.ask_older(&[], &[], |mut client| async move { client.list_leniencies(asked.clone()).await }).await
+    {
+        for used in other.uses {
+            add((used.connector, used.leniency, used.device), Usage::new(used.first_ms, used.last_ms, used.count));
         }
-        unreachable = missing;
+        reading.note_older(other.usage.as_ref());
     }
     let mut uses: Vec<v1::LeniencyUse> = known
         .into_iter()
@@ -176,7 +139,7 @@ pub(crate) async fn leniencies(
         let names = view.state.connectors.keys().filter(|name| wanted(name));
         names.flat_map(|name| crate::config::history::leniencies_switched_on(&view.state, name)).collect()
     };
-    Ok(v1::ListLenienciesReply { uses, usage: Some(scope(since, unreachable)), switched_on })
+    Ok(v1::ListLenienciesReply { uses, usage: Some(reading.scope(&[Kind::LENIENCY], &(0..i64::MAX))), switched_on })
 }
 
 /// First use, last use and count, as API fields.

@@ -72,6 +72,26 @@ pub(crate) fn repaired_spool(name: &str, mail: &v1::MailFacts) -> Option<Warning
     })
 }
 
+/// Warnings, not risks: mail does not depend on the records.
+pub(crate) fn records(name: &str, mail: &v1::MailFacts) -> impl Iterator<Item = Warning> {
+    let unwritten = (!mail.records_error.is_empty() && mail.disk_fault.is_empty()).then(|| {
+        Warning::new(
+            WarningKind::RecordsUnwritten,
+            format!("{name} cannot write its records, so reports and searches have a gap"),
+        )
+        .because(&mail.records_error)
+    });
+    let set_aside = (!mail.records_set_aside.is_empty()).then(|| {
+        Warning::new(
+            WarningKind::RecordsSetAside,
+            format!("{name} has set its records aside, and fetches them from the other nodes"),
+        )
+        .because("they were damaged, or of another cluster")
+        .remedy(format!("when they are no longer needed, on {name}"), command!("sudo rm -r", mail.records_set_aside))
+    });
+    unwritten.into_iter().chain(set_aside).map(move |warning| warning.about("node", name))
+}
+
 fn cloned(name: &str, answer: &v1::MemberStatusReply) -> Option<Warning> {
     let v1::MemberStatusReply { address, clone, .. } = answer;
     (!clone.is_empty()).then(|| {

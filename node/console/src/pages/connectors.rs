@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::{editable, json, text_of, title};
-use crate::ui::parts::{Table, answer, badge, begin, changes, find, gap};
+use crate::ui::parts::{Table, answer, badge, begin, changes, find, usage_gaps};
 use crate::ui::text::{capital, count, sentence, short, text, when};
 use crate::visit::{Page, ROWS, Visit, call};
 
@@ -71,7 +71,7 @@ pub(crate) async fn list(visit: &Visit) -> Result<Page, Failure> {
     let content = html! {
         div.row { h1 { "Receive connectors" } div.row.end { (changes(visit, "", &[begin("New connector", "/change/new-connector", &[])])) } }
         p.muted { (first) " A client gets the connector with the narrowest range that contains its address." }
-        (gap(&reply.usage.unwrap_or_default().unreachable, "Its part of the last use is missing."))
+        (usage_gaps(reply.usage.as_ref()))
         (Table { foot, control: Some(find(visit, "Name or comment", &[])), ..Table::new("Connectors", &headings, shown.iter().map(row)) })
         (Command::new("connector list"))
     };
@@ -143,7 +143,7 @@ pub(crate) async fn one(visit: &Visit) -> Result<Page, Failure> {
             h2.plain-size { "Settings that differ from the defaults" }
             dl.facts { @for setting in changed { div { dt { (title(setting)) } dd { (text(&text_of(setting, &object))) } } } }
         } }
-        (gap(&ranges.usage.clone().unwrap_or_default().unreachable, "Its part of the last use is missing."))
+        (usage_gaps(ranges.usage.as_ref()))
         (table)
         (Command::new("allowlist list").argument(&name).option("search", &text_filter))
         (address_rules("Aliases of this connector", "alias list", &aliases.rules))

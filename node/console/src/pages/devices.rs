@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::Field;
-use crate::ui::parts::{answered, begin, changes, find, gap, problem};
+use crate::ui::parts::{begin, changes, find, problem, record_gaps};
 use crate::ui::text::{count, distance, local, moment, short};
 use crate::visit::{Page, ROWS, Visit, call};
 
@@ -64,7 +64,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
                 a href=(url("/devices", &[("state", state)])) aria-current=[(state == tab).then_some("page")] { (name) " " span { (grouped(number)) } }
             }
         }
-        (gap(&listed.unreachable, "Devices that were seen only there are missing, and no device counts as silent."))
+        (record_gaps(&listed.gaps, &listed.unreachable, "A device may have sent or been refused then."))
         div.split {
             section.card aria-label="List of devices" {
                 header { h2 { (heading) } @if tab == "all" { (find(visit, "Address, name or note", &["state"])) } }
@@ -72,7 +72,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
                     @if !listed.devices.is_empty() { ul.list { @for device in &listed.devices { li { (row(visit, device, tab, shown.as_ref() == Some(&device.address))) } } } }
                     p.muted.small.foot {
                         @if listed.devices.is_empty() { (if text.is_empty() { empty } else { "No device has this text." }) " " }
-                        (answered(visit, &listed.unreachable)) " answered at " (local(&jiff::Timestamp::now().to_string(), "%T")) ". "
+                        "As of " (local(&jiff::Timestamp::now().to_string(), "%T")) ". "
                         @if listed.matched > u64::from(next) { a href=(visit.here(&[("skip", &next.to_string()), ("state", tab), ("address", "")])) { "Next" } }
                     }
                 }

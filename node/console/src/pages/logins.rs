@@ -8,7 +8,7 @@ use super::connectors::part;
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
-use crate::ui::parts::{Table, badge, begin, changes, find, gap};
+use crate::ui::parts::{Table, badge, begin, changes, find, usage_gaps};
 use crate::ui::text::{short, text, when};
 use crate::visit::{Page, Visit, call};
 
@@ -29,7 +29,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let content = html! {
         div.row { h1 { "Logins" } div.row.end { (changes(visit, "", &[begin("New login", "/change/new-login", &[])])) } }
         p.muted { "A device with a login may send from any network, but only as its own sender addresses." }
-        (gap(&reply.usage.clone().unwrap_or_default().unreachable, "Its part of the last logins is missing."))
+        (usage_gaps(reply.usage.as_ref()))
         (table)
         (Command::new("credential list"))
     };

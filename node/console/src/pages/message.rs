@@ -13,12 +13,13 @@ use posthouse_smtp::mail::HopName;
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
-use crate::ui::parts::{answer, answered, begin, changes, gap, mark, record_gaps};
+use crate::ui::parts::{answer, begin, changes, mark, record_gaps};
 use crate::ui::text::{capital, count, cut, distance, local, moment, sentence, subject, text, when};
 use crate::visit::{Visit, call};
 
 /// The state of a failed message whose recipients have all got a new message.
 const SENT_AGAIN: &str = "sent again";
+const OUTCOME_UNKNOWN: &str = "outcome unknown";
 
 /// Longer than tracking is kept.
 pub(super) const EVER_SECS: u64 = 10 * 365 * 24 * 3600;
@@ -30,6 +31,7 @@ pub(super) fn state(message: &TracedMessage) -> (Tone, &'static str) {
         "delivered" => (Tone::Good, "delivered"),
         "queued" => (Tone::Warning, "queued"),
         "deferred" => (Tone::Warning, "deferred"),
+        "unknown" => (Tone::Warning, OUTCOME_UNKNOWN),
         "discarded" => (Tone::Warning, "discarded"),
         "deleted" => (Tone::Bad, "deleted"),
         _ if !message.kept && message.events.iter().any(|event| event.event == "resent") => (Tone::Warning, SENT_AGAIN),
@@ -54,12 +56,10 @@ pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Markup), 
         ),
         call!(visit, queue_show, v1::QueueShowRequest { id: id.to_owned(), ..Default::default() }),
     )?;
-    let missing =
-        gap(&traced.unreachable, "What happened to the message there is missing. It may have been delivered.");
-    let missing = html! { (missing) (record_gaps(&traced.gaps)) };
+    let missing = record_gaps(&traced.gaps, &traced.unreachable, "The message may have been delivered.");
     let Some(message) = traced.messages.first() else {
-        let cause = format!("{} searched.", answered(visit, &traced.unreachable));
-        let card = html! { article.card.detail #message { div { h2 { "Message " (text(id)) } (missing) (answer(Tone::Warning, "This id was not found.", &cause)) } } };
+        let cause = "The id is wrong, or the records lack the message.";
+        let card = html! { article.card.detail #message { div { h2 { "Message " (text(id)) } (missing) (answer(Tone::Warning, "This id was not found.", cause)) } } };
         return Ok((format!("Message {id}"), card));
     };
     let title = Some(subject(&message.subject))
@@ -148,6 +148,10 @@ fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone, String, S
     let last = |kinds| of_kind(kinds).next_back().cloned().unwrap_or_default();
     let (tone, word) = state(message);
     let (first, more) = match word {
+        OUTCOME_UNKNOWN => (
+            "The outcome is unknown.".to_owned(),
+            "No queue has the message, and no record has its end. Ask the recipient.".to_owned(),
+        ),
         "delivered" => {
             let last = last(&["delivered"]);
             let whom = if let [one] = message.recipients.as_slice() {

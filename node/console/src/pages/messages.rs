@@ -7,17 +7,17 @@ use maud::{Markup, html};
 use posthouse_client::devices::refusal_in_words;
 use posthouse_client::messages::{gaps_in_words, recipients, refusals_like, sender};
 use posthouse_client::parse;
-use posthouse_client::words::{Tone, printable};
+use posthouse_client::words::Tone;
 use posthouse_proto::tracking::merge;
 use posthouse_proto::v1::{self, LetterFilter, Refusal, TracedMessage};
-use posthouse_runtime::csv_cell::without_formula;
 
 use super::message::{self, EVER_SECS, state};
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
+use crate::ui::csv::csv_file;
 use crate::ui::forms::Field;
-use crate::ui::parts::{answered, badge, begin, changes, gap, problem, record_gaps};
+use crate::ui::parts::{answered, badge, begin, changes, problem, record_gaps};
 use crate::ui::text::{count, moment, short, subject, when};
 use crate::visit::{Answer, Page, ROWS, Visit, call};
 
@@ -148,7 +148,7 @@ impl Search {
         let (mut found, mut of_devices) = (Found::default(), BTreeMap::<String, Refusal>::new());
         for (trace, refused) in visit.scan(futures_util::future::try_join_all(rounds)).await? {
             found.messages.extend(trace.messages);
-            found.gaps.extend(trace.gaps);
+            found.gaps.extend(trace.gaps.into_iter().chain(refused.gaps));
             found.unreachable.extend(trace.unreachable.into_iter().chain(refused.unreachable));
             found.further = found.further.max(trace.more.into_values().max().map(|place| (place, trace.back_to)));
             for refusal in refused.refusals.into_iter().filter(|refusal| !refusal.reply.starts_with("503 ")) {
@@ -203,8 +203,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
         @match &searched {
             Ok(None) => div.narrow { (detail) },
             Ok(Some(found)) => {
-                (gap(&found.unreachable, "Messages that were accepted or delivered there are missing. Do not ask for them to be sent again yet."))
-                (record_gaps(&found.gaps))
+                (record_gaps(&found.gaps, &found.unreachable, "A message can be missing here although it was delivered. Ask the recipient before it is sent again."))
                 div.split { (list(visit, &search, found, shown)) (detail) }
                 (search.commands())
             },
@@ -277,7 +276,8 @@ fn list(visit: &Visit, search: &Search, found: &Found, shown: &str) -> Markup {
             }
             @if !rows.is_empty() { ul.list { @for (_, row) in rows { li { (row) } } } }
             p.muted.small {
-                (answered(visit, &found.unreachable)) " searched " (back_to) ". "
+                @if found.gaps.is_empty() { (answered(visit, &found.unreachable)) " searched " } @else { "Searched with gaps, " }
+                (back_to) ". "
                 @if let Some((place, _)) = &found.further { a href=(visit.here(&[("before", place), ("id", "")])) { "Search further back" } }
                 @else if !matches!(search.since.as_str(), "" | "30d") { a href=(visit.here(&[("since", "30d"), ("id", "")])) { "Search the last 30 days" } }
                 @if let Some(typed) = typed {
@@ -313,17 +313,7 @@ pub(crate) async fn csv(visit: &Visit) -> Result<Answer, Failure> {
     rows.extend(
         found.further.map(|(_, time)| vec![format!("searched back to {time}; posthousectl message export has all")]),
     );
-    // Excel reads UTF-8 only behind a byte order mark.
-    let mut writer = csv::WriterBuilder::new()
-        .terminator(csv::Terminator::CRLF)
-        .flexible(true)
-        .from_writer("\u{feff}".as_bytes().to_vec());
-    let cell = |text: &String| without_formula(&printable(text).replace('\n', " ")).into_owned();
-    let written =
-        rows.iter().try_for_each(|row| writer.write_record(row.iter().map(cell))).map_err(|error| error.to_string());
-    let bytes = written.and_then(|()| writer.into_inner().map_err(|error| error.to_string()));
-    let bytes = bytes.map_err(|cause| Failure::invalid("the file cannot be written", cause))?;
-    Ok(Answer::File { name: "messages.csv", media_type: "text/csv; charset=utf-8", bytes })
+    csv_file("messages.csv", &rows)
 }
 
 #[cfg(test)]

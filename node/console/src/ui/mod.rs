@@ -2,6 +2,7 @@
 
 pub(crate) mod assets;
 pub(crate) mod command;
+pub(crate) mod csv;
 pub(crate) mod forms;
 pub(crate) mod frame;
 pub(crate) mod parts;

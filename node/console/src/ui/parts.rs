@@ -83,10 +83,19 @@ pub(crate) fn gap(unreachable: &[String], missing: &str) -> Markup {
     html! { @if !names.is_empty() { (answer(Tone::Warning, &format!("{} did not answer.", names.join(" and ")), missing)) } }
 }
 
-/// Names the times of which nodes lack their records.
-pub(crate) fn record_gaps(gaps: &[v1::RecordGap]) -> Markup {
+/// Names the nodes that did not answer and the gaps of the records, with what is `missing` because of them.
+pub(crate) fn record_gaps(gaps: &[v1::RecordGap], unreachable: &[String], missing: &str) -> Markup {
     let words = posthouse_client::messages::gaps_in_words(gaps, super::text::moment).join("; ");
-    html! { @if !gaps.is_empty() { (answer(Tone::Warning, &format!("{words}."), "An earlier message can be missing here although it was delivered.")) } }
+    match (gaps, unreachable) {
+        ([], _) => gap(unreachable, missing),
+        (_, []) => answer(Tone::Warning, "The records have a gap.", &format!("{words}. {missing}")),
+        _ => gap(unreachable, &format!("{words}. {missing}")),
+    }
+}
+
+/// The same for the use of connectors, ranges and logins.
+pub(crate) fn usage_gaps(usage: Option<&v1::UsageScope>) -> Markup {
+    usage.map(|usage| record_gaps(&usage.gaps, &usage.unreachable, "The last use may be later.")).unwrap_or_default()
 }
 
 /// `All 3 nodes`, or `2 of 3 nodes`.

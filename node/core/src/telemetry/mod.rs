@@ -238,7 +238,7 @@ mod tests {
         ("node::spool::verify", "storage::spool::recovery::verify"),
         ("node::spool::write_batch::copies", "storage::spool::write::write_batch::copies"),
         ("node::tls::device", "core::tls::device"),
-        ("node::usage::file", "core::records::usage::file"),
+        ("node::usage", "core::records::usage"),
     ];
 
     fn logs_debug(level: &str, module: &str) -> bool {

@@ -232,6 +232,19 @@ impl Dialer {
     }
 }
 
+/// Whether the machine answered that nothing listens there.
+#[must_use]
+pub fn was_refused(status: &tonic::Status) -> bool {
+    let mut cause = std::error::Error::source(status);
+    while let Some(error) = cause {
+        if let Some(error) = error.downcast_ref::<std::io::Error>() {
+            return error.kind() == std::io::ErrorKind::ConnectionRefused;
+        }
+        cause = error.source();
+    }
+    false
+}
+
 /// `config` is called for each connection. `check` gets the server's verified certificate.
 fn channel(
     config: impl Fn() -> Arc<ClientConfig> + Send + Sync + 'static,

@@ -115,6 +115,8 @@ kinds! {
     StatesDiffer = Warning "node" "states_differ";
     FrontSilent = Warning "front" "silent";
     SpoolRepaired = Warning "node" "spool_repaired";
+    RecordsUnwritten = Warning "node" "records_unwritten";
+    RecordsSetAside = Warning "node" "records_set_aside";
     AddressHeldTwice = Warning "front" "held_twice";
     Clock = Warning "clock" "";
     Upgrade = Warning "upgrade" "";

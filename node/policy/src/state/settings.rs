@@ -78,6 +78,8 @@ settings! {
         keep_failed_hours: u64 = KEEP_FAILED_HOURS_DEFAULT => row(19, Number, General).bounds(0, 90 * 24).level(3);
         /// most MiB of failed messages that each node keeps, at most a tenth of its disk; takeovers do not count
         keep_failed_mib: u64 = 1024 => row(20, Number, General).bounds(1, 1 << 20).level(3);
+        /// days for which reports keep their counts by device, login, sender and other names; totals stay for 400 days
+        report_names_days: u64 = 400 => row(23, Number, General).bounds(1, 400).level(4);
         // Not checked here: machines know different zones, and all must apply a change alike.
         /// zone of the times that are typed into posthousectl and shown by it, such as Europe/Berlin; files and JSON have UTC
         time_zone: String = "UTC".to_owned() => row(21, Text, General).bounds(1, 64).level(3);
@@ -398,7 +400,7 @@ mod tests {
                 "dsn_copy_to" => "a@corp.example,b@corp.example",
                 "postmaster" => "admin@corp.example",
                 "keep_sent_hours" | "keep_sent_mib" | "max_state_age_hours" | "shadow_takeover_secs" => "48",
-                "keep_failed_hours" | "keep_failed_mib" => "48",
+                "keep_failed_hours" | "keep_failed_mib" | "report_names_days" => "48",
                 "shadow_placement" => "same_site",
                 "on_quorum_loss" => "authenticated_only",
                 "time_zone" => "Europe/Berlin",

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use posthouse_admin::{Phase, failure};
 use posthouse_core::pki::Identity;
 use posthouse_core::raft::Removal;
+use posthouse_core::records::journal::MemberStart;
 use posthouse_core::rpc::serve_tls;
 use posthouse_core::tls;
 use posthouse_policy::advice::command;
@@ -133,7 +134,7 @@ impl Node {
                 let joined = asker.join(&through, request).await.map_err(Setback::Refused)?;
                 let identity = bootstrap::keep_identity(self, &joined).await;
                 let identity = identity.map_err(|status| Setback::Refused(in_words(&status)))?;
-                self.start_member(identity, None).await.map_err(Setback::Fatal)?;
+                self.start_member(identity, None, MemberStart::New).await.map_err(Setback::Fatal)?;
             }
         }
         self.open_for_questions().await.map(drop)

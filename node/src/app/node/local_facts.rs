@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use posthouse_admin::AlertResults;
 use posthouse_admin::{CopyReport, FrontReports, LastBackup, PushedReadiness};
@@ -10,6 +10,7 @@ use posthouse_core::directory::ServerHealth;
 use posthouse_core::pickup::PickupReport;
 use posthouse_core::queue::{QueueHandle, RouteTrouble, WeakQueueHandle};
 use posthouse_core::raft::LocalFacts;
+use posthouse_core::records::journal::JournalTrouble;
 use posthouse_core::records::usage::UsageTracker;
 use posthouse_core::shadow::EvidenceReader;
 use posthouse_core::tls::Dialer;
@@ -31,6 +32,7 @@ pub(super) struct FactSources {
     pub(super) pickup: PickupReport,
     pub(super) directories: ServerHealth,
     pub(super) alerts: AlertResults,
+    pub(super) records: Arc<Mutex<JournalTrouble>>,
     /// Where a repair has kept the damaged spool; empty: nowhere.
     pub(super) damaged_spool: watch::Sender<String>,
     readiness: watch::Receiver<PushedReadiness>,
@@ -57,6 +59,7 @@ impl FactSources {
             pickup: PickupReport::default(),
             directories: ServerHealth::default(),
             alerts: AlertResults::default(),
+            records: Arc::default(),
             damaged_spool: watch::Sender::new(String::new()),
             readiness,
             mail,
@@ -95,6 +98,8 @@ impl FactSources {
         let mut mail = MailFacts { pickup: self.pickup.folders(), ..self.mail.borrow().clone() };
         mail.directories = self.directories.troubles();
         mail.alerts = self.alerts.all();
+        let records = self.records.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        (mail.records_error, mail.records_set_aside) = (records.error, records.set_aside);
         if let Some(fronts) = self.fronts.get() {
             fronts.add_to(&mut mail);
         }

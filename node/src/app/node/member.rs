@@ -14,16 +14,15 @@ use posthouse_core::pickup::PickupOptions;
 use posthouse_core::pki::{DataKey, Identity, SeenIdentities};
 use posthouse_core::queue::{NodeFacts, OtherClocks, QueueDeps, QueueHandle, QueueManager, QueueSettings};
 use posthouse_core::raft::{CloneProbe, LogLimits, RaftHandle, RaftOptions};
-use posthouse_core::records::devices::Devices;
+use posthouse_core::records::journal::{Journal, JournalDeps, JournalService, MemberStart};
 use posthouse_core::records::protocol_log::{self, ProtocolLog};
-use posthouse_core::records::refusals::Refusals;
 use posthouse_core::records::sessions::Sessions;
-use posthouse_core::records::usage::{UsageKey, UsageTracker};
+use posthouse_core::records::usage::UsageTracker;
 use posthouse_core::rpc::serve_tls;
 use posthouse_core::shadow::{self, Lease, ShadowDeps, Shadows};
 use posthouse_core::tls::{self, DeviceTls, Dialer, FailedHandshakes};
 use posthouse_outbound::Outbound;
-use posthouse_policy::state::{Command, StateView};
+use posthouse_policy::state::Command;
 use posthouse_proto::v1::formation_server::FormationServer;
 use posthouse_proto::v1::{front_link_server::FrontLinkServer, join_server::JoinServer};
 use posthouse_runtime::clock::now_ms;
@@ -80,6 +79,7 @@ impl Node {
         &self,
         identity: Identity,
         first: Option<Command>,
+        start: MemberStart,
     ) -> Result<(), AppError> {
         self.stop_waiting().await;
         let dir = self.config.node.data_dir.clone();
@@ -104,7 +104,8 @@ impl Node {
             storage.spool.copies().note_replacing(spool_id).await?;
         }
         let delivery = self.start_delivery(&starting, &storage, sockets.addresses()).await?;
-        let (context, protocol_log) = self.start_administration(&starting, &storage, &delivery).await?;
+        let start = if replaced.is_some() { MemberStart::Replacing } else { start };
+        let (context, protocol_log) = self.start_administration(&starting, &storage, &delivery, start).await?;
         if replaced.is_some() {
             self.await_restoration(&context);
         }
@@ -272,15 +273,28 @@ impl Node {
         starting: &Starting,
         storage: &Storage,
         delivery: &Delivery,
+        start: MemberStart,
     ) -> Result<(Arc<Context>, ProtocolLog), AppError> {
         let (Starting { identity, dir, data_key, dialer, facts, scope }, Storage { raft, spool }) = (starting, storage);
         let protocol_log = ProtocolLog::start(protocol_log_settings(&self.config, dir), scope);
         let send_log =
             || protocol_log::start_send_log(identity.name.clone(), protocol_log_settings(&self.config, dir), scope);
         delivery.queue.outbound().send_log.get_or_init(send_log);
-        let devices = Devices::start(dir.join("devices.jsonl"), zone_offset(raft.view()), scope).await;
-        let refusals = Refusals::start(dir.join("refused"), self.config.tracking.max_age, devices.clone(), scope);
-        let usages = UsageTracker::start(dir.join("usage"), still_there(raft.view()), scope).await;
+        let usages = UsageTracker::start(dir.join("shared-addresses.json"), scope).await;
+        let journal = JournalDeps {
+            data_dir: dir.clone(),
+            cluster_id: identity.cluster_id.clone(),
+            node_name: identity.name.clone(),
+            node_id: identity.node_id,
+            start,
+            tracking: tracking_limits(&self.config),
+            full_below: (self.config.health.disk_free_enough_mib << 20, self.config.health.disk_used_max_percent),
+            spool: spool.clone(),
+            usages: usages.clone(),
+            views: raft.view(),
+            dialer: dialer.clone(),
+            trouble: Arc::clone(&facts.records),
+        };
         let _ = facts.usages.set(usages.clone());
         let identities = Arc::new(SeenIdentities::default());
         identities.note(identity.role, &identity.name, &identity.public_key(), identity.expires_at_ms()?);
@@ -310,8 +324,7 @@ impl Node {
             failed_handshakes: Arc::new(FailedHandshakes::default()),
             live: protocol_log.live(),
             protocol_log: protocol_log_settings(&self.config, dir).directory,
-            refusals,
-            devices,
+            journal: Journal::start(journal, scope),
             scope: scope.clone(),
             usages,
             sessions: Sessions::default(),
@@ -353,6 +366,7 @@ impl Node {
             .max_frame_size(HTTP2_FRAME_BYTES)
             .add_service(raft.peer_server())
             .add_service(CountsService::server(&delivery.counts, raft.view()))
+            .add_service(JournalService::server(&context.journal))
             .add_service(delivery.shadows.server())
             .add_service(JoinServer::new(JoinService::new(Arc::clone(&self.slot))))
             .add_service(FormationServer::new(self.formation.clone()))
@@ -420,8 +434,8 @@ impl Node {
                 directories: context.directories.clone(),
                 quotas: context.quotas.clone(),
                 protocol_log,
-                refusals: context.refusals.clone(),
-                devices: context.devices.clone(),
+                refusals: context.journal.refusals.clone(),
+                devices: context.journal.devices.clone(),
                 find_size_refusal: {
                     let outbound = Arc::clone(&outbound);
                     Arc::new(move |view, size| {
@@ -451,8 +465,7 @@ impl Node {
     /// Opens the spool. Waits while the disk is full, and for the end of reads that began before this machine left its
     /// cluster.
     async fn open_spool(&self, dir: &Path, identity: &Identity, scope: &Scope) -> Result<Spool, AppError> {
-        let tracking = &self.config.tracking;
-        let limits = TrackingLimits { age: tracking.max_age, bytes: tracking.max_size_mib.saturating_mul(1024 * 1024) };
+        let limits = tracking_limits(&self.config);
         let locked_until = Instant::now() + LOCKED_MAX;
         let (spool, report) = loop {
             let (spool_dir, node_id) = (dir.join("spool"), identity.node_id);
@@ -522,25 +535,6 @@ fn protocol_log_settings(config: &NodeConfig, data_dir: &Path) -> protocol_log::
     }
 }
 
-/// Whether the cluster state still has the object of a usage record.
-fn still_there(view: watch::Receiver<Arc<StateView>>) -> impl Fn(&UsageKey) -> bool + Send + Sync + 'static {
-    move |key| {
-        let view = Arc::clone(&view.borrow());
-        match key {
-            UsageKey::Connector(name) | UsageKey::Leniency(name, ..) => view.state.connectors.contains_key(&**name),
-            UsageKey::Range(connector, range) => {
-                view.state.allowlist.get(&**connector).is_some_and(|entries| entries.contains_key(range))
-            }
-            UsageKey::Credential(user) => view.state.credentials.contains_key(&**user),
-        }
-    }
-}
-
-/// The seconds by which the cluster's time zone is ahead of UTC now.
-fn zone_offset(view: watch::Receiver<Arc<StateView>>) -> impl Fn() -> i32 + Send + 'static {
-    move || {
-        let name = view.borrow().state.settings.time_zone.clone();
-        let now = jiff::Timestamp::from_millisecond(now_ms()).unwrap_or_default();
-        if name == "UTC" { 0 } else { jiff::tz::TimeZone::get(&name).map_or(0, |zone| zone.to_offset(now).seconds()) }
-    }
+fn tracking_limits(config: &NodeConfig) -> TrackingLimits {
+    TrackingLimits { age: config.tracking.max_age, bytes: config.tracking.max_size_mib.saturating_mul(1024 * 1024) }
 }

@@ -24,6 +24,7 @@ use posthouse_core::config::NodeConfig;
 use posthouse_core::health::{self, Ballast, DiskLimits, DiskProbe, Facts};
 use posthouse_core::inbound::{Admission, Inbound, is_front_address};
 use posthouse_core::pki::{Identity, IdentityRole};
+use posthouse_core::records::journal::MemberStart;
 use posthouse_core::rpc::{bind_local, serve_local};
 use posthouse_policy::advice::command;
 use posthouse_proto::problem::{Exit, code};
@@ -304,6 +305,7 @@ impl Node {
             if is_signalled && !self.is_leaving.load(Ordering::Relaxed) {
                 only_here = context.complete_copies(deadline).await;
             }
+            context.journal.end().await;
             context.raft.shutdown().await;
         }
         running.member_scope.end();
@@ -314,6 +316,9 @@ impl Node {
             && tokio::time::timeout(CLOSE_TIMEOUT, context.spool.close()).await.is_err()
         {
             tracing::warn!("the spool did not close in time; what was acknowledged is on disk");
+        }
+        if let Some(context) = self.slot.get() {
+            context.journal.close().await;
         }
         only_here
     }
@@ -334,7 +339,7 @@ impl Node {
         }
         let dir = self.config.node.data_dir.clone();
         run_blocking(move || restoring::mark_without_spool(&dir)).await;
-        match self.start_member(identity.clone(), None).await {
+        match self.start_member(identity.clone(), None, MemberStart::Again).await {
             Err(AppError::Raft(error)) if error.has_lost_data() => {
                 let reason = error.to_string();
                 tracing::error!(

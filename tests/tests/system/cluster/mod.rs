@@ -12,6 +12,6 @@ mod procedures;
 mod released;
 mod released_console;
 mod replaced_disk;
-mod rolling_upgrade;
+pub(crate) mod rolling_upgrade;
 mod sick_nodes;
 mod wrong_clock;

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use posthouse_tests::clients::visitor::CONSOLE;
 use posthouse_tests::cluster::{PATIENT, START, Stage};
 use posthouse_tests::{Device, Outcome, TestCluster, until};
 
@@ -45,30 +44,4 @@ fn a_replaced_disk_stops_without_any_former_peer() {
 
     own.ok(&["node", "add", "--token", &token, "--replaces", "n1"]);
     cluster.wait_healthy();
-}
-
-#[test]
-#[ignore = "extended: replaces a disk"]
-fn a_search_names_the_records_of_a_lost_disk() {
-    const GAP: [&str; 2] = ["n3 has no records before", "its disk was replaced"];
-    let mut cluster = TestCluster::start_with(CONSOLE);
-    let send = |cluster: &TestCluster, subject: &str| {
-        cluster.wait_healthy();
-        Device::new("127.0.31.7", cluster.nodes[2].smtp).send(subject, &format!("{subject}@corp.example"));
-        let trace = ["message", "trace", "--status", "delivered", "--recipient", subject];
-        until(START, "it is delivered", || cluster.ctl.json(&trace)["messages"][0]["id"].as_str().map(str::to_owned))
-    };
-    let (earlier, anna) = (send(&cluster, "earlier"), cluster.invited("anna", "viewer"));
-    assert!(!cluster.ctl.says("message trace --since 900d", 0, &[]).contains(GAP[0]));
-    cluster.kill_node(2);
-    cluster.replace_node(&Stage::loopback(), 2, "n3");
-    let later = send(&cluster, "later");
-    for line in ["message trace --recipient earlier", "message trace --by client", "message export --all --since 1h"] {
-        cluster.ctl.says(line, 0, &GAP);
-    }
-    for (id, is_in_gap) in [(earlier, true), (later, false)] {
-        assert_eq!(cluster.ctl.line(&format!("message show {id}")).1.contains(GAP[1]), is_in_gap);
-    }
-    cluster.ctl.says("connector hits", 0, &["n3 has counted since"]);
-    anna.get("/messages?recipient=earlier@corp.example").has(200, &GAP);
 }

@@ -68,7 +68,7 @@ fn nodes_of_0_2_0_and_of_this_version_take_each_other_over() {
 }
 
 /// Where `tests/previous_release.sh` puts the program of a release.
-fn released_program(version: &str) -> PathBuf {
+pub(crate) fn released_program(version: &str) -> PathBuf {
     cache().join("posthouse-previous").join(version).join("posthouse")
 }
 
@@ -236,7 +236,7 @@ fn copies_are_taken_over(cluster: &mut TestCluster, index: usize) {
 }
 
 /// Stops a node as a service manager does, and starts it with this program.
-fn restart(cluster: &mut TestCluster, index: usize, program: &Path) {
+pub(crate) fn restart(cluster: &mut TestCluster, index: usize, program: &Path) {
     program.clone_into(&mut cluster.nodes[index].program);
     assert_eq!(cluster.procs[index].take().unwrap().terminate(), Some(0));
     cluster.restart_node(index);

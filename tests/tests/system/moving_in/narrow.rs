@@ -82,22 +82,15 @@ fn narrowing_refuses_incomplete_records() {
     let advice = cluster.ctl.says("allowlist narrow legacy 127.70.0.0/16 --yes", 1, &["the range was added then"]);
     cluster.ctl.follow(&advice, "allowlist narrow");
 
-    let file = cluster.nodes[2].dir.join("data/devices.jsonl");
-    let has_device = || std::fs::read_to_string(&file).ok().filter(|text| text.contains("127.70.0.3"));
-    until(Duration::from_secs(30), "n3 has written its records", has_device);
     cluster.kill_node(2);
     cluster.ctl.says(&narrow, 5, &["n3 did not answer"]);
-    cluster.restart_node(2);
-    cluster.ctl.until_it_says(&format!("{narrow} --dry-run"), "to 2 addresses");
-
-    cluster.kill_node(2);
-    std::fs::remove_file(&file).unwrap();
-    cluster.restart_node(2);
-    cluster.ctl.until_it_says(&narrow, "the records of n3 are complete only since then");
-    cluster.kill_node(2);
+    cluster.ctl.says(&format!("{narrow} --dry-run --accept-gap"), 0, &["to 2 addresses", "n3: records since"]);
+    // A gap of up to a minute is accepted.
+    std::thread::sleep(Duration::from_secs(61));
     cluster.ctl.until_it_says("node remove n3 --force --yes", "removed");
-    cluster.ctl.says(&narrow, 1, &["a node was removed then"]);
+    cluster.ctl.says(&narrow, 1, &["may be missing (removed)", "add --accept-gap"]);
     assert_eq!(ranges(&cluster), "127.70.0.0/16 127.71.0.1");
+    cluster.ctl.says(&format!("{narrow} --accept-gap"), 0, &["to 2 addresses"]);
 }
 
 #[test]

@@ -241,7 +241,7 @@ fn words_of_exchange_are_answered(cluster: &TestCluster) {
     let ctl = &cluster.ctl;
     ctl.follow(&ctl.says("Get-ReceiveConnector", 2, &[]), "connector list");
     ctl.says("connector set printers -MaxMessageSize 50MB", 2, &["write --max-message-size"]);
-    for unrelated in ["report", "connector list --since 1h", "credential set t2 --from-file x"] {
+    for unrelated in ["invoice", "connector list --since 1h", "credential set t2 --from-file x"] {
         assert!(!ctl.says(unrelated, 2, &[]).contains("did you mean"), "{unrelated}");
     }
     ctl.says("conector list", 2, &["did you mean connector?"]);

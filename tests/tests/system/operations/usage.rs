@@ -2,12 +2,8 @@
 //! reported as unknown.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::time::Duration;
-
-use posthouse_tests::{TestCluster, Wire, until};
+use posthouse_tests::{TestCluster, Wire};
 use serde_json::Value;
-
-const SOON: Duration = Duration::from_secs(15);
 
 fn visit(source: &str, target: std::net::SocketAddr) {
     Wire::greeted(source, target).unwrap().command("QUIT").unwrap();
@@ -78,8 +74,6 @@ fn usage_is_counted_and_survives_restarts() {
     assert!(code == 3 && text.contains("scanners"), "{code} {text}");
 
     // Recorded use survives a kill; a stopping node records it first.
-    let file = |node: usize| std::fs::read_to_string(cluster.nodes[node].dir.join("data/usage")).unwrap_or_default();
-    until(SOON, "n1 has written what it saw", || file(0).contains("127.0.60.1").then_some(()));
     cluster.kill_node(0);
     visit("127.0.60.1", cluster.nodes[1].smtp);
     assert_eq!(cluster.procs[1].as_mut().unwrap().terminate(), Some(0));
@@ -100,8 +94,8 @@ fn usage_is_counted_and_survives_restarts() {
     assert!(none["usage"]["since"].as_str().is_some_and(|since| !since.is_empty()), "{none}");
     cluster.ctl.ok(&["allowlist", "stale", "scanners", "--remove", "--yes"]);
 
-    // With a node down, lists report that, and commands that need its data are refused.
-    cluster.kill_node(2);
+    // A node that does not answer may be accepting mail.
+    cluster.procs[2].as_ref().unwrap().signal(rustix::process::Signal::STOP);
     let output = cluster.ctl.run(&["allowlist", "list", "scanners"]);
     assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains("n3 did not answer"));
     for args in [

@@ -4,33 +4,26 @@
 mod flood;
 mod search;
 
+use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
-use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 
 use metrics::{counter, describe_counter};
-use posthouse_runtime::clock::now_ms;
-use posthouse_runtime::shutdown::{Scope, run_blocking};
+use posthouse_storage::journal::{Entry, HOUR_MS, Kind};
+use posthouse_storage::sums::{Count, Counts, Dimension, Sums};
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
 
 pub use search::RefusalFilter;
 
-use crate::records::devices::Devices;
-use crate::records::log_files::{LogFileSettings, LogFiles};
-use crate::records::writer_task;
+use super::devices::Devices;
+use super::waiting::{Waiting, lock};
 use flood::Flood;
 
-/// Records that may wait for the writer.
-const WAITING_MAX: usize = 4096;
-/// Size of a file. A search reads a whole one into memory.
-const FILE_BYTES_MAX: u64 = 8 << 20;
-/// Size of all files: some hundred thousand refusals.
-const DIRECTORY_BYTES_MAX: u64 = 96 << 20;
+/// Names of a dimension that refusals add to the reports of an hour. A stranger chooses them.
+const NAMES_MAX: usize = 1000;
 /// Refusals, by `result`: kept, flood (of an address or in a second too many), dropped (the disk is too slow or fails).
 const REFUSALS: &str = "posthouse_refusals_total";
-const PREFIX: &str = "REFUSED";
 
 /// What was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,38 +91,41 @@ fn is_zero(number: &u32) -> bool {
 /// The refusals of this node. Clones share them.
 #[derive(Clone)]
 pub struct Refusals {
-    records: mpsc::Sender<Refusal>,
+    /// By their numbers.
+    waiting: Arc<Waiting<u64, Option<Refusal>, 8192>>,
+    count: Arc<AtomicU64>,
     flood: Arc<Mutex<Flood>>,
-    directory: Arc<PathBuf>,
     devices: Devices,
+    sums: Arc<Sums>,
+    /// The hour, and the hashes of its names.
+    names: Arc<Mutex<(i64, [HashSet<u64>; 5])>>,
+    is_login: Arc<dyn Fn(&str) -> bool + Send + Sync>,
 }
 
 impl Refusals {
-    /// Starts the writer. When `scope` ends it writes the records that wait, and stops.
+    /// `is_login` tells whether the cluster has a credential.
     #[must_use]
-    pub fn start(directory: PathBuf, max_age: Duration, devices: Devices, scope: &Scope) -> Self {
+    pub fn new(devices: Devices, sums: Arc<Sums>, is_login: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
         describe_counter!(REFUSALS, "Refusals of clients, by whether they were recorded.");
         for result in ["kept", "flood", "dropped"] {
             counter!(REFUSALS, "result" => result).absolute(0);
         }
-        let mut files = LogFiles::new(LogFileSettings {
-            directory: directory.clone(),
-            prefix: PREFIX,
-            suffix: "jsonl",
-            header: |_| String::new(),
-            max_file_bytes: FILE_BYTES_MAX,
-            max_directory_bytes: DIRECTORY_BYTES_MAX,
-            max_age,
-        });
-        let mut is_failing = false;
-        let records = writer_task::start(scope, WAITING_MAX, move |batch| write(&mut files, &batch, &mut is_failing));
-        Self { records, flood: Arc::default(), directory: Arc::new(directory), devices }
+        Self {
+            waiting: Arc::default(),
+            count: Arc::default(),
+            flood: Arc::default(),
+            devices,
+            sums,
+            names: Arc::default(),
+            is_login: Arc::new(is_login),
+        }
     }
 
     /// Logs and keeps a refusal, unless the client or all together cause too many.
     pub fn record(&self, refusal: Refusal) {
         self.devices.count_refusal(refusal.clone());
-        let flood = self.flood.lock().unwrap_or_else(PoisonError::into_inner).admit(refusal.source, refusal.at_ms);
+        self.count_for_reports(&refusal);
+        let flood = lock(&self.flood).admit(refusal.source, refusal.at_ms);
         let Some(left_out) = flood else {
             counter!(REFUSALS, "result" => "flood").increment(1);
             return;
@@ -152,89 +148,46 @@ impl Refusals {
             left_out,
             "refused"
         );
-        let result = if self.records.try_send(refusal).is_ok() { "kept" } else { "dropped" };
-        counter!(REFUSALS, "result" => result).increment(1);
+        let is_kept = self.waiting.change(self.count.fetch_add(1, Ordering::Relaxed), |place| *place = Some(refusal));
+        counter!(REFUSALS, "result" => if is_kept { "kept" } else { "dropped" }).increment(1);
     }
 
-    /// The newest refusals that match, newest first.
-    ///
-    /// # Errors
-    /// When a file cannot be read.
-    pub async fn search(&self, filter: RefusalFilter) -> std::io::Result<Vec<Refusal>> {
-        let directory = Arc::clone(&self.directory);
-        run_blocking(move || search::search(&directory, &filter)).await
+    fn count_for_reports(&self, refusal: &Refusal) {
+        let Refusal { user, connector, sender, recipient, .. } = refusal;
+        let counts = Counts::of([(Count::Refused, 1), (Count::RefusedWithTls, refusal.is_tls.into())]);
+        let device = refusal.source.to_canonical().to_string();
+        // An unknown name may be a password in the wrong field.
+        let login = if refusal.kind != RefusalKind::Login || (self.is_login)(user) { user.as_str() } else { "" };
+        let names =
+            [device.as_str(), login, connector, sender, recipient.rsplit_once('@').map_or("", |(_, domain)| domain)];
+        let (known_hour, known) = &mut *lock(&self.names);
+        if std::mem::replace(known_hour, refusal.at_ms / HOUR_MS) != *known_hour {
+            *known = Default::default();
+        }
+        self.sums.count(refusal.at_ms, |hour| {
+            hour.total.add(&counts);
+            for ((dimension, name), known) in Dimension::ALL.into_iter().zip(names).zip(known) {
+                let hash = xxhash_rust::xxh3::xxh3_64(name.as_bytes());
+                let is_named = known.contains(&hash) || known.len() < NAMES_MAX && known.insert(hash);
+                if is_named { hour.of(dimension, name) } else { hour.other(dimension) }.add(&counts);
+            }
+        });
+    }
+
+    /// Takes the refusals as entries. Returns whether some were dropped.
+    pub(super) fn take(&self, entries: &mut Vec<Entry>) -> bool {
+        let (waiting, has_dropped) = self.waiting.take();
+        entries.extend(blocks(waiting.into_values().flatten()));
+        has_dropped
     }
 }
 
-/// Writes refusals so that a search finds them at once; false if that fails. `is_failing`: the last write failed, and
-/// that was logged.
-fn write(files: &mut LogFiles, refusals: &[Refusal], is_failing: &mut bool) -> bool {
-    files.clean_up_daily(now_ms());
-    if refusals.is_empty() {
-        return true;
-    }
-    let mut stored = Ok(());
+/// An entry for each second, with a line of JSON for each refusal.
+pub(super) fn blocks(refusals: impl Iterator<Item = Refusal>) -> impl Iterator<Item = Entry> {
+    let mut by_second = BTreeMap::<i64, Vec<u8>>::new();
     for refusal in refusals {
-        let line = serde_json::to_string(refusal).unwrap_or_default() + "\n";
-        let written = files.write(refusal.at_ms, line.as_bytes());
-        stored = stored.and(written);
+        let line = serde_json::to_string(&refusal).unwrap_or_default() + "\n";
+        by_second.entry(refusal.at_ms / 1000 * 1000).or_default().extend_from_slice(line.as_bytes());
     }
-    let stored = stored.and_then(|()| files.flush());
-    if let Err(error) = &stored {
-        counter!(REFUSALS, "result" => "dropped").increment(refusals.len() as u64);
-        if !*is_failing {
-            let directory = files.settings.directory.display();
-            tracing::error!(%error, %directory, "refusals cannot be kept, mail is not affected");
-        }
-    }
-    *is_failing = stored.is_err();
-    stored.is_ok()
-}
-
-#[cfg(test)]
-pub(super) mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    pub(in crate::records) fn refusal(source: &str, session_id: &str, at_ms: i64) -> Refusal {
-        Refusal {
-            at_ms,
-            kind: RefusalKind::Command,
-            source: source.parse().unwrap(),
-            session_id: session_id.to_owned(),
-            port: 25,
-            connector: "printers".to_owned(),
-            front: String::new(),
-            helo: "printer".to_owned(),
-            user: String::new(),
-            sender: "scan@corp.example".to_owned(),
-            recipient: "a@partner.example".to_owned(),
-            reply: "550 5.7.54 SMTP; Unable to relay recipient in non-accepted domain".to_owned(),
-            cause: String::new(),
-            left_out: 0,
-            is_tls: false,
-        }
-    }
-
-    #[tokio::test]
-    async fn a_refusal_is_found_by_address_and_session() {
-        let (dir, scope) = (tempfile::tempdir().unwrap(), Scope::new());
-        let refusals =
-            Refusals::start(dir.path().join("refused"), Duration::from_secs(3600), Devices::default(), &scope);
-        let now_ms = now_ms();
-        for number in 0..300_i64 {
-            refusals.record(refusal(&format!("10.0.0.{}", number % 100), &format!("S{number}"), now_ms + number * 10));
-        }
-        scope.end();
-        scope.join(Duration::from_secs(10)).await;
-        let filter = |since_ms| RefusalFilter { since_ms, limit: 10, ..RefusalFilter::default() };
-        let address: IpAddr = "10.0.0.7".parse().unwrap();
-        let found = refusals.search(RefusalFilter { client: Some((address, address)), ..filter(0) }).await.unwrap();
-        let sessions: Vec<_> = found.iter().map(|refusal| refusal.session_id.as_str()).collect();
-        assert_eq!(sessions, ["S207", "S107", "S7"]);
-        let found = refusals.search(RefusalFilter { session_id: "S42".to_owned(), ..filter(0) }).await.unwrap();
-        assert_eq!(found, [refusal("10.0.0.42", "S42", now_ms + 420)]);
-        assert_eq!(refusals.search(filter(0)).await.unwrap().len(), 10);
-        assert_eq!(refusals.search(filter(now_ms + 2980)).await.unwrap().len(), 2);
-    }
+    by_second.into_iter().map(|(at_ms, lines)| Entry::block(Kind::REFUSAL, at_ms, lines))
 }

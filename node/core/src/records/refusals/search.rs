@@ -1,18 +1,18 @@
-//! Reads refusals from their files, the newest first.
+//! Reads refusals from the journals, the newest first.
 
-use std::io;
 use std::net::IpAddr;
-use std::path::Path;
 
-use memchr::{memmem, memrchr};
+use memchr::memmem;
 use posthouse_smtp::mail::AddressFilter;
+use posthouse_storage::journal::{JournalError, JournalStore, Kind, time_key};
 
-use super::{PREFIX, Refusal};
-use crate::records::log_files::files;
+use super::Refusal;
 
 /// What to look for. Empty texts match everything.
 #[derive(Clone, Debug, Default)]
 pub struct RefusalFilter {
+    /// The node that has refused.
+    pub node: Option<String>,
     /// First and last address.
     pub client: Option<(IpAddr, IpAddr)>,
     pub session_id: String,
@@ -26,6 +26,34 @@ pub struct RefusalFilter {
 }
 
 impl RefusalFilter {
+    /// The newest refusals that match, each with its node. Blocking.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub fn search(&self, store: &JournalStore) -> Result<Vec<(String, Refusal)>, JournalError> {
+        let (needle, mut found, mut second) = (self.needle(), Vec::new(), 0);
+        let needle = memmem::Finder::new(&needle);
+        let (first, last) = (time_key(self.since_ms / 1000 * 1000), time_key(self.until_ms.unwrap_or(i64::MAX)));
+        for row in store.scan(Kind::REFUSAL, (&first, &last), true)? {
+            let row = row?;
+            // The blocks of one second are in no order.
+            if std::mem::replace(&mut second, row.at_ms) != row.at_ms && found.len() >= self.limit {
+                break;
+            }
+            let replica = store.replica(row.journal).filter(|_| needle.find(row.value()).is_some());
+            let Some(replica) = replica.filter(|one| self.node.as_ref().is_none_or(|node| *node == one.head.node))
+            else {
+                continue;
+            };
+            let lines = row.value().rsplit(|byte| *byte == b'\n').filter(|line| needle.find(line).is_some());
+            let refusals = lines.filter_map(|line| serde_json::from_slice(line).ok()).filter(|one| self.matches(one));
+            found.extend(refusals.map(|refusal| (replica.head.node.clone(), refusal)));
+        }
+        found.sort_by_key(|(_, refusal)| std::cmp::Reverse(refusal.at_ms));
+        found.truncate(self.limit);
+        Ok(found)
+    }
+
     fn matches(&self, refusal: &Refusal) -> bool {
         let is = |wanted: &str, found: &str| wanted.is_empty() || wanted.eq_ignore_ascii_case(found);
         let names = |wanted: Option<&AddressFilter>, found: &str| {
@@ -48,61 +76,5 @@ impl RefusalFilter {
             Some((first, last)) if first == last => format!("\"{first}\"").into_bytes(),
             _ => Vec::new(),
         }
-    }
-}
-
-pub(super) fn search(directory: &Path, filter: &RefusalFilter) -> io::Result<Vec<Refusal>> {
-    let (needle, mut found) = (filter.needle(), Vec::new());
-    let needle = memmem::Finder::new(&needle);
-    for file in files(directory, PREFIX).iter().rev() {
-        let bytes = match std::fs::read(&file.path) {
-            // Deleted meanwhile, because it is old.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            read => read?,
-        };
-        let mut rest = bytes.as_slice();
-        while let Some((before, line)) = last_line(rest) {
-            rest = before;
-            if needle.find(line).is_none() {
-                continue;
-            }
-            // A line that a full disk cut short is skipped.
-            let Ok(refusal) = serde_json::from_slice::<Refusal>(line) else { continue };
-            if filter.matches(&refusal) {
-                found.push(refusal);
-                if found.len() >= filter.limit {
-                    return Ok(found);
-                }
-            } else if refusal.at_ms < filter.since_ms {
-                return Ok(found);
-            }
-        }
-    }
-    Ok(found)
-}
-
-/// The last line, and what is before it.
-fn last_line(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
-    let bytes = bytes.strip_suffix(b"\n").unwrap_or(bytes);
-    if bytes.is_empty() {
-        return None;
-    }
-    let start = memrchr(b'\n', bytes).map_or(0, |at| at + 1);
-    Some((&bytes[..start], &bytes[start..]))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn lines_are_read_from_the_end() {
-        let mut rest = &b"one\ntwo\nthree"[..];
-        for line in ["three", "two", "one"] {
-            let Some((before, last)) = last_line(rest) else { panic!("{line}") };
-            assert_eq!(last, line.as_bytes());
-            rest = before;
-        }
-        assert_eq!(last_line(rest), None);
     }
 }

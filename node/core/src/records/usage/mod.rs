@@ -1,39 +1,29 @@
-//! When and how often connectors, allowlist entries, credentials and leniencies were used. Each node counts for itself,
-//! and `posthousectl` merges the counts; nothing goes through the Raft log.
-//!
-//! The counts are written to a file every five seconds and when the node stops. A killed process loses at most five
-//! seconds, a power failure what the kernel has not written yet (usually half a minute).
+//! When and how often connectors, allowlist entries, credentials and leniencies were used. Sessions count in memory.
+//! Each journal has what was counted while it was written, and a reader adds the journals.
 
 mod address_file;
-mod file;
 mod shared_address;
-mod table;
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use metrics::{counter, describe_counter, describe_gauge, gauge};
 use posthouse_policy::connector::RemoteIpRange;
-use posthouse_runtime::clock::now_ms;
+use posthouse_policy::state::ClusterState;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_runtime::tick::tick;
 use posthouse_smtp::smtp::Leniency;
+use posthouse_storage::journal::{Entry, JournalError, JournalId, JournalStore, Kind, Row};
 
-use file::UsageFile;
-use table::UsageTable;
+use super::waiting::{Waiting, lock};
 
 pub use shared_address::{SeenAddress, SharedAddress, SharedAddresses, is_shared};
 
+/// Of the file of addresses that may be shared.
 const WRITE_INTERVAL: Duration = Duration::from_secs(5);
-/// The file of addresses that may be shared, beside the usage file.
-const ADDRESSES_FILE: &str = "shared-addresses.json";
-
-/// Entries in the table.
-const KEYS: &str = "posthouse_usage_keys";
-/// Writes to the file, by `result`: ok, failed.
-const WRITES: &str = "posthouse_usage_writes_total";
+const LENIENCIES_MAX: usize = 20_000;
 
 /// When and how often something was used, to the second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,18 +44,17 @@ pub enum UsageKey {
     Leniency(Arc<str>, Leniency, IpAddr),
 }
 
-/// The parts of [`UsageKey::Leniency`].
-pub type LeniencyKey = (Arc<str>, Leniency, IpAddr);
-
 /// Counts what is used on this node. Clones share the counts.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct UsageTracker(Arc<TrackerState>);
 
+#[derive(Default)]
 struct TrackerState {
-    table: Mutex<UsageTable>,
-    since_ms: i64,
+    objects: Waiting<UsageKey, Option<Usage>, 100_000>,
+    leniencies: Waiting<UsageKey, Option<Usage>, LENIENCIES_MAX>,
+    /// Since the start of the process, for the log.
+    tolerated: Mutex<BTreeMap<UsageKey, u64>>,
     addresses: SharedAddresses,
-    addresses_path: PathBuf,
 }
 
 fn secs(ms: i64) -> u32 {
@@ -91,6 +80,16 @@ impl Usage {
         i64::from(self.last_secs) * 1000
     }
 
+    fn of(row: &Row) -> Option<Self> {
+        let (first_secs, last_secs, count) = serde_json::from_slice(row.value()).ok()?;
+        Some(Self { first_secs, last_secs, count })
+    }
+
+    /// Adds this to a sum.
+    pub fn add_to(self, sum: &mut Option<Self>) {
+        *sum = Some(sum.map_or(self, |sum| sum.and(self)));
+    }
+
     /// Merges the counts of two nodes.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
@@ -102,49 +101,95 @@ impl Usage {
     }
 }
 
-impl UsageTracker {
-    /// Loads the file at `path`. Starts empty if it is missing or invalid. Blocking.
-    #[must_use]
-    fn load(path: PathBuf) -> (Self, UsageFile) {
-        let mut table = UsageTable::default();
-        let addresses_path = path.with_file_name(ADDRESSES_FILE);
-        let file = UsageFile::open(path, now_ms(), |record| table.load(record));
-        let since_ms = file.since_ms();
-        let addresses = address_file::load(&addresses_path);
-        let state = TrackerState { table: Mutex::new(table), since_ms, addresses, addresses_path };
-        (Self(Arc::new(state)), file)
+impl UsageKey {
+    /// From a letter for its kind, a name, and the rest.
+    pub(super) fn parse([kind, name, rest]: [&str; 3]) -> Option<Self> {
+        Some(match kind {
+            "c" => Self::Connector(name.into()),
+            "r" => Self::Range(name.into(), rest.parse().ok()?),
+            "u" => Self::Credential(name.into()),
+            "l" => {
+                let (leniency, source) = rest.split_once(' ')?;
+                Self::Leniency(name.into(), Leniency::find(leniency)?, source.parse().ok()?)
+            }
+            _ => return None,
+        })
     }
 
-    /// Loads the file and writes changes to it until `scope` ends. `exists` tells whether the cluster state still has
-    /// an object; if the table is full, entries of others are removed.
-    pub async fn start(
-        path: PathBuf,
-        exists: impl Fn(&UsageKey) -> bool + Send + Sync + 'static,
-        scope: &Scope,
-    ) -> Self {
-        describe_gauge!(
-            KEYS,
-            "Connectors, allowlist entries, credentials and lenient devices whose use this node has seen."
-        );
-        describe_counter!(WRITES, "Times that the use of allowlist entries and credentials was written, by result.");
-        for result in ["ok", "failed"] {
-            counter!(WRITES, "result" => result).absolute(0);
+    pub(super) fn decode(key: &[u8]) -> Option<Self> {
+        let mut parts = std::str::from_utf8(key).ok()?.split('\0');
+        Self::parse([parts.next()?, parts.next()?, parts.next()?])
+    }
+
+    fn encode(&self) -> (Kind, Vec<u8>) {
+        let (kind, key) = match self {
+            Self::Connector(name) => (Kind::USAGE, format!("c\0{name}\0\0")),
+            Self::Range(name, range) => (Kind::USAGE, format!("r\0{name}\0{range}\0")),
+            Self::Credential(user) => (Kind::USAGE, format!("u\0{user}\0\0")),
+            Self::Leniency(name, leniency, source) => {
+                (Kind::LENIENCY, format!("l\0{name}\0{} {source}\0", leniency.as_str()))
+            }
+        };
+        (kind, key.into_bytes())
+    }
+
+    pub(super) fn entry(&self, usage: Usage) -> Entry {
+        let ((kind, key), Usage { first_secs, last_secs, count }) = (self.encode(), usage);
+        Entry { kind, key, at_ms: usage.last_ms(), value: format!("[{first_secs},{last_secs},{count}]").into_bytes() }
+    }
+
+    /// Whether the cluster still has the connector, range or credential.
+    pub(super) fn exists_in(&self, state: &ClusterState) -> bool {
+        match self {
+            Self::Connector(name) | Self::Leniency(name, ..) => state.connectors.contains_key(&**name),
+            Self::Range(name, range) => state.allowlist.get(&**name).is_some_and(|all| all.contains_key(range)),
+            Self::Credential(user) => state.credentials.contains_key(&**user),
         }
-        let (usages, mut file) = run_blocking(move || Self::load(path)).await;
-        gauge!(KEYS).set(usages.lock().keys as f64);
-        let (kept, ended, exists) = (usages.clone(), scope.clone(), Arc::new(exists));
+    }
+
+    /// Its use by the journals of one `node` or of all. Blocking.
+    ///
+    /// # Errors
+    /// When the disk fails.
+    pub fn read(&self, store: &JournalStore, node: Option<&str>) -> Result<Option<Usage>, JournalError> {
+        let ((kind, key), mut sum) = (self.encode(), None);
+        for row in store.scan(kind, (&key, &key), false)? {
+            counted(store, &row?, node).inspect(|usage| usage.add_to(&mut sum));
+        }
+        Ok(sum)
+    }
+}
+
+/// The protocol errors that one `node` or all have tolerated, once for each journal. Blocking.
+///
+/// # Errors
+/// When the disk fails.
+pub fn read_leniencies(store: &JournalStore, node: Option<&str>) -> Result<Vec<(UsageKey, Usage)>, JournalError> {
+    let rows = store.scan(Kind::LENIENCY, (&[], &[]), false)?;
+    rows.filter_map(|row| row.map(|row| UsageKey::decode(row.key()).zip(counted(store, &row, node))).transpose())
+        .collect()
+}
+
+fn counted(store: &JournalStore, row: &Row, node: Option<&str>) -> Option<Usage> {
+    Usage::of(row)
+        .filter(|_| node.is_none_or(|node| store.replica(row.journal).is_some_and(|one| one.head.node == node)))
+}
+
+impl UsageTracker {
+    /// Loads the file of addresses that may be shared, and writes changes to it until `scope` ends.
+    pub async fn start(path: PathBuf, scope: &Scope) -> Self {
+        let from = path.clone();
+        let addresses = run_blocking(move || address_file::load(&from)).await;
+        let usages = Self(Arc::new(TrackerState { addresses, ..TrackerState::default() }));
+        let (kept, ended) = (usages.clone(), scope.clone());
         scope.spawn(async move {
             while !ended.is_ended() {
                 tokio::select! {
                     () = tick(WRITE_INTERVAL) => {}
                     () = ended.ended() => {}
                 }
-                let (usages, exists) = (kept.clone(), Arc::clone(&exists));
-                file = run_blocking(move || {
-                    usages.write(&mut file, &*exists);
-                    file
-                })
-                .await;
+                let (usages, path) = (kept.clone(), path.clone());
+                run_blocking(move || address_file::save(usages.addresses(), &path)).await;
             }
         });
         usages
@@ -152,52 +197,30 @@ impl UsageTracker {
 
     /// Counts a connection that matched `range` of a connector.
     pub fn count_connection(&self, connector: &str, range: RemoteIpRange, now_ms: i64) {
-        let mut table = self.lock();
-        table.count_connector(connector, now_ms, 1);
-        table.count_range(connector, range, now_ms, 1);
+        self.count(UsageKey::Range(connector.into(), range), now_ms, 1);
     }
 
     pub fn count_login(&self, user: &str, now_ms: i64) {
-        self.lock().count_credential(user, now_ms, 1);
+        self.count(UsageKey::Credential(user.into()), now_ms, 1);
     }
 
-    /// Counts a tolerated protocol error. Returns how often this node has tolerated it from the device.
+    /// Counts a tolerated protocol error. Returns how often this process has lately tolerated it from the device.
     pub fn count_leniency(&self, connector: &str, leniency: Leniency, source: IpAddr, now_ms: i64) -> u64 {
-        self.lock().count_leniency(connector, leniency, source.to_canonical(), now_ms)
+        let key = UsageKey::Leniency(connector.into(), leniency, source.to_canonical());
+        self.0.leniencies.change(key.clone(), |sum| Usage::new(now_ms, now_ms, 1).add_to(sum));
+        let mut tolerated = lock(&self.0.tolerated);
+        if tolerated.len() >= LENIENCIES_MAX {
+            tolerated.clear();
+        }
+        *tolerated.entry(key).and_modify(|count| *count += 1).or_insert(1)
     }
 
     /// Updates the time of the last use for a session that is still open, without counting it again.
     pub fn session_active(&self, connector: &str, range: RemoteIpRange, user: Option<&str>, now_ms: i64) {
-        let mut table = self.lock();
-        table.count_connector(connector, now_ms, 0);
-        table.count_range(connector, range, now_ms, 0);
+        self.count(UsageKey::Range(connector.into(), range), now_ms, 0);
         if let Some(user) = user {
-            table.count_credential(user, now_ms, 0);
+            self.count(UsageKey::Credential(user.into()), now_ms, 0);
         }
-    }
-
-    /// The use of a connector on this node.
-    #[must_use]
-    pub fn of_connector(&self, name: &str) -> Option<Usage> {
-        self.lock().connectors.get(name).map(|entry| entry.usage)
-    }
-
-    /// The use of a range of a connector on this node.
-    #[must_use]
-    pub fn of_range(&self, connector: &str, range: &RemoteIpRange) -> Option<Usage> {
-        self.lock().ranges.get(connector)?.get(range).map(|entry| entry.usage)
-    }
-
-    /// The use of a credential on this node.
-    #[must_use]
-    pub fn of_credential(&self, user: &str) -> Option<Usage> {
-        self.lock().credentials.get(user).map(|entry| entry.usage)
-    }
-
-    /// The protocol errors that this node has tolerated.
-    #[must_use]
-    pub fn leniencies(&self) -> Vec<(LeniencyKey, Usage)> {
-        self.lock().leniencies.iter().map(|(key, entry)| (key.clone(), entry.usage)).collect()
     }
 
     /// The addresses that several devices share.
@@ -206,50 +229,30 @@ impl UsageTracker {
         &self.0.addresses
     }
 
-    /// When this node began to count, in unix milliseconds.
-    #[must_use]
-    pub fn since_ms(&self) -> i64 {
-        self.0.since_ms
+    fn count(&self, key: UsageKey, now_ms: i64, count: u64) {
+        self.0.objects.change(key, |sum| Usage::new(now_ms, now_ms, count).add_to(sum));
     }
 
-    fn lock(&self) -> MutexGuard<'_, UsageTable> {
-        self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Appends the changes to the file, and rewrites it when it has grown too long. Blocking.
-    fn write(&self, file: &mut UsageFile, exists: &dyn Fn(&UsageKey) -> bool) {
-        let dirty = self.lock().take_dirty();
-        let mut result = file.append(&dirty);
-        if result.is_err() {
-            self.lock().mark_dirty(&dirty);
+    /// Takes the counts, as the changed entries of `journal`. Returns the kinds of which counts were dropped. Blocking.
+    pub(super) fn take(
+        &self,
+        store: &JournalStore,
+        journal: JournalId,
+        entries: &mut Vec<Entry>,
+    ) -> Result<Vec<Kind>, JournalError> {
+        let ((objects, lacks_objects), (leniencies, lacks_leniencies)) =
+            (self.0.objects.take(), self.0.leniencies.take());
+        let mut connectors = BTreeMap::new();
+        for (key, usage) in &objects {
+            if let (UsageKey::Range(name, _), Some(usage)) = (key, usage) {
+                usage.add_to(connectors.entry(UsageKey::Connector(Arc::clone(name))).or_default());
+            }
         }
-        if self.lock().is_full {
-            self.remove_deleted(exists);
+        for (key, mut sum) in objects.into_iter().chain(connectors).chain(leniencies) {
+            let (kind, stored) = key.encode();
+            store.get(kind, &stored, journal)?.as_ref().and_then(Usage::of).inspect(|known| known.add_to(&mut sum));
+            entries.extend(sum.map(|sum| key.entry(sum)));
         }
-        if result.is_ok() && file.needs_rewrite(self.lock().keys) {
-            result = file.rewrite(|after| self.lock().chunk(after));
-        }
-        counter!(WRITES, "result" => if result.is_ok() { "ok" } else { "failed" }).increment(1);
-        file.log_result(result);
-        address_file::save(&self.0.addresses, &self.0.addresses_path);
-        gauge!(KEYS).set(self.lock().keys as f64);
-    }
-
-    /// Removes the entries of objects that the cluster state no longer has.
-    fn remove_deleted(&self, exists: &dyn Fn(&UsageKey) -> bool) {
-        let mut after = None;
-        loop {
-            let chunk = self.lock().chunk(after.as_ref());
-            let Some(last) = chunk.last() else { break };
-            let deleted: Vec<&UsageKey> = chunk.iter().map(|record| &record.key).filter(|key| !exists(key)).collect();
-            let mut table = self.lock();
-            deleted.into_iter().for_each(|key| table.remove(key));
-            drop(table);
-            after = Some(last.key.clone());
-        }
-        self.lock().is_full = false;
+        Ok(lacks_objects.then_some(Kind::USAGE).into_iter().chain(lacks_leniencies.then_some(Kind::LENIENCY)).collect())
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -6,9 +6,9 @@ use posthouse_client::devices::{refusal_in_words, state};
 use posthouse_client::parse::{self, grouped};
 use posthouse_proto::v1::{Device, ListDevicesRequest};
 
-use super::shared::nodes::complete;
-use super::shared::noun::Noun;
-use super::shared::paging::note_more;
+use crate::commands::shared::nodes::complete_records;
+use crate::commands::shared::noun::Noun;
+use crate::commands::shared::paging::note_more;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{Cell, Rows, ago, or_dash};
@@ -86,21 +86,22 @@ pub(crate) async fn run(command: DeviceCommand, console: &Console) -> Result<Exi
         limit,
         ..ListDevicesRequest::default()
     };
-    let mut client = console.client().await?;
+    let mut client = console.client_in_zone().await?;
     let reply = client.read(async |mut admin| admin.list_devices(request.clone()).await).await?;
     console.out.list("device-list", &reply, "devices", "address", || rows(&reply.devices))?;
     note_more(reply.devices.len(), reply.matched, console.out.format);
-    complete(&reply.unreachable, "its devices are not shown, and no device counts as silent")
+    complete_records(console, &reply.gaps, &reply.unreachable)
 }
 
 async fn show(address: &str, console: &Console) -> Result<Exit, Failure> {
     let request = ListDevicesRequest { client_ip: address.to_owned(), limit: 1, ..ListDevicesRequest::default() };
-    let reply = console.client().await?.read(async |mut admin| admin.list_devices(request.clone()).await).await?;
+    let reply =
+        console.client_in_zone().await?.read(async |mut admin| admin.list_devices(request.clone()).await).await?;
     let found =
         Noun { name: "device", missing: "PH-DEVICE-002", list: "device list" }
             .find(reply.devices, address, |one| &one.address);
     found.iter().try_for_each(|device| console.out.show("device-show", device, "address"))?;
-    complete(&reply.unreachable, "what it knows of the device is missing")?;
+    complete_records(console, &reply.gaps, &reply.unreachable)?;
     found.map(|_| Exit::Done)
 }
 

@@ -1,0 +1,3 @@
+//! Commands that read the records of the cluster.
+
+pub(crate) mod device;

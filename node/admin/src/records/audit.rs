@@ -1,0 +1,163 @@
+//! Writes and lists the audit trail. The node that a person calls records the call; a call between members is part of
+//! such a call, and is not recorded again.
+
+use posthouse_core::records::audit::{Action, Repeat, read_actions};
+use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_storage::journal::Kind;
+use posthouse_storage::spool::cut;
+use serde::Serialize;
+use serde_json::Value;
+use tonic::{Response, Status};
+
+use super::reading::Reading;
+use super::report::period;
+use crate::context::Context;
+use crate::messages::queue::limit;
+use crate::problem::carried;
+use crate::write::Actor;
+
+/// Of each field, so that a long field cannot hide another.
+const FIELD_BYTES_MAX: usize = 1000;
+
+/// A call that is under way. It is recorded also if the caller goes away.
+pub(crate) struct Audit<'a> {
+    context: &'a Context,
+    /// `None`: nothing is left to record.
+    action: Option<Action>,
+    repeat: Repeat,
+    /// Whether the answer waits until a second node has the entry.
+    waits: bool,
+}
+
+impl<'a> Audit<'a> {
+    /// A search, or a look at one message.
+    pub(crate) fn search(context: &'a Context, actor: &Actor, name: &str, request: &impl Serialize) -> Self {
+        Self::begin(context, actor, name, Repeat::Search, serde_json::to_value(request).unwrap_or_default())
+    }
+
+    /// An export or a change. All fields of `request` are recorded, so it must have no secret.
+    pub(crate) fn action(context: &'a Context, actor: &Actor, name: &str, request: &impl Serialize) -> Self {
+        Self::begin(context, actor, name, Repeat::Never, serde_json::to_value(request).unwrap_or_default())
+    }
+
+    fn begin(context: &'a Context, actor: &Actor, name: &str, repeat: Repeat, request: Value) -> Self {
+        let (is_dry_run, at_ms) = (request["options"]["dry_run"] == true, now_ms());
+        let ago = request["since_secs"]
+            .as_i64()
+            .filter(|secs| *secs > 0)
+            .map(|secs| at_ms.saturating_sub(secs.saturating_mul(1000)));
+        let action = Action {
+            at_ms,
+            who: actor.who.clone(),
+            role: actor.right.role().to_owned(),
+            from: posthouse_core::rpc::host_of(&actor.from).map_or_else(|| actor.from.clone(), |host| host.to_string()),
+            action: format!("{name}{}", if is_dry_run { " (dry run)" } else { "" }),
+            filter: fields(&request).join(" "),
+            since_ms: request["since_ms"].as_i64().or(ago).filter(|since_ms| *since_ms > 0),
+            until_ms: request["until_ms"].as_i64(),
+            count: 0,
+            error: "the caller did not wait for the result".to_owned(),
+        };
+        let waits = repeat == Repeat::Never && !is_dry_run && !actor.is_member;
+        let repeat = match waits {
+            _ if is_set(&request["after"]) => Repeat::NextPage,
+            true => Repeat::Never,
+            false => Repeat::Search,
+        };
+        Self { context, action: Some(action).filter(|_| !actor.is_member), repeat, waits }
+    }
+
+    /// Records the result. `count` is what the call has found or changed.
+    pub(crate) async fn end<T>(
+        mut self,
+        result: Result<T, Status>,
+        count: impl FnOnce(&T) -> usize,
+    ) -> Result<Response<T>, Status> {
+        if let Some(mut action) = self.action.take() {
+            (action.count, action.error) = match &result {
+                Ok(reply) => (count(reply) as u64, String::new()),
+                Err(status) => (0, carried(status).map_or_else(|| status.code().to_string(), |problem| problem.code)),
+            };
+            self.context.journal.audit.record(action, self.repeat);
+        }
+        if self.waits {
+            self.context.journal.replicate().await;
+        }
+        result.map(Response::new)
+    }
+}
+
+impl Drop for Audit<'_> {
+    fn drop(&mut self) {
+        if let Some(action) = self.action.take() {
+            self.context.journal.audit.record(action, self.repeat);
+        }
+    }
+}
+
+/// Records a sign-in or sign-out. An unknown name is left out, because it may be a password in the wrong field.
+pub(crate) fn visit(context: &Context, name: &str, (user, from): (&str, &str), method: &str, error: &str) {
+    let view = context.view();
+    let person =
+        view.state.administrators.values().map(|found| &found.value).filter(|one| one.name.eq_ignore_ascii_case(user));
+    let person = person.max_by_key(|person| person.name == user);
+    let action = Action {
+        at_ms: now_ms(),
+        who: person.map(|person| person.name.clone()).unwrap_or_default(),
+        role: person.map_or("", |person| person.role.as_str()).to_owned(),
+        from: from.to_owned(),
+        action: name.to_owned(),
+        filter: if method.is_empty() { String::new() } else { format!("method={method}") },
+        count: 1,
+        error: error.to_owned(),
+        ..Action::default()
+    };
+    context.journal.audit.record(action, if error.is_empty() { Repeat::Never } else { Repeat::Failure });
+}
+
+/// The fields of a request that say what is meant, as `sender="a@corp.example"`.
+fn fields(request: &Value) -> Vec<String> {
+    const LEFT_OUT: [&str; 9] =
+        ["after", "without", "in_pages", "limit", "this_node_only", "dry_run", "since_secs", "since_ms", "until_ms"];
+    let set = request
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(name, value)| is_set(value) && !LEFT_OUT.contains(&name.as_str()));
+    let words = set.flat_map(|(name, value)| match value {
+        Value::Object(_) => fields(value),
+        Value::Bool(_) => vec![name.clone()],
+        _ => vec![format!("{name}={}", cut(&value.to_string(), FIELD_BYTES_MAX))],
+    });
+    words.collect()
+}
+
+fn is_set(value: &Value) -> bool {
+    match value {
+        Value::Null => false,
+        Value::Bool(is_on) => *is_on,
+        Value::Number(_) => *value != 0,
+        Value::String(text) => !text.is_empty(),
+        Value::Array(items) => !items.is_empty(),
+        Value::Object(fields) => !fields.is_empty(),
+    }
+}
+
+pub(crate) async fn list(context: &Context, request: v1::ListActionsRequest) -> Result<v1::ListActionsReply, Status> {
+    let (period, limit) = (period(request.since_ms, request.until_ms)?, limit(request.limit));
+    let parts = [request.who, request.action, request.filter].map(|part| part.to_lowercase());
+    let is_wanted = move |one: &Action| {
+        [&one.who, &one.action, &one.filter].iter().zip(&parts).all(|(text, part)| text.to_lowercase().contains(part))
+    };
+    let (mut reading, read) = (Reading::begin(context, false).await, period.clone());
+    let found = reading.read(move |store| read_actions(store, &read, limit + 1, is_wanted)).await;
+    let (is_cut, v1::UsageScope { gaps, unreachable, .. }) =
+        (found.len() > limit, reading.scope(&[Kind::AUDIT], &period));
+    let actions = found.into_iter().take(limit).map(|(node, found)| {
+        let Action { at_ms, who, role, from, action, filter, since_ms, until_ms, count, error } = found;
+        let [since, until] = [since_ms, until_ms].map(|at_ms| at_ms.map(rfc3339).unwrap_or_default());
+        v1::Action { time: rfc3339(at_ms), who, role, from, node, action, filter, since, until, count, error }
+    });
+    Ok(v1::ListActionsReply { actions: actions.collect(), is_cut, gaps, unreachable })
+}
