@@ -7,7 +7,7 @@ use clap::{ArgMatches, CommandFactory, Parser, Subcommand};
 use posthouse_policy::advice::LEFT_OUT;
 use serde_json::json;
 
-use crate::commands::records::{device};
+use crate::commands::records::{device, report};
 use crate::commands::{
     allowlist, cluster, completion, connector, context, credential, dkim, domain, explain, front, history, log,
     message, node, queue, route, rules, session, settings, status, tls, user,
@@ -113,6 +113,8 @@ pub(crate) enum Command {
     /// Message tracking
     #[command(subcommand)]
     Message(message::MessageCommand),
+    /// Accepted, delivered, failed and refused mail of 13 months
+    Report(report::ReportArgs),
     /// Certificates
     #[command(subcommand)]
     Tls(tls::TlsCommand),
@@ -268,6 +270,7 @@ pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure>
         Command::Session(command) => session::run(command, &console).await,
         Command::Log(command) => log::run(command, &console).await,
         Command::Message(command) => message::run(command, &console).await,
+        Command::Report(args) => report::run(args, &console).await,
         Command::Tls(command) => tls::run(command, &console).await,
         Command::History(command) => history::run(command, &console).await,
         Command::Import(command) => import::run(command, &console).await,

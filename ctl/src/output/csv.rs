@@ -36,7 +36,7 @@ pub(crate) fn for_file(text: String) -> String {
     if text.is_ascii() || text.starts_with('\u{feff}') { text } else { format!("\u{feff}{text}") }
 }
 
-fn cell(value: &Value) -> String {
+pub(crate) fn cell(value: &Value) -> String {
     match value {
         Value::Null => String::new(),
         Value::String(text) => text.clone(),

@@ -1,3 +1,4 @@
 //! Commands that read the records of the cluster.
 
 pub(crate) mod device;
+pub(crate) mod report;
