@@ -7,7 +7,7 @@ use clap::{ArgMatches, CommandFactory, Parser, Subcommand};
 use posthouse_policy::advice::LEFT_OUT;
 use serde_json::json;
 
-use crate::commands::records::{device, report};
+use crate::commands::records::{audit, device, report};
 use crate::commands::{
     allowlist, cluster, completion, connector, context, credential, dkim, domain, explain, front, history, log,
     message, node, queue, route, rules, session, settings, status, tls, user,
@@ -121,6 +121,8 @@ pub(crate) enum Command {
     /// Configuration changes
     #[command(subcommand)]
     History(history::HistoryCommand),
+    /// Who has signed in, searched, exported or changed messages
+    Audit(audit::AuditArgs),
     /// Administrators: viewer, helpdesk, operator or admin
     #[command(subcommand)]
     User(user::UserCommand),
@@ -271,6 +273,7 @@ pub(crate) async fn run(typed: Command, console: Console) -> Result<u8, Failure>
         Command::Log(command) => log::run(command, &console).await,
         Command::Message(command) => message::run(command, &console).await,
         Command::Report(args) => report::run(args, &console).await,
+        Command::Audit(args) => audit::run(args, &console).await,
         Command::Tls(command) => tls::run(command, &console).await,
         Command::History(command) => history::run(command, &console).await,
         Command::Import(command) => import::run(command, &console).await,

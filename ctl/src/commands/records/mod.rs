@@ -1,4 +1,5 @@
 //! Commands that read the records of the cluster.
 
+pub(crate) mod audit;
 pub(crate) mod device;
 pub(crate) mod report;
