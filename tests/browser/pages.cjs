@@ -18,6 +18,7 @@ function fields() {
     "/sign-in/oidc": null,
     "/search": null,
     "/messages.csv": null,
+    "/history.csv": null,
     "/ca.pem": null,
     "/messages": ["", `id=${id}`, "status=kept", "address=office@partner.example", "since=soon"],
     "/devices": ["", "state=silent", "state=all", "address=127.0.44.18", "address=127.0.31.7"],

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
+use jiff::Timestamp;
 use posthouse_client::history::{change, value};
+use posthouse_client::parse;
 use posthouse_policy::advice::command;
 use posthouse_policy::state::{AuditEvent, AuditVerb, ObjectKind};
 use posthouse_proto::v1::{
@@ -40,7 +42,7 @@ pub(crate) enum HistoryCommand {
 /// Options of `history list`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
-  posthousectl history list --limit 20
+  posthousectl history list --who anna --since 7d
   posthousectl history list --object connector/scanners
   posthousectl history list -o json")]
 pub(crate) struct ListArgs {
@@ -49,6 +51,15 @@ pub(crate) struct ListArgs {
     limit: u32,
     #[arg(long, value_name = "KIND/NAME", default_value = "", hide_default_value = true, help = object_help())]
     object: String,
+    /// Part of the name of who made the change
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    who: String,
+    /// Made since: how long ago, or a time in the cluster's time_zone
+    #[arg(long, value_name = "TIME", value_parser = parse::past)]
+    since: Option<Timestamp>,
+    /// Made before
+    #[arg(long, value_name = "TIME", value_parser = parse::past)]
+    until: Option<Timestamp>,
     /// Also changes that nodes made by themselves, such as who has copies; -o json always has them
     #[arg(long)]
     all: bool,
@@ -166,8 +177,24 @@ pub(crate) async fn run(command: HistoryCommand, console: &Console) -> Result<Ex
 
 async fn list(args: ListArgs, console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client_in_zone().await?;
-    let ListArgs { limit, object, all } = args;
-    let request = ListAuditRequest { limit, object, without_nodes: !all && !console.out.format.is_json(), before: 0 };
+    let ListArgs { limit, object, who, since, until, all } = args;
+    if since.zip(until).is_some_and(|(since, until)| until <= since) {
+        return Err(Failure::usage(
+            "--until must be later than --since",
+            "there is no time between them",
+            "for example: --since 2d --until 1d",
+        ));
+    }
+    let [since_ms, until_ms] = [since, until].map(|time| time.map(Timestamp::as_millisecond));
+    let request = ListAuditRequest {
+        limit,
+        object,
+        without_nodes: !all && !console.out.format.is_json(),
+        before: 0,
+        who,
+        since_ms,
+        until_ms,
+    };
     let reply = client.read(async |mut admin| admin.list_audit(request.clone()).await).await?;
     console.out.list("history-list", &reply, "records", "what", || {
         let mut rows = Rows::new(&[">REVISION", "WHEN", "WHO", "*CHANGE", "REASON", "+FROM", "+TIME"]);

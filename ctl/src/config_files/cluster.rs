@@ -47,7 +47,7 @@ pub(super) async fn read(client: &mut Client) -> Result<Cluster, Failure> {
 
 async fn last_change(client: &mut Client) -> Result<u64, Failure> {
     // What nodes change by themselves, as after a restart, is in no file.
-    let request = ListAuditRequest { limit: 1, object: String::new(), without_nodes: true, before: 0 };
+    let request = ListAuditRequest { limit: 1, without_nodes: true, ..Default::default() };
     let reply = client.read(async |mut admin| admin.list_audit(request.clone()).await).await?;
     Ok(reply.records.first().map_or(0, |record| record.revision))
 }

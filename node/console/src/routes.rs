@@ -78,6 +78,7 @@ const PAGES: &[Route] = &[
     },
     view("/nodes", "Nodes and fronts", Section::Nodes, page!(nodes::page)),
     view("/history", "History", Section::History, page!(history::page)),
+    view("/history.csv", "History as CSV", Section::History, handler!(history::csv)),
     view("/settings", "Settings", Section::Settings, page!(settings::page)),
     view("/roles", "What each role may do", Section::Settings, page!(roles::page)),
 ];

@@ -43,8 +43,13 @@ pub(crate) fn list(state: &ClusterState, request: &v1::ListAuditRequest) -> v1::
         .range(..if request.before == 0 { u64::MAX } else { request.before })
         .rev()
         .map(|(_, record)| record);
-    let is_wanted = |who: &str| !request.without_nodes || !who.starts_with("node:");
-    let records = records.filter(|record| is_wanted(&record.who) && (object.is_empty() || touches(record.revision)));
+    let (who, period) =
+        (request.who.to_lowercase(), request.since_ms.unwrap_or(0)..request.until_ms.unwrap_or(i64::MAX));
+    let records = records.filter(|record| period.contains(&record.at_ms) && record.who.to_lowercase().contains(&who));
+    let records = records.filter(|record| {
+        !(request.without_nodes && (record.who.starts_with("node:") || record.is_part_of_drain()))
+            && (object.is_empty() || touches(record.revision))
+    });
     let records: Vec<_> = records.take(limit).collect();
     let mut settings = changed_settings(state, records.last().map_or(u64::MAX, |oldest| oldest.revision));
     let records = records.into_iter().map(|record| v1::AuditRecord {

@@ -2,14 +2,24 @@
 
 use maud::{Markup, html};
 use posthouse_client::history::change;
+use posthouse_client::parse;
 use posthouse_proto::v1::{self, AuditRecord};
 
 use crate::failure::Failure;
-use crate::params::url;
 use crate::ui::command::Command;
+use crate::ui::csv::csv_file;
+use crate::ui::forms::Field;
 use crate::ui::parts::{Table, begin, changes, differences};
 use crate::ui::text::{capital, short, text, when};
-use crate::visit::{Page, ROWS, Visit, call, role};
+use crate::visit::{Answer, Page, ROWS, Visit, call, role};
+
+/// The fields, which are also options of the command, with their labels.
+const FILTERS: [(&str, &str); 4] = [
+    ("who", "Who"),
+    ("object", "Object, such as route/default"),
+    ("since", "Since, such as 7d"),
+    ("until", "Until, such as 2026-12-21"),
+];
 
 /// The audit record of one revision.
 pub(crate) async fn record(visit: &Visit, revision: u64) -> Result<AuditRecord, Failure> {
@@ -18,9 +28,43 @@ pub(crate) async fn record(visit: &Visit, revision: u64) -> Result<AuditRecord, 
     found.ok_or_else(|| Failure::not_found("change", &revision.to_string()))
 }
 
+fn request(visit: &Visit, limit: u32) -> Result<v1::ListAuditRequest, Failure> {
+    let params = &visit.params;
+    let time = |name| {
+        let time = Some(params.text(name)).filter(|text| !text.is_empty()).map(parse::past).transpose();
+        time.map(|time| time.map(jiff::Timestamp::as_millisecond))
+            .map_err(|cause| Failure::invalid("the time is not valid", cause))
+    };
+    Ok(v1::ListAuditRequest {
+        limit,
+        object: params.owned("object"),
+        who: params.owned("who"),
+        since_ms: time("since")?,
+        until_ms: time("until")?,
+        without_nodes: true,
+        before: params.parsed("before")?.unwrap_or(0),
+    })
+}
+
+/// All changes that match.
+pub(crate) async fn csv(visit: &Visit) -> Result<Answer, Failure> {
+    let request = request(visit, u32::MAX)?;
+    let mut rows = vec![["revision", "change", "time", "who", "from", "reason"].map(str::to_owned).to_vec()];
+    for record in call!(visit, list_audit, request).await?.records {
+        rows.push(vec![
+            record.revision.to_string(),
+            change(&record),
+            record.time,
+            record.who,
+            record.from,
+            record.reason,
+        ]);
+    }
+    csv_file("history.csv", &rows)
+}
+
 pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
-    let (object, before) = (visit.params.text("object"), visit.params.parsed("before")?.unwrap_or(0));
-    let request = v1::ListAuditRequest { limit: ROWS + 1, object: object.to_owned(), without_nodes: true, before };
+    let (object, request) = (visit.params.text("object"), request(visit, ROWS + 1)?);
     let mut records = call!(visit, list_audit, request).await?.records;
     let has_more = records.len() > ROWS as usize;
     records.truncate(ROWS as usize);
@@ -36,17 +80,21 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
         }
     };
     let last = records.last().filter(|_| has_more);
-    let foot = last.map(|last| html! { a href=(url("/history", &[("object", object), ("before", &last.revision.to_string())])) { "Older changes" } });
+    let foot = last.map(|last| html! { a href=(visit.here(&[("revision", ""), ("before", &last.revision.to_string())])) { "Older changes" } });
     let title = if object.is_empty() {
         "Changes, the newest first".to_owned()
     } else {
         format!("Changes of {}", object.replacen('/', " ", 1))
     };
     let content = html! {
-        h1 { "History" }
+        div.row { h1 { "History" } a.button.end href=(visit.params.with("/history.csv", &[("revision", ""), ("before", "")])) { "Export CSV" } }
         (one)
+        form.fields.filter action="/history" {
+            @for (name, label) in FILTERS { (Field::new(name, label, "").show(visit)) }
+            div { button { "Filter" } }
+        }
         (Table { foot, empty: "The history has no such change any more.", ..Table::new(&title, &["Change", "Who", "When", "Reason", "_Undo"], records.iter().map(row)) })
-        (Command::new("history list").option("object", object))
+        (FILTERS.iter().fold(Command::new("history list"), |command, (name, _)| command.option(name, visit.params.text(name))))
     };
     Ok(Page::new("History", content))
 }

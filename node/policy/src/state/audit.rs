@@ -24,6 +24,8 @@ pub enum AuditEvent {
     Connectors { counts: BTreeMap<AuditVerb, usize>, first: String },
     /// `node remove`.
     RemovedNode { name: String, id: u64 },
+    /// The label with which a drained node moves its queue was set or removed.
+    MovesQueue { node: String, is_on: bool },
     /// A queue rule was made or ended. `rule` has the words of version 0.1.0.
     QueueRule { is_made: bool, id: u64, rule: String },
 }
@@ -60,6 +62,10 @@ impl AuditEvent {
         if let Some(rest) = text.strip_prefix("created cluster ") {
             let (cluster, node) = rest.rsplit_once(" on ")?;
             return Some(Self::CreatedCluster { cluster: cluster.to_owned(), node: node.to_owned() });
+        }
+        if let Some((node, _)) = text.strip_prefix("node ").and_then(|rest| rest.split_once(' ')) {
+            let both = [true, false].map(|is_on| Self::MovesQueue { node: node.to_owned(), is_on });
+            return both.into_iter().find(|event| event.to_string() == text);
         }
         if let Some(rest) = text.strip_prefix("removed node ") {
             let (name, id) = rest.strip_suffix(')')?.rsplit_once(" (")?;
@@ -116,6 +122,8 @@ impl fmt::Display for AuditEvent {
                     counts.iter().map(|(verb, count)| format!("{} {count}", verb.words())).collect();
                 write!(f, "{} connectors, {first} first", counts.join(" and "))
             }
+            Self::MovesQueue { node, is_on: true } => write!(f, "node {node} has label move-queue=yes"),
+            Self::MovesQueue { node, is_on: false } => write!(f, "node {node} has no label move-queue"),
             Self::RemovedNode { name, id } => write!(f, "removed node {name} ({id})"),
             Self::QueueRule { is_made, id, rule } => {
                 write!(f, "{} queue rule {id}: {rule}", if *is_made { "made" } else { "ended" })
@@ -158,6 +166,12 @@ impl AuditRecord {
     #[must_use]
     pub fn event(&self) -> Option<AuditEvent> {
         AuditEvent::parse(&self.what)
+    }
+
+    /// Whether it is the first of the two changes of a drain or a resume.
+    #[must_use]
+    pub fn is_part_of_drain(&self) -> bool {
+        matches!(self.event(), Some(AuditEvent::MovesQueue { .. }))
     }
 
     /// The text in today's words.
