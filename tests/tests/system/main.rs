@@ -8,4 +8,5 @@ mod front;
 mod moving_in;
 mod operations;
 mod receiving;
+mod records;
 mod unattended;
