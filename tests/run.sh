@@ -183,7 +183,7 @@ extended() {
     [ "$status" = 0 ]
 
     step "simulation: each story once"
-    with_lints tests/simulation/run.sh --unoptimised --count 65
+    with_lints tests/simulation/run.sh --unoptimised --count 69
 
     step "licences, sources, bans"
     check_licences

@@ -54,6 +54,7 @@ pub(crate) async fn run(world: &'static World, care: Care) {
     if let Some(number) = signals::untold_loss(&status, u64::MAX) {
         fail("told", Some(number), "is lost with two disks, and no status has said so");
     }
+    checks::records::after_calm(world, &status).await;
 }
 
 impl Calm {

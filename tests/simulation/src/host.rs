@@ -135,6 +135,11 @@ impl Host {
         self.running.borrow().as_ref().filter(|running| !running.is_paused).map(|running| running.process.due_ms())
     }
 
+    /// Its wall clock, for a script.
+    pub(crate) fn now_ms(&self) -> Option<i64> {
+        self.running.borrow().as_ref().map(|running| running.process.enter(posthouse_simulated_machine::now_ms))
+    }
+
     pub(crate) fn is_running(&self) -> bool {
         self.running.borrow().is_some()
     }
@@ -183,7 +188,7 @@ impl Host {
         if let Some(running) = self.running.take() {
             running.process.kill(true);
         }
-        for (part, ignores_syncs) in [("spool", spool_ignores_syncs), ("raft/db", false)] {
+        for (part, ignores_syncs) in [("spool", spool_ignores_syncs), ("raft/db", false), ("records", false)] {
             stored::find(&self.dir().join(part)).inspect(|db| lock(db).cut_power(ignores_syncs));
         }
         places::after_fault(self);

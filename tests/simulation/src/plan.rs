@@ -35,6 +35,8 @@ pub(crate) struct Plan {
     pub(crate) keeps_failed: bool,
     /// Whether the nodes have `[join]`, and form their cluster by themselves.
     pub(crate) has_secret: bool,
+    /// Whether the check *narrow* applies.
+    pub(crate) keeps_records: bool,
     /// The faults of the story. Each waits from the start of the run.
     pub(crate) opening: Vec<Fault>,
     /// The faults after the story. Each waits until there is room for it, and then for its pause.
@@ -86,6 +88,7 @@ impl Plan {
             connectors: story.and_then(|story| story.connectors).unwrap_or_else(|| random.pick(&mixes)),
             goes_idle: random.one_in(5) || story.is_some_and(|story| story.goes_idle),
             is_story_alone: alone.is_some(),
+            keeps_records: alone.is_some_and(|story| story.keeps_records),
             has_secret,
             keeps_failed,
             opening,

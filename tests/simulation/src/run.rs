@@ -41,6 +41,7 @@ pub(crate) fn one_seed(arguments: &Arguments) -> ! {
             journal::fail("truth", None, &format!("the cluster does not form: {error}"));
         }
         world.spawn(devices::send_mail(world));
+        world.spawn(checks::records::refuse_and_search(world));
         world.spawn(administrator::sample_quorum(world));
         let care = Care::new(world);
         let strike = async {

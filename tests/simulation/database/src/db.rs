@@ -26,6 +26,7 @@ type Found = Result<Option<Vec<u8>>, Error>;
 pub struct DBWithThreadMode<T> {
     path: PathBuf,
     is_raft: bool,
+    is_records: bool,
     machine: Machine,
     stored: Arc<Mutex<Stored>>,
     families: Vec<String>,
@@ -100,6 +101,7 @@ impl DB {
         Self {
             path: path.to_owned(),
             is_raft: path.ends_with("db"),
+            is_records: path.ends_with("records"),
             machine: Machine::running(),
             stored,
             families: names.chain([DEFAULT_COLUMN_FAMILY_NAME.to_owned()]).collect(),
@@ -135,7 +137,11 @@ impl DB {
 
     fn health(&self) -> Health {
         let drive = self.machine.state().drive;
-        if self.is_raft { drive.raft } else { drive.spool }
+        match drive.records {
+            _ if self.is_raft => drive.raft,
+            ill if self.is_records && ill != Health::Well => ill,
+            _ => drive.spool,
+        }
     }
 
     fn wait_while(&self, hangs: impl Fn(Health) -> bool) {
@@ -210,7 +216,8 @@ impl DB {
     fn check_write(&self) -> Result<(), Error> {
         let mut writer = lock(&self.writer);
         writer.has_failed |= self.health().fails_writes();
-        if self.machine.state().drive.free_bytes == Some(0) {
+        let drive = self.machine.state().drive;
+        if drive.free_bytes == Some(0) || self.is_records && drive.are_records_full {
             writer.full_until_ms = true_ms() + random::draw(1..=FULL_PAUSE_MS);
         }
         match *writer {

@@ -18,6 +18,9 @@ pub struct Drive {
     pub free_bytes: Option<u64>,
     pub spool: Health,
     pub raft: Health,
+    pub records: Health,
+    /// Writes to the records find no space, as on a volume of their own.
+    pub are_records_full: bool,
     /// Each sync takes up to so much longer.
     pub slow_ms: u64,
 }

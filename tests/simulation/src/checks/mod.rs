@@ -4,6 +4,7 @@ mod epochs;
 pub(crate) mod orders;
 pub(crate) mod places;
 pub(crate) mod reach;
+pub(crate) mod records;
 mod repeats;
 pub(crate) mod rights;
 pub(crate) mod signals;
@@ -211,7 +212,9 @@ pub(crate) fn on_sent(from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
         return;
     }
     let text = String::from_utf8_lossy(bytes);
-    if Connector::ALL.iter().any(|connector| connector.port() == from.port()) {
+    if to.ip() == records::STRANGER {
+        records::on_reply_to_stranger(host, &text);
+    } else if Connector::ALL.iter().any(|connector| connector.port() == from.port()) {
         text.strip_prefix("250 2.6.0 ").and_then(number_in).inspect(|number| on_acknowledged(*number, host));
     } else if [next_hop::PORT, next_hop::OTHER_PORT].contains(&to.port()) {
         for line in text.split("\r\n") {
@@ -230,6 +233,7 @@ pub(crate) fn on_sent(from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
 /// The check *synced*.
 fn on_acknowledged(number: usize, host: usize) {
     journal::count("messages acknowledged", 1);
+    records::on_acknowledged(number, host);
     journal::note_message(number, &format!("is acknowledged by {}", host::name(host)));
     with_message(number, |message| message.acknowledged_ms = Some(true_ms()));
     let message = message(number);

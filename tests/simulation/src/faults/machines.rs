@@ -3,14 +3,14 @@
 use std::path::PathBuf;
 use std::slice;
 
-use posthouse_simulated_database::stored::Damage;
+use posthouse_simulated_database::stored::{self, Damage};
 use posthouse_simulated_machine::drive::{Drive, Health};
-use posthouse_simulated_machine::{net, true_ms};
+use posthouse_simulated_machine::{lock, net, true_ms};
 
 use super::{FOR_GOOD, Kind, Miss, Strike, procedures};
 use crate::checks::places::{self, Part};
 use crate::checks::reach::{self, Effect};
-use crate::checks::{self, signals};
+use crate::checks::{self, records, signals};
 use crate::host::Host;
 use crate::outside::FLOODER;
 use crate::outside::devices::{self, Mail};
@@ -97,6 +97,23 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
                 .ok_or("there is nothing to damage")?;
         }
         Kind::RecordRots => strike.rot(Part::Record, &[Damage::Corrupt, Damage::FailsOnce])?,
+        Kind::JournalsFail => {
+            let health = strike.random.pick(&[Health::Well, Health::Hangs, Health::SyncsHang, Health::Dead]);
+            let ill = |drive: &mut Drive, is_on| {
+                drive.records = if is_on { health } else { Health::Well };
+                drive.are_records_full = is_on && health == Health::Well;
+            };
+            tokio::join!(strike.with_drive(ill), records::harmless(world, host, strike.lasts_ms));
+        }
+        Kind::JournalsRot => {
+            let journals = stored::find(&host.dir().join("records")).ok_or("it has no journals")?;
+            let entries = lock(&journals).live.family("entries");
+            entries.values().for_each(|value| value.set_damage(Damage::Corrupt));
+        }
+        Kind::JournalsLost => {
+            host.crash();
+            strike.while_down(|host| drop(std::fs::remove_dir_all(host.dir().join("records")))).await;
+        }
         Kind::OldSpool => strike.turn_back("spool").await,
         Kind::OldDirectory => strike.turn_back("").await,
         Kind::Clone => strike.clone_machine().await?,

@@ -52,6 +52,8 @@ kinds! {
     DiskFails: FailsWrites, DiskDies: Interrupts, DiskHangs: Interrupts, DiskIsFull: Interrupts, DiskIsLow: Interrupts,
     DiskIsSlow: Interrupts, SyncsHang: Interrupts, RaftFails: Interrupts, BothStoresFail: FailsWrites,
     MessageRots: Nothing, BadSector: Nothing, CopyRots: Nothing, FileRots: Nothing, RecordRots: Forgets,
+    // No decision about mail reads the journals, so these excuse nothing but the crash.
+    JournalsFail: Nothing, JournalsRot: Nothing, JournalsLost: Interrupts,
     Destroy: Forgets, NewSpool: Forgets, Repair: Forgets, HideVolume: Forgets,
     IgnoredSyncs: TurnsBack, LostWrites: TurnsBack, OldSpool: TurnsBack, OldDirectory: TurnsBack, Clone: TurnsBack,
 
@@ -99,6 +101,7 @@ impl Kind {
         use Kind::*;
         matches!(self, Crash | Stop | PowerCut | Pause | Suspend | Isolate | Destroy | NewSpool | Repair | HideVolume)
             || matches!(self, SyncsHang | RaftFails | BothStoresFail | DiskIsFull | IgnoredSyncs | LostWrites)
+            || self == JournalsLost
     }
 }
 

@@ -20,6 +20,8 @@ pub(crate) struct Story {
     pub(crate) has_secret: bool,
     /// Whether it needs the default heartbeat. Most runs have a slower heartbeat, which costs less.
     pub(crate) is_timed: bool,
+    /// Whether its faults leave the links whole and come one at a time, so that each costs two seconds of records at most.
+    pub(crate) keeps_records: bool,
 }
 
 const THREE: &[usize] = &[3, 3, 3, 4];
@@ -33,6 +35,7 @@ const ANY: Story = Story {
     keeps_failed: false,
     has_secret: false,
     is_timed: false,
+    keeps_records: false,
 };
 
 pub(crate) const STORIES: &[Story] = &[
@@ -525,6 +528,46 @@ pub(crate) const STORIES: &[Story] = &[
             (35, Destroy, Hero, 5),
         ],
         keeps_failed: true,
+        ..ANY
+    },
+    Story {
+        name: "each node is restarted in order",
+        steps: &[(0, Stop, Hero, 3), (15, Stop, Next(1), 3), (30, Stop, Next(2), 3)],
+        keeps_records: true,
+        ..ANY
+    },
+    Story {
+        name: "the records outlive every disk",
+        nodes: &[3],
+        steps: &[
+            (0, Burst, Hero, 0),
+            (5, Burst, Hero, 0),
+            (10, Destroy, Hero, 2),
+            (35, Destroy, Next(1), 2),
+            (60, Destroy, Next(2), 2),
+        ],
+        has_secret: true,
+        keeps_records: true,
+        ..ANY
+    },
+    Story {
+        name: "journals fail and rot",
+        steps: &[
+            (0, JournalsFail, Hero, 8),
+            (10, JournalsFail, Next(1), 8),
+            (20, JournalsFail, Next(2), 8),
+            (35, JournalsRot, Hero, 0),
+        ],
+        ..ANY
+    },
+    Story {
+        name: "a node loses its journals while it is cut off",
+        steps: &[
+            (0, Burst, Hero, 0),
+            (5, Isolate, Hero, 20),
+            (7, JournalsLost, Hero, 1),
+            (30, OldDirectory, Next(1), 12),
+        ],
         ..ANY
     },
 ];

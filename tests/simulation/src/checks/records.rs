@@ -1,0 +1,310 @@
+//! The checks *same*, *complete*, *narrow*, *once* and *harmless*: the answers of each member beside what devices, next
+//! hop and administrator have seen.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use posthouse_proto::v1;
+use posthouse_runtime::clock::rfc3339;
+use posthouse_simulated_machine::{now_ms, true_ms};
+
+use super::reach::{self, Effect, OLD_DATA};
+use crate::faults::Kind;
+use crate::host::Host;
+use crate::journal::{count, excuse, fail};
+use crate::outside::administrator::{Error, admin};
+use crate::outside::{DEFAULT_PORT, devices, number_in};
+use crate::world::{Stage, World, sleep};
+
+/// A device that may not relay.
+pub(super) const STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 6, 1));
+/// What a lost disk may take with it.
+const NARROW_MS: u64 = 2_000;
+/// In this time all members have reopened their databases and fetched everything.
+const SAME_MS: u64 = 90_000;
+const ALL: u32 = 10_000;
+
+thread_local! {
+    static WORLD: Cell<Option<&'static World>> = const { Cell::new(None) };
+    static EVENTS: RefCell<Vec<Event>> = const { RefCell::new(Vec::new()) };
+    static ATTEMPTS: Cell<u64> = const { Cell::new(0) };
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fact {
+    Tracked(usize),
+    Counted(usize),
+    /// In this session.
+    Refused(String),
+    Searched(usize),
+}
+
+/// Something that a node should have recorded.
+#[derive(Clone, Debug)]
+struct Event {
+    fact: Fact,
+    host: usize,
+    cluster_id: String,
+    true_ms: u64,
+    /// Its earliest and latest time by the clock of the node.
+    clock_ms: (i64, i64),
+}
+
+/// What a member answers.
+#[derive(Debug, Default, PartialEq)]
+struct Answer {
+    facts: BTreeSet<Fact>,
+    statuses: BTreeMap<usize, String>,
+    /// How often each message was accepted, and to how many recipients it was delivered.
+    counts: BTreeMap<usize, (u64, u64)>,
+    /// Messages and refusals by the list of devices.
+    devices: (u64, u64),
+}
+
+/// The gaps of the answers, in the order of [`Fact`].
+type Gaps = [Vec<v1::RecordGap>; 4];
+
+fn note(fact: Fact, host: usize, took_ms: u64, now_ms: i64) {
+    let Some(machine) = WORLD.get().map(|world| &world.hosts[host]) else { return };
+    let cluster_id = machine.identity().map(|one| one.cluster_id).unwrap_or_default();
+    let clock_ms = (now_ms - took_ms.cast_signed() * 11 / 10, now_ms);
+    EVENTS.with_borrow_mut(|events| events.push(Event { fact, host, cluster_id, true_ms: true_ms(), clock_ms }));
+}
+
+pub(super) fn on_acknowledged(number: usize, host: usize) {
+    let took_ms = true_ms() - super::message(number).stays.get(&host).map_or_else(true_ms, |(from_ms, _)| *from_ms);
+    note(Fact::Tracked(number), host, took_ms, now_ms());
+    note(Fact::Counted(number), host, 0, now_ms());
+}
+
+pub(super) fn on_reply_to_stranger(host: usize, reply: &str) {
+    if let Some((_, session)) =
+        reply.trim_end().strip_suffix(']').filter(|_| reply.starts_with("550 ")).and_then(|text| text.rsplit_once('['))
+    {
+        note(Fact::Refused(session.to_owned()), host, 0, now_ms());
+    }
+}
+
+/// Gives each run refusals and audited calls.
+pub(crate) async fn refuse_and_search(world: &'static World) {
+    WORLD.set(Some(world));
+    for (number, host) in world.nodes().iter().cycle().enumerate().take_while(|_| world.stage.get() != Stage::Calm) {
+        ATTEMPTS.set(ATTEMPTS.get() + 1);
+        world.outside_at(STRANGER, devices::ask_to_relay(SocketAddr::new(host.machine.ip(), DEFAULT_PORT)));
+        let (request, began_ms) =
+            (v1::ListRefusalsRequest { session_id: format!("<{number}@search>"), ..Default::default() }, true_ms());
+        let process = host.machine.process();
+        if admin!(world, host, list_refusals, request).is_ok()
+            && process == host.machine.process()
+            && let Some(now_ms) = host.now_ms()
+        {
+            note(Fact::Searched(number), host.number, true_ms() - began_ms, now_ms);
+        }
+        sleep(7_000).await;
+    }
+}
+
+/// The check *harmless*, for the time that a `250` takes. All other checks hold, too, because these faults excuse nothing.
+pub(crate) async fn harmless(world: &World, host: &Host, lasts_ms: u64) {
+    if world.plan.is_story_alone {
+        sleep(lasts_ms / 2).await;
+        let began_ms = true_ms();
+        if !devices::is_accepted_by(world, host).await || true_ms() > began_ms + 300 {
+            fail("harmless", None, &format!("{} accepts no message in time while its journals fail", host.name));
+        }
+    }
+}
+
+pub(crate) async fn after_calm(world: &'static World, status: &v1::ClusterStatusReply) {
+    let is_member = |host: &&Host| status.members.iter().any(|one| one.name == host.name && one.reachable);
+    let (members, deadline_ms): (Vec<&Host>, _) =
+        (world.nodes().iter().filter(is_member).collect(), true_ms() + SAME_MS);
+    loop {
+        let mut answers = Vec::new();
+        for host in &members {
+            let Ok((answer, gaps)) = ask(world, host).await else { continue };
+            complete(world, host, &answer, &gaps);
+            once(&answer);
+            let is_open = |gap: &v1::RecordGap| gap.to.is_empty() && members.iter().any(|one| one.name == gap.node);
+            if !gaps.iter().flatten().any(|gap| is_open(gap) || gap.cause == "fetching") {
+                answers.push((answer, gaps));
+            }
+        }
+        // Each node deletes by itself.
+        let has_deleted = answers.iter().any(|(_, gaps)| gaps.iter().flatten().any(|gap| gap.node.is_empty()));
+        let unlike = answers.windows(2).find(|two| two[0].0 != two[1].0 && !has_deleted);
+        if let Some((answer, gaps)) = answers.first().filter(|_| answers.len() == members.len() && unlike.is_none()) {
+            narrow(world, answer, gaps);
+            count("records compared", answer.facts.len() as u64);
+            return parts_add_up(world, &members, answer).await;
+        }
+        if true_ms() > deadline_ms {
+            let (some, all) = (answers.len(), members.len());
+            fail("same", None, &format!("{some} of {all} members have fetched everything; they differ in {unlike:?}"));
+        }
+        sleep(5_000).await;
+    }
+}
+
+async fn ask(world: &World, host: &Host) -> Result<(Answer, Gaps), Error> {
+    let (since_ms, mut answer) = (Some(0), Answer::default());
+    let traced = admin!(
+        world,
+        host,
+        message_trace,
+        v1::MessageTraceRequest { since_secs: 1 << 30, limit: ALL, ..Default::default() }
+    )?;
+    let report =
+        admin!(world, host, report, v1::ReportRequest { by: "sender".to_owned(), limit: ALL, ..Default::default() })?;
+    let request =
+        v1::ListRefusalsRequest { client_ip: STRANGER.to_string(), since_ms, limit: ALL, ..Default::default() };
+    let refused = admin!(world, host, list_refusals, request)?;
+    let request =
+        v1::ListActionsRequest { action: "session refused".to_owned(), since_ms, limit: ALL, ..Default::default() };
+    let audited = admin!(world, host, list_actions, request)?;
+    let originals = traced.messages.into_iter().filter(|message| message.message_id.ends_with("@sim>"));
+    answer.statuses.extend(originals.filter_map(|message| Some((number_in(&message.message_id)?, message.status))));
+    let counts = |row: &v1::ReportRow| {
+        Some((number_in(&format!("<{}", row.name))?, (row.accepted_messages, row.delivered_recipients)))
+    };
+    answer.counts.extend(report.rows.iter().filter_map(counts));
+    answer.facts.extend(answer.statuses.keys().copied().map(Fact::Tracked));
+    answer
+        .facts
+        .extend(answer.counts.iter().filter(|(_, counts)| counts.0 > 0).map(|(number, _)| Fact::Counted(*number)));
+    let refusals = refused
+        .refusals
+        .into_iter()
+        .filter(|one| one.reply.starts_with("550 "))
+        .map(|one| Fact::Refused(one.session_id));
+    for fact in refusals.chain(audited.actions.iter().filter_map(|one| number_in(&one.filter)).map(Fact::Searched)) {
+        if let Some(fact) = answer.facts.replace(fact) {
+            fail("once", None, &format!("{} lists {fact:?} twice", host.name));
+        }
+    }
+    answer.devices = of_devices(world, host, false).await?;
+    Ok((answer, [traced.gaps, report.gaps, refused.gaps, audited.gaps]))
+}
+
+/// All messages, and the refusals of the stranger.
+async fn of_devices(world: &World, host: &Host, this_node_only: bool) -> Result<(u64, u64), Error> {
+    let devices =
+        admin!(world, host, list_devices, v1::ListDevicesRequest { this_node_only, limit: ALL, ..Default::default() })?
+            .devices;
+    let refused =
+        devices.iter().filter(|device| device.address == STRANGER.to_string()).flat_map(|device| &device.refused);
+    Ok((devices.iter().flat_map(|device| &device.sent).sum::<u32>().into(), refused.sum::<u32>().into()))
+}
+
+fn missing(answer: &Answer) -> Vec<Event> {
+    EVENTS.with_borrow(|events| events.iter().filter(|event| !answer.facts.contains(&event.fact)).cloned().collect())
+}
+
+/// The check *complete*.
+fn complete(world: &World, host: &Host, answer: &Answer, gaps: &Gaps) {
+    let cluster_id = host.identity().map(|one| one.cluster_id).unwrap_or_default();
+    for event in missing(answer).into_iter().filter(|event| event.cluster_id == cluster_id) {
+        let gaps = &gaps[match event.fact {
+            Fact::Tracked(_) => 0,
+            Fact::Counted(_) => 1,
+            Fact::Refused(_) => 2,
+            Fact::Searched(_) => 3,
+        }];
+        let is_of_node = |gap: &&v1::RecordGap| {
+            gap.node.is_empty() || gap.cause == "unreadable" || gap.node == world.hosts[event.host].name
+        };
+        let (from, to) = (rfc3339(event.clock_ms.0), rfc3339(event.clock_ms.1));
+        let faults = reach::since(event.true_ms);
+        let is_after =
+            |effects: &[Effect]| faults.iter().any(|one| one.is_on(event.host) && effects.contains(&one.effect));
+        if gaps.iter().filter(is_of_node).any(|gap| gap.from <= to && (gap.to.is_empty() || gap.to >= from)) {
+            count("records missing in a named gap", 1);
+        } else if world.plan.count(Kind::ClockJumps) + world.plan.count(Kind::ClockDrifts) > 0 {
+            excuse("a wrong clock has moved a record or a gap");
+        } else if gaps.iter().filter(is_of_node).any(|gap| gap.cause == "removed" && gap.to < to)
+            && is_after(&[Effect::Forgets, Effect::Leaves, Effect::BeginsAgain])
+        {
+            excuse("a node has recorded something after its removal");
+        } else if world.plan.count(Kind::IgnoredSyncs) > 0
+            && matches!(event.fact, Fact::Tracked(_))
+            && is_after(&[Effect::TurnsBack])
+        {
+            excuse("a spool has lost synced tracking unnoticed");
+        } else if is_after(&OLD_DATA) && (!world.plan.is_story_alone || event.host == world.plan.nodes) {
+            excuse("old data or a clone have taken a journal that no other node knew");
+        } else {
+            fail("complete", None, &format!("{} lacks {event:?} of {to}, and names only {gaps:?}", host.name));
+        }
+    }
+    // A spool brings the tracking of an earlier cluster, and not its counts.
+    for (number, status) in answer.statuses.iter().filter(|(number, _)| answer.counts.contains_key(number)) {
+        let message = super::message(*number);
+        if deliveries(*number) > 0
+            && message.records.is_empty()
+            && message.faults().is_empty()
+            && world.plan.count(Kind::ClockJumps) == 0
+        {
+            let lacks_end = gaps[0].is_empty() && matches!(status.as_str(), "queued" | "deferred" | "unknown");
+            if lacks_end
+                || gaps[1].is_empty()
+                    && status == "delivered"
+                    && answer.counts.get(number).is_none_or(|counts| counts.1 == 0)
+            {
+                fail("complete", Some(*number), &format!("has arrived, and {} lacks that end: {status}", host.name));
+            }
+        }
+    }
+}
+
+fn deliveries(number: usize) -> u64 {
+    super::message(number).recipients.iter().map(|one| one.deliveries.len() as u64).sum()
+}
+
+/// The check *once*.
+fn once(answer: &Answer) {
+    for (number, (accepted, delivered)) in &answer.counts {
+        if *accepted > 1 || *delivered > deliveries(*number) {
+            fail(
+                "once",
+                Some(*number),
+                &format!("counts as accepted {accepted} times, and as delivered {delivered} times"),
+            );
+        }
+    }
+    let ((sent, refused), begun) = (answer.devices, super::MESSAGES.with_borrow(Vec::len) as u64);
+    if sent > begun || refused > ATTEMPTS.get() {
+        fail(
+            "once",
+            None,
+            &format!("the devices have {sent} messages of {begun}, and {refused} refusals of {}", ATTEMPTS.get()),
+        );
+    }
+}
+
+/// The check *once*, for a node of version 0.3.0, which adds the answers of all nodes.
+async fn parts_add_up(world: &World, members: &[&Host], answer: &Answer) {
+    let mut sent = 0;
+    for host in members {
+        sent += of_devices(world, host, true).await.unwrap_or_default().0;
+    }
+    if sent > answer.devices.0 && world.plan.count(Kind::ClockJumps) == 0 {
+        fail("once", None, &format!("the nodes alone count {sent} messages, and together {}", answer.devices.0));
+    }
+}
+
+/// The check *narrow*.
+fn narrow(world: &World, answer: &Answer, gaps: &Gaps) {
+    if !world.plan.keeps_records {
+        return;
+    }
+    if let Some(gap) = gaps.iter().flatten().next().filter(|_| world.plan.count(Kind::Destroy) == 0) {
+        fail("narrow", None, &format!("a clean restart has left {gap:?}"));
+    }
+    for event in missing(answer) {
+        if !reach::since(0).iter().any(|one| one.is_on(event.host) && one.from_ms.abs_diff(event.true_ms) <= NARROW_MS)
+        {
+            fail("narrow", None, &format!("{event:?} is lost, although no fault has followed within two seconds"));
+        }
+    }
+}
