@@ -34,8 +34,8 @@ pub(super) async fn prune(journal: Arc<Journal>) {
         tick(INTERVAL).await;
         // The writer reports errors.
         let _ = pruner.by_size().await;
-        if std::mem::replace(&mut names_ms, pruner.journal.retention().names_ms) != names_ms || round % 60 == 0 {
-            let _ = pruner.by_age(round % 3600 == 60).await;
+        if std::mem::replace(&mut names_ms, pruner.journal.retention().names_ms) != names_ms || round % 60 == 5 {
+            let _ = pruner.by_age(round % 3600 == 65).await;
         }
     }
 }
