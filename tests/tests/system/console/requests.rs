@@ -165,7 +165,7 @@ fn a_silent_node_is_named(Site { cluster, admin }: &Site) {
     let process = cluster.procs[silent].as_ref().unwrap();
     process.signal(Signal::STOP);
     let gap = format!("{} did not answer", process.name);
-    admin.get(search).has(200, &[&gap, "0 messages", "2 of 3 nodes searched", "Do not ask for them to be sent again"]);
+    admin.get(search).has(200, &[&gap, "1 message", "Searched with gaps", "Ask the recipient"]);
     for path in ["/", "/devices", "/queue", "/connectors", "/connector?name=printers", "/logins"] {
         admin.get(path).has(200, &[&gap]);
     }

@@ -381,7 +381,7 @@ fn messages_of_other_nodes_are_returned_and_tried_at_once(cluster: &mut TestClus
 
 /// The subjects of tracked messages, the oldest first; `None` if a node does not reply.
 fn remembered(cluster: &TestCluster) -> Option<Vec<String>> {
-    let traced = cluster.ctl.try_json(&["message", "trace"])?;
+    let traced = cluster.ctl.try_json(&["message", "trace", "--status", "deferred"])?;
     let subjects = traced["messages"].as_array()?.iter().map(|one| one["subject"].as_str().unwrap().to_owned());
     traced["unreachable"].as_array()?.is_empty().then(|| subjects.collect())
 }
@@ -422,6 +422,10 @@ fn tracking_deletes_the_oldest_first() {
     until(2 * SOON, "the second node forgets what is too old, and no other does", || {
         (remembered(&cluster)? == ["on-n3", "newest"]).then_some(())
     });
+    // That status is answered by the spools. The journals of each node have its limits, too.
+    let expired = cluster.own_ctl(1).until_it_says("message trace", "deleted because of their age");
+    assert!(expired.contains("nothing found"), "{expired}");
+    cluster.own_ctl(2).says("message trace -o wide", 0, &["on-n1", "on-n2"]);
 }
 
 #[test]
@@ -437,6 +441,7 @@ fn an_unreachable_node_is_named() {
     let leader = cluster.leader();
     let away = (0..3).rev().find(|index| *index != leader).unwrap();
     let name = cluster.nodes[away].name.clone();
+    (0..3).for_each(|index| drop(cluster.own_ctl(index).ok(&["message", "show", &messages[away]])));
     // The stopped node accepts connections, because the kernel does, and does not reply.
     cluster.procs[away].as_ref().unwrap().signal(Signal::STOP);
     let partly = |args: &[&str]| {
@@ -457,13 +462,13 @@ fn an_unreachable_node_is_named() {
         &["queue", "bounce", "--rcpt", "nobody@p9.example", "--yes"],
         &["queue", "show", &messages[away]],
         &["message", "trace", "--to", "x@p0.example"],
-        &["message", "show", &messages[away]],
         &["message", "resend", "--all", "--dry-run"],
         &["message", "export", "--all"],
         &["queue", "quarantine", "list"],
     ];
     // In parallel, because each command waits for the node until its timeout.
     std::thread::scope(|scope| questions.iter().for_each(|args| drop(scope.spawn(|| partly(args)))));
+    cluster.ctl.says(&format!("message show {}", messages[away]), 0, &[&format!("{name}: records since")]);
     let summary = cluster.ctl.json(&["queue", "summary"]);
     assert_eq!((summary["messages"].as_u64(), &summary["unreachable"][0]), (Some(2), &name.as_str().into()));
     // Replicated data is answered by the queried node alone.
