@@ -117,5 +117,11 @@ pub fn find_gaps(heads: &[&Head], members: &BTreeMap<String, Tail>, kind: Kind, 
             (None, Tail::Current(_)) => add(created_ms, i64::MAX, GapCause::Fetching),
         }
     }
+    // After a restore no journal is older than the new disk, and nothing says which other nodes have lost their records.
+    if let Some(oldest) = heads.iter().min_by_key(|head| head.began_ms) {
+        let lost = |gap: &&mut Gap| matches!(gap.cause, GapCause::DiskReplaced | GapCause::RecordsLost);
+        let leading = |gap: &&mut Gap| gap.node == oldest.node && gap.from_ms == created_ms;
+        gaps.iter_mut().filter(lost).filter(leading).for_each(|gap| gap.node.clear());
+    }
     gaps
 }

@@ -127,3 +127,14 @@ fn gaps_lie_between_what_journals_cover() {
         assert_eq!(Vec::from_iter(gaps), Vec::from_iter(expected), "{heads:?}");
     }
 }
+
+#[test]
+fn a_restore_leaves_a_gap_of_all_nodes() {
+    let restored = Head { began_ms: 30, complete_to_ms: 90, cause_before: GapCause::DiskReplaced, ..head(1, "n1") };
+    let members = [("n1".to_owned(), Tail::Current(1)), ("n2".to_owned(), Tail::Current(2))].into();
+    for (began_ms, node) in [(40, ""), (10, "n1")] {
+        let other = Head { began_ms, complete_to_ms: 90, covers_from_ms: [(Kind::AUDIT, 0)].into(), ..head(2, "n2") };
+        let gap = Gap { node: node.to_owned(), from_ms: 5, to_ms: 30, cause: GapCause::DiskReplaced };
+        assert_eq!(find_gaps(&[&restored, &other], &members, Kind::AUDIT, 5), [gap]);
+    }
+}

@@ -132,7 +132,8 @@ pub(crate) async fn after_calm(world: &'static World, status: &v1::ClusterStatus
             }
         }
         // Each node deletes by itself.
-        let has_deleted = answers.iter().any(|(_, gaps)| gaps.iter().flatten().any(|gap| gap.node.is_empty()));
+        let is_deleted = |gap: &v1::RecordGap| matches!(gap.cause.as_str(), "expired" | "size_limit" | "disk_full");
+        let has_deleted = answers.iter().any(|(_, gaps)| gaps.iter().flatten().any(is_deleted));
         let unlike = answers.windows(2).find(|two| two[0].0 != two[1].0 && !has_deleted);
         if let Some((answer, gaps)) = answers.first().filter(|_| answers.len() == members.len() && unlike.is_none()) {
             narrow(world, answer, gaps);
