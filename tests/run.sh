@@ -144,6 +144,7 @@ build_the_rest() {
     RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet --profile first-look
     # Not of the workspace, and built from its sources: what they need must be there too.
     cargo check --locked --quiet --manifest-path tests/fuzz/Cargo.toml
+    check_licences
 }
 
 # Runs it on processors that the tests leave unused: many tests wait, or run alone. The job has its own process group.
@@ -176,7 +177,7 @@ extended() {
     for name in "${by_hand[@]}"; do skipped+=(--skip "$name"); done
     run_tests $((($(nproc) * 3 + 1) / 2)) --ignored "${skipped[@]}"
 
-    step "the rest of building the simulation, documentation and fuzz targets"
+    step "the rest of building the simulation, documentation and fuzz targets; licences"
     wait "$background" || status=$?
     background=
     cat "$work/rest.log"
@@ -184,9 +185,6 @@ extended() {
 
     step "simulation: each story once"
     with_lints tests/simulation/run.sh --unoptimised --count 69
-
-    step "licences, sources, bans"
-    check_licences
 
     step "the README's first command"
     # With the compiler of the tests it finds everything built.
