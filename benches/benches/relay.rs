@@ -14,13 +14,14 @@ use posthouse_benches::relay::generator::{Load, send};
 use posthouse_benches::relay::nodes::{copied, single};
 use posthouse_benches::relay::relays::{Relay, reference};
 use posthouse_benches::relay::sink::Sink;
-use posthouse_benches::relay::{Run, Stage, median, postfix, process, reference as bare};
+use posthouse_benches::relay::{Run, Stage, mean_and_error, median, postfix, process, reference as bare};
 use posthouse_tests::binary;
 
 const OPTIONS: &str = "
   --only SETTING     such as 10240/20, site/20, site-ecdsa/20 or site-dkim/20; repeat it for several
   --without NAME     leaves out the relays whose names begin so: single, copied, postfix, loop
   --beside FILE      also measures another build of posthouse; two separate runs cannot show the effect of a change
+  --together         with --beside: loads both builds at once, to show a few per cent of processor time
   --rounds N         runs of each relay [default: 5]
   --paced-rounds N   runs at the same rate for all, for latencies; one pause of the disk decides a run's p99
   --settle SECONDS   time before the first run; by then a node has preallocated its logs [default: 75]
@@ -35,6 +36,8 @@ const ACCEPTANCE: Duration = Duration::from_secs(300);
 const RUN: Duration = Duration::from_secs(4);
 /// Runs of each of Postfix's settings to choose the better one.
 const TRIALS: usize = 3;
+/// Runs in a round of `--together`, so that it includes the work that follows a message, such as flushes.
+const RUNS_TOGETHER: usize = 6;
 /// Maximum difference in foreign load, in processors, at which results can be compared.
 const FOREIGN_APART_MAX: f64 = 0.3;
 /// The share of Postfix's highest throughput at which latencies are compared.
@@ -157,6 +160,7 @@ struct Options {
     without: Vec<String>,
     dir: PathBuf,
     beside: Option<PathBuf>,
+    is_together: bool,
     settle: Duration,
 }
 
@@ -183,6 +187,7 @@ fn options() -> Result<Options> {
         without: Vec::new(),
         dir,
         beside: None,
+        is_together: false,
         settle: SETTLE,
     };
     let mut words = std::env::args().skip(1);
@@ -197,6 +202,7 @@ fn options() -> Result<Options> {
             "--without" => found.without.push(value()?),
             "--keep" => found.dir = value()?.into(),
             "--beside" => found.beside = Some(value()?.into()),
+            "--together" => found.is_together = true,
             "--settle" => found.settle = Duration::from_secs(value()?.parse().map_err(Error::other)?),
             _ => return Err(Error::other(format!("{word} is none of:{OPTIONS}"))),
         }
@@ -330,6 +336,45 @@ async fn at_the_same_rate(
     Ok(())
 }
 
+/// Compares the processor time of two builds with two copies. The speed of a virtual machine changes by a tenth from run
+/// to run, so both builds get the same messages at the same time. Each round has new clusters.
+async fn measure_together(options: &Options, setting: &Setting) -> Result<()> {
+    let other = options.beside.clone().filter(|_| options.rounds > 1);
+    let other = other.ok_or_else(|| Error::other("--together needs --beside FILE, and at least two rounds"))?;
+    let (mut builds, mut ratios) = ([("copied", binary("posthouse")), ("copied-other", other)], Vec::new());
+    println!("{}", setting.name);
+    for _ in 0..options.rounds {
+        let start = async |(name, program): &(&'static str, PathBuf)| {
+            let sink = Sink::start(setting.stage).await?;
+            copied(name, program, &options.fresh(name)?, sink.address, setting.stage).map(|relay| (relay, sink))
+        };
+        let ((first, first_sink), (second, second_sink)) = (start(&builds[0]).await?, start(&builds[1]).await?);
+        tokio::time::sleep(options.settle).await;
+        let (messages, _) = tokio::try_join!(
+            messages_for(&first, &first_sink, &setting.load),
+            messages_for(&second, &second_sink, &setting.load)
+        )?;
+        let (load, mut cpu_ms) = (Load { messages, ..setting.load.clone() }, [0.0; 2]);
+        let before = [first.cpu(), second.cpu()];
+        for _ in 0..RUNS_TOGETHER {
+            let runs = tokio::try_join!(run(&first, &first_sink, &load), run(&second, &second_sink, &load))?;
+            if runs.0.lost + runs.1.lost > 0 {
+                return Err(Error::other("not every message has arrived"));
+            }
+        }
+        for (relay, before) in [&first, &second].into_iter().zip(before) {
+            cpu_ms[usize::from(relay.name != "copied")] =
+                relay.cpu().saturating_sub(before).as_secs_f64() * 1e3 / (messages * RUNS_TOGETHER) as f64;
+        }
+        println!("  cpu: copied {:.4} ms, copied-other {:.4} ms", cpu_ms[0], cpu_ms[1]);
+        ratios.push(cpu_ms[0] / cpu_ms[1]);
+        builds.reverse();
+    }
+    let (mean, error) = mean_and_error(&ratios);
+    println!("  copied beside copied-other: cpu {mean:.3} x, standard error {error:.3}");
+    Ok(())
+}
+
 fn main() -> Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     let words: Vec<String> = std::env::args().skip(1).collect();
@@ -354,6 +399,10 @@ fn main() -> Result<ExitCode> {
 async fn measure_all(options: &Options) -> Result<ExitCode> {
     let (mut started, mut code) = (None, ExitCode::SUCCESS);
     for setting in settings().into_iter().filter(|one| options.only.is_empty() || options.only.contains(&one.name)) {
+        if options.is_together {
+            measure_together(options, &setting).await?;
+            continue;
+        }
         let kept = started.take().filter(|(stage, _)| *stage == setting.stage);
         let (sink, relays) = match kept {
             Some((_, running)) => running,

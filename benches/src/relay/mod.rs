@@ -67,3 +67,12 @@ pub fn median(runs: &[Run]) -> Run {
         foreign: of(|run| run.foreign),
     }
 }
+
+/// The mean of at least two values, and its standard error.
+#[must_use]
+pub fn mean_and_error(values: &[f64]) -> (f64, f64) {
+    let count = values.len() as f64;
+    let mean = values.iter().sum::<f64>() / count;
+    let variance = values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / (count - 1.0);
+    (mean, (variance / count).sqrt())
+}
