@@ -7,7 +7,10 @@ mod report;
 mod tests;
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use posthouse_smtp::mail::ReversePath;
 
 pub use counts::{Count, Counts, DELIVERY_BOUNDS_MS, OTHER, Table};
 pub use report::Reports;
@@ -18,6 +21,8 @@ use crate::journal::{Entry, HOUR_MS, JournalError, JournalId, JournalStore, Kind
 const NAMES_MAX: usize = 5_000;
 /// Names on a page. A page is written whole when one of them changes.
 const PAGE_NAMES: usize = 32;
+/// Devices whose counts wait beside the tables of an hour.
+const DEVICES_MAX: usize = 256;
 /// Hours that may wait in memory while the disk takes no writes.
 const HOURS_MAX: usize = 3;
 
@@ -58,6 +63,15 @@ struct Waiting {
 pub struct Hour {
     pub total: Counts,
     names: [Table; 6],
+    /// Not in `total` and `names` yet. A device mostly repeats its names, so a message changes one row instead of five.
+    devices: BTreeMap<IpAddr, DeviceCounts>,
+}
+
+struct DeviceCounts {
+    login: String,
+    connector: String,
+    sender: ReversePath,
+    counts: Counts,
 }
 
 impl Hour {
@@ -82,6 +96,36 @@ impl Hour {
     pub fn add(&mut self, names: [&str; 4], counts: &Counts) {
         self.total.add(counts);
         Dimension::ALL.into_iter().zip(names).for_each(|(dimension, name)| self.of(dimension, name).add(counts));
+    }
+
+    /// The same for a message.
+    pub(crate) fn add_message(
+        &mut self,
+        device: IpAddr,
+        (login, connector, sender): (&str, &str, &ReversePath),
+        counts: Counts,
+    ) {
+        let known = self.devices.get_mut(&device);
+        if let Some(known) =
+            known.filter(|known| known.login == login && known.connector == connector && known.sender == *sender)
+        {
+            return known.counts.add(&counts);
+        }
+        let new =
+            DeviceCounts { login: login.to_owned(), connector: connector.to_owned(), sender: sender.clone(), counts };
+        if let Some(earlier) = self.devices.insert(device, new) {
+            self.add_device(device, &earlier);
+        } else if self.devices.len() >= DEVICES_MAX {
+            self.add_devices();
+        }
+    }
+
+    fn add_devices(&mut self) {
+        std::mem::take(&mut self.devices).iter().for_each(|(device, known)| self.add_device(*device, known));
+    }
+
+    fn add_device(&mut self, device: IpAddr, known: &DeviceCounts) {
+        self.add([&device.to_string(), &known.login, &known.connector, &known.sender.text()], &known.counts);
     }
 }
 
@@ -122,7 +166,8 @@ impl Sums {
             let mut waiting = self.lock();
             (std::mem::take(&mut waiting.hours), std::mem::take(&mut waiting.has_dropped))
         };
-        for (at_ms, hour) in hours {
+        for (at_ms, mut hour) in hours {
+            hour.add_devices();
             let mut add = |kind, key: Vec<u8>, rows: Vec<(&[u8], &Counts)>| {
                 let known = store.get(kind, &key, journal)?;
                 let value = counts::added(known.as_ref().map_or(&[], |known| known.value()), rows);

@@ -73,3 +73,25 @@ fn names_beyond_the_limit_count_as_other() {
         .unwrap();
     assert_eq!((table.rows().count(), table.row(OTHER, 0)[Count::Messages]), (NAMES_MAX + 1, 7));
 }
+
+#[test]
+fn messages_count_under_their_own_names() {
+    let senders =
+        ["a@corp.example", "B@corp.example"].map(|text| serde_json::from_value::<ReversePath>(text.into()).unwrap());
+    let (mut by_device, mut direct) = (Hour::default(), Hour::default());
+    // Each name changes alone, and each message comes twice.
+    let names = [("", "c1", 0), ("anna", "c1", 0), ("anna", "c2", 0), ("anna", "c2", 1)];
+    for number in 0..DEVICES_MAX * 8 * 3 / 2 {
+        let (device, (login, connector, sender)) =
+            (IpAddr::from((number as u32 / 8).to_be_bytes()), names[number / 2 % 4]);
+        let counts = Counts::of([(Count::Bytes, number as u64)]);
+        direct.add([&device.to_string(), login, connector, &senders[sender].text()], &counts);
+        by_device.add_message(device, (login, connector, &senders[sender]), counts);
+        assert!(by_device.devices.len() < DEVICES_MAX);
+    }
+    by_device.add_devices();
+    assert_eq!(by_device.total, direct.total);
+    for (found, expected) in by_device.names.iter().zip(&direct.names) {
+        assert_eq!(BTreeMap::from_iter(found.rows()), BTreeMap::from_iter(expected.rows()));
+    }
+}

@@ -71,11 +71,11 @@ fn count(sums: &Sums, record: &MessageRecord, at_ms: i64, of_recipients: impl Fn
     if record.session_id.is_empty() {
         return;
     }
-    let device = record.source_addr.to_canonical().to_string();
-    let sender = record.original_sender.as_ref().unwrap_or(&record.reverse_path).text();
+    let sender = record.original_sender.as_ref().unwrap_or(&record.reverse_path);
+    let names = (record.user.as_deref().unwrap_or_default(), record.connector.as_str(), sender);
     sums.count(at_ms, |hour| {
         let counts = of_recipients(hour);
-        hour.add([&device, record.user.as_deref().unwrap_or_default(), &record.connector, &sender], &counts);
+        hour.add_message(record.source_addr.to_canonical(), names, counts);
     });
 }
 
