@@ -1,8 +1,11 @@
 //! Starts and ends tasks. The only module that spawns them. A [`Scope`] owns the tasks of one part of the process; its
 //! creator ends it and waits for the tasks with a deadline. There are no detached tasks.
 
-use std::future::Future;
-use std::pin::Pin;
+use std::future::{Future, poll_fn};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 #[cfg(feature = "simulation")]
@@ -47,7 +50,22 @@ impl Scope {
     pub fn spawn_until_ended(&self, task: impl Future<Output = ()> + Send + 'static) {
         let ended = self.ended.clone();
         self.spawn(async move {
-            ended.run_until_cancelled(task).await;
+            // A look at the token takes locks that many tasks share, so it waits until the token has woken this task.
+            let alarm = Arc::new(Alarm {
+                has_rung: AtomicBool::new(true),
+                task: poll_fn(|context| Poll::Ready(context.waker().clone())).await,
+            });
+            let (waker, mut task, mut end) = (Waker::from(Arc::clone(&alarm)), pin!(task), pin!(ended.cancelled()));
+            let mut has_ended = || {
+                alarm.has_rung.swap(false, Ordering::AcqRel)
+                    && end.as_mut().poll(&mut Context::from_waker(&waker)).is_ready()
+            };
+            if !has_ended() {
+                poll_fn(|context| {
+                    if task.as_mut().poll(context).is_ready() || has_ended() { Poll::Ready(()) } else { Poll::Pending }
+                })
+                .await;
+            }
         });
     }
 
@@ -90,6 +108,19 @@ impl Scope {
     }
 }
 
+/// Wakes a task, and notes that it did.
+struct Alarm {
+    has_rung: AtomicBool,
+    task: Waker,
+}
+
+impl Wake for Alarm {
+    fn wake(self: Arc<Self>) {
+        self.has_rung.store(true, Ordering::Release);
+        self.task.wake_by_ref();
+    }
+}
+
 /// Boxed because a session's future has about ten kilobytes, and every layer that takes it by value would copy it.
 fn boxed(task: impl Future<Output = ()> + Send + 'static) -> Pin<Box<dyn Future<Output = ()> + Send>> {
     Box::pin(task)
@@ -122,6 +153,20 @@ mod tests {
         child.spawn_until_ended(std::future::pending());
         parent.end();
         assert!(child.join(Duration::from_secs(5)).await);
+    }
+
+    #[tokio::test]
+    async fn waiting_and_busy_tasks_end_with_the_scope() {
+        let scope = Scope::new();
+        scope.spawn_until_ended(std::future::pending());
+        scope.spawn_until_ended(async {
+            loop {
+                tokio::task::yield_now().await;
+            }
+        });
+        assert!(!scope.join(Duration::from_millis(20)).await);
+        scope.end();
+        assert!(scope.join(Duration::from_secs(5)).await);
     }
 
     #[tokio::test]
