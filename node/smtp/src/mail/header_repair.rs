@@ -127,7 +127,7 @@ pub(super) fn repair(header: Vec<u8>, defaults: &DefaultFields<'_>) -> RepairedH
         repaired
     };
     let header = if more.iter().all(Vec::is_empty) { header } else { with_more_addresses(&header, more) };
-    let mut added = String::new();
+    let mut added = String::with_capacity(if date && has_author && message_id.is_some() { 0 } else { 192 });
     if !date {
         added.extend(["Date: ", defaults.date, "\r\n"]);
     }

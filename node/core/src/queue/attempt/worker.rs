@@ -38,8 +38,12 @@ pub(in crate::queue) async fn run(shared: Arc<QueueShared>, first: Job) {
         target = wanted;
         let messages_max = target.messages_max();
         let mut following = NextInQueue { shared: &shared, target: &target, destination, messages_max, taken: None };
-        let attempted = attempt(&shared, &job, opened, &mut connection, &mut following, &mut pending_writes);
-        let has_crashed = catch_crash(&shared, &job, attempted).await.is_none();
+        let has_crashed = {
+            // Pinned here, so that the large future is not copied into each wrapper.
+            let attempted =
+                std::pin::pin!(attempt(&shared, &job, opened, &mut connection, &mut following, &mut pending_writes));
+            catch_crash(&shared, &job, attempted).await.is_none()
+        };
         next = following.taken;
         if has_crashed {
             connection = None;

@@ -115,7 +115,7 @@ impl Progress {
         options: SendOptions,
         outcomes: Vec<Option<Outcome>>,
     ) -> (Self, Vec<u8>) {
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(512);
         put(&mut out, ["MAIL FROM:<", &transaction.reverse_path, ">", parameters, "\r\n"]);
         let (mut expected, mut waiting) = (VecDeque::from([Expect::Mail]), None);
         if options.reset {

@@ -477,7 +477,7 @@ struct ChangeGroup {
 
 impl ChangeGroup {
     fn new(first: Change) -> Self {
-        let mut group = Self { changes: Vec::new(), bytes: 0, messages: 0 };
+        let mut group = Self { changes: Vec::with_capacity(16), bytes: 0, messages: 0 };
         group.push(first);
         group
     }
