@@ -61,6 +61,9 @@ pub(crate) struct ApplyArgs {
     /// Roll back after this time unless you confirm the change; credentials and certificates stay
     #[arg(long = "try", value_name = "TIME", value_parser = parse::duration)]
     period: Option<Duration>,
+    /// Make all changes as one revision, which one history undo takes back; for connectors, domains, routes and aliases
+    #[arg(long)]
+    atomic: bool,
     /// Exit code if something was changed, or would be with --dry-run
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(10..))]
     changed_exit_code: Option<u8>,
@@ -160,6 +163,9 @@ pub(crate) async fn run(args: ApplyArgs, console: &Console) -> Result<u8, Failur
     secrets::refuse(&plan.missing)?;
     let tried = trial::run(&mut client, console, &mut plan).await?;
     refuse(&plan, &tried)?;
+    if args.atomic {
+        as_one_revision(&mut client, &plan, true).await?;
+    }
     if args.write.dry_run || plan.steps.is_empty() {
         show::find_last_use(&mut client, &mut plan).await;
         print_plan("apply", &args.files, console, &cluster, &plan, &tried)?;
@@ -168,7 +174,10 @@ pub(crate) async fn run(args: ApplyArgs, console: &Console) -> Result<u8, Failur
     let period = args.period.map(|length| TrialPeriod::begin(length, &plan, cluster.revision)).transpose()?;
     confirm(console, "applying these files", &plan, &tried)?;
     let mut made = Made::default();
-    if let Err(failure) = make(&mut client, console, &plan, &mut made).await {
+    if args.atomic {
+        made.written = as_one_revision(&mut client, &plan, false).await?;
+        made.revisions.push(made.written.revision);
+    } else if let Err(failure) = make(&mut client, console, &plan, &mut made).await {
         if let Some(period) = period {
             period.roll_back(console, &made.revisions).await?;
             output::note("What was done before was rolled back.");
@@ -252,7 +261,8 @@ pub(super) async fn make(client: &mut Client, console: &Console, plan: &Plan, ma
     let steps: Vec<(usize, &Step)> = plan.steps.iter().enumerate().collect();
     for together in steps.chunk_by(|_, (index, _)| plan.joined.contains(index)) {
         let changes = together.iter().map(|(_, step)| ConfigurationChange { change: Some(step.change.clone()) });
-        let request = ChangeConfigurationRequest { changes: changes.collect(), dry_run: false, share_revisions: true };
+        let request =
+            ChangeConfigurationRequest { changes: changes.collect(), share_revisions: true, ..Default::default() };
         let reply = client.write(async |mut admin| admin.change_configuration(request.clone()).await).await;
         let reply = reply.map_err(|failure| stopped(failure, plan, together.first().map_or(0, |(index, _)| *index)))?;
         for written in reply.results.into_iter().filter_map(|result| result.write) {
@@ -275,6 +285,16 @@ pub(super) async fn make(client: &mut Client, console: &Console, plan: &Plan, ma
         }
     }
     Ok(())
+}
+
+/// Makes or tries all changes as one.
+async fn as_one_revision(client: &mut Client, plan: &Plan, dry_run: bool) -> Result<WriteReply, Failure> {
+    let changes = plan.steps.iter().map(|step| ConfigurationChange { change: Some(step.change.clone()) }).collect();
+    let request = ChangeConfigurationRequest { changes, dry_run, atomic: true, ..Default::default() };
+    let reply = client.write(async |mut admin| admin.change_configuration(request.clone()).await).await?;
+    reply.write.ok_or_else(|| {
+        Failure::usage("the node does not know --atomic", "it is older than 0.4.0", "leave out --atomic")
+    })
 }
 
 /// The error of a change, with what was done before it and what was not.

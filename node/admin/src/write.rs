@@ -1,6 +1,7 @@
 //! Proposes changes to the cluster. A dry run applies the change to a copy of the state. A change is repeated if its
 //! object changed between read and write.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -44,21 +45,38 @@ impl Actor {
 }
 
 /// A copy of the state on which several changes are tried, each on the result of those before it.
-pub(super) struct Trial(Mutex<Arc<StateView>>);
+pub(super) struct Trial {
+    view: Mutex<Arc<StateView>>,
+    /// The commands that changed it.
+    commands: Mutex<Vec<Command>>,
+    was_dry_run_asked: AtomicBool,
+}
 
 impl Trial {
     pub(super) fn new(view: Arc<StateView>) -> Self {
-        Self(Mutex::new(view))
+        Self { view: Mutex::new(view), commands: Mutex::default(), was_dry_run_asked: AtomicBool::default() }
+    }
+
+    /// Whether a change had `dry_run` in its own options.
+    pub(super) fn was_dry_run_asked(&self) -> bool {
+        self.was_dry_run_asked.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn take_commands(&self) -> Vec<Command> {
+        std::mem::take(&mut self.commands.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn view(&self) -> Arc<StateView> {
-        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.view.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn apply(&self, command: &Command) -> (u64, Outcome) {
-        let mut view = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut state, revision) = (view.state.clone(), view.revision + 1);
         let outcome = apply(&mut state, command, revision).outcome;
+        if matches!(outcome, Outcome::Applied { changed: true, .. }) {
+            self.commands.lock().unwrap_or_else(PoisonError::into_inner).push(command.clone());
+        }
         // Changes depend on the state only, so the lookup tables may stay old.
         let (table, routes) = (Arc::clone(&view.table), Arc::clone(&view.routes));
         *view = Arc::new(StateView { revision, state, table, routes });
@@ -103,6 +121,7 @@ pub(super) async fn write(
     }
     let (mut differences, mut has_more_differences, mut guard) = (Vec::new(), false, None);
     let (revision, outcome) = if let Some(trial) = &actor.trial {
+        trial.was_dry_run_asked.fetch_or(options.dry_run, Ordering::Relaxed);
         trial.apply(&command)
     } else if options.dry_run {
         let view = context.view();

@@ -271,7 +271,7 @@ async fn try_all(
         let request = ChangeConfigurationRequest {
             changes: changes.by_ref().take(TRIED_MAX).collect(),
             dry_run: true,
-            share_revisions: false,
+            ..Default::default()
         };
         client.set_timeout(console.global.timeout.max(TRIAL_TIME));
         let reply = client.read(async |mut admin| admin.change_configuration(request.clone()).await).await;

@@ -1,18 +1,22 @@
-//! Several changes in one call, for `posthousectl apply`: made one after another, or tried on a copy of the state, so
-//! that refusals are known before anything is changed.
+//! Several changes in one call, for `posthousectl apply`: made one after another or as one revision, or tried on a copy
+//! of the state, so that refusals are known before anything is changed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use posthouse_client::advice;
-use posthouse_policy::state::{ClusterState, StateView, Task};
+use posthouse_policy::state::{Change, ChangePart, ClusterState, StateView, Task};
+use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, configuration_change::Change as Requested};
 use tonic::{Code, Status};
 
 use super::shared_revision::SharedRevision;
 use crate::context::Context;
-use crate::problem::carried;
-use crate::write::{Actor, MERGE_ATTEMPTS, MERGE_PAUSE, Trial};
+use crate::problem::{carried, invalid};
+use crate::write::{Actor, MERGE_ATTEMPTS, MERGE_PAUSE, Trial, write};
+
+/// Changes of one revision. No other change of the cluster is applied meanwhile.
+const ATOMIC_CHANGES_MAX: usize = 500;
 
 /// Refuses a caller who may not make these changes. Ranges need the same role as in their own calls.
 pub(crate) fn authorize(
@@ -36,6 +40,10 @@ pub(crate) async fn change(
     mut actor: Actor,
     request: v1::ChangeConfigurationRequest,
 ) -> Result<v1::ChangeConfigurationReply, Status> {
+    if request.atomic {
+        let write = Some(change_atomically(context, &actor, request).await?);
+        return Ok(v1::ChangeConfigurationReply { write, ..Default::default() });
+    }
     if request.dry_run {
         actor.trial = Some(Arc::new(Trial::new(context.view())));
     }
@@ -87,7 +95,67 @@ pub(crate) async fn change(
         let warnings = advice::of_change(write).into_iter();
         advice::set(write, warnings.filter(|warning| !outdated_warnings.contains(&advice::sentence(warning))));
     }
-    Ok(v1::ChangeConfigurationReply { results, outdated_warnings })
+    Ok(v1::ChangeConfigurationReply { results, outdated_warnings, write: None })
+}
+
+/// Tries the changes on a copy, and then makes one revision of those that changed something.
+async fn change_atomically(
+    context: &Arc<Context>,
+    actor: &Actor,
+    request: v1::ChangeConfigurationRequest,
+) -> Result<v1::WriteReply, Status> {
+    let refuse =
+        |cause: &str| invalid(code::USAGE, "these changes cannot share a revision", cause, "posthousectl apply -f DIR");
+    if request.changes.len() > ATOMIC_CHANGES_MAX {
+        return Err(refuse(&format!("they are {}, and the limit is {ATOMIC_CHANGES_MAX}", request.changes.len())));
+    }
+    let view = context.view();
+    let trial = Arc::new(Trial::new(Arc::clone(&view)));
+    let trying = Actor { trial: Some(Arc::clone(&trial)), ..actor.clone() };
+    let warnings = try_all(context, &trying, request.changes).await?;
+    let commands = trial.take_commands();
+    let dry_run = request.dry_run || trial.was_dry_run_asked();
+    let (reason, accept_risk) =
+        commands.first().map(|first| (first.reason.clone(), first.accept_risk)).unwrap_or_default();
+    if commands.iter().any(|command| command.reason != reason || command.accept_risk != accept_risk) {
+        return Err(refuse("they differ in reason or accept_risk"));
+    }
+    // A later revision exists only in the trial: an earlier part has changed that object.
+    let changes = commands.into_iter().map(|command| ChangePart {
+        change: command.change,
+        if_revision: command.if_revision.filter(|revision| *revision <= view.revision),
+    });
+    let options = v1::WriteOptions { reason, accept_risk, dry_run, if_revision: None };
+    let mut reply = write(context, actor, Some(options), Change::Atomic { changes: changes.collect() }, vec![]).await?;
+    let own = advice::of_change(&reply);
+    advice::set(&mut reply, warnings.into_iter().chain(own));
+    Ok(reply)
+}
+
+/// Tries all changes, and returns the warnings that hold at the end. A refused change is tried once more after the
+/// others, which may make room for it, as when a range moves to another connector.
+async fn try_all(
+    context: &Arc<Context>,
+    trying: &Actor,
+    changes: Vec<v1::ConfigurationChange>,
+) -> Result<Vec<v1::Warning>, Status> {
+    let mut waiting: VecDeque<_> = changes.into_iter().map(|one| (one.change, false)).collect();
+    let (mut warnings, mut about_state) = (Vec::new(), BTreeSet::new());
+    while let Some((change, was_refused)) = waiting.pop_front() {
+        match super::dispatch(context, trying, change.clone()).await {
+            Ok(write) if write.warnings.is_empty() => {}
+            Ok(write) => {
+                about_state.extend(lasting_warnings(&trying.view(context).state));
+                warnings.extend(advice::of_change(&write));
+            }
+            Err(status) if was_refused => return Err(status),
+            Err(_) => waiting.push_back((change, true)),
+        }
+        tokio::task::yield_now().await;
+    }
+    let mut needless = &about_state - &lasting_warnings(&trying.view(context).state);
+    warnings.retain(|warning| needless.insert(advice::sentence(warning)));
+    Ok(warnings)
 }
 
 /// The warnings that describe a state, and not the change that led to it.

@@ -6,7 +6,7 @@ use std::mem::discriminant;
 use posthouse_policy::address::RuleKey;
 use posthouse_policy::advice::Warning;
 use posthouse_policy::state::{
-    CONNECTORS_OF_CHANGE_MAX, Change, ClusterState, ConnectorChange, Entries, HISTORY_OBJECTS_PER_CHANGE_MAX, Reach,
+    CONNECTORS_OF_CHANGE_MAX, Change, ChangePart, ClusterState, Entries, HISTORY_OBJECTS_PER_CHANGE_MAX, Reach,
     StateView,
 };
 use posthouse_proto::v1::{self, configuration_change::Change as Requested};
@@ -20,7 +20,7 @@ use crate::write::{Actor, write};
 /// Changes that are made together or not at all.
 #[derive(Default)]
 pub(super) struct SharedRevision {
-    changes: Vec<ConnectorChange>,
+    changes: Vec<ChangePart>,
     options: Option<v1::WriteOptions>,
     warnings: Vec<Warning>,
 }
@@ -79,7 +79,7 @@ fn parse(
     actor: &Actor,
     view: &StateView,
     request: &Requested,
-) -> Option<(ConnectorChange, v1::WriteOptions, Vec<Warning>)> {
+) -> Option<(ChangePart, v1::WriteOptions, Vec<Warning>)> {
     let (options, (change, based_on, warnings)) = match request {
         Requested::PutConnector(put) => (&put.options, connector::merge(context, &view.state, put).ok()?),
         Requested::DeleteConnector(delete) => {
@@ -96,7 +96,7 @@ fn parse(
         _ => return None,
     };
     let mut options = options.clone().unwrap_or_default();
-    Some((ConnectorChange { change, if_revision: options.if_revision.take().or(based_on) }, options, warnings))
+    Some((ChangePart { change, if_revision: options.if_revision.take().or(based_on) }, options, warnings))
 }
 
 /// How many connectors and ranges a change replaces.

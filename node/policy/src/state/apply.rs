@@ -21,8 +21,8 @@ use super::changes::removed;
 use super::changes::shadow;
 use super::changes::sign_ins;
 use super::changes::{address_maps, administrators};
+use super::changes::{atomic, many_connectors, narrow};
 use super::changes::{dkim, fronts, losses};
-use super::changes::{many_connectors, narrow};
 use super::history;
 use super::kinds::{self, alerts, changes_of_rows, directories};
 use super::refusals::{denied, exists, invalid, missing_from, not_found, revision_moved, uninitialised};
@@ -144,6 +144,7 @@ impl Change {
                 put_connector(state, command, revision, *create, connector, ranges.as_deref())
             }
             Self::ChangeConnectors { changes } => many_connectors::change(state, command, revision, changes),
+            Self::Atomic { changes } => atomic::change(state, command, revision, changes),
             Self::DeleteConnector { name } => delete_connector(state, command, name),
             Self::AddAllowlistEntries { connector, entries } => {
                 add_allowlist_entries(state, command, revision, connector, entries)

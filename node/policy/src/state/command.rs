@@ -9,7 +9,7 @@ use super::MachineKind;
 use super::changes::authority::NewAuthority;
 use super::changes::dkim::DkimDomain;
 use super::changes::losses::Disk;
-use super::changes::many_connectors::ConnectorChange;
+use super::changes::many_connectors::ChangePart;
 use super::changes::refresh_token::RefreshToken;
 use super::changes::shadow::TakeoverReason;
 use super::changes::sign_ins::NewSignIn;
@@ -91,7 +91,11 @@ pub enum Change {
     },
     /// Makes all of these changes, each of another connector, or none.
     ChangeConnectors {
-        changes: Vec<ConnectorChange>,
+        changes: Vec<ChangePart>,
+    },
+    /// Makes all of these changes in their order, or none. Each [`Change::can_be_atomic`].
+    Atomic {
+        changes: Vec<ChangePart>,
     },
     /// Deletes a connector and its ranges.
     DeleteConnector {

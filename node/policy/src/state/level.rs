@@ -24,7 +24,7 @@ const FEATURES: [(u32, &str); 3] = [
     ),
     (
         4,
-        "lost disks are recorded; takeovers begin sooner; a cluster that forms by itself defers mail until it is configured; header changes and daily limits of routes; aliases that discard or reject; plus addressing; resending to another address, and further filters; formats of alerts; more OpenID providers, and withdrawn roles; no_proxy; wrong passwords are counted across controllers",
+        "lost disks are recorded; takeovers begin sooner; a cluster that forms by itself defers mail until it is configured; header changes and daily limits of routes; aliases that discard or reject; plus addressing; imports in the console and apply --atomic; resending to another address, and further filters; formats of alerts; more OpenID providers, and withdrawn roles; no_proxy; wrong passwords are counted across controllers",
     ),
 ];
 
@@ -106,6 +106,7 @@ impl Change {
             Self::PutRoute { route, .. } => route.level(),
             Self::PutConnector { connector, .. } => connector.level(),
             Self::ChangeConnectors { changes } => changes.iter().map(|part| part.change.level()).fold(3, u32::max),
+            Self::Atomic { changes } => changes.iter().map(|part| part.change.level()).fold(4, u32::max),
             Self::PutCredential { credential, .. } => credential.level(),
             Self::AddMember { replaces, public_key, .. } => {
                 if replaces.is_none() && public_key.is_empty() { FIRST } else { 2 }

@@ -36,7 +36,7 @@ pub use changes::authority::NewAuthority;
 pub use changes::connectors::{ALLOWLIST_ENTRIES_MAX, CONNECTORS_MAX};
 pub use changes::dkim::{DkimDomain, DkimKey};
 pub use changes::losses::{Disk, LOSSES_LEVEL, Loss, Losses};
-pub use changes::many_connectors::{CONNECTORS_OF_CHANGE_MAX, ConnectorChange};
+pub use changes::many_connectors::{CONNECTORS_OF_CHANGE_MAX, ChangePart};
 pub use changes::members::VOTERS_MAX;
 pub use changes::queue_rules::{QUEUE_RULE_LASTS_MAX_MS, QUEUE_RULES_MAX};
 pub use changes::reach::Reach;

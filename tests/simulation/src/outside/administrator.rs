@@ -301,7 +301,8 @@ pub(crate) async fn change_connectors(world: &'static World, change: impl Fn(&mu
         let request = v1::PutConnectorRequest { connector: Some(connector), create: false, options: options() };
         changes.push(v1::ConfigurationChange { change: Some(v1::configuration_change::Change::PutConnector(request)) });
     }
-    let request = v1::ChangeConfigurationRequest { changes, dry_run: false, share_revisions: world.plan.seed % 8 < 4 };
+    let request =
+        v1::ChangeConfigurationRequest { changes, share_revisions: world.plan.seed % 8 < 4, ..Default::default() };
     let results = admin!(world, host, change_configuration, request)?.results;
     let changed: Vec<_> = results.into_iter().filter_map(|one| one.write).filter(|write| write.changed).collect();
     let is_shared = changed.windows(2).any(|pair| pair[0].revision == pair[1].revision);

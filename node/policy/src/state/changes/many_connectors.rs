@@ -15,10 +15,9 @@ use crate::state::{AuditEvent, AuditVerb, Change, ClusterState, Command, Refusal
 /// Connectors whose neighbours are searched in one pass, and so the most that should share a revision.
 pub const CONNECTORS_OF_CHANGE_MAX: usize = 250;
 
-/// A part of [`Change::ChangeConnectors`].
+/// A part of [`Change::ChangeConnectors`] or [`Change::Atomic`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ConnectorChange {
-    /// A change that has a [`Change::connector`].
+pub struct ChangePart {
     pub change: Change,
     /// As [`Command::if_revision`].
     pub if_revision: Option<u64>,
@@ -43,12 +42,12 @@ pub(in crate::state) fn change(
     state: &mut ClusterState,
     command: &Command,
     revision: u64,
-    changes: &[ConnectorChange],
+    changes: &[ChangePart],
 ) -> Result<Done, Refusal> {
     let mut all = Done { what: describe(changes), ..Done::default() };
     let mut near_all = Reach::of(state, changes.iter().map(|part| &part.change)).near(state);
     let (mut single, mut names) = (command.clone(), BTreeSet::new());
-    for ConnectorChange { change, if_revision } in changes {
+    for ChangePart { change, if_revision } in changes {
         let Some(name) = change.connector().filter(|name| names.insert(*name)) else {
             let cause = "each must be about a different connector";
             return Err(invalid("PH-CONN-003", "these changes cannot share a revision", cause, "make them one by one"));
@@ -71,7 +70,7 @@ pub(in crate::state) fn change(
 }
 
 /// The text of the audit record, such as `changed 3 and created 60 connectors, erp first`.
-fn describe(changes: &[ConnectorChange]) -> String {
+fn describe(changes: &[ChangePart]) -> String {
     let mut counts = BTreeMap::<AuditVerb, usize>::new();
     for part in changes {
         let verb = match part.change {
@@ -157,7 +156,7 @@ mod tests {
 
     fn shared(changes: Vec<Change>, if_revision: Option<u64>) -> Change {
         Change::ChangeConnectors {
-            changes: changes.into_iter().map(|change| ConnectorChange { change, if_revision }).collect(),
+            changes: changes.into_iter().map(|change| ChangePart { change, if_revision }).collect(),
         }
     }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod address_maps;
 pub(super) mod administrators;
+pub(super) mod atomic;
 pub(super) mod authority;
 pub(super) mod configured;
 pub(super) mod connectors;
