@@ -1,5 +1,5 @@
 //! Checks which modules may import which. Cargo enforces the rule between crates. Inside a crate, these tests read the
-//! paths in every file: they compare the imports with a table, and find circles in `ctl`. Tests may import anything.
+//! paths in every file: they compare the imports with a table, and find circles. Tests may import anything.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -135,6 +135,12 @@ fn files_of_ctl_import_in_no_circle() {
 #[test]
 fn folders_of_ctl_import_in_no_circle() {
     assert_eq!(circle(&between_siblings(&imports(&sources("ctl/src")))), None);
+}
+
+#[test]
+fn the_console_imports_in_no_circle() {
+    let imports = imports(&sources("node/console/src"));
+    assert_eq!((circle(&imports), circle(&between_siblings(&imports))), (None, None));
 }
 
 #[test]

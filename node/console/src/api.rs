@@ -13,10 +13,12 @@ use tonic::Status;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
+use crate::caller::Caller;
 use crate::failure::Failure;
-use crate::gate::{in_turn, read, response, set};
+use crate::limits::{in_turn, read};
+use crate::response::{Response, response, set};
+use crate::shared::Console;
 use crate::visit::{ANSWER_BYTES_MAX, request};
-use crate::{Caller, Console, Response};
 
 /// As for a call by gRPC.
 const BODY_BYTES_MAX: usize = 4 << 20;

@@ -1,39 +1,39 @@
 //! What every request passes: the checks of host, origin, session and size, and the headers of the answer.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use http::header::{self, HeaderName, HeaderValue};
+use http::header::{self, HeaderValue};
 use http::request::Parts;
 use http::{Method, Request, StatusCode};
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::body::{Body, Incoming};
+use hyper::body::Incoming;
 use posthouse_client::time_zone;
 use posthouse_proto::v1::{self, visitors_client::VisitorsClient};
-use tokio::time::timeout;
 
+use crate::caller::{Arrival, Caller};
 use crate::failure::Failure;
+use crate::limits::{in_time, in_turn, read};
 use crate::params::{Params, url};
+use crate::response::{Response, response, set};
 use crate::routes::{self, Route};
+use crate::shared::Console;
 use crate::ui::{assets, frame};
 use crate::visit::{self, Answer, Handler, Visit};
-use crate::{Arrival, Caller, Console, Response, api, sign_in};
+use crate::{api, sign_in};
 
 /// Largest form of a person who is signed in: a pasted list of ranges.
 const FORM_BYTES_MAX: usize = 1 << 20;
 /// Largest form of anyone else.
 const OPEN_FORM_BYTES_MAX: usize = 16 << 10;
-/// Time limit for the body of a request.
-const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a request waits while many others are worked on.
-const TURN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time limit for the work on a request. The test of a route takes longest.
-const WORK_TIMEOUT: Duration = Duration::from_secs(60);
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'self'; frame-ancestors 'none'; base-uri 'none'";
 
-pub(crate) async fn answer(console: &Console, request: Request<Incoming>, arrival: Arrival) -> Response {
+impl Console {
+    pub async fn answer(&self, request: Request<Incoming>, arrival: Arrival) -> Response {
+        answer(self, request, arrival).await
+    }
+}
+
+async fn answer(console: &Console, request: Request<Incoming>, arrival: Arrival) -> Response {
     let (head, body) = request.into_parts();
     let caller = Caller { address: arrival.client, is_hurried: true };
     let is_api = head.uri.path().starts_with("/api/");
@@ -89,7 +89,18 @@ async fn page(
         false => Params::parse(head.uri.query().unwrap_or_default().as_bytes()),
     };
     let path = route.path.to_owned();
-    let visit = Visit { console: console.clone(), caller, secret, origin, cookies, visitor, path, params, is_post };
+    let visit = Visit {
+        console: console.clone(),
+        caller,
+        secret,
+        origin,
+        cookies,
+        visitor,
+        path,
+        params,
+        is_post,
+        addresses: &routes::ADDRESSES,
+    };
     if route.role.is_none() {
         // Strangers take none of the turns.
         return Ok(respond(in_time(handler(&visit)).await?, frame::alone));
@@ -133,48 +144,6 @@ fn is_same_origin(head: &Parts, origin: &str) -> bool {
     }
 }
 
-/// Reads a body of at most `bytes_max`. A larger one that announces its length is refused unread.
-pub(crate) async fn read(body: Incoming, bytes_max: usize) -> Result<Bytes, Failure> {
-    let too_large = || {
-        Failure::new(
-            StatusCode::PAYLOAD_TOO_LARGE,
-            "the request is too large",
-            format!("the limit is {} KB", bytes_max >> 10),
-        )
-    };
-    if body.size_hint().lower() > bytes_max as u64 {
-        return Err(too_large());
-    }
-    match timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await {
-        Ok(Ok(whole)) => Ok(whole.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
-        Ok(Err(error)) => Err(Failure::invalid("the request cannot be read", error.to_string())),
-        Err(_) => Err(Failure::new(
-            StatusCode::REQUEST_TIMEOUT,
-            "the request is too slow",
-            "its body did not arrive in 10 seconds",
-        )),
-    }
-}
-
-/// Does `work` when few enough other requests are worked on.
-pub(crate) async fn in_turn<T>(
-    console: &Console,
-    work: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
-    let busy =
-        |_| Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the console is busy", "nothing was changed; try again");
-    let _turn = timeout(TURN_TIMEOUT, console.shared.requests.acquire()).await.map_err(busy)?;
-    in_time(work).await
-}
-
-async fn in_time<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    let late = |_| {
-        Failure::new(StatusCode::GATEWAY_TIMEOUT, "the cluster did not answer in time", "a change may still be made")
-    };
-    timeout(WORK_TIMEOUT, work).await.map_err(late)?
-}
-
 fn respond(answer: Answer, render: impl FnOnce(&visit::Page) -> Response) -> Response {
     match answer {
         Answer::Page(page) => render(&page),
@@ -194,17 +163,4 @@ fn redirect(to: &str, cookie: Option<&str>) -> Response {
         set(&mut answer, header::SET_COOKIE, cookie);
     }
     answer
-}
-
-pub(crate) fn response(status: StatusCode, media_type: &str, body: impl Into<Bytes>) -> Response {
-    let mut response = Response::new(Full::new(body.into()));
-    *response.status_mut() = status;
-    set(&mut response, header::CONTENT_TYPE, media_type);
-    response
-}
-
-pub(crate) fn set(response: &mut Response, name: HeaderName, value: &str) {
-    if let Ok(value) = HeaderValue::from_str(value) {
-        response.headers_mut().insert(name, value);
-    }
 }

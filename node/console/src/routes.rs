@@ -1,5 +1,7 @@
 //! The table of all addresses. The router and the page `/roles` read it.
 
+use std::sync::LazyLock;
+
 use posthouse_policy::state::Task;
 
 use crate::changes::{self, Action};
@@ -7,8 +9,8 @@ use crate::pages::{
     card, connectors, devices, history, logins, messages, nodes, overview, queue, roles, routes, search, settings,
 };
 use crate::sign_in;
-use crate::ui::frame::Section;
-use crate::visit::{Answer, Handler, Role};
+use crate::sitemap::{Address, Section};
+use crate::visit::{Answer, Handler, Role, handler};
 
 pub(crate) struct Route {
     pub(crate) path: &'static str,
@@ -19,14 +21,6 @@ pub(crate) struct Route {
     pub(crate) get: Option<Handler<Answer>>,
     pub(crate) post: Option<Handler<Answer>>,
 }
-
-/// A handler from an `async fn`.
-macro_rules! handler {
-    ($function:path) => {
-        |visit| Box::pin($function(visit))
-    };
-}
-pub(crate) use handler;
 
 /// A handler from an `async fn` that makes a page.
 macro_rules! page {
@@ -86,8 +80,16 @@ const PAGES: &[Route] = &[
 /// Every address that answers with a page or for one.
 pub(crate) fn all() -> impl Iterator<Item = Route> {
     let of_action = |&Action { path, title, section, role, .. }: &Action| {
-        let steps: Handler<Answer> = page!(changes::steps);
+        let steps: Handler<Answer> = page!(changes::page);
         Route { path, title, section: Some(section), role: Some(role), get: Some(steps), post: Some(steps) }
     };
     PAGES.iter().map(|route| Route { ..*route }).chain(changes::ACTIONS.iter().map(of_action))
 }
+
+pub(crate) static ADDRESSES: LazyLock<Vec<Address>> = LazyLock::new(|| {
+    let address = |Route { path, title, role, get, post, .. }| {
+        let methods = [get.map(|_| "GET"), post.map(|_| "POST")].into_iter().flatten().collect();
+        Address { path, title, role, methods }
+    };
+    all().map(address).collect()
+});

@@ -7,6 +7,7 @@ use posthouse_proto::v1;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 
+use crate::caller::Transport;
 use crate::failure::Failure;
 
 /// Requests that are worked on at once. Others wait, so that pages leave the processors to mail.
@@ -18,6 +19,20 @@ const KEPT_TIMES: u32 = 10;
 const KEPT_MAX: Duration = Duration::from_secs(5);
 /// How many times longer it is good enough for the number in the navigation.
 const BADGE_TIMES: u32 = 12;
+
+/// Answers the requests of one node. Clones share the results that are expensive to get.
+#[derive(Clone)]
+pub struct Console {
+    pub(crate) transport: Transport,
+    pub(crate) shared: Arc<Shared>,
+}
+
+impl Console {
+    #[must_use]
+    pub fn new(transport: Transport) -> Self {
+        Self { transport, shared: Arc::default() }
+    }
+}
 
 pub(crate) struct Shared {
     pub(crate) requests: Semaphore,

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use posthouse_proto::v1::{self, visitors_client::VisitorsClient};
 
-use crate::Transport;
+use crate::caller::Transport;
 use crate::failure::Failure;
 use crate::params::{Params, url};
 use crate::ui::parts::problem;

@@ -8,13 +8,23 @@ use maud::Markup;
 use posthouse_policy::state::{AdministratorRole, Task};
 use posthouse_proto::v1::{self, admin_client::AdminClient};
 
+use crate::caller::{Caller, Transport};
 use crate::failure::Failure;
 use crate::params::Params;
-use crate::{Caller, Console, Transport};
+use crate::shared::Console;
+use crate::sitemap::Address;
 
 pub(crate) type Role = AdministratorRole;
 /// A function that makes a `T` for a visit.
 pub(crate) type Handler<T> = for<'a> fn(&'a Visit) -> BoxFuture<'a, Result<T, Failure>>;
+
+/// A handler from an `async fn`.
+macro_rules! handler {
+    ($function:path) => {
+        |visit| Box::pin($function(visit))
+    };
+}
+pub(crate) use handler;
 
 /// Rows of a list. More come behind a link.
 pub(crate) const ROWS: u32 = 50;
@@ -33,6 +43,7 @@ pub(crate) struct Visit {
     /// Of the query, or of the form in a POST.
     pub(crate) params: Params,
     pub(crate) is_post: bool,
+    pub(crate) addresses: &'static [Address],
 }
 
 /// What a route answers.
@@ -111,6 +122,11 @@ impl Visit {
     /// As [`Self::has`], by the service's table of roles.
     pub(crate) fn may(&self, task: Task) -> bool {
         self.has(task.role())
+    }
+
+    /// The role that an address of the console needs.
+    pub(crate) fn role_for(&self, path: &str) -> Option<Role> {
+        self.addresses.iter().find(|address| address.path == path)?.role
     }
 
     /// The address of this page, with some fields changed.

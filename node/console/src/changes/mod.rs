@@ -7,44 +7,32 @@ mod connectors;
 mod logins;
 mod messages;
 mod plan;
-pub(crate) mod ranges;
+mod ranges;
 mod routes;
 mod steps;
 
-pub(crate) use steps::steps;
+pub(crate) use plan::Action;
 
 use posthouse_policy::state::Task;
 
-use self::plan::{Form, Plan};
-use crate::routes::handler;
-use crate::ui::frame::Section::{self, Connectors, Devices, History, Logins, Messages, Nodes, Queue, Routes, Settings};
-use crate::visit::{Handler, Role};
-
-pub(crate) struct Action {
-    pub(crate) path: &'static str,
-    pub(crate) title: &'static str,
-    pub(crate) section: Section,
-    /// The lowest role that the service lets do some of it.
-    pub(crate) role: Role,
-    /// `None`: the link to it says all.
-    form: Option<Handler<Form>>,
-    plan: Handler<Plan>,
-}
+use crate::failure::Failure;
+use crate::sitemap::Section;
+use crate::visit::{Page, Visit, handler};
 
 /// An action with a form.
 macro_rules! asked {
-    ($path:literal, $title:literal, $section:expr, $task:ident, $form:path, $plan:path) => {
+    ($path:literal, $title:literal, $section:ident, $task:ident, $form:path, $plan:path) => {
         Action { form: Some(handler!($form)), ..linked!($path, $title, $section, $task, $plan) }
     };
 }
 
 /// An action without a form.
 macro_rules! linked {
-    ($path:literal, $title:literal, $section:expr, $task:ident, $plan:path) => {
+    ($path:literal, $title:literal, $section:ident, $task:ident, $plan:path) => {
         Action {
             path: $path,
             title: $title,
-            section: $section,
+            section: Section::$section,
             role: Task::$task.role(),
             form: None,
             plan: handler!($plan),
@@ -82,6 +70,8 @@ pub(crate) const ACTIONS: &[Action] = &[
     linked!("/change/user", "Disable or enable an administrator", Settings, Administer, cluster::user),
 ];
 
-pub(crate) fn action(path: &str) -> Option<&'static Action> {
-    ACTIONS.iter().find(|action| action.path == path)
+/// The step of a change that the visit asks for.
+pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
+    let action = ACTIONS.iter().find(|action| action.path == visit.path);
+    steps::steps(visit, action.ok_or_else(|| Failure::not_found("change", &visit.path))?).await
 }

@@ -3,7 +3,20 @@
 use maud::Markup;
 
 use super::call::Call;
+use crate::sitemap::Section;
 use crate::ui::command::Command;
+use crate::visit::{Handler, Role};
+
+pub(crate) struct Action {
+    pub(crate) path: &'static str,
+    pub(crate) title: &'static str,
+    pub(crate) section: Section,
+    /// The lowest role that the service lets do some of it.
+    pub(crate) role: Role,
+    /// `None`: the link to it says all.
+    pub(super) form: Option<Handler<Form>>,
+    pub(super) plan: Handler<Plan>,
+}
 
 pub(super) struct Form {
     pub(super) title: String,

@@ -3,7 +3,6 @@
 use http::StatusCode;
 use maud::{Markup, html};
 use posthouse_client::advice::of_change;
-use posthouse_client::history::guard_words;
 use posthouse_client::messages::{messages, rule_holds};
 use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
@@ -11,15 +10,14 @@ use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, WriteOptions};
 
 use super::call::Outcome;
-use super::plan::{Form, Plan, Sequel, Undo};
-use super::{Action, action};
+use super::plan::{Action, Form, Plan, Sequel, Undo};
 use crate::failure::Failure;
 use crate::pages::{card, nodes};
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::Field;
 use crate::ui::parts;
-use crate::ui::parts::{answer, begin, changes, check, differences, gap, mark, problem, shape};
+use crate::ui::parts::{answer, begin, changes, check, differences, gap, guard_check, mark, problem, shape};
 use crate::ui::text::{count, sentence, text};
 use crate::visit::{Page, Visit, call};
 
@@ -32,8 +30,7 @@ const SECRET_FIELDS: [&str; 2] = ["password", "secret"];
 /// Proxies refuse longer addresses.
 const QUERY_BYTES_MAX: usize = 4000;
 
-pub(crate) async fn steps(visit: &Visit) -> Result<Page, Failure> {
-    let action = action(&visit.path).ok_or_else(|| Failure::not_found("change", &visit.path))?;
+pub(super) async fn steps(visit: &Visit, action: &Action) -> Result<Page, Failure> {
     let mut page = step(visit, action).await?;
     if visit.is_post && page.address.is_none() {
         page.address = Some(address_for_history(visit, action));
@@ -204,10 +201,6 @@ fn write_checks(write: &v1::WriteReply, has_done: bool) -> Markup {
         }
         (parts::warnings(&of_change(write)))
     }
-}
-
-pub(super) fn guard_check(guard: &v1::GuardCount) -> Markup {
-    check(Tone::Good, &format!("The open-relay guard agrees: the connector would relay for {}.", guard_words(guard)))
 }
 
 fn message_checks(reply: &v1::QueueChangeReply, has_done: bool) -> Markup {

@@ -32,7 +32,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
 
 /// The login that a device has used or tried last, if it exists.
 async fn login_of(visit: &Visit, address: &str) -> Result<Option<String>, Failure> {
-    let device = super::device::find(visit, address).await?.0.unwrap_or_default();
+    let device = super::allow::find(visit, address).await?.0.unwrap_or_default();
     let tried = device.last_refusal.filter(|refusal| refusal.time >= device.last_sent).map(|refusal| refusal.user);
     let user = tried.filter(|user| !user.is_empty()).unwrap_or(device.user);
     Ok(if user.is_empty() { None } else { visit.login(&user).await.ok().map(|login| login.user) })

@@ -11,7 +11,7 @@ use posthouse_policy::state::Task;
 use posthouse_proto::v1::{self, Device, ExplainIpReply, ExplainIpRequest, Refusal};
 use posthouse_smtp::mail::reply;
 
-use crate::changes::ranges::{allow_fields, connectors_for_devices, no_connector, preview};
+use super::allow::{allow_fields, attempt, connectors_for_devices, find, no_connector, preview};
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
@@ -24,22 +24,6 @@ const TRIED_MAX: usize = 8;
 const STEPS: [&str; 4] = ["Connection", "Sender", "Recipient", "Delivery"];
 /// The codes of replies that follow from the configuration alone, so that `explain` can tell whether they still hold.
 const EXPLAINED: [&str; 5] = ["550 5.7.54", "530 5.7.57", "550 5.7.60", "451 5.7.3", "550 5.7.1 "];
-
-/// The record of an address, and the nodes that did not answer.
-pub(crate) async fn find(visit: &Visit, address: &str) -> Result<(Option<Device>, Vec<String>), Failure> {
-    let mut reply =
-        call!(visit, list_devices, v1::ListDevicesRequest { client_ip: address.to_owned(), ..Default::default() })
-            .await?;
-    Ok((reply.devices.pop(), reply.unreachable))
-}
-
-/// The attempt that ended in `refusal`, to be tried again.
-pub(crate) fn attempt(address: &str, refusal: Option<&Refusal>) -> ExplainIpRequest {
-    let Refusal { port, sender, recipient, user, kind, is_tls, .. } = refusal.cloned().unwrap_or_default();
-    let recipients = Some(recipient).into_iter().filter(|recipient| !recipient.is_empty()).collect();
-    let user = if kind == "login" { String::new() } else { user };
-    ExplainIpRequest { ip: address.to_owned(), port, sender, recipients, user, tls: is_tls, ..Default::default() }
-}
 
 pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failure> {
     let (found, of_session) = tokio::try_join!(find(visit, address), refusal_of_session(visit, address))?;

@@ -3,19 +3,18 @@
 use maud::html;
 
 use crate::failure::Failure;
-use crate::routes::{self, Route};
+use crate::sitemap::Address;
 use crate::ui::parts::Table;
 use crate::visit::{Page, Role, Visit};
 
 pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
-    let mut all: Vec<Route> = routes::all().collect();
+    let mut all: Vec<&Address> = visit.addresses.iter().collect();
     all.sort_by_key(|route| route.role);
-    let row = |route: &Route| {
-        let methods = [route.get.map(|_| "GET"), route.post.map(|_| "POST")];
+    let row = |route: &&Address| {
         html! {
             th scope="row" { (route.title) }
             td { (route.role.map_or("anyone", Role::as_str)) }
-            td { code { (methods.into_iter().flatten().collect::<Vec<_>>().join(",")) " " (route.path) } }
+            td { code { (route.methods.join(",")) " " (route.path) } }
         }
     };
     let content = html! {

@@ -5,8 +5,7 @@ use std::sync::LazyLock;
 use http::{StatusCode, header};
 use maud::PreEscaped;
 
-use crate::Response;
-use crate::gate::{response, set};
+use crate::response::{Response, response, set};
 
 /// The only markup that is not escaped.
 pub(crate) const ICONS: PreEscaped<&str> = PreEscaped(include_str!("../../assets/icons.svg"));

@@ -7,49 +7,10 @@ use posthouse_client::words::{Tone, printable};
 use super::assets::{self, ICON, ICONS, SCRIPT, STYLE};
 use super::parts::{answer, icon, problem};
 use super::text::{capital, cut, text};
-use crate::Response;
 use crate::failure::Failure;
-use crate::gate::response;
+use crate::response::{Response, response};
+use crate::sitemap::{NAVIGATION, Section};
 use crate::visit::{Page, Visit};
-
-/// An entry of the navigation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Section {
-    Overview,
-    Messages,
-    Devices,
-    Queue,
-    Connectors,
-    Logins,
-    Routes,
-    Nodes,
-    History,
-    Settings,
-}
-
-const NAVIGATION: [(&str, &[Section]); 3] = [
-    ("", &[Section::Overview, Section::Messages, Section::Devices, Section::Queue]),
-    ("Mail flow", &[Section::Connectors, Section::Logins, Section::Routes]),
-    ("Cluster", &[Section::Nodes, Section::History, Section::Settings]),
-];
-
-impl Section {
-    /// Its address, title and icon.
-    pub(crate) fn entry(self) -> (&'static str, &'static str, &'static str) {
-        match self {
-            Self::Overview => ("/", "Overview", "home"),
-            Self::Messages => ("/messages", "Messages", "mail"),
-            Self::Devices => ("/devices", "Devices", "device"),
-            Self::Queue => ("/queue", "Queue", "queue"),
-            Self::Connectors => ("/connectors", "Receive connectors", "in"),
-            Self::Logins => ("/logins", "Logins", "key"),
-            Self::Routes => ("/routes", "Routes", "out"),
-            Self::Nodes => ("/nodes", "Nodes and fronts", "nodes"),
-            Self::History => ("/history", "History", "undo"),
-            Self::Settings => ("/settings", "Settings", "set"),
-        }
-    }
-}
 
 pub(crate) fn failure_page(failure: &Failure) -> Page {
     let content = html! { h1 { "That did not work" } (problem(failure)) p { a href="/" { "To the overview" } } };

@@ -1,12 +1,11 @@
 //! Small parts of pages: answers, badges, tables, gaps and the links that begin a change.
 
 use maud::{Markup, html};
-use posthouse_client::history::value;
+use posthouse_client::history::{guard_words, value};
 use posthouse_client::words::Tone;
 use posthouse_proto::v1::{self, ObjectDiff};
 
 use super::text::{capital, count, sentence, text};
-use crate::changes;
 use crate::failure::Failure;
 use crate::params::url;
 use crate::visit::Visit;
@@ -63,6 +62,10 @@ pub(crate) fn problem(failure: &Failure) -> Markup {
 /// A line of a list of checks.
 pub(crate) fn check(tone: Tone, words: &str) -> Markup {
     html! { li class=(class(tone)) { (icon(shape(tone))) span { (text(words)) } } }
+}
+
+pub(crate) fn guard_check(guard: &v1::GuardCount) -> Markup {
+    check(Tone::Good, &format!("The open-relay guard agrees: the connector would relay for {}.", guard_words(guard)))
 }
 
 /// The warnings about a change or a test, as lines of a list of checks.
@@ -174,7 +177,7 @@ pub(crate) fn begin<'a>(label: &'a str, path: &'a str, fields: &'a [(&'a str, &'
 /// Buttons for the changes that the visitor's role includes; the others are one text that names the role. Screen readers
 /// get `object` with each label.
 pub(crate) fn changes(visit: &Visit, object: &str, all: &[Begin<'_>]) -> Markup {
-    let role = |change: &Begin<'_>| changes::action(change.path).map(|action| action.role);
+    let role = |change: &Begin<'_>| visit.role_for(change.path);
     let (own, above): (Vec<&Begin<'_>>, Vec<_>) =
         all.iter().partition(|change| role(change).is_some_and(|role| visit.has(role)));
     html! {

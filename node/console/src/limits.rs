@@ -1,0 +1,61 @@
+//! The limits of a request: its size, its time, and how many are worked on at once.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::StatusCode;
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use hyper::body::{Body, Incoming};
+use tokio::time::timeout;
+
+use crate::failure::Failure;
+use crate::shared::Console;
+
+/// Time limit for the body of a request.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request waits while many others are worked on.
+const TURN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for the work on a request. The test of a route takes longest.
+const WORK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Reads a body of at most `bytes_max`. A larger one that announces its length is refused unread.
+pub(crate) async fn read(body: Incoming, bytes_max: usize) -> Result<Bytes, Failure> {
+    let too_large = || {
+        Failure::new(
+            StatusCode::PAYLOAD_TOO_LARGE,
+            "the request is too large",
+            format!("the limit is {} KB", bytes_max >> 10),
+        )
+    };
+    if body.size_hint().lower() > bytes_max as u64 {
+        return Err(too_large());
+    }
+    match timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await {
+        Ok(Ok(whole)) => Ok(whole.to_bytes()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
+        Ok(Err(error)) => Err(Failure::invalid("the request cannot be read", error.to_string())),
+        Err(_) => Err(Failure::new(
+            StatusCode::REQUEST_TIMEOUT,
+            "the request is too slow",
+            "its body did not arrive in 10 seconds",
+        )),
+    }
+}
+
+/// Does `work` when few enough other requests are worked on.
+pub(crate) async fn in_turn<T>(
+    console: &Console,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let busy =
+        |_| Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the console is busy", "nothing was changed; try again");
+    let _turn = timeout(TURN_TIMEOUT, console.shared.requests.acquire()).await.map_err(busy)?;
+    in_time(work).await
+}
+
+pub(crate) async fn in_time<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let late = |_| {
+        Failure::new(StatusCode::GATEWAY_TIMEOUT, "the cluster did not answer in time", "a change may still be made")
+    };
+    timeout(WORK_TIMEOUT, work).await.map_err(late)?
+}
