@@ -14,38 +14,101 @@ pub(crate) struct Address {
 /// An entry of the navigation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Section {
+    Setup,
     Overview,
     Messages,
     Devices,
     Queue,
+    Reports,
     Connectors,
     Logins,
+    Directories,
+    Certificates,
     Routes,
+    Domains,
+    Aliases,
+    Dkim,
     Nodes,
-    History,
+    Alerts,
+    Backup,
     Settings,
+    People,
+    Tokens,
+    History,
+    Audit,
 }
 
-pub(crate) const NAVIGATION: [(&str, &[Section]); 3] = [
-    ("", &[Section::Overview, Section::Messages, Section::Devices, Section::Queue]),
-    ("Mail flow", &[Section::Connectors, Section::Logins, Section::Routes]),
-    ("Cluster", &[Section::Nodes, Section::History, Section::Settings]),
+/// Entries that are unfolded only while one of them is open.
+pub(crate) struct Group {
+    pub(crate) title: &'static str,
+    pub(crate) summary: &'static str,
+    pub(crate) icon: &'static str,
+    pub(crate) sections: [Section; 4],
+}
+
+/// The entries above the groups, with their icons.
+pub(crate) const DAILY: [(Section, &str); 6] = [
+    (Section::Setup, "flag"),
+    (Section::Overview, "home"),
+    (Section::Messages, "mail"),
+    (Section::Devices, "device"),
+    (Section::Queue, "queue"),
+    (Section::Reports, "chart"),
+];
+
+pub(crate) const GROUPS: [Group; 4] = [
+    Group {
+        title: "Receiving",
+        summary: "Connectors, logins, TLS",
+        icon: "in",
+        sections: [Section::Connectors, Section::Logins, Section::Directories, Section::Certificates],
+    },
+    Group {
+        title: "Sending",
+        summary: "Routes, domains, aliases",
+        icon: "out",
+        sections: [Section::Routes, Section::Domains, Section::Aliases, Section::Dkim],
+    },
+    Group {
+        title: "Cluster",
+        summary: "Nodes, alerts, backup",
+        icon: "nodes",
+        sections: [Section::Nodes, Section::Alerts, Section::Backup, Section::Settings],
+    },
+    Group {
+        title: "People and audit",
+        summary: "Roles, tokens, history",
+        icon: "people",
+        sections: [Section::People, Section::Tokens, Section::History, Section::Audit],
+    },
 ];
 
 impl Section {
-    /// Its address, title and icon.
-    pub(crate) fn entry(self) -> (&'static str, &'static str, &'static str) {
+    /// Its address and title.
+    pub(crate) fn entry(self) -> (&'static str, &'static str) {
         match self {
-            Self::Overview => ("/", "Overview", "home"),
-            Self::Messages => ("/messages", "Messages", "mail"),
-            Self::Devices => ("/devices", "Devices", "device"),
-            Self::Queue => ("/queue", "Queue", "queue"),
-            Self::Connectors => ("/connectors", "Receive connectors", "in"),
-            Self::Logins => ("/logins", "Logins", "key"),
-            Self::Routes => ("/routes", "Routes", "out"),
-            Self::Nodes => ("/nodes", "Nodes and fronts", "nodes"),
-            Self::History => ("/history", "History", "undo"),
-            Self::Settings => ("/settings", "Settings", "set"),
+            Self::Setup => ("/setup", "Setup"),
+            Self::Overview => ("/", "Overview"),
+            Self::Messages => ("/messages", "Messages"),
+            Self::Devices => ("/devices", "Devices"),
+            Self::Queue => ("/queue", "Queue"),
+            Self::Reports => ("/reports", "Reports"),
+            Self::Connectors => ("/connectors", "Receive connectors"),
+            Self::Logins => ("/logins", "Device logins"),
+            Self::Directories => ("/directories", "Directories"),
+            Self::Certificates => ("/certificates", "Certificates"),
+            Self::Routes => ("/routes", "Routes"),
+            Self::Domains => ("/domains", "Domains"),
+            Self::Aliases => ("/aliases", "Aliases"),
+            Self::Dkim => ("/dkim", "DKIM"),
+            Self::Nodes => ("/nodes", "Nodes and fronts"),
+            Self::Alerts => ("/alerts", "Alerts"),
+            Self::Backup => ("/backup", "Backup"),
+            Self::Settings => ("/settings", "Settings"),
+            Self::People => ("/people", "People"),
+            Self::Tokens => ("/tokens", "API tokens"),
+            Self::History => ("/history", "History"),
+            Self::Audit => ("/audit", "Audit"),
         }
     }
 }

@@ -9,7 +9,7 @@ use super::parts::{answer, icon, problem};
 use super::text::{capital, cut, text};
 use crate::failure::Failure;
 use crate::response::{Response, response};
-use crate::sitemap::{NAVIGATION, Section};
+use crate::sitemap::{DAILY, GROUPS, Section};
 use crate::visit::{Page, Visit};
 
 pub(crate) fn failure_page(failure: &Failure) -> Page {
@@ -25,17 +25,20 @@ pub(crate) fn framed(visit: &Visit, section: Option<Section>, refused: u64, page
             a.skip href="#main" { "Skip to the content" }
             nav.side aria-label="Pages" {
                 (brand(&visitor.cluster))
-                @for (group, sections) in NAVIGATION {
-                    @if !group.is_empty() { p.group { (group) } }
-                    ul { @for own in sections { li { (entry(*own, section == Some(*own), refused)) } } }
+                button.opener type="button" popovertarget="menu" { (icon("menu")) "Menu" }
+                div.menu #menu popover {
+                    (menu(visit, section, refused))
+                    div.foot {
+                        "Answered by " (visitor.node) br; "Times in " (time_zone::name())
+                        form method="post" action="/sign-out" { (text(&visitor.user)) " · " (visitor.role) " " button.link { "Sign out" } }
+                    }
                 }
-                p.foot { "Answered by " (visitor.node) br; "Times in " (time_zone::name()) }
             }
             header.top {
                 search {
                     form action="/search" {
                         (icon("find"))
-                        input #search name="q" aria-label="Search" placeholder="Mail address, subject, IP address or the id in an error" required;
+                        input #search name="q" aria-label="Search" placeholder="Device, address, subject, error or page" required;
                         kbd aria-hidden="true" { "/" }
                     }
                 }
@@ -85,12 +88,25 @@ fn brand(cluster: &str) -> Markup {
     html! { div.brand { (icon("logo")) span { strong { "Posthouse" } span { (text(cluster)) } } } }
 }
 
-fn entry(section: Section, is_current: bool, refused: u64) -> Markup {
-    let (address, title, symbol) = section.entry();
-    html! {
-        a href=(address) aria-current=[is_current.then_some("page")] {
-            (icon(symbol)) (title)
-            @if section == Section::Devices && refused > 0 { span.badge.bad { (refused) span.unseen { " refused" } } }
+/// The pages that the visitor's role includes.
+fn menu(visit: &Visit, current: Option<Section>, refused: u64) -> Markup {
+    let entry = |section: Section, symbol: Option<&str>| {
+        let (address, title) = section.entry();
+        html! {
+            @if visit.role_for(address).is_some_and(|role| visit.has(role)) {
+                li { a href=(address) aria-current=[(current == Some(section)).then_some("page")] {
+                    @if let Some(symbol) = symbol { (icon(symbol)) }
+                    (title)
+                    @if section == Section::Devices && refused > 0 { span.badge.bad { (refused) span.unseen { " refused" } } }
+                } }
+            }
         }
+    };
+    html! {
+        ul { @for (section, symbol) in DAILY { (entry(section, Some(symbol))) } }
+        ul.sections { @for group in GROUPS { li {
+            a href=(group.sections[0].entry().0) { (icon(group.icon)) span { (group.title) small { (group.summary) } } }
+            ul { @for section in group.sections { (entry(section, None)) } }
+        } } }
     }
 }

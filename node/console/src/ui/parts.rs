@@ -138,16 +138,41 @@ impl maud::Render for Table<'_> {
                 } @else {
                     // It scrolls on a narrow screen, so the keyboard must reach it.
                     div.scrolls role="group" aria-label=(self.title) tabindex="0" {
-                        table {
+                        table.cards {
                             thead { tr { @for heading in self.headings {
                                 th scope="col" { @if let Some(hidden) = heading.strip_prefix('_') { span.unseen { (hidden) } } @else { (heading) } }
                             } } }
-                            tbody { @for row in &self.rows { tr { (row) } } }
+                            tbody { @for row in &self.rows { tr { (Labelled { row, headings: self.headings }) } } }
                         }
                     }
                 }
                 @if let Some(foot) = &self.foot { p.muted.small { (foot) } }
             }
+        }
+    }
+}
+
+/// A row whose cells name their columns, because a phone shows no headings.
+struct Labelled<'a> {
+    row: &'a Markup,
+    headings: &'a [&'a str],
+}
+
+impl maud::Render for Labelled<'_> {
+    fn render_to(&self, buffer: &mut String) {
+        // Text is escaped, so only a tag matches.
+        let mut pieces = self.row.0.split("<td");
+        let first = pieces.next().unwrap_or_default();
+        buffer.push_str(first);
+        let mut headings = self.headings.iter().skip(usize::from(!first.is_empty()));
+        for piece in pieces {
+            buffer.push_str("<td");
+            if let Some(heading) = headings.next().filter(|heading| !heading.starts_with('_')) {
+                buffer.push_str(" data-label=\"");
+                heading.render_to(buffer);
+                buffer.push('"');
+            }
+            buffer.push_str(piece);
         }
     }
 }
