@@ -59,7 +59,7 @@ const PAGES: &[Route] = &[
     view("/queue", "Queue", Section::Queue, page!(queue::page)),
     view("/connectors", "Receive connectors", Section::Connectors, page!(connectors::list)),
     view("/connector", "One connector with its ranges", Section::Connectors, page!(connectors::one)),
-    view("/logins", "Logins", Section::Logins, page!(logins::page)),
+    view("/logins", "Device logins", Section::Logins, handler!(logins::page)),
     view("/routes", "Routes", Section::Routes, page!(routes::page)),
     // A POST, because it logs in at the next hop.
     Route {

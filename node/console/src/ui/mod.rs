@@ -5,5 +5,6 @@ pub(crate) mod command;
 pub(crate) mod csv;
 pub(crate) mod forms;
 pub(crate) mod frame;
+pub(crate) mod list;
 pub(crate) mod parts;
 pub(crate) mod text;

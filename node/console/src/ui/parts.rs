@@ -120,11 +120,21 @@ pub(crate) struct Table<'a> {
     pub(crate) empty: &'a str,
     pub(crate) control: Option<Markup>,
     pub(crate) foot: Option<Markup>,
+    /// Replaces the plain cells of the headings.
+    pub(crate) head: Option<Markup>,
 }
 
 impl<'a> Table<'a> {
     pub(crate) fn new(title: &'a str, headings: &'a [&'a str], rows: impl IntoIterator<Item = Markup>) -> Self {
-        Self { title, headings, rows: rows.into_iter().collect(), empty: "There are none.", control: None, foot: None }
+        Self {
+            title,
+            headings,
+            rows: rows.into_iter().collect(),
+            empty: "There are none.",
+            control: None,
+            foot: None,
+            head: None,
+        }
     }
 }
 
@@ -139,9 +149,7 @@ impl maud::Render for Table<'_> {
                     // It scrolls on a narrow screen, so the keyboard must reach it.
                     div.scrolls role="group" aria-label=(self.title) tabindex="0" {
                         table.cards {
-                            thead { tr { @for heading in self.headings {
-                                th scope="col" { @if let Some(hidden) = heading.strip_prefix('_') { span.unseen { (hidden) } } @else { (heading) } }
-                            } } }
+                            thead { tr { @if let Some(head) = &self.head { (head) } @else { @for name in self.headings { (heading(name)) } } } }
                             tbody { @for row in &self.rows { tr { (Labelled { row, headings: self.headings }) } } }
                         }
                     }
@@ -150,6 +158,10 @@ impl maud::Render for Table<'_> {
             }
         }
     }
+}
+
+pub(super) fn heading(name: &str) -> Markup {
+    html! { th scope="col" { @if let Some(hidden) = name.strip_prefix('_') { span.unseen { (hidden) } } @else { (name) } } }
 }
 
 /// A row whose cells name their columns, because a phone shows no headings.

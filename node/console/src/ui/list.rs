@@ -1,0 +1,143 @@
+//! A list of objects. From its cells come the table, the search, the sorting, the further pages and the CSV file.
+
+use maud::{Markup, html};
+use posthouse_client::words::Tone;
+
+use super::csv::csv_file;
+use super::parts::{Table, badge, heading};
+use super::text::{local, short, when};
+use crate::failure::Failure;
+use crate::visit::{Answer, Page, ROWS, Visit};
+
+/// A heading that begins with `_` is that of buttons, which the file leaves out.
+pub(crate) struct List<'a> {
+    /// Such as `domains.csv`. The page's address with `csv=domains.csv` is that file.
+    pub(crate) file: &'static str,
+    pub(crate) title: &'a str,
+    pub(crate) headings: &'a [&'a str],
+    pub(crate) rows: Vec<Vec<Cell>>,
+    /// Stands instead of no rows.
+    pub(crate) empty: &'a str,
+}
+
+pub(crate) struct Cell {
+    /// What is searched, sorted and exported.
+    value: String,
+    /// `None`: the value.
+    shown: Option<Markup>,
+}
+
+impl Cell {
+    pub(crate) fn new(value: impl Into<String>, shown: Markup) -> Self {
+        Self { value: value.into(), shown: Some(shown) }
+    }
+
+    pub(crate) fn text(value: impl Into<String>) -> Self {
+        Self { value: value.into(), shown: None }
+    }
+
+    pub(crate) fn link(value: &str, address: &str) -> Self {
+        Self::new(value, html! { a href=(address) { (short(value)) } })
+    }
+
+    /// From RFC 3339; empty is never.
+    pub(crate) fn time(time: &str) -> Self {
+        Self::new(local(time, "%F %T"), when(time))
+    }
+
+    pub(crate) fn badge(tone: Tone, word: &str) -> Self {
+        Self::new(word, badge(tone, word))
+    }
+
+    pub(crate) fn buttons(buttons: &Markup) -> Self {
+        Self::new("", html! { div.row { (buttons) } })
+    }
+
+    /// With a second line, unless `note` is empty.
+    pub(crate) fn noted(self, note: &str) -> Self {
+        match note {
+            "" => self,
+            _ => Self::new(format!("{} ({note})", self.value), html! { (self) p.muted.plain { (short(note)) } }),
+        }
+    }
+}
+
+impl maud::Render for Cell {
+    fn render(&self) -> Markup {
+        self.shown.clone().unwrap_or_else(|| short(&self.value))
+    }
+}
+
+impl List<'_> {
+    /// The file if the visit asks for it, and otherwise the page that `around` makes of the table.
+    pub(crate) fn answer(&self, visit: &Visit, around: impl FnOnce(Markup) -> Page) -> Result<Answer, Failure> {
+        self.asked_file(visit).unwrap_or_else(|| Ok(Answer::Page(around(self.table(visit)?))))
+    }
+
+    pub(crate) fn asked_file(&self, visit: &Visit) -> Option<Result<Answer, Failure>> {
+        (visit.params.text("csv") == self.file).then(|| {
+            let columns = self.headings.iter().take_while(|name| !name.starts_with('_'));
+            let mut rows = vec![columns.clone().map(|name| (*name).to_owned()).collect()];
+            let values = |row: &[Cell]| row.iter().zip(columns.clone()).map(|(cell, _)| cell.value.clone()).collect();
+            rows.extend(self.matching(visit).into_iter().map(values));
+            csv_file(self.file, &rows)
+        })
+    }
+
+    pub(crate) fn table(&self, visit: &Visit) -> Result<Markup, Failure> {
+        let (matching, skip) = (self.matching(visit), visit.params.parsed("skip")?.unwrap_or(0_usize));
+        let end = skip.saturating_add(ROWS as usize).min(matching.len());
+        let row = |cells: &&[Cell]| {
+            html! { @for (index, cell) in cells.iter().enumerate() { @if index == 0 { th scope="row" { (cell) } } @else { td { (cell) } } } }
+        };
+        let control = html! {
+            form.row action=(visit.path) {
+                @for (name, value) in visit.params.iter().filter(|(name, _)| !matches!(*name, "find" | "skip")) {
+                    input type="hidden" name=(name) value=(value);
+                }
+                input name="find" value=(visit.params.text("find")) aria-label="Any text in the list" placeholder="Any text in the list";
+                button { "Find" }
+                a href=(visit.here(&[("skip", ""), ("csv", self.file)])) { "CSV" }
+            }
+        };
+        let foot = (matching.len() > ROWS as usize && skip < end).then(|| {
+            html! {
+                "Rows " (skip + 1) " to " (end) " of " (matching.len()) ". "
+                @if end < matching.len() { a href=(visit.here(&[("skip", &end.to_string())])) { "Next" } }
+            }
+        });
+        let table = Table {
+            empty: if self.rows.is_empty() { self.empty } else { "No row matches." },
+            control: (!self.rows.is_empty()).then_some(control),
+            head: Some(html! { @for name in self.headings { (sorting_heading(visit, name)) } }),
+            foot,
+            ..Table::new(self.title, self.headings, matching.iter().take(end).skip(skip).map(row))
+        };
+        Ok(html! { (table) })
+    }
+
+    /// The rows with the text of the field `find`, in the order of the field `sort`.
+    fn matching(&self, visit: &Visit) -> Vec<&[Cell]> {
+        let (wanted, sort) = (visit.params.text("find").to_lowercase(), visit.params.text("sort"));
+        let has_text = |row: &&[Cell]| row.iter().any(|cell| cell.value.to_lowercase().contains(&wanted));
+        let mut rows: Vec<&[Cell]> = self.rows.iter().map(Vec::as_slice).filter(has_text).collect();
+        if let Some(column) = self.headings.iter().position(|name| *name == sort.trim_start_matches('-')) {
+            let key = |cell: &Cell| (cell.value.parse::<u64>().ok(), cell.value.to_lowercase());
+            rows.sort_by_cached_key(|row| row.get(column).map(key));
+            if sort.starts_with('-') {
+                rows.reverse();
+            }
+        }
+        rows
+    }
+}
+
+fn sorting_heading(visit: &Visit, name: &str) -> Markup {
+    let descending = format!("-{name}");
+    let (order, next) = match visit.params.text("sort") {
+        _ if name.starts_with('_') => return heading(name),
+        sort if sort == name => (Some("ascending"), descending.as_str()),
+        sort => ((sort == descending).then_some("descending"), name),
+    };
+    html! { th scope="col" aria-sort=[order] { a href=(visit.here(&[("skip", ""), ("sort", next)])) { span.unseen { "Sort by " } (name) } } }
+}
