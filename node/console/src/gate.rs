@@ -6,12 +6,13 @@ use http::request::Parts;
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use posthouse_client::time_zone;
+use posthouse_policy::state::Task;
 use posthouse_proto::v1::{self, visitors_client::VisitorsClient};
 
 use crate::caller::{Arrival, Caller};
 use crate::failure::Failure;
-use crate::limits::{in_time, in_turn, read};
-use crate::params::{Params, url};
+use crate::limits::{in_time, in_turn, read, turn};
+use crate::params::{FILE_BYTES_MAX, Params, url};
 use crate::response::{Response, response, set};
 use crate::routes::{self, Route};
 use crate::shared::Console;
@@ -84,9 +85,20 @@ async fn page(
         let next = head.uri.path_and_query().filter(|next| !is_post && *next != "/").map_or("", |next| next.as_str());
         return Ok(redirect(&url("/sign-in", &[("next", next)]), None));
     }
-    let params = match is_post {
-        true => Params::parse(&read(body, if is_signed_in { FORM_BYTES_MAX } else { OPEN_FORM_BYTES_MAX }).await?),
-        false => Params::parse(head.uri.query().unwrap_or_default().as_bytes()),
+    let boundary =
+        head.headers.get(header::CONTENT_TYPE).and_then(|kind| multer::parse_boundary(kind.to_str().ok()?).ok());
+    let is_upload = is_post && boundary.is_some() && visit::role(&visitor.role) >= Some(Task::Administer.role());
+    let _turn = if is_upload { Some(turn(&console.shared.uploads).await?) } else { None };
+    let bytes_max = match is_signed_in {
+        // The review sends the files again, in base64.
+        true if is_upload => FILE_BYTES_MAX * 3 / 2,
+        true => FORM_BYTES_MAX,
+        false => OPEN_FORM_BYTES_MAX,
+    };
+    let params = match boundary {
+        _ if !is_post => Params::parse(head.uri.query().unwrap_or_default().as_bytes()),
+        Some(boundary) => Params::parse_upload(read(body, bytes_max).await?, boundary).await?,
+        None => Params::parse(&read(body, bytes_max).await?),
     };
     let path = route.path.to_owned();
     let visit = Visit {

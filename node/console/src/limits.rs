@@ -6,12 +6,13 @@ use bytes::Bytes;
 use http::StatusCode;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::{Body, Incoming};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
 use crate::failure::Failure;
 use crate::shared::Console;
 
-/// Time limit for the body of a request.
+/// Time limit for the body of a request, and for each further 2 MB that it announces.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a request waits while many others are worked on.
 const TURN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,14 +31,15 @@ pub(crate) async fn read(body: Incoming, bytes_max: usize) -> Result<Bytes, Fail
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large());
     }
-    match timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await {
+    let limit = BODY_TIMEOUT * (1 + (body.size_hint().lower() >> 21) as u32);
+    match timeout(limit, Limited::new(body, bytes_max).collect()).await {
         Ok(Ok(whole)) => Ok(whole.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
         Ok(Err(error)) => Err(Failure::invalid("the request cannot be read", error.to_string())),
         Err(_) => Err(Failure::new(
             StatusCode::REQUEST_TIMEOUT,
             "the request is too slow",
-            "its body did not arrive in 10 seconds",
+            format!("its body did not arrive in {} seconds", limit.as_secs()),
         )),
     }
 }
@@ -47,10 +49,14 @@ pub(crate) async fn in_turn<T>(
     console: &Console,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let busy =
-        |_| Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the console is busy", "nothing was changed; try again");
-    let _turn = timeout(TURN_TIMEOUT, console.shared.requests.acquire()).await.map_err(busy)?;
+    let _turn = turn(&console.shared.requests).await?;
     in_time(work).await
+}
+
+pub(crate) async fn turn(turns: &Semaphore) -> Result<SemaphorePermit<'_>, Failure> {
+    let busy =
+        || Failure::new(StatusCode::SERVICE_UNAVAILABLE, "the console is busy", "nothing was changed; try again");
+    timeout(TURN_TIMEOUT, turns.acquire()).await.ok().and_then(Result::ok).ok_or_else(busy)
 }
 
 pub(crate) async fn in_time<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {

@@ -2,18 +2,81 @@
 
 use std::str::FromStr;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use http::StatusCode;
+
 use crate::failure::Failure;
 
-/// Fields beyond this number are ignored. The largest form has about seventy.
+/// Fields beyond this number are ignored. The largest form has about 150.
 const FIELDS_MAX: usize = 500;
+/// Size of all files of one form.
+pub(crate) const FILE_BYTES_MAX: usize = 16 << 20;
+/// The hidden field in which a review passes a file on. No node keeps the file, because any node may get the next step.
+pub(crate) const CARRIED: &str = "carried";
 
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Params(Vec<(String, String)>);
+#[derive(Clone, Default)]
+pub(crate) struct Params {
+    fields: Vec<(String, String)>,
+    files: Vec<Upload>,
+}
+
+/// An uploaded file. It exists only in memory.
+#[derive(Clone)]
+pub(crate) struct Upload {
+    /// As the browser sent it.
+    pub(crate) name: String,
+    pub(crate) bytes: Bytes,
+}
+
+impl Upload {
+    /// The value of the field [`CARRIED`].
+    pub(crate) fn carried(&self) -> String {
+        format!("{} {}", BASE64_STANDARD.encode(&self.bytes), self.name)
+    }
+
+    fn from_carried(value: &str) -> Option<Self> {
+        let (encoded, name) = value.split_once(' ')?;
+        Some(Self { name: name.to_owned(), bytes: BASE64_STANDARD.decode(encoded).ok()?.into() })
+    }
+}
 
 impl Params {
     pub(crate) fn parse(encoded: &[u8]) -> Self {
         let fields = form_urlencoded::parse(encoded).take(FIELDS_MAX);
-        Self(fields.map(|(name, value)| (name.into_owned(), value.replace("\r\n", "\n"))).collect())
+        let fields = fields.map(|(name, value)| (name.into_owned(), value.replace("\r\n", "\n"))).collect();
+        Self { fields, files: Vec::new() }
+    }
+
+    /// Reads `multipart/form-data`.
+    pub(crate) async fn parse_upload(body: Bytes, boundary: String) -> Result<Self, Failure> {
+        let broken = |cause: &dyn std::fmt::Display| Failure::invalid("the upload cannot be read", cause.to_string());
+        let whole = futures_util::stream::iter([Ok::<_, std::convert::Infallible>(body)]);
+        let (mut parts, mut params) = (multer::Multipart::new(whole, boundary), Self::default());
+        for _ in 0..=FIELDS_MAX {
+            let Some(part) = parts.next_field().await.map_err(|error| broken(&error))? else { return Ok(params) };
+            let (field, file) = (part.name().unwrap_or_default().to_owned(), part.file_name().map(str::to_owned));
+            let bytes = part.bytes().await.map_err(|error| broken(&error))?;
+            match file {
+                // A browser sends this part if no file was chosen.
+                Some(name) if name.is_empty() => {}
+                Some(name) => params.files.push(Upload { name, bytes }),
+                None if field == CARRIED => {
+                    let file = Upload::from_carried(&String::from_utf8_lossy(&bytes));
+                    params.files.push(file.ok_or_else(|| broken(&"choose the files again"))?);
+                }
+                None => params.fields.push((field, String::from_utf8_lossy(&bytes).replace("\r\n", "\n"))),
+            }
+            if params.files.iter().map(|file| file.bytes.len()).sum::<usize>() > FILE_BYTES_MAX {
+                break;
+            }
+        }
+        let cause = format!("the limit is {} MB in {FIELDS_MAX} files and fields", FILE_BYTES_MAX >> 20);
+        Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "the upload is too large", cause))
+    }
+
+    pub(crate) fn files(&self) -> &[Upload] {
+        &self.files
     }
 
     /// A field as it was sent.
@@ -53,7 +116,7 @@ impl Params {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.0.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+        self.fields.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }
 
     /// The address `path` with these fields, of which `changed` replace those with their names.

@@ -14,6 +14,8 @@ use crate::failure::Failure;
 const REQUESTS_MAX: usize = 16;
 /// Searches of tracking, queues and devices at once.
 const SCANS_MAX: usize = 2;
+/// Uploads in memory at once.
+const UPLOADS_MAX: usize = 2;
 /// A result is used again for so many times the time that it took, so that a small cluster always shows the present.
 const KEPT_TIMES: u32 = 10;
 const KEPT_MAX: Duration = Duration::from_secs(5);
@@ -37,6 +39,7 @@ impl Console {
 pub(crate) struct Shared {
     pub(crate) requests: Semaphore,
     pub(crate) scans: Semaphore,
+    pub(crate) uploads: Semaphore,
     pub(crate) status: SharedResult<v1::ClusterStatusReply>,
     pub(crate) queue: SharedResult<v1::QueueShapeReply>,
     pub(crate) refused_devices: SharedResult<v1::ListDevicesReply>,
@@ -47,6 +50,7 @@ impl Default for Shared {
         Self {
             requests: Semaphore::new(REQUESTS_MAX),
             scans: Semaphore::new(SCANS_MAX),
+            uploads: Semaphore::new(UPLOADS_MAX),
             status: SharedResult::default(),
             queue: SharedResult::default(),
             refused_devices: SharedResult::default(),

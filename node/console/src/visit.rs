@@ -129,6 +129,11 @@ impl Visit {
         self.addresses.iter().find(|address| address.path == path)?.role
     }
 
+    /// A secret as it was typed. It is never taken from an address, which browsers and proxies keep.
+    pub(crate) fn typed_secret(&self, name: &str) -> Option<String> {
+        self.params.exact(name).filter(|secret| self.is_post && !secret.is_empty()).map(str::to_owned)
+    }
+
     /// The address of this page, with some fields changed.
     pub(crate) fn here(&self, changed: &[(&str, &str)]) -> String {
         self.params.with(&self.path, changed)

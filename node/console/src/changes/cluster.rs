@@ -93,7 +93,7 @@ pub(super) async fn settings_form(visit: &Visit) -> Result<Form, Failure> {
         (hidden(visit, "if_revision", &all.revision.to_string()))
         (grouped(Settings::settings().filter(|setting| setting.kind != Kind::Pem), |setting| setting_field(visit, setting, present(&all, setting))))
     };
-    Ok(Form { title: "Edit the settings".to_owned(), fields })
+    Ok(Form::new("Edit the settings", fields))
 }
 
 pub(super) async fn settings(visit: &Visit) -> Result<Plan, Failure> {
@@ -121,7 +121,7 @@ pub(super) async fn invite_form(visit: &Visit) -> Result<Form, Failure> {
             (Field { choices: &ROLES, value: "helpdesk", ..Field::new("role", "Role", "") }.show(visit))
         }
     };
-    Ok(Form { title: "Invite a person".to_owned(), fields })
+    Ok(Form::new("Invite a person", fields))
 }
 
 pub(super) async fn invite(visit: &Visit) -> Result<Plan, Failure> {

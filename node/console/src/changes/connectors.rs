@@ -39,7 +39,7 @@ pub(super) async fn new_form(visit: &Visit) -> Result<Form, Failure> {
             (Field { has_lines: true, ..Field::new("ranges", "Addresses of its clients", RANGES_HINT) }.needed().show(visit))
         }
     };
-    Ok(Form { title: "New receive connector".to_owned(), fields })
+    Ok(Form::new("New receive connector", fields))
 }
 
 pub(super) async fn create(visit: &Visit) -> Result<Plan, Failure> {
@@ -73,7 +73,7 @@ pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
         (hidden(visit, "name", "")) (hidden(visit, "if_revision", &connector.revision.to_string()))
         (grouped(editable::<ReceiveConnector>(), |setting| setting_field(visit, setting, &text_of(setting, &object))))
     };
-    Ok(Form { title: format!("Edit connector {}", connector.name), fields })
+    Ok(Form::new(format!("Edit connector {}", connector.name), fields))
 }
 
 /// Sends only the changed settings. The ranges stay: an answer has only the first thousand of them.

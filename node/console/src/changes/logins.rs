@@ -46,7 +46,7 @@ fn put(user: &str, credential: v1::Credential, request: v1::PutCredentialRequest
 pub(super) async fn new_form(visit: &Visit) -> Result<Form, Failure> {
     let user =
         Field::new("user", "User name", "such as scanner-floor3@corp.example; the cluster makes the password").needed();
-    Ok(Form { title: "New login".to_owned(), fields: fields(visit, user.show(visit), &Value::Null) })
+    Ok(Form::new("New login", fields(visit, user.show(visit), &Value::Null)))
 }
 
 pub(super) async fn create(visit: &Visit) -> Result<Plan, Failure> {
@@ -66,7 +66,7 @@ pub(super) async fn create(visit: &Visit) -> Result<Plan, Failure> {
 pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
     let login = visit.login(&visit.params.needed("user")?).await?;
     let kept = html! { (hidden(visit, "user", "")) (hidden(visit, "if_revision", &login.revision.to_string())) };
-    Ok(Form { title: format!("Edit login {}", login.user), fields: fields(visit, kept, &json(&login)) })
+    Ok(Form::new(format!("Edit login {}", login.user), fields(visit, kept, &json(&login))))
 }
 
 pub(super) async fn edit(visit: &Visit) -> Result<Plan, Failure> {

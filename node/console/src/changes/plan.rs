@@ -21,6 +21,19 @@ pub(crate) struct Action {
 pub(super) struct Form {
     pub(super) title: String,
     pub(super) fields: Markup,
+    /// The label of the button that leads to the review.
+    pub(super) button: &'static str,
+    pub(super) has_files: bool,
+    /// `fields` is the whole page below the heading, with its `form` and buttons.
+    pub(super) is_whole: bool,
+    /// A sentence below the heading.
+    pub(super) lead: String,
+}
+
+impl Form {
+    pub(super) fn new(title: impl Into<String>, fields: Markup) -> Self {
+        Self { title: title.into(), fields, button: "Review", has_files: false, is_whole: false, lead: String::new() }
+    }
 }
 
 pub(super) struct Plan {
@@ -34,6 +47,8 @@ pub(super) struct Plan {
     pub(super) back: String,
     /// Lines for the review's list of checks.
     pub(super) checks: Markup,
+    /// The first answer of the review, if it is more than that the cluster would accept the change.
+    pub(super) verdict: Option<Markup>,
     pub(super) undo: Undo,
     pub(super) sequel: Sequel,
 }
@@ -67,6 +82,7 @@ impl Plan {
             call,
             back: back.into(),
             checks: Markup::default(),
+            verdict: None,
             undo: Undo::History,
             sequel: Sequel::Nothing,
         }

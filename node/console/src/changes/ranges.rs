@@ -28,7 +28,7 @@ pub(super) async fn allow_form(visit: &Visit) -> Result<Form, Failure> {
         @if connectors.is_empty() { (no_connector(visit)) }
         div.form { (Field::new("address", "Its IP address", "").needed().show(visit)) (allow_fields(visit, &connectors)) }
     };
-    Ok(Form { title: "Add a device".to_owned(), fields })
+    Ok(Form::new("Add a device", fields))
 }
 
 pub(super) async fn allow(visit: &Visit) -> Result<Plan, Failure> {
@@ -92,7 +92,7 @@ pub(super) async fn add_form(visit: &Visit) -> Result<Form, Failure> {
             (Field { choices: &ENDS, ..Field::new("expires", "Ends", "") }.show(visit))
         }
     };
-    Ok(Form { title: format!("Add ranges to {connector}"), fields })
+    Ok(Form::new(format!("Add ranges to {connector}"), fields))
 }
 
 pub(super) async fn add(visit: &Visit) -> Result<Plan, Failure> {

@@ -37,11 +37,6 @@ fn with_hosts(command: Command, hosts: &[String]) -> Command {
     hosts.iter().fold(command, |command, host| command.option("to", host))
 }
 
-/// A secret as it was typed. It is never taken from an address, which browsers and proxies keep.
-fn secret_of(visit: &Visit, name: &str) -> Option<String> {
-    visit.params.exact(name).filter(|secret| visit.is_post && !secret.is_empty()).map(str::to_owned)
-}
-
 pub(super) async fn new_form(visit: &Visit) -> Result<Form, Failure> {
     let fields = html! {
         div.form {
@@ -54,14 +49,14 @@ pub(super) async fn new_form(visit: &Visit) -> Result<Form, Failure> {
         }
         p.muted.small { "For Microsoft 365, Google and other providers, " code { "posthousectl route add --preset" } " also sets their limits and OAuth2." }
     };
-    Ok(Form { title: "Add a smart host".to_owned(), fields })
+    Ok(Form::new("Add a smart host", fields))
 }
 
 pub(super) async fn create(visit: &Visit) -> Result<Plan, Failure> {
     let params = &visit.params;
     let (name, tls, user) = (params.needed("name")?, params.needed("tls")?, params.owned("user"));
     let (domains, hosts) = (words(&[params.needed("domains")?]), words(&[params.needed("hosts")?]));
-    let auth_password = secret_of(visit, "password");
+    let auth_password = visit.typed_secret("password");
     let command = domains.iter().fold(Command::new("route add"), |command, domain| command.argument(domain));
     let command = with_hosts(command.option("name", &name), &hosts).option("tls", &tls).option("auth-user", &user);
     let command = command.switch("auth-password-stdin", auth_password.is_some());
@@ -90,7 +85,7 @@ pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
         @if !hosts.is_empty() { (Field { value: &hosts, ..Field::new("hosts", "Smart host", HOSTS_HINT) }.needed().show(visit)) }
         (grouped(editable::<SendConnector>(), |setting| setting_field(visit, setting, &text_of(setting, &object))))
     };
-    Ok(Form { title: format!("Edit route {}", route.name), fields })
+    Ok(Form::new(format!("Edit route {}", route.name), fields))
 }
 
 pub(super) async fn edit(visit: &Visit) -> Result<Plan, Failure> {
@@ -120,14 +115,15 @@ pub(super) async fn secret_form(visit: &Visit) -> Result<Form, Failure> {
             }
         }
     };
-    Ok(Form { title: format!("New secret for route {}", route.name), fields })
+    Ok(Form::new(format!("New secret for route {}", route.name), fields))
 }
 
 pub(super) async fn secret(visit: &Visit) -> Result<Plan, Failure> {
     let present = visit.route(&visit.params.needed("name")?).await?;
     let name = &present.name;
-    let secret =
-        secret_of(visit, "secret").ok_or_else(|| Failure::invalid("the secret is missing", "type it into the form"))?;
+    let secret = visit
+        .typed_secret("secret")
+        .ok_or_else(|| Failure::invalid("the secret is missing", "type it into the form"))?;
     let command = Command::new("route set").argument(name);
     let Edited { message, command, .. } = edited::<SendConnector, v1::Route>(visit, &json(&present), command)?;
     let request =
@@ -155,7 +151,7 @@ pub(super) async fn domain_form(visit: &Visit) -> Result<Form, Failure> {
             (Field { choices: &DOMAIN_TYPES, ..Field::new("type", "Type", "") }.show(visit))
         }
     };
-    Ok(Form { title: "Add an accepted domain".to_owned(), fields })
+    Ok(Form::new("Add an accepted domain", fields))
 }
 
 pub(super) async fn add_domain(visit: &Visit) -> Result<Plan, Failure> {

@@ -13,9 +13,9 @@ use super::call::Outcome;
 use super::plan::{Action, Form, Plan, Sequel, Undo};
 use crate::failure::Failure;
 use crate::pages::{card, nodes};
-use crate::params::url;
+use crate::params::{CARRIED, url};
 use crate::ui::command::Command;
-use crate::ui::forms::Field;
+use crate::ui::forms::{Field, from_setup};
 use crate::ui::parts;
 use crate::ui::parts::{answer, begin, changes, check, differences, gap, guard_check, mark, problem, shape};
 use crate::ui::text::{count, sentence, text};
@@ -25,8 +25,7 @@ use crate::visit::{Page, Visit, call};
 const NODES_TIMEOUT_MS: u64 = 1500;
 /// The fields that the review has controls for.
 const REVIEW_FIELDS: [&str; 3] = ["step", "reason", "accept_risk"];
-/// The fields of forms that have a password or a key.
-const SECRET_FIELDS: [&str; 2] = ["password", "secret"];
+const WITH_FILES: &str = "multipart/form-data";
 /// Proxies refuse longer addresses.
 const QUERY_BYTES_MAX: usize = 4000;
 
@@ -38,10 +37,15 @@ pub(super) async fn steps(visit: &Visit, action: &Action) -> Result<Page, Failur
     Ok(page)
 }
 
+/// Whether a field of this name has a password or a key.
+fn is_secret(name: &str) -> bool {
+    name.ends_with("password") || name.ends_with("secret")
+}
+
 /// What Back and Reload open instead of an answer to a POST. Browsers keep it, so it has no secret.
 fn address_for_history(visit: &Visit, action: &Action) -> String {
-    let is_secret = |name: &str| SECRET_FIELDS.contains(&name);
-    let has_secret = visit.params.iter().any(|(name, value)| is_secret(name) && !value.is_empty());
+    let has_secret = !visit.params.files().is_empty()
+        || visit.params.iter().any(|(name, value)| is_secret(name) && !value.is_empty());
     let step = if has_secret || visit.params.text("step") == "form" { "form" } else { "review" };
     let kept = visit.params.iter().filter(|(name, _)| !is_secret(name) && *name != "step");
     // Empty fields stay, because they clear a setting.
@@ -59,6 +63,7 @@ async fn step(visit: &Visit, action: &Action) -> Result<Page, Failure> {
         return form(visit, action, None).await;
     }
     let plan = match (action.plan)(visit).await {
+        Ok(plan) if visit.params.text("from") == "setup" => Plan { back: "/setup".to_owned(), ..plan },
         Ok(plan) => plan,
         Err(failure) => return form(visit, action, Some(failure)).await,
     };
@@ -91,17 +96,19 @@ async fn form(visit: &Visit, action: &Action, failure: Option<Failure>) -> Resul
         let cause = || format!("you have the role {}, and this needs {}", visit.visitor.role, action.role.as_str());
         return Err(failure.unwrap_or_else(|| Failure::new(StatusCode::FORBIDDEN, "not permitted", cause())));
     };
-    let Form { title, fields } = make(visit).await?;
+    let Form { title, fields, button, has_files, is_whole, lead } = make(visit).await?;
     let content = html! {
-        h1 { (text(&title)) }
+        div { h1 { (text(&title)) } @if !lead.is_empty() { p.muted { (text(&lead)) } } }
         @if let Some(failure) = &failure { div.narrow { (problem(failure)) } }
-        form.card.detail.narrow method="post" action=(action.path) {
-            div { (fields) }
-            div { div.row {
-                button.primary name="step" value="review" { "Review" }
-                a.button href=(action.section.entry().0) { "Cancel" }
-                span.muted.small.end { "Nothing is changed before you have seen the review." }
-            } }
+        @if is_whole { (fields) } @else {
+            form.card.detail.narrow method="post" action=(action.path) enctype=[has_files.then_some(WITH_FILES)] {
+                div { (fields) (from_setup(visit)) }
+                div { div.row {
+                    button.primary name="step" value="review" { (button) }
+                    a.button href=(action.section.entry().0) { "Cancel" }
+                    span.muted.small.end { "Nothing is changed before you have seen the review." }
+                } }
+            }
         }
     };
     Ok(Page { status: failure.map_or(StatusCode::OK, |failure| failure.status), ..Page::new(title, content) })
@@ -124,7 +131,7 @@ fn review(
     };
     let content = html! {
         h1 { "Review: " (text(&plan.title)) }
-        form.card.detail.narrow method="post" action=(action.path) {
+        form.card.detail.narrow method="post" action=(action.path) enctype=[visit.params.files().first().map(|_| WITH_FILES)] {
             div {
                 @match tried {
                     Ok(outcome) => (effects(visit, plan, outcome, false)),
@@ -132,9 +139,10 @@ fn review(
                 }
             }
             div {
-                @for (name, value) in visit.params.iter().filter(|(name, _)| !REVIEW_FIELDS.contains(name)) {
+                @for (name, value) in visit.params.iter().filter(|(name, _)| !REVIEW_FIELDS.contains(name) && (visit.is_post || !is_secret(name))) {
                     input type="hidden" name=(name) value=(value);
                 }
+                @for file in visit.params.files() { input type="hidden" name=(CARRIED) value=(file.carried()); }
                 @if visit.params.exact("reviewed_at").is_none() {
                     input type="hidden" name="reviewed_at" value=(jiff::Timestamp::now().as_millisecond());
                 }
@@ -166,7 +174,10 @@ fn effects(visit: &Visit, plan: &Plan, outcome: &Outcome, has_done: bool) -> Mar
     html! {
         @match outcome {
             _ if has_done => {},
-            Outcome::Written(write, _) if write.changed => (answer(Tone::Good, "The cluster would accept this change.", "It was tried on a copy; nothing has changed yet.")),
+            Outcome::Written(write, _) if write.changed => {
+                @if let Some(verdict) = &plan.verdict { (verdict) }
+                @else { (answer(Tone::Good, "The cluster would accept this change.", "It was tried on a copy; nothing has changed yet.")) }
+            },
             Outcome::Written(..) => (answer(Tone::Warning, "This would change nothing.", "It is so already.")),
             Outcome::Messages(reply) => (answer(
                 if reply.changed == 0 { Tone::Warning } else { Tone::Good },

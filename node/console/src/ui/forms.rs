@@ -67,6 +67,11 @@ pub(crate) fn hidden(visit: &Visit, name: &str, usual: &str) -> Markup {
     html! { input type="hidden" name=(name) value=(visit.params.or(name, usual)); }
 }
 
+/// Passes on that a change began in the setup, to which its result leads back.
+pub(crate) fn from_setup(visit: &Visit) -> Markup {
+    html! { @if visit.params.text("from") == "setup" { (hidden(visit, "from", "")) } }
+}
+
 /// `Max message size`.
 pub(crate) fn title(setting: &Setting) -> String {
     let words = setting.key().split('_').map(|word| match word {
