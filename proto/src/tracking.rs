@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::v1::{LetterFilter, QueueRequest, TracedMessage};
+use crate::v1::{LetterFilter, MessageTraceReply, MessageTraceRequest, QueueRequest, TracedMessage};
 
 /// The feature level from which all nodes know `deliver_to`, and each filter in both kinds of requests. An older node
 /// would ignore these fields, and so act on other messages or addresses.
@@ -21,6 +21,31 @@ impl QueueRequest {
     #[must_use]
     pub fn needs_new_nodes(&self) -> bool {
         [&self.message_id, &self.session_id, &self.subject].iter().any(|text| !text.is_empty())
+    }
+}
+
+impl MessageTraceRequest {
+    /// Whether it has a search of [`RESCUE_LEVEL`].
+    #[must_use]
+    pub fn needs_new_nodes(&self) -> bool {
+        [&self.text, &self.device, &self.counted].iter().any(|text| !text.is_empty())
+    }
+}
+
+impl MessageTraceReply {
+    /// Keeps the newest `limit` messages of the time that every node has searched, and gives all `nodes` the same place
+    /// to go on from. Ids sort by time.
+    pub fn cut(&mut self, limit: usize, nodes: &[String]) {
+        self.messages = merge(std::mem::take(&mut self.messages));
+        let mut place = self.more.values().max().cloned();
+        self.messages.retain(|message| place.as_ref().is_none_or(|place| message.id >= *place));
+        if let Some(beyond) = self.messages.len().checked_sub(limit).filter(|beyond| *beyond > 0) {
+            self.messages.drain(..beyond);
+            if let Some(oldest) = self.messages.first() {
+                (place, self.back_to) = (Some(oldest.id.clone()), oldest.received_at.clone());
+            }
+        }
+        self.more = nodes.iter().filter_map(|node| Some((node.clone(), place.clone()?))).collect();
     }
 }
 
@@ -76,6 +101,23 @@ mod tests {
             status: status.to_owned(),
             events: events.collect(),
             ..TracedMessage::default()
+        }
+    }
+
+    #[test]
+    fn the_next_page_neither_skips_nor_repeats() {
+        // In the last row one node has not searched beyond C, so it may have a message between B and C.
+        for (ids, place, limit, kept, next) in [
+            ("B D A D", None, 3, "ABD", None),
+            ("B D A C", None, 2, "CD", Some("C")),
+            ("B D A C", Some("C"), 5, "CD", Some("C")),
+        ] {
+            let messages = ids.split(' ').map(|id| part(id, "n1", "queued", &[])).collect();
+            let more = place.map(|place| ("n1".to_owned(), place.to_owned())).into_iter().collect();
+            let mut reply = MessageTraceReply { messages, more, ..Default::default() };
+            reply.cut(limit, &["n1".to_owned(), "n2".to_owned()]);
+            assert_eq!(reply.messages.iter().map(|message| message.id.as_str()).collect::<String>(), kept);
+            assert_eq!(reply.more.get("n2").map(String::as_str), next);
         }
     }
 

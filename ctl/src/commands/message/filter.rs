@@ -1,9 +1,13 @@
 //! The options that select tracked messages.
 
-use clap::Args;
-use posthouse_proto::v1::LetterFilter;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use posthouse_client::parse;
+use posthouse_proto::v1::{LetterFilter, MessageTraceRequest};
 
 use crate::commands::shared::message_filter::{MessageFlags, State};
+use crate::commands::shared::nodes::needs_new_nodes;
 use crate::console::Console;
 use crate::error::Failure;
 
@@ -32,5 +36,55 @@ impl TracedFlags {
 
     pub(super) async fn request(self, console: &Console) -> Result<LetterFilter, Failure> {
         self.messages.tracked(self.status, console).await
+    }
+}
+
+/// Filters that only `message trace` has.
+#[derive(Debug, Args)]
+pub(super) struct SearchFlags {
+    /// Any part of an address, subject, device name, login or connector
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    text: String,
+    /// Any part of a device's name (EHLO) or address
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    device: String,
+    /// The messages behind this number of a report with the same --since and --until
+    #[arg(long, value_enum)]
+    counted: Option<Counted>,
+    /// A counted recipient took longer than this
+    #[arg(long, value_name = "TIME", requires = "counted", value_parser = parse::duration)]
+    slower_than: Option<Duration>,
+    /// A counted recipient took at most this long
+    #[arg(long, value_name = "TIME", requires = "counted", value_parser = parse::duration)]
+    within: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Counted {
+    Accepted,
+    Delivered,
+    Failed,
+}
+
+impl SearchFlags {
+    pub(super) async fn request(
+        self,
+        letters: LetterFilter,
+        console: &Console,
+    ) -> Result<MessageTraceRequest, Failure> {
+        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let request = MessageTraceRequest {
+            letters: Some(letters),
+            text: self.text,
+            device: self.device,
+            counted: self.counted.as_ref().map(parse::word).unwrap_or_default(),
+            slower_than_ms: self.slower_than.map(ms),
+            within_ms: self.within.map(ms),
+            ..MessageTraceRequest::default()
+        };
+        if request.needs_new_nodes() {
+            needs_new_nodes(console, "this filter").await?;
+        }
+        Ok(request)
     }
 }

@@ -25,7 +25,7 @@ use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::output::{self, Cell, Format, Rows, Tone, ago, or_dash, short_time, size};
-use filter::TracedFlags;
+use filter::{SearchFlags, TracedFlags};
 
 /// Longer than tracking is kept.
 const EVER_SECS: u64 = 100 * 365 * 24 * 3600;
@@ -48,6 +48,7 @@ pub(crate) enum MessageCommand {
 /// Options of `message trace`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
+  posthousectl message trace --text warehouse --since 2d --until 1d
   posthousectl message trace --client-ip 10.20.31.7 --since 1h
   posthousectl message trace --recipient @partner.example --status failed --since 7d
   posthousectl message trace --subject 'scan from mfp-3' --since yesterday
@@ -57,6 +58,8 @@ Without a filter, these are the newest 100 messages of the last day. For the eve
 pub(crate) struct TraceArgs {
     #[command(flatten)]
     messages: TracedFlags,
+    #[command(flatten)]
+    search: SearchFlags,
     /// Accepted since: how long ago, or a time in the cluster's time_zone such as '2026-12-21 08:00' [default: 1d; with --id, an age, or messages that wait or are kept: any time]
     #[arg(long, value_name = "TIME", value_parser = parse::past)]
     since: Option<Timestamp>,
@@ -96,6 +99,9 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
     let needs_no_period = args.messages.needs_no_period();
     let messages = args.messages.request(console).await?;
     let since_ms = args.since.map(Timestamp::as_millisecond);
+    let mut search = args.search.request(messages.clone(), console).await?;
+    // The period of a report is exact. Any other begins by the clock of the node.
+    search.since_ms = since_ms.filter(|_| !search.counted.is_empty());
     let refused = refusals_like(&messages).map(|request| ListRefusalsRequest {
         since_ms: since_ms.or(request.since_ms),
         until_ms: args.until.map(Timestamp::as_millisecond),
@@ -116,10 +122,10 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
     // The nodes search at least the last second, also for a time that is still to come.
     let until = if args.since.is_some_and(|since| since > now) { Some(Timestamp::MIN) } else { args.until };
     if let Some(by) = args.by {
-        return totals::run(by, messages, (since_secs, until), args.limit as usize, console).await;
+        return totals::run(by, search, (since_secs, until), args.limit as usize, console).await;
     }
     let mut client = console.client_in_zone().await?;
-    let found = pages::newest(&mut client, messages.clone(), since_secs, until, args.limit).await?;
+    let found = pages::newest(&mut client, search, since_secs, until, args.limit).await?;
     console.out.list("message-trace", &found, "messages", "id", || table(&found.messages, &messages))?;
     if found.messages.is_empty() && found.gaps.is_empty() && args.since.is_none() && !is_named && !needs_no_period {
         output::note("no message of the last day matches; --since looks further back");

@@ -7,7 +7,7 @@ use std::time::Instant;
 use jiff::Timestamp;
 use posthouse_client::parse::grouped;
 use posthouse_proto::tracking::merge;
-use posthouse_proto::v1::{LetterFilter, MessageTraceRequest, RecordGap, TracedMessage};
+use posthouse_proto::v1::{MessageTraceRequest, RecordGap, TracedMessage};
 use serde::Serialize;
 
 use crate::client::Client;
@@ -31,12 +31,12 @@ pub(in crate::commands) struct Found {
 /// `until`.
 pub(in crate::commands) async fn newest(
     client: &mut Client,
-    messages: LetterFilter,
+    search: MessageTraceRequest,
     since_secs: u64,
     until: Option<Timestamp>,
     limit: u32,
 ) -> Result<Found, Failure> {
-    let mut pages = Pages::new(messages, since_secs, until, limit);
+    let mut pages = Pages::new(search, since_secs, until, limit);
     let limit = pages.request.limit as usize;
     // Keyed by id, because ids have the same length and sort by time. A 0.1 node starts again with each page, so ids
     // also remove duplicates.
@@ -76,13 +76,13 @@ pub(super) struct Pages {
 
 impl Pages {
     /// A page has at most `limit` messages of each node.
-    pub(super) fn new(messages: LetterFilter, since_secs: u64, until: Option<Timestamp>, limit: u32) -> Self {
+    pub(super) fn new(search: MessageTraceRequest, since_secs: u64, until: Option<Timestamp>, limit: u32) -> Self {
         let request = MessageTraceRequest {
-            letters: Some(messages),
+            until_ms: until.map(Timestamp::as_millisecond),
             since_secs: since_secs.max(1),
             limit: limit.min(ROWS_MAX),
             in_pages: true,
-            ..MessageTraceRequest::default()
+            ..search
         };
         let (began, progress) = (Instant::now(), Progress::new());
         Self {
@@ -121,6 +121,7 @@ impl Pages {
         (self.request.after, self.back_to) = (reply.more, Some(reply.back_to));
         add_names(&mut self.unreachable, reply.unreachable);
         add_names(&mut self.arriving, reply.arriving);
+        // Nodes before version 0.4.0 ignore the end of the period.
         reply.messages.retain(|message| match (self.until, message.received_at.parse::<Timestamp>()) {
             (Some(until), Ok(received)) => received < until,
             _ => true,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use clap::ValueEnum;
 use jiff::Timestamp;
 use posthouse_client::parse::{self, grouped};
-use posthouse_proto::v1::{LetterFilter, TracedMessage};
+use posthouse_proto::v1::{MessageTraceRequest, TracedMessage};
 use serde::Serialize;
 use serde_json::json;
 
@@ -58,7 +58,7 @@ impl By {
 /// Counts all messages of the period that match, and prints the `limit` largest totals.
 pub(super) async fn run(
     by: By,
-    filter: LetterFilter,
+    filter: MessageTraceRequest,
     (since_secs, until): (u64, Option<Timestamp>),
     limit: usize,
     console: &Console,

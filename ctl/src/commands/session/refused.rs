@@ -10,7 +10,7 @@ use posthouse_proto::v1::{ListRefusalsReply, ListRefusalsRequest, Refusal};
 
 use crate::client::Client;
 use crate::commands::shared::messages::note_period;
-use crate::commands::shared::nodes::complete_records;
+use crate::commands::shared::nodes::{complete_records, needs_new_nodes};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Rows, ago, or_dash};
@@ -47,6 +47,9 @@ pub(crate) struct RefusedArgs {
     /// Receive connector
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     connector: String,
+    /// Any part of an address, device name, login or connector
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    text: String,
     /// Refused since: how long ago, or a time in the cluster's time_zone such as '2026-12-21 08:00' [default: 1d; with --id: any time]
     #[arg(long, value_name = "TIME", value_parser = parse::past)]
     since: Option<Timestamp>,
@@ -63,7 +66,10 @@ pub(crate) struct RefusedArgs {
 /// # Errors
 /// When the command fails, or a node did not answer, after what is known was printed.
 pub(in crate::commands) async fn run(args: RefusedArgs, console: &Console) -> Result<Exit, Failure> {
-    let RefusedArgs { client_ip, id, user, sender, recipient, connector, since, until, limit } = args;
+    let RefusedArgs { client_ip, id, user, sender, recipient, connector, text, since, until, limit } = args;
+    if !text.is_empty() {
+        needs_new_nodes(console, "--text").await?;
+    }
     let since_ms = since.map(Timestamp::as_millisecond).or_else(|| (!id.is_empty()).then_some(0));
     let request = ListRefusalsRequest {
         client_ip,
@@ -72,6 +78,7 @@ pub(in crate::commands) async fn run(args: RefusedArgs, console: &Console) -> Re
         sender,
         recipient,
         connector,
+        text,
         since_ms,
         until_ms: until.map(Timestamp::as_millisecond),
         limit,

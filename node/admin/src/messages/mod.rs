@@ -8,4 +8,5 @@ pub(super) mod queue_rules;
 pub(super) mod queue_view;
 pub(super) mod resend;
 pub(crate) mod trace;
+mod trace_filter;
 pub(super) mod tracking;

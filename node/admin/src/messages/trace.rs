@@ -8,20 +8,22 @@ use std::sync::Arc;
 use futures_util::future::OptionFuture;
 use posthouse_client::messages::subject;
 use posthouse_core::queue::MessageState;
-use posthouse_proto::tracking::merge;
+use posthouse_proto::tracking::{RESCUE_LEVEL, merge};
 use posthouse_proto::v1::{self, MessageTraceReply, MessageTraceRequest, TracedMessage};
-use posthouse_runtime::clock::rfc3339;
-use posthouse_storage::journal::{DAY_MS, GapCause, Kind};
+use posthouse_runtime::clock::{now_ms, rfc3339};
+use posthouse_storage::journal::{GapCause, Kind};
 use posthouse_storage::spool::{
     JournalSearch, MessageId, SpoolError, TrackingEventKind, TrackingFilter, TrackingRecord, TrackingStatus,
 };
 use tonic::Status;
 
-use super::queue::{ago, ids, limit};
+use super::queue::ids;
+use super::trace_filter::{WAITED_MAX_MS, matches_of_older_node, narrowed};
 use super::tracking::messages;
 use crate::context::Context;
 use crate::peers::ask_some;
 use crate::problem::internal;
+use crate::records::device_names;
 use crate::records::reading::Reading;
 use crate::rights::Right;
 use crate::write::Actor;
@@ -33,24 +35,44 @@ const UNKNOWN: &str = "unknown";
 pub(crate) async fn trace(
     context: &Arc<Context>,
     actor: &Actor,
-    request: MessageTraceRequest,
+    mut request: MessageTraceRequest,
 ) -> Result<MessageTraceReply, Status> {
-    let since_secs = if request.since_secs == 0 { 24 * 3600 } else { request.since_secs };
-    let (filter, limit) = (messages(context, actor, request.letters.as_ref())?, limit(request.limit));
-    let filter = TrackingFilter { since_ms: filter.since_ms.max(Some(ago(since_secs))), limit, ..filter };
+    let (view, is_cut_here) = (context.view(), !request.in_pages);
+    let sees_subjects = actor.right >= Right::for_subjects(&view.state);
+    // Other nodes get this request from a member, which may see subjects.
+    request.without_subjects |= !sees_subjects;
+    request.in_pages |= !request.after.is_empty();
+    if let Some(since_ms) = request.since_ms {
+        // For nodes before version 0.4.0.
+        request.since_secs = u64::try_from(now_ms().saturating_sub(since_ms) / 1000).unwrap_or(0) + 60;
+    }
+    let filter = narrowed(context, &request, messages(context, actor, request.letters.as_ref())?).await?;
     let mut reply = if request.this_node_only {
-        of_spool(context, &request, filter).await?
+        of_spool(context, &request, filter.clone()).await?
     } else if filter.is_about_queues() {
-        of_queues(context, &request, filter).await?
+        of_queues(context, &request, filter.clone()).await?
     } else {
-        of_journals(context, &request, filter).await?
+        of_journals(context, &request, filter.clone()).await?
     };
-    complete_subjects(&mut reply.messages, actor.right >= Right::for_subjects(&context.view().state));
+    if view.state.level() < RESCUE_LEVEL {
+        reply.messages.retain(|message| matches_of_older_node(&filter, message));
+    }
+    // Pages are not cut, because each node continues after all its rows.
+    if is_cut_here && !request.this_node_only {
+        let nodes: Vec<String> = view.state.members.values().map(|member| member.value.name.clone()).collect();
+        reply.cut(filter.limit, &nodes);
+        // A search stops at its limit, so older messages may follow a full reply.
+        let is_full = reply.messages.len() == filter.limit && !(1..=filter.limit).contains(&filter.ids.len());
+        if let Some(oldest) = reply.messages.first().filter(|_| is_full) {
+            reply.more = nodes.into_iter().map(|node| (node, oldest.id.clone())).collect();
+            reply.back_to.clone_from(&oldest.received_at);
+        }
+    }
+    complete_subjects(&mut reply.messages, sees_subjects);
     reply.messages.sort_by(|a, b| a.received_at.cmp(&b.received_at).then_with(|| a.id.cmp(&b.id)));
-    // Pages are not cut, because the next page continues after all their rows.
-    if !request.in_pages {
-        let beyond = reply.messages.len().saturating_sub(limit);
-        reply.messages.drain(..beyond);
+    if request.with_device_names && !request.this_node_only {
+        let addresses = reply.messages.iter().filter_map(|message| message.client_ip.parse().ok()).collect();
+        reply.device_names = device_names::of(context, addresses).await;
     }
     Ok(reply)
 }
@@ -255,7 +277,7 @@ pub(crate) async fn export(
     let (mut pages, mut others, mut spools) = (Vec::new(), Vec::new(), vec![context.node_name.clone()]);
     if !request.this_node_only {
         // Events are deleted with their message, which may be days older.
-        let accepted = period.start.saturating_sub(7 * DAY_MS)..period.end;
+        let accepted = period.start.saturating_sub(WAITED_MAX_MS)..period.end;
         let mut reading = Reading::begin(context, false).await;
         if filter.is_about_queues() {
             spools = reading.coverage.members.keys().cloned().collect();

@@ -1,6 +1,7 @@
 //! Requests for what the nodes record: logs, dialogues, sessions, refusals, usage, reports and the audit trail.
 
 pub(super) mod audit;
+pub(crate) mod device_names;
 pub(super) mod devices;
 pub(super) mod dialogue;
 pub(super) mod log;

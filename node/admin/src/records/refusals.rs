@@ -29,6 +29,7 @@ pub(crate) async fn list(
         session_id: request.session_id.trim_matches(['[', ']']).to_owned(),
         user: request.user.clone(),
         connector: request.connector.clone(),
+        text: request.text.trim().to_lowercase(),
         since_ms: request.since_ms.unwrap_or_else(|| now_ms().saturating_sub(DAY_MS)),
         until_ms: request.until_ms,
         limit,
@@ -39,11 +40,14 @@ pub(crate) async fn list(
     let mut refusals: Vec<_> = found.into_iter().map(|(node, refusal)| refusal_out(&node, refusal)).collect();
     let asked = &v1::ListRefusalsRequest { this_node_only: true, ..request.clone() };
     let came = reading.ask_older(&[], &[], |mut client| async move { client.list_refusals(asked.clone()).await }).await;
-    // A node of version 0.2.0 does not know these filters.
+    // Older nodes do not know these filters.
+    let text = request.text.trim().to_lowercase();
     let (sender, recipient) = addresses(&request.sender, &request.recipient)?;
     let others = came.into_iter().flat_map(|other| other.refusals);
     refusals.extend(others.filter(|other| {
-        sender.as_ref().is_none_or(|wanted| wanted.means(&other.sender))
+        let names = [&other.sender, &other.recipient, &other.helo, &other.user, &other.connector, &other.client_ip];
+        names.iter().any(|name| name.to_lowercase().contains(&text))
+            && sender.as_ref().is_none_or(|wanted| wanted.means(&other.sender))
             && recipient.as_ref().is_none_or(|wanted| wanted.means(&other.recipient))
     }));
     refusals.sort_by(|a, b| b.time.cmp(&a.time));

@@ -132,7 +132,7 @@ impl Search {
                 limit: rows,
                 in_pages: true,
                 after: after.clone(),
-                this_node_only: false,
+                ..Default::default()
             };
             async {
                 let refusals = async {

@@ -20,6 +20,8 @@ pub struct RefusalFilter {
     pub connector: String,
     pub sender: Option<AddressFilter>,
     pub recipient: Option<AddressFilter>,
+    /// Any part of an address or name, in lower case.
+    pub text: String,
     pub since_ms: i64,
     pub until_ms: Option<i64>,
     pub limit: usize,
@@ -33,6 +35,13 @@ impl RefusalFilter {
     pub fn search(&self, store: &JournalStore) -> Result<Vec<(String, Refusal)>, JournalError> {
         let (needle, mut found, mut second) = (self.needle(), Vec::new(), 0);
         let needle = memmem::Finder::new(&needle);
+        // JSON may escape other characters.
+        let word = self
+            .text
+            .split(|c: char| !c.is_ascii_alphanumeric())
+            .max_by_key(|word| word.len())
+            .map(memmem::Finder::new);
+        let word = word.filter(|word| !word.needle().is_empty());
         let (first, last) = (time_key(self.since_ms / 1000 * 1000), time_key(self.until_ms.unwrap_or(i64::MAX)));
         for row in store.scan(Kind::REFUSAL, (&first, &last), true)? {
             let row = row?;
@@ -46,6 +55,8 @@ impl RefusalFilter {
                 continue;
             };
             let lines = row.value().rsplit(|byte| *byte == b'\n').filter(|line| needle.find(line).is_some());
+            let lines =
+                lines.filter(|line| word.as_ref().is_none_or(|word| word.find(&line.to_ascii_lowercase()).is_some()));
             let refusals = lines.filter_map(|line| serde_json::from_slice(line).ok()).filter(|one| self.matches(one));
             found.extend(refusals.map(|refusal| (replica.head.node.clone(), refusal)));
         }
@@ -59,12 +70,19 @@ impl RefusalFilter {
         let names = |wanted: Option<&AddressFilter>, found: &str| {
             wanted.is_none_or(|wanted| !found.is_empty() && wanted.means(found))
         };
+        let Refusal { sender, recipient, helo, user, connector, source, .. } = refusal;
+        let has_text = || {
+            [sender, recipient, helo, user, connector, &source.to_string()]
+                .iter()
+                .any(|name| name.to_lowercase().contains(&self.text))
+        };
         self.client.is_none_or(|(first, last)| (first..=last).contains(&refusal.source))
             && is(&self.session_id, &refusal.session_id)
             && is(&self.user, &refusal.user)
             && is(&self.connector, &refusal.connector)
             && names(self.sender.as_ref(), &refusal.sender)
             && names(self.recipient.as_ref(), &refusal.recipient)
+            && (self.text.is_empty() || has_text())
             && refusal.at_ms >= self.since_ms
             && self.until_ms.is_none_or(|until| refusal.at_ms < until)
     }

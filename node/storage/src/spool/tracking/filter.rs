@@ -1,7 +1,9 @@
 //! Which messages a request is about. Tracking, the queue and kept messages are all searched by these conditions.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::net::IpAddr;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use posthouse_smtp::mail::{AddressFilter, Domain, subject_has};
@@ -37,6 +39,12 @@ pub struct TrackingFilter {
     pub session_id: Option<String>,
     /// Part of the `Subject`, in any case.
     pub subject: Option<String>,
+    pub text: Option<AnyPart>,
+    /// One of these devices.
+    pub devices: Option<HashSet<IpAddr>>,
+    /// Only messages that reports count: not the non-delivery reports and alerts of the cluster.
+    pub is_counted: bool,
+    pub end: Option<RecipientEnd>,
     /// The current status.
     pub status: Option<TrackingStatus>,
     /// Only messages that have failed and are kept.
@@ -63,9 +71,7 @@ impl TrackingFilter {
         let client = self.client.filter(|(first, last)| first == last).map(|(address, _)| address.to_string());
         let texts = [&self.message_id, &self.user, &self.session_id, &self.connector, &self.subject];
         let all: Vec<String> = texts.into_iter().flatten().cloned().chain(addresses).chain(client).collect();
-        // JSON may escape other characters.
-        let plain = all.iter().flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && !"@.-_".contains(c)));
-        plain.max_by_key(|text| text.len()).unwrap_or_default().to_ascii_lowercase()
+        longest_plain(&all)
     }
 
     /// Whether it selects messages that wait or are kept. Only the queues know which do.
@@ -85,7 +91,15 @@ impl TrackingFilter {
     pub(super) fn matches_steps(&self, record: &TrackingRecord) -> bool {
         let is_error =
             |one: &TrackingEvent| one.event != TrackingEventKind::Delivered && self.matches_error(&one.reply);
-        self.matches_status(record) && (self.error.is_none() || record.events.iter().any(is_error))
+        let has_end = |end: &RecipientEnd| {
+            record.events.iter().filter(|event| end.is(event)).any(|event| {
+                end.took_ms.contains(&u64::try_from(event.at_ms.saturating_sub(record.received_at_ms)).unwrap_or(0))
+                    && self.domain.as_ref().is_none_or(|wanted| is_at(&event.recipient, wanted))
+            })
+        };
+        self.matches_status(record)
+            && (self.error.is_none() || record.events.iter().any(is_error))
+            && self.end.as_ref().is_none_or(has_end)
     }
 
     pub(super) fn matches_status(&self, record: &TrackingRecord) -> bool {
@@ -100,11 +114,7 @@ impl TrackingFilter {
         self.id.is_none_or(|wanted| wanted == id)
             && (self.ids.is_empty() || self.ids.contains(&id))
             && same(&self.node, &head.node)
-            && self.domain.as_ref().is_none_or(|wanted| {
-                head.recipients
-                    .iter()
-                    .any(|one| one.rsplit_once('@').is_some_and(|(_, domain)| domain == wanted.as_str()))
-            })
+            && self.domain.as_ref().is_none_or(|wanted| head.recipients.iter().any(|one| is_at(one, wanted)))
             && self.message_id.as_ref().is_none_or(|wanted| bare(wanted) == bare(&head.message_id))
             && self.sender.as_ref().is_none_or(|wanted| {
                 wanted.means(&head.sender) || head.original_sender.as_ref().is_some_and(|one| wanted.means(one))
@@ -129,6 +139,9 @@ impl TrackingFilter {
             && same(&self.session_id, &head.session_id)
             && self.since_ms.is_none_or(|since| head.received_at_ms >= since)
             && self.before_ms.is_none_or(|before| head.received_at_ms < before)
+            && !(self.is_counted && head.session_id.is_empty())
+            && self.devices.as_ref().is_none_or(|wanted| wanted.contains(&head.client_ip.to_canonical()))
+            && self.text.as_ref().is_none_or(|text| text.is_in_head(head))
             && self.waiting.as_ref().is_none_or(|test| test.0(id))
     }
 
@@ -157,6 +170,71 @@ impl TrackingFilter {
     pub(in crate::spool) fn means_kept(&self, recipient: &Recipient) -> bool {
         recipient.is_kept && self.means(recipient)
     }
+}
+
+/// A text that may be anywhere in the names and addresses of a message.
+#[derive(Clone, Debug)]
+pub struct AnyPart {
+    /// In lower case.
+    pub part: String,
+    pub is_for_subjects: bool,
+    /// The devices that have it in their name or address. Tracking does not store their names.
+    pub devices: HashSet<IpAddr>,
+}
+
+impl AnyPart {
+    pub fn is_in<'a>(&self, device: IpAddr, subject: &str, mut names: impl Iterator<Item = &'a str>) -> bool {
+        self.devices.contains(&device.to_canonical())
+            || names.any(|name| name.to_lowercase().contains(&self.part))
+            || self.is_for_subjects && subject_has(subject, &self.part)
+    }
+
+    /// A `Message-ID` matches only as a whole, because a short word is in many of them by chance.
+    fn is_in_head(&self, head: &TrackingHead<'_>) -> bool {
+        let addresses = head.recipients.iter().chain(&*head.original_recipients).chain(&*head.discarded);
+        let addresses = addresses.chain([&head.sender]).chain(&head.original_sender).map(String::as_str);
+        let names = addresses.chain([&*head.header_sender, &*head.connector]).chain(head.user.as_deref());
+        self.is_in(head.client_ip, &head.subject, names)
+            || self.part.contains('@') && bare(&head.message_id).eq_ignore_ascii_case(bare(&self.part))
+    }
+
+    /// As [`TrackingFilter::needle`], unless the device or an encoded subject matches.
+    pub(super) fn needle(&self) -> String {
+        longest_plain(std::slice::from_ref(&self.part))
+    }
+}
+
+/// A recipient was delivered, or has failed, within a period.
+#[derive(Clone, Debug)]
+pub struct RecipientEnd {
+    pub is_delivery: bool,
+    pub at_ms: Range<i64>,
+    /// From the acceptance of the message.
+    pub took_ms: RangeInclusive<u64>,
+}
+
+impl RecipientEnd {
+    pub(super) fn is(&self, event: &TrackingEvent) -> bool {
+        self.at_ms.contains(&event.at_ms) && self.kinds().contains(&event.event)
+    }
+
+    pub(super) fn kinds(&self) -> &'static [TrackingEventKind] {
+        if self.is_delivery {
+            &[TrackingEventKind::Delivered]
+        } else {
+            &[TrackingEventKind::Failed, TrackingEventKind::Expired]
+        }
+    }
+}
+
+fn longest_plain(all: &[String]) -> String {
+    // JSON may escape other characters.
+    let plain = all.iter().flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && !"@.-_".contains(c)));
+    plain.max_by_key(|text| text.len()).unwrap_or_default().to_ascii_lowercase()
+}
+
+fn is_at(address: &str, wanted: &Domain) -> bool {
+    address.rsplit_once('@').is_some_and(|(_, domain)| domain == wanted.as_str())
 }
 
 fn bare(message_id: &str) -> &str {

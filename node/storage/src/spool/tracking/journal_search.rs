@@ -2,6 +2,7 @@
 //! journals have counts once. Blocking.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::ops::{Range, RangeInclusive};
 use std::time::Instant;
 
@@ -9,7 +10,10 @@ use memchr::memmem::{self, Finder};
 
 use super::blocks::{items, second_of, unpack};
 use super::query::{ARRIVAL_MAX_MS, EXPORT_PAGE_MESSAGES, IDS_AHEAD_MAX_MS, PAGE_ROWS_MAX, PAGE_TIME};
-use super::{TrackingEventKind, TrackingFilter, TrackingHead, TrackingRecord, TrackingStatus, TrackingStep};
+use super::{
+    AnyPart, RecipientEnd, TrackingEventKind, TrackingFilter, TrackingHead, TrackingRecord, TrackingStatus,
+    TrackingStep,
+};
 use crate::journal::{JournalError, JournalStore, Kind, Row, time_key};
 use crate::spool::{MessageId, TrackingPage};
 
@@ -27,6 +31,10 @@ pub struct JournalSearch<'a> {
     events_in: Option<Range<i64>>,
     /// Every matching head has this text, in any case. It saves parsing the other heads.
     needle: Finder<'static>,
+    /// The same for a search in all fields.
+    text_needle: Finder<'static>,
+    /// Every step with the wanted end has one of these texts.
+    end_needles: Vec<Finder<'static>>,
     began: Instant,
     page: TrackingPage,
     rows: usize,
@@ -36,7 +44,20 @@ impl<'a> JournalSearch<'a> {
     #[must_use]
     pub fn new(store: &'a JournalStore, filter: &'a TrackingFilter) -> Self {
         let needle = Finder::new(&filter.needle()).into_owned();
-        Self { store, filter, events_in: None, needle, began: Instant::now(), page: TrackingPage::default(), rows: 0 }
+        let text_needle = Finder::new(&filter.text.as_ref().map(AnyPart::needle).unwrap_or_default()).into_owned();
+        let end_needles =
+            filter.end.iter().flat_map(RecipientEnd::kinds).map(|kind| Finder::new(kind.as_str())).collect();
+        Self {
+            store,
+            filter,
+            events_in: None,
+            needle,
+            text_needle,
+            end_needles,
+            began: Instant::now(),
+            page: TrackingPage::default(),
+            rows: 0,
+        }
     }
 
     /// The newest matching messages before `before`.
@@ -117,18 +138,45 @@ impl<'a> JournalSearch<'a> {
     /// The messages with a head that matches.
     fn matching(&self, blocks: &[Row], ids: &RangeInclusive<MessageId>) -> BTreeSet<MessageId> {
         let (filter, mut found, mut lower) = (self.filter, BTreeSet::new(), Vec::new());
+        let ended = filter.end.as_ref().map(|end| self.ended(blocks, end));
+        if ended.as_ref().is_some_and(BTreeSet::is_empty) {
+            return found;
+        }
         for block in blocks {
             for item in items(&unpack(block.value())).filter(|item| item.step == 0 && ids.contains(&item.id)) {
                 lower.clear();
                 lower.extend(item.json.iter().map(u8::to_ascii_lowercase));
-                let is_encoded = || filter.subject.is_some() && memmem::find(&lower, b"=?").is_some();
+                let is_encoded = || memmem::find(&lower, b"=?").is_some();
+                let may_have = |text: &AnyPart| {
+                    self.text_needle.find(&lower).is_some()
+                        || text.is_for_subjects && is_encoded()
+                        || !text.devices.is_empty() && client_ip(&lower).is_none_or(|ip| text.devices.contains(&ip))
+                };
                 if (filter.ids.is_empty() || filter.ids.contains(&item.id))
-                    && (self.needle.find(&lower).is_some() || is_encoded())
+                    && ended.as_ref().is_none_or(|ended| ended.contains(&item.id))
+                    && (self.needle.find(&lower).is_some() || filter.subject.is_some() && is_encoded())
+                    && filter.text.as_ref().is_none_or(may_have)
                     && serde_json::from_slice(item.json).is_ok_and(|head| filter.matches(item.id, &head))
                 {
                     found.insert(item.id);
                 }
             }
+        }
+        found
+    }
+
+    /// The messages with such an end. It saves joining the steps of the other messages.
+    fn ended(&self, blocks: &[Row], end: &RecipientEnd) -> BTreeSet<MessageId> {
+        let has_end = |json: &[u8]| {
+            self.end_needles.iter().any(|needle| needle.find(json).is_some())
+                && serde_json::from_slice(json)
+                    .is_ok_and(|step: TrackingStep| step.events.iter().any(|one| end.is(one)))
+        };
+        let mut found = BTreeSet::new();
+        for block in blocks {
+            found.extend(
+                items(&unpack(block.value())).filter(|item| item.step > 0 && has_end(item.json)).map(|item| item.id),
+            );
         }
         found
     }
@@ -149,6 +197,13 @@ impl<'a> JournalSearch<'a> {
     fn in_order<T>(&self, sorted: BTreeSet<T>) -> Vec<T> {
         if self.events_in.is_some() { sorted.into_iter().collect() } else { sorted.into_iter().rev().collect() }
     }
+}
+
+/// Reads the device's address from a head, without parsing the rest.
+fn client_ip(json: &[u8]) -> Option<IpAddr> {
+    const NAME: &[u8] = br#""client_ip":""#;
+    let value = json.get(memmem::find(json, NAME)? + NAME.len()..)?.split(|byte| *byte == b'"').next()?;
+    Some(str::from_utf8(value).ok()?.parse::<IpAddr>().ok()?.to_canonical())
 }
 
 /// The node that accepted a message has its head, and the last node that took it over has its status.

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{MessageId, MessageRecord, RecipientState};
 pub(super) use event_detail::EventDetail;
-pub use filter::{IdTest, TrackingFilter};
+pub use filter::{AnyPart, IdTest, RecipientEnd, TrackingFilter};
 
 /// Events per message. Further ones are dropped, except those that end the message or a recipient.
 pub const EVENTS_PER_MESSAGE_MAX: u16 = 200;

@@ -1,0 +1,80 @@
+//! The conditions that only a trace has: a period, a text in any field, the name of a device, and what a report counts.
+
+use std::net::IpAddr;
+
+use posthouse_proto::v1::{MessageTraceRequest, TracedMessage};
+use posthouse_storage::journal::DAY_MS;
+use posthouse_storage::spool::{AnyPart, RecipientEnd, TrackingFilter};
+use tonic::Status;
+
+use super::queue::{ago, limit};
+use super::tracking::needs_new_nodes;
+use crate::context::Context;
+use crate::problem::reject;
+use crate::records::device_names;
+use crate::records::reading::Reading;
+
+/// How long before an event its message is looked for.
+pub(super) const WAITED_MAX_MS: i64 = 7 * DAY_MS;
+
+/// Adds the conditions of `request` to those of its `letters`.
+pub(super) async fn narrowed(
+    context: &Context,
+    request: &MessageTraceRequest,
+    mut filter: TrackingFilter,
+) -> Result<TrackingFilter, Status> {
+    let since_secs = if request.since_secs == 0 { 24 * 3600 } else { request.since_secs };
+    let (since_ms, until_ms) =
+        (request.since_ms.unwrap_or_else(|| ago(since_secs)).max(0), request.until_ms.map(|ms| ms.max(0)));
+    filter.end = match request.counted.as_str() {
+        "" | "accepted" if request.slower_than_ms.or(request.within_ms).is_none() => None,
+        word @ ("delivered" | "failed") => Some(RecipientEnd {
+            is_delivery: word == "delivered",
+            at_ms: since_ms..until_ms.unwrap_or(i64::MAX),
+            took_ms: request.slower_than_ms.map_or(0, |ms| ms.saturating_add(1))
+                ..=request.within_ms.unwrap_or(u64::MAX),
+        }),
+        word => {
+            let cause = "it is delivered or failed; without a time to delivery also accepted";
+            return Err(reject("PH-TRACE-002", format!("counted cannot be \"{word}\""), cause));
+        }
+    };
+    filter.is_counted = !request.counted.is_empty();
+    // Only pages of older nodes can be narrowed afterwards.
+    if filter.is_counted || !request.in_pages && (request.needs_new_nodes() || request.since_ms.or(until_ms).is_some())
+    {
+        needs_new_nodes(context, "this filter")?;
+    }
+    filter.since_ms = filter.since_ms.max(Some(if filter.end.is_some() { since_ms - WAITED_MAX_MS } else { since_ms }));
+    filter.before_ms = filter.before_ms.into_iter().chain(until_ms).min();
+    filter.limit = limit(request.limit);
+    let [part, device] = [&request.text, &request.device].map(|text| text.trim().to_lowercase());
+    if part.is_empty() && device.is_empty() {
+        return Ok(filter);
+    }
+    let mut reading = Reading::begin(context, request.this_node_only).await;
+    if !device.is_empty() {
+        filter.devices = Some(device_names::having(context, &mut reading, device).await);
+    }
+    if !part.is_empty() {
+        let devices = device_names::having(context, &mut reading, part.clone()).await;
+        filter.text = Some(AnyPart { part, is_for_subjects: !request.without_subjects, devices });
+    }
+    Ok(filter)
+}
+
+/// Checks the conditions that a node before version 0.4.0 has ignored.
+pub(super) fn matches_of_older_node(filter: &TrackingFilter, message: &TracedMessage) -> bool {
+    let (Ok(device), Ok(received)) =
+        (message.client_ip.parse::<IpAddr>(), message.received_at.parse::<jiff::Timestamp>())
+    else {
+        return true;
+    };
+    // The first event has the addresses before aliases and rewriting.
+    let originals = message.events.first().map(|event| &event.detail);
+    let names = [&message.sender, &message.header_sender, &message.user, &message.connector];
+    let names = names.into_iter().chain(&message.recipients).chain(originals).map(String::as_str);
+    (filter.since_ms.unwrap_or(0)..filter.before_ms.unwrap_or(i64::MAX)).contains(&received.as_millisecond())
+        && filter.devices.as_ref().is_none_or(|wanted| wanted.contains(&device.to_canonical()))
+        && filter.text.as_ref().is_none_or(|text| text.is_in(device, &message.subject, names))
+}
