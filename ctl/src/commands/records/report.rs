@@ -149,8 +149,10 @@ fn table(request: &ReportRequest, reply: &ReportReply, by: Option<By>) -> Rows {
             ),
             (true, ">DELAY", if row.delivered_recipients == 0 { "-".to_owned() } else { delay(row.mean_delivery_ms) }),
             (true, "+>WITHIN A MINUTE", percent(within, row.delivered_recipients)),
+            (has_clients, "+>TLS 1.3", percent(row.accepted_messages_with_tls13, row.accepted_messages)),
             (has_clients, "+>RECIPIENTS", grouped(row.accepted_recipients)),
             (has_clients, "+>SIZE", size(row.accepted_bytes)),
+            (by == Some(By::Device), "+NAME", output::or_dash(&row.device_name)),
         ];
         all.into_iter()
             .filter(|(is_shown, ..)| *is_shown)
@@ -175,7 +177,8 @@ fn table(request: &ReportRequest, reply: &ReportReply, by: Option<By>) -> Rows {
 /// A heading and the rows, with one number in each cell.
 fn cells(reply: &ReportReply) -> impl Iterator<Item = Vec<String>> {
     const FIELDS: &str = "period from to name is_other accepted_messages accepted_messages_with_tls accepted_recipients \
-        accepted_bytes delivered_recipients delivered_recipients_with_tls failed_recipients refusals refusals_with_tls";
+        accepted_bytes delivered_recipients delivered_recipients_with_tls failed_recipients refusals refusals_with_tls \
+        accepted_messages_with_tls13 device_name";
     let bounds = reply.delivery_bounds_ms.iter().map(|bound_ms| format!("delivered_within_{bound_ms}_ms"));
     let heading = FIELDS.split(' ').chain(["mean_delivery_ms"]).map(str::to_owned).chain(bounds).collect();
     let rows = reply.rows.iter().map(|row| {

@@ -46,9 +46,13 @@ impl<'a> Reading<'a> {
         &mut self,
         read: impl FnOnce(&JournalStore) -> Result<T, JournalError> + Send + 'static,
     ) -> T {
+        self.wait_for(self.context.journal.read(read)).await
+    }
+
+    /// The same for a read that the caller has prepared.
+    pub(crate) async fn wait_for<T: Default>(&mut self, read: impl Future<Output = Result<T, JournalError>>) -> T {
         let is_well = self.coverage.complete_to_ms(&self.context.node_name).is_some();
-        let found =
-            tokio::time::timeout(if is_well { READ_TIMEOUT } else { patience() }, self.context.journal.read(read));
+        let found = tokio::time::timeout(if is_well { READ_TIMEOUT } else { patience() }, read);
         let found = found.await.ok().and_then(Result::ok);
         self.is_unreadable |= found.is_none();
         found.unwrap_or_default()

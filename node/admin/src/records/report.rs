@@ -8,10 +8,11 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, Unit};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
-use posthouse_storage::journal::{DAY_MS, Gap, GapCause, HOUR_MS, JournalError, Kind};
+use posthouse_storage::journal::{DAY_MS, Gap, GapCause, HOUR_MS, JournalError, JournalStore, Kind};
 use posthouse_storage::sums::{Count, Counts, DELIVERY_BOUNDS_MS, Dimension, OTHER, Reports};
 use tonic::Status;
 
+use super::device_names;
 use super::reading::{Reading, gap_out};
 use crate::context::Context;
 use crate::problem::reject;
@@ -49,9 +50,13 @@ pub(crate) async fn report(context: &Context, request: v1::ReportRequest) -> Res
     // In an earlier time zone, the first hour of the cluster may have begun before `start`.
     let first_ms = if start <= created_ms { start - HOUR_MS } else { start };
     let (time_zone, read) = (query.zone.iana_name().unwrap_or("UTC").to_owned(), period.clone());
-    let (rows, total) = reading
-        .read(move |store| query.run(&Reports { store, zone: query.zone.clone(), now_ms }, &read, first_ms))
-        .await;
+    let by = query.by;
+    let add_up =
+        move |store: &JournalStore| query.run(&Reports { store, zone: query.zone.clone(), now_ms }, &read, first_ms);
+    let (mut rows, total, names) = match by {
+        Some(_) => reading.wait_for(context.journal.read_long(add_up)).await,
+        None => reading.read(add_up).await,
+    };
     if rows.len() > ROWS_MAX {
         return Err(reject(
             INVALID,
@@ -59,12 +64,16 @@ pub(crate) async fn report(context: &Context, request: v1::ReportRequest) -> Res
             format!("the limit is {ROWS_MAX}: ask for a shorter time, longer periods or fewer names"),
         ));
     }
+    if by == Some(Dimension::Device) && !rows.is_empty() {
+        let known = device_names::of(context, rows.iter().filter_map(|row| row.name.parse().ok()).collect()).await;
+        rows.iter_mut().for_each(|row| row.device_name = known.get(&row.name).cloned().unwrap_or_default());
+    }
     let v1::UsageScope { mut gaps, unreachable, .. } = reading.scope(&[kind], &period);
     if asked.start.max(created_ms) < start {
         gaps.insert(0, gap_out(Gap { node: String::new(), from_ms: 0, to_ms: start, cause: GapCause::Expired }, 0));
     }
     let (total, delivery_bounds_ms) = (Some(row_out(&period, "", b"", &total)), DELIVERY_BOUNDS_MS.to_vec());
-    Ok(v1::ReportReply { rows, total, time_zone, delivery_bounds_ms, gaps, unreachable })
+    Ok(v1::ReportReply { rows, total, time_zone, delivery_bounds_ms, gaps, unreachable, names: names as u64 })
 }
 
 /// The period of a request: 30 days unless it has a beginning.
@@ -125,14 +134,14 @@ impl Query {
         Ok(Self { per, by, name, limit: if request.limit == 0 { 100 } else { request.limit as usize }, rank, zone })
     }
 
-    /// The rows, and their total. The first row is read from `first_ms` on. Blocking.
+    /// The rows, their total, and the number of names. The first row is read from `first_ms` on. Blocking.
     fn run(
         &self,
         reports: &Reports<'_>,
         period: &Range<i64>,
         first_ms: i64,
-    ) -> Result<(Vec<v1::ReportRow>, Counts), JournalError> {
-        let (mut rows, mut total) = (Vec::new(), Counts::default());
+    ) -> Result<(Vec<v1::ReportRow>, Counts, usize), JournalError> {
+        let (mut rows, mut total, mut names) = (Vec::new(), Counts::default(), 0);
         let parts = self
             .per
             .map_or_else(|| vec![period.clone()], |per| Reports::split(&self.zone, per, period.clone()).collect());
@@ -149,6 +158,7 @@ impl Query {
             let is_wanted =
                 |name: &[u8]| self.name.is_empty() || name == OTHER || name.eq_ignore_ascii_case(self.name.as_bytes());
             let mut named: Vec<_> = table.rows().filter(|(name, _)| is_wanted(name)).collect();
+            names = names.max(named.iter().filter(|(name, counts)| *name != OTHER && (self.rank)(counts) > 0).count());
             named.sort_unstable_by_key(|(name, counts)| {
                 (
                     *name == OTHER,
@@ -174,7 +184,7 @@ impl Query {
         }
         // A message to several domains is in several rows.
         let overlaps = self.by == Some(Dimension::Domain) && self.name.is_empty() && !period.is_empty();
-        Ok((rows, if overlaps { reports.total(&(first_ms..period.end))? } else { total }))
+        Ok((rows, if overlaps { reports.total(&(first_ms..period.end))? } else { total }, names))
     }
 
     fn label(&self, at_ms: i64) -> String {
@@ -201,6 +211,8 @@ fn row_out(period: &Range<i64>, label: &str, name: &[u8], counts: &Counts) -> v1
         is_other: name == OTHER,
         accepted_messages: counts[Count::Messages],
         accepted_messages_with_tls: counts[Count::MessagesWithTls],
+        accepted_messages_with_tls13: counts[Count::MessagesWithTls13],
+        device_name: String::new(),
         accepted_recipients: counts[Count::Recipients],
         accepted_bytes: counts[Count::Bytes],
         delivered_recipients: counts[Count::Delivered],

@@ -28,11 +28,13 @@ pub enum Count {
     RefusedWithTls,
     /// Of all delivered recipients together.
     DeliveryMs,
+    /// Follows the counts of [`DELIVERY_BOUNDS_MS`].
+    MessagesWithTls13 = 10 + DELIVERY_BOUNDS_MS.len() as isize,
 }
 
 /// A number for each [`Count`] and each of [`DELIVERY_BOUNDS_MS`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Counts([u64; FIRST_BOUND + DELIVERY_BOUNDS_MS.len()]);
+pub struct Counts([u64; Count::MessagesWithTls13 as usize + 1]);
 
 impl Counts {
     #[must_use]
@@ -55,7 +57,7 @@ impl Counts {
 
     /// The recipients that were delivered within each of [`DELIVERY_BOUNDS_MS`].
     pub fn delivered_within(&self) -> impl Iterator<Item = u64> {
-        self.0[FIRST_BOUND..].iter().scan(0_u64, |sum, count| {
+        self.0[FIRST_BOUND..].iter().take(DELIVERY_BOUNDS_MS.len()).scan(0_u64, |sum, count| {
             *sum = sum.saturating_add(*count);
             Some(*sum)
         })

@@ -95,6 +95,7 @@ pub struct Journal {
     /// Why the database must be opened again.
     failure: Mutex<Option<JournalError>>,
     reads: Arc<Semaphore>,
+    long_read: Arc<Semaphore>,
     /// The other members, by name.
     links: watch::Sender<BTreeMap<String, Link>>,
     /// Counts the questions. Each makes all links pull at once.
@@ -121,6 +122,7 @@ impl Journal {
             open: watch::Sender::default(),
             failure: Mutex::default(),
             reads: Arc::new(Semaphore::new(READS_MAX)),
+            long_read: Arc::new(Semaphore::new(1)),
             links: watch::Sender::default(),
             questions: watch::Sender::default(),
             needs_refill: Notify::new(),
@@ -149,6 +151,23 @@ impl Journal {
         let (store, id) = self.opened()?;
         let (result, _turn) = run_blocking(move || (read(&store), turn)).await;
         result.inspect_err(|error| self.fail(id, error))
+    }
+
+    /// As [`Self::read`], for a read that may compute for seconds. Only one runs at a time, also after its caller has gone
+    /// away, so that mail keeps the other processors.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn read_long<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&JournalStore) -> Result<T, JournalError> + Send + 'static,
+    ) -> Result<T, JournalError> {
+        let turn = Arc::clone(&self.long_read).acquire_owned().await;
+        self.read(move |store| {
+            let _turn = turn;
+            read(store)
+        })
+        .await
     }
 
     /// Returns when a second node has all records so far, or after a second.

@@ -14,6 +14,25 @@ pub struct Via {
     pub is_tls: bool,
 }
 
+/// How a message came in.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::spool) enum ClientTls {
+    Off,
+    Tls12,
+    Tls13,
+}
+
+impl ClientTls {
+    /// From version and cipher suite, as the `Received` field has them.
+    pub(in crate::spool) fn of(tls: Option<&str>) -> Self {
+        match tls {
+            None => Self::Off,
+            Some(tls) if tls.starts_with("version=TLSv1_3") => Self::Tls13,
+            Some(_) => Self::Tls12,
+        }
+    }
+}
+
 /// Recipients that an update has changed. They are counted when it is written.
 #[derive(Debug)]
 pub(in crate::spool) struct Changed {
@@ -49,11 +68,12 @@ impl Changed {
 }
 
 /// Counts a message that gets its `250`.
-pub(in crate::spool) fn count_accepted(sums: &Sums, record: &MessageRecord, is_tls: bool) {
+pub(in crate::spool) fn count_accepted(sums: &Sums, record: &MessageRecord, tls: ClientTls) {
     let with = |recipients: usize| {
         Counts::of([
             (Count::Messages, 1),
-            (Count::MessagesWithTls, is_tls.into()),
+            (Count::MessagesWithTls, (tls != ClientTls::Off).into()),
+            (Count::MessagesWithTls13, (tls == ClientTls::Tls13).into()),
             (Count::Bytes, record.length),
             (Count::Recipients, recipients as u64),
         ])

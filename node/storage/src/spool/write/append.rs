@@ -24,7 +24,7 @@ use crate::spool::db::recent_cache::ArrivingBody;
 use crate::spool::db::record::BodyHasher;
 use crate::spool::db::store::Store;
 use crate::spool::state::SpoolState;
-use crate::spool::tracking::counting::count_accepted;
+use crate::spool::tracking::counting::{ClientTls, count_accepted};
 use crate::spool::{MessageId, MessageRecord, NewMessage, Parent, SpoolError};
 
 /// Size of a chunk, and the most content that a session needs in memory besides the cache.
@@ -221,7 +221,7 @@ impl Append {
             return Err(SpoolError::Failing(reason));
         }
         let Some(mut sum) = self.sum.take() else { return Err(SpoolError::Closed) };
-        let is_tls = message.tls.is_some();
+        let tls = ClientTls::of(message.tls.as_deref());
         if message.envelope.recipients.is_empty() {
             let digest = sum.finish_with(&self.buffer, 0);
             let record = MessageRecord::new(self.id, (self.store.node_id, self.state.copies.epoch()), message, digest);
@@ -234,7 +234,7 @@ impl Append {
             return answer
                 .await
                 .map_err(|_| SpoolError::Closed)?
-                .map(|_| count_accepted(&self.state.sums, &accepted, is_tls));
+                .map(|_| count_accepted(&self.state.sums, &accepted, tls));
         }
         if let Some(mut large) = self.large.take() {
             let last = self.take_chunk();
@@ -276,7 +276,7 @@ impl Append {
         if committed.is_err() {
             self.chunks = chunks;
         } else if let Some(record) = accepted {
-            count_accepted(&self.state.sums, &record, is_tls);
+            count_accepted(&self.state.sums, &record, tls);
         }
         committed
     }
