@@ -17,6 +17,7 @@ mod messages;
 mod peers;
 mod problem;
 mod records;
+mod repeated;
 mod rights;
 #[cfg(test)]
 mod role_tests;

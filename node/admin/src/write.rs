@@ -14,9 +14,9 @@ use posthouse_runtime::clock::now_ms;
 use tonic::Status;
 
 use super::context::Context;
-use super::convert;
 use super::problem::{invalid, not_committed, refused};
 use super::rights::Right;
+use super::{convert, repeated};
 
 /// Who requests a change, and from where.
 #[derive(Clone)]
@@ -89,7 +89,7 @@ pub(super) async fn write(
     context: &Context,
     actor: &Actor,
     options: Option<v1::WriteOptions>,
-    change: Change,
+    mut change: Change,
     mut warnings: Vec<Warning>,
 ) -> Result<v1::WriteReply, Status> {
     let dry_run = actor.is_dry_run(options.as_ref());
@@ -102,6 +102,7 @@ pub(super) async fn write(
             "add --reason TEXT",
         ));
     }
+    repeated::keep_equal_secrets(context, &actor.view(context).state, &mut change);
     // Every override passes here, also those in a batch or an undo. A change that the guard accepts does not need it.
     let may_override = actor.has(Task::OverrideGuard);
     let command = Command {
@@ -120,9 +121,12 @@ pub(super) async fn write(
         context.raft.check(&command).map_err(|error| not_committed(&error))?;
     }
     let (mut differences, mut has_more_differences, mut guard) = (Vec::new(), false, None);
+    let unchanged = repeated::unchanged(context, &actor.view(context), &command, dry_run).await?;
     let (revision, outcome) = if let Some(trial) = &actor.trial {
         trial.was_dry_run_asked.fetch_or(options.dry_run, Ordering::Relaxed);
-        trial.apply(&command)
+        unchanged.unwrap_or_else(|| trial.apply(&command))
+    } else if let Some(unchanged) = unchanged {
+        unchanged
     } else if options.dry_run {
         let view = context.view();
         let mut state = view.state.clone();

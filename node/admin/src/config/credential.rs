@@ -31,8 +31,8 @@ const KEEP_OLD_SECS: u64 = 7 * 24 * 3600;
 enum Secrets {
     /// Keeps them.
     Kept,
-    /// Replaces all by this one.
-    Set(NewSecret),
+    /// Replaces all by this one, unless the only one has the given hash, which is of the same password.
+    Set(NewSecret, Option<String>),
     /// Adds this one. The previous one is accepted until the given time, or until the rotation is finished if there is
     /// none.
     Rotate(NewSecret, Option<i64>),
@@ -175,7 +175,7 @@ async fn prepare(context: &Context, actor: &Actor, request: &v1::PutCredentialRe
         Some(password) => {
             let secret = hash(request, found.as_ref(), password, now_ms).await?;
             match request.rotate {
-                false => Secrets::Set(secret),
+                false => Secrets::Set(secret, stored_hash(request, found.as_ref()).await),
                 true => Secrets::Rotate(secret, kept_until(request.keep_old_secs, now_ms)),
             }
         }
@@ -218,7 +218,13 @@ fn kept_until(keep_old_secs: Option<u64>, now_ms: i64) -> Option<i64> {
 fn change_secrets(credential: &mut Credential, secrets: &Secrets, now_ms: i64) -> Result<(), Status> {
     match secrets {
         Secrets::Kept => {}
-        Secrets::Set(secret) => credential.set_secret(secret.clone()),
+        Secrets::Set(secret, same) => {
+            let is_stored = matches!(credential.verifiers.as_slice(),
+                [only] if Some(&only.phc) == same.as_ref() && only.scram == secret.scram);
+            if !is_stored {
+                credential.set_secret(secret.clone());
+            }
+        }
         Secrets::Rotate(secret, until) => {
             credential.rotate(secret.clone(), *until, now_ms).map_err(|error| {
                 invalid(
@@ -234,6 +240,13 @@ fn change_secrets(credential: &mut Credential, secrets: &Secrets, now_ms: i64) -
         }
     }
     Ok(())
+}
+
+/// The newest stored hash, if it is of the password in the request.
+async fn stored_hash(request: &v1::PutCredentialRequest, found: Option<&Versioned<Arc<Credential>>>) -> Option<String> {
+    let password = request.password.clone().filter(|_| !request.generate)?;
+    let phc = found?.value.verifiers.last()?.phc.clone();
+    run_blocking(move || credential::verify(password.as_bytes(), &phc).then_some(phc)).await
 }
 
 /// Hashes a password on a blocking thread. Derives SCRAM keys if the request asks for them or the credential already
