@@ -80,6 +80,8 @@ fn join(mut parts: Vec<TracedMessage>) -> Option<TracedMessage> {
         (whole.status, whole.held_by) = (part.status, part.held_by);
         whole.kept |= part.kept;
     }
+    // Here, because nodes before 0.4.0 send only the number.
+    whole.internal_id_text = whole.internal_id.to_string();
     Some(whole)
 }
 
@@ -100,6 +102,7 @@ mod tests {
             node: accepted_by.to_owned(),
             status: status.to_owned(),
             events: events.collect(),
+            internal_id_text: "0".to_owned(),
             ..TracedMessage::default()
         }
     }

@@ -322,7 +322,7 @@ impl Admin for AdminService {
         request: Request<v1::ConnectorOverlapsRequest>,
     ) -> Result<Response<v1::ConnectorOverlapsReply>, Status> {
         let (context, _) = self.open(&request, Right::View)?;
-        Ok(Response::new(super::config::allowlist::overlaps(&context.view())))
+        Ok(Response::new(super::config::allowlist::overlaps(&context.view(), request.get_ref().skip)))
     }
 
     async fn put_domain(&self, request: Request<v1::PutDomainRequest>) -> Result<Response<v1::WriteReply>, Status> {

@@ -161,7 +161,7 @@ async fn find(console: &Console, ip: String) -> Result<Exit, Failure> {
 
 async fn lint(console: &Console, name: String) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
-    let request = LintAllowlistRequest { connector: name.clone() };
+    let request = LintAllowlistRequest { connector: name.clone(), ..Default::default() };
     let reply = match client.read(async |mut admin| admin.lint_allowlist(request.clone()).await).await {
         Ok(reply) => reply,
         Err(failure) => return Err(suggest(CONNECTOR, failure, &name, lookup::names(&mut client)).await),

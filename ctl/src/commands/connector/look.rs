@@ -99,7 +99,8 @@ pub(crate) async fn test(args: TestArgs, console: &Console) -> Result<Exit, Fail
 
 pub(crate) async fn overlaps(console: &Console) -> Result<Exit, Failure> {
     let mut client = console.client().await?;
-    let reply = client.read(async |mut admin| admin.connector_overlaps(ConnectorOverlapsRequest {}).await).await?;
+    let reply =
+        client.read(async |mut admin| admin.connector_overlaps(ConnectorOverlapsRequest::default()).await).await?;
     console.out.list("connector-overlaps", &reply, "overlaps", "inner_range", || {
         let mut rows = Rows::new(&["CONNECTOR", "RANGE", "INSIDE", "OF CONNECTOR", "+BIND", "EFFECT"]);
         for found in &reply.overlaps {

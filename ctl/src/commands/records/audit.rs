@@ -47,7 +47,7 @@ pub(crate) struct AuditArgs {
 pub(crate) async fn run(args: AuditArgs, console: &Console) -> Result<Exit, Failure> {
     let AuditArgs { who, action, filter, since, until, limit } = args;
     let [since_ms, until_ms] = [since, until].map(|time| time.map(Timestamp::as_millisecond));
-    let request = ListActionsRequest { since_ms, until_ms, who, action, filter, limit };
+    let request = ListActionsRequest { since_ms, until_ms, who, action, filter, limit, ..Default::default() };
     let mut client = console.client_in_zone().await?;
     let reply = client.read(async |mut admin| admin.list_actions(request.clone()).await).await?;
     console.out.list("audit", &reply, "actions", "time", || {

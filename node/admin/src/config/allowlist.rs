@@ -274,8 +274,9 @@ pub(crate) async fn lint(
         detail: finding.detail,
         fix: finding.fix,
     }));
-    let findings = findings.take(lint::SHOWN_MAX).collect();
-    Ok(v1::LintAllowlistReply { findings, revision: view.revision, found: count, unreachable })
+    let findings = findings.skip(request.skip as usize).take(lint::SHOWN_MAX).collect();
+    let is_cut = count > u64::from(request.skip) + lint::SHOWN_MAX as u64;
+    Ok(v1::LintAllowlistReply { findings, revision: view.revision, found: count, unreachable, is_cut })
 }
 
 /// All devices behind a source NAT have the rights of its one address.
@@ -294,10 +295,11 @@ fn shared_finding(view: &StateView, found: v1::SharedAddress) -> v1::LintFinding
 }
 
 /// Lists ranges that lie inside ranges of another connector.
-pub(crate) fn overlaps(view: &StateView) -> v1::ConnectorOverlapsReply {
+pub(crate) fn overlaps(view: &StateView, skip: u32) -> v1::ConnectorOverlapsReply {
     let found = lint::overlaps(&view.state);
     let count = found.len() as u64;
-    let overlaps = found.into_iter().take(lint::SHOWN_MAX).map(|overlap| v1::Overlap {
+    let is_cut = found.len() > skip as usize + lint::SHOWN_MAX;
+    let overlaps = found.into_iter().skip(skip as usize).take(lint::SHOWN_MAX).map(|overlap| v1::Overlap {
         inner_connector: overlap.inner.0,
         inner_range: overlap.inner.1.to_string(),
         outer_connector: overlap.outer.0,
@@ -305,7 +307,7 @@ pub(crate) fn overlaps(view: &StateView) -> v1::ConnectorOverlapsReply {
         binding: overlap.binding.to_string(),
         effect: overlap.effect,
     });
-    v1::ConnectorOverlapsReply { overlaps: overlaps.collect(), revision: view.revision, found: count }
+    v1::ConnectorOverlapsReply { overlaps: overlaps.collect(), revision: view.revision, found: count, is_cut }
 }
 
 #[cfg(test)]

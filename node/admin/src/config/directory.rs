@@ -145,6 +145,7 @@ pub(crate) fn accounts(view: &StateView, name: &str) -> Result<v1::ListDirectory
         v1::DirectoryAccount {
             user: cached.account.user.clone(),
             credentials: state.credentials_of(&cached.account).map(|found| found.user.clone()).collect(),
+            address_count: cached.account.addresses.len() as u64,
             addresses: cached.account.addresses.iter().take(ADDRESSES_SHOWN).map(|address| address.text()).collect(),
             last_login: rfc3339(cached.used_at_ms),
             confirmed_at: rfc3339(confirmed_ms),

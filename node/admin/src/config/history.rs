@@ -46,11 +46,11 @@ pub(crate) fn list(state: &ClusterState, request: &v1::ListAuditRequest) -> v1::
     let (who, period) =
         (request.who.to_lowercase(), request.since_ms.unwrap_or(0)..request.until_ms.unwrap_or(i64::MAX));
     let records = records.filter(|record| period.contains(&record.at_ms) && record.who.to_lowercase().contains(&who));
-    let records = records.filter(|record| {
+    let mut records = records.filter(|record| {
         !(request.without_nodes && (record.who.starts_with("node:") || record.is_part_of_drain()))
             && (object.is_empty() || touches(record.revision))
     });
-    let records: Vec<_> = records.take(limit).collect();
+    let (records, is_cut) = (records.by_ref().take(limit).collect::<Vec<_>>(), records.next().is_some());
     let mut settings = changed_settings(state, records.last().map_or(u64::MAX, |oldest| oldest.revision));
     let records = records.into_iter().map(|record| v1::AuditRecord {
         revision: record.revision,
@@ -62,11 +62,12 @@ pub(crate) fn list(state: &ClusterState, request: &v1::ListAuditRequest) -> v1::
         accepted_risk: record.accepted_risk,
         undo_role: Right::to_undo(state, record.revision).map_or("", Right::role).to_owned(),
         reason: record.reason.clone(),
+        object_count: state.history.get(&record.revision).map_or(0, |history| history.replaced.len() as u64),
         objects: state.history.get(&record.revision).map_or_else(Vec::new, |history| {
             history.replaced.iter().take(OBJECTS_SHOWN).map(|(key, _)| key.to_string()).collect()
         }),
     });
-    v1::ListAuditReply { records: records.collect() }
+    v1::ListAuditReply { records: records.collect(), is_cut }
 }
 
 /// Takes back one change.

@@ -342,6 +342,7 @@ pub(crate) async fn list(context: &Arc<Context>, request: v1::QueueRequest) -> R
     if !request.in_pages {
         reply.messages.truncate(limit);
     }
+    reply.is_cut = reply.matched > reply.messages.len() as u64 || !reply.more.is_empty();
     Ok(reply)
 }
 

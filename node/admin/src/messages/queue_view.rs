@@ -66,6 +66,7 @@ pub(crate) async fn shape(
     }
     reply.rows = rows.into_values().collect();
     reply.rows.sort_by(|a, b| b.total.cmp(&a.total).then_with(|| a.key.cmp(&b.key)));
+    reply.is_cut = reply.rows.len() >= rows_max || !reply.more.is_empty();
     reply.rows.truncate(rows_max);
     Ok(reply)
 }

@@ -391,5 +391,6 @@ fn trace_out(record: TrackingRecord) -> TracedMessage {
         subject: record.subject,
         header_sender: record.header_sender,
         internal_id: record.id.0,
+        internal_id_text: record.id.0.to_string(),
     }
 }

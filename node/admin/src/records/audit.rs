@@ -10,6 +10,7 @@ use serde::Serialize;
 use serde_json::Value;
 use tonic::{Response, Status};
 
+use super::page::Page;
 use super::reading::Reading;
 use super::report::period;
 use crate::context::Context;
@@ -145,19 +146,22 @@ fn is_set(value: &Value) -> bool {
 }
 
 pub(crate) async fn list(context: &Context, request: v1::ListActionsRequest) -> Result<v1::ListActionsReply, Status> {
-    let (period, limit) = (period(request.since_ms, request.until_ms)?, limit(request.limit));
+    let page = Page::parse(&request.after, limit(request.limit))?;
+    let whole = period(request.since_ms, request.until_ms)?;
+    let period = whole.start..page.until_ms().map_or(whole.end, |end| end.clamp(whole.start + 1, whole.end));
     let parts = [request.who, request.action, request.filter].map(|part| part.to_lowercase());
     let is_wanted = move |one: &Action| {
         [&one.who, &one.action, &one.filter].iter().zip(&parts).all(|(text, part)| text.to_lowercase().contains(part))
     };
     let (mut reading, read) = (Reading::begin(context, false).await, period.clone());
-    let found = reading.read(move |store| read_actions(store, &read, limit + 1, is_wanted)).await;
-    let (is_cut, v1::UsageScope { gaps, unreachable, .. }) =
-        (found.len() > limit, reading.scope(&[Kind::AUDIT], &period));
-    let actions = found.into_iter().take(limit).map(|(node, found)| {
+    let found = reading.read(move |store| read_actions(store, &read, page.to_read(), is_wanted)).await;
+    let v1::UsageScope { gaps, unreachable, .. } = reading.scope(&[Kind::AUDIT], &period);
+    let actions = found.into_iter().map(|(node, found)| {
         let Action { at_ms, who, role, from, action, filter, since_ms, until_ms, count, error } = found;
         let [since, until] = [since_ms, until_ms].map(|at_ms| at_ms.map(rfc3339).unwrap_or_default());
         v1::Action { time: rfc3339(at_ms), who, role, from, node, action, filter, since, until, count, error }
     });
-    Ok(v1::ListActionsReply { actions: actions.collect(), is_cut, gaps, unreachable })
+    let mut actions: Vec<_> = actions.collect();
+    let next = page.cut(&mut actions, |action| &action.time);
+    Ok(v1::ListActionsReply { actions, is_cut: !next.is_empty(), next, gaps, unreachable })
 }

@@ -289,9 +289,10 @@ fn page(
     }
     devices.sort_unstable_by(|a, b| (&b.last_seen, &a.address).cmp(&(&a.last_seen, &b.address)));
     let matched = devices.len() as u64;
+    let is_cut = devices.len() > request.skip as usize + limit(request.limit);
     let devices = devices.into_iter().skip(request.skip as usize).take(limit(request.limit));
     let devices = devices.map(|device| v1::Device { note: note(view, &device), ..device }).collect();
-    v1::ListDevicesReply { devices, matched, totals: Some(totals), ..Default::default() }
+    v1::ListDevicesReply { devices, matched, is_cut, totals: Some(totals), ..Default::default() }
 }
 
 fn totals(devices: &[v1::Device], today: i32) -> v1::DeviceTotals {

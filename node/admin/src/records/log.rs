@@ -98,6 +98,7 @@ pub(crate) async fn read(context: &Arc<Context>, request: v1::ReadLogRequest) ->
         reply.next.extend(missing);
         reply.unreachable = unreachable;
     }
+    reply.is_cut = reply.lines.len() >= limit;
     Ok(reply)
 }
 

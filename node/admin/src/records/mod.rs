@@ -6,6 +6,7 @@ pub(super) mod devices;
 pub(super) mod dialogue;
 pub(super) mod log;
 pub(super) mod narrow;
+mod page;
 pub(super) mod reading;
 pub(crate) mod refusals;
 pub(super) mod report;

@@ -8,6 +8,7 @@ use posthouse_runtime::clock::{now_ms, rfc3339};
 use posthouse_storage::journal::{DAY_MS, Kind};
 use tonic::Status;
 
+use super::page::Page;
 use super::reading::Reading;
 use super::sessions::source;
 use crate::context::Context;
@@ -19,7 +20,8 @@ pub(crate) async fn list(
     context: &Arc<Context>,
     request: v1::ListRefusalsRequest,
 ) -> Result<v1::ListRefusalsReply, Status> {
-    let limit = limit(request.limit);
+    let page = Page::parse(&request.after, limit(request.limit))?;
+    let (limit, until_ms) = (page.to_read(), page.until_ms().or(request.until_ms));
     let (sender, recipient) = addresses(&request.sender, &request.recipient)?;
     let filter = RefusalFilter {
         node: request.this_node_only.then(|| context.node_name.clone()),
@@ -31,14 +33,20 @@ pub(crate) async fn list(
         connector: request.connector.clone(),
         text: request.text.trim().to_lowercase(),
         since_ms: request.since_ms.unwrap_or_else(|| now_ms().saturating_sub(DAY_MS)),
-        until_ms: request.until_ms,
+        until_ms,
         limit,
     };
     let period = filter.since_ms..filter.until_ms.unwrap_or(i64::MAX);
     let mut reading = Reading::begin(context, request.this_node_only).await;
     let found = reading.read(move |store| filter.search(store)).await;
     let mut refusals: Vec<_> = found.into_iter().map(|(node, refusal)| refusal_out(&node, refusal)).collect();
-    let asked = &v1::ListRefusalsRequest { this_node_only: true, ..request.clone() };
+    let asked = &v1::ListRefusalsRequest {
+        this_node_only: true,
+        until_ms,
+        limit: limit as u32,
+        after: String::new(),
+        ..request.clone()
+    };
     let came = reading.ask_older(&[], &[], |mut client| async move { client.list_refusals(asked.clone()).await }).await;
     // Older nodes do not know these filters.
     let text = request.text.trim().to_lowercase();
@@ -51,9 +59,9 @@ pub(crate) async fn list(
             && recipient.as_ref().is_none_or(|wanted| wanted.means(&other.recipient))
     }));
     refusals.sort_by(|a, b| b.time.cmp(&a.time));
-    refusals.truncate(limit);
+    let next = page.cut(&mut refusals, |refusal| &refusal.time);
     let v1::UsageScope { unreachable, gaps, .. } = reading.scope(&[Kind::REFUSAL], &period);
-    Ok(v1::ListRefusalsReply { refusals, unreachable, gaps })
+    Ok(v1::ListRefusalsReply { refusals, unreachable, gaps, is_cut: !next.is_empty(), next })
 }
 
 pub(super) fn refusal_out(node: &str, refusal: Refusal) -> v1::Refusal {

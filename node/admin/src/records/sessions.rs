@@ -61,6 +61,7 @@ pub(crate) async fn list(context: &Arc<Context>, request: v1::SessionRequest) ->
         reply.sessions.truncate(limit);
         reply.unreachable = unreachable;
     }
+    reply.is_cut = reply.matched > reply.sessions.len() as u64;
     Ok(reply)
 }
 

@@ -45,7 +45,7 @@ pub(crate) fn list(context: &Context) -> v1::ListQuotasReply {
         recipients_per_day: used.quota.per_day,
         action: used.action().map_or("", OverQuota::as_str).to_owned(),
     });
-    v1::ListQuotasReply { quotas: quotas.collect(), clients: all.len() as u64 }
+    v1::ListQuotasReply { quotas: quotas.collect(), clients: all.len() as u64, is_cut: all.len() > LISTED_MAX }
 }
 
 pub(crate) async fn reset(

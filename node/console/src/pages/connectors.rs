@@ -111,7 +111,11 @@ pub(crate) async fn one(visit: &Visit) -> Result<Page, Failure> {
         call!(visit, list_address_rules, own("rewrite")),
         visit.connector(&name),
         call!(visit, list_allowlist_entries, request),
-        visit.scan(call!(visit, lint_allowlist, v1::LintAllowlistRequest { connector: name.clone() })),
+        visit.scan(call!(
+            visit,
+            lint_allowlist,
+            v1::LintAllowlistRequest { connector: name.clone(), ..Default::default() }
+        )),
     )?;
     let (named, object) = ([("name", name.as_str())], json(&connector));
     let changed = editable::<ReceiveConnector>().filter(|setting| !setting.is_default(&object[setting.name]));
