@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::context::Context;
+use crate::status::address_names::is_for_host;
 
 /// Connections at once. A browser opens up to six.
 const CONNECTIONS_MAX: usize = 256;
@@ -153,12 +154,9 @@ fn origin(state: &ClusterState, section: &ConsoleSection, own_url: Option<&str>,
     }
     let wanted = section.certificate.as_deref().map(CertificateName::parse);
     let certificates = state.certificates.values().map(|found| &found.value);
-    let certificates =
+    let mut certificates =
         certificates.filter(|certificate| wanted.as_ref().is_none_or(|wanted| wanted.selects(certificate)));
-    let wildcard = name.split_once('.').map(|(_, parent)| format!("*.{parent}")).unwrap_or_default();
-    let mut names = certificates.flat_map(|certificate| &certificate.names);
-    let is_own = names.any(|own| own.eq_ignore_ascii_case(name) || own.eq_ignore_ascii_case(&wildcard));
-    is_own.then(|| format!("https://{host}"))
+    certificates.any(|certificate| is_for_host(certificate, name)).then(|| format!("https://{host}"))
 }
 
 /// The address of the browser: the last one in `X-Forwarded-For` that trusted proxies vouch for.

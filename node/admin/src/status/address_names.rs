@@ -1,5 +1,5 @@
-//! Warns of virtual addresses that the certificates lack. Clients that are configured with such an address, and check
-//! the certificate, refuse the connection.
+//! Warns of virtual addresses, and of a name of the console, that the certificates lack. Clients that are configured
+//! with such an address, and check the certificate, refuse the connection.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -27,12 +27,40 @@ pub(crate) fn status_warnings(state: &ClusterState) -> Vec<Warning> {
     lacking(state, &state.settings.virtual_addresses).iter().filter(|lacking| lacking.own_ca).map(words).collect()
 }
 
-/// Warnings for a change of settings that adds virtual addresses.
+/// Warnings for a change of settings that adds virtual addresses, or names the console.
 pub(crate) fn change_warnings(state: &ClusterState, values: &[SettingValue]) -> Vec<Warning> {
     let texts = values.iter().filter(|one| one.key == SETTING).filter_map(|one| one.value.as_deref());
     let addresses = texts.flat_map(|text| text.split(',')).filter_map(|text| text.trim().parse::<IpAddr>().ok());
     let added: Vec<IpAddr> = addresses.filter(|address| !state.settings.virtual_addresses.contains(address)).collect();
-    lacking(state, &added).iter().map(words).collect()
+    lacking(state, &added).iter().map(words).chain(of_console(state, values)).collect()
+}
+
+/// Warns of a new `console_url` whose host is in no certificate.
+fn of_console(state: &ClusterState, values: &[SettingValue]) -> Option<Warning> {
+    let url = values.iter().rfind(|one| one.key == "console_url")?.value.as_deref();
+    let url: http::Uri = url.filter(|url| *url != state.settings.console_url)?.parse().ok()?;
+    let host = url.host().filter(|_| url.scheme_str() == Some("https"))?.trim_matches(['[', ']']);
+    if state.certificates.values().any(|found| is_for_host(&found.value, host)) {
+        return None;
+    }
+    let warning =
+        Warning::remark(format!("no certificate is for {host}, so browsers and scripts refuse the console there"));
+    let ca_pem = &state.facts.as_ref()?.ca_pem;
+    let shown = certificate_without_sni(state, Wanted::default());
+    let remedy = match shown.filter(|shown| is_issued_by(&shown.chain_pem, ca_pem)) {
+        Some(own) => {
+            let names = own.names.iter().map(String::as_str).chain([host]);
+            command!("posthousectl tls issue", own.name).option("--smtp-name", names)
+        }
+        None => command!("posthousectl tls import NAME --cert FILE --key FILE"),
+    };
+    Some(warning.remedy("unless a proxy has its own certificate", remedy))
+}
+
+/// Whether a certificate has this name or address, or the wildcard for it.
+pub(crate) fn is_for_host(certificate: &Certificate, host: &str) -> bool {
+    let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}")).unwrap_or_default();
+    certificate.names.iter().any(|own| own.eq_ignore_ascii_case(host) || own.eq_ignore_ascii_case(&wildcard))
 }
 
 /// Warnings for a certificate that replaces a certificate with a virtual address.
