@@ -39,10 +39,9 @@ async fn answer(console: &Console, request: Request<Incoming>, arrival: Arrival)
     let caller = Caller { address: arrival.client, is_hurried: true };
     let is_api = head.uri.path().starts_with("/api/");
     let answered = match arrival.origin {
-        None => {
-            let cause = "use a name of its certificate, or: posthousectl settings set console_url=https://HOST:PORT";
-            Err(Failure::new(StatusCode::MISDIRECTED_REQUEST, "the console does not have this name", cause))
-        }
+        // Balancers check an address, not a name.
+        _ if head.uri.path() == "/readyz" => Ok(readiness(console, caller).await),
+        None => Err(misdirected(&head)),
         Some(_) if is_api => api::answer(console, caller, &head, body).await,
         Some(origin) => match assets::find(head.uri.path()) {
             Some(asset) => Ok(asset),
@@ -60,6 +59,25 @@ async fn answer(console: &Console, request: Request<Incoming>, arrival: Arrival)
     headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("same-origin"));
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     response
+}
+
+/// Whether this node can sign people in.
+async fn readiness(console: &Console, caller: Caller) -> Response {
+    let request = visit::request(v1::DescribeRequest {}, "", caller);
+    let described = VisitorsClient::new(console.transport.clone()).describe(request).await;
+    match described.is_ok_and(|visitor| visitor.get_ref().has_leader) {
+        true => response(StatusCode::OK, "text/plain", "ready\n"),
+        false => response(StatusCode::SERVICE_UNAVAILABLE, "text/plain", "no sign-ins: this node reaches no quorum\n"),
+    }
+}
+
+fn misdirected(head: &Parts) -> Failure {
+    let host = head.headers.get(header::HOST).map(|host| String::from_utf8_lossy(host.as_bytes())).unwrap_or_default();
+    let cause = format!(
+        "the request came for \"{host:.260}\". If you opened another name or port, a proxy has changed the Host header. \
+         Otherwise use a name of the certificate, or: posthousectl settings set console_url=https://HOST:PORT"
+    );
+    Failure::new(StatusCode::MISDIRECTED_REQUEST, "the console does not have this name", cause)
 }
 
 async fn page(

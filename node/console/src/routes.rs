@@ -55,7 +55,7 @@ const PAGES: &[Route] = &[
     view("/devices", "Devices", Section::Devices, page!(devices::page)),
     view("/devices/test", "Test an address", Section::Devices, page!(devices::test)),
     view("/devices/card", "Settings card", Section::Devices, page!(card::page)),
-    view("/ca.pem", "The certificate of the cluster's CA", Section::Devices, handler!(card::authority)),
+    open("/ca.pem", "The certificate of the cluster's CA", Some(handler!(card::authority)), None),
     view("/queue", "Queue", Section::Queue, page!(queue::page)),
     view("/connectors", "Receive connectors", Section::Connectors, page!(connectors::list)),
     view("/connector", "One connector with its ranges", Section::Connectors, page!(connectors::one)),

@@ -243,7 +243,13 @@ impl Visitors for VisitorsService {
         // The provider sends the browser back to `console_url`, so the cookie of the sign-in must be set there.
         let oidc_url = missing(settings)
             .map_or_else(|| format!("{}/sign-in/oidc", settings.console_url.trim_end_matches('/')), |_| String::new());
-        let stranger = v1::Visitor { has_passwords: settings.console_passwords, oidc_url, ..v1::Visitor::default() };
+        let stranger = v1::Visitor {
+            has_passwords: settings.console_passwords,
+            oidc_url,
+            has_leader: raft.leader.is_some() && raft.has_quorum_recently && !self.context.is_removed(),
+            ca_pem: state.facts.as_ref().map(|facts| facts.ca_pem.clone()).unwrap_or_default(),
+            ..v1::Visitor::default()
+        };
         let person = bearer(&request).and_then(|secret| signed_in(state, secret));
         let Some(person) = person.filter(|_| !self.context.is_removed()) else { return Ok(Response::new(stranger)) };
         Ok(Response::new(v1::Visitor {
@@ -252,7 +258,6 @@ impl Visitors for VisitorsService {
             cluster: state.facts.as_ref().map(|facts| facts.name.clone()).unwrap_or_default(),
             node: self.context.node_name.clone(),
             nodes: state.members.values().map(|member| member.value.name.clone()).collect(),
-            has_leader: raft.leader.is_some() && raft.has_quorum_recently,
             revision: view.revision,
             time_zone: settings.time_zone.clone(),
             helpdesk_connectors: settings.helpdesk_connectors.clone(),

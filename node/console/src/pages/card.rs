@@ -46,7 +46,7 @@ pub(crate) async fn with_password(visit: &Visit, user: &str, password: &str) -> 
 }
 
 pub(crate) async fn authority(visit: &Visit) -> Result<Answer, Failure> {
-    let pem = call!(visit, list_certificates, v1::ListRequest::default()).await?.cluster_ca_pem;
+    let pem = visit.visitor.ca_pem.clone();
     Ok(Answer::File { name: "posthouse-ca.pem", media_type: "application/x-pem-file", bytes: pem.into_bytes() })
 }
 

@@ -96,7 +96,10 @@ fn every_route_with_every_role(site: &Site) {
     for route in routes.iter().map(|route| route.replace("</td><td><code>", " ")) {
         let [lowest, methods, path] = route.split(' ').collect::<Vec<_>>()[..] else { panic!("{route}") };
         let Some(lowest) = ROLES.iter().position(|role| *role == lowest) else {
-            assert!(path.starts_with("/sign-") || path == "/invitation", "{path} is open to anyone");
+            assert!(
+                path.starts_with("/sign-") || path == "/invitation" || path == "/ca.pem",
+                "{path} is open to anyone"
+            );
             continue;
         };
         let form = fields(site, path, before);
