@@ -1,13 +1,21 @@
 //! Generates `posthouse.v1` from the `.proto` files with protox, so that no `protoc` has to be installed. Also
-//! writes the names of the admin service's calls, and the table of the calls that the JSON API has, and a macro with all calls of one answer.
+//! writes the names of the admin service's calls, a macro with all calls of one answer, and for the JSON API the tables
+//! of its calls and of all messages with their comments.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
+
+use protox::prost_reflect::prost_types::FileDescriptorSet;
+use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind};
 
 /// Calls that the JSON API leaves out: only members make the first, and the second needs the caller's certificate.
 const NOT_AS_JSON: [&str; 2] = ["AddDataKey", "RenewCertificate"];
 
 const ADMIN_CALLS: &str = "
+/// A call of the admin service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AdminCall { NAMES }
+
 /// Invokes a macro with its arguments, and `method(Request) -> Reply,` for each call of `Admin` without a stream.
 #[macro_export]
 macro_rules! with_admin_calls {
@@ -26,12 +34,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     ];
     let descriptors = protox::compile(files, ["."])?;
     let mut builder = tonic_prost_build::configure();
-    let services = descriptors.file.iter().flat_map(|file| &file.service);
-    let calls = services.filter(|service| service.name() == "Admin").flat_map(|service| &service.method);
-    let names: Vec<&str> = calls.clone().map(|call| call.name()).collect();
-    let calls = calls.filter(|call| !call.server_streaming() && !call.client_streaming());
+    let (pool, comments) = (DescriptorPool::from_file_descriptor_set(descriptors.clone())?, Comments::of(&descriptors));
+    let calls: Vec<_> = pool.get_service_by_name("posthouse.v1.Admin").ok_or("no service Admin")?.methods().collect();
+    let names: Vec<&str> = calls.iter().map(|call| call.name()).collect();
+    let calls = calls.iter().filter(|call| !call.is_server_streaming() && !call.is_client_streaming());
     let (mut methods, mut table, mut unread) = (String::new(), String::from("&[\n"), Vec::new());
     for call in calls {
+        let (comment, call) = (comments.at(call.parent_file().name(), call.path()), call.method_descriptor_proto());
         let [request, reply] = [call.input_type(), call.output_type()].map(|name| name.replace(".posthouse.v1.", ""));
         let name = call.name();
         writeln!(methods, "{}({request}) -> {reply},", snake_case(name))?;
@@ -40,14 +49,20 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
         writeln!(
             table,
-            "Self {{ name: {name:?}, path: \"/posthouse.v1.Admin/{name}\", request: from_json::<crate::v1::{request}>, reply: to_json::<crate::v1::{reply}> }},"
+            "Self {{ name: {name:?}, path: \"/posthouse.v1.Admin/{name}\", call: AdminCall::{name}, comment: {comment:?}, \
+             request_schema: &messages::{request}, reply_schema: &messages::{reply}, \
+             request: from_json::<crate::v1::{request}>, reply: to_json::<crate::v1::{reply}> }},"
         )?;
         unread.push(call.input_type());
     }
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("json_calls.rs"), table + "]")?;
     std::fs::write(out.join("call_names.rs"), format!("&{names:?}"))?;
-    std::fs::write(out.join("admin_calls.rs"), ADMIN_CALLS.replace("METHODS", &methods))?;
+    std::fs::write(
+        out.join("admin_calls.rs"),
+        ADMIN_CALLS.replace("NAMES", &names.join(", ")).replace("METHODS", &methods),
+    )?;
+    std::fs::write(out.join("messages.rs"), schemas(&pool, &comments))?;
     // Requests, and the messages in them, are read from JSON. The tables of settings fill some by the same names.
     let mut read = BTreeSet::from([".posthouse.v1.StringList"]);
     while let Some(path) = unread.pop() {
@@ -76,6 +91,69 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .field_attribute(".posthouse.v1.CopiedRecord.body", "#[serde(skip)]")
         .compile_fds(descriptors)?;
     Ok(())
+}
+
+/// The comments above and behind declarations, each as one line, by file and path.
+struct Comments(BTreeMap<(String, Vec<i32>), String>);
+
+impl Comments {
+    fn of(descriptors: &FileDescriptorSet) -> Self {
+        let mut all = BTreeMap::new();
+        for file in &descriptors.file {
+            for place in file.source_code_info.iter().flat_map(|info| &info.location) {
+                let words =
+                    [place.leading_comments(), place.trailing_comments()].into_iter().flat_map(str::split_whitespace);
+                all.insert((file.name().to_owned(), place.path.clone()), words.collect::<Vec<_>>().join(" "));
+            }
+        }
+        Self(all)
+    }
+
+    fn at(&self, file: &str, path: &[i32]) -> &str {
+        self.0.get(&(file.to_owned(), path.to_vec())).map_or("", String::as_str)
+    }
+}
+
+/// A static `MessageSchema` for each message, under its name.
+fn schemas(pool: &DescriptorPool, comments: &Comments) -> String {
+    let schemas = pool.all_messages().filter(|message| !message.is_map_entry()).map(|message| {
+        let (name, file) = (message.name(), message.parent_file());
+        let mut fields: Vec<_> = message.fields().collect();
+        fields.sort_by(|a, b| a.path().cmp(b.path()));
+        let fields: String =
+            fields.iter().map(|field| field_schema(field, comments.at(file.name(), field.path()))).collect();
+        let comment = comments.at(file.name(), message.path());
+        let value = format!("MessageSchema {{ name: {name:?}, comment: {comment:?}, fields: &[{fields}] }}");
+        format!("pub static {name}: MessageSchema = {value};\n")
+    });
+    schemas.collect()
+}
+
+fn field_schema(field: &FieldDescriptor, comment: &str) -> String {
+    let (kind, shape) = match field.kind() {
+        Kind::Message(entry) if field.is_map() => (entry.map_entry_value_field().kind(), "Map"),
+        kind if field.is_list() => (kind, "List"),
+        kind => (kind, if field.supports_presence() { "Optional" } else { "Single" }),
+    };
+    let kind = match kind {
+        Kind::Message(message) => format!("Message(&{})", message.name()),
+        Kind::Bool => "Bool".to_owned(),
+        Kind::String => "String".to_owned(),
+        Kind::Bytes => "Bytes".to_owned(),
+        Kind::Double | Kind::Float => "Float".to_owned(),
+        Kind::Uint32 | Kind::Fixed32 => "Integer(0, u32::MAX as u64)".to_owned(),
+        Kind::Uint64 | Kind::Fixed64 => "Integer(0, u64::MAX)".to_owned(),
+        Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 | Kind::Enum(_) => {
+            "Integer(i32::MIN as i64, i32::MAX as u64)".to_owned()
+        }
+        Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => "Integer(i64::MIN, i64::MAX as u64)".to_owned(),
+    };
+    let oneof = field.containing_oneof().filter(|_| !field.field_descriptor_proto().proto3_optional());
+    let (name, json_name, oneof) = (field.name(), field.json_name(), oneof.as_ref().map(|oneof| oneof.name()));
+    format!(
+        "FieldSchema {{ name: {name:?}, json_name: {json_name:?}, comment: {comment:?}, kind: FieldKind::{kind}, \
+         shape: FieldShape::{shape}, oneof: {oneof:?} }},\n"
+    )
 }
 
 /// The method of a call: `explain_ip` for `ExplainIp`.

@@ -5,6 +5,9 @@ use prost::Message;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, Error};
 
+use crate::AdminCall;
+use crate::schema::{MessageSchema, messages};
+
 /// Converts a message between JSON and protobuf.
 pub type Convert = fn(&[u8]) -> Result<Vec<u8>, serde_json::Error>;
 
@@ -13,6 +16,10 @@ pub struct JsonCall {
     pub name: &'static str,
     /// In gRPC.
     pub path: &'static str,
+    pub call: AdminCall,
+    pub comment: &'static str,
+    pub request_schema: &'static MessageSchema,
+    pub reply_schema: &'static MessageSchema,
     /// From JSON to protobuf.
     pub request: Convert,
     /// From protobuf to JSON.
@@ -29,10 +36,6 @@ impl JsonCall {
 }
 
 fn from_json<M: Message + DeserializeOwned>(json: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
-    // Serde would take an array as the fields in their order.
-    if !json.trim_ascii_start().starts_with(b"{") {
-        return Err(Error::custom("expected an object"));
-    }
     Ok(serde_json::from_slice::<M>(json)?.encode_to_vec())
 }
 

@@ -5,6 +5,7 @@
 pub mod json;
 pub mod problem;
 pub mod queue;
+pub mod schema;
 pub mod tracking;
 
 /// Version 1 of every contract. Fields are added, never reused.

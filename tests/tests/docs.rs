@@ -39,6 +39,19 @@ fn paths_in_the_manual_exist() {
     }
 }
 
+/// The comments become the reference of the JSON API.
+#[test]
+fn each_call_and_field_has_a_comment() {
+    let text = std::fs::read_to_string(repository().join("proto/posthouse/v1/admin.proto")).unwrap();
+    let declaration = Regex::new(r"^ *rpc |= \d+;").unwrap();
+    let lines = text.lines().zip(text.lines().skip(1)).filter(|(above, line)| {
+        // A comment at the margin is that of a message.
+        let has_comment = line.contains("//") || above.starts_with(' ') && above.trim_start().starts_with("//");
+        declaration.find_iter(line).count() > usize::from(has_comment)
+    });
+    assert_eq!(lines.map(|(_, line)| line).collect::<Vec<_>>(), [""; 0]);
+}
+
 /// Entries of a source folder beyond which it no longer shows its parts at a glance.
 const FOLDER_ENTRIES_MAX: usize = 25;
 

@@ -8,8 +8,8 @@ use posthouse_core::pki::{IdentityRole, PeerIdentity};
 use posthouse_core::rpc::peer;
 use posthouse_policy::state::{Change, MachineKind, Task};
 use posthouse_proto::problem::{Exit, code};
-use posthouse_proto::v1;
 use posthouse_proto::v1::admin_server::{Admin, AdminServer};
+use posthouse_proto::{AdminCall as Call, v1};
 use posthouse_runtime::clock::now_ms;
 use tonic::transport::server::Router;
 use tonic::{Request, Response, Status};
@@ -51,11 +51,11 @@ impl AdminService {
     async fn change_queue(
         &self,
         request: Request<v1::QueueRequest>,
-        task: Task,
+        right: impl Into<Right>,
         verb: Verb,
         name: &str,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, task)?;
+        let (context, actor) = self.open(&request, right)?;
         let audit = Audit::action(&context, &actor, name, request.get_ref());
         audit
             .end(super::messages::queue::change(&context, &actor, request.into_inner(), verb).await, |reply| {
@@ -100,7 +100,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ClusterStatusRequest>,
     ) -> Result<Response<v1::ClusterStatusReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ClusterStatus)?;
         Ok(Response::new(super::cluster::status_and_warnings(&context).await.0))
     }
 
@@ -108,7 +108,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> Result<Response<v1::CreateJoinTokenReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::CreateJoinToken)?;
         super::cluster::create_join_token(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -116,12 +116,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListRequest>,
     ) -> Result<Response<v1::ListJoinTokensReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListJoinTokens)?;
         Ok(Response::new(super::cluster::list_join_tokens(&context)))
     }
 
     async fn revoke_join_token(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::RevokeJoinToken)?;
         let v1::NameRequest { name, options } = request.into_inner();
         let change = Change::RevokeJoinToken { id: name };
         Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
@@ -131,12 +131,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::SetNodeStateRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Task::Drain)?;
+        let (context, actor) = self.open(&request, Call::SetNodeState)?;
         super::cluster::set_node_state(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_nodes(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListNodesReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListNodes)?;
         let reply = super::cluster::status(&context).await;
         let unreachable = reply.members.iter().filter(|member| !member.reachable).map(|member| member.name.clone());
         let unreachable = unreachable.collect();
@@ -144,22 +144,22 @@ impl Admin for AdminService {
     }
 
     async fn check_node(&self, request: Request<v1::CheckNodeRequest>) -> Result<Response<v1::CheckNodeReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::CheckNode)?;
         super::cluster::safety::check(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::RemoveNode)?;
         super::cluster::members::remove(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn accept_loss(&self, request: Request<v1::AcceptLossRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::AcceptLoss)?;
         super::status::losses::accept(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn set_node(&self, request: Request<v1::SetNodeRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::SetNode)?;
         super::cluster::members::set(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -167,7 +167,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::FinishUpgradeRequest>,
     ) -> Result<Response<v1::FinishUpgradeReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::FinishUpgrade)?;
         super::cluster::upgrade::finish(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -175,7 +175,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RotateAuthorityRequest>,
     ) -> Result<Response<v1::RotateAuthorityReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::RotateAuthority)?;
         super::cluster::authority::rotate(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -183,7 +183,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RenewCertificateRequest>,
     ) -> Result<Response<v1::RenewCertificateReply>, Status> {
-        let (context, actor) = self.open(&request, Right::View)?;
+        let (context, actor) = self.open(&request, Call::RenewCertificate)?;
         let (peer, certificate_pem) = (peer(&request), &request.get_ref().certificate_pem);
         let (chain_pem, ca_pem) =
             super::cluster::authority::renew(&context, &peer, certificate_pem, IdentityRole::Admin, &actor.who)?;
@@ -194,7 +194,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::AddDataKeyRequest>,
     ) -> Result<Response<v1::AddDataKeyReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::AddDataKey)?;
         if !actor.is_member {
             return Err(reject("PH-AUTH-001", "not permitted", "only members give each other data keys"));
         }
@@ -206,7 +206,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::CreateBackupRequest>,
     ) -> Result<Response<v1::CreateBackupReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::CreateBackup)?;
         let audit = Audit::action(&context, &actor, "backup create", &());
         audit.end(super::cluster::backup::create(&context, request.into_inner()).await, |_| 1).await
     }
@@ -215,7 +215,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::PutAdministratorRequest>,
     ) -> Result<Response<v1::PutAdministratorReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::PutAdministrator)?;
         super::cluster::administrators::put(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -223,7 +223,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::CreateConsoleLinkRequest>,
     ) -> Result<Response<v1::CreateConsoleLinkReply>, Status> {
-        let (context, actor) = self.open(&request, Right::View)?;
+        let (context, actor) = self.open(&request, Call::CreateConsoleLink)?;
         let is_local = matches!(peer(&request).identity, PeerIdentity::Local { .. }) && bearer(&request).is_none();
         super::console::links::create(&context, &actor, is_local, request.into_inner()).await.map(Response::new)
     }
@@ -232,7 +232,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::NameRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::DeleteAdministrator)?;
         let v1::NameRequest { name, options } = request.into_inner();
         let change = Change::DeleteAdministrator { name };
         Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
@@ -242,7 +242,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListRequest>,
     ) -> Result<Response<v1::ListAdministratorsReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListAdministrators)?;
         Ok(Response::new(super::cluster::administrators::list(&context)))
     }
 
@@ -250,12 +250,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::PutConnectorRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::PutConnector)?;
         super::config::connector::put(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_connector(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::DeleteConnector)?;
         let v1::NameRequest { name, options } = request.into_inner();
         let change = Change::DeleteConnector { name };
         Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
@@ -265,7 +265,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListRequest>,
     ) -> Result<Response<v1::ListConnectorsReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListConnectors)?;
         Ok(Response::new(super::config::connector::list(&context, request.get_ref()).await))
     }
 
@@ -273,7 +273,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::AddAllowlistEntriesRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Task::AllowDevice)?;
+        let (context, actor) = self.open(&request, Call::AddAllowlistEntries)?;
         actor.may_add(&context.view(), request.get_ref())?;
         let unseen = super::config::allowlist::unseen_address(&context, request.get_ref()).await;
         super::config::allowlist::add(&context, &actor, request.into_inner(), unseen).await.map(Response::new)
@@ -283,7 +283,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RemoveAllowlistEntriesRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ChangeRanges)?;
+        let (context, actor) = self.open(&request, Call::RemoveAllowlistEntries)?;
         super::config::allowlist::remove(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -291,7 +291,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListAllowlistEntriesRequest>,
     ) -> Result<Response<v1::ListAllowlistEntriesReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListAllowlistEntries)?;
         let request = request.into_inner();
         let mut reply = super::config::allowlist::list(&context.view(), &request)?;
         if request.with_usage {
@@ -305,7 +305,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::NarrowAllowlistEntryRequest>,
     ) -> Result<Response<v1::NarrowAllowlistEntryReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ChangeRanges)?;
+        let (context, actor) = self.open(&request, Call::NarrowAllowlistEntry)?;
         super::records::narrow::narrow(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -313,7 +313,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::LintAllowlistRequest>,
     ) -> Result<Response<v1::LintAllowlistReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::LintAllowlist)?;
         super::config::allowlist::lint(&context, request.get_ref()).await.map(Response::new)
     }
 
@@ -321,48 +321,51 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ConnectorOverlapsRequest>,
     ) -> Result<Response<v1::ConnectorOverlapsReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ConnectorOverlaps)?;
         Ok(Response::new(super::config::allowlist::overlaps(&context.view(), request.get_ref().skip)))
     }
 
     async fn put_domain(&self, request: Request<v1::PutDomainRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::PutDomain)?;
         super::config::domain::put(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_domain(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::DeleteDomain)?;
         super::config::domain::delete(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_domains(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListDomainsReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListDomains)?;
         let view = context.view();
         let domains = view.state.domains.values().map(convert::domain_out).collect();
         Ok(Response::new(v1::ListDomainsReply { domains, revision: view.revision }))
     }
 
     async fn put_route(&self, request: Request<v1::PutRouteRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::PutRoute)?;
         super::config::route::put(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_route(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::DeleteRoute)?;
         let v1::NameRequest { name, options } = request.into_inner();
         let change = Change::DeleteRoute { name };
         Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
     }
 
     async fn list_routes(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListRoutesReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListRoutes)?;
         let view = context.view();
         let routes = view.state.routes.values().map(super::config::route::route_out).collect();
         Ok(Response::new(v1::ListRoutesReply { routes, revision: view.revision }))
     }
 
     async fn test_route(&self, request: Request<v1::TestRouteRequest>) -> Result<Response<v1::TestRouteReply>, Status> {
-        let (context, _) = self.open(&request, if request.get_ref().connect { Task::Test } else { Task::View })?;
+        let (context, actor) = self.open(&request, Call::TestRoute)?;
+        if request.get_ref().connect {
+            actor.needs(Task::Test)?;
+        }
         Ok(Response::new(super::config::route::test(&context, request.into_inner()).await?))
     }
 
@@ -370,7 +373,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListLearnedRefusalsRequest>,
     ) -> Result<Response<v1::ListLearnedRefusalsReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListLearnedRefusals)?;
         super::messages::learned::list(&context, request.into_inner()).await.map(Response::new)
     }
 
@@ -378,7 +381,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ForgetLearnedRefusalsRequest>,
     ) -> Result<Response<v1::ForgetLearnedRefusalsReply>, Status> {
-        let (context, _) = self.open(&request, Task::ResetClients)?;
+        let (context, _) = self.open(&request, Call::ForgetLearnedRefusals)?;
         super::messages::learned::forget(&context, request.into_inner()).await.map(Response::new)
     }
 
@@ -386,7 +389,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::AddDkimKeyRequest>,
     ) -> Result<Response<v1::AddDkimKeyReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::AddDkimKey)?;
         super::config::dkim::add(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -394,7 +397,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::FinishDkimRotationRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::FinishDkimRotation)?;
         super::config::dkim::finish_rotation(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -402,7 +405,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::DeleteDkimKeyRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::DeleteDkimKey)?;
         super::config::dkim::delete(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -410,7 +413,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListRequest>,
     ) -> Result<Response<v1::ListDkimKeysReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListDkimKeys)?;
         let view = context.view();
         Ok(Response::new(super::config::dkim::list(&view.state, view.revision)))
     }
@@ -419,7 +422,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::CheckDkimKeysRequest>,
     ) -> Result<Response<v1::CheckDkimKeysReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::CheckDkimKeys)?;
         super::config::dkim::check(&context, request.into_inner()).await.map(Response::new)
     }
 
@@ -427,7 +430,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::PutCredentialRequest>,
     ) -> Result<Response<v1::PutCredentialReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::PutCredential)?;
         super::config::credential::put(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -435,7 +438,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::CreateCredentialsRequest>,
     ) -> Result<Response<v1::CreateCredentialsReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::CreateCredentials)?;
         super::config::credential::create_all(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -443,12 +446,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::TestCredentialRequest>,
     ) -> Result<Response<v1::TestCredentialReply>, Status> {
-        let (context, _) = self.open(&request, Task::Test)?;
+        let (context, _) = self.open(&request, Call::TestCredential)?;
         super::config::credential::test(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_credential(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::DeleteCredential)?;
         let v1::NameRequest { name, options } = request.into_inner();
         let change = Change::DeleteCredential { user: name.trim().to_lowercase() };
         Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
@@ -458,7 +461,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListRequest>,
     ) -> Result<Response<v1::ListCredentialsReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListCredentials)?;
         let (view, now_ms) = (context.view(), now_ms());
         let credentials = view.state.credentials.values().map(|found| convert::credential_out(found, now_ms));
         let mut credentials: Vec<v1::Credential> = credentials.collect();
@@ -473,7 +476,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::PutAddressRulesRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::PutAddressRules)?;
         super::config::address_maps::put(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -481,12 +484,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListAddressRulesRequest>,
     ) -> Result<Response<v1::ListAddressRulesReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListAddressRules)?;
         super::config::address_maps::list(&context.view(), request.get_ref()).map(Response::new)
     }
 
     async fn list_quotas(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListQuotasReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListQuotas)?;
         Ok(Response::new(super::status::quotas::list(&context)))
     }
 
@@ -494,28 +497,28 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ResetQuotaRequest>,
     ) -> Result<Response<v1::ResetQuotaReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ResetClients)?;
+        let (context, actor) = self.open(&request, Call::ResetQuota)?;
         super::status::quotas::reset(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn put_alert(&self, request: Request<v1::PutAlertRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::PutAlert)?;
         super::alerts::put(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_alert(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::DeleteAlert)?;
         let v1::NameRequest { name, options } = request.into_inner();
         Ok(Response::new(write(&context, &actor, options, Change::DeleteAlert { name }, vec![]).await?))
     }
 
     async fn list_alerts(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListAlertsReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListAlerts)?;
         Ok(Response::new(super::alerts::list(&context, request.get_ref().with_usage).await))
     }
 
     async fn test_alert(&self, request: Request<v1::TestRequest>) -> Result<Response<v1::TestReply>, Status> {
-        let (context, _) = self.open(&request, Task::Test)?;
+        let (context, _) = self.open(&request, Call::TestAlert)?;
         super::alerts::test(&context, request.into_inner()).await.map(Response::new)
     }
 
@@ -523,12 +526,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::PutDirectoryRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::PutDirectory)?;
         super::config::directory::put(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_directory(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::DeleteDirectory)?;
         let v1::NameRequest { name, options } = request.into_inner();
         Ok(Response::new(write(&context, &actor, options, Change::DeleteDirectory { name }, vec![]).await?))
     }
@@ -537,12 +540,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListRequest>,
     ) -> Result<Response<v1::ListDirectoriesReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListDirectories)?;
         Ok(Response::new(super::config::directory::list(&context.view())))
     }
 
     async fn test_directory(&self, request: Request<v1::TestRequest>) -> Result<Response<v1::TestReply>, Status> {
-        let (context, _) = self.open(&request, Task::Test)?;
+        let (context, _) = self.open(&request, Call::TestDirectory)?;
         super::config::directory::test(&context, request.into_inner()).await.map(Response::new)
     }
 
@@ -550,7 +553,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::DirectoryAccountsRequest>,
     ) -> Result<Response<v1::ListDirectoryAccountsReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListDirectoryAccounts)?;
         super::config::directory::accounts(&context.view(), &request.get_ref().directory).map(Response::new)
     }
 
@@ -558,12 +561,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::DirectoryAccountsRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ResetClients)?;
+        let (context, actor) = self.open(&request, Call::ForgetDirectoryAccounts)?;
         super::config::directory::forget(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn allow_again(&self, request: Request<v1::AllowAgainRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::AllowAgain)?;
         let v1::AllowAgainRequest { name, is_front, options } = request.into_inner();
         let change = Change::AllowAgain { kind: if is_front { MachineKind::Front } else { MachineKind::Node }, name };
         Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
@@ -573,7 +576,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListRequest>,
     ) -> Result<Response<v1::ListCertificatesReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListCertificates)?;
         Ok(Response::new(super::config::tls::list(&context.view())))
     }
 
@@ -581,7 +584,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ImportCertificateRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Await)?;
+        let (context, actor) = self.open(&request, Call::ImportCertificate)?;
         actor.may_import(&context.view().state, &request.get_ref().name)?;
         super::config::tls::import(&context, &actor, request.into_inner()).await.map(Response::new)
     }
@@ -590,12 +593,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::IssueCertificateRequest>,
     ) -> Result<Response<v1::IssueCertificateReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::IssueCertificate)?;
         super::config::tls::issue(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_certificate(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::DeleteCertificate)?;
         let v1::NameRequest { name, options } = request.into_inner();
         let change = Change::DeleteCertificate { name };
         Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
@@ -605,7 +608,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::PutClientAuthoritiesRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::PutClientAuthorities)?;
         super::config::tls::put_client_authorities(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -613,12 +616,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListFailedHandshakesRequest>,
     ) -> Result<Response<v1::ListFailedHandshakesReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListFailedHandshakes)?;
         Ok(Response::new(super::config::tls::failed_handshakes(&context, request.into_inner()).await))
     }
 
     async fn list_fronts(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::ListFrontsReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListFronts)?;
         Ok(Response::new(v1::ListFrontsReply {
             fronts: super::cluster::fronts::list(&context.view(), &context.fronts),
         }))
@@ -628,7 +631,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::SetFrontStateRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Task::Drain)?;
+        let (context, actor) = self.open(&request, Call::SetFrontState)?;
         super::cluster::fronts::set_state(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -636,7 +639,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RotateFrontKeyRequest>,
     ) -> Result<Response<v1::RotateFrontKeyReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::RotateFrontKey)?;
         super::cluster::fronts::rotate_key(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -644,14 +647,14 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::SetNodeWeightRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Task::Drain)?;
+        let (context, actor) = self.open(&request, Call::SetNodeWeight)?;
         let v1::SetNodeWeightRequest { node, weight, options } = request.into_inner();
         let change = Change::SetMemberWeight { name: node, weight };
         Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
     }
 
     async fn remove_front(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::RemoveFront)?;
         let v1::NameRequest { name, options } = request.into_inner();
         let change = Change::RemoveFront { name };
         Ok(Response::new(write(&context, &actor, options, change, vec![]).await?))
@@ -661,12 +664,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListRequest>,
     ) -> Result<Response<v1::ListSettingsReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListSettings)?;
         Ok(Response::new(convert::settings_out(&context.view().state.settings)))
     }
 
     async fn set_settings(&self, request: Request<v1::SetSettingsRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::SetSettings)?;
         let warnings = super::status::address_names::change_warnings(&context.view().state, &request.get_ref().values);
         super::config::settings::set(&context, &actor, request.into_inner(), warnings).await.map(Response::new)
     }
@@ -675,12 +678,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::AwaitRevisionRequest>,
     ) -> Result<Response<v1::AwaitRevisionReply>, Status> {
-        let (context, _) = self.open(&request, Right::Await)?;
+        let (context, _) = self.open(&request, Call::AwaitRevision)?;
         Ok(Response::new(super::peers::await_revision(&context, request.get_ref()).await))
     }
 
     async fn explain_ip(&self, request: Request<v1::ExplainIpRequest>) -> Result<Response<v1::ExplainIpReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ExplainIp)?;
         super::messages::learned::explain(&context, request.into_inner()).await.map(Response::new)
     }
 
@@ -688,13 +691,13 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::QueueRequest>,
     ) -> Result<Response<v1::QueueSummaryReply>, Status> {
-        let (context, actor) = self.open(&request, Right::View)?;
+        let (context, actor) = self.open(&request, Call::QueueSummary)?;
         super::messages::queue::admit(&context, &actor, request.get_ref())?;
         super::messages::queue::summary(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn queue_list(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueListReply>, Status> {
-        let (context, actor) = self.open(&request, Right::View)?;
+        let (context, actor) = self.open(&request, Call::QueueList)?;
         super::messages::queue::admit(&context, &actor, request.get_ref())?;
         let audit = Audit::search(&context, &actor, "queue list", request.get_ref());
         audit
@@ -703,15 +706,16 @@ impl Admin for AdminService {
     }
 
     async fn queue_retry(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let task = if request.get_ref().ids.len() == 1 { Task::RetryMessage } else { Task::ChangeMessages };
-        self.change_queue(request, task, Verb::Retry, "queue retry").await
+        let right: Right =
+            if request.get_ref().ids.len() == 1 { Call::QueueRetry.into() } else { Task::ChangeMessages.into() };
+        self.change_queue(request, right, Verb::Retry, "queue retry").await
     }
 
     async fn queue_shape(
         &self,
         request: Request<v1::QueueShapeRequest>,
     ) -> Result<Response<v1::QueueShapeReply>, Status> {
-        let (context, actor) = self.open(&request, Right::View)?;
+        let (context, actor) = self.open(&request, Call::QueueShape)?;
         request
             .get_ref()
             .filter
@@ -721,7 +725,7 @@ impl Admin for AdminService {
     }
 
     async fn queue_show(&self, request: Request<v1::QueueShowRequest>) -> Result<Response<v1::QueueShowReply>, Status> {
-        let (context, actor) = self.open(&request, Right::View)?;
+        let (context, actor) = self.open(&request, Call::QueueShow)?;
         let audit = Audit::search(&context, &actor, "queue show", request.get_ref());
         let mut shown = super::messages::queue_view::show(&context, request.into_inner()).await;
         if let Ok(reply) = &mut shown
@@ -738,28 +742,30 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::QueueReadRequest>,
     ) -> Result<Response<Self::QueueReadStream>, Status> {
-        let (context, actor) = self.open(&request, Task::ReadMessages)?;
+        let (context, actor) = self.open(&request, Call::QueueRead)?;
         let audit = Audit::action(&context, &actor, "queue export", request.get_ref());
         audit.end(super::messages::queue_export::read(&context, &actor, request.into_inner()).await, |_| 1).await
     }
 
     async fn queue_bounce(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
-        self.change_queue(request, Task::ChangeMessages, Verb::Bounce, "queue bounce").await
+        self.change_queue(request, Call::QueueBounce, Verb::Bounce, "queue bounce").await
     }
 
     async fn queue_redirect(
         &self,
         request: Request<v1::QueueRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
-        self.change_queue(request, Task::ChangeMessages, Verb::Redirect, "queue redirect").await
+        self.change_queue(request, Call::QueueRedirect, Verb::Redirect, "queue redirect").await
     }
 
     async fn queue_quarantine(
         &self,
         request: Request<v1::QuarantineRequest>,
     ) -> Result<Response<v1::QuarantineReply>, Status> {
-        let task = if request.get_ref().verb.is_empty() { Task::View } else { Task::ChangeMessages };
-        let (context, actor) = self.open(&request, task)?;
+        let (context, actor) = self.open(&request, Call::QueueQuarantine)?;
+        if !request.get_ref().verb.is_empty() {
+            actor.needs(Task::ChangeMessages)?;
+        }
         let audit = match request.get_ref().verb.as_str() {
             "delete" => Audit::action(&context, &actor, "queue quarantine delete", request.get_ref()),
             "release" => Audit::action(&context, &actor, "queue quarantine release", request.get_ref()),
@@ -776,13 +782,13 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::AddQueueRuleRequest>,
     ) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
+        let (context, actor) = self.open(&request, Call::AddQueueRule)?;
         let audit = Audit::action(&context, &actor, "queue rule add", request.get_ref());
         audit.end(super::messages::queue_rules::add(&context, &actor, request.into_inner()).await, |_| 1).await
     }
 
     async fn cancel_queue_rule(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
+        let (context, actor) = self.open(&request, Call::CancelQueueRule)?;
         let audit = Audit::action(&context, &actor, "queue rule cancel", request.get_ref());
         audit.end(super::messages::queue_rules::cancel(&context, &actor, request.into_inner()).await, |_| 1).await
     }
@@ -791,40 +797,40 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListRequest>,
     ) -> Result<Response<v1::ListQueueRulesReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListQueueRules)?;
         Ok(Response::new(super::messages::queue_rules::list(&context.view())))
     }
 
     async fn queue_hold(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
-        self.change_queue(request, Task::ChangeMessages, Verb::Hold, "queue hold").await
+        self.change_queue(request, Call::QueueHold, Verb::Hold, "queue hold").await
     }
 
     async fn queue_release(
         &self,
         request: Request<v1::QueueRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
-        self.change_queue(request, Task::ChangeMessages, Verb::Release, "queue release").await
+        self.change_queue(request, Call::QueueRelease, Verb::Release, "queue release").await
     }
 
     async fn queue_delete(&self, request: Request<v1::QueueRequest>) -> Result<Response<v1::QueueChangeReply>, Status> {
-        self.change_queue(request, Task::ChangeMessages, Verb::Delete, "queue delete").await
+        self.change_queue(request, Call::QueueDelete, Verb::Delete, "queue delete").await
     }
 
     async fn list_leniencies(
         &self,
         request: Request<v1::ListLenienciesRequest>,
     ) -> Result<Response<v1::ListLenienciesReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListLeniencies)?;
         super::records::usage::leniencies(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn read_log(&self, request: Request<v1::ReadLogRequest>) -> Result<Response<v1::ReadLogReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ReadLog)?;
         super::records::log::read(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn read_usage(&self, request: Request<v1::ReadUsageRequest>) -> Result<Response<v1::ReadUsageReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ReadUsage)?;
         super::records::usage::read(&context, request.into_inner()).await.map(Response::new)
     }
 
@@ -834,7 +840,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::LogSessionRequest>,
     ) -> Result<Response<Self::LogSessionStream>, Status> {
-        let (context, actor) = self.open(&request, Task::ReadMessages)?;
+        let (context, actor) = self.open(&request, Call::LogSession)?;
         let audit = Audit::action(&context, &actor, "log session", request.get_ref());
         audit.end(super::records::dialogue::listen(&context, request.into_inner()), |_| 0).await
     }
@@ -843,7 +849,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ReadSessionsRequest>,
     ) -> Result<Response<v1::ReadSessionsReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ReadMessages)?;
+        let (context, actor) = self.open(&request, Call::ReadSessions)?;
         let audit = Audit::action(&context, &actor, "log session", request.get_ref());
         audit.end(super::records::dialogue::read(&context, request.into_inner()).await, |reply| reply.lines.len()).await
     }
@@ -852,7 +858,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::SessionRequest>,
     ) -> Result<Response<v1::SessionListReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::SessionList)?;
         super::records::sessions::list(&context, request.into_inner()).await.map(Response::new)
     }
 
@@ -860,7 +866,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::SessionRequest>,
     ) -> Result<Response<v1::SessionKillReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ResetClients)?;
+        let (context, actor) = self.open(&request, Call::SessionKill)?;
         let audit = Audit::action(&context, &actor, "session kill", request.get_ref());
         audit
             .end(super::records::sessions::kill(&context, &actor, request.into_inner()).await, |reply| {
@@ -873,7 +879,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListRefusalsRequest>,
     ) -> Result<Response<v1::ListRefusalsReply>, Status> {
-        let (context, actor) = self.open(&request, Right::View)?;
+        let (context, actor) = self.open(&request, Call::ListRefusals)?;
         let audit = Audit::search(&context, &actor, "session refused", request.get_ref());
         audit
             .end(super::records::refusals::list(&context, request.into_inner()).await, |reply| reply.refusals.len())
@@ -884,7 +890,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListDevicesRequest>,
     ) -> Result<Response<v1::ListDevicesReply>, Status> {
-        let (context, actor) = self.open(&request, Right::View)?;
+        let (context, actor) = self.open(&request, Call::ListDevices)?;
         let audit = Audit::search(&context, &actor, "device list", request.get_ref());
         audit
             .end(super::records::devices::list(&context, request.into_inner()).await, |reply| reply.devices.len())
@@ -892,7 +898,7 @@ impl Admin for AdminService {
     }
 
     async fn report(&self, request: Request<v1::ReportRequest>) -> Result<Response<v1::ReportReply>, Status> {
-        let (context, actor) = self.open(&request, Right::View)?;
+        let (context, actor) = self.open(&request, Call::Report)?;
         let audit = Audit::search(&context, &actor, "report", request.get_ref());
         audit.end(super::records::report::report(&context, request.into_inner()).await, |reply| reply.rows.len()).await
     }
@@ -901,7 +907,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListActionsRequest>,
     ) -> Result<Response<v1::ListActionsReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::ListActions)?;
         let audit = Audit::search(&context, &actor, "audit", request.get_ref());
         audit.end(super::records::audit::list(&context, request.into_inner()).await, |reply| reply.actions.len()).await
     }
@@ -910,7 +916,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::MessageTraceRequest>,
     ) -> Result<Response<v1::MessageTraceReply>, Status> {
-        let (context, actor) = self.open(&request, Right::View)?;
+        let (context, actor) = self.open(&request, Call::MessageTrace)?;
         let audit = Audit::search(&context, &actor, "message trace", request.get_ref());
         audit
             .end(super::messages::trace::trace(&context, &actor, request.into_inner()).await, |reply| {
@@ -923,7 +929,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::MessageExportRequest>,
     ) -> Result<Response<v1::MessageExportReply>, Status> {
-        let (context, actor) = self.open(&request, Right::View)?;
+        let (context, actor) = self.open(&request, Call::MessageExport)?;
         let audit = Audit::action(&context, &actor, "message export", request.get_ref());
         audit
             .end(super::messages::trace::export(&context, &actor, request.into_inner()).await, |reply| {
@@ -936,7 +942,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::MessageResendRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
+        let (context, actor) = self.open(&request, Call::MessageResend)?;
         let audit = Audit::action(&context, &actor, "message resend", request.get_ref());
         audit
             .end(super::messages::resend::resend(&context, &actor, request.into_inner(), false).await, |reply| {
@@ -949,7 +955,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::MessageResendRequest>,
     ) -> Result<Response<v1::QueueChangeReply>, Status> {
-        let (context, actor) = self.open(&request, Task::ChangeMessages)?;
+        let (context, actor) = self.open(&request, Call::MessagePurge)?;
         let audit = Audit::action(&context, &actor, "message purge", request.get_ref());
         audit
             .end(super::messages::resend::resend(&context, &actor, request.into_inner(), true).await, |reply| {
@@ -959,7 +965,7 @@ impl Admin for AdminService {
     }
 
     async fn list_audit(&self, request: Request<v1::ListAuditRequest>) -> Result<Response<v1::ListAuditReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::ListAudit)?;
         Ok(Response::new(super::config::history::list(&context.view().state, request.get_ref())))
     }
 
@@ -967,12 +973,12 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::HistoryDiffRequest>,
     ) -> Result<Response<v1::HistoryDiffReply>, Status> {
-        let (context, _) = self.open(&request, Right::View)?;
+        let (context, _) = self.open(&request, Call::HistoryDiff)?;
         super::config::history::diff(&context.view(), request.get_ref()).map(Response::new)
     }
 
     async fn rollback(&self, request: Request<v1::RollbackRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Right::Administer)?;
+        let (context, actor) = self.open(&request, Call::Rollback)?;
         let v1::RollbackRequest { to, object, options } = request.into_inner();
         let object = (!object.is_empty()).then_some(object);
         let change = Change::Rollback { to, object };
@@ -980,7 +986,7 @@ impl Admin for AdminService {
     }
 
     async fn undo(&self, request: Request<v1::UndoRequest>) -> Result<Response<v1::WriteReply>, Status> {
-        let (context, actor) = self.open(&request, Task::AllowDevice)?;
+        let (context, actor) = self.open(&request, Call::Undo)?;
         super::config::history::undo(&context, &actor, request.into_inner()).await.map(Response::new)
     }
 
@@ -988,7 +994,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ChangeConfigurationRequest>,
     ) -> Result<Response<v1::ChangeConfigurationReply>, Status> {
-        let (context, actor) = self.open(&request, Task::AllowDevice)?;
+        let (context, actor) = self.open(&request, Call::ChangeConfiguration)?;
         super::config::changes::authorize(&context.view(), &actor, request.get_ref())?;
         super::config::changes::change(&context, actor, request.into_inner()).await.map(Response::new)
     }

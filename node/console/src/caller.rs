@@ -9,6 +9,9 @@ use tower::util::BoxCloneSyncService;
 /// The gRPC services `Admin` and `Visitors` of a node. Each request has a [`Caller`] among its extensions.
 pub type Transport = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
 
+/// The lowest role that the service admits to a call. It is only shown; the service decides.
+pub type RoleOf = fn(posthouse_proto::AdminCall) -> &'static str;
+
 /// For whom a call is made.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {

@@ -21,5 +21,5 @@ mod sitemap;
 mod ui;
 mod visit;
 
-pub use caller::{Arrival, Caller, Transport};
+pub use caller::{Arrival, Caller, RoleOf, Transport};
 pub use shared::Console;

@@ -1,13 +1,13 @@
 //! What all visitors of a node share: the results of calls that scan queues or devices, and the limits on work.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use posthouse_proto::v1;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 
-use crate::caller::Transport;
+use crate::caller::{RoleOf, Transport};
 use crate::failure::Failure;
 
 /// Requests that are worked on at once. Others wait, so that pages leave the processors to mail.
@@ -26,13 +26,14 @@ const BADGE_TIMES: u32 = 12;
 #[derive(Clone)]
 pub struct Console {
     pub(crate) transport: Transport,
+    pub(crate) role_of: RoleOf,
     pub(crate) shared: Arc<Shared>,
 }
 
 impl Console {
     #[must_use]
-    pub fn new(transport: Transport) -> Self {
-        Self { transport, shared: Arc::default() }
+    pub fn new(transport: Transport, role_of: RoleOf) -> Self {
+        Self { transport, role_of, shared: Arc::default() }
     }
 }
 
@@ -40,6 +41,7 @@ pub(crate) struct Shared {
     pub(crate) requests: Semaphore,
     pub(crate) scans: Semaphore,
     pub(crate) uploads: Semaphore,
+    pub(crate) api_description: OnceLock<bytes::Bytes>,
     pub(crate) status: SharedResult<v1::ClusterStatusReply>,
     pub(crate) queue: SharedResult<v1::QueueShapeReply>,
     pub(crate) refused_devices: SharedResult<v1::ListDevicesReply>,
@@ -51,6 +53,7 @@ impl Default for Shared {
             requests: Semaphore::new(REQUESTS_MAX),
             scans: Semaphore::new(SCANS_MAX),
             uploads: Semaphore::new(UPLOADS_MAX),
+            api_description: OnceLock::new(),
             status: SharedResult::default(),
             queue: SharedResult::default(),
             refused_devices: SharedResult::default(),

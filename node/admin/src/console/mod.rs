@@ -21,6 +21,7 @@ use tower::ServiceExt;
 
 use super::context::{Context, ContextSlot};
 use super::peers::hurried;
+use super::rights::Right;
 use super::service::AdminService;
 pub use listener::serve;
 use visitors::VisitorsService;
@@ -35,7 +36,7 @@ pub fn new(context: &Arc<Context>, counts: Counts, outbound: Arc<Outbound>) -> C
         outbound,
     )));
     let routes = routes.prepare();
-    Console::new(Transport::new(tower::service_fn(move |mut request: http::Request<tonic::body::Body>| {
+    let transport = Transport::new(tower::service_fn(move |mut request: http::Request<tonic::body::Body>| {
         let caller = request.extensions().get::<Caller>().copied();
         let from = caller.map(|caller| caller.address.to_string()).unwrap_or_default();
         // A node's identity and the local socket have all rights. Only the bearer counts here.
@@ -47,5 +48,6 @@ pub fn new(context: &Arc<Context>, counts: Counts, outbound: Arc<Outbound>) -> C
         });
         let answer = routes.clone().oneshot(request);
         async move { if caller.is_some_and(|caller| caller.is_hurried) { hurried(answer).await } else { answer.await } }
-    })))
+    }));
+    Console::new(transport, |call| Right::from(call).role())
 }

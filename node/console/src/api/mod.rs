@@ -1,6 +1,9 @@
 //! The JSON API: `POST /api/v1/CALL` takes and returns the messages of the admin service. It accepts tokens only, and
 //! never a cookie, so that no web page can make a browser use it.
 
+mod mapping;
+mod openapi;
+
 use bytes::{Buf, BufMut, Bytes};
 use http::request::Parts;
 use http::uri::PathAndQuery;
@@ -24,6 +27,8 @@ use crate::visit::{ANSWER_BYTES_MAX, request};
 const BODY_BYTES_MAX: usize = 4 << 20;
 /// Windows PowerShell reads an answer as Latin-1 unless it names its character set.
 const JSON: &str = "application/json; charset=utf-8";
+/// Needs no token, because it is the same for every cluster.
+const DESCRIPTION: &str = "/api/v1/openapi.json";
 
 pub(crate) async fn answer(
     console: &Console,
@@ -31,6 +36,11 @@ pub(crate) async fn answer(
     head: &Parts,
     body: Incoming,
 ) -> Result<Response, Failure> {
+    if head.uri.path() == DESCRIPTION && matches!(head.method, Method::GET | Method::HEAD) {
+        let text =
+            console.shared.api_description.get_or_init(|| openapi::description(console.role_of).to_string().into());
+        return Ok(response(StatusCode::OK, JSON, text.clone()));
+    }
     let caller = Caller { is_hurried: false, ..caller };
     let field = head.headers.get(header::AUTHORIZATION).and_then(|field| field.to_str().ok()).unwrap_or_default();
     let bearer = field.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
@@ -47,20 +57,21 @@ pub(crate) async fn answer(
         return Err(Failure::new(
             StatusCode::NOT_FOUND,
             "there is no such call",
-            format!("after /api/v1/ comes one of: {}", names.join(", ")),
+            format!("GET {DESCRIPTION} describes the calls; after /api/v1/ comes one of: {}", names.join(", ")),
         ));
     };
     // A `dry_run` in the query would be ignored, and the change would be made.
     if head.method != Method::POST || head.uri.query().is_some() {
         return Err(Failure::new(
             StatusCode::METHOD_NOT_ALLOWED,
-            "the call is not made so",
+            "use POST, without a query",
             "each call is a POST with all its fields in the body",
         ));
     }
     let body = read(body, BODY_BYTES_MAX).await?;
     let json = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body).trim_ascii();
-    let message = (call.request)(if json.is_empty() { b"{}" } else { json })
+    let message = mapping::normalized(call.request_schema, if json.is_empty() { b"{}" } else { json })
+        .and_then(|json| (call.request)(&json))
         .map_err(|error| Failure::invalid(format!("the body is not a request of {name}"), error.to_string()))?;
     let mut grpc = Grpc::new(console.transport.clone()).max_decoding_message_size(ANSWER_BYTES_MAX);
     let work = async {
@@ -80,6 +91,9 @@ pub(crate) fn failure(failure: &Failure) -> Response {
     let mut answer = response(failure.status, JSON, serde_json::to_vec(&failure.problem).unwrap_or_default());
     if failure.status == StatusCode::UNAUTHORIZED {
         set(&mut answer, header::WWW_AUTHENTICATE, "Bearer");
+    }
+    if failure.status == StatusCode::METHOD_NOT_ALLOWED {
+        set(&mut answer, header::ALLOW, "POST");
     }
     answer
 }
