@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . deploy/lib.sh
 tools=$1
 
-install_packages bind9-utils curl git swaks msmtp s-nail python3 python3-venv procps openssl python3-aiosmtpd \
+install_packages bind9-utils curl git jq swaks msmtp s-nail python3 python3-venv procps openssl python3-aiosmtpd \
     strace eatmydata iproute2 nftables util-linux e2fsprogs keepalived haproxy nginx libnginx-mod-stream systemd \
     libnginx-mod-mail stunnel4 \
     libnet-ssleay-perl libio-socket-ssl-perl libauthen-sasl-perl libsasl2-modules fail2ban shellcheck zstd prometheus rsyslog
@@ -43,6 +43,10 @@ if [ "${2:-}" = --extended ]; then
         samba samba-ad-dc samba-ad-provision samba-dsdb-modules samba-vfs-modules winbind ldb-tools \
         ansible-core openssh-client lego pebble libmail-java libactivation-java prometheus-alertmanager
     command -v javac >/dev/null || install_packages default-jdk-headless
+    if [ ! -x "$tools/venv/bin/openapi-spec-validator" ]; then
+        echo "installing openapi-spec-validator"
+        "$tools/venv/bin/python3" -m pip install --quiet 'openapi-spec-validator>=0.7,<1'
+    fi
     # playwright-core downloads no browser.
     modules+=(playwright-core@1 axe-core@4 oidc-provider@8)
     if ! command -v pwsh >/dev/null && command -v micromamba >/dev/null && [ ! -e "$tools/powershell/bin/pwsh" ]; then

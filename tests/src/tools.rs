@@ -60,3 +60,10 @@ impl Clocks {
         file.write_all(&secs).unwrap();
     }
 }
+
+/// Directives that put the temporary files of nginx into `dir`.
+pub fn nginx_paths(dir: &Path) -> String {
+    ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|kind| format!("{kind}_temp_path {};", dir.join(kind).display()))
+        .concat()
+}

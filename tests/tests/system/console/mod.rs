@@ -1,11 +1,13 @@
 //! The web console and the JSON API.
 
+mod api_description;
 mod browser;
 mod changes;
 mod devices;
 mod json_api;
 mod openid;
 mod printed_commands;
+mod proxies;
 mod requests;
 mod rights;
 mod sign_in;

@@ -190,7 +190,7 @@ fn the_recipes_for_old_tls_keep_the_address_of_a_device() {
             (":9025", format!(":{auth}")),
             ("/etc/ssl/private/old-devices.pem", pem.clone()),
             // Without root, nginx cannot write to its usual directories.
-            ("http {", format!("http {{ access_log off; {}", temporary_paths(dir))),
+            ("http {", format!("http {{ access_log off; {}", posthouse_tests::tools::nginx_paths(dir))),
         ];
         let path = dir.join(language);
         std::fs::write(&path, before + &here.iter().fold(text.to_owned(), |text, (old, new)| text.replace(old, new)))
@@ -216,10 +216,4 @@ fn the_recipes_for_old_tls_keep_the_address_of_a_device() {
         assert!(stranger.contains("5.7.54"), "{mode}: {stranger}");
         assert!(cluster.message_with(&format!("Subject: {mode}")).contains("[127.0.31.7]"));
     }
-}
-
-fn temporary_paths(dir: &Path) -> String {
-    ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-        .map(|kind| format!("{kind}_temp_path {};", dir.join(kind).display()))
-        .concat()
 }
