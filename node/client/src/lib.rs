@@ -10,6 +10,7 @@ pub mod history;
 mod input_error;
 pub mod messages;
 pub mod parse;
+pub mod preset;
 pub mod range_list;
 pub mod replies;
 pub mod setting_values;

@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use posthouse_client::preset::Secrets;
 use posthouse_policy::advice::command;
 use posthouse_policy::route::OAUTH_SECRET_BYTES_MAX;
 use posthouse_policy::setting::Group;
@@ -30,33 +31,18 @@ pub(crate) struct LoginFlags {
     oauth_secret_file: Option<PathBuf>,
 }
 
-/// The secrets that the flags name, at most one of them.
-#[derive(Debug, Default)]
-pub(in crate::commands) struct Secrets {
-    pub(in crate::commands) password: Option<String>,
-    pub(in crate::commands) oauth: Option<String>,
+/// Whether `route`, as it was typed, has a user without a password, and there is a terminal to ask at.
+pub(super) fn may_ask(secrets: &Secrets, route: &Route) -> bool {
+    let is_set = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
+    !secrets.is_some() && is_set(&route.auth_user) && !is_set(&route.oauth_client_id) && io::stdin().is_terminal()
 }
 
-impl Secrets {
-    pub(in crate::commands) fn is_some(&self) -> bool {
-        self.password.is_some() || self.oauth.is_some()
-    }
-
-    /// Whether `route`, as it was typed, has a user without a password, and there is a terminal to ask at.
-    pub(super) fn may_ask(&self, route: &Route) -> bool {
-        let is_set = |text: &Option<String>| text.as_ref().is_some_and(|text| !text.is_empty());
-        !self.is_some() && is_set(&route.auth_user) && !is_set(&route.oauth_client_id) && io::stdin().is_terminal()
-    }
-
-    /// Asks for the password once: the smart host checks it.
-    pub(super) fn ask(&mut self, route: &Route) -> Result<(), Failure> {
-        let user = printable(route.auth_user.as_deref().unwrap_or_default());
-        let typed = rpassword::prompt_password(format!("Password of {user}: ")).map_err(|error| {
-            Failure::usage("the password cannot be read", error.to_string(), "add --auth-password-file FILE")
-        })?;
-        self.password = Some(typed);
-        Ok(())
-    }
+/// Asks for the password once: the smart host checks it.
+pub(super) fn ask(route: &Route) -> Result<String, Failure> {
+    let user = printable(route.auth_user.as_deref().unwrap_or_default());
+    rpassword::prompt_password(format!("Password of {user}: ")).map_err(|error| {
+        Failure::usage("the password cannot be read", error.to_string(), "add --auth-password-file FILE")
+    })
 }
 
 impl LoginFlags {

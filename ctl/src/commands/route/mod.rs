@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
+use posthouse_client::preset::Provider;
 use posthouse_policy::route::SendConnector;
 use posthouse_policy::setting::Group;
 use posthouse_proto::v1::{ListRoutesReply, NameRequest, PutRouteRequest, Route, StringList};
@@ -25,7 +26,7 @@ use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{Cell, Rows, Tone, or_dash};
 use crate::secret_files::pem_file;
 use crate::setting_values::Given;
-use login::{LoginFlags, Secrets};
+use login::LoginFlags;
 use lookup::{ROUTE, named, names, routes};
 use preset::PresetFlags;
 use refused::{ForgetArgs, RefusedArgs};
@@ -161,25 +162,18 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
         RouteCommand::Add(args) => {
             let first = args.patterns.first().map(String::as_str).unwrap_or_default();
             let mut secrets = args.flags.login.secrets()?;
-            let mut route = Route {
+            let route = Route {
                 name: args.name.clone().unwrap_or_else(|| named(first)),
                 address_spaces: Some(StringList { values: args.patterns }),
                 smart_hosts: Some(StringList { values: args.to }),
                 mx: Some(args.mx),
                 ..from_flags(&args.flags)?
             };
-            if !args.provider.has_oauth() && secrets.may_ask(&route) {
-                secrets.ask(&route)?;
+            let provider = Provider::from(args.provider);
+            if !provider.has_oauth() && login::may_ask(&secrets, &route) {
+                secrets.password = Some(login::ask(&route)?);
             }
-            let microsoft_domain = args.provider.microsoft_domain(&route);
-            args.provider.complete(&mut route, &secrets)?;
-            let request = PutRouteRequest {
-                create: true,
-                microsoft_domain,
-                preset_recipients_per_day: args.provider.recipients_per_day(),
-                ..PutRouteRequest::default()
-            };
-            put(console, &mut client, route, secrets, request, &args.write).await
+            put(console, &mut client, provider.request(route, secrets, true)?, &args.write).await
         }
         RouteCommand::Enable(ref args) | RouteCommand::Disable(ref args) => {
             let route = Route {
@@ -187,13 +181,13 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
                 enabled: Some(matches!(command, RouteCommand::Enable(_))),
                 ..Route::default()
             };
-            put(console, &mut client, route, Default::default(), PutRouteRequest::default(), &args.write).await
+            put(console, &mut client, PutRouteRequest { route: Some(route), ..Default::default() }, &args.write).await
         }
         RouteCommand::Set(args) => {
             let mut secrets = args.flags.login.secrets()?;
             // --to and --mx replace each other.
             let smart_hosts = if args.mx { Some(Vec::new()) } else { args.to };
-            let mut route = Route {
+            let route = Route {
                 name: named(&args.route),
                 address_spaces: args.address_spaces.map(|values| StringList { values }),
                 mx: smart_hosts.is_some().then_some(args.mx),
@@ -205,22 +199,15 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
                 let lines = dropped::dropped::<SendConnector>(&route, &now);
                 dropped::confirm(console, &format!("changing route \"{}\"", now.name), &lines)?;
             }
-            if !args.provider.has_oauth() && secrets.may_ask(&route) {
+            let provider = Provider::from(args.provider);
+            if !provider.has_oauth() && login::may_ask(&secrets, &route) {
                 let known = ROUTE.find(routes(&mut client).await?.routes, &route.name, |route| &route.name)?;
                 // The same user keeps its password, and the secret of an application serves any mailbox.
                 if known.oauth_grant.is_empty() && known.auth_user != route.auth_user {
-                    secrets.ask(&route)?;
+                    secrets.password = Some(login::ask(&route)?);
                 }
             }
-            let microsoft_domain = args.provider.microsoft_domain(&route);
-            args.provider.replace(&mut route, &secrets)?;
-            let request = PutRouteRequest {
-                create: false,
-                microsoft_domain,
-                preset_recipients_per_day: args.provider.recipients_per_day(),
-                ..PutRouteRequest::default()
-            };
-            put(console, &mut client, route, secrets, request, &args.write).await
+            put(console, &mut client, provider.request(route, secrets, false)?, &args.write).await
         }
         RouteCommand::Remove(args) => remove(console, &mut client, &args).await,
         RouteCommand::Test(args) => test::test(console, &mut client, args).await,
@@ -288,19 +275,12 @@ fn list(console: &Console, reply: &ListRoutesReply) -> Result<Exit, Failure> {
 async fn put(
     console: &Console,
     client: &mut Client,
-    route: Route,
-    secrets: Secrets,
+
     request: PutRouteRequest,
     write: &WriteFlags,
 ) -> Result<Exit, Failure> {
-    let (name, create) = (route.name.clone(), request.create);
-    let request = PutRouteRequest {
-        route: Some(route),
-        options: Some(write.options(false)),
-        auth_password: secrets.password,
-        oauth_secret: secrets.oauth,
-        ..request
-    };
+    let (name, create) = (request.route.as_ref().map(|route| route.name.clone()).unwrap_or_default(), request.create);
+    let request = PutRouteRequest { options: Some(write.options(false)), ..request };
     match client.write(async |mut admin| admin.put_route(request.clone()).await).await {
         Ok(reply) => {
             let (schema, done) = if create { ("route-add", "added") } else { ("route-set", "changed") };
