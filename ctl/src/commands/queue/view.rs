@@ -25,6 +25,7 @@ enum By {
     Connector,
     Sender,
     Node,
+    Route,
     Error,
 }
 
@@ -94,6 +95,7 @@ fn table(reply: &QueueShapeReply, by: &str) -> Rows {
         "connector" => vec!["CONNECTOR"],
         "sender" => vec!["SENDER"],
         "node" => vec!["NODE"],
+        "route" => vec!["ROUTE"],
         // Errors are long, so they are the last column, which can be cut.
         "error" => vec![],
         _ => vec!["DOMAIN"],

@@ -27,7 +27,7 @@ pub(crate) async fn shape(
         reject(
             "PH-QUEUE-005",
             format!("messages cannot be counted by \"{}\"", request.by),
-            "choose domain, connector, sender, node or error",
+            "choose domain, connector, sender, node, route or error",
         )
     })?;
     let by = if by == ShapeBy::Domain && request.counts_once { ShapeBy::AllDomains } else { by };

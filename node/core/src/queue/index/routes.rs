@@ -34,6 +34,12 @@ impl QueueIndex {
         messages.next().map(|(id, _)| *id)
     }
 
+    /// The names of the routes that a message waits for. An empty name stands for no route.
+    pub(in crate::queue) fn routes_of(&self, id: MessageId, find: FindRoute<'_>) -> BTreeSet<String> {
+        let Some(entry) = self.messages.get(&id) else { return BTreeSet::new() };
+        entry.parts.iter().map(|part| self.name_of_route(part, entry.origin, find)).collect()
+    }
+
     /// The name of a part's route. After a start, a route is chosen only when the message is due.
     fn name_of_route(&self, part: &DomainPart, origin: u32, find: FindRoute<'_>) -> String {
         if part.destination != NO_DESTINATION {

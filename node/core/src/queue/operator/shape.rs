@@ -1,6 +1,7 @@
 //! The shape of the queue: message counts by domain, sender or another property, and by age (as Postfix's `qshape`).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use posthouse_runtime::clock::now_ms;
 use posthouse_smtp::smtp::client::Cause;
@@ -9,6 +10,7 @@ use posthouse_storage::spool::MessageId;
 use super::listing::last_error;
 use super::search::{PAGE_MESSAGES_MAX, QueueSpan, Search};
 use crate::queue::handle::QueueHandle;
+use crate::queue::manager::route;
 use crate::queue::{QueueError, QueueFilter};
 
 /// Upper bounds of the age columns, in minutes. One more column has the older messages.
@@ -28,6 +30,7 @@ pub enum ShapeBy {
     Connector,
     Sender,
     Node,
+    Route,
     /// The result of the last attempt.
     Error,
 }
@@ -41,6 +44,7 @@ impl ShapeBy {
             "connector" => Some(Self::Connector),
             "sender" => Some(Self::Sender),
             "node" => Some(Self::Node),
+            "route" => Some(Self::Route),
             "error" => Some(Self::Error),
             _ => None,
         }
@@ -50,7 +54,7 @@ impl ShapeBy {
 /// Messages with the same key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShapeRow {
-    /// The domain, connector, sender, node or error.
+    /// The domain, connector, sender, node, route or error.
     pub key: String,
     /// Number of messages.
     pub total: u64,
@@ -78,6 +82,7 @@ impl QueueHandle {
         let mut search = Search::new(filter, span);
         search.with_records = by == ShapeBy::Error;
         while let Some(page) = self.next_page(&mut search).await? {
+            let view = Arc::clone(&self.shared().deps.view.borrow());
             let (now, index) = (now_ms(), self.index());
             for message in &page {
                 messages += 1;
@@ -94,6 +99,7 @@ impl QueueHandle {
                         let domains = message.domains.iter().take(KEY_DOMAINS_MAX).map(|domain| domain.as_str());
                         vec![domains.collect::<Vec<_>>().join(",")]
                     }
+                    ShapeBy::Route => Vec::from_iter(index.routes_of(message.id, &|facts| route(&view, facts))),
                     ShapeBy::Node => vec![self.node_name().to_owned()],
                     ShapeBy::Connector => origin().map(|(_, name)| name.to_owned()).into_iter().collect(),
                     ShapeBy::Sender => origin().map(|(from, _)| from.to_string()).into_iter().collect(),
