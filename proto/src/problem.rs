@@ -315,6 +315,20 @@ pub const ALL: &[ProblemCode] = &[
         "Check the settings oidc_issuer and https_proxy. Until then: posthousectl console.",
     ),
     row(
+        "PH-AUTH-011",
+        Exit::Invalid,
+        "A stored secret is not sent to another server.",
+        "A test or a change in the console names a new server or proxy, and no secret.",
+        "Enter the password or secret again.",
+    ),
+    row(
+        "PH-AUTH-012",
+        Exit::NotPermitted,
+        "The sign-in is too old for a backup.",
+        "A backup has all keys, so a browser gets it only within ten minutes after the sign-in.",
+        "Sign out, and sign in again.",
+    ),
+    row(
         "PH-BACKUP-001",
         Exit::Invalid,
         "The passphrase of the backup is not valid.",
@@ -917,6 +931,13 @@ pub const ALL: &[ProblemCode] = &[
         "Search with posthousectl message trace: --sender, --recipient, --client-ip, --since.",
     ),
     row(
+        "PH-MSG-002",
+        Exit::No,
+        "The test message was not sent.",
+        "It needs a route and a node that accepts mail. Each node takes five test messages a minute.",
+        "posthousectl status --setup",
+    ),
+    row(
         "PH-NODE-001",
         Exit::NotFound,
         "There is no node with this name.",
@@ -1088,7 +1109,7 @@ pub const ALL: &[ProblemCode] = &[
         "PH-QUEUE-005",
         Exit::Invalid,
         "Messages cannot be counted by this.",
-        "queue shape counts by domain, connector, sender, node or error.",
+        "queue shape counts by domain, connector, sender, node, route or error.",
         "posthousectl queue shape --by connector",
     ),
     row(
@@ -1413,6 +1434,13 @@ pub const ALL: &[ProblemCode] = &[
         "The copies of a node's messages have changed.",
         "Nodes propose such changes themselves, and two of them may do so at the same time.",
         "Nothing: nodes propose it again if it is still needed.",
+    ),
+    row(
+        "PH-TEST-001",
+        Exit::Invalid,
+        "The change cannot be tested before it is saved.",
+        "A test takes one route, directory or alert. A route by MX needs a domain, and a test would use up a refresh token.",
+        "Save the change, and then test it.",
     ),
     row(
         "PH-TLS-001",

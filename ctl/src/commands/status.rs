@@ -30,6 +30,9 @@ pub(crate) struct StatusArgs {
     /// Also exit with 1 if mail is refused, waits, or lacks its copies
     #[arg(long)]
     strict: bool,
+    /// Show the steps of the first day instead; exit with 1 while a step is open
+    #[arg(long, conflicts_with = "strict")]
+    setup: bool,
     #[command(flatten)]
     watch: WatchFlags,
 }
@@ -55,6 +58,9 @@ pub(crate) async fn run(args: StatusArgs, console: &Console) -> Result<Exit, Fai
     let headers = console.out.headers;
     args.watch
         .run(console.out.format, async |format| {
+            if args.setup {
+                return super::setup::status(Out { format, headers }, &mut client).await;
+            }
             let reply = client.cluster_status().await?;
             print(Out { format, headers }, &reply)?;
             if args.strict && !reply.has_checked_mail {

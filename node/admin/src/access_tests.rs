@@ -282,6 +282,7 @@ impl Member {
             silent: Default::default(),
             seen_disks: Default::default(),
             alert_results: Default::default(),
+            test_messages: Default::default(),
             last_backup: LastBackup::load(dir.join("last-backup")),
             fronts: FrontReports::default(),
             local_facts: Arc::new(LocalFacts::default),

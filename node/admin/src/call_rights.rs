@@ -19,13 +19,13 @@ impl From<AdminCall> for Right {
             | ListLearnedRefusals | ListLeniencies | ListNodes | ListQueueRules | ListQuotas | ListRefusals
             | ListRoutes | ListSettings | MessageExport | MessageTrace | QueueList | QueueQuarantine | QueueShape
             | QueueShow | QueueSummary | ReadLog | ReadUsage | RenewCertificate | Report | SessionList
-            | TestRoute => Self::View,
+            | SetupStatus | TestRoute => Self::View,
             QueueRetry => Task::RetryMessage.into(),
             AddAllowlistEntries | ChangeConfiguration | Undo => Task::AllowDevice.into(),
             SetFrontState | SetNodeState | SetNodeWeight => Task::Drain.into(),
             NarrowAllowlistEntry | RemoveAllowlistEntries => Task::ChangeRanges.into(),
             ForgetDirectoryAccounts | ForgetLearnedRefusals | ResetQuota | SessionKill => Task::ResetClients.into(),
-            TestAlert | TestCredential | TestDirectory => Task::Test.into(),
+            SendTestMessage | TestAlert | TestCredential | TestDirectory => Task::Test.into(),
             LogSession | QueueRead | ReadSessions => Task::ReadMessages.into(),
             AddQueueRule | CancelQueueRule | MessagePurge | MessageResend | QueueBounce | QueueDelete | QueueHold
             | QueueRedirect | QueueRelease => Task::ChangeMessages.into(),
@@ -35,7 +35,7 @@ impl From<AdminCall> for Right {
             | IssueCertificate | ListActions | PutAddressRules | PutAdministrator | PutAlert | PutClientAuthorities
             | PutConnector | PutCredential | PutDirectory | PutDomain | PutRoute | RemoveFront | RemoveNode
             | RevokeJoinToken | Rollback | RotateAuthority | RotateFrontKey | SetNode
-            | SetSettings => Self::Administer,
+            | SetSettings | TestChange => Self::Administer,
         }
     }
 }

@@ -65,6 +65,8 @@ pub struct Context {
     /// Nodes that the pages of the console do not wait for.
     pub silent: super::peers::SilentNodes,
     pub alert_results: super::alerts::results::AlertResults,
+    /// When this node took its last test messages.
+    pub test_messages: super::setup::test_message::RecentTests,
     /// What the disks of all members had when they last answered.
     pub seen_disks: super::status::seen_disks::SeenDisks,
     /// The user that this process runs as. It may use the local socket, as root may.

@@ -23,6 +23,7 @@ mod rights;
 #[cfg(test)]
 mod role_tests;
 mod service;
+mod setup;
 mod status;
 mod write;
 

@@ -129,6 +129,11 @@ pub(super) fn signed_in<'a>(state: &'a ClusterState, secret: &str) -> Option<&'a
         .then_some(person)
 }
 
+/// When the caller signed in, if it is a browser.
+pub(super) fn signed_in_at_ms<T>(context: &Context, request: &Request<T>) -> Option<i64> {
+    Some(context.view().state.sign_ins.get(&sha256_hex(bearer(request)?.as_bytes()))?.value.created_at_ms)
+}
+
 /// The caller's name in the history, and its right. `None` for strangers.
 fn identify(context: &Context, info: &PeerInfo, token: Option<&str>) -> Option<(String, Right)> {
     let view = context.view();
@@ -177,7 +182,8 @@ pub(super) fn authorize<T>(context: &Context, request: &Request<T>, right: Right
     }
     let is_member = matches!(info.identity, PeerIdentity::Node { .. });
     let administrator_key = matches!(info.identity, PeerIdentity::Admin { .. }).then_some(info.key);
-    let actor = Actor { who, right: has, from: info.from, is_member, administrator_key, trial: None };
+    let repeats_secrets = signed_in_at_ms(context, request).is_some();
+    let actor = Actor { who, right: has, from: info.from, is_member, administrator_key, repeats_secrets, trial: None };
     actor.needs(right)?;
     Ok(actor)
 }
@@ -194,6 +200,20 @@ impl Actor {
                 Err(super::failure(Exit::NotPermitted, code::MISSING_RIGHT, "not permitted", cause, &fix))
             }
             None => self.needs(Right::Administer),
+        }
+    }
+
+    /// Refuses a change that would send a stored secret to a server which did not get it before.
+    pub(super) fn may_keep_secret<T: PartialEq + std::fmt::Display>(
+        &self,
+        before: &[T],
+        after: &[T],
+    ) -> Result<(), Status> {
+        match after.iter().find(|server| self.repeats_secrets && !before.contains(server)) {
+            Some(new) => {
+                Err(reject("PH-AUTH-011", "the stored secret is not sent to another server", format!("{new} is new")))
+            }
+            None => Ok(()),
         }
     }
 

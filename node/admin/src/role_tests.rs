@@ -32,7 +32,7 @@ use super::carried;
 /// The lowest role for each call with an empty request.
 #[rustfmt::skip]
 const CALLS: [(Role, &str); 4] = [
-    (Viewer, "ClusterStatus ListJoinTokens ListNodes RenewCertificate CreateConsoleLink ListAdministrators \
+    (Viewer, "ClusterStatus SetupStatus ListJoinTokens ListNodes RenewCertificate CreateConsoleLink ListAdministrators \
         ListConnectors ListAllowlistEntries LintAllowlist ConnectorOverlaps ListDomains ListRoutes TestRoute \
         ListLearnedRefusals ListDkimKeys CheckDkimKeys ListCredentials ListAddressRules ListQuotas \
         ListAlerts ListDirectories ListDirectoryAccounts ListCertificates ListFailedHandshakes ListFronts \
@@ -41,12 +41,12 @@ const CALLS: [(Role, &str); 4] = [
         MessageExport ListAudit HistoryDiff CheckNode Report"),
     (Helpdesk, "Undo"),
     (Operator, "SetNodeState AddAllowlistEntries RemoveAllowlistEntries NarrowAllowlistEntry ForgetLearnedRefusals \
-        TestCredential ResetQuota TestAlert TestDirectory ForgetDirectoryAccounts SetFrontState \
+        SendTestMessage TestCredential ResetQuota TestAlert TestDirectory ForgetDirectoryAccounts SetFrontState \
         SetNodeWeight QueueRetry QueueRead QueueBounce QueueRedirect AddQueueRule CancelQueueRule QueueHold \
         QueueRelease QueueDelete LogSession ReadSessions SessionKill MessageResend MessagePurge \
         ChangeConfiguration"),
     (Admin, "CreateJoinToken RevokeJoinToken RemoveNode SetNode FinishUpgrade RotateAuthority AddDataKey \
-        CreateBackup PutAdministrator DeleteAdministrator PutConnector DeleteConnector PutDomain \
+        TestChange CreateBackup PutAdministrator DeleteAdministrator PutConnector DeleteConnector PutDomain \
         DeleteDomain PutRoute DeleteRoute AddDkimKey FinishDkimRotation DeleteDkimKey PutCredential \
         CreateCredentials DeleteCredential PutAddressRules PutAlert DeleteAlert PutDirectory DeleteDirectory \
         AllowAgain ImportCertificate IssueCertificate DeleteCertificate PutClientAuthorities RotateFrontKey \
@@ -243,7 +243,7 @@ async fn cases(site: &Site) -> (Vec<Case>, Vec<Case>) {
         case(Admin, &format!("/change/rotate-login?user={user}"), "PutCredential", json!({"credential": {"user": user}, "rotate": true, "generate": true})),
         case(Admin, &format!("/change/delete-login?user={user}"), "DeleteCredential", json!({"name": user})),
         case(Admin, "/change/new-route?name=other&domains=other.example&hosts=127.0.0.1:1&tls=off", "PutRoute", route("other")),
-        case(Admin, "/change/edit-route?name=slow&hosts=127.0.0.1:2", "PutRoute", json!({"route": {"name": "slow", "smart_hosts": ["127.0.0.1:2"]}})),
+        case(Admin, "/change/edit-route?name=slow&set.cost=2", "PutRoute", json!({"route": {"name": "slow", "cost": 2}})),
         case(Admin, "/change/route-secret?name=slow&secret=another", "PutRoute", json!({"route": {"name": "slow"}, "auth_password": "another"})),
         case(Admin, "/change/add-domain?name=new.example&type=authoritative", "PutDomain", domain("new.example")),
         case(Admin, "/change/remove-domain?name=old.example", "DeleteDomain", json!({"name": "old.example"})),

@@ -19,7 +19,8 @@ use super::convert;
 use super::messages::queue::Verb;
 use super::problem::{problem, reject, status};
 use super::records::audit::Audit;
-use super::rights::{Right, authorize, bearer};
+use super::rights::{Right, authorize, bearer, signed_in_at_ms};
+use super::setup::evidence;
 use super::write::{Actor, write};
 
 #[derive(Clone)]
@@ -102,6 +103,32 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::ClusterStatusReply>, Status> {
         let (context, _) = self.open(&request, Call::ClusterStatus)?;
         Ok(Response::new(super::cluster::status_and_warnings(&context).await.0))
+    }
+
+    async fn setup_status(
+        &self,
+        request: Request<v1::SetupStatusRequest>,
+    ) -> Result<Response<v1::SetupStatusReply>, Status> {
+        let (context, actor) = self.open(&request, Call::SetupStatus)?;
+        super::setup::steps::read(&context, &actor).await.map(Response::new)
+    }
+
+    async fn test_change(&self, request: Request<v1::TestChangeRequest>) -> Result<Response<v1::TestReply>, Status> {
+        let (context, actor) = self.open(&request, Call::TestChange)?;
+        super::setup::unsaved::test(&context, &actor, request.into_inner()).await
+    }
+
+    async fn send_test_message(
+        &self,
+        request: Request<v1::SendTestMessageRequest>,
+    ) -> Result<Response<v1::SendTestMessageReply>, Status> {
+        let (context, actor) = self.open(&request, Call::SendTestMessage)?;
+        let mut audit = Audit::action(&context, &actor, evidence::MESSAGE_TEST, request.get_ref());
+        let sent = super::setup::test_message::send(&context, &request.get_ref().recipient).await;
+        if let Ok(reply) = &sent {
+            audit.note(evidence::ID, &reply.id);
+        }
+        audit.end(sent, |_| 1).await
     }
 
     async fn create_join_token(
@@ -207,8 +234,14 @@ impl Admin for AdminService {
         request: Request<v1::CreateBackupRequest>,
     ) -> Result<Response<v1::CreateBackupReply>, Status> {
         let (context, actor) = self.open(&request, Call::CreateBackup)?;
-        let audit = Audit::action(&context, &actor, "backup create", &());
-        audit.end(super::cluster::backup::create(&context, request.into_inner()).await, |_| 1).await
+        let audit = Audit::action(&context, &actor, evidence::BACKUP, &());
+        let made =
+            super::cluster::backup::create(&context, signed_in_at_ms(&context, &request), request.into_inner()).await;
+        if made.is_ok() {
+            let text = format!("{} took a backup with all keys of the cluster, from {}", actor.who, actor.from);
+            Box::pin(super::alerts::notify(&context, "backup_taken", &text)).await;
+        }
+        audit.end(made, |_| 1).await
     }
 
     async fn put_administrator(
@@ -366,7 +399,15 @@ impl Admin for AdminService {
         if request.get_ref().connect {
             actor.needs(Task::Test)?;
         }
-        Ok(Response::new(super::config::route::test(&context, request.into_inner()).await?))
+        let (request, view) = (request.into_inner(), context.view());
+        let audit = request.connect.then(|| Audit::action(&context, &actor, evidence::ROUTE_TEST, &request));
+        let tested = super::config::route::test(&context, request).await;
+        let Some(mut audit) = audit else { return tested.map(Response::new) };
+        if let Some(found) = tested.as_ref().ok().and_then(|reply| view.state.routes.get(&reply.route)) {
+            audit.note("name", &found.value.name);
+            audit.note(evidence::SETTINGS, &evidence::of_route(&context, &found.value));
+        }
+        audit.end_test(tested, |reply| reply.deliverable.then_some(1)).await
     }
 
     async fn list_learned_refusals(
@@ -446,8 +487,14 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::TestCredentialRequest>,
     ) -> Result<Response<v1::TestCredentialReply>, Status> {
-        let (context, _) = self.open(&request, Call::TestCredential)?;
-        super::config::credential::test(&context, request.into_inner()).await.map(Response::new)
+        let (context, actor) = self.open(&request, Call::TestCredential)?;
+        let audit =
+            Audit::action(&context, &actor, "credential test", &serde_json::json!({"user": request.get_ref().user}));
+        audit
+            .end_test(super::config::credential::test(&context, request.into_inner()).await, |reply| {
+                reply.ok.then_some(1)
+            })
+            .await
     }
 
     async fn delete_credential(&self, request: Request<v1::NameRequest>) -> Result<Response<v1::WriteReply>, Status> {
@@ -518,8 +565,12 @@ impl Admin for AdminService {
     }
 
     async fn test_alert(&self, request: Request<v1::TestRequest>) -> Result<Response<v1::TestReply>, Status> {
-        let (context, _) = self.open(&request, Call::TestAlert)?;
-        super::alerts::test(&context, request.into_inner()).await.map(Response::new)
+        let (context, actor) = self.open(&request, Call::TestAlert)?;
+        let mut audit = Audit::action(&context, &actor, evidence::ALERT_TEST, request.get_ref());
+        if let Some(found) = context.view().state.alerts.get(&request.get_ref().name) {
+            audit.note(evidence::SETTINGS, &evidence::of_alert(&context, &found.value));
+        }
+        audit.end_test(super::alerts::test(&context, request.into_inner()).await, evidence::passed).await
     }
 
     async fn put_directory(
@@ -545,8 +596,9 @@ impl Admin for AdminService {
     }
 
     async fn test_directory(&self, request: Request<v1::TestRequest>) -> Result<Response<v1::TestReply>, Status> {
-        let (context, _) = self.open(&request, Call::TestDirectory)?;
-        super::config::directory::test(&context, request.into_inner()).await.map(Response::new)
+        let (context, actor) = self.open(&request, Call::TestDirectory)?;
+        let audit = Audit::action(&context, &actor, evidence::DIRECTORY_TEST, request.get_ref());
+        audit.end_test(super::config::directory::test(&context, request.into_inner()).await, evidence::passed).await
     }
 
     async fn list_directory_accounts(

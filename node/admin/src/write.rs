@@ -28,6 +28,8 @@ pub(super) struct Actor {
     pub(super) is_member: bool,
     /// SHA-256 of the public key in an administrator's certificate.
     pub(super) administrator_key: Option<String>,
+    /// A stored secret must be given again for a new server. It holds for browsers, and for tests of changes.
+    pub(super) repeats_secrets: bool,
     /// If present, changes are tried on this copy of the state and not proposed.
     pub(super) trial: Option<Arc<Trial>>,
 }

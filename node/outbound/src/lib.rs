@@ -29,7 +29,7 @@ use std::sync::{Arc, OnceLock};
 use posthouse_policy::route::SendConnector;
 use rustls::sign::CertifiedKey;
 
-pub use connections::connect::{NoConnection, Probe};
+pub use connections::connect::{ConnectStage, NoConnection, Probe};
 pub use connections::connection::{BodySource, Connection, NextTransaction, Sent, TlsFindings};
 pub use connections::deadlines::Deadlines;
 pub use connections::health::NextHopHealth;

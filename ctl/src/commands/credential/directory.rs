@@ -7,7 +7,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use posthouse_policy::credential::Directory as StoredDirectory;
 use posthouse_proto::v1::{
-    Directory, DirectoryAccount, DirectoryAccountsRequest, ListRequest, NameRequest, PutDirectoryRequest, TestRequest,
+    Directory, DirectoryAccount, DirectoryAccountsRequest, ListRequest, NameRequest, PutDirectoryRequest,
+    TestChangeRequest, TestRequest,
 };
 
 use crate::commands::route::authorities_in;
@@ -82,6 +83,9 @@ pub(crate) struct PutArgs {
     /// Authorities of the servers' certificates [default: those of the nodes' machines]
     #[arg(long, value_name = "FILE")]
     tls_ca_file: Option<OsString>,
+    /// Try it from every node, and save nothing
+    #[arg(long, conflicts_with = "dry_run")]
+    test: bool,
     #[command(flatten)]
     write: WriteFlags,
 }
@@ -121,6 +125,14 @@ pub(crate) async fn run(command: DirectoryCommand, console: &Console) -> Result<
             let directory = Some(Directory { name: args.name.clone(), tls_ca, ..args.settings.message()? });
             let password = args.password_file.as_deref().map(secret_in).transpose()?;
             let request = PutDirectoryRequest { directory, create, password, options: Some(args.write.options(false)) };
+            if args.test {
+                return tested::unsaved(
+                    console,
+                    &mut client,
+                    TestChangeRequest { directory: Some(request), ..Default::default() },
+                )
+                .await;
+            }
             let reply = client.write(async |mut admin| admin.put_directory(request.clone()).await).await?;
             let (schema, done) = if create { ("directory-add", "added") } else { ("directory-set", "changed") };
             (args.write.clone(), reply, Deed::new(schema, DIRECTORY.name, &args.name, done))

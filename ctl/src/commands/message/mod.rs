@@ -43,6 +43,11 @@ pub(crate) enum MessageCommand {
     Resend(resend::ResendArgs),
     /// Delete failed messages that are kept
     Purge(resend::PurgeArgs),
+    /// Send a test message with a fixed text
+    Test {
+        /// The recipient
+        address: String,
+    },
 }
 
 /// Options of `message trace`.
@@ -95,6 +100,7 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
         MessageCommand::Export(args) => return export::run(args, console).await,
         MessageCommand::Resend(args) => return resend::resend(args, console).await,
         MessageCommand::Purge(args) => return resend::purge(args, console).await,
+        MessageCommand::Test { address } => return super::setup::send_test(console, address).await,
     };
     let needs_no_period = args.messages.needs_no_period();
     let messages = args.messages.request(console).await?;

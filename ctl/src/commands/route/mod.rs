@@ -14,11 +14,11 @@ use clap::{Args, Subcommand};
 use posthouse_client::preset::Provider;
 use posthouse_policy::route::SendConnector;
 use posthouse_policy::setting::Group;
-use posthouse_proto::v1::{ListRoutesReply, NameRequest, PutRouteRequest, Route, StringList};
+use posthouse_proto::v1::{ListRoutesReply, NameRequest, PutRouteRequest, Route, StringList, TestChangeRequest};
 
-use super::shared::dropped;
 use super::shared::messages::recipients;
 use super::shared::noun::suggest;
+use super::shared::{dropped, tested};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
@@ -74,6 +74,10 @@ struct RouteFlags {
     // clap's own parser of paths refuses an empty one.
     #[arg(value_parser = OsStringValueParser::new().map(PathBuf::from))]
     tls_ca_file: Option<PathBuf>,
+    /// Connect from every node, and save nothing; with --mx, to the mail servers of DOMAIN
+    #[arg(long, value_name = "DOMAIN", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    #[arg(conflicts_with = "dry_run")]
+    test: Option<String>,
 }
 
 /// Options of `route add`.
@@ -173,7 +177,7 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
             if !provider.has_oauth() && login::may_ask(&secrets, &route) {
                 secrets.password = Some(login::ask(&route)?);
             }
-            put(console, &mut client, provider.request(route, secrets, true)?, &args.write).await
+            put(console, &mut client, provider.request(route, secrets, true)?, args.flags.test, &args.write).await
         }
         RouteCommand::Enable(ref args) | RouteCommand::Disable(ref args) => {
             let route = Route {
@@ -181,7 +185,8 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
                 enabled: Some(matches!(command, RouteCommand::Enable(_))),
                 ..Route::default()
             };
-            put(console, &mut client, PutRouteRequest { route: Some(route), ..Default::default() }, &args.write).await
+            put(console, &mut client, PutRouteRequest { route: Some(route), ..Default::default() }, None, &args.write)
+                .await
         }
         RouteCommand::Set(args) => {
             let mut secrets = args.flags.login.secrets()?;
@@ -194,7 +199,7 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
                 smart_hosts: smart_hosts.map(|values| StringList { values }),
                 ..from_flags(&args.flags)?
             };
-            if console.asks() && !args.write.dry_run {
+            if console.asks() && !args.write.dry_run && args.flags.test.is_none() {
                 let now = ROUTE.find(routes(&mut client).await?.routes, &route.name, |route| &route.name)?;
                 let lines = dropped::dropped::<SendConnector>(&route, &now);
                 dropped::confirm(console, &format!("changing route \"{}\"", now.name), &lines)?;
@@ -207,7 +212,7 @@ pub(crate) async fn run(command: RouteCommand, console: &Console) -> Result<Exit
                     secrets.password = Some(login::ask(&route)?);
                 }
             }
-            put(console, &mut client, provider.request(route, secrets, false)?, &args.write).await
+            put(console, &mut client, provider.request(route, secrets, false)?, args.flags.test, &args.write).await
         }
         RouteCommand::Remove(args) => remove(console, &mut client, &args).await,
         RouteCommand::Test(args) => test::test(console, &mut client, args).await,
@@ -277,8 +282,17 @@ async fn put(
     client: &mut Client,
 
     request: PutRouteRequest,
+    test: Option<String>,
     write: &WriteFlags,
 ) -> Result<Exit, Failure> {
+    if let Some(domain) = test {
+        return tested::unsaved(
+            console,
+            client,
+            TestChangeRequest { route: Some(request), domain, ..Default::default() },
+        )
+        .await;
+    }
     let (name, create) = (request.route.as_ref().map(|route| route.name.clone()).unwrap_or_default(), request.create);
     let request = PutRouteRequest { options: Some(write.options(false)), ..request };
     match client.write(async |mut admin| admin.put_route(request.clone()).await).await {

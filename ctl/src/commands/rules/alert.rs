@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use posthouse_policy::route::Alert as StoredAlert;
-use posthouse_proto::v1::{Alert, ListRequest, NameRequest, PutAlertRequest, TestRequest};
+use posthouse_proto::v1::{Alert, ListRequest, NameRequest, PutAlertRequest, TestChangeRequest, TestRequest};
 
 use crate::commands::route::authorities_in;
 use crate::commands::shared::tested;
@@ -56,6 +56,9 @@ pub(crate) struct PutArgs {
     tls_ca_file: Option<std::ffi::OsString>,
     #[command(flatten)]
     settings: Given<StoredAlert>,
+    /// Try it from every node, and save nothing
+    #[arg(long, conflicts_with = "dry_run")]
+    test: bool,
     #[command(flatten)]
     write: WriteFlags,
 }
@@ -87,6 +90,10 @@ pub(crate) async fn run(command: AlertCommand, console: &Console) -> Result<Exit
     let alert = Some(Alert { name: args.name.clone(), tls_ca, ..args.settings.message()? });
     let url = args.url_file.as_deref().map(secret_in).transpose()?;
     let request = PutAlertRequest { alert, create, url, options: Some(args.write.options(false)) };
+    if args.test {
+        return tested::unsaved(console, &mut client, TestChangeRequest { alert: Some(request), ..Default::default() })
+            .await;
+    }
     let reply = client.write(async |mut admin| admin.put_alert(request.clone()).await).await?;
     let (schema, done) = if create { ("alert-add", "added") } else { ("alert-set", "changed") };
     finish(console, &mut client, &args.write, reply, Deed::new(schema, "alert", &args.name, done)).await

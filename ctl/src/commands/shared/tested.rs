@@ -1,11 +1,33 @@
-//! Prints the results of a test that every node has run.
+//! Tests that every node runs, and their results.
 
-use posthouse_proto::v1::TestReply;
+use std::time::Duration;
+
+use posthouse_proto::v1::{TestChangeRequest, TestReply};
 
 use super::nodes::complete;
+use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Cell, Rows, Tone};
+
+/// More time for a test, in which nodes wait for servers that may be silent.
+const TEST_TIME: Duration = Duration::from_secs(30);
+
+/// `--test`: tries a change instead of saving it.
+///
+/// # Errors
+/// When the change is not valid, or a node did not answer.
+pub(crate) async fn unsaved(
+    console: &Console,
+    client: &mut Client,
+    request: TestChangeRequest,
+) -> Result<Exit, Failure> {
+    client.set_timeout(console.global.timeout + TEST_TIME);
+    let reply = client.write(async |mut admin| admin.test_change(request.clone()).await).await?;
+    let exit = print(console, "change-test", &reply);
+    output::note("nothing was saved; to save it, leave out --test");
+    exit
+}
 
 /// # Errors
 /// When a node did not answer.

@@ -27,6 +27,8 @@ pub(super) enum EventState {
     Began,
     Ended,
     Test,
+    /// A single event, which has no end.
+    Notice,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -92,7 +92,7 @@ impl Target {
         let next = if inert(fix) == *fix && fix.len() <= FIX_BYTES_MAX { fix } else { "posthousectl status" };
         let text = if fix.is_empty() { summary.clone() } else { format!("{summary}. Next: {next}") };
         let level = match state {
-            EventState::Test => "info",
+            EventState::Test | EventState::Notice => "info",
             _ if severity.is_mail_risk() => "critical",
             _ => "warning",
         };

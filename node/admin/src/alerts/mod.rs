@@ -54,6 +54,9 @@ pub(super) async fn put(
         convert::merge_settings(INVALID, &mut alert, &from)?;
         convert::check_authorities(INVALID, &alert.tls_ca)?;
         alert.sealed_url = sealed.clone().map_or(alert.sealed_url, |sealed| sealed.0);
+        if let Some(found) = found.filter(|_| sealed.is_none()) {
+            actor.may_keep_secret(found.value.proxy.as_slice(), alert.proxy.as_slice())?;
+        }
         if create || found.is_some() {
             let (target, level) = (target(context, &alert).map_err(|cause| wrong(&cause))?, view.state.level());
             if level < HEADER_LEVEL && !target.more.is_empty() {
@@ -87,22 +90,46 @@ pub(super) async fn test(context: &Context, request: v1::TestRequest) -> Result<
     let view = context.view();
     let alert = &view.state.alerts.get(&request.name).ok_or_else(|| not_found(MISSING, "alert", &request.name))?.value;
     let here = async {
-        let text = format!("this is a test from node {}", context.node_name);
-        let event = Event::plain("test", EventState::Test, &text);
-        let sent = tokio::time::timeout(TEST_TIMEOUT, send(context, alert, &[event])).await;
-        let sent = sent.unwrap_or_else(|_| Err("no answer in time".to_owned()));
-        context.alert_results.note(&view.state, &alert.name, sent.as_ref().err());
-        let (node, server) = (context.node_name.clone(), alert.host.clone());
-        let result = v1::TestResult {
-            node,
-            server,
-            ok: sent.is_ok(),
-            detail: sent.map_or_else(|cause| cause, |answer| format!("{answer}; look there whether the test is shown")),
-        };
+        let result = test_here(context, alert).await;
+        context.alert_results.note(&view.state, &alert.name, (!result.ok).then_some(&result.detail));
         v1::TestReply { results: vec![result], ..Default::default() }
     };
     Ok(test_everywhere(context, &request, here, |mut client, asked| async move { client.test_alert(asked).await })
         .await)
+}
+
+/// Sends a test from this node to a receiver, which need not be stored.
+pub(super) async fn test_here(context: &Context, alert: &Alert) -> v1::TestResult {
+    let text = format!("this is a test from node {}", context.node_name);
+    let sent = send_promptly(context, alert, Event::plain("test", EventState::Test, &text)).await;
+    v1::TestResult {
+        node: context.node_name.clone(),
+        server: alert.host.clone(),
+        ok: sent.is_ok(),
+        detail: sent.map_or_else(|cause| cause, |answer| format!("{answer}; look there whether the test is shown")),
+        ..Default::default()
+    }
+}
+
+/// Sends a notice of a single event, once, to the receivers that take more than mail risks.
+pub(super) async fn notify(context: &Context, key: &str, text: &str) {
+    let view = &context.view();
+    let alerts = view.state.alerts.values().map(|found| &*found.value).filter(|alert| !alert.mail_risks_only);
+    let sends: Vec<_> = alerts
+        .map(|alert| async move {
+            let sent = send_promptly(context, alert, Event::plain(key, EventState::Notice, text)).await;
+            context.alert_results.note(&view.state, &alert.name, sent.as_ref().err());
+            if let Err(error) = sent {
+                tracing::warn!(alert = %alert.name, %error, "an alert could not be sent");
+            }
+        })
+        .collect();
+    futures_util::future::join_all(sends).await;
+}
+
+async fn send_promptly(context: &Context, alert: &Alert, event: Event) -> Result<String, String> {
+    let sent = tokio::time::timeout(TEST_TIMEOUT, send(context, alert, &[event])).await;
+    sent.unwrap_or_else(|_| Err("no answer in time".to_owned()))
 }
 
 fn target(context: &Context, alert: &Alert) -> Result<Target, String> {

@@ -45,7 +45,7 @@ fn is_current(state: &ClusterState, result: &AlertResult) -> bool {
 }
 
 /// The newest result of any node.
-pub(super) fn last<'a>(
+pub(crate) fn last<'a>(
     state: &ClusterState,
     answers: &'a [Option<MemberStatusReply>],
     name: &str,

@@ -58,6 +58,9 @@ pub(crate) async fn put(
         convert::check_authorities(INVALID, &directory.tls_ca)?;
         directory.sealed_password = sealed.clone().unwrap_or(directory.sealed_password);
         directory.check().map_err(wrong)?;
+        if sealed.is_none() {
+            actor.may_keep_secret(&before.servers, &directory.servers)?;
+        }
         let (needed, level) = (Change::DeleteDirectory { name: String::new() }.level(), view.state.level());
         if level < needed {
             return Err(not_committed(&ProposeError::Level { needed, level }));
@@ -172,20 +175,30 @@ pub(crate) async fn test(context: &Context, request: v1::TestRequest) -> Result<
     let directory = find(&view.state, &request.name)?;
     let here = async {
         let (results, warnings) = context.directories.test(&view, directory, !request.this_node_only).await;
-        let results = directory.servers.iter().zip(results).map(|(server, result)| v1::TestResult {
-            node: context.node_name.clone(),
-            server: server.to_string(),
-            ok: result.is_ok(),
-            detail: result.err().unwrap_or_else(|| "TLS works, and the account for searches can search".to_owned()),
-        });
         v1::TestReply {
-            results: results.collect(),
+            results: results_out(context, directory, results),
             warnings: warnings.iter().map(ToString::to_string).collect(),
             unreachable: Vec::new(),
         }
     };
     Ok(test_everywhere(context, &request, here, |mut client, asked| async move { client.test_directory(asked).await })
         .await)
+}
+
+/// The results of this node's test, which are in the order of the servers.
+pub(crate) fn results_out(
+    context: &Context,
+    directory: &Directory,
+    results: Vec<Result<(), String>>,
+) -> Vec<v1::TestResult> {
+    let results = directory.servers.iter().zip(results).map(|(server, result)| v1::TestResult {
+        node: context.node_name.clone(),
+        server: server.to_string(),
+        ok: result.is_ok(),
+        detail: result.err().unwrap_or_else(|| "TLS works, and the account for searches can search".to_owned()),
+        ..Default::default()
+    });
+    results.collect()
 }
 
 /// Names the servers that nodes cannot use. `answers` are in the order of the members.

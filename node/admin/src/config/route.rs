@@ -1,20 +1,22 @@
 //! Routes (send connectors) in the Admin API: create, change, and test where a message would go without sending it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_client::advice::warning_out;
+use posthouse_core::queue::RouteTest;
 use posthouse_policy::advice::{Warning, command};
 use posthouse_policy::route::{MessageFacts, SendConnector, SendTls, SmartHost};
 use posthouse_policy::setting::Record;
 use posthouse_policy::state::{Change, ClusterState, Versioned};
 use posthouse_proto::v1;
-use posthouse_smtp::mail::{Mailbox, ReversePath};
+use posthouse_smtp::mail::{Domain, Mailbox, ReversePath};
 use tonic::Status;
 
 use super::route_login::{Secrets, login};
 use crate::context::Context;
 use crate::convert::{bad, merge_settings};
-use crate::problem::reject;
+use crate::problem::{internal, reject};
 use crate::status::sending::dane_is_off;
 use crate::write::{Actor, merged_write};
 
@@ -52,6 +54,9 @@ pub(crate) async fn put(
             _ => SendConnector::new(from.name.clone()),
         };
         let mut route = merge(context, base, &from, secrets)?;
+        if let Some(found) = found.filter(|_| !create && secrets.password.or(secrets.oauth).is_none()) {
+            actor.may_keep_secret(&servers_of_login(&found.value), &servers_of_login(&route))?;
+        }
         if let Some(wanted) = from.tls_certificate_name.as_deref().filter(|wanted| !wanted.is_empty()) {
             route.tls_certificate_name = Some(super::tls::certificate_name(&view.state, wanted)?);
         }
@@ -69,6 +74,13 @@ pub(crate) async fn put(
             warnings(&route, view.state.level()).into_iter().chain(guessed.clone()).chain(left_out).collect();
         (Change::PutRoute { create, route: Box::new(route) }, revision, warnings)
     })
+}
+
+/// The servers that the secret of a route, or a token for it, goes to or through.
+fn servers_of_login(route: &SendConnector) -> Vec<String> {
+    let proxy = route.oauth().and_then(|client| client.proxy.as_ref());
+    let hosts = route.smart_hosts.iter().filter(|_| route.auth.is_some()).chain(proxy).map(SmartHost::address);
+    hosts.chain(route.oauth().map(|client| client.token_url.authority())).collect()
 }
 
 /// Applies the fields that the request has.
@@ -137,14 +149,14 @@ fn warnings(route: &SendConnector, level: u32) -> Vec<Warning> {
 }
 
 /// A route without its password.
-pub(crate) fn route_out(found: &Versioned<std::sync::Arc<SendConnector>>) -> v1::Route {
+pub(crate) fn route_out(found: &Versioned<Arc<SendConnector>>) -> v1::Route {
     let route = &found.value;
     let oauth_grant = route.oauth().map(|client| client.grant.to_string()).unwrap_or_default();
     v1::Route { name: route.name.clone(), revision: found.revision, oauth_grant, ..route.message() }
 }
 
 /// Describes the next hops of a route.
-pub(super) fn destination(route: &SendConnector) -> String {
+pub(crate) fn destination(route: &SendConnector) -> String {
     if route.mx {
         return "MX".to_owned();
     }
@@ -173,7 +185,7 @@ pub(crate) async fn test(context: &Context, request: v1::TestRouteRequest) -> Re
     reply.route.clone_from(&route.name);
     let patience = Some(Duration::from_millis(request.timeout_ms)).filter(|time| !time.is_zero());
     let patience = patience.map_or(TEST_PATIENCE_MAX, |time| time.min(TEST_PATIENCE_MAX));
-    let tested = context.queue.test_route(route, domain, request.connect, patience).await;
+    let tested = try_route(context, Arc::clone(route), domain.clone(), request.connect, patience).await?;
     reply.deliverable = tested.deliverable;
     reply.is_returned = tested.is_returned;
     reply.tls_rule = tested.tls_rule;
@@ -208,6 +220,25 @@ pub(crate) async fn test(context: &Context, request: v1::TestRouteRequest) -> Re
         .map(|one| v1::TestedHop { host: one.label, reply: one.reply.to_string(), ..Default::default() })
         .collect();
     Ok(reply)
+}
+
+/// Tests a route in its own task, which ends with the caller. The console calls the service on the stack of a page, and
+/// a build without optimisation has no room there for a connection with TLS and a token.
+pub(crate) async fn try_route(
+    context: &Context,
+    route: Arc<SendConnector>,
+    domain: Domain,
+    connect: bool,
+    patience: Duration,
+) -> Result<RouteTest, Status> {
+    let (queue, (mut done, result)) = (context.queue.clone(), tokio::sync::oneshot::channel());
+    context.scope.spawn_until_ended(async move {
+        tokio::select! {
+            tested = Box::pin(queue.test_route(&route, &domain, connect, patience)) => drop(done.send(tested)),
+            () = done.closed() => {}
+        }
+    });
+    result.await.map_err(|_| internal("the test did not end", "the node is stopping"))
 }
 
 /// Google's relay service recognises the customer of a message without a sender, such as a report, by the name in

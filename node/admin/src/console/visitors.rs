@@ -227,7 +227,15 @@ impl VisitorsService {
     /// Makes a change in the name of `user`, and waits for the other nodes.
     async fn change(&self, user: &str, from: &str, if_revision: Option<u64>, change: Change) -> Result<(), Status> {
         let (who, from) = (user.to_owned(), from.to_owned());
-        let actor = Actor { who, right: Right::View, from, is_member: false, administrator_key: None, trial: None };
+        let actor = Actor {
+            who,
+            right: Right::View,
+            from,
+            is_member: false,
+            administrator_key: None,
+            repeats_secrets: true,
+            trial: None,
+        };
         let options = v1::WriteOptions { if_revision, ..v1::WriteOptions::default() };
         let revision = write(&self.context, &actor, Some(options), change, vec![]).await?.revision;
         await_revision(&self.context, &v1::AwaitRevisionRequest { revision, timeout_ms: NODES_TIMEOUT_MS }).await;

@@ -69,15 +69,33 @@ impl<'a> Audit<'a> {
         Self { context, action: Some(action).filter(|_| !actor.is_member), repeat, waits }
     }
 
+    /// Adds a field that only the result has.
+    pub(crate) fn note(&mut self, name: &str, value: &str) {
+        if let Some(action) = &mut self.action {
+            action.filter = format!("{} {name}={}", action.filter, Value::from(value)).trim_start().to_owned();
+        }
+    }
+
     /// Records the result. `count` is what the call has found or changed.
     pub(crate) async fn end<T>(
-        mut self,
+        self,
         result: Result<T, Status>,
         count: impl FnOnce(&T) -> usize,
     ) -> Result<Response<T>, Status> {
+        self.end_test(result, |reply| Some(count(reply))).await
+    }
+
+    /// As [`Self::end`], for a call whose answer may say that it has failed. Then `count` is `None`.
+    pub(crate) async fn end_test<T>(
+        mut self,
+        result: Result<T, Status>,
+        count: impl FnOnce(&T) -> Option<usize>,
+    ) -> Result<Response<T>, Status> {
         if let Some(mut action) = self.action.take() {
             (action.count, action.error) = match &result {
-                Ok(reply) => (count(reply) as u64, String::new()),
+                Ok(reply) => {
+                    count(reply).map_or_else(|| (0, "failed".to_owned()), |count| (count as u64, String::new()))
+                }
                 Err(status) => (0, carried(status).map_or_else(|| status.code().to_string(), |problem| problem.code)),
             };
             self.context.journal.audit.record(action, self.repeat);

@@ -71,19 +71,32 @@ impl Directories {
         server: &LdapUrl,
         refusal: &Refusal,
     ) -> Result<LdapConnection, String> {
-        let tried = async {
-            let mut connection = self.open_unless(directory, server, refusal).await?;
-            // Active Directory has the account for searches, which shows whether its groups can be read.
-            let own = directory.login_name(&directory.user.to_lowercase()).map(|(name, _)| name);
-            let any = || LoginName { short: Some("posthouse".to_owned()), principal: None };
-            match schema::account(&mut connection, directory, &own.unwrap_or_else(any)).await? {
-                Some(found) if found.is_unread() => {
-                    Err(LdapError::Failed(format!("{} {}", found.account.user, schema::UNREADABLE)))
-                }
-                _ => Ok(connection),
+        self.0.health.note(directory, server, self.search_own(directory, server, refusal).await)
+    }
+
+    /// Tries every server of a directory that is not stored. Logins and `status` do not get the results.
+    pub async fn test_unsaved(&self, directory: &Directory) -> Vec<Result<(), String>> {
+        let refusal = Refusal::default();
+        let tried = join_all(directory.servers.iter().map(|server| self.search_own(directory, server, &refusal))).await;
+        tried.into_iter().map(|one| one.map(drop).map_err(|error| error.to_string())).collect()
+    }
+
+    async fn search_own(
+        &self,
+        directory: &Directory,
+        server: &LdapUrl,
+        refusal: &Refusal,
+    ) -> Result<LdapConnection, LdapError> {
+        let mut connection = self.open_unless(directory, server, refusal).await?;
+        // Active Directory has the account for searches, which shows whether its groups can be read.
+        let own = directory.login_name(&directory.user.to_lowercase()).map(|(name, _)| name);
+        let any = || LoginName { short: Some("posthouse".to_owned()), principal: None };
+        match schema::account(&mut connection, directory, &own.unwrap_or_else(any)).await? {
+            Some(found) if found.is_unread() => {
+                Err(LdapError::Failed(format!("{} {}", found.account.user, schema::UNREADABLE)))
             }
-        };
-        self.0.health.note(directory, server, tried.await)
+            _ => Ok(connection),
+        }
     }
 
     /// Compares every cached account with the directory.

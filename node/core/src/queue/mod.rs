@@ -37,6 +37,9 @@ pub use scheduling::failure_watch::{MailScope, RefusedMail};
 pub use scheduling::other_clocks::OtherClocks;
 pub use scheduling::schedule::QueueSettings;
 
+/// Stands for the receive connector of test messages. Their session has the id of the message.
+pub const TEST_CONNECTOR: &str = "test-message";
+
 /// Messages by `state`: active, ready, retry, held.
 pub const MESSAGES: &str = "posthouse_queue_messages";
 /// Seconds since the oldest message was accepted; zero without messages.

@@ -104,12 +104,13 @@ impl QueueShared {
         troubles
     }
 
-    /// Whether the client of a message may relay, or it is our own report.
+    /// Whether the client of a message may relay, or it is our own report or test message.
     pub(super) fn is_from_trusted_client(&self, record: &MessageRecord) -> bool {
         let view = self.deps.view.borrow();
         let connector = view.state.connectors.get(&record.connector);
         record.user.is_some()
             || is_own_report(record)
+            || record.connector == super::TEST_CONNECTOR && record.session_id == record.id.to_string()
             || connector.is_some_and(|connector| connector.value.relays_anonymously())
     }
 

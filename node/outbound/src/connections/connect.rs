@@ -37,6 +37,41 @@ pub struct NoConnection {
     pub busy: bool,
     /// The certificate of a next hop is not from a trusted authority.
     pub is_untrusted: bool,
+    /// The furthest stage at which a next hop failed.
+    pub stage: ConnectStage,
+}
+
+/// The stages of opening a connection, in their order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ConnectStage {
+    Token,
+    #[default]
+    Connection,
+    Tls,
+    Login,
+}
+
+impl ConnectStage {
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Token => "token",
+            Self::Connection => "connection",
+            Self::Tls => "tls",
+            Self::Login => "login",
+        }
+    }
+
+    fn of(error: &OpenError) -> Self {
+        match error {
+            OpenError::Login { .. } | OpenError::Other(Reply { fault: Some(ConnectFault::Login), .. }) => Self::Login,
+            OpenError::Handshake(_)
+            | OpenError::ClearGreeting(_)
+            | OpenError::Policy(_)
+            | OpenError::Other(Reply { fault: Some(_), .. }) => Self::Tls,
+            OpenError::NoNetworkRoute(_) | OpenError::NoGreeting(_) | OpenError::Other(_) => Self::Connection,
+        }
+    }
 }
 
 /// Where a route would send a message.
@@ -54,6 +89,7 @@ pub struct Probe {
 #[derive(Default)]
 struct Search {
     tried: usize,
+    stage: ConnectStage,
     errors: Vec<Unreachable>,
     busy: bool,
     /// The first next hop that did not greet within the shorter timeout.
@@ -101,7 +137,7 @@ impl Outbound {
         // Without a token there is no reason to disturb the smart hosts.
         self.token(route).await.map_err(|why| {
             let next_hop = route.smart_hosts.first().map(ToString::to_string).unwrap_or_default();
-            no_login(next_hop, local_error(7, 0, why))
+            NoConnection { stage: ConnectStage::Token, ..no_login(next_hop, local_error(7, 0, why)) }
         })?;
         let (groups, tls) = tokio::join!(self.groups(route, mx_domain), tls);
         let mut search = Search { tls, ..Search::default() };
@@ -150,7 +186,7 @@ impl Outbound {
         {
             return Ok(connection);
         }
-        let Search { errors, busy, .. } = search;
+        let Search { errors, busy, stage, .. } = search;
         let next_hop = errors.iter().map(|one| one.label.as_str()).collect::<Vec<_>>().join(", ");
         let cause = resolve::quotable(&errors).cloned();
         let is_login = |one: &Unreachable| one.reply.fault == Some(ConnectFault::Login);
@@ -160,7 +196,7 @@ impl Outbound {
             return Err(no_login(next_hop, local_error(7, 8, text)));
         }
         let is_untrusted = errors.iter().any(|one| one.reply.fault == Some(ConnectFault::UntrustedCertificate));
-        Err(NoConnection { next_hop, reply: resolve::none_usable(route, &errors), cause, busy, is_untrusted })
+        Err(NoConnection { next_hop, reply: resolve::none_usable(route, &errors), cause, busy, is_untrusted, stage })
     }
 
     /// As [`Outbound::connect`], whatever failed before: an administrator may have corrected it.
@@ -303,6 +339,7 @@ impl Outbound {
             }
             Err(error) => error,
         };
+        search.stage = search.stage.max(ConnectStage::of(&error));
         // An address without a network route costs no time: a machine without IPv6 knows at once.
         search.tried += usize::from(!matches!(error, OpenError::NoNetworkRoute(_)));
         let had_less_time = has_alternative && self.deadlines.greeting_with_alternative < self.deadlines.greeting;
@@ -475,7 +512,7 @@ fn join_replies(tls: &Reply, clear: &Reply) -> Reply {
 fn no_login(next_hop: String, reply: Reply) -> NoConnection {
     let quoted = local_error(7, 0, "the relay cannot log in to its smart host".to_owned());
     let cause = Some(Unreachable { label: next_hop.clone(), reply: quoted, lasting: false });
-    NoConnection { next_hop, reply, cause, busy: false, is_untrusted: false }
+    NoConnection { next_hop, reply, cause, busy: false, is_untrusted: false, stage: ConnectStage::Login }
 }
 
 /// A temporary error of this node's configuration.

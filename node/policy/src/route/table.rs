@@ -86,7 +86,13 @@ impl RouteTable {
         if self.naming(domain).any(|route| conditions(route) == 0) {
             return None;
         }
-        self.all.iter().find(|route| conditions(route) == 0).filter(|route| route.mx)
+        self.for_all_mail().filter(|route| route.mx)
+    }
+
+    /// The `*` send connector that gets the messages which no other one takes.
+    #[must_use]
+    pub fn for_all_mail(&self) -> Option<&Arc<SendConnector>> {
+        self.all.iter().find(|route| conditions(route) == 0)
     }
 
     /// The send connectors whose address space includes `domain`, most specific first.

@@ -61,7 +61,7 @@ pub use objects::{
     MemberService, MemberState, NEVER_MS, SealedSecret, Versioned,
 };
 pub use settings::{
-    OIDC_SECRET_KEY, OnQuorumLoss, PROXY_PASSWORD_KEY, RELAY_ADDRESSES_MAX_DEFAULT, SettingKey, Settings,
+    OIDC_SECRET_KEY, OnQuorumLoss, PROXY_PASSWORD_KEY, RELAY_ADDRESSES_MAX_DEFAULT, SettingKey, Settings, SetupStep,
     ShadowPlacement, SubjectsFor, role_mapping,
 };
 pub use snapshot::{SnapshotError, StateDigest};

@@ -113,6 +113,8 @@ settings! {
         sealed_oidc_secret: String = String::new(), sparse;
         /// on or off: whether name+tag@DOMAIN follows the alias of name@DOMAIN, unless it has its own alias
         plus_addressing: bool = false => row(22, Switch, Addresses).level(4);
+        /// steps of status --setup that this cluster does not need, separated by commas, such as directory,alerts
+        setup_declined: Vec<SetupStep> = Vec::new() => row(24, List, General).bounds(0, 8).level(4);
     }
     parts {
         /// per cent used of the spool's disk, as four thresholds: to medium/to high/back to medium/back to low
@@ -163,6 +165,20 @@ pub enum SubjectsFor {
     Operator,
 }
 
+/// A step of the first day.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SetupStep {
+    Domains,
+    Route,
+    Certificate,
+    Devices,
+    Directory,
+    Alerts,
+    Backup,
+    TestMessage,
+}
+
 /// Spells the values of an enum. `apply` reads these words, so no version may accept more spellings than another.
 macro_rules! exact_words {
     ($type:ident, $($variant:ident => $word:literal),+) => {
@@ -188,6 +204,10 @@ macro_rules! exact_words {
 exact_words!(OnQuorumLoss, Relay => "relay", AuthenticatedOnly => "authenticated_only", Refuse => "refuse");
 exact_words!(ShadowPlacement, OtherSite => "other_site", SameSite => "same_site", Any => "any");
 exact_words!(SubjectsFor, Viewer => "viewer", Operator => "operator");
+exact_words!(
+    SetupStep, Domains => "domains", Route => "route", Certificate => "certificate", Devices => "devices",
+    Directory => "directory", Alerts => "alerts", Backup => "backup", TestMessage => "test_message"
+);
 parsed!(Thresholds);
 
 impl ClusterState {
@@ -410,6 +430,7 @@ mod tests {
                 "console_url" => "https://relay.corp.example:8443",
                 "https_proxy" => "relay@proxy.corp.example:3128",
                 "tls_report_sender" => "tls@corp.example",
+                "setup_declined" => "directory,alerts",
                 _ => "11/13/12/10",
             };
             key.set(&mut settings, other).unwrap();

@@ -339,6 +339,7 @@ impl Node {
             silent: Default::default(),
             seen_disks: Default::default(),
             alert_results: facts.alerts.clone(),
+            test_messages: Default::default(),
             own_uid: self.own_uid,
         });
         let _ = self.slot.set(Arc::clone(&context));

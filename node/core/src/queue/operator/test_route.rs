@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use posthouse_outbound::{Connection, Outbound, Probe, TlsFindings};
+use posthouse_outbound::{ConnectStage, Connection, Outbound, Probe, TlsFindings};
 use posthouse_policy::route::SendConnector;
 use posthouse_smtp::mail::Domain;
 use tokio::time::{Instant, timeout_at};
@@ -24,6 +24,8 @@ pub struct RouteTest {
     pub connected_to: Option<SocketAddr>,
     /// What TLS had to prove on that connection.
     pub tls_rule: String,
+    /// Where the connection failed, if that is known.
+    pub failed_at: Option<ConnectStage>,
     pub probe: Probe,
 }
 
@@ -56,6 +58,7 @@ impl QueueHandle {
                 let _ = timeout_at(until, connection.quit()).await;
             }
             Ok(Err(none)) => {
+                tested.failed_at = Some(none.stage);
                 let why = none.reply.reason();
                 let advice = outbound.tls.advice(route, &none).map(|advice| format!("; {advice}")).unwrap_or_default();
                 (tested.deliverable, tested.verdict) = (false, format!("would wait: {why}{advice}"));

@@ -1,0 +1,45 @@
+//! The first day: `status --setup` and `message test`.
+
+use posthouse_policy::advice::command;
+use posthouse_proto::v1::{SendTestMessageRequest, SetupStatusRequest};
+
+use super::shared::nodes::complete;
+use crate::client::Client;
+use crate::console::Console;
+use crate::error::{Exit, Failure};
+use crate::output::{self, Cell, Format, Out, Rows, Tone, ago};
+
+pub(super) async fn status(out: Out, client: &mut Client) -> Result<Exit, Failure> {
+    let reply = client.read(async |mut admin| admin.setup_status(SetupStatusRequest {}).await).await?;
+    out.list("status-setup", &reply, "steps", "name", || {
+        let mut rows = Rows::new(&["STEP", "STATE", "EVIDENCE"]);
+        for step in &reply.steps {
+            let state = match step.state.as_str() {
+                "done" => Cell::toned(Tone::Good, "done"),
+                "open" => Cell::toned(Tone::Warning, "open"),
+                other => other.into(),
+            };
+            let time = if step.time.is_empty() { String::new() } else { format!(", {}", ago(&step.time)) };
+            rows.push([step.name.as_str().into(), state, format!("{}{time}", step.evidence).into()]);
+        }
+        rows
+    })?;
+    let Some(next) = reply.steps.iter().find(|step| step.state == "open") else { return Ok(Exit::Done) };
+    output::note(&format!("next: {}", next.command));
+    output::note("the setting setup_declined lists steps that you do not need");
+    complete(&reply.unreachable, "its tests and backups may be missing").map(|_| Exit::No)
+}
+
+pub(super) async fn send_test(console: &Console, recipient: String) -> Result<Exit, Failure> {
+    let (mut client, request) = (console.client().await?, SendTestMessageRequest { recipient });
+    let reply = client.write(async |mut admin| admin.send_test_message(request.clone()).await).await?;
+    if !matches!(console.out.format, Format::Table | Format::Wide) {
+        console.out.show("message-test", &reply, "id")?;
+        return Ok(Exit::Done);
+    }
+    let mut page = console.out.page();
+    page.line(&format!("test message from {} queued for route \"{}\"", reply.sender, reply.route));
+    page.line(&format!("see its way: {}", command!("posthousectl message show", reply.id)));
+    page.print()?;
+    Ok(Exit::Done)
+}

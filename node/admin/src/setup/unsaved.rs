@@ -1,0 +1,167 @@
+//! Tests a route, a directory or a receiver of alerts before it is saved. Each node makes the change on a copy of the
+//! state, and tries the result. Deliveries and logins that use the stored object are not affected.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use posthouse_outbound::ConnectStage;
+use posthouse_policy::route::{AddressSpace, OAuthGrant, SendConnector};
+use posthouse_policy::state::{Objects, SecretName};
+use posthouse_proto::v1::{self, admin_client::AdminClient};
+use posthouse_smtp::mail::Domain;
+use serde_json::json;
+use tonic::{Response, Status};
+
+use super::evidence::{self, ALERT_TEST, DIRECTORY_TEST, ROUTE_TEST, SETTINGS};
+use crate::config::{directory, route};
+use crate::context::Context;
+use crate::problem::{carried, internal, reject};
+use crate::records::audit::Audit;
+use crate::write::{Actor, Trial};
+use crate::{alerts, peers};
+
+/// Time limit for the test of a route on one node.
+const ROUTE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for another node's answer.
+const NODE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Runs the test, and records it in the audit trail.
+pub(crate) async fn test(
+    context: &Context,
+    actor: &Actor,
+    request: v1::TestChangeRequest,
+) -> Result<Response<v1::TestReply>, Status> {
+    let actor = &Actor { trial: Some(Arc::new(Trial::new(context.view()))), repeats_secrets: true, ..actor.clone() };
+    let begin = |action, name: &str, servers: &Option<v1::StringList>| {
+        Audit::action(context, actor, action, &json!({"name": name, "servers": servers, "unsaved": true}))
+    };
+    let mut audit;
+    let mut tested = match (&request.route, &request.directory, &request.alert) {
+        (Some(put @ v1::PutRouteRequest { route: Some(new), .. }), None, None) => {
+            audit = begin(ROUTE_TEST, &new.name, &new.smart_hosts);
+            Box::pin(test_route(context, actor, (&new.name, put), &request.domain, &mut audit)).await
+        }
+        (None, Some(put @ v1::PutDirectoryRequest { directory: Some(new), .. }), None) => {
+            audit = begin(DIRECTORY_TEST, &new.name, &new.servers);
+            Box::pin(test_directory(context, actor, (&new.name, put))).await
+        }
+        (None, None, Some(put @ v1::PutAlertRequest { alert: Some(new), .. })) => {
+            audit = begin(ALERT_TEST, &new.name, &None);
+            Box::pin(test_alert(context, actor, (&new.name, put), &mut audit)).await
+        }
+        _ => return Err(untestable("the request must have one route, directory or alert")),
+    };
+    if let Some(reply) = tested.as_mut().ok().filter(|_| !request.this_node_only) {
+        add_other_nodes(context, request, reply).await;
+    }
+    audit.end_test(tested, evidence::passed).await
+}
+
+async fn add_other_nodes(context: &Context, request: v1::TestChangeRequest, reply: &mut v1::TestReply) {
+    let (members, request) = (peers::others(context), &v1::TestChangeRequest { this_node_only: true, ..request });
+    if !members.is_empty() && reply.results.iter().any(|one| one.failed_at == ConnectStage::Login.as_str()) {
+        return reply
+            .warnings
+            .push("the other nodes did not try the login, because that could lock the account".to_owned());
+    }
+    let answers = join_all(members.iter().map(|member| {
+        let mut client = AdminClient::new(context.dialer.channel(&member.rpc_address, &member.name));
+        tokio::time::timeout(NODE_TIMEOUT, async move { client.test_change(request.clone()).await })
+    }))
+    .await;
+    for (member, answer) in members.into_iter().zip(answers) {
+        match answer.map(|answer| answer.map_err(|status| carried(&status))) {
+            Ok(Ok(other)) => reply.results.extend(other.into_inner().results),
+            Ok(Err(Some(v1::Problem { message, cause, .. }))) => {
+                let detail = format!("{message}: {cause}");
+                reply.results.push(v1::TestResult { node: member.name, detail, ..Default::default() });
+            }
+            Ok(Err(None)) | Err(_) => reply.unreachable.push(member.name),
+        }
+    }
+    reply.results.sort_by(|one, other| one.node.cmp(&other.node));
+}
+
+async fn test_route(
+    context: &Context,
+    actor: &Actor,
+    (name, put): (&str, &v1::PutRouteRequest),
+    domain: &str,
+    audit: &mut Audit<'_>,
+) -> Result<v1::TestReply, Status> {
+    let warnings = route::put(context, actor, v1::PutRouteRequest { options: None, ..put.clone() }).await?.warnings;
+    let new = changed(&actor.view(context).state.routes, name)?;
+    if new.oauth().is_some_and(|client| client.grant == OAuthGrant::RefreshToken) {
+        return Err(untestable("the provider may accept a refresh token only once"));
+    }
+    let domain = domain_to_try(&new, domain)?;
+    audit.note(SETTINGS, &evidence::of_route(context, &new));
+    let tested = route::try_route(context, apart(context, &new)?.into(), domain.clone(), true, ROUTE_TIMEOUT).await?;
+    // The time limit of this test is fixed.
+    let cause = tested.verdict.trim_start_matches("would wait: ").split("; to wait longer").next().unwrap_or_default();
+    let result = v1::TestResult {
+        node: context.node_name.clone(),
+        server: if new.mx { format!("the mail servers of {domain}") } else { route::destination(&new) },
+        ok: tested.deliverable,
+        detail: if tested.deliverable { tested.connected } else { cause.to_owned() },
+        failed_at: tested.failed_at.map_or("", ConnectStage::as_str).to_owned(),
+    };
+    Ok(v1::TestReply { results: vec![result], warnings, ..Default::default() })
+}
+
+fn domain_to_try(route: &SendConnector, named: &str) -> Result<Domain, Status> {
+    let own = route.address_spaces.iter().find_map(|space| match space {
+        AddressSpace::All => None,
+        AddressSpace::Subdomains(domain) | AddressSpace::Exact(domain) => Some(domain.as_str()),
+    });
+    // Smart hosts are the same for every domain.
+    let name = if route.mx { Some(named).filter(|name| !name.is_empty()).or(own) } else { Some("any.invalid") };
+    Domain::parse(name.ok_or_else(|| untestable("a route by MX needs a recipient's domain for its test"))?)
+        .map_err(untestable)
+}
+
+/// The route under a name that no stored route can have, because tokens and failed next hops are kept by name.
+fn apart(context: &Context, route: &SendConnector) -> Result<SendConnector, Status> {
+    let mut copy = SendConnector { name: format!("{} ", route.name), ..route.clone() };
+    if let Some(auth) = &mut copy.auth {
+        let secret = (context.queue.outbound().open_secret)(route).map_err(untestable)?;
+        let sealed =
+            context.data_key.seal(&SecretName::RoutePassword { route: &copy.name }.context(), secret.as_bytes());
+        auth.sealed_password = sealed.map_err(|error| internal("the login cannot be sealed", error))?.0;
+    }
+    Ok(copy)
+}
+
+async fn test_directory(
+    context: &Context,
+    actor: &Actor,
+    (name, put): (&str, &v1::PutDirectoryRequest),
+) -> Result<v1::TestReply, Status> {
+    // This fails for a wrong password, so that only one node sends it.
+    directory::put(context, actor, v1::PutDirectoryRequest { options: None, ..put.clone() }).await?;
+    let new = changed(&actor.view(context).state.directories, name)?;
+    let results = directory::results_out(context, &new, context.directories.test_unsaved(&new).await);
+    Ok(v1::TestReply { results, ..Default::default() })
+}
+
+async fn test_alert(
+    context: &Context,
+    actor: &Actor,
+    (name, put): (&str, &v1::PutAlertRequest),
+    audit: &mut Audit<'_>,
+) -> Result<v1::TestReply, Status> {
+    alerts::put(context, actor, v1::PutAlertRequest { options: None, ..put.clone() }).await?;
+    let new = changed(&actor.view(context).state.alerts, name)?;
+    audit.note("host", &new.host);
+    audit.note(SETTINGS, &evidence::of_alert(context, &new));
+    Ok(v1::TestReply { results: vec![alerts::test_here(context, &new).await], ..Default::default() })
+}
+
+fn changed<T>(all: &Objects<String, Arc<T>>, name: &str) -> Result<Arc<T>, Status> {
+    all.get(name.trim()).map(|found| Arc::clone(&found.value)).ok_or_else(|| untestable("it has no valid name"))
+}
+
+fn untestable(cause: impl ToString) -> Status {
+    reject("PH-TEST-001", "the change cannot be tested before it is saved", cause)
+}
