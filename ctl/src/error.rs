@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use posthouse_client::InputError;
+pub(crate) use posthouse_client::nearest;
 use posthouse_proto::problem::carried;
 pub(crate) use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::Problem;
@@ -17,8 +19,8 @@ pub(crate) struct Failure(Box<Problem>);
 /// The fix for a call that the node does not know.
 const OF_THIS_VERSION: &str = "is this a node's endpoint or socket, of this version? posthousectl version";
 
-impl From<posthouse_client::InputError> for Failure {
-    fn from(error: posthouse_client::InputError) -> Self {
+impl From<InputError> for Failure {
+    fn from(error: InputError) -> Self {
         Self(error.0)
     }
 }
@@ -102,13 +104,8 @@ impl Failure {
 
     /// Adds the nearest existing name to the fix.
     #[must_use]
-    pub(crate) fn with_suggestion(mut self, suggestion: Option<&str>) -> Self {
-        if let Some(name) = suggestion {
-            let fix = std::mem::take(&mut self.0.fix);
-            let separator = if fix.is_empty() { "" } else { "   " };
-            self.0.fix = format!("did you mean \"{name}\"?{separator}{fix}");
-        }
-        self
+    pub(crate) fn with_suggestion(self, suggestion: Option<&str>) -> Self {
+        InputError(self.0).with_suggestion(suggestion).into()
     }
 
     /// Marks a command that must not be repeated as it is; `fix` is what to do instead.
@@ -126,26 +123,20 @@ impl Failure {
 
     /// Replaces the fix.
     #[must_use]
-    pub(crate) fn with_fix(mut self, fix: &str) -> Self {
-        fix.clone_into(&mut self.0.fix);
-        self
+    pub(crate) fn with_fix(self, fix: &str) -> Self {
+        InputError(self.0).with_fix(fix).into()
     }
 
     /// The error of a value in a file; `fix` replaces the fix for the command line.
     #[must_use]
-    pub(crate) fn in_file(mut self, place: &str, fix: &str) -> Self {
-        self.0.message = format!("{place}: {}", self.0.message);
-        code::CONFIG_FILE.clone_into(&mut self.0.code);
-        self.0.exit_code = Exit::Invalid as u32;
-        fix.clone_into(&mut self.0.fix);
-        self
+    pub(crate) fn in_file(self, place: &str, fix: &str) -> Self {
+        InputError(self.0).in_file(place, fix).into()
     }
 
     /// Gives the error of a general check the code of its caller.
     #[must_use]
-    pub(crate) fn with_code(mut self, code: &str) -> Self {
-        code.clone_into(&mut self.0.code);
-        self
+    pub(crate) fn with_code(self, code: &str) -> Self {
+        InputError(self.0).with_code(code).into()
     }
 
     /// The error of one change among several: `progress` says which were made.
@@ -183,19 +174,6 @@ pub(crate) fn deepest_cause(error: &dyn std::error::Error) -> String {
         deepest = source;
     }
     deepest.to_string()
-}
-
-/// The name nearest to `wanted`, if one is near enough to be meant.
-pub(crate) fn nearest<'a>(wanted: &str, names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    /// Jaro-Winkler similarity below which a suggestion is noise; clap suggests its own names above 0.7.
-    const NEAR_ENOUGH: f64 = 0.7;
-    let wanted = wanted.to_lowercase();
-    names
-        .into_iter()
-        .map(|name| (strsim::jaro_winkler(&wanted, &name.to_lowercase()), name))
-        .filter(|(similarity, _)| *similarity > NEAR_ENOUGH)
-        .max_by(|a, b| a.0.total_cmp(&b.0))
-        .map(|(_, name)| name)
 }
 
 #[cfg(test)]

@@ -48,8 +48,9 @@ fn corrected(setting: &Setting, cause: &str, typed: &[String]) -> Option<Vec<Str
         }
         return Some(words);
     }
-    let is_flag =
-        |word: &String| word.strip_prefix("--").is_some_and(|key| crate::setting_values::is_key(setting, key));
+    let is_flag = |word: &String| {
+        word.strip_prefix("--").is_some_and(|key| posthouse_client::setting_flags::is_key(setting, key))
+    };
     let value = words.get_mut(typed.iter().position(is_flag)? + 1)?;
     match (setting.name, setting.kind, value.parse::<u64>()) {
         ("banner", ..) if !value.starts_with("220 ") => value.insert_str(0, "220 "),

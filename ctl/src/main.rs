@@ -23,7 +23,6 @@ mod parser_error;
 #[cfg(test)]
 mod released_tests;
 mod secret_files;
-mod setting_values;
 #[cfg(test)]
 mod settings_tests;
 pub(crate) mod token_context;

@@ -5,6 +5,8 @@
 use std::fmt::Write as _;
 
 use posthouse_client::parse::grouped;
+use posthouse_client::setting_flags::{Given, value_name};
+use posthouse_client::setting_values::written;
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::credential::{Credential, Directory};
 use posthouse_policy::route::{Alert, SendConnector};
@@ -14,8 +16,6 @@ use posthouse_proto::{problem, v1};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-
-use crate::setting_values::{Given, value_name, written};
 
 /// A value as it is typed.
 fn typed(setting: &Setting, value: &Value) -> String {

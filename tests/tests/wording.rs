@@ -68,7 +68,7 @@ const SEARCHES: &[(&str, &[&str])] = &[
         ],
     ),
     ("codes of Active Directory", &["node/core/src/directory/schema.rs"]),
-    ("words of HTTP and PEM", &["ctl/src/secret_files/pem_file.rs", "node/admin/src/rights.rs"]),
+    ("words of HTTP and PEM", &["node/import/src/pem_file.rs", "node/admin/src/rights.rs"]),
     (
         "logs and settings of other mail servers",
         &[
@@ -76,9 +76,9 @@ const SEARCHES: &[(&str, &[&str])] = &[
             "ctl/src/import/clients/postfix.rs",
             "ctl/src/import/clients/protocol.rs",
             "ctl/src/import/clients/tracking.rs",
-            "ctl/src/import/exchange/rights.rs",
-            "ctl/src/import/iis/mod.rs",
-            "ctl/src/import/postfix/file.rs",
+            "node/import/src/exports/exchange/rights.rs",
+            "node/import/src/exports/iis/mod.rs",
+            "node/import/src/exports/postfix/file.rs",
         ],
     ),
 ];

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use posthouse_import::pem_file;
 use posthouse_policy::advice::command;
 use posthouse_runtime::text_file;
 use serde_json::{Value, json};
@@ -12,7 +13,6 @@ use crate::console::Console;
 use crate::context::{Context, Contexts};
 use crate::error::{Exit, Failure, code};
 use crate::output::{self, Rows, or_dash};
-use crate::secret_files::pem_file;
 use crate::token_context;
 
 /// `context …`.
@@ -124,7 +124,7 @@ fn from_options(args: &AddArgs, console: &Console) -> Result<Context, Failure> {
         }
         return Ok(context);
     }
-    type Reader = fn(&Path) -> Result<String, Failure>;
+    type Reader = fn(&Path) -> Result<String, posthouse_client::InputError>;
     let pem = |path: &Option<PathBuf>, read: Reader| path.as_deref().map_or_else(|| Ok(String::new()), read);
     if console.global.endpoint.is_empty() {
         return Err(Failure::usage(

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
+use posthouse_import::pem_file;
 use posthouse_policy::advice::command;
 use posthouse_proto::v1::{
     AddDkimKeyRequest, CheckDkimKeysRequest, DeleteDkimKeyRequest, DkimKey, FinishDkimRotationRequest,
@@ -18,7 +19,6 @@ use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{Cell, Rows, Tone};
-use crate::secret_files::pem_file;
 
 /// `dkim …`.
 #[derive(Debug, Subcommand)]
@@ -103,7 +103,7 @@ impl KeyFlags {
         let bytes = pem_file::read(path)?;
         match text_file::decode(&bytes, Foreign::Replaced) {
             Ok(text) if text.contains("<RSAKeyValue>") => Ok(text),
-            _ => pem_file::private_key_in(path, &bytes),
+            _ => Ok(pem_file::private_key_in(path, &bytes)?),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use posthouse_client::parse;
+use posthouse_import::pem_file;
 use posthouse_proto::v1::{ListRequest, ListSettingsReply, SetSettingsRequest, SettingValue};
 
 use super::shared::noun::Noun;
@@ -13,7 +14,6 @@ use crate::error::{Exit, Failure, code, nearest};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{Rows, or_dash};
 use crate::secret_files::password_file::password_in;
-use crate::secret_files::pem_file;
 
 /// `settings …`.
 #[derive(Debug, Subcommand)]

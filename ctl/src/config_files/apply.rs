@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use clap::Args;
 use posthouse_client::parse;
+use posthouse_import::configuration::cluster::Cluster;
+use posthouse_import::configuration::kinds::{Id, called};
+use posthouse_import::configuration::plan::{Effect, Options, Plan, Step};
 use posthouse_policy::advice::command;
 use posthouse_proto::v1::{ChangeConfigurationRequest, ConfigurationChange, Problem, WriteOptions, WriteReply};
 
-use super::cluster::{self, Cluster};
-use super::kinds::{Id, called};
-use super::plan::{self, Effect, Options, Plan, Step};
+use super::cluster;
 use super::trial::{self, Tried};
 use super::trial_period::TrialPeriod;
 use super::{read, secrets, show, size};
@@ -98,7 +99,7 @@ async fn compare(flags: &FileFlags, options: &Options, console: &Console) -> Res
     let mut client = console.client().await?;
     let cluster = cluster::read(&mut client).await?;
     size::check(&files.objects, &cluster.objects)?;
-    let plan = plan::plan(&files, &cluster, options)?;
+    let plan = files.plan(&cluster, options)?;
     if !console.out.format.is_json() {
         files.warnings.iter().for_each(|warning| output::note(&format!("warning  {warning}")));
     }

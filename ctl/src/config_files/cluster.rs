@@ -1,11 +1,12 @@
 //! Reads the configuration of the cluster.
 
-use posthouse_policy::connector::ReceiveConnector;
-use posthouse_proto::v1::{AllowlistEntry, Certificate, ListAllowlistEntriesRequest, ListAuditRequest, ListRequest};
+use posthouse_import::configuration::cluster::{Cluster, objects_of};
+use posthouse_import::configuration::kinds::{Kind, Listed, Objects};
+use posthouse_import::configuration::{Fields, Object};
+use posthouse_policy::address::MapKind;
+use posthouse_proto::v1::{Certificate, ListAllowlistEntriesRequest, ListAuditRequest, ListRequest};
 
-use super::kinds::{Kind, Objects};
 use super::secrets::Facts;
-use super::{Fields, Object, RangeFacts, fields};
 use crate::client::Client;
 use crate::commands::connector::lookup;
 use crate::commands::settings;
@@ -15,16 +16,6 @@ use crate::error::Failure;
 
 /// How often it is read again because it changed meanwhile.
 const TRIES: usize = 5;
-
-pub(super) struct Cluster {
-    pub(super) objects: Objects,
-    /// All certificates, also those of the cluster's own CA.
-    pub(super) certificates: Vec<Certificate>,
-    /// The last change of anything, as in `history list`.
-    pub(super) revision: u64,
-    /// The newest revision, elections included.
-    pub(super) applied: u64,
-}
 
 /// Reads everything at one revision. If it never stands still, the last answer counts: each change names the revision
 /// of its object.
@@ -53,27 +44,23 @@ async fn last_change(client: &mut Client) -> Result<u64, Failure> {
 }
 
 async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64), Failure> {
-    let mut objects = Objects::new();
+    macro_rules! list {
+        ($call:ident) => {
+            or_none(client.read(async |mut admin| admin.$call(ListRequest::default()).await).await)?
+        };
+    }
     let connectors = lookup::connectors(client).await?;
-    for found in connectors.connectors {
-        let object =
-            Object { fields: fields::of::<ReceiveConnector>(&found), revision: found.revision, ..Object::default() };
-        objects.insert((Kind::Connector, found.name), object);
-    }
-    for entry in ranges::pages(client, ListAllowlistEntriesRequest::default()).await?.entries {
-        let Some(object) = objects.get_mut(&(Kind::Connector, entry.connector.clone())) else { continue };
-        if let Ok(range) = entry.range.parse() {
-            object.ranges.insert(range, facts(entry));
-        }
-    }
-    for (kind, list) in Kind::all().filter_map(|kind| Some((kind, kind.row().list?))) {
-        objects.extend(or_none(list(client).await)?.into_iter().map(|(name, object)| ((kind, name), object)));
-    }
-    for (kind, map) in Kind::all().filter_map(|kind| Some((kind, kind.map()?))) {
-        let found = or_none(address_rules::list(client, map).await)?;
-        let rules = found.rules.iter().filter_map(address_rules::stored).collect();
-        objects.insert((kind, String::new()), Object { rules, ..Object::default() });
-    }
+    let mut objects = objects_of(Listed {
+        connectors: connectors.connectors,
+        ranges: ranges::pages(client, ListAllowlistEntriesRequest::default()).await?.entries,
+        domains: list!(list_domains).domains,
+        routes: list!(list_routes).routes,
+        credentials: list!(list_credentials).credentials,
+        alerts: list!(list_alerts).alerts,
+        directories: list!(list_directories).directories,
+        aliases: or_none(address_rules::list(client, MapKind::Alias).await)?.rules,
+        rewrites: or_none(address_rules::list(client, MapKind::Rewrite).await)?.rules,
+    });
     let changed = settings::settings(client).await?.settings.into_iter().filter(|one| one.value != one.default_value);
     let fields: Fields = changed.map(|one| (one.key, one.value.into())).collect();
     objects.insert((Kind::Settings, String::new()), Object { fields, ..Object::default() });
@@ -95,11 +82,4 @@ async fn objects(client: &mut Client) -> Result<(Objects, Vec<Certificate>, u64)
 /// A node of an older version has no such objects.
 fn or_none<T: Default>(answer: Result<T, Failure>) -> Result<T, Failure> {
     answer.or_else(|failure| if failure.is_unknown_call() { Ok(T::default()) } else { Err(failure) })
-}
-
-fn facts(entry: AllowlistEntry) -> RangeFacts {
-    // Version 0.1.0 shows a cleared text as a space.
-    let text = |text: String| text.trim().to_owned();
-    let expires = entry.expires_at.and_then(|at| at.parse().ok());
-    RangeFacts { note: text(entry.note), owner: text(entry.owner), ticket: text(entry.ticket), expires }
 }

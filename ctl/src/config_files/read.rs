@@ -5,6 +5,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use posthouse_client::parse::{self, Expiry};
+use posthouse_import::configuration::cluster::Cluster;
+use posthouse_import::configuration::kinds::{Id, Kind, OAUTH_SECRET_KEY, Objects, called};
+use posthouse_import::configuration::plan::{Options, Plan, plan};
+use posthouse_import::configuration::{Fields, Object, RangeFacts, address_maps, fields};
+use posthouse_import::pem_file;
 use posthouse_policy::advice::command;
 use posthouse_policy::connector::{DomainKind, RecipientDomainPattern, RemoteIpRange};
 use posthouse_policy::credential::Credential;
@@ -15,8 +20,8 @@ use serde_json::Value;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::kinds::{Id, Kind, OAUTH_SECRET_KEY, Objects, called};
-use super::{Fields, Object, RangeFacts, address_maps, fields};
+use super::secrets::Passwords;
+use super::shortcuts;
 use crate::error::{Exit, Failure, code, nearest};
 
 /// Largest file: a connector with about a million ranges.
@@ -164,6 +169,11 @@ fn plain(item: &DeValue<'_>) -> Option<Value> {
 }
 
 impl Files {
+    /// The changes that make the cluster like these files.
+    pub(super) fn plan(&self, cluster: &Cluster, options: &Options) -> Result<Plan, Failure> {
+        Ok(plan(&self.objects, &self.kinds, cluster, options, &mut Passwords::default())?)
+    }
+
     /// Adds the objects of one file.
     pub(super) fn add(&mut self, name: &str, directory: &Path, text: &str) -> Result<(), Failure> {
         let breaks = text.match_indices('\n').map(|(at, _)| at + 1);
@@ -325,7 +335,7 @@ impl Files {
             }
         };
         let typed_fields: Fields = typed.iter().map(|(_, field)| field.clone()).collect();
-        let canonical = |fields: &Fields| (kind.row().canonical)(name, fields);
+        let canonical = |fields: &Fields| shortcuts::canonical(*kind, name, fields);
         let fields = canonical(&typed_fields).map_err(|failure| {
             // One of them alone shows which it is, unless two contradict each other.
             let alone = typed.iter().find_map(|(at, field)| Some((*at, canonical(&vec![field.clone()]).err()?)));
@@ -463,7 +473,7 @@ fn client_ca(source: &Source<'_>, table: &Table<'_>) -> Result<Option<Fields>, F
     for (key, item) in table {
         let pem = match key.get_ref().as_ref() {
             "pem" => source.text(item, "pem")?,
-            "cert" => crate::secret_files::pem_file::certificates(&source.path(item, "cert")?)?,
+            "cert" => pem_file::certificates(&source.path(item, "cert")?)?,
             other => return Err(source.unknown(key.span().start, other, ["cert", "pem"], "client_ca has cert or pem")),
         };
         found = Some(vec![("pem".to_owned(), pem.trim().into())]);

@@ -5,6 +5,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use jiff::Timestamp;
+use posthouse_import::configuration::cluster::Cluster;
+use posthouse_import::configuration::kinds::{Id, Kind, Phase};
+use posthouse_import::configuration::plan::{Difference, Effect, Options, Plan, Planned, Step};
+use posthouse_import::configuration::{Object, RangeFacts, field, fields};
 use posthouse_policy::backup::{BackupContents, BackupHeader, objects};
 use posthouse_policy::credential::Credential;
 use posthouse_policy::setting::Record;
@@ -13,11 +17,9 @@ use posthouse_proto::v1::configuration_change::Change;
 use posthouse_proto::v1::{PutConnectorRequest, RestoreObjectRequest, WriteOptions};
 
 use super::apply::{Made, check_revision, confirm, make, refuse};
-use super::cluster::{self, Cluster};
-use super::kinds::{Id, Kind, Phase};
-use super::plan::{self, Difference, Effect, Options, Plan, Planned, Step};
+use super::cluster;
 use super::read::Files;
-use super::{Object, RangeFacts, field, fields, show, trial};
+use super::{show, trial};
 use crate::console::Console;
 use crate::error::{Exit, Failure, code, nearest};
 use crate::mutation::{Deed, WriteFlags, finish, finish_unchanged};
@@ -165,7 +167,7 @@ fn plan(
         files.objects.insert(id.clone(), Object { rules: rules.collect(), ..Object::default() });
     }
     let options = Options { prune: false, write: write.clone() };
-    let mut plan = plan::plan(&files, cluster, &options)?;
+    let mut plan = files.plan(cluster, &options)?;
     for (id, key) in wanted.into_iter().filter_map(|(id, key)| Some((id, key?))) {
         let mut request = RestoreObjectRequest {
             key: key.to_bytes(),

@@ -3,11 +3,11 @@
 use std::fmt::Write as _;
 
 use posthouse_client::parse::grouped;
+use posthouse_import::configuration::kinds::{Kind, called, path};
+use posthouse_import::configuration::plan::{Difference, Effect, Plan, Planned, RANGES};
 use posthouse_proto::v1::{ReadUsageRequest, UsedRange};
 use serde_json::{Map, Value, json};
 
-use super::kinds::{Kind, called, path};
-use super::plan::{Difference, Effect, Plan, Planned, RANGES};
 use super::trial::Tried;
 use crate::client::Client;
 use crate::output::{ago, or_dash};

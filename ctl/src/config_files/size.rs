@@ -1,9 +1,9 @@
 //! Refuses files with more connectors than a cluster can have. The trial would find that too, but only after it has
 //! created all the others.
 
+use posthouse_import::configuration::kinds::{Kind, Objects};
 use posthouse_policy::state::CONNECTORS_MAX;
 
-use super::kinds::{Kind, Objects};
 use crate::error::{Exit, Failure};
 
 /// Counts the connectors of the files, and the others of the cluster: `--prune` deletes last.

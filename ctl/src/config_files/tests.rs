@@ -3,13 +3,14 @@
 
 use std::path::Path;
 
+use posthouse_import::configuration::Object;
+use posthouse_import::configuration::cluster::Cluster;
+use posthouse_import::configuration::kinds::{Id, Kind, Objects, SECRETS};
+use posthouse_import::configuration::plan::{Options, Plan};
 use posthouse_policy::state::ObjectKind;
 use posthouse_proto::v1::WriteOptions;
 use posthouse_proto::v1::configuration_change::Change;
 
-use super::cluster::Cluster;
-use super::kinds::{Id, Kind, Objects, SECRETS};
-use super::plan::{Options, Plan, plan};
 use super::read::Files;
 use super::*;
 use crate::output::Format;
@@ -292,7 +293,7 @@ fn cluster(text: &str) -> Cluster {
 }
 
 fn planned(text: &str, cluster: &Cluster, prune: bool) -> Plan {
-    plan(&files(text), cluster, &Options { prune, write: WriteOptions::default() }).unwrap()
+    files(text).plan(cluster, &Options { prune, write: WriteOptions::default() }).unwrap()
 }
 
 /// The kinds of the requests, in their order.
@@ -385,7 +386,7 @@ fn files_have_each_kind_with_settings_or_a_history() {
     let is_configuration = |kind: &&ObjectKind| kind.has_history() || kind.title().is_some();
     // Ranges are a part of their connector.
     for stored in ObjectKind::ALL.iter().filter(is_configuration).filter(|kind| **kind != ObjectKind::AllowlistEntry) {
-        assert!(Kind::all().any(|kind| kind.row().stored == Some(*stored)), "config_files/kinds.rs lacks {stored:?}");
+        assert!(Kind::all().any(|kind| kind.row().stored == Some(*stored)), "configuration/kinds.rs lacks {stored:?}");
     }
 }
 

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use posthouse_client::advice;
+use posthouse_import::configuration::kinds::{Id, Kind};
+use posthouse_import::configuration::plan::{Plan, Step};
 use posthouse_policy::advice::WarningKind;
 use posthouse_proto::v1::{
     ChangeConfigurationRequest, ConfigurationChange, ConfigurationChangeResult, Problem, RelayGain, WriteReply,
 };
 use prost::Message;
 
-use super::kinds::{Id, Kind};
-use super::plan::{Plan, Step};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::Failure;

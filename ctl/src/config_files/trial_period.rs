@@ -4,13 +4,13 @@
 use std::io::{self, BufRead};
 use std::time::Duration;
 
+use posthouse_import::configuration::kinds::{called, path};
+use posthouse_import::configuration::plan::{Effect, Plan};
 use posthouse_policy::advice::command;
 use posthouse_policy::state::{HISTORY_OBJECTS_MAX, HISTORY_RECORDS_MAX};
 use posthouse_proto::v1::{ListAuditRequest, RollbackRequest, WriteOptions};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::kinds::{called, path};
-use super::plan::{Effect, Plan};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};

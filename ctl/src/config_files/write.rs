@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use posthouse_client::setting_values::date;
+use posthouse_import::configuration::kinds::{Kind, Objects, SECRETS};
+use posthouse_import::configuration::plan::RANGES;
+use posthouse_import::configuration::{Object, RangeFacts, address_maps, field, fields};
 use serde_json::Value;
 
-use super::kinds::{Kind, Objects, SECRETS};
-use super::plan::RANGES;
-use super::{Object, RangeFacts, address_maps, field, fields};
 use crate::output;
-use crate::setting_values::date;
 
 /// The first line of each file that `export` wrote, by which it recognises its own.
 pub(super) const MARK: &str = "# Written by posthousectl export.";

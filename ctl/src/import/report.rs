@@ -3,15 +3,10 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use posthouse_import::exports::{Lost, RIGHTS, Summary, Task, listed};
 use posthouse_policy::advice::command;
 use serde::Serialize;
 
-use super::findings::{Findings, Lost, Task};
-use super::found::Found;
-use super::record::RIGHTS;
-use super::servers::{Difference, Merged, listed};
-use super::versions::{Connector, Relay};
-use crate::config_files::imported::Imported;
 use crate::console::Console;
 use crate::error::Failure;
 use crate::output::{self, Cell, Format, Page, Rows, Tone};
@@ -21,86 +16,22 @@ const NAMES_SHOWN: usize = 2;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
-    product: &'static str,
-    servers: Vec<String>,
-    connectors: Vec<Row>,
-    domains: Vec<String>,
-    aliases: usize,
-    rewrites: usize,
-    routes: Vec<String>,
-    differences: Vec<Difference>,
-    not_carried: Vec<Lost>,
-    to_do: Vec<Task>,
-    /// Connectors that the product made for itself.
-    left_out: usize,
-    /// Whether no difference between the servers is left open.
-    decided: bool,
+    #[serde(flatten)]
+    pub(super) found: Summary,
     /// What was written.
     pub(super) files: Vec<PathBuf>,
     #[serde(skip)]
     pub(super) directory: Option<PathBuf>,
 }
 
-/// A connector of the files.
-#[derive(Debug, Serialize)]
-struct Row {
-    name: String,
-    originals: Vec<String>,
-    servers: Vec<String>,
-    ranges: usize,
-    relay: Relay,
-    /// Why it may have a right to relay that was not found.
-    doubt: Option<&'static str>,
-}
-
-impl Row {
-    fn of(connector: &Connector) -> Self {
-        let relay = Relay::of(&connector.keys);
-        Self {
-            name: connector.name.clone(),
-            originals: connector.originals.iter().cloned().collect(),
-            servers: connector.servers.iter().cloned().collect(),
-            ranges: connector.ranges.len(),
-            relay,
-            doubt: connector.doubt.filter(|_| relay != Relay::External),
-        }
-    }
-
-    fn relay_words(&self) -> String {
-        self.doubt.map_or_else(|| self.relay.word().to_owned(), |doubt| format!("{}: {doubt}", self.relay.word()))
-    }
-}
-
 impl Report {
-    pub(super) fn new(product: &'static str, found: &Found, merged: &Merged, findings: &Findings) -> Self {
-        let names = |is_wanted: fn(&Imported) -> bool| {
-            found.objects.iter().filter(|object| is_wanted(object)).map(|object| object.name().to_owned()).collect()
-        };
-        Self {
-            product,
-            servers: found.servers.iter().cloned().collect(),
-            connectors: merged.connectors.iter().map(Row::of).collect(),
-            domains: names(Imported::is_domain),
-            routes: names(Imported::is_route),
-            aliases: found.aliases.len(),
-            rewrites: found.rewrites.len(),
-            differences: merged.differences.clone(),
-            not_carried: findings.lost(),
-            to_do: findings.to_do().to_vec(),
-            left_out: findings.built_in,
-            decided: merged.is_decided(),
-            files: Vec::new(),
-            directory: None,
-        }
-    }
-
     /// # Errors
     /// When standard output cannot be written.
     pub(super) fn print(&self, console: &Console) -> Result<(), Failure> {
         match console.out.format {
             Format::Json | Format::Jsonl => console.out.json("import", self)?,
             Format::Name => {
-                output::text(&self.connectors.iter().map(|row| format!("{}\n", row.name)).collect::<String>())?
+                output::text(&self.found.connectors.iter().map(|row| format!("{}\n", row.name)).collect::<String>())?
             }
             Format::Table | Format::Wide | Format::Csv => {
                 let mut page = console.out.page();
@@ -111,58 +42,40 @@ impl Report {
         Ok(())
     }
 
-    fn title(&self) -> String {
-        let count = |count: usize, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
-        let left_out = match self.left_out {
-            0 => String::new(),
-            made => format!("; {made} that {} made for itself left out", self.product),
-        };
-        let others = [
-            (self.domains.len(), "accepted domain"),
-            (self.routes.len(), "route"),
-            (self.aliases, "recipient rule"),
-            (self.rewrites, "sender rule"),
-        ];
-        let others =
-            others.into_iter().filter(|(found, _)| *found > 0).map(|(found, noun)| format!(", {}", count(found, noun)));
-        let others: String = others.collect();
-        format!("{}{others} of {}{left_out}", count(self.connectors.len(), "receive connector"), listed(&self.servers))
-    }
-
     fn summary(&self, page: &mut Page, is_wide: bool) {
-        page.line(&self.title());
-        if !self.connectors.is_empty() {
+        page.line(&self.found.title());
+        if !self.found.connectors.is_empty() {
             page.line("");
             page.table(&self.connector_table(), "");
         }
-        if !self.differences.is_empty() {
+        if !self.found.differences.is_empty() {
             page.line("\nThe servers differ:");
             page.table(&self.difference_table(), "");
         }
-        let doubtful = self.connectors.iter().filter(|row| row.doubt.is_some()).count();
+        let doubtful = self.found.connectors.iter().filter(|row| row.doubt.is_some()).count();
         if doubtful > 0 {
             page.line("");
             let what = "without the rights of their clients, connectors do not relay; export them on the server";
-            page.warning(&format!("{doubtful} of {}: {what}", self.connectors.len()));
+            page.warning(&format!("{doubtful} of {}: {what}", self.found.connectors.len()));
             page.remedy(RIGHTS);
         }
         // The report has them too.
         let is_short = self.directory.is_some() && !is_wide;
-        if !self.not_carried.is_empty() && !is_short {
+        if !self.found.not_carried.is_empty() && !is_short {
             page.line("\nNot carried over:");
             page.table(&self.lost_table(), "");
         }
-        if !self.to_do.is_empty() && !is_short {
+        if !self.found.to_do.is_empty() && !is_short {
             page.line("\nTo do:");
-            for Task { what, command, .. } in &self.to_do {
+            for Task { what, command, .. } in &self.found.to_do {
                 page.line(&format!("- {what}\n    {command}"));
             }
         }
         page.line("");
         match &self.directory {
             Some(directory) => {
-                if is_short && !(self.not_carried.is_empty() && self.to_do.is_empty()) {
-                    let (lost, tasks) = (self.not_carried.len(), self.to_do.len());
+                if is_short && !(self.found.not_carried.is_empty() && self.found.to_do.is_empty()) {
+                    let (lost, tasks) = (self.found.not_carried.len(), self.found.to_do.len());
                     page.line(&format!(
                         "IMPORT.md there lists what was not carried over ({lost}) and what is left to do ({tasks})"
                     ));
@@ -172,9 +85,9 @@ impl Report {
                     command!("posthousectl diff -f", directory.display())
                 ));
             }
-            None if self.decided => page.line("To write the files, add --out DIR"),
+            None if self.found.decided => page.line("To write the files, add --out DIR"),
             None => {
-                let first = self.servers.first().map_or("SERVER", String::as_str);
+                let first = self.found.servers.first().map_or("SERVER", String::as_str);
                 let (only, with_all) = (command!("--prefer", first), command!("--prefer", format!("all,{first}")));
                 page.paint(Tone::Warning, "Nothing was written, because the servers differ.");
                 page.line(&format!(
@@ -187,7 +100,7 @@ impl Report {
 
     fn connector_table(&self) -> Rows {
         let mut rows = Rows::new(&["CONNECTOR", ">RANGES", "SERVERS", "RELAY", "+NAME THERE"]);
-        for row in &self.connectors {
+        for row in &self.found.connectors {
             let tone = if row.doubt.is_some() {
                 Cell::toned(Tone::Warning, row.relay_words())
             } else {
@@ -207,7 +120,7 @@ impl Report {
 
     fn difference_table(&self) -> Rows {
         let mut rows = Rows::new(&["CONNECTOR", "SERVERS", "USED", "DIFFERENCE"]);
-        for found in &self.differences {
+        for found in &self.found.differences {
             let used = match found.used {
                 Some(true) => "yes".into(),
                 Some(false) => "no".into(),
@@ -222,7 +135,7 @@ impl Report {
 
     fn lost_table(&self) -> Rows {
         let mut rows = Rows::new(&["WHAT", "OF", "WHY"]);
-        for Lost { what, why, of } in &self.not_carried {
+        for Lost { what, why, of } in &self.found.not_carried {
             rows.push([what.as_str().into(), Cell::from(shortened(of)), why.as_str().into()]);
         }
         rows
@@ -230,7 +143,7 @@ impl Report {
 
     /// The text of `IMPORT.md`.
     pub(super) fn markdown(&self) -> String {
-        let mut text = format!("# Import from {}\n\n{}.\n", self.product, self.title());
+        let mut text = format!("# Import from {}\n\n{}.\n", self.found.product.name(), self.found.title());
         let mut table = |title: &str, headings: &[&str], rows: Vec<Vec<String>>| {
             if rows.is_empty() {
                 return;
@@ -242,12 +155,12 @@ impl Report {
                 text.push_str(&line(&cells));
             }
         };
-        let connectors = self.connectors.iter().map(|row| {
+        let connectors = self.found.connectors.iter().map(|row| {
             let ranges = row.ranges.to_string();
             vec![row.name.clone(), listed(&row.originals), listed(&row.servers), ranges, row.relay_words()]
         });
         table("Connectors", &["Here", "There", "Servers", "Ranges", "Relay"], connectors.collect());
-        let differences = self.differences.iter().map(|found| {
+        let differences = self.found.differences.iter().map(|found| {
             let used = if found.used == Some(true) { "yes" } else { "no" };
             vec![
                 found.connector.clone(),
@@ -262,11 +175,12 @@ impl Report {
             &["Connector", "Setting", "Value", "Servers", "Used"],
             differences.collect(),
         );
-        let lost = self.not_carried.iter().map(|lost| vec![lost.what.clone(), listed(&lost.of), lost.why.clone()]);
+        let lost =
+            self.found.not_carried.iter().map(|lost| vec![lost.what.clone(), listed(&lost.of), lost.why.clone()]);
         table("Not carried over", &["What", "Of", "Why"], lost.collect());
-        text.push_str(if self.to_do.is_empty() { "" } else { "\n## To do\n" });
+        text.push_str(if self.found.to_do.is_empty() { "" } else { "\n## To do\n" });
         // In a cell of a table, a backtick or `|` in a value would change the command.
-        for Task { what, command, .. } in &self.to_do {
+        for Task { what, command, .. } in &self.found.to_do {
             let _ = write!(text, "\n- {}\n\n      {command}\n", what.replace('\n', " "));
         }
         // The names come from another server, and the file is read in a terminal.

@@ -2,5 +2,4 @@
 
 pub(crate) mod new_file;
 pub(crate) mod password_file;
-pub(crate) mod pem_file;
 pub(super) mod pfx_file;

@@ -2,6 +2,7 @@
 //! answers in words. It makes no call and prints nothing.
 #![forbid(unsafe_code)]
 
+pub mod address_rules;
 pub mod advice;
 pub mod aliases_file;
 pub mod connector;
@@ -13,10 +14,11 @@ pub mod parse;
 pub mod preset;
 pub mod range_list;
 pub mod replies;
+pub mod setting_flags;
 pub mod setting_values;
 pub mod shortcuts;
 pub mod status;
 pub mod time_zone;
 pub mod words;
 
-pub use input_error::InputError;
+pub use input_error::{InputError, nearest};

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use posthouse_client::setting_flags::Given;
 use posthouse_policy::credential::Directory as StoredDirectory;
 use posthouse_proto::v1::{
     Directory, DirectoryAccount, DirectoryAccountsRequest, ListRequest, NameRequest, PutDirectoryRequest,
@@ -20,7 +21,6 @@ use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{Cell, Rows, Tone, ago, due, or_dash};
 use crate::secret_files::password_file::secret_in;
-use crate::setting_values::Given;
 
 const DIRECTORY: Noun = Noun { name: "directory", missing: "PH-DIR-001", list: "directory list" };
 /// More time for a call in which a node asks servers that may be silent.

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use posthouse_client::parse;
+use posthouse_client::setting_flags::Given;
 use posthouse_policy::credential::Credential as StoredCredential;
 use posthouse_proto::v1::{Credential, PutCredentialRequest, StringList};
 
 use crate::error::{Exit, Failure, code};
 use crate::mutation::WriteFlags;
 use crate::secret_files::password_file::{password_in, password_of_stdin};
-use crate::setting_values::Given;
 
 /// The source of a password.
 #[derive(Debug, Default, Args)]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use posthouse_client::setting_flags::{invalid, keys};
 use posthouse_client::time_zone;
 use posthouse_policy::credential::{CREATED_MAX, Credential};
 use posthouse_policy::setting::{Kind, Record};
@@ -17,7 +18,6 @@ use crate::error::{Exit, Failure, code};
 use crate::mutation::{Deed, finish};
 use crate::output;
 use crate::secret_files::new_file::NewFile;
-use crate::setting_values::{invalid, keys};
 
 const FILE_BYTES_MAX: u64 = 2 << 20;
 /// Time for the cluster to hash the passwords of the longest list.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use posthouse_client::preset::Secrets;
+use posthouse_import::pem_file;
 use posthouse_policy::advice::command;
 use posthouse_policy::route::OAUTH_SECRET_BYTES_MAX;
 use posthouse_policy::setting::Group;
@@ -15,7 +16,7 @@ use posthouse_runtime::text_file::{self, Foreign};
 
 use crate::error::Failure;
 use crate::output::printable;
-use crate::secret_files::{password_file, pem_file, pfx_file};
+use crate::secret_files::{password_file, pfx_file};
 
 /// Where the secret of the login is.
 #[derive(Debug, Args)]

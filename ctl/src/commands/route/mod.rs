@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use posthouse_client::preset::Provider;
+use posthouse_client::setting_flags::Given;
+use posthouse_import::pem_file;
 use posthouse_policy::route::SendConnector;
 use posthouse_policy::setting::Group;
 use posthouse_proto::v1::{ListRoutesReply, NameRequest, PutRouteRequest, Route, StringList, TestChangeRequest};
@@ -24,8 +26,6 @@ use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{Cell, Rows, Tone, or_dash};
-use crate::secret_files::pem_file;
-use crate::setting_values::Given;
 use login::LoginFlags;
 use lookup::{ROUTE, named, names, routes};
 use preset::PresetFlags;
@@ -232,7 +232,7 @@ fn from_flags(flags: &RouteFlags) -> Result<Route, Failure> {
 /// # Errors
 /// When the file cannot be used.
 pub(crate) fn authorities_in(path: &Path) -> Result<String, Failure> {
-    if path.as_os_str().is_empty() { Ok(String::new()) } else { pem_file::certificates(path) }
+    if path.as_os_str().is_empty() { Ok(String::new()) } else { Ok(pem_file::certificates(path)?) }
 }
 
 fn list(console: &Console, reply: &ListRoutesReply) -> Result<Exit, Failure> {

@@ -1,5 +1,6 @@
 //! `route show`: which messages take a route and where they go, then the settings that differ from their defaults.
 
+use posthouse_client::setting_values::written;
 use posthouse_policy::route::SendConnector;
 use posthouse_policy::setting::{Kind, Record, Setting};
 use posthouse_proto::v1::{Route, StringList};
@@ -11,7 +12,6 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{Format, Tone, flattened, or_dash, plain};
-use crate::setting_values::written;
 
 /// Settings that the first lines have.
 const IN_SUMMARY: [&str; 8] =

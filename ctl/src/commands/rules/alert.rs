@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use posthouse_client::setting_flags::Given;
 use posthouse_policy::route::Alert as StoredAlert;
 use posthouse_proto::v1::{Alert, ListRequest, NameRequest, PutAlertRequest, TestChangeRequest, TestRequest};
 
@@ -13,7 +14,6 @@ use crate::error::{Exit, Failure};
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{Rows, ago, or_dash};
 use crate::secret_files::password_file::secret_in;
-use crate::setting_values::Given;
 
 /// `alert …`.
 #[derive(Debug, Subcommand)]

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use posthouse_client::address_rules::{Rules, batches, message, stored};
 use posthouse_policy::address::{AddressPattern, AddressRule, MapKind, RuleError, RuleKey, Target};
 use posthouse_policy::state::ADDRESS_RULES_MAX;
 use posthouse_proto::v1::{PutAddressRulesRequest, WriteReply};
 
 use super::alias_file;
-use crate::commands::shared::address_rules::{self, Rules, batches, message};
+use crate::commands::shared::address_rules;
 use crate::commands::shared::messages::recipients;
 use crate::commands::shared::noun::Noun;
 use crate::console::Console;
@@ -194,8 +195,7 @@ async fn add(
     let batches = batches(rules.iter());
     if batches.len() > 1 {
         let listed = address_rules::list(&mut client, kind).await?.rules;
-        let count = rules.len()
-            + listed.iter().filter_map(address_rules::stored).filter(|(key, _)| !rules.contains_key(key)).count();
+        let count = rules.len() + listed.iter().filter_map(stored).filter(|(key, _)| !rules.contains_key(key)).count();
         if count > ADDRESS_RULES_MAX {
             let cause =
                 format!("the cluster would have {count}, and has at most {ADDRESS_RULES_MAX}; nothing was changed");

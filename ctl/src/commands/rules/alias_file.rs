@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use posthouse_client::address_rules::Rules;
 use posthouse_client::aliases_file::{self, AliasLine, is_on_the_machine};
 use posthouse_policy::address::{
     ALIAS_DEPTH_MAX, ALIAS_RESULTS_MAX, AddressMap, AddressRule, MapKind, RuleKey, Target,
 };
 use posthouse_policy::state::ADDRESS_RULES_MAX;
 
-use crate::commands::shared::address_rules::Rules;
 use crate::commands::shared::sheet::{Layout, Row, Sheet};
 use crate::error::{Exit, Failure, code};
 use crate::output;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use posthouse_client::parse;
+use posthouse_import::pem_file;
 use posthouse_policy::advice::command;
 use posthouse_proto::v1::{
     Certificate, ImportCertificateRequest, IssueCertificateReply, IssueCertificateRequest, ListCertificatesReply,
@@ -192,7 +193,7 @@ pub(crate) async fn run(command: TlsCommand, console: &Console) -> Result<Exit, 
             }
         }
         TlsCommand::ClientCa(ClientCaCommand::Set(args)) => {
-            let pem = crate::secret_files::pem_file::certificates(&args.cert)?;
+            let pem = pem_file::certificates(&args.cert)?;
             return put_client_ca(console, pem, &args.write, "replaced").await;
         }
         TlsCommand::ClientCa(ClientCaCommand::Clear { write }) => {
@@ -217,22 +218,14 @@ async fn names(client: &mut Client) -> Result<Vec<String>, Failure> {
 /// The chain and the private key of the files, as PEM.
 fn chain_and_key(cert: &PathBuf, args: &ImportArgs) -> Result<(String, String), Failure> {
     let ImportArgs { key, password_file, .. } = args;
-    let bytes = crate::secret_files::pem_file::read(cert)?;
+    let bytes = pem_file::read(cert)?;
     match key.as_ref().filter(|key| *key != cert) {
-        None if crate::secret_files::pem_file::is_pkcs12(&bytes) => {
+        None if pem_file::is_pkcs12(&bytes) => {
             crate::secret_files::pfx_file::unpack(cert, &bytes, password_file.as_deref())
         }
-        Some(_) if crate::secret_files::pem_file::is_pkcs12(&bytes) => {
-            Err(crate::secret_files::pem_file::has_own_key(cert))
-        }
-        Some(key) => Ok((
-            crate::secret_files::pem_file::certificates_in(cert, &bytes)?,
-            crate::secret_files::pem_file::private_key(key)?,
-        )),
-        None => Ok((
-            crate::secret_files::pem_file::certificates_in(cert, &bytes)?,
-            crate::secret_files::pem_file::private_key_in(cert, &bytes)?,
-        )),
+        Some(_) if pem_file::is_pkcs12(&bytes) => Err(pem_file::has_own_key(cert).into()),
+        Some(key) => Ok((pem_file::certificates_in(cert, &bytes)?, pem_file::private_key(key)?)),
+        None => Ok((pem_file::certificates_in(cert, &bytes)?, pem_file::private_key_in(cert, &bytes)?)),
     }
 }
 

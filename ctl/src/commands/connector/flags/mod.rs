@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use posthouse_client::parse;
+use posthouse_client::setting_flags::Given;
 use posthouse_client::shortcuts::{Auth, Policy, Relay, Shortcuts, Template, Tls};
 use posthouse_policy::connector::ReceiveConnector;
 use posthouse_policy::setting::{Group, Reach, Record, Setting};
@@ -13,7 +14,6 @@ use serde_json::Value;
 
 use crate::error::Failure;
 use crate::output::flattened;
-use crate::setting_values::Given;
 
 /// Every setting of a connector.
 #[derive(Clone, Debug, Default, Args)]

@@ -1,0 +1,179 @@
+//! The receive connectors of a Postfix: one for each list that lets clients relay, those that take addresses out of
+//! them, and `default` for all other addresses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use posthouse_client::InputError;
+use posthouse_policy::advice::command;
+use posthouse_policy::connector::RemoteIpRange;
+use posthouse_proto::problem::code;
+use serde_json::json;
+
+use super::access::networks;
+use super::file::Parameters;
+use super::networks::{EVERYONE, unreachable};
+use super::recipients::Recipients;
+use super::restrictions::{Condition, Outcome};
+use crate::configuration::imported::{Keys, connector_keys};
+use crate::exports::findings::Findings;
+use crate::exports::found::slug;
+use crate::exports::record::wrong;
+use crate::exports::servers::DEFAULT;
+use crate::exports::versions::{ANONYMOUS_RELAY, Version};
+
+/// Limits of each client: Postfix's name, whether its default is carried over because ours is lower, and our name.
+const LIMITS: [(&str, bool, &str); 4] = [
+    ("message_size_limit", false, "max_message_size"),
+    ("smtpd_recipient_limit", true, "max_recipients_per_message"),
+    ("smtpd_client_connection_count_limit", true, "max_inbound_connection_per_source"),
+    ("smtpd_client_message_rate_limit", false, "message_rate_limit"),
+];
+
+/// The connectors of the server `name`.
+///
+/// # Errors
+/// When a table cannot be read, or a value is not valid.
+pub(super) fn connectors(
+    server: &Parameters,
+    name: &str,
+    recipients: &Recipients,
+    findings: &mut Findings,
+) -> Result<Vec<Version>, InputError> {
+    let limits = limits(server)?;
+    // The cluster has connectors of these names.
+    let mut taken: BTreeSet<String> = [DEFAULT, "submission", "submissions"].map(str::to_owned).into();
+    let mut versions = Vec::new();
+    for ((is_default, outcome), ranges) in groups(server, name, findings)? {
+        let original = match &outcome {
+            _ if is_default => "all other clients",
+            Outcome::Relay(list) | Outcome::Conditional { list, .. } => list,
+            Outcome::Internal | Outcome::Open => "accepted domains only",
+            Outcome::Refused => "refused",
+        };
+        let mut here = slug(original, "");
+        if is_default {
+            DEFAULT.clone_into(&mut here);
+        } else {
+            let base = here.clone();
+            let others = (2..).map(|number| format!("{base}-{number}"));
+            let mut names = [base.clone(), format!("{base}-postfix")].into_iter().chain(others);
+            here = names.find(|name| taken.insert(name.clone())).unwrap_or_default();
+        }
+        let mut keys = limits.clone();
+        keys.extend(access(&outcome, &here, recipients, findings));
+        if is_default {
+            // As the cluster's own.
+            keys.push(("protocol_logging_level".to_owned(), "errors".into()));
+        }
+        let (valid, invalid) = connector_keys(original, &keys)
+            .map_err(|failure| failure.in_file(&server.file, "correct the value").with_code(code::IMPORT))?;
+        for (key, cause) in invalid {
+            if key.ends_with("_recipient_domains") {
+                let fix = "leave domains out of transport_maps; without the list, clients could send to more";
+                return Err(wrong(&server.file, format!("connector {here} cannot have its {key}"), cause, fix));
+            }
+            let value = keys.iter().find(|(known, _)| *known == key).and_then(|(_, value)| value.as_str());
+            findings.lose(original, format!("{key} {}", value.unwrap_or_default()).trim_end(), cause);
+        }
+        let (server, original) = (name.to_owned(), original.to_owned());
+        versions.push(Version { server, original, name: here, keys: valid, ranges, doubt: None });
+    }
+    Ok(versions)
+}
+
+/// The networks by what they may do, and by whether they are those of `default`.
+type Groups = BTreeMap<(bool, Outcome), BTreeSet<RemoteIpRange>>;
+
+fn groups(server: &Parameters, name: &str, findings: &mut Findings) -> Result<Groups, InputError> {
+    let (networks, unreachable) = (networks(server, findings)?, unreachable(server, findings)?);
+    let usual = networks.get(&RemoteIpRange::all_v4()).cloned();
+    let mut groups = Groups::new();
+    for (range, outcome) in networks {
+        let is_default = EVERYONE.contains(&range) && Some(&outcome) == usual.as_ref();
+        let why = match range.first().is_loopback() {
+            true => Some("programs on the old server; here each has its own address"),
+            false => unreachable.iter().find(|(around, _)| range.is_within(around)).map(|(_, why)| *why),
+        };
+        match why.filter(|_| !is_default) {
+            Some(why) => findings.lose(name, format!("network {range}"), why),
+            None => {
+                groups.entry((is_default, outcome)).or_default().insert(range);
+            }
+        }
+    }
+    Ok(groups)
+}
+
+/// Who may send, and where to.
+fn access(outcome: &Outcome, connector: &str, recipients: &Recipients, findings: &mut Findings) -> Keys {
+    let group = ("permission_groups".to_owned(), json!(["anonymous_users"]));
+    let internal = || recipients.internal.iter().cloned().chain([group.clone()]).collect();
+    match (outcome, &recipients.relaying) {
+        (Outcome::Relay(_), Some(lists)) => {
+            lists.iter().cloned().chain([group.clone(), ("rights".to_owned(), json!([ANONYMOUS_RELAY]))]).collect()
+        }
+        (Outcome::Relay(_), None) => {
+            findings.lose(connector, "right to relay", "Postfix sends nothing outside, whichever client asks");
+            internal()
+        }
+        (Outcome::Internal | Outcome::Open, _) => internal(),
+        (Outcome::Refused, _) => Keys::new(),
+        (Outcome::Conditional { conditions, may_relay, is_refused, .. }, relaying) => {
+            let relaying = relaying.as_ref().filter(|_| *may_relay);
+            leave_right(connector, conditions, relaying.is_some(), *is_refused, findings);
+            // The lists are there when the command gives the right.
+            if *is_refused { relaying.unwrap_or(&recipients.internal).clone() } else { internal() }
+        }
+    }
+}
+
+/// Leaves it to the administrator to give a right that Postfix gives under conditions.
+fn leave_right(
+    connector: &str,
+    conditions: &[Rc<Condition>],
+    may_relay: bool,
+    is_refused: bool,
+    findings: &mut Findings,
+) {
+    let (right, relay) = if may_relay { ("relay", "external") } else { ("send to accepted domains", "internal") };
+    let mut command = command!("posthousectl connector set", connector, "--relay", relay);
+    let effect = match conditions {
+        // The list would also take away accepted domains, if the clients may send there now.
+        [only] if is_refused && !only.recipient_domains.is_empty() => {
+            command = command.option("--allowed-recipient-domains", [only.recipient_domains.join(",")]);
+            "for these domains alone"
+        }
+        _ => "for every message",
+    };
+    let conditions = conditions.iter().map(|condition| condition.text.as_str()).collect::<Vec<_>>().join(" and ");
+    let what = format!(
+        "the right to {right} of connector {connector}. Postfix gives it only by {conditions}; this command gives it \
+         {effect}"
+    );
+    findings.leave_for(connector, what, command);
+}
+
+/// Limits and TLS of all clients.
+fn limits(server: &Parameters) -> Result<Keys, InputError> {
+    let mut keys = Keys::new();
+    for (theirs, _, ours) in LIMITS.into_iter().filter(|(name, has_default, _)| *has_default || server.has(name)) {
+        let text = server.text(theirs)?;
+        // In Postfix, 0 is no limit.
+        let value = match (text.as_str(), ours) {
+            ("", _) => continue,
+            ("0", "max_message_size") => i32::MAX.to_string(),
+            ("0", _) => "unlimited".to_owned(),
+            _ => text,
+        };
+        keys.push((ours.to_owned(), value.into()));
+    }
+    match server.text("smtpd_tls_security_level")?.to_ascii_lowercase().as_str() {
+        // postconf(5): a server treats the stronger levels as encrypt.
+        "encrypt" | "verify" | "secure" | "fingerprint" => keys.push(("require_tls".to_owned(), true.into())),
+        "" if server.is_on("smtpd_enforce_tls")? => keys.push(("require_tls".to_owned(), true.into())),
+        "none" => keys.push(("auth_mechanism".to_owned(), json!(["none"]))),
+        _ => {}
+    }
+    Ok(keys)
+}
