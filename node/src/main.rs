@@ -20,6 +20,7 @@ use clap_complete::Shell;
 use posthouse_core::config::{LogSection, NodeConfig};
 use posthouse_core::{telemetry, tls};
 use posthouse_front::FrontConfig;
+use posthouse_import::upload;
 use posthouse_node::app;
 use posthouse_node::sink::{SinkConfig, run as run_sink};
 use posthouse_runtime::shutdown::Scope;
@@ -133,6 +134,9 @@ enum Command {
         #[arg(long)]
         front: bool,
     },
+    /// Read the files of an upload from standard input; a node starts this for its console
+    #[command(name = upload::SUBCOMMAND, hide = true)]
+    ReadUpload,
     /// Print the completion of this program for a shell
     Completion {
         /// Shell
@@ -185,6 +189,7 @@ fn run(command: Command) -> Result<(), (u8, String)> {
             };
             health_check::ask(http).map_err(|error| (NOT_HEALTHY, format!("{http}: {error}")))
         }
+        Command::ReadUpload => upload::serve().map_err(|error| (EX_SOFTWARE, error.to_string())),
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "posthouse", &mut script);

@@ -6,7 +6,8 @@ use posthouse_policy::state::Task;
 
 use crate::changes::{self, Action};
 use crate::pages::{
-    card, connectors, devices, history, logins, messages, nodes, overview, queue, roles, routes, search, settings,
+    card, certificates, connectors, devices, history, logins, messages, nodes, overview, queue, roles, routes, search,
+    settings,
 };
 use crate::sign_in;
 use crate::sitemap::{Address, Section};
@@ -60,6 +61,7 @@ const PAGES: &[Route] = &[
     view("/connectors", "Receive connectors", Section::Connectors, page!(connectors::list)),
     view("/connector", "One connector with its ranges", Section::Connectors, page!(connectors::one)),
     view("/logins", "Device logins", Section::Logins, handler!(logins::page)),
+    view("/certificates", "Certificates", Section::Certificates, handler!(certificates::page)),
     view("/routes", "Routes", Section::Routes, page!(routes::page)),
     // A POST, because it logs in at the next hop.
     Route {

@@ -9,3 +9,4 @@ pub mod exports;
 mod needs;
 pub mod pem_file;
 pub mod pfx_file;
+pub mod upload;

@@ -13,7 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The cluster has the same limit.
-const FILE_BYTES_MAX: u64 = 256 * 1024;
+pub(crate) const FILE_BYTES_MAX: u64 = 256 * 1024;
 
 /// Kinds of binary files that have certificates or keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +123,13 @@ pub fn private_key_in(path: &Path, bytes: &[u8]) -> Result<String, InputError> {
         return Err(refused(path, "it is a key of SSH", "use the key for which the certificate was made"));
     }
     Ok(key.text.clone())
+}
+
+/// Whether a PEM file has a private key, and whether it has anything else.
+pub(crate) fn has_key_and_more(path: &Path, bytes: &[u8]) -> Result<(bool, bool), InputError> {
+    let blocks = blocks(path, bytes)?;
+    let is_key = |block: &Block| block.label.ends_with("PRIVATE KEY");
+    Ok((blocks.iter().any(is_key), blocks.iter().any(|block| !is_key(block) && !block.label.ends_with("PARAMETERS"))))
 }
 
 /// Whether these are the octets of a PKCS#12 file (`.pfx`, `.p12`).

@@ -93,6 +93,20 @@ impl Visitor {
         self.request(path, &data.chain(["-X", "POST"]).chain(options.iter().copied()).collect::<Vec<_>>())
     }
 
+    /// Sends a form with these files in its field `files`.
+    pub fn upload(&self, path: &str, fields: &[(&str, &str)], files: &[PathBuf]) -> Page {
+        let dir = tempfile::tempdir().unwrap();
+        // The hidden fields of a review are too long for arguments.
+        let fields = fields.iter().enumerate().map(|(index, (name, value))| {
+            let file = dir.path().join(index.to_string());
+            std::fs::write(&file, value).unwrap();
+            format!("{name}=<{}", file.display())
+        });
+        let parts: Vec<String> = fields.chain(files.iter().map(|file| format!("files=@{}", file.display()))).collect();
+        let parts = parts.iter().flat_map(|part| ["-F", part]);
+        self.request(path, &parts.chain(["-H", "Sec-Fetch-Site: same-origin"]).collect::<Vec<_>>())
+    }
+
     /// Like [`Self::post`], and keeps the cookie of the answer.
     pub fn submit(&mut self, path: &str, fields: &[(&str, &str)]) -> Page {
         let page = self.post(path, fields);

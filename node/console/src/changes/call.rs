@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use posthouse_proto::queue::add_holds;
+use posthouse_proto::v1::configuration_change::Change;
 use posthouse_proto::v1::{self, WriteOptions};
 use tokio::time::Instant;
 
@@ -19,6 +20,11 @@ pub(super) enum Call {
     RemoveRanges(v1::RemoveAllowlistEntriesRequest),
     PutConnector(Box<v1::PutConnectorRequest>),
     DeleteConnector(String),
+    /// Changes that are one revision.
+    Atomic(Vec<Change>),
+    /// With the certificate that the console needs before.
+    ImportCertificate(Box<(v1::ImportCertificateRequest, Option<v1::IssueCertificateRequest>)>),
+    DeleteCertificate(String),
     PutLogin(Box<v1::PutCredentialRequest>),
     DeleteLogin(String),
     PutRoute(Box<v1::PutRouteRequest>),
@@ -69,6 +75,30 @@ impl Call {
             Self::RemoveRanges(request) => send!(remove_allowlist_entries, request),
             Self::PutConnector(request) => send!(put_connector, *request),
             Self::DeleteConnector(name) => send!(delete_connector, named(name)),
+            Self::Atomic(changes) => {
+                let changes =
+                    changes.into_iter().map(|change| v1::ConfigurationChange { change: Some(change) }).collect();
+                let request =
+                    v1::ChangeConfigurationRequest { changes, dry_run: is_review, atomic: true, ..Default::default() };
+                let reply = admin.change_configuration(visit.request(request, is_review)).await?.into_inner();
+                // The review of an import shows the differences by object, and not each range as an object.
+                v1::WriteReply {
+                    differences: Vec::new(),
+                    has_more_differences: false,
+                    ..reply.write.unwrap_or_default()
+                }
+            }
+            Self::ImportCertificate(requests) => {
+                let (import, issue) = *requests;
+                if let Some(issue) = issue.filter(|_| !is_review) {
+                    let options = options.clone().map(|options| WriteOptions { if_revision: None, ..options });
+                    admin
+                        .issue_certificate(visit.request(v1::IssueCertificateRequest { options, ..issue }, false))
+                        .await?;
+                }
+                send!(import_certificate, import)
+            }
+            Self::DeleteCertificate(name) => send!(delete_certificate, named(name)),
             Self::DeleteLogin(name) => send!(delete_credential, named(name)),
             Self::PutRoute(request) => send!(put_route, *request),
             Self::PutDomain(request) => send!(put_domain, request),

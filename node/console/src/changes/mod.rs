@@ -2,8 +2,10 @@
 //! action only says what to ask and which call to make.
 
 mod call;
+mod certificates;
 mod cluster;
 mod connectors;
+mod import;
 mod logins;
 mod messages;
 mod plan;
@@ -53,6 +55,9 @@ pub(crate) const ACTIONS: &[Action] = &[
     asked!("/change/new-connector", "Create a connector", Connectors, Administer, connectors::new_form, connectors::create),
     asked!("/change/edit-connector", "Edit a connector", Connectors, Administer, connectors::edit_form, connectors::edit),
     linked!("/change/delete-connector", "Delete a connector", Connectors, Administer, connectors::delete),
+    asked!("/change/import", "Import the export of another server", Connectors, Administer, import::form, import::plan),
+    asked!("/change/import-certificate", "Import a certificate", Certificates, Administer, certificates::form, certificates::import),
+    linked!("/change/delete-certificate", "Delete a certificate", Certificates, Administer, certificates::delete),
     asked!("/change/new-login", "Create a login", Logins, Administer, logins::new_form, logins::create),
     asked!("/change/edit-login", "Edit, disable or enable a login", Logins, Administer, logins::edit_form, logins::edit),
     linked!("/change/rotate-login", "Give a login a new password", Logins, Administer, logins::rotate),

@@ -1,11 +1,15 @@
 //! What an action gives to the steps of a change.
 
+use http::StatusCode;
 use maud::Markup;
+use posthouse_policy::state::Task;
+use posthouse_proto::v1::WriteOptions;
 
 use super::call::Call;
+use crate::failure::Failure;
 use crate::sitemap::Section;
 use crate::ui::command::Command;
-use crate::visit::{Handler, Role};
+use crate::visit::{Handler, Role, Visit};
 
 pub(crate) struct Action {
     pub(crate) path: &'static str,
@@ -49,6 +53,10 @@ pub(super) struct Plan {
     pub(super) checks: Markup,
     /// The first answer of the review, if it is more than that the cluster would accept the change.
     pub(super) verdict: Option<Markup>,
+    /// Further parts of the review, inside its form.
+    pub(super) details: Markup,
+    /// The command that comes before `command`.
+    pub(super) first_command: Option<Command>,
     pub(super) undo: Undo,
     pub(super) sequel: Sequel,
 }
@@ -65,6 +73,8 @@ pub(super) enum Undo {
 /// What the result shows in addition.
 pub(super) enum Sequel {
     Nothing,
+    /// What an import has left to do.
+    Remainder(Markup),
     /// The settings card of this login, with its new password.
     Card(String),
     /// Whether this node may be switched off.
@@ -83,8 +93,30 @@ impl Plan {
             back: back.into(),
             checks: Markup::default(),
             verdict: None,
+            details: Markup::default(),
+            first_command: None,
             undo: Undo::History,
             sequel: Sequel::Nothing,
         }
     }
+}
+
+/// The options that the review has sent.
+pub(super) fn write_options(visit: &Visit) -> Result<WriteOptions, Failure> {
+    Ok(WriteOptions {
+        reason: visit.params.or("reason", visit.params.text("ticket")).to_owned(),
+        if_revision: visit.params.parsed("if_revision")?,
+        dry_run: false,
+        // A link cannot tick the box.
+        accept_risk: visit.is_post && !visit.params.text("accept_risk").is_empty(),
+    })
+}
+
+/// The uploaded files with their names. They are read before the service is asked, so the role is checked here.
+pub(super) fn uploads(visit: &Visit) -> Result<Vec<(&str, &[u8])>, Failure> {
+    if !visit.may(Task::Administer) {
+        let cause = format!("you have the role {}, and an upload needs admin", visit.visitor.role);
+        return Err(Failure::new(StatusCode::FORBIDDEN, "not permitted", cause));
+    }
+    Ok(visit.params.files().iter().map(|file| (file.name.as_str(), &*file.bytes)).collect())
 }

@@ -10,7 +10,7 @@ use posthouse_proto::problem::code;
 use posthouse_proto::v1::{self, WriteOptions};
 
 use super::call::Outcome;
-use super::plan::{Action, Form, Plan, Sequel, Undo};
+use super::plan::{Action, Form, Plan, Sequel, Undo, write_options};
 use crate::failure::Failure;
 use crate::pages::{card, nodes};
 use crate::params::{CARRIED, url};
@@ -24,7 +24,7 @@ use crate::visit::{Page, Visit, call};
 /// How long a result waits until every node uses the change, so that the next page shows it on whichever node.
 const NODES_TIMEOUT_MS: u64 = 1500;
 /// The fields that the review has controls for.
-const REVIEW_FIELDS: [&str; 3] = ["step", "reason", "accept_risk"];
+const REVIEW_FIELDS: [&str; 5] = ["step", "reason", "accept_risk", "prefer", "reviewed_plan"];
 const WITH_FILES: &str = "multipart/form-data";
 /// Proxies refuse longer addresses.
 const QUERY_BYTES_MAX: usize = 4000;
@@ -68,13 +68,7 @@ async fn step(visit: &Visit, action: &Action) -> Result<Page, Failure> {
         Err(failure) => return form(visit, action, Some(failure)).await,
     };
     let is_real = visit.is_post && step == "apply";
-    let options = WriteOptions {
-        reason: visit.params.or("reason", visit.params.text("ticket")).to_owned(),
-        if_revision: visit.params.parsed("if_revision")?,
-        dry_run: !is_real,
-        // A link cannot tick the box.
-        accept_risk: visit.is_post && !visit.params.text("accept_risk").is_empty(),
-    };
+    let options = WriteOptions { dry_run: !is_real, ..write_options(visit)? };
     let command = plan.command.clone().switch("accept-risk", options.accept_risk).option("reason", &options.reason);
     match plan.call.clone().make(visit, options.clone()).await {
         Ok(outcome) if is_real => Ok(result(visit, plan, &command, &outcome).await),
@@ -137,6 +131,7 @@ fn review(
                     Ok(outcome) => (effects(visit, plan, outcome, false)),
                     Err(failure) => (problem(failure)),
                 }
+                (plan.details)
             }
             div {
                 @for (name, value) in visit.params.iter().filter(|(name, _)| !REVIEW_FIELDS.contains(name) && (visit.is_post || !is_secret(name))) {
@@ -150,6 +145,7 @@ fn review(
                     label.choice { input type="checkbox" name="accept_risk" checked[options.accept_risk] required; span { "Override the open-relay guard. The history records it with my name." } }
                 }
                 (reason.show(visit))
+                @if let Some(first) = &plan.first_command { (first) }
                 (command)
                 div.row {
                     @if tried.is_ok() { button.primary name="step" value="apply" { (text(&plan.title)) } }
@@ -259,6 +255,7 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
     };
     let (sequel, source) = match &plan.sequel {
         Sequel::Nothing => (Markup::default(), None),
+        Sequel::Remainder(lists) => (lists.clone(), None),
         Sequel::Card(user) => {
             (card::with_password(visit, user, secret).await, Some(url("/devices/card", &[("user", user)])))
         }
@@ -271,6 +268,7 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
         div.stack.narrow {
             @if !effects.0.is_empty() { div.stack.unprinted { (effects) } }
             (sequel)
+            @if let Some(first) = &plan.first_command { (first) }
             (command)
             div.row {
                 a.button.primary href=(plan.back) { "Continue" }

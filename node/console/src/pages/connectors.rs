@@ -69,7 +69,7 @@ pub(crate) async fn list(visit: &Visit) -> Result<Page, Failure> {
     };
     let headings = ["Connector", "Who may send where", "Port", "TLS", "Last used", "State"];
     let content = html! {
-        div.row { h1 { "Receive connectors" } div.row.end { (changes(visit, "", &[begin("New connector", "/change/new-connector", &[])])) } }
+        div.row { h1 { "Receive connectors" } div.row.end { (changes(visit, "", &[begin("Import from another server", "/change/import", &[]), begin("New connector", "/change/new-connector", &[])])) } }
         p.muted { (first) " A client gets the connector with the narrowest range that contains its address." }
         (usage_gaps(reply.usage.as_ref()))
         (Table { foot, control: Some(find(visit, "Name or comment", &[])), ..Table::new("Connectors", &headings, shown.iter().map(row)) })

@@ -3,6 +3,7 @@
 
 pub(crate) mod allow;
 pub(crate) mod card;
+pub(crate) mod certificates;
 pub(crate) mod connectors;
 pub(crate) mod device;
 pub(crate) mod devices;

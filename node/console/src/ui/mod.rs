@@ -8,3 +8,4 @@ pub(crate) mod frame;
 pub(crate) mod list;
 pub(crate) mod parts;
 pub(crate) mod text;
+pub(crate) mod uploads;

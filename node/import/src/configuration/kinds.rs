@@ -20,13 +20,13 @@ use posthouse_policy::state::ObjectKind;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::configuration_change::Change;
 use posthouse_proto::v1::{self, NameRequest, WriteOptions};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{Fields, Object, field, fields};
 
 /// A kind of object, named as its command. In the order of the export.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
 pub enum Kind {
     Settings,
     Domain,

@@ -20,6 +20,19 @@ pub trait Secrets {
     ) -> Result<Option<(String, String)>, InputError>;
 }
 
+/// For a configuration that brings no secret.
+pub struct NoSecrets;
+
+impl Secrets for NoSecrets {
+    fn password(&mut self, _: &Id, _: &Object) -> Result<Option<String>, InputError> {
+        Ok(None)
+    }
+
+    fn certificate(&self, _: &Object, _: Option<&Certificate>) -> Result<Option<(String, String)>, InputError> {
+        Ok(None)
+    }
+}
+
 /// Something that is new in the cluster and has no secret yet.
 #[derive(Debug)]
 pub struct Missing {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// Equal remarks about several objects are one.
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub(super) struct Findings {
 }
 
 /// Something that was not carried over.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Lost {
     pub what: String,
     pub why: String,
@@ -25,7 +25,7 @@ pub struct Lost {
 }
 
 /// A step that remains.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Task {
     pub what: String,
     /// The command, or the line of a file.
@@ -33,6 +33,9 @@ pub struct Task {
     /// The connector that it needs; empty if none.
     #[serde(skip)]
     connector: String,
+    /// It concerns the files that `posthousectl import` writes.
+    #[serde(skip)]
+    pub(crate) is_about_files: bool,
 }
 
 impl Findings {
@@ -47,7 +50,20 @@ impl Findings {
 
     /// A task that is needless if `connector` is not imported.
     pub(super) fn leave_for(&mut self, connector: &str, what: impl Into<String>, command: impl ToString) {
-        let task = Task { what: what.into(), command: command.to_string(), connector: connector.to_owned() };
+        self.add(Task {
+            what: what.into(),
+            command: command.to_string(),
+            connector: connector.to_owned(),
+            is_about_files: false,
+        });
+    }
+
+    /// A task that is needless if no files are written.
+    pub(super) fn leave_in_files(&mut self, what: String, command: &str) {
+        self.add(Task { what, command: command.to_owned(), connector: String::new(), is_about_files: true });
+    }
+
+    fn add(&mut self, task: Task) {
         if self.known.insert(task.clone()) {
             self.to_do.push(task);
         }
@@ -55,7 +71,7 @@ impl Findings {
 
     /// The open-relay guard will refuse the files.
     pub(super) fn leave_consent(&mut self, what: String) {
-        self.leave(what, "posthousectl apply -f DIR --accept-risk --reason TEXT");
+        self.leave_in_files(what, "posthousectl apply -f DIR --accept-risk --reason TEXT");
     }
 
     /// A connector opens no socket, so each port beside the usual ones needs a service in the node file.

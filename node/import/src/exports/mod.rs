@@ -37,8 +37,9 @@ use posthouse_policy::connector::{
 
 use self::findings::Findings;
 pub use self::findings::{Lost, Task};
+pub use self::postfix::file::ADD_MACHINE;
 pub use self::record::{CONNECTORS, DOMAINS, METABASE, RIGHTS};
-pub use self::servers::listed;
+pub use self::servers::{ALL, listed};
 use self::servers::{DEFAULT, Preference, merge};
 pub use self::source::Source;
 pub use self::summary::{Product, Summary};

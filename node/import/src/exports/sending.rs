@@ -47,7 +47,7 @@ impl Routes {
     /// Adds a login, whose password is never carried over.
     pub(super) fn login(&self, original: &str, user: &str, keys: &mut Keys, findings: &mut Findings) {
         keys.push(("auth_user".to_owned(), user.into()));
-        findings.leave(
+        findings.leave_in_files(
             format!("the password of {user} at the next hop of {original}; apply needs it in a file"),
             "auth_password_file = \"FILE\" in routes.toml",
         );

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use posthouse_client::words::plain;
 use posthouse_client::{InputError, nearest};
 use posthouse_policy::connector::{Relation, RemoteIpRange};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::findings::Findings;
@@ -18,10 +18,10 @@ use crate::configuration::imported::Keys;
 pub(super) const DEFAULT: &str = "default";
 const RANGES: &str = "remote_ip_ranges";
 /// The word of `--prefer` that keeps the connectors and ranges of all servers.
-const ALL: &str = "all";
+pub const ALL: &str = "all";
 
 /// A value that not all servers have.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Difference {
     pub connector: String,
     pub setting: String,

@@ -1,6 +1,6 @@
 //! What an import found, what it could not carry over, and what is left to do.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::findings::{Findings, Lost, Task};
 use super::found::Found;
@@ -9,7 +9,7 @@ use super::versions::{Connector, Relay};
 use crate::configuration::imported::Imported;
 
 /// A mail server whose export can be read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Product {
     Exchange,
     Postfix,
@@ -27,7 +27,7 @@ impl Product {
     }
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Summary {
     pub product: Product,
     pub servers: Vec<String>,
@@ -46,7 +46,7 @@ pub struct Summary {
 }
 
 /// A connector of the files.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct FoundConnector {
     pub name: String,
     pub originals: Vec<String>,
@@ -54,7 +54,7 @@ pub struct FoundConnector {
     pub ranges: usize,
     pub relay: Relay,
     /// Why it may have a right to relay that was not found.
-    pub doubt: Option<&'static str>,
+    pub doubt: Option<String>,
 }
 
 impl FoundConnector {
@@ -66,12 +66,14 @@ impl FoundConnector {
             servers: connector.servers.iter().cloned().collect(),
             ranges: connector.ranges.len(),
             relay,
-            doubt: connector.doubt.filter(|_| relay != Relay::External),
+            doubt: connector.doubt.filter(|_| relay != Relay::External).map(str::to_owned),
         }
     }
 
     pub fn relay_words(&self) -> String {
-        self.doubt.map_or_else(|| self.relay.word().to_owned(), |doubt| format!("{}: {doubt}", self.relay.word()))
+        self.doubt
+            .as_ref()
+            .map_or_else(|| self.relay.word().to_owned(), |doubt| format!("{}: {doubt}", self.relay.word()))
     }
 }
 

@@ -12,3 +12,4 @@ mod requests;
 mod rights;
 mod sign_in;
 pub(crate) mod site;
+mod uploads;

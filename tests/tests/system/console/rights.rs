@@ -60,6 +60,8 @@ fn fields(site: &Site, path: &str, revision: u64) -> String {
         Some("new-connector") => "name=labels&template=anonymous-relay&ranges=127.0.47.1",
         Some("edit-connector") => "name=printers&set.max_message_size=5MB",
         Some("delete-connector") => "name=printers",
+        Some("import" | "import-certificate") => "",
+        Some("delete-certificate") => "name=default",
         Some("new-login") => "user=new@corp.example&set.senders=new@corp.example",
         Some("edit-login") => "user=scanner@corp.example&set.enabled=false",
         Some("rotate-login" | "delete-login") => "user=scanner@corp.example",
@@ -120,6 +122,7 @@ fn every_route_with_every_role(site: &Site) {
                 let expected = match path {
                     _ if rank < lowest => 403,
                     "/search" => 303,
+                    "/change/import" | "/change/import-certificate" => 400,
                     "/change/cancel-rule" => 404,
                     _ => 200,
                 };

@@ -21,7 +21,7 @@ const TEXT_TABLES: [&str; 8] = ["hash", "btree", "lmdb", "dbm", "cdb", "sdbm", "
 /// Parameters whose default is not in any file, because Postfix asks the machine.
 const OF_THE_MACHINE: [&str; 3] = ["myhostname", "mydomain", "mynetworks"];
 /// Adds them to the output of `postconf -n`.
-pub(super) const ADD_MACHINE: &str = "postconf -x myhostname mydomain mynetworks >> postconf.txt";
+pub const ADD_MACHINE: &str = "postconf -x myhostname mydomain mynetworks >> postconf.txt";
 
 /// The defaults of the other parameters, unless they are empty.
 static DEFAULTS: LazyLock<BTreeMap<&str, &str>> =
