@@ -1,13 +1,18 @@
-//! A person at the console, with curl as a browser without script.
+//! A person at the console, with a browser without script. Requests with options, and requests to other addresses
+//! than `https://localhost`, are made by curl. The others are many, and need no process.
 
 use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use regex::Regex;
 
+use super::wire::{Trust, Wire};
 use crate::TestCluster;
 
+const SAME_ORIGIN: &str = "Sec-Fetch-Site: same-origin";
 /// Lines of a node file that switch the console on.
 pub const CONSOLE: &str = "[console]\nlisten = \"{console}\"\n";
 
@@ -78,12 +83,15 @@ impl Visitor {
     }
 
     pub fn get(&self, path: &str) -> Page {
-        self.request(path, &[])
+        self.exchange("GET", path, "\r\n").unwrap_or_else(|| self.request(path, &[]))
     }
 
     /// Sends a form as a page of the console does.
     pub fn post(&self, path: &str, fields: &[(&str, &str)]) -> Page {
-        self.post_with(path, fields, &["-H", "Sec-Fetch-Site: same-origin"])
+        let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+        let kind = "Content-Type: application/x-www-form-urlencoded";
+        let rest = format!("{SAME_ORIGIN}\r\n{kind}\r\nContent-Length: {}\r\n\r\n{form}", form.len());
+        self.exchange("POST", path, &rest).unwrap_or_else(|| self.post_with(path, fields, &["-H", SAME_ORIGIN]))
     }
 
     /// Sends a form with these options of curl.
@@ -104,7 +112,7 @@ impl Visitor {
         });
         let parts: Vec<String> = fields.chain(files.iter().map(|file| format!("files=@{}", file.display()))).collect();
         let parts = parts.iter().flat_map(|part| ["-F", part]);
-        self.request(path, &parts.chain(["-H", "Sec-Fetch-Site: same-origin"]).collect::<Vec<_>>())
+        self.request(path, &parts.chain(["-H", SAME_ORIGIN]).collect::<Vec<_>>())
     }
 
     /// Like [`Self::post`], and keeps the cookie of the answer.
@@ -122,16 +130,30 @@ impl Visitor {
 
     /// A request with these options of curl.
     pub fn request(&self, path: &str, options: &[&str]) -> Page {
-        let cookies: Vec<String> = self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
         let mut curl = Command::new("curl");
         curl.args(["-sSig4", "--noproxy", "*", "--max-time", "70", "--interface", &self.source, "-H", "Expect:"]);
-        curl.arg("--cacert").arg(&self.authority).args(["-H", &format!("Cookie: {}", cookies.join("; "))]);
+        curl.arg("--cacert").arg(&self.authority).args(["-H", &self.cookie_field()]);
         let output = curl.args(options).arg(format!("{}{path}", self.origin)).output().unwrap();
-        let text = String::from_utf8_lossy(&output.stdout);
-        let Some((head, body)) = text.split_once("\r\n\r\n") else {
-            panic!("{path}: {}", String::from_utf8_lossy(&output.stderr))
-        };
-        Page { status: head[9..12].parse().unwrap(), head: head.to_owned(), body: body.to_owned() }
+        Page::parse(&output.stdout).unwrap_or_else(|| panic!("{path}: {}", String::from_utf8_lossy(&output.stderr)))
+    }
+
+    /// A request without curl; `rest` follows its first header fields. `None` if the origin needs curl.
+    fn exchange(&self, method: &str, path: &str, rest: &str) -> Option<Page> {
+        let port: u16 = self.origin.strip_prefix("https://localhost:").filter(|_| path.is_ascii())?.parse().ok()?;
+        let (target, cookies) = (path.split('#').next()?, self.cookie_field());
+        let wire = Wire::connect(self.source.parse().unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        let mut wire = wire.and_then(|wire| wire.shake_hands(&Trust::of(&self.authority))).expect(path);
+        // The console may refuse a request before it has read all of it.
+        _ = wire.send(format!(
+            "{method} {target} HTTP/1.1\r\nHost: localhost:{port}\r\nConnection: close\r\n{cookies}\r\n{rest}"
+        ));
+        let answer = wire.until_closed(Duration::from_secs(70));
+        Some(answer.and_then(|answer| Page::parse(&answer)).unwrap_or_else(|| panic!("{path}: no answer")))
+    }
+
+    fn cookie_field(&self) -> String {
+        let cookies: Vec<String> = self.cookies.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        format!("Cookie: {}", cookies.join("; "))
     }
 }
 
@@ -140,6 +162,12 @@ fn unescaped(html: &str) -> String {
 }
 
 impl Page {
+    fn parse(answer: &[u8]) -> Option<Self> {
+        let text = String::from_utf8_lossy(answer);
+        let (head, body) = text.split_once("\r\n\r\n")?;
+        Some(Self { status: head[9..12].parse().unwrap(), head: head.to_owned(), body: body.to_owned() })
+    }
+
     /// The value of a header field; empty if it is absent.
     pub fn header(&self, name: &str) -> &str {
         let mut fields = self.head.lines().filter_map(|line| line.split_once(": "));
@@ -148,8 +176,22 @@ impl Page {
 
     /// What a person reads.
     pub fn text(&self) -> String {
-        let inline = Regex::new("</?(bdi|strong|span|time)\\b[^>]*>").unwrap().replace_all(&self.body, "");
-        unescaped(&Regex::new("(<[^>]*>)+").unwrap().replace_all(&inline, "\n"))
+        // Without optimisation, a regular expression takes longer for a page than the node.
+        let (mut text, mut rest, mut has_break) = (String::new(), self.body.as_str(), false);
+        while let Some((words, after)) = rest.split_once('<')
+            && let Some((tag, after)) = after.split_once('>')
+        {
+            text.push_str(words);
+            has_break &= words.is_empty();
+            let is_inline =
+                matches!(tag.trim_start_matches('/').split(' ').next(), Some("bdi" | "strong" | "span" | "time"));
+            if !is_inline && !has_break {
+                text.push('\n');
+                has_break = true;
+            }
+            rest = after;
+        }
+        unescaped(&(text + rest))
     }
 
     /// Checks the status, and parts that the text must have.
