@@ -84,6 +84,12 @@ impl Params {
         self.iter().find(|(own, _)| *own == name).map(|(_, value)| value)
     }
 
+    /// The ticked boxes of this name; `None` if the form had no such boxes.
+    pub(crate) fn ticked(&self, name: &str) -> Option<Vec<&str>> {
+        self.exact(name)?;
+        Some(self.iter().filter(|(own, value)| *own == name && !value.is_empty()).map(|(_, value)| value).collect())
+    }
+
     /// A field without spaces around it; empty if it is absent.
     pub(crate) fn text(&self, name: &str) -> &str {
         self.exact(name).unwrap_or_default().trim()

@@ -13,7 +13,7 @@ use crate::failure::Failure;
 use crate::pages::history::record;
 use crate::params::url;
 use crate::ui::command::Command;
-use crate::ui::forms::{Field, control_name, grouped, hidden, setting_field};
+use crate::ui::forms::{Field, control_name, grouped, hidden, sent, setting_field};
 use crate::ui::parts::check;
 use crate::ui::text::moment;
 use crate::visit::{Visit, call};
@@ -100,10 +100,10 @@ pub(super) async fn settings(visit: &Visit) -> Result<Plan, Failure> {
     let all = call!(visit, list_settings, v1::ListRequest::default()).await?;
     let (mut command, mut values) = (Command::new("settings set"), Vec::new());
     for setting in Settings::settings() {
-        let sent = visit.params.exact(&control_name(setting)).map(str::trim);
-        if let Some(value) = sent.filter(|value| *value != present(&all, setting)) {
+        let before = present(&all, setting);
+        if let Some(value) = sent(visit, &control_name(setting), setting, before).filter(|value| value != before) {
             command = command.argument(&format!("{}={value}", setting.name));
-            values.push(v1::SettingValue { key: setting.name.to_owned(), value: Some(value.to_owned()) });
+            values.push(v1::SettingValue { key: setting.name.to_owned(), value: Some(value) });
         }
     }
     if values.is_empty() {

@@ -1,8 +1,11 @@
 //! Changes of the logins of devices. The history does not keep their past, so an undo is the opposite change.
 
 use maud::{Markup, html};
+use posthouse_client::connector::auth_word;
 use posthouse_client::words::{Tone, or_dash};
+use posthouse_policy::connector::SenderPattern;
 use posthouse_policy::credential::Credential;
+use posthouse_policy::setting::{Kind, Setting};
 use posthouse_proto::v1;
 use serde_json::Value;
 
@@ -11,22 +14,42 @@ use super::plan::{Form, Plan, Sequel, Undo};
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
-use crate::ui::forms::{Edited, Field, control_name, editable, edited, hidden, json, setting_field, text_of, title};
+use crate::ui::forms::{
+    Edited, Field, control_name, editable, edited, edited_with, hidden, json, list_field, setting_field, text_of, title,
+};
 use crate::ui::parts::check;
 use crate::visit::Visit;
 
-/// The settings that every login needs; the others are behind "More".
-const FIRST: [&str; 2] = ["senders", "note"];
+/// The settings that stand first; the others are behind "More".
+const FIRST: [&str; 4] = ["senders", "note", "source_ranges", "connectors"];
 
-fn fields(visit: &Visit, first: Markup, object: &Value) -> Markup {
-    let some = |is_first: bool| {
-        let settings = editable::<Credential>().filter(|setting| FIRST.contains(&setting.name) == is_first);
-        html! { @for setting in settings { (setting_field(visit, setting, &text_of(setting, object))) } }
+async fn fields(visit: &Visit, first: Markup, object: &Value) -> Result<Markup, Failure> {
+    let connectors = visit.connectors().await?;
+    let with_logins = connectors.iter().filter(|connector| auth_word(connector) != "-");
+    let with_logins: Vec<&str> = with_logins.map(|connector| connector.name.as_str()).collect();
+    let field = |setting: &Setting| {
+        let (name, value) = (control_name(setting), &text_of(setting, object));
+        let (label, hint) = match setting.name {
+            "senders" if object.is_null() => {
+                ("May send as", "addresses, @DOMAIN, or * for any; empty: its user name, if that is an address")
+            }
+            "senders" => ("May send as", "addresses, @DOMAIN, or * for any"),
+            "note" => ("What it is for", ""),
+            "source_ranges" => ("Only from these addresses", "such as 10.20.31.0/26; empty: from anywhere"),
+            "connectors" => {
+                return html! { div.wide { (list_field(visit, setting, value, &with_logins)) p.hint { "Without a tick it works on every connector that offers logins." } } };
+            }
+            _ => return setting_field(visit, setting, value),
+        };
+        Field { value, has_lines: setting.kind == Kind::Patterns, ..Field::new(&name, label, hint) }.show(visit)
     };
-    html! {
-        div.form { (first) (some(true)) }
-        details open[!object.is_null()] { summary { "More" } div.form { (some(false)) } }
-    }
+    Ok(html! {
+        div.form { (first) @for name in FIRST { @for setting in editable::<Credential>().filter(|setting| setting.name == name) { (field(setting)) } } }
+        details open[!object.is_null() || !visit.params.text("set.directory").is_empty()] {
+            summary { "More" }
+            div.form { @for setting in editable::<Credential>().filter(|setting| !FIRST.contains(&setting.name)) { (field(setting)) } }
+        }
+    })
 }
 
 fn changed(edited: &Edited<v1::Credential>, is_new: bool) -> Markup {
@@ -46,13 +69,15 @@ fn put(user: &str, credential: v1::Credential, request: v1::PutCredentialRequest
 pub(super) async fn new_form(visit: &Visit) -> Result<Form, Failure> {
     let user =
         Field::new("user", "User name", "such as scanner-floor3@corp.example; the cluster makes the password").needed();
-    Ok(Form::new("New login", fields(visit, user.show(visit), &Value::Null)))
+    Ok(Form::new("New login", fields(visit, user.show(visit), &Value::Null).await?))
 }
 
 pub(super) async fn create(visit: &Visit) -> Result<Plan, Failure> {
     let user = visit.params.needed("user")?.to_lowercase();
-    let edited =
-        edited::<Credential, v1::Credential>(visit, &Value::Null, Command::new("credential create").argument(&user))?;
+    let has_senders = ["set.senders", "set.directory"].iter().any(|name| !visit.params.text(name).is_empty());
+    let own = (!has_senders && SenderPattern::is_one_address(&user)).then(|| ("senders", user.clone()));
+    let command = Command::new("credential create").argument(&user);
+    let edited = edited_with::<Credential, v1::Credential>(visit, &Value::Null, command, own.as_slice())?;
     let checks = changed(&edited, true);
     let generate = edited.message.directory().is_empty();
     let call = put(&user, edited.message, v1::PutCredentialRequest { create: true, generate, ..Default::default() });
@@ -66,7 +91,7 @@ pub(super) async fn create(visit: &Visit) -> Result<Plan, Failure> {
 pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
     let login = visit.login(&visit.params.needed("user")?).await?;
     let kept = html! { (hidden(visit, "user", "")) (hidden(visit, "if_revision", &login.revision.to_string())) };
-    Ok(Form::new(format!("Edit login {}", login.user), fields(visit, kept, &json(&login))))
+    Ok(Form::new(format!("Edit login {}", login.user), fields(visit, kept, &json(&login)).await?))
 }
 
 pub(super) async fn edit(visit: &Visit) -> Result<Plan, Failure> {

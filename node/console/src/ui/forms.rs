@@ -1,5 +1,7 @@
 //! Controls of forms. Those of settings come from their tables, so a new setting touches no file of the console.
 
+use std::collections::BTreeSet;
+
 use maud::{Markup, html};
 use posthouse_client::setting_values::{is_list, read, written};
 use posthouse_policy::setting::{Kind, Reach, Record, Setting};
@@ -7,9 +9,14 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::command::Command;
-use super::text::capital;
+pub(crate) use super::setting_words::title;
+use super::setting_words::{hint, label};
+use super::text::{capital, text};
 use crate::failure::Failure;
 use crate::visit::Visit;
+
+/// The choice that stands for an empty list.
+const NO_ENTRY: &str = "none";
 
 /// A control with its label. It shows what was sent, so that a form that comes back with an error loses nothing.
 #[derive(Default)]
@@ -43,7 +50,7 @@ impl<'a> Field<'a> {
         html! {
             div.wide[self.has_lines] {
                 label {
-                    (self.label)
+                    span.caption { (self.label) @if self.is_needed { span.plain aria-hidden="true" { " · required" } } }
                     @if !self.choices.is_empty() {
                         select id=(id) name=(name) aria-describedby=[&hint] required[self.is_needed] {
                             @for (own, label) in self.choices { option value=(own) selected[*own == value] { (label) } }
@@ -72,14 +79,37 @@ pub(crate) fn from_setup(visit: &Visit) -> Markup {
     html! { @if visit.params.text("from") == "setup" { (hidden(visit, "from", "")) } }
 }
 
-/// `Max message size`.
-pub(crate) fn title(setting: &Setting) -> String {
-    let words = setting.key().split('_').map(|word| match word {
-        "tls" | "ip" | "fqdn" | "dsn" | "smtp" | "ehlo" | "mime" | "utf8" | "dane" | "dhcp" | "url" | "https"
-        | "oidc" | "id" => word.to_uppercase(),
-        word => word.to_owned(),
-    });
-    capital(&words.collect::<Vec<_>>().join(" "))
+/// A tick box that sends `true` or `false`.
+pub(crate) fn tick(visit: &Visit, name: &str, label: impl maud::Render, hint: &str, is_on: bool) -> Markup {
+    tick_with(visit, name, &choice(label, hint), ["true", "false"], is_on)
+}
+
+/// An unticked box sends nothing, so a hidden field follows it. The first value of a name counts.
+fn tick_with(visit: &Visit, name: &str, label: &Markup, [on, off]: [&str; 2], is_on: bool) -> Markup {
+    html! {
+        label.choice { input type="checkbox" name=(name) value=(on) checked[visit.params.exact(name).map_or(is_on, |sent| sent == on)]; (label) }
+        input type="hidden" name=(name) value=(off);
+    }
+}
+
+/// A box for each of these values and labels.
+pub(crate) fn ticks(visit: &Visit, name: &str, choices: &[(&str, String)], present: &[&str]) -> Markup {
+    let sent = visit.params.ticked(name);
+    html! {
+        @for (value, label) in choices {
+            label.choice { input type="checkbox" name=(name) value=(value) checked[sent.as_deref().unwrap_or(present).contains(value)]; span { (text(label)) } }
+        }
+        input type="hidden" name=(name) value="";
+    }
+}
+
+/// One of several choices, of which `present` is chosen at first.
+pub(crate) fn radio(visit: &Visit, [name, value, present]: [&str; 3], label: impl maud::Render, hint: &str) -> Markup {
+    html! { label.choice { input type="radio" name=(name) value=(value) checked[visit.params.or(name, present) == value]; (choice(label, hint)) } }
+}
+
+fn choice(label: impl maud::Render, hint: &str) -> Markup {
+    html! { span { (label) @if !hint.is_empty() { span.hint { (text(hint)) } } } }
 }
 
 /// The name of a setting's control.
@@ -87,21 +117,60 @@ pub(crate) fn control_name(setting: &Setting) -> String {
     format!("set.{}", setting.name)
 }
 
-/// The control of a setting that has the value `present`. A switch is a list, because an unticked box sends nothing.
+/// The control of a setting that has the value `present`.
 pub(crate) fn setting_field(visit: &Visit, setting: &Setting, present: &str) -> Markup {
+    let (name, title, hint) = (control_name(setting), title(setting), hint(setting.help));
+    let labels: Vec<String> = setting.choices.iter().map(|word| label(word)).collect();
     let words: Vec<(&str, &str)> = match setting.kind {
-        Kind::Switch if matches!(present, "on" | "off") => vec![("on", "Yes"), ("off", "No")],
-        Kind::Switch => vec![("true", "Yes"), ("false", "No")],
+        Kind::Switch => {
+            let values = if matches!(present, "on" | "off") { ["on", "off"] } else { ["true", "false"] };
+            return tick_with(visit, &name, &choice(title, &hint), values, present == values[0]);
+        }
+        Kind::List if !setting.choices.is_empty() => return list_field(visit, setting, present, setting.choices),
         Kind::OptionalSwitch => vec![("", "Automatic"), ("yes", "Yes"), ("no", "No")],
-        Kind::Word | Kind::Choice(_) => setting.choices.iter().map(|word| (*word, *word)).collect(),
+        Kind::Word | Kind::Choice(_) => {
+            setting.choices.iter().copied().zip(labels.iter().map(String::as_str)).collect()
+        }
         _ => Vec::new(),
     };
-    let hint = match setting.choices {
-        choices if words.is_empty() && !choices.is_empty() => format!("{}: {}", setting.help, choices.join(", ")),
-        _ => setting.help.replace("repeat it for several", "several are separated by commas"),
+    let has_lines = setting.kind == Kind::Patterns;
+    Field { value: present, choices: &words, has_lines, ..Field::new(&name, &title, &hint) }.show(visit)
+}
+
+/// The tick boxes of a list. An entry that is none of the `choices` gets a box too, so that it stays.
+pub(crate) fn list_field(visit: &Visit, setting: &Setting, present: &str, choices: &[&str]) -> Markup {
+    let present = entries(present);
+    let all =
+        choices.iter().filter(|word| **word != NO_ENTRY).chain(present.iter().filter(|word| !choices.contains(word)));
+    let words = |word: &str| match word.split_once(':') {
+        Some((who, right)) => format!("{}: {}", label(who), right.replace('_', " ")),
+        None if setting.choices.is_empty() => word.to_owned(),
+        None => label(word),
     };
-    let (name, label, has_lines) = (control_name(setting), title(setting), setting.kind == Kind::Patterns);
-    Field { value: present, choices: &words, has_lines, ..Field::new(&name, &label, &hint) }.show(visit)
+    let all: Vec<(&str, String)> = all.map(|word| (*word, words(word))).collect();
+    html! { fieldset { legend { (title(setting)) } div.ticks { (ticks(visit, &control_name(setting), &all, &present)) } } }
+}
+
+/// The entries of a list in its text.
+fn entries(text: &str) -> Vec<&str> {
+    text.split(',').map(str::trim).filter(|entry| !entry.is_empty()).collect()
+}
+
+/// What the control `name` of a setting sent. Tick boxes send their own order, which is no change.
+pub(crate) fn sent(visit: &Visit, name: &str, setting: &Setting, before: &str) -> Option<String> {
+    let text = visit.params.exact(name)?.trim();
+    let has_boxes = visit.params.iter().any(|field| field == (name, ""));
+    if setting.kind != Kind::List || !has_boxes {
+        return Some(text.to_owned());
+    }
+    let ticked = visit.params.ticked(name)?.join(", ");
+    Some(if has_same_entries(setting, &ticked, before) { before.to_owned() } else { ticked })
+}
+
+fn has_same_entries(setting: &Setting, first: &str, second: &str) -> bool {
+    let is_entry = |entry: &&str| *entry != NO_ENTRY || setting.choices.is_empty();
+    let set = |text| entries(text).into_iter().filter(is_entry).collect::<BTreeSet<_>>();
+    set(first) == set(second)
 }
 
 /// Controls under the headings of their groups. Only the first group is open at first.
@@ -152,12 +221,29 @@ pub(crate) struct Edited<M> {
 pub(crate) fn edited<R: Record, M: DeserializeOwned>(
     visit: &Visit,
     object: &Value,
+    command: Command,
+) -> Result<Edited<M>, Failure> {
+    edited_with::<R, M>(visit, object, command, &[])
+}
+
+/// The same for a form with controls of its own, which give `own`: names of settings with their texts.
+pub(crate) fn edited_with<R: Record, M: DeserializeOwned>(
+    visit: &Visit,
+    object: &Value,
     mut command: Command,
+    own: &[(&str, String)],
 ) -> Result<Edited<M>, Failure> {
     let (mut values, mut settings) = (Map::new(), Vec::new());
     for setting in editable::<R>() {
-        let (before, sent) = (text_of(setting, object), visit.params.exact(&control_name(setting)));
-        let Some(text) = sent.map(str::trim).filter(|text| *text != before.trim()) else { continue };
+        let before = text_of(setting, object);
+        let of_table = sent(visit, &control_name(setting), setting, &before);
+        let of_form = own.iter().find(|(name, _)| *name == setting.name).map(|(_, text)| text);
+        let mut texts = of_form.into_iter().chain(&of_table).map(String::as_str).filter(|text| *text != before.trim());
+        let Some(text) = texts.next() else { continue };
+        if let Some(other) = texts.find(|other| !has_same_entries(setting, text, other)) {
+            let cause = format!("it is \"{text}\" above, and \"{other}\" under All settings; take one change back");
+            return Err(Failure::invalid(format!("{} was changed twice", title(setting)), cause));
+        }
         let entries: Vec<&str> =
             if setting.kind == Kind::Patterns && !text.is_empty() { text.lines().collect() } else { vec![text] };
         let mut read_values = Vec::new();

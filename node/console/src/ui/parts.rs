@@ -242,7 +242,7 @@ pub(crate) fn differences(objects: &[ObjectDiff]) -> Markup {
             ul.checks aria-label="Differences" {
                 @for object in objects {
                     li { (icon("swap")) span {
-                        strong { (text(&name(&object.object))) } " is "
+                        strong { (text(&name(&object.object))) } @if object.object == "settings" { " are " } @else { " is " }
                         @match object.change.as_str() { "created" => "added", "deleted" => "removed", _ => "changed" }
                         @for field in object.fields.iter().filter(|_| object.change == "changed") {
                             br;
