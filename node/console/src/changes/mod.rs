@@ -5,6 +5,7 @@ mod call;
 mod certificates;
 mod cluster;
 mod connectors;
+mod domains;
 mod import;
 mod logins;
 mod messages;
@@ -65,8 +66,8 @@ pub(crate) const ACTIONS: &[Action] = &[
     asked!("/change/new-route", "Add a smart host", Routes, Administer, routes::new_form, routes::create),
     asked!("/change/edit-route", "Edit a route", Routes, Administer, routes::edit_form, routes::edit),
     asked!("/change/route-secret", "Give a route a new secret", Routes, Administer, routes::secret_form, routes::secret),
-    asked!("/change/add-domain", "Add an accepted domain", Routes, Administer, routes::domain_form, routes::add_domain),
-    linked!("/change/remove-domain", "Remove an accepted domain", Routes, Administer, routes::remove_domain),
+    asked!("/change/add-domain", "Add an accepted domain", Domains, Administer, domains::form, domains::add),
+    linked!("/change/remove-domain", "Remove an accepted domain", Domains, Administer, domains::remove),
     linked!("/change/node", "Drain or resume a node", Nodes, Drain, cluster::node),
     linked!("/change/front", "Drain or resume a front", Nodes, Drain, cluster::front),
     linked!("/change/undo", "Undo a change that the role could make", History, AllowDevice, cluster::undo),

@@ -2,6 +2,7 @@
 
 use http::StatusCode;
 use maud::Markup;
+use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
 use posthouse_proto::v1::WriteOptions;
 
@@ -9,6 +10,8 @@ use super::call::Call;
 use crate::failure::Failure;
 use crate::sitemap::Section;
 use crate::ui::command::Command;
+use crate::ui::parts::check;
+use crate::ui::text::capital;
 use crate::visit::{Handler, Role, Visit};
 
 pub(crate) struct Action {
@@ -119,4 +122,18 @@ pub(super) fn uploads(visit: &Visit) -> Result<Vec<(&str, &[u8])>, Failure> {
         return Err(Failure::new(StatusCode::FORBIDDEN, "not permitted", cause));
     }
     Ok(visit.params.files().iter().map(|file| (file.name.as_str(), &*file.bytes)).collect())
+}
+
+/// Removes the object in the field `name`. `noun` is also the command's, and `effect` is what the review warns of.
+pub(super) fn removal(
+    visit: &Visit,
+    noun: &str,
+    back: &str,
+    effect: &str,
+    call: fn(String) -> Call,
+) -> Result<Plan, Failure> {
+    let name = visit.params.needed("name")?;
+    let (title, done) = (format!("Remove {noun} {name}"), format!("{} {name} is removed", capital(noun)));
+    let command = Command::new(&format!("{noun} remove")).argument(&name);
+    Ok(Plan { checks: check(Tone::Warning, effect), ..Plan::new(title, done, command, call(name), back) })
 }

@@ -1,4 +1,4 @@
-//! Changes of routes and accepted domains.
+//! Changes of routes.
 
 use maud::html;
 use posthouse_client::connector::values;
@@ -22,11 +22,6 @@ const TLS: [(&str, &str); 5] = [
     ("required", "Required, with any certificate"),
     ("opportunistic", "If the smart host offers it"),
     ("off", "Off"),
-];
-const DOMAIN_TYPES: [(&str, &str); 3] = [
-    ("authoritative", "All its mailboxes are in this organization"),
-    ("internal_relay", "Shared with another system in this organization"),
-    ("external_relay", "It belongs to another organization"),
 ];
 
 fn put(request: v1::PutRouteRequest) -> Call {
@@ -141,37 +136,4 @@ pub(super) async fn secret(visit: &Visit) -> Result<Plan, Failure> {
     let checks = check(Tone::Warning, "The review does not log in. Test the route afterwards.");
     let (title, done) = (format!("Replace the secret of {name}"), format!("Route {name} has a new secret"));
     Ok(Plan { checks, ..Plan::new(title, done, command, put(request), "/routes") })
-}
-
-pub(super) async fn domain_form(visit: &Visit) -> Result<Form, Failure> {
-    let fields = html! {
-        p.muted { "Every device may send to an accepted domain, without a login and without being listed." }
-        div.form {
-            (Field::new("name", "Domain", "corp.example, or *.corp.example with all subdomains").needed().show(visit))
-            (Field { choices: &DOMAIN_TYPES, ..Field::new("type", "Type", "") }.show(visit))
-        }
-    };
-    Ok(Form::new("Add an accepted domain", fields))
-}
-
-pub(super) async fn add_domain(visit: &Visit) -> Result<Plan, Failure> {
-    let (name, kind) = (visit.params.needed("name")?, visit.params.needed("type")?);
-    let command = Command::new("domain add").argument(&name).option("type", &kind.replace('_', "-"));
-    let (title, done) = (format!("Accept {name}"), format!("{name} is an accepted domain"));
-    let domain = Some(v1::Domain { name, r#type: Some(kind), revision: 0 });
-    Ok(Plan::new(
-        title,
-        done,
-        command,
-        Call::PutDomain(v1::PutDomainRequest { domain, create: true, options: None }),
-        "/routes",
-    ))
-}
-
-pub(super) async fn remove_domain(visit: &Visit) -> Result<Plan, Failure> {
-    let name = visit.params.needed("name")?;
-    let (title, done) = (format!("Remove domain {name}"), format!("{name} is no accepted domain any more"));
-    let checks = check(Tone::Warning, "Only devices that may relay can send to it then.");
-    let command = Command::new("domain remove").argument(&name);
-    Ok(Plan { checks, ..Plan::new(title, done, command, Call::DeleteDomain(name), "/routes") })
 }

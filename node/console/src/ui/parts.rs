@@ -227,6 +227,14 @@ pub(crate) fn changes(visit: &Visit, object: &str, all: &[Begin<'_>]) -> Markup 
     }
 }
 
+/// The head of a list's page: its title, the buttons that add to it, and its answer in a sentence.
+pub(crate) fn head(visit: &Visit, title: &str, adding: &[Begin<'_>], lead: &str) -> Markup {
+    html! {
+        div.row { h1 { (title) } div.row.end { (changes(visit, "", adding)) } }
+        p.muted { (text(lead)) }
+    }
+}
+
 /// What a change makes of each object.
 pub(crate) fn differences(objects: &[ObjectDiff]) -> Markup {
     let name = |object: &str| match object.split('/').collect::<Vec<_>>().as_slice() {
