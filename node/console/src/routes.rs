@@ -6,8 +6,8 @@ use posthouse_policy::state::Task;
 
 use crate::changes::{self, Action};
 use crate::pages::{
-    card, certificates, connectors, devices, domains, history, logins, messages, nodes, overview, queue, roles, routes,
-    search, settings,
+    aliases, card, certificates, connectors, devices, domains, history, logins, messages, nodes, overview, queue,
+    roles, routes, search, settings,
 };
 use crate::sign_in;
 use crate::sitemap::{Address, Section};
@@ -73,6 +73,7 @@ const PAGES: &[Route] = &[
         post: Some(page!(routes::test)),
     },
     view("/domains", "Domains", Section::Domains, handler!(domains::page)),
+    view("/aliases", "Aliases and rewrites", Section::Aliases, handler!(aliases::page)),
     view("/nodes", "Nodes and fronts", Section::Nodes, page!(nodes::page)),
     view("/history", "History", Section::History, page!(history::page)),
     view("/history.csv", "History as CSV", Section::History, handler!(history::csv)),

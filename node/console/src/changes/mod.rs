@@ -1,6 +1,7 @@
 //! Changes, each in three steps: its form, the review of a dry run with its command, and the result with its undo. An
 //! action only says what to ask and which call to make.
 
+mod aliases;
 mod call;
 mod certificates;
 mod cluster;
@@ -68,6 +69,9 @@ pub(crate) const ACTIONS: &[Action] = &[
     asked!("/change/route-secret", "Give a route a new secret", Routes, Administer, routes::secret_form, routes::secret),
     asked!("/change/add-domain", "Add an accepted domain", Domains, Administer, domains::form, domains::add),
     linked!("/change/remove-domain", "Remove an accepted domain", Domains, Administer, domains::remove),
+    asked!("/change/new-alias", "Add an alias or a rewrite", Aliases, Administer, aliases::new_form, aliases::put),
+    asked!("/change/edit-alias", "Edit an alias or a rewrite", Aliases, Administer, aliases::edit_form, aliases::put),
+    linked!("/change/remove-alias", "Remove an alias or a rewrite", Aliases, Administer, aliases::remove),
     linked!("/change/node", "Drain or resume a node", Nodes, Drain, cluster::node),
     linked!("/change/front", "Drain or resume a front", Nodes, Drain, cluster::front),
     linked!("/change/undo", "Undo a change that the role could make", History, AllowDevice, cluster::undo),

@@ -1,6 +1,7 @@
 //! The pages that show something. Each begins with its answer, names what it could not find out, and ends with its
 //! `posthousectl` command.
 
+pub(crate) mod aliases;
 pub(crate) mod allow;
 pub(crate) mod card;
 pub(crate) mod certificates;
