@@ -6,7 +6,7 @@ use posthouse_policy::state::Task;
 
 use crate::changes::{self, Action};
 use crate::pages::{
-    aliases, card, certificates, connectors, devices, domains, history, logins, messages, nodes, overview, queue,
+    aliases, card, certificates, connectors, devices, dkim, domains, history, logins, messages, nodes, overview, queue,
     roles, routes, search, settings,
 };
 use crate::sign_in;
@@ -32,6 +32,11 @@ macro_rules! page {
 
 const fn view(path: &'static str, title: &'static str, section: Section, get: Handler<Answer>) -> Route {
     Route { path, title, section: Some(section), role: Some(Task::View.role()), get: Some(get), post: None }
+}
+
+/// A POST, because it connects somewhere.
+const fn test(path: &'static str, title: &'static str, section: Section, task: Task, post: Handler<Answer>) -> Route {
+    Route { path, title, section: Some(section), role: Some(task.role()), get: None, post: Some(post) }
 }
 
 const fn open(
@@ -74,6 +79,8 @@ const PAGES: &[Route] = &[
     },
     view("/domains", "Domains", Section::Domains, handler!(domains::page)),
     view("/aliases", "Aliases and rewrites", Section::Aliases, handler!(aliases::page)),
+    view("/dkim", "DKIM", Section::Dkim, handler!(dkim::page)),
+    test("/dkim/check", "Check DKIM records", Section::Dkim, Task::View, page!(dkim::check_records)),
     view("/nodes", "Nodes and fronts", Section::Nodes, page!(nodes::page)),
     view("/history", "History", Section::History, page!(history::page)),
     view("/history.csv", "History as CSV", Section::History, handler!(history::csv)),

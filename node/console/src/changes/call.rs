@@ -30,6 +30,9 @@ pub(super) enum Call {
     PutRoute(Box<v1::PutRouteRequest>),
     PutDomain(v1::PutDomainRequest),
     DeleteDomain(String),
+    AddDkimKey(v1::AddDkimKeyRequest),
+    FinishDkimRotation(v1::FinishDkimRotationRequest),
+    DeleteDkimKey(v1::DeleteDkimKeyRequest),
     AddressRules(v1::PutAddressRulesRequest),
     NodeState(v1::SetNodeStateRequest),
     FrontState(v1::SetFrontStateRequest),
@@ -53,7 +56,7 @@ pub(super) enum Verb {
 }
 
 pub(super) enum Outcome {
-    /// A change of the configuration, with the password or link that it made.
+    /// A change of the configuration, with the password, link, token or DNS name that it made.
     Written(v1::WriteReply, String),
     /// `more` has the nodes that are not through.
     Messages(v1::QueueChangeReply),
@@ -105,6 +108,15 @@ impl Call {
             Self::PutDomain(request) => send!(put_domain, request),
             Self::DeleteDomain(name) => send!(delete_domain, named(name)),
             Self::AddressRules(request) => send!(put_address_rules, request),
+            Self::FinishDkimRotation(request) => send!(finish_dkim_rotation, request),
+            Self::DeleteDkimKey(request) => send!(delete_dkim_key, request),
+            Self::AddDkimKey(request) => {
+                let reply = send!(add_dkim_key, request);
+                return Ok(Outcome::Written(
+                    reply.write.unwrap_or_default(),
+                    reply.key.unwrap_or_default().record_name,
+                ));
+            }
             Self::NodeState(request) => send!(set_node_state, request),
             Self::FrontState(request) => send!(set_front_state, request),
             Self::Undo(revision) => send!(undo, v1::UndoRequest { revision, options: None }),

@@ -85,7 +85,7 @@ pub(super) async fn create(visit: &Visit) -> Result<Plan, Failure> {
     let undo = Undo::Opposite(url("/change/delete-login", &[("user", &user)]));
     let plan =
         Plan { checks, undo, ..Plan::new(title, done, edited.command.switch("generate", generate), call, "/logins") };
-    Ok(if generate { Plan { sequel: Sequel::Card(user), ..plan } } else { plan })
+    Ok(if generate { Plan { sequel: Sequel::Card(user), ..plan } } else { Plan { connects: true, ..plan } })
 }
 
 pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
@@ -110,10 +110,12 @@ pub(super) async fn edit(visit: &Visit) -> Result<Plan, Failure> {
     opposite.extend_pairs(edited.settings.iter().map(|(setting, before, _)| (control_name(setting), before)));
     let undo = Undo::Opposite(format!("/change/edit-login?{}", opposite.finish()));
     let checks = changed(&edited, false);
+    let connects = edited.message.group.is_some() || edited.message.directory.is_some();
     let call = put(user, edited.message, v1::PutCredentialRequest::default());
     Ok(Plan {
         checks,
         undo,
+        connects,
         ..Plan::new(format!("{verb} login {user}"), format!("Login {user} is {done}"), edited.command, call, "/logins")
     })
 }

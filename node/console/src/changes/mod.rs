@@ -6,6 +6,7 @@ mod call;
 mod certificates;
 mod cluster;
 mod connectors;
+mod dkim;
 mod domains;
 mod import;
 mod logins;
@@ -72,6 +73,9 @@ pub(crate) const ACTIONS: &[Action] = &[
     asked!("/change/new-alias", "Add an alias or a rewrite", Aliases, Administer, aliases::new_form, aliases::put),
     asked!("/change/edit-alias", "Edit an alias or a rewrite", Aliases, Administer, aliases::edit_form, aliases::put),
     linked!("/change/remove-alias", "Remove an alias or a rewrite", Aliases, Administer, aliases::remove),
+    asked!("/change/new-dkim-key", "Make a DKIM key", Dkim, Administer, dkim::form, dkim::add),
+    asked!("/change/finish-dkim-rotation", "Sign with a new DKIM key", Dkim, Administer, dkim::finish_form, dkim::finish),
+    linked!("/change/delete-dkim-key", "Delete a DKIM key", Dkim, Administer, dkim::delete),
     linked!("/change/node", "Drain or resume a node", Nodes, Drain, cluster::node),
     linked!("/change/front", "Drain or resume a front", Nodes, Drain, cluster::front),
     linked!("/change/undo", "Undo a change that the role could make", History, AllowDevice, cluster::undo),

@@ -62,6 +62,8 @@ pub(super) struct Plan {
     pub(super) first_command: Option<Command>,
     pub(super) undo: Undo,
     pub(super) sequel: Sequel,
+    /// Its dry run asks another server, which a GET must not cause.
+    pub(super) connects: bool,
 }
 
 pub(super) enum Undo {
@@ -82,6 +84,8 @@ pub(super) enum Sequel {
     Card(String),
     /// Whether this node may be switched off.
     Drained(String),
+    /// The record of a new DKIM key.
+    DnsRecord,
     /// The link of an invitation.
     Link,
 }
@@ -100,6 +104,7 @@ impl Plan {
             first_command: None,
             undo: Undo::History,
             sequel: Sequel::Nothing,
+            connects: false,
         }
     }
 }

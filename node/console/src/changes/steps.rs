@@ -12,7 +12,7 @@ use posthouse_proto::v1::{self, WriteOptions};
 use super::call::Outcome;
 use super::plan::{Action, Form, Plan, Sequel, Undo, write_options};
 use crate::failure::Failure;
-use crate::pages::{card, nodes};
+use crate::pages::{card, dkim, nodes};
 use crate::params::{CARRIED, url};
 use crate::ui::command::Command;
 use crate::ui::forms::{Field, from_setup};
@@ -63,6 +63,7 @@ async fn step(visit: &Visit, action: &Action) -> Result<Page, Failure> {
         return form(visit, action, None).await;
     }
     let plan = match (action.plan)(visit).await {
+        Ok(plan) if plan.connects && !visit.is_post => return form(visit, action, None).await,
         Ok(plan) if visit.params.text("from") == "setup" => Plan { back: "/setup".to_owned(), ..plan },
         Ok(plan) => plan,
         Err(failure) => return form(visit, action, Some(failure)).await,
@@ -260,6 +261,7 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
             (card::with_password(visit, user, secret).await, Some(url("/devices/card", &[("user", user)])))
         }
         Sequel::Drained(node) => (nodes::drained(visit, node).await, Some(url("/nodes", &[("node", node)]))),
+        Sequel::DnsRecord => (dkim::to_publish(visit, secret).await, None),
         Sequel::Link => (link(secret), None),
     };
     let effects = effects(visit, &plan, outcome, true);

@@ -8,6 +8,7 @@ pub(crate) mod certificates;
 pub(crate) mod connectors;
 pub(crate) mod device;
 pub(crate) mod devices;
+pub(crate) mod dkim;
 pub(crate) mod domains;
 pub(crate) mod history;
 pub(crate) mod logins;

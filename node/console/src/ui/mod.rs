@@ -8,5 +8,6 @@ pub(crate) mod frame;
 pub(crate) mod list;
 pub(crate) mod parts;
 pub(crate) mod setting_words;
+pub(crate) mod tested;
 pub(crate) mod text;
 pub(crate) mod uploads;

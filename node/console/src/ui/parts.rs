@@ -235,6 +235,17 @@ pub(crate) fn head(visit: &Visit, title: &str, adding: &[Begin<'_>], lead: &str)
     }
 }
 
+/// A button that tests the object `name`. It is a POST, because the test connects somewhere.
+pub(crate) fn post_button(visit: &Visit, label: &str, path: &str, name: &str) -> Markup {
+    html! {
+        @if let Some(role) = visit.role_for(path).filter(|role| !visit.has(*role)) {
+            span.muted.small { (label) " needs the role " (role.as_str()) }
+        } @else {
+            form method="post" action=(path) { button name="name" value=(name) { (label) span.unseen { " " (text(name)) } } }
+        }
+    }
+}
+
 /// What a change makes of each object.
 pub(crate) fn differences(objects: &[ObjectDiff]) -> Markup {
     let name = |object: &str| match object.split('/').collect::<Vec<_>>().as_slice() {

@@ -1,0 +1,46 @@
+//! The results of a test that each node has run.
+
+use maud::{Markup, html};
+use posthouse_client::words::Tone;
+use posthouse_proto::v1;
+
+use super::command::Command;
+use super::parts::{answer, check, gap, post_button};
+use super::text::{capital, sentence, text};
+use crate::visit::{Page, Visit};
+
+/// Whether the test has passed. That needs a result of every node.
+pub(crate) fn verdict(reply: &v1::TestReply, passed: &str) -> Markup {
+    match reply.results.iter().find(|result| !result.ok) {
+        Some(failed) => answer(Tone::Bad, &format!("The test failed on {}.", failed.node), &sentence(&failed.detail)),
+        None if reply.results.is_empty() => answer(Tone::Warning, "Nothing was tested.", ""),
+        None if reply.unreachable.is_empty() => answer(Tone::Good, passed, ""),
+        None => gap(&reply.unreachable, "The test passed on the other nodes."),
+    }
+}
+
+/// Lines of a list of checks.
+pub(crate) fn checks(reply: &v1::TestReply) -> Markup {
+    html! {
+        @for result in &reply.results {
+            (check(if result.ok { Tone::Good } else { Tone::Bad }, &format!("{}, {}: {}", result.node, result.server, result.detail)))
+        }
+        @for node in &reply.unreachable { (check(Tone::Warning, &format!("{node} was not tested."))) }
+        @for warning in &reply.warnings { (check(Tone::Warning, &capital(warning))) }
+    }
+}
+
+/// The page about the object in the field `name`. `words` are those of the command, and `back` is the object's list.
+pub(crate) fn page(visit: &Visit, reply: &v1::TestReply, [words, passed, back]: [&str; 3]) -> Page {
+    let name = visit.params.text("name");
+    let content = html! {
+        h1 { "Test of " (text(name)) }
+        div.stack.narrow {
+            (verdict(reply, passed))
+            ul.checks { (checks(reply)) }
+            (Command::new(words).argument(name))
+            div.row { a.button.primary href=(back) { "Continue" } (post_button(visit, "Test again", &visit.path, name)) }
+        }
+    };
+    Page { address: Some(back.to_owned()), ..Page::new(format!("Test of {name}"), content) }
+}
