@@ -6,8 +6,8 @@ use posthouse_policy::state::Task;
 
 use crate::changes::{self, Action};
 use crate::pages::{
-    aliases, card, certificates, connectors, devices, dkim, domains, history, logins, messages, nodes, overview, queue,
-    roles, routes, search, settings,
+    aliases, card, certificates, connectors, devices, dkim, domains, history, logins, messages, nodes, overview,
+    people, queue, roles, routes, search, settings,
 };
 use crate::sign_in;
 use crate::sitemap::{Address, Section};
@@ -84,8 +84,10 @@ const PAGES: &[Route] = &[
     view("/nodes", "Nodes and fronts", Section::Nodes, page!(nodes::page)),
     view("/history", "History", Section::History, page!(history::page)),
     view("/history.csv", "History as CSV", Section::History, handler!(history::csv)),
-    view("/settings", "Settings", Section::Settings, page!(settings::page)),
-    view("/roles", "What each role may do", Section::Settings, page!(roles::page)),
+    view("/settings", "Settings", Section::Settings, handler!(settings::page)),
+    view("/people", "People", Section::People, handler!(people::page)),
+    view("/tokens", "API tokens", Section::Tokens, handler!(people::tokens)),
+    view("/roles", "What each role may do", Section::People, page!(roles::page)),
 ];
 
 /// Every address that answers with a page or for one.

@@ -30,6 +30,7 @@ pub(super) enum Call {
     PutRoute(Box<v1::PutRouteRequest>),
     PutDomain(v1::PutDomainRequest),
     DeleteDomain(String),
+    DeleteUser(String),
     AddDkimKey(v1::AddDkimKeyRequest),
     FinishDkimRotation(v1::FinishDkimRotationRequest),
     DeleteDkimKey(v1::DeleteDkimKeyRequest),
@@ -117,11 +118,15 @@ impl Call {
                     reply.key.unwrap_or_default().record_name,
                 ));
             }
+            Self::DeleteUser(name) => send!(delete_administrator, named(name)),
             Self::NodeState(request) => send!(set_node_state, request),
             Self::FrontState(request) => send!(set_front_state, request),
             Self::Undo(revision) => send!(undo, v1::UndoRequest { revision, options: None }),
             Self::Settings(request) => send!(set_settings, request),
-            Self::PutUser(request) => send!(put_administrator, request).written.unwrap_or_default(),
+            Self::PutUser(request) => {
+                let reply = send!(put_administrator, request);
+                return Ok(Outcome::Written(reply.written.unwrap_or_default(), reply.token));
+            }
             Self::CancelRule(id) => send!(cancel_queue_rule, named(id)),
             Self::PutLogin(request) => {
                 let reply = send!(put_credential, *request);

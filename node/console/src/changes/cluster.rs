@@ -1,4 +1,4 @@
-//! Changes of the cluster itself: nodes, fronts, settings and administrators, and the undo of a change.
+//! Changes of the cluster itself: nodes, fronts and settings, and the undo of a change.
 
 use maud::html;
 use posthouse_client::history::change;
@@ -13,21 +13,13 @@ use crate::failure::Failure;
 use crate::pages::history::record;
 use crate::params::url;
 use crate::ui::command::Command;
-use crate::ui::forms::{Field, control_name, grouped, hidden, sent, setting_field};
+use crate::ui::forms::{control_name, grouped, hidden, sent, setting_field};
 use crate::ui::parts::check;
 use crate::ui::text::moment;
 use crate::visit::{Visit, call};
 
-const ROLES: [(&str, &str); 5] = [
-    ("", "as before, for a person who has a role"),
-    ("viewer", "viewer: reads"),
-    ("helpdesk", "helpdesk: also allows single devices"),
-    ("operator", "operator: also changes the queue and ranges, drains nodes"),
-    ("admin", "admin: everything"),
-];
-
 /// Whether the field `verb` is the `first` of two opposite words.
-fn is_first(visit: &Visit, first: &str, second: &str) -> Result<bool, Failure> {
+pub(super) fn is_first(visit: &Visit, first: &str, second: &str) -> Result<bool, Failure> {
     match visit.params.text("verb") {
         verb if verb == first || verb == second => Ok(verb == first),
         verb => Err(Failure::invalid("the change is not known", format!("\"{verb}\" is not {first} or {second}"))),
@@ -111,48 +103,4 @@ pub(super) async fn settings(visit: &Visit) -> Result<Plan, Failure> {
     }
     let call = Call::Settings(v1::SetSettingsRequest { values, ..Default::default() });
     Ok(Plan::new("Change the settings".to_owned(), "The settings are changed".to_owned(), command, call, "/settings"))
-}
-
-pub(super) async fn invite_form(visit: &Visit) -> Result<Form, Failure> {
-    let fields = html! {
-        p.muted { "The person gets a link from you, and chooses a password. Invite them again if they forget it." }
-        div.form {
-            (Field::new("name", "Name", "such as first.last@corp.example").needed().show(visit))
-            (Field { choices: &ROLES, value: "helpdesk", ..Field::new("role", "Role", "") }.show(visit))
-        }
-    };
-    Ok(Form::new("Invite a person", fields))
-}
-
-pub(super) async fn invite(visit: &Visit) -> Result<Plan, Failure> {
-    let (user, role) = (visit.params.needed("name")?, visit.params.owned("role"));
-    let command = Command::new("user invite").argument(&user).option("role", &role);
-    let (title, undo) = match role.as_str() {
-        "" => (format!("Invite {user} again"), Undo::Impossible("The old password works until the link is used.")),
-        _ => (
-            format!("Invite {user} as {role}"),
-            Undo::Opposite(url("/change/user", &[("name", &user), ("verb", "disable")])),
-        ),
-    };
-    let done = format!("{user} is invited");
-    let call = Call::Invite(v1::CreateConsoleLinkRequest { user, is_invitation: true, role, options: None });
-    Ok(Plan { undo, sequel: Sequel::Link, ..Plan::new(title, done, command, call, "/settings") })
-}
-
-pub(super) async fn user(visit: &Visit) -> Result<Plan, Failure> {
-    let (name, disables) = (visit.params.needed("name")?, is_first(visit, "disable", "enable")?);
-    let (verb, label, opposite) =
-        if disables { ("disable", "Disable", "enable") } else { ("enable", "Enable", "disable") };
-    let (title, done, command) = (
-        format!("{label} {name}"),
-        format!("{name} is {verb}d"),
-        Command::new(&format!("user {verb}")).argument(&name),
-    );
-    let undo = Undo::Opposite(url("/change/user", &[("name", &name), ("verb", opposite)]));
-    let checks = html! {
-        @if disables { (check(Tone::Warning, "Their sign-ins end at once, on every node.")) }
-        @if disables && name == visit.visitor.user { (check(Tone::Bad, "This is you. Only another admin can enable you again.")) }
-    };
-    let call = Call::PutUser(v1::PutAdministratorRequest { name, disabled: Some(disables), ..Default::default() });
-    Ok(Plan { checks, undo, ..Plan::new(title, done, command, call, "/settings") })
 }

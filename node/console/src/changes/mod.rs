@@ -11,6 +11,7 @@ mod domains;
 mod import;
 mod logins;
 mod messages;
+mod people;
 mod plan;
 mod ranges;
 mod routes;
@@ -80,8 +81,11 @@ pub(crate) const ACTIONS: &[Action] = &[
     linked!("/change/front", "Drain or resume a front", Nodes, Drain, cluster::front),
     linked!("/change/undo", "Undo a change that the role could make", History, AllowDevice, cluster::undo),
     asked!("/change/settings", "Edit the settings", Settings, Administer, cluster::settings_form, cluster::settings),
-    asked!("/change/invite", "Invite a person", Settings, Administer, cluster::invite_form, cluster::invite),
-    linked!("/change/user", "Disable or enable an administrator", Settings, Administer, cluster::user),
+    asked!("/change/invite", "Invite a person", People, Administer, people::invite_form, people::invite),
+    linked!("/change/user", "Disable or enable an administrator", People, Administer, people::user),
+    asked!("/change/role", "Change a role", People, Administer, people::role_form, people::role),
+    linked!("/change/remove-user", "Remove a person or a token", People, Administer, people::remove),
+    asked!("/change/new-token", "Create an API token", Tokens, Administer, people::token_form, people::token),
 ];
 
 /// The step of a change that the visit asks for.

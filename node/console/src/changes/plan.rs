@@ -86,6 +86,7 @@ pub(super) enum Sequel {
     Drained(String),
     /// The record of a new DKIM key.
     DnsRecord,
+    Token,
     /// The link of an invitation.
     Link,
 }

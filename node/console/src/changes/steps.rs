@@ -262,7 +262,12 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
         }
         Sequel::Drained(node) => (nodes::drained(visit, node).await, Some(url("/nodes", &[("node", node)]))),
         Sequel::DnsRecord => (dkim::to_publish(visit, secret).await, None),
-        Sequel::Link => (link(secret), None),
+        Sequel::Link => {
+            (shown_once("link", secret, "Send this link to the person. It works once, within 24 hours."), None)
+        }
+        Sequel::Token => {
+            (shown_once("token", secret, "A script sends this token in the header Authorization: Bearer TOKEN."), None)
+        }
     };
     let effects = effects(visit, &plan, outcome, true);
     let content = html! {
@@ -303,9 +308,9 @@ async fn on_nodes(visit: &Visit, revision: u64) -> (Tone, String) {
     }
 }
 
-fn link(address: &str) -> Markup {
+fn shown_once(noun: &str, secret: &str, advice: &str) -> Markup {
     html! {
-        p { "Send this link to the person. It works once, within 24 hours, and is not shown again." }
-        p.command { samp #link { (address) } button type="button" data-copy=(address) aria-label="Copy the link" hidden { "Copy" } }
+        p { (advice) " It is not shown again." }
+        p.command { samp id=(noun) { (secret) } button type="button" data-copy=(secret) aria-label={ "Copy the " (noun) } hidden { "Copy" } }
     }
 }

@@ -16,6 +16,7 @@ mod message;
 pub(crate) mod messages;
 pub(crate) mod nodes;
 pub(crate) mod overview;
+pub(crate) mod people;
 pub(crate) mod queue;
 pub(crate) mod roles;
 pub(crate) mod routes;

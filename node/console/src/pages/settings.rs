@@ -1,51 +1,48 @@
-//! The settings of the cluster, and its administrators with their sign-ins.
+//! The settings of the cluster.
 
-use maud::{Markup, html};
-use posthouse_client::words::{Tone, logins, or_dash};
-use posthouse_proto::v1::{self, Administrator};
+use maud::html;
+use posthouse_client::words::or_dash;
+use posthouse_proto::v1;
 
-use super::connectors::part;
 use crate::failure::Failure;
 use crate::ui::command::Command;
-use crate::ui::parts::{Table, badge, begin, changes};
-use crate::ui::text::{capital, count, text, when};
-use crate::visit::{Page, Visit, call};
+use crate::ui::list::{Cell, List};
+use crate::ui::parts::{begin, head};
+use crate::ui::setting_words::{hint, label};
+use crate::ui::text::{count, text};
+use crate::visit::{Answer, Page, Visit, call};
 
-pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
-    let (mut all, people) = tokio::try_join!(
-        call!(visit, list_settings, v1::ListRequest::default()),
-        call!(visit, list_administrators, v1::ListRequest::default()),
-    )?;
-    all.settings.sort_by_key(|setting| setting.value == setting.default_value);
-    let setting = |setting: &v1::Setting| {
-        html! {
-            th scope="row" { (setting.key) }
-            td { (text(&or_dash(&setting.value))) @if setting.value != setting.default_value { " " span.badge { "Changed" } } }
-            td.muted { (capital(&setting.meaning)) }
-        }
+pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
+    let mut all = call!(visit, list_settings, v1::ListRequest::default()).await?.settings;
+    let is_changed = |setting: &v1::Setting| setting.value != setting.default_value;
+    all.sort_by_key(|setting| !is_changed(setting));
+    let row = |setting: &v1::Setting| {
+        let meaning = hint(&setting.meaning);
+        vec![
+            Cell::text(label(&setting.key)).noted(&setting.key),
+            Cell::new(
+                &setting.value,
+                html! { (text(&or_dash(&setting.value))) @if is_changed(setting) { " " span.badge { "Changed" } } },
+            ),
+            Cell::new(&meaning, html! { span.muted { (meaning) } }),
+        ]
     };
-    let (shown, foot) = part(visit, &people.administrators, |person| person.name.clone())?;
-    let control = |label, path| Some(html! { div.row { (changes(visit, "", &[begin(label, path, &[])])) } });
-    let headings = ["Name", "Role", "State", "Signs in by", "Open sign-ins", "_Changes"];
-    let content = html! {
-        div.row { h1 { "Settings" } a.button.end href="/roles" { "What each role may do" } }
-        (Table { foot, control: control("Invite a person", "/change/invite"), ..Table::new("Administrators", &headings, shown.iter().map(|one| person(visit, one))) })
-        (Command::new("user list"))
-        (Table { control: control("Edit the settings", "/change/settings"), ..Table::new("Settings of the cluster, changed ones first", &["Setting", "Value", "Meaning"], all.settings.iter().map(setting)) })
-        (Command::new("settings list"))
+    let list = List {
+        file: "settings.csv",
+        title: "Settings of the cluster, the changed first",
+        headings: &["Setting", "Value", "Meaning"],
+        rows: all.iter().map(row).collect(),
+        empty: "",
     };
-    Ok(Page::new("Settings", content))
-}
-
-fn person(visit: &Visit, person: &Administrator) -> Markup {
-    let (label, verb) = if person.state == "disabled" { ("Enable", "enable") } else { ("Disable", "disable") };
-    let newest = person.sessions.iter().max_by_key(|session| &session.created_at);
-    html! {
-        th scope="row" { (text(&person.name)) }
-        td { (person.role) }
-        td { (badge(if person.state == "active" { Tone::Good } else { Tone::Warning }, &person.state)) }
-        td { (or_dash(&logins(person))) }
-        td { @if let Some(newest) = newest { (count(person.sessions.len() as u64, "browser")) span.muted { " · the last at " (when(&newest.created_at)) " from " (newest.from) } } @else { "-" } }
-        td { div.row { (changes(visit, &person.name, &[begin(label, "/change/user", &[("name", &person.name), ("verb", verb)])])) } }
-    }
+    let lead = format!(
+        "The cluster differs from the defaults in {}.",
+        count(all.iter().filter(|setting| is_changed(setting)).count() as u64, "setting")
+    );
+    let top = head(
+        visit,
+        "Settings",
+        &[begin("Setup", "/setup", &[]), begin("Edit the settings", "/change/settings", &[])],
+        &lead,
+    );
+    list.answer(visit, |table| Page::new("Settings", html! { (top) (table) (Command::new("settings list")) }))
 }

@@ -1,0 +1,82 @@
+//! Who may manage the cluster: people with their sign-ins, and the tokens of scripts.
+
+use maud::html;
+use posthouse_client::words::{Tone, logins, or_dash};
+use posthouse_proto::v1;
+
+use crate::failure::Failure;
+use crate::ui::command::Command;
+use crate::ui::list::{Cell, List};
+use crate::ui::parts::{begin, changes, head};
+use crate::ui::text::{count, moment};
+use crate::visit::{Answer, Page, Visit, call};
+
+pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
+    let mut all = call!(visit, list_administrators, v1::ListRequest::default()).await?.administrators;
+    all.retain(|person| !person.has_token || person.has_password || person.has_certificate || person.has_oidc);
+    let details = |person: &v1::Administrator| {
+        let newest = person.sessions.iter().max_by_key(|session| &session.created_at);
+        let last = newest.map(|newest| format!("the last at {} from {}", moment(&newest.created_at), newest.from));
+        [
+            Cell::text(or_dash(&logins(person))),
+            Cell::text(person.sessions.len().to_string()).noted(&last.unwrap_or_default()),
+        ]
+    };
+    let list = List {
+        file: "people.csv",
+        title: "People and their roles",
+        headings: &["Name", "Role", "State", "Signs in by", "Open sign-ins", "Ends", "_Changes"],
+        rows: all.iter().map(|person| row(visit, person, details(person))).collect(),
+        empty: "There are none.",
+    };
+    let admins = all.iter().filter(|person| person.role == "admin" && person.state == "active").count() as u64;
+    let lead =
+        format!("{} may change everything. A new role applies from the person's next click.", count(admins, "admin"));
+    let content = |table| {
+        html! {
+            (head(visit, "People", &[begin("Invite a person", "/change/invite", &[])], &lead))
+            (table)
+            p { a href="/roles" { "What each role may do" } }
+            (Command::new("user list"))
+        }
+    };
+    list.answer(visit, |table| Page::new("People", content(table)))
+}
+
+pub(crate) async fn tokens(visit: &Visit) -> Result<Answer, Failure> {
+    let mut all = call!(visit, list_administrators, v1::ListRequest::default()).await?.administrators;
+    all.retain(|token| token.has_token);
+    let list = List {
+        file: "tokens.csv",
+        title: "Tokens of scripts",
+        headings: &["Name", "Role", "State", "Made by", "Made", "Ends", "_Changes"],
+        rows: all
+            .iter()
+            .map(|token| row(visit, token, [Cell::text(&token.created_by), Cell::time(&token.created_at)]))
+            .collect(),
+        empty: "There is no token yet.",
+    };
+    let active = all.iter().filter(|token| token.state == "active").count() as u64;
+    let lead = format!("{} can call the JSON API and gRPC.", count(active, "token"));
+    let top = head(visit, "API tokens", &[begin("New token", "/change/new-token", &[])], &lead);
+    list.answer(visit, |table| Page::new("API tokens", html! { (top) (table) (Command::new("api-token list")) }))
+}
+
+fn row(visit: &Visit, person: &v1::Administrator, [first, second]: [Cell; 2]) -> Vec<Cell> {
+    let (label, verb) = if person.state == "disabled" { ("Enable", "enable") } else { ("Disable", "disable") };
+    let switched = [("name", person.name.as_str()), ("verb", verb)];
+    let buttons = [
+        begin("Change role", "/change/role", &switched[..1]),
+        begin(label, "/change/user", &switched),
+        begin("Remove", "/change/remove-user", &switched[..1]),
+    ];
+    vec![
+        Cell::text(&person.name),
+        Cell::text(&person.role).noted(&person.certificate),
+        Cell::badge(if person.state == "active" { Tone::Good } else { Tone::Warning }, &person.state),
+        first,
+        second,
+        Cell::time(&person.expires_at),
+        Cell::buttons(&changes(visit, &person.name, &buttons)),
+    ]
+}
