@@ -121,6 +121,12 @@ impl Params {
         .transpose()
     }
 
+    /// A time such as `7d` or `2026-12-21`, in unix milliseconds; `None` if the field is empty.
+    pub(crate) fn past_ms(&self, name: &str) -> Result<Option<i64>, Failure> {
+        let time = Some(self.text(name)).filter(|text| !text.is_empty()).map(posthouse_client::parse::past).transpose();
+        Ok(time.map_err(|cause| Failure::invalid("the time is not valid", cause))?.map(jiff::Timestamp::as_millisecond))
+    }
+
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.fields.iter().map(|(name, value)| (name.as_str(), value.as_str()))
     }

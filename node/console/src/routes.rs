@@ -6,7 +6,7 @@ use posthouse_policy::state::Task;
 
 use crate::changes::{self, Action};
 use crate::pages::{
-    aliases, card, certificates, connectors, devices, dkim, domains, history, logins, messages, nodes, overview,
+    aliases, audit, card, certificates, connectors, devices, dkim, domains, history, logins, messages, nodes, overview,
     people, queue, roles, routes, search, settings,
 };
 use crate::sign_in;
@@ -87,6 +87,7 @@ const PAGES: &[Route] = &[
     view("/settings", "Settings", Section::Settings, handler!(settings::page)),
     view("/people", "People", Section::People, handler!(people::page)),
     view("/tokens", "API tokens", Section::Tokens, handler!(people::tokens)),
+    Route { role: Some(Task::Administer.role()), ..view("/audit", "Audit", Section::Audit, handler!(audit::page)) },
     view("/roles", "What each role may do", Section::People, page!(roles::page)),
 ];
 

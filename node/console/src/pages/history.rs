@@ -2,7 +2,6 @@
 
 use maud::{Markup, html};
 use posthouse_client::history::change;
-use posthouse_client::parse;
 use posthouse_proto::v1::{self, AuditRecord};
 
 use crate::failure::Failure;
@@ -30,17 +29,12 @@ pub(crate) async fn record(visit: &Visit, revision: u64) -> Result<AuditRecord, 
 
 fn request(visit: &Visit, limit: u32) -> Result<v1::ListAuditRequest, Failure> {
     let params = &visit.params;
-    let time = |name| {
-        let time = Some(params.text(name)).filter(|text| !text.is_empty()).map(parse::past).transpose();
-        time.map(|time| time.map(jiff::Timestamp::as_millisecond))
-            .map_err(|cause| Failure::invalid("the time is not valid", cause))
-    };
     Ok(v1::ListAuditRequest {
         limit,
         object: params.owned("object"),
         who: params.owned("who"),
-        since_ms: time("since")?,
-        until_ms: time("until")?,
+        since_ms: params.past_ms("since")?,
+        until_ms: params.past_ms("until")?,
         without_nodes: true,
         before: params.parsed("before")?.unwrap_or(0),
     })

@@ -3,6 +3,7 @@
 
 pub(crate) mod aliases;
 pub(crate) mod allow;
+pub(crate) mod audit;
 pub(crate) mod card;
 pub(crate) mod certificates;
 pub(crate) mod connectors;

@@ -75,13 +75,17 @@ impl List<'_> {
     }
 
     pub(crate) fn asked_file(&self, visit: &Visit) -> Option<Result<Answer, Failure>> {
-        (visit.params.text("csv") == self.file).then(|| {
-            let columns = self.headings.iter().take_while(|name| !name.starts_with('_'));
-            let mut rows = vec![columns.clone().map(|name| (*name).to_owned()).collect()];
-            let values = |row: &[Cell]| row.iter().zip(columns.clone()).map(|(cell, _)| cell.value.clone()).collect();
-            rows.extend(self.matching(visit).into_iter().map(values));
-            csv_file(self.file, &rows)
-        })
+        (visit.params.text("csv") == self.file).then(|| self.file_with(visit, &[]))
+    }
+
+    /// The file, with further rows at its end.
+    pub(crate) fn file_with(&self, visit: &Visit, last: &[Vec<String>]) -> Result<Answer, Failure> {
+        let columns = self.headings.iter().take_while(|name| !name.starts_with('_'));
+        let mut rows = vec![columns.clone().map(|name| (*name).to_owned()).collect()];
+        let values = |row: &[Cell]| row.iter().zip(columns.clone()).map(|(cell, _)| cell.value.clone()).collect();
+        rows.extend(self.matching(visit).into_iter().map(values));
+        rows.extend_from_slice(last);
+        csv_file(self.file, &rows)
     }
 
     pub(crate) fn table(&self, visit: &Visit) -> Result<Markup, Failure> {
