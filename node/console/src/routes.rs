@@ -6,8 +6,8 @@ use posthouse_policy::state::Task;
 
 use crate::changes::{self, Action};
 use crate::pages::{
-    aliases, audit, card, certificates, connectors, devices, dkim, domains, history, logins, messages, nodes, overview,
-    people, queue, roles, routes, search, settings,
+    alerts, aliases, audit, card, certificates, connectors, devices, dkim, domains, history, logins, messages, nodes,
+    overview, people, queue, roles, routes, search, settings,
 };
 use crate::sign_in;
 use crate::sitemap::{Address, Section};
@@ -82,6 +82,8 @@ const PAGES: &[Route] = &[
     view("/dkim", "DKIM", Section::Dkim, handler!(dkim::page)),
     test("/dkim/check", "Check DKIM records", Section::Dkim, Task::View, page!(dkim::check_records)),
     view("/nodes", "Nodes and fronts", Section::Nodes, page!(nodes::page)),
+    view("/alerts", "Alerts", Section::Alerts, handler!(alerts::page)),
+    test("/alerts/test", "Test an alert", Section::Alerts, Task::Test, page!(alerts::test)),
     view("/history", "History", Section::History, page!(history::page)),
     view("/history.csv", "History as CSV", Section::History, handler!(history::csv)),
     view("/settings", "Settings", Section::Settings, handler!(settings::page)),

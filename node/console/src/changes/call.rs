@@ -30,6 +30,8 @@ pub(super) enum Call {
     PutRoute(Box<v1::PutRouteRequest>),
     PutDomain(v1::PutDomainRequest),
     DeleteDomain(String),
+    PutAlert(Box<v1::PutAlertRequest>),
+    DeleteAlert(String),
     DeleteUser(String),
     AddDkimKey(v1::AddDkimKeyRequest),
     FinishDkimRotation(v1::FinishDkimRotationRequest),
@@ -119,6 +121,8 @@ impl Call {
                 ));
             }
             Self::DeleteUser(name) => send!(delete_administrator, named(name)),
+            Self::PutAlert(request) => send!(put_alert, *request),
+            Self::DeleteAlert(name) => send!(delete_alert, named(name)),
             Self::NodeState(request) => send!(set_node_state, request),
             Self::FrontState(request) => send!(set_front_state, request),
             Self::Undo(revision) => send!(undo, v1::UndoRequest { revision, options: None }),

@@ -1,6 +1,7 @@
 //! Changes, each in three steps: its form, the review of a dry run with its command, and the result with its undo. An
 //! action only says what to ask and which call to make.
 
+mod alerts;
 mod aliases;
 mod call;
 mod certificates;
@@ -77,6 +78,9 @@ pub(crate) const ACTIONS: &[Action] = &[
     asked!("/change/new-dkim-key", "Make a DKIM key", Dkim, Administer, dkim::form, dkim::add),
     asked!("/change/finish-dkim-rotation", "Sign with a new DKIM key", Dkim, Administer, dkim::finish_form, dkim::finish),
     linked!("/change/delete-dkim-key", "Delete a DKIM key", Dkim, Administer, dkim::delete),
+    asked!("/change/new-alert", "Add an alert", Alerts, Administer, alerts::new_form, alerts::add),
+    asked!("/change/edit-alert", "Edit an alert", Alerts, Administer, alerts::edit_form, alerts::edit),
+    linked!("/change/remove-alert", "Remove an alert", Alerts, Administer, alerts::remove),
     linked!("/change/node", "Drain or resume a node", Nodes, Drain, cluster::node),
     linked!("/change/front", "Drain or resume a front", Nodes, Drain, cluster::front),
     linked!("/change/undo", "Undo a change that the role could make", History, AllowDevice, cluster::undo),

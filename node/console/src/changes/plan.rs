@@ -4,6 +4,7 @@ use http::StatusCode;
 use maud::Markup;
 use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
+use posthouse_proto::v1;
 use posthouse_proto::v1::WriteOptions;
 
 use super::call::Call;
@@ -11,6 +12,7 @@ use crate::failure::Failure;
 use crate::sitemap::Section;
 use crate::ui::command::Command;
 use crate::ui::parts::check;
+use crate::ui::tested;
 use crate::ui::text::capital;
 use crate::visit::{Handler, Role, Visit};
 
@@ -92,6 +94,21 @@ pub(super) enum Sequel {
 }
 
 impl Plan {
+    /// Tests the unsaved object from every node, and puts the result into the review.
+    pub(super) async fn tested(
+        self,
+        visit: &Visit,
+        request: v1::TestChangeRequest,
+        passed: &str,
+    ) -> Result<Self, Failure> {
+        if !visit.is_post || visit.params.text("step") != "review" {
+            return Ok(Self { connects: true, ..self });
+        }
+        let reply = visit.admin().test_change(visit.request(request, false)).await?.into_inner();
+        let checks = maud::html! { (tested::checks(&reply)) (self.checks) };
+        Ok(Self { verdict: Some(tested::verdict(&reply, passed)), checks, ..self })
+    }
+
     pub(super) fn new(title: String, done: String, command: Command, call: Call, back: impl Into<String>) -> Self {
         Self {
             title,

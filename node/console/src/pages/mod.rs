@@ -1,6 +1,7 @@
 //! The pages that show something. Each begins with its answer, names what it could not find out, and ends with its
 //! `posthousectl` command.
 
+pub(crate) mod alerts;
 pub(crate) mod aliases;
 pub(crate) mod allow;
 pub(crate) mod audit;

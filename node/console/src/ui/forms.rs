@@ -79,6 +79,21 @@ pub(crate) fn from_setup(visit: &Visit) -> Markup {
     html! { @if visit.params.text("from") == "setup" { (hidden(visit, "from", "")) } }
 }
 
+/// The field for the authorities that a server's certificate is checked with.
+pub(crate) fn authorities_field(visit: &Visit, present: &str) -> Markup {
+    let hint = "as text that begins with -----BEGIN CERTIFICATE-----; not needed if the nodes' machines trust it";
+    Field { value: present, has_lines: true, ..Field::new("tls_ca", "Certificate of your own CA", hint) }.show(visit)
+}
+
+/// What that field has, if it was changed, and the command with its option.
+pub(crate) fn sent_authorities(visit: &Visit, present: &str, command: Command) -> (Option<String>, Command) {
+    match visit.params.exact("tls_ca").map(str::trim).filter(|sent| *sent != present.trim()) {
+        None => (None, command),
+        Some("") => (Some(String::new()), command.setting("tls-ca-file", "")),
+        Some(pem) => (Some(format!("{pem}\n")), command.option("tls-ca-file", "FILE")),
+    }
+}
+
 /// A tick box that sends `true` or `false`.
 pub(crate) fn tick(visit: &Visit, name: &str, label: impl maud::Render, hint: &str, is_on: bool) -> Markup {
     tick_with(visit, name, &choice(label, hint), ["true", "false"], is_on)
