@@ -42,7 +42,7 @@ impl Failure {
         Self::new(StatusCode::NOT_FOUND, format!("there is no {noun} \"{name}\""), "it may have been removed")
     }
 
-    fn of(problem: Box<Problem>) -> Self {
+    pub(crate) fn of(problem: Box<Problem>) -> Self {
         let status = match Exit::of_failure(problem.exit_code) {
             _ if problem.code == code::TOO_MANY_SIGN_INS => StatusCode::TOO_MANY_REQUESTS,
             _ if problem.code == code::NO_ADMINISTRATOR => StatusCode::UNAUTHORIZED,

@@ -6,8 +6,8 @@ use posthouse_policy::state::Task;
 
 use crate::changes::{self, Action};
 use crate::pages::{
-    alerts, aliases, audit, card, certificates, connectors, devices, dkim, domains, history, logins, messages, nodes,
-    overview, people, queue, roles, routes, search, settings,
+    alerts, aliases, audit, card, certificates, connectors, devices, directories, dkim, domains, history, logins,
+    messages, nodes, overview, people, queue, roles, routes, search, settings,
 };
 use crate::sign_in;
 use crate::sitemap::{Address, Section};
@@ -65,6 +65,8 @@ const PAGES: &[Route] = &[
     view("/queue", "Queue", Section::Queue, page!(queue::page)),
     view("/connectors", "Receive connectors", Section::Connectors, page!(connectors::list)),
     view("/connector", "One connector with its ranges", Section::Connectors, page!(connectors::one)),
+    view("/directories", "Directories", Section::Directories, handler!(directories::page)),
+    test("/directories/test", "Test a directory", Section::Directories, Task::Test, page!(directories::test)),
     view("/logins", "Device logins", Section::Logins, handler!(logins::page)),
     view("/certificates", "Certificates", Section::Certificates, handler!(certificates::page)),
     view("/routes", "Routes", Section::Routes, page!(routes::page)),

@@ -30,6 +30,10 @@ pub(super) enum Call {
     PutRoute(Box<v1::PutRouteRequest>),
     PutDomain(v1::PutDomainRequest),
     DeleteDomain(String),
+    PutDirectory(Box<v1::PutDirectoryRequest>),
+    DeleteDirectory(String),
+    /// Changes of which each needs those before it.
+    InOrder(Vec<Change>),
     PutAlert(Box<v1::PutAlertRequest>),
     DeleteAlert(String),
     DeleteUser(String),
@@ -123,6 +127,9 @@ impl Call {
             Self::DeleteUser(name) => send!(delete_administrator, named(name)),
             Self::PutAlert(request) => send!(put_alert, *request),
             Self::DeleteAlert(name) => send!(delete_alert, named(name)),
+            Self::PutDirectory(request) => send!(put_directory, *request),
+            Self::DeleteDirectory(name) => send!(delete_directory, named(name)),
+            Self::InOrder(changes) => in_order(visit, changes, options).await?,
             Self::NodeState(request) => send!(set_node_state, request),
             Self::FrontState(request) => send!(set_front_state, request),
             Self::Undo(revision) => send!(undo, v1::UndoRequest { revision, options: None }),
@@ -202,4 +209,41 @@ impl Call {
             }
         }
     }
+}
+
+/// The replies as one, with the last revision. The changes are always tried first, so that none is made if one is refused.
+async fn in_order(
+    visit: &Visit,
+    changes: Vec<Change>,
+    options: Option<WriteOptions>,
+) -> Result<v1::WriteReply, Failure> {
+    let with_options = |mut change: Change| {
+        if let Change::PutDirectory(v1::PutDirectoryRequest { options: own, .. })
+        | Change::PutCredential(v1::PutCredentialRequest { options: own, .. })
+        | Change::PutConnector(v1::PutConnectorRequest { options: own, .. })
+        | Change::AddAllowlistEntries(v1::AddAllowlistEntriesRequest { options: own, .. }) = &mut change
+        {
+            own.clone_from(&options);
+        }
+        v1::ConfigurationChange { change: Some(change) }
+    };
+    let changes: Vec<_> = changes.into_iter().map(with_options).collect();
+    let runs: &[bool] = if options.is_some_and(|options| options.dry_run) { &[true] } else { &[true, false] };
+    let mut sum = v1::WriteReply::default();
+    for &dry_run in runs {
+        let request = v1::ChangeConfigurationRequest { changes: changes.clone(), dry_run, ..Default::default() };
+        sum = v1::WriteReply::default();
+        for result in visit.admin().change_configuration(visit.request(request, false)).await?.into_inner().results {
+            if let Some(problem) = result.problem {
+                return Err(Failure::of(Box::new(problem)));
+            }
+            let write = result.write.unwrap_or_default();
+            (sum.revision, sum.changed) = (sum.revision.max(write.revision), sum.changed || write.changed);
+            sum.differences.extend(write.differences);
+            sum.gains.extend(write.gains);
+            sum.warnings.extend(write.warnings);
+            sum.warning_details.extend(write.warning_details);
+        }
+    }
+    Ok(sum)
 }

@@ -7,6 +7,7 @@ mod call;
 mod certificates;
 mod cluster;
 mod connectors;
+mod directories;
 mod dkim;
 mod domains;
 mod import;
@@ -81,6 +82,9 @@ pub(crate) const ACTIONS: &[Action] = &[
     asked!("/change/new-alert", "Add an alert", Alerts, Administer, alerts::new_form, alerts::add),
     asked!("/change/edit-alert", "Edit an alert", Alerts, Administer, alerts::edit_form, alerts::edit),
     linked!("/change/remove-alert", "Remove an alert", Alerts, Administer, alerts::remove),
+    asked!("/change/new-directory", "Add a directory", Directories, Administer, directories::new_form, directories::add),
+    asked!("/change/edit-directory", "Edit a directory", Directories, Administer, directories::edit_form, directories::edit),
+    linked!("/change/remove-directory", "Remove a directory", Directories, Administer, directories::remove),
     linked!("/change/node", "Drain or resume a node", Nodes, Drain, cluster::node),
     linked!("/change/front", "Drain or resume a front", Nodes, Drain, cluster::front),
     linked!("/change/undo", "Undo a change that the role could make", History, AllowDevice, cluster::undo),

@@ -49,6 +49,7 @@ fn row(visit: &Visit, login: &Credential) -> Vec<Cell> {
         begin("Edit", "/change/edit-login", &named),
         begin("New password", "/change/rotate-login", &named),
         begin(label, "/change/edit-login", &switched),
+        begin("Delete", "/change/delete-login", &named),
     ];
     if is_group {
         // Its members have passwords of their own.

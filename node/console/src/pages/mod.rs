@@ -10,6 +10,7 @@ pub(crate) mod certificates;
 pub(crate) mod connectors;
 pub(crate) mod device;
 pub(crate) mod devices;
+pub(crate) mod directories;
 pub(crate) mod dkim;
 pub(crate) mod domains;
 pub(crate) mod history;

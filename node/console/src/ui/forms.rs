@@ -7,6 +7,7 @@ use posthouse_client::setting_values::{is_list, read, written};
 use posthouse_policy::setting::{Kind, Reach, Record, Setting};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::command::Command;
 pub(crate) use super::setting_words::title;
@@ -44,23 +45,24 @@ impl<'a> Field<'a> {
 
     pub(crate) fn show(&self, visit: &Visit) -> Markup {
         let (name, value) = (self.name, visit.params.exact(self.name).unwrap_or(self.value));
-        let hint =
-            (!self.hint.is_empty() && !self.hint.eq_ignore_ascii_case(self.label)).then(|| format!("hint-{name}"));
-        let id = format!("field-{name}");
+        // Several forms of one page can have a field of the same name.
+        let hint = (!self.hint.is_empty() && !self.hint.eq_ignore_ascii_case(self.label))
+            .then(|| format!("hint-{:08x}", xxh3_64(format!("{name} {}", self.hint).as_bytes()) >> 32));
+
         html! {
             div.wide[self.has_lines] {
                 label {
                     span.caption { (self.label) @if self.is_needed { span.plain aria-hidden="true" { " · required" } } }
                     @if !self.choices.is_empty() {
-                        select id=(id) name=(name) aria-describedby=[&hint] required[self.is_needed] {
+                        select name=(name) aria-describedby=[&hint] required[self.is_needed] {
                             @for (own, label) in self.choices { option value=(own) selected[*own == value] { (label) } }
                         }
                     } @else if self.has_lines {
-                        textarea id=(id) name=(name) aria-describedby=[&hint] required[self.is_needed] spellcheck="false" { (value) }
+                        textarea name=(name) aria-describedby=[&hint] required[self.is_needed] spellcheck="false" { (value) }
                     } @else if self.is_secret {
-                        input id=(id) type="password" name=(name) aria-describedby=[&hint] required[self.is_needed] autocomplete="new-password";
+                        input type="password" name=(name) aria-describedby=[&hint] required[self.is_needed] autocomplete="new-password";
                     } @else {
-                        input id=(id) name=(name) value=(value) aria-describedby=[&hint] required[self.is_needed] autocomplete="off" spellcheck="false";
+                        input name=(name) value=(value) aria-describedby=[&hint] required[self.is_needed] autocomplete="off" spellcheck="false";
                     }
                 }
                 @if let Some(id) = &hint { p.hint id=(id) { (capital(self.hint)) } }
