@@ -262,7 +262,7 @@ impl Policy {
 }
 
 /// Whether a right is one of anonymous clients, under Exchange's name for them too.
-fn is_anonymous(right: &str) -> bool {
+pub fn is_anonymous(right: &str) -> bool {
     fold(right).trim_start_matches("ntauthority\\").starts_with("anonymous")
 }
 

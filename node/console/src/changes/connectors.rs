@@ -1,7 +1,7 @@
 //! Changes of receive connectors.
 
 use clap::ValueEnum;
-use maud::html;
+use maud::{Markup, html};
 use posthouse_client::parse::word;
 use posthouse_client::shortcuts::Template;
 use posthouse_client::words::Tone;
@@ -9,13 +9,15 @@ use posthouse_policy::connector::ReceiveConnector;
 use posthouse_proto::v1;
 
 use super::call::Call;
+use super::connector_choices::{demands, settings};
+use super::connector_use::Use;
 use super::plan::{Form, Plan};
 use super::ranges::{RANGES_HINT, pasted};
 use crate::failure::Failure;
 use crate::pages::connectors::who_may;
 use crate::params::url;
 use crate::ui::command::Command;
-use crate::ui::forms::{Edited, Field, editable, edited, grouped, hidden, json, setting_field, text_of};
+use crate::ui::forms::{Edited, Field, edited_with, json};
 use crate::ui::parts::check;
 use crate::ui::text::capital;
 use crate::visit::Visit;
@@ -66,25 +68,23 @@ pub(super) async fn create(visit: &Visit) -> Result<Plan, Failure> {
     Ok(Plan { checks, ..Plan::new(title, done, command, call, url("/connector", &[("name", &name)])) })
 }
 
-pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
-    let connector = visit.connector(&visit.params.needed("name")?).await?;
-    let object = json(&connector);
-    let fields = html! {
-        (hidden(visit, "name", "")) (hidden(visit, "if_revision", &connector.revision.to_string()))
-        (grouped(editable::<ReceiveConnector>(), |setting| setting_field(visit, setting, &text_of(setting, &object))))
-    };
-    Ok(Form::new(format!("Edit connector {}", connector.name), fields))
-}
-
 /// Sends only the changed settings. The ranges stay: an answer has only the first thousand of them.
 pub(super) async fn edit(visit: &Visit) -> Result<Plan, Failure> {
     let present = visit.connector(&visit.params.needed("name")?).await?;
     let (name, command) = (&present.name, Command::new("connector set").argument(&present.name));
-    let Edited { message, command, .. } = edited::<ReceiveConnector, v1::Connector>(visit, &json(&present), command)?;
+    let Edited { message, command, .. } =
+        edited_with::<ReceiveConnector, v1::Connector>(visit, &json(&present), command, &settings(visit, &present)?)?;
+    let (verdict, checks) = match demands(&present, &message).as_slice() {
+        [] => (None, Markup::default()),
+        demands => {
+            let (verdict, checks) = Use::of(visit, name).await?.review(demands);
+            (Some(verdict), checks)
+        }
+    };
     let connector = Some(v1::Connector { name: name.clone(), ..message });
     let call = Call::PutConnector(Box::new(v1::PutConnectorRequest { connector, create: false, options: None }));
     let (title, done) = (format!("Change connector {name}"), format!("Connector {name} is changed"));
-    Ok(Plan::new(title, done, command, call, url("/connector", &[("name", name)])))
+    Ok(Plan { verdict, checks, ..Plan::new(title, done, command, call, url("/connector", &[("name", name)])) })
 }
 
 pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {

@@ -6,6 +6,9 @@ mod aliases;
 mod call;
 mod certificates;
 mod cluster;
+mod connector_choices;
+mod connector_form;
+mod connector_use;
 mod connectors;
 mod directories;
 mod dkim;
@@ -59,7 +62,7 @@ pub(crate) const ACTIONS: &[Action] = &[
     linked!("/change/cancel-rule", "Cancel a queue rule", Queue, ChangeMessages, messages::cancel_rule),
     linked!("/change/quarantine", "Release or delete a quarantined message", Queue, ChangeMessages, messages::quarantine),
     asked!("/change/new-connector", "Create a connector", Connectors, Administer, connectors::new_form, connectors::create),
-    asked!("/change/edit-connector", "Edit a connector", Connectors, Administer, connectors::edit_form, connectors::edit),
+    asked!("/change/edit-connector", "Edit a connector", Connectors, Administer, connector_form::form, connectors::edit),
     linked!("/change/delete-connector", "Delete a connector", Connectors, Administer, connectors::delete),
     asked!("/change/import", "Import the export of another server", Connectors, Administer, import::form, import::plan),
     asked!("/change/import-certificate", "Import a certificate", Certificates, Administer, certificates::form, certificates::import),

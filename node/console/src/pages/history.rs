@@ -93,6 +93,17 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     Ok(Page::new("History", content))
 }
 
+/// A card with a few changes, and a link to `all` of them.
+pub(crate) fn latest(records: &[AuditRecord], all: &str) -> Markup {
+    html! { section.card {
+        header { h2 { "Latest changes" } a href=(all) { "History" } }
+        ul.items { @for record in records { li {
+            div { strong { (short(&capital(&change(record)))) } p.muted.small { (text(&record.who)) @if !record.reason.is_empty() { " · " (short(&record.reason)) } } }
+            span.muted.small { (when(&record.time)) }
+        } } }
+    } }
+}
+
 fn undo(visit: &Visit, record: &AuditRecord) -> Markup {
     let revision = record.revision.to_string();
     match role(&record.undo_role) {

@@ -3,18 +3,18 @@
 use maud::{Markup, html};
 use posthouse_client::advice::remedy_words;
 use posthouse_client::devices::refusal_in_words;
-use posthouse_client::history::change;
 use posthouse_client::messages::{hop_error, messages};
 use posthouse_client::parse::grouped;
 use posthouse_client::status::{copies, effect_words, front_state, front_trouble, node_state};
 use posthouse_client::words::Tone;
 use posthouse_proto::v1::{self, ClusterStatusReply, DeviceTotals, ListDevicesReply, QueueShapeReply};
 
+use super::history::latest;
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::parts::{class, gap, icon, mark, shape};
-use crate::ui::text::{capital, count, distance, sentence, short, text, when};
+use crate::ui::text::{capital, count, distance, sentence, short, text};
 use crate::visit::{Page, Visit, call};
 
 /// Days in a row of bars.
@@ -44,15 +44,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
                     @if attention.is_empty() { p.muted { "Nothing. No device is refused, and no message waits." } }
                     @else { ul.items { @for item in &attention { (item) } } }
                 }
-                section.card {
-                    header { h2 { "Latest changes" } a href="/history" { "History" } }
-                    ul.items { @for record in &changes.records {
-                        li {
-                            div { strong { (short(&capital(&change(record)))) } p.muted.small { (text(&record.who)) @if !record.reason.is_empty() { " · " (short(&record.reason)) } } }
-                            span.muted.small { (when(&record.time)) }
-                        }
-                    } }
-                }
+                (latest(&changes.records, "/history"))
             }
             (path(&status, &totals, &queue))
         }

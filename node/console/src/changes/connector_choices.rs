@@ -1,0 +1,138 @@
+//! The plain choices of a connector's form, and the settings that they stand for.
+
+use clap::ValueEnum;
+use posthouse_client::connector::values;
+use posthouse_client::shortcuts::{ANONYMOUS_RELAY, Auth, Policy, Relay, Shortcuts, has, is_anonymous, offers_login};
+use posthouse_policy::connector::AuthMechanism;
+use posthouse_proto::v1;
+
+use super::connector_use::Demand;
+use crate::failure::Failure;
+use crate::visit::Visit;
+
+/// The settings that have a field among the plain choices, under their own names.
+const DIRECT: [&str; 6] = [
+    "allowed_recipient_domains",
+    "denied_recipient_domains",
+    "max_message_size",
+    "recipients_per_hour",
+    "recipients_per_day",
+    "over_quota",
+];
+const PASSWORDS: [&str; 2] = [AuthMechanism::BasicAuth.as_str(), AuthMechanism::ScramSha256.as_str()];
+const ONLY_UNDER_TLS: &str = AuthMechanism::BasicAuthRequireTls.as_str();
+const CERTIFICATE: &str = AuthMechanism::ClientCertificate.as_str();
+
+pub(super) struct Choices<'a> {
+    pub(super) ports: Vec<&'a str>,
+    /// A word of `--relay`, or `custom` for rights that fit none of them.
+    pub(super) relay: &'a str,
+    pub(super) offers_tls: bool,
+    pub(super) requires_tls: bool,
+    pub(super) has_passwords: bool,
+    pub(super) has_clear_passwords: bool,
+    pub(super) has_certificates: bool,
+}
+
+fn port_of(binding: &str) -> &str {
+    binding.rsplit(':').next().unwrap_or_default()
+}
+
+impl<'a> Choices<'a> {
+    pub(super) fn of(connector: &'a v1::Connector) -> Self {
+        let offers = |word: &str| has(values(&connector.auth_mechanism), word);
+        let is_custom = values(&connector.rights).iter().any(|right| is_anonymous(right) && right != ANONYMOUS_RELAY);
+        Self {
+            ports: values(&connector.bindings).iter().map(|binding| port_of(binding)).collect(),
+            relay: if is_custom { "custom" } else { &connector.relay },
+            offers_tls: offers("tls"),
+            requires_tls: connector.require_tls(),
+            has_passwords: PASSWORDS.into_iter().any(offers),
+            has_clear_passwords: offers(PASSWORDS[0]) && !offers(ONLY_UNDER_TLS),
+            has_certificates: offers(CERTIFICATE),
+        }
+    }
+
+    /// These choices with what the form sent.
+    fn as_sent(&self, visit: &'a Visit) -> Self {
+        let is_on = |name, before| visit.params.exact(name).map_or(before, |sent| sent == "true");
+        Self {
+            ports: visit.params.ticked("port").unwrap_or_else(|| self.ports.clone()),
+            relay: visit.params.or("relay", self.relay),
+            offers_tls: is_on("offers_tls", self.offers_tls),
+            requires_tls: is_on("requires_tls", self.requires_tls),
+            has_passwords: is_on("passwords", self.has_passwords),
+            has_clear_passwords: is_on("clear_passwords", self.has_clear_passwords),
+            has_certificates: is_on("certificates", self.has_certificates),
+        }
+    }
+}
+
+/// The settings that the form's choices stand for, with their texts. A choice that was not changed changes nothing.
+pub(super) fn settings(visit: &Visit, connector: &v1::Connector) -> Result<Vec<(&'static str, String)>, Failure> {
+    let before = Choices::of(connector);
+    let after = before.as_sent(visit);
+    let Policy { auth_mechanism, permission_groups, rights } = policy(connector, &before, &after)?;
+    let kept = values(&connector.bindings)
+        .iter()
+        .map(String::as_str)
+        .filter(|binding| after.ports.contains(&port_of(binding)));
+    let bindings: Vec<&str> =
+        kept.chain(after.ports.iter().copied().filter(|port| !before.ports.contains(port))).collect();
+    let mut all = vec![
+        ("bindings", bindings.join(", ")),
+        ("auth_mechanism", auth_mechanism.join(", ")),
+        ("permission_groups", permission_groups.join(", ")),
+        ("rights", rights.join(", ")),
+        ("require_tls", after.requires_tls.to_string()),
+    ];
+    all.extend(DIRECT.into_iter().filter_map(|name| match visit.params.exact(name)?.trim() {
+        "" if name.starts_with("recipients_per_") => Some((name, "unlimited".to_owned())),
+        text => Some((name, text.to_owned())),
+    }));
+    Ok(all)
+}
+
+fn policy(connector: &v1::Connector, before: &Choices<'_>, after: &Choices<'_>) -> Result<Policy, Failure> {
+    let mut policy = Policy::of(connector, None);
+    let mut mechanisms = policy.auth_mechanism.clone();
+    let mut offer = |word: &str, is_on: bool| {
+        if has(&mechanisms, word) != is_on {
+            mechanisms.retain(|own| own != word && own != "none");
+            mechanisms.extend(is_on.then(|| word.to_owned()));
+        }
+    };
+    offer("tls", after.offers_tls);
+    offer(CERTIFICATE, after.has_certificates);
+    if (after.has_passwords, after.has_clear_passwords) != (before.has_passwords, before.has_clear_passwords) {
+        offer(PASSWORDS[0], after.has_passwords);
+        offer(ONLY_UNDER_TLS, after.has_passwords && !after.has_clear_passwords);
+        if !after.has_passwords {
+            offer(PASSWORDS[1], false);
+        }
+    }
+    if offers_login(&mechanisms) && !offers_login(&policy.auth_mechanism) {
+        // For the permission group of clients that log in.
+        policy.apply_auth(Shortcuts { auth: Some(Auth::Optional), ..Shortcuts::default() });
+    }
+    policy.auth_mechanism = mechanisms;
+    if after.relay != before.relay {
+        let relay =
+            Relay::from_str(after.relay, false).map_err(|cause| Failure::invalid("\"To whom\" is not valid", cause))?;
+        policy.rights.retain(|right| !is_anonymous(right));
+        policy.apply_relay(Shortcuts { relay: Some(relay), ..Shortcuts::default() })?;
+    }
+    Ok(policy)
+}
+
+/// What a connector with the `changed` settings demands of devices, and does not demand now.
+pub(super) fn demands(present: &v1::Connector, changed: &v1::Connector) -> Vec<Demand> {
+    let policy = Policy::of(changed, Some(present));
+    let admits = has(&policy.permission_groups, "anonymous_users") || has(&policy.rights, "anonymous:submit");
+    let all = [
+        (Demand::Tls, changed.require_tls()),
+        (Demand::OwnDomains, present.relay == "external" && !has(&policy.rights, ANONYMOUS_RELAY)),
+        (Demand::Login, present.relay != "none" && !admits),
+    ];
+    all.into_iter().filter_map(|(demand, is_new)| is_new.then_some(demand)).collect()
+}
