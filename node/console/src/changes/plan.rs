@@ -86,6 +86,8 @@ pub(super) enum Sequel {
     Remainder(Markup),
     /// The settings card of this login, with its new password.
     Card(String),
+    /// The settings card of the device at this address.
+    DeviceCard(String),
     /// Whether this node may be switched off.
     Drained(String),
     /// The record of a new DKIM key.

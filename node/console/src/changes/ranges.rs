@@ -4,14 +4,17 @@ use std::net::IpAddr;
 
 use jiff::Timestamp;
 use maud::html;
+use posthouse_client::shortcuts::Template;
 use posthouse_client::words::{Tone, is_any};
 use posthouse_client::{parse, range_list};
+use posthouse_policy::state::Task;
 use posthouse_proto::v1;
+use posthouse_proto::v1::configuration_change::Change;
 
 use super::call::Call;
-use super::plan::{Form, Plan};
+use super::plan::{Form, Plan, Sequel, Undo};
 use crate::failure::Failure;
-use crate::pages::allow::{ENDS, allow_fields, connectors_for_devices, device_checks, find, no_connector};
+use crate::pages::allow::{ENDS, allow_fields, connectors_for_devices, device_checks, find, no_connector, usual};
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::{Field, hidden};
@@ -25,7 +28,7 @@ pub(super) async fn allow_form(visit: &Visit) -> Result<Form, Failure> {
     let connectors = connectors_for_devices(visit).await?;
     let fields = html! {
         p.muted { "A device with a fixed address needs no login: its address is added to a connector." }
-        @if connectors.is_empty() { (no_connector(visit)) }
+        @if connectors.is_empty() && !visit.may(Task::Administer) { (no_connector(visit)) }
         div.form { (Field::new("address", "Its IP address", "").needed().show(visit)) (allow_fields(visit, &connectors)) }
     };
     Ok(Form::new("Add a device", fields))
@@ -35,10 +38,20 @@ pub(super) async fn allow(visit: &Visit) -> Result<Plan, Failure> {
     let cause = "write one IP address, such as 10.20.31.7; the page of a connector takes ranges";
     let address: IpAddr =
         visit.params.text("address").parse().map_err(|_| Failure::invalid("the address is not valid", cause))?;
-    let (address, connector) = (address.to_canonical().to_string(), visit.params.needed("connector")?);
+    let address = address.to_canonical().to_string();
     let cause = "say what the device is, so that others can tell later whether it is still needed";
     visit.params.needed("note").map_err(|_| Failure::invalid("\"What it is\" is empty", cause))?;
-    let (call, command) = adding(visit, &connector, vec![address.clone()])?;
+    let connector = match visit.params.text("connector") {
+        "" => match connectors_for_devices(visit).await?.as_slice() {
+            [] if visit.may(Task::Administer) => return first_device(visit, address),
+            all => usual(visit, all)
+                .ok_or_else(|| Failure::invalid("no connector is chosen", "choose the connector for this device"))?
+                .name
+                .clone(),
+        },
+        named => named.to_owned(),
+    };
+    let (request, command) = adding(visit, &connector, vec![address.clone()])?;
     let around = v1::ListAllowlistEntriesRequest { containing: address.clone(), ..Default::default() };
     let ((device, _), around) = tokio::try_join!(find(visit, &address), call!(visit, list_allowlist_entries, around))?;
     let around = around.entries.into_iter().filter(|entry| !is_any(&entry.range));
@@ -48,11 +61,37 @@ pub(super) async fn allow(visit: &Visit) -> Result<Plan, Failure> {
         @if let Some(listed) = &listed { (check(Tone::Warning, &sentence(listed))) }
         (device_checks(visit, &address, device.as_ref(), &connector).await?)
     };
-    let (title, done) = (format!("Allow {address}"), format!("{address} is allowed"));
-    Ok(Plan { checks, ..Plan::new(title, done, command, call, url("/devices", &[("address", &address)])) })
+    Ok(Plan { checks, ..allowing(address, command, Call::AddRanges(request)) })
 }
 
-fn adding(visit: &Visit, connector: &str, ranges: Vec<String>) -> Result<(Call, Command), Failure> {
+fn allowing(address: String, command: Command, call: Call) -> Plan {
+    let (title, done) = (format!("Allow {address}"), format!("{address} is allowed"));
+    let plan = Plan::new(title, done, command, call, url("/devices", &[("address", &address)]));
+    Plan { sequel: Sequel::DeviceCard(address), ..plan }
+}
+
+/// A new cluster has no connector for listed devices, so the first device brings it.
+fn first_device(visit: &Visit, address: String) -> Result<Plan, Failure> {
+    let name = "devices";
+    let (note, then) = adding(visit, name, vec![address.clone()])?;
+    let command =
+        Command::new("connector create").argument(name).option("template", "anonymous-relay").option("from", &address);
+    let remote_ip_ranges = Some(v1::StringList { values: vec![address.clone()] });
+    let connector =
+        Some(v1::Connector { name: name.to_owned(), remote_ip_ranges, ..Template::AnonymousRelay.connector()? });
+    let create = v1::PutConnectorRequest { connector, create: true, options: None };
+    let call = Call::InOrder(vec![Change::PutConnector(create), Change::AddAllowlistEntries(note)]);
+    let checks =
+        check(Tone::Warning, &format!("The devices in the new connector {name} may send to anyone without a login."));
+    let undo = Undo::Opposite(url("/change/delete-connector", &[("name", name)]));
+    Ok(Plan { checks, undo, then: Some(then), ..allowing(address, command, call) })
+}
+
+fn adding(
+    visit: &Visit,
+    connector: &str,
+    ranges: Vec<String>,
+) -> Result<(v1::AddAllowlistEntriesRequest, Command), Failure> {
     let (params, now) = (&visit.params, Timestamp::now());
     let expires = params.text("expires");
     let end = Some(expires).filter(|text| !text.is_empty()).map(parse::expiry).transpose();
@@ -72,7 +111,7 @@ fn adding(visit: &Visit, connector: &str, ranges: Vec<String>) -> Result<(Call, 
         expires_in_secs,
         ..Default::default()
     };
-    Ok((Call::AddRanges(request), command))
+    Ok((request, command))
 }
 
 /// The ranges of a pasted list.
@@ -98,9 +137,9 @@ pub(super) async fn add_form(visit: &Visit) -> Result<Form, Failure> {
 pub(super) async fn add(visit: &Visit) -> Result<Plan, Failure> {
     let (connector, ranges) = (visit.params.needed("connector")?, pasted(visit)?);
     let what = count(ranges.len() as u64, "range");
-    let (call, command) = adding(visit, &connector, ranges)?;
+    let (request, command) = adding(visit, &connector, ranges)?;
     let (title, done) = (format!("Add {what} to {connector}"), format!("Added {what} to {connector}"));
-    Ok(Plan::new(title, done, command, call, url("/connector", &[("name", &connector)])))
+    Ok(Plan::new(title, done, command, Call::AddRanges(request), url("/connector", &[("name", &connector)])))
 }
 
 pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {

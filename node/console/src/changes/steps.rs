@@ -261,6 +261,9 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
         Sequel::Card(user) => {
             (card::with_password(visit, user, secret).await, Some(url("/devices/card", &[("user", user)])))
         }
+        Sequel::DeviceCard(address) => {
+            (card::of_address(visit, address).await, Some(url("/devices/card", &[("address", address)])))
+        }
         Sequel::Drained(node) => (nodes::drained(visit, node).await, Some(url("/nodes", &[("node", node)]))),
         Sequel::DnsRecord => (dkim::to_publish(visit, secret).await, None),
         Sequel::Link => {

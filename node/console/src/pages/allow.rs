@@ -32,7 +32,7 @@ pub(crate) fn attempt(address: &str, refusal: Option<&Refusal>) -> ExplainIpRequ
     ExplainIpRequest { ip: address.to_owned(), port, sender, recipients, user, tls: is_tls, ..Default::default() }
 }
 
-/// The connectors that the visitor may add a device to: those for listed clients without a login, the relaying first.
+/// The connectors that the visitor may add a device to: those for listed clients without a login, the helpdesk's first.
 pub(crate) async fn connectors_for_devices(visit: &Visit) -> Result<Vec<v1::Connector>, Failure> {
     let mut all = visit.connectors().await?;
     all.retain(|connector| {
@@ -41,8 +41,19 @@ pub(crate) async fn connectors_for_devices(visit: &Visit) -> Result<Vec<v1::Conn
         is_own && !is_for_all && connector.enabled != Some(false) && connector.relay != "none"
     });
     // Most devices belong where most others are.
-    all.sort_by_key(|connector| (connector.relay != "external", std::cmp::Reverse(connector.range_count)));
+    all.sort_by_key(|connector| {
+        (
+            !visit.visitor.helpdesk_connectors.contains(&connector.name),
+            connector.relay != "external",
+            std::cmp::Reverse(connector.range_count),
+        )
+    });
     Ok(all)
+}
+
+/// The connector for a device whose form names none: the only one, or that of the helpdesk.
+pub(crate) fn usual<'a>(visit: &Visit, connectors: &'a [v1::Connector]) -> Option<&'a v1::Connector> {
+    connectors.first().filter(|first| connectors.len() == 1 || visit.visitor.helpdesk_connectors.contains(&first.name))
 }
 
 /// Why there is no connector to choose.
@@ -58,10 +69,13 @@ pub(crate) fn no_connector(visit: &Visit) -> Markup {
 
 /// The note is never filled in from the EHLO name, which the device chose.
 pub(crate) fn allow_fields(visit: &Visit, connectors: &[v1::Connector]) -> Markup {
-    let choices: Vec<(&str, &str)> =
+    let mut choices: Vec<(&str, &str)> =
         connectors.iter().map(|connector| (connector.name.as_str(), connector.name.as_str())).collect();
+    if connectors.len() > 1 && usual(visit, connectors).is_none() {
+        choices.insert(0, ("", "Choose…"));
+    }
     html! {
-        (Field { choices: &choices, ..Field::new("connector", "Connector", "") }.show(visit))
+        @if !choices.is_empty() { (Field { choices: &choices, ..Field::new("connector", "Connector", "") }.needed().show(visit)) }
         (Field::new("note", "What it is", "").needed().show(visit))
         (Field::new("ticket", "Ticket", "").show(visit))
         (Field { choices: &ENDS, ..Field::new("expires", "Ends", "") }.show(visit))

@@ -38,6 +38,11 @@ async fn login_of(visit: &Visit, address: &str) -> Result<Option<String>, Failur
     Ok(if user.is_empty() { None } else { visit.login(&user).await.ok().map(|login| login.user) })
 }
 
+/// The card of a device that has just been allowed; nothing if it cannot send on port 25.
+pub(crate) async fn of_address(visit: &Visit, address: &str) -> Markup {
+    card(visit, address, "", "").await.unwrap_or_default()
+}
+
 /// The card of a login that has just got `password`. The password is shown whatever else fails.
 pub(crate) async fn with_password(visit: &Visit, user: &str, password: &str) -> Markup {
     card(visit, "", user, password).await.unwrap_or_else(
