@@ -55,7 +55,8 @@ async function refresh(source) {
     const fresh = page.getElementById(region.id);
     const selection = getSelection();
     const isSelected = selection !== null && !selection.isCollapsed && selection.containsNode(region, true);
-    if (fresh && !region.contains(document.activeElement) && !isSelected && fresh.innerHTML !== region.innerHTML) {
+    const isInUse = region.contains(document.activeElement) || region.querySelector(".shell[open]") !== null;
+    if (fresh && !isInUse && !isSelected && fresh.innerHTML !== region.innerHTML) {
       region.replaceChildren(...fresh.childNodes);
     }
   }

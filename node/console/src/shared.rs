@@ -44,6 +44,7 @@ pub(crate) struct Shared {
     pub(crate) api_description: OnceLock<bytes::Bytes>,
     pub(crate) status: SharedResult<v1::ClusterStatusReply>,
     pub(crate) queue: SharedResult<v1::QueueShapeReply>,
+    pub(crate) held: SharedResult<v1::QueueShapeReply>,
     pub(crate) refused_devices: SharedResult<v1::ListDevicesReply>,
 }
 
@@ -56,6 +57,7 @@ impl Default for Shared {
             api_description: OnceLock::new(),
             status: SharedResult::default(),
             queue: SharedResult::default(),
+            held: SharedResult::default(),
             refused_devices: SharedResult::default(),
         }
     }

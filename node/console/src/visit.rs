@@ -152,10 +152,17 @@ impl Visit {
 
     /// The queue by domain, as far as the nodes count it in a second.
     pub(crate) async fn queue(&self) -> Result<Arc<v1::QueueShapeReply>, Failure> {
-        let filter = Some(v1::QueueRequest { in_pages: true, ..Default::default() });
-        let call =
-            call!(self, queue_shape, v1::QueueShapeRequest { filter, by: "domain".to_owned(), counts_once: false });
-        self.console.shared.queue.get(self.visitor.revision, call).await
+        self.console.shared.queue.get(self.visitor.revision, self.shape("")).await
+    }
+
+    /// The same for the held messages.
+    pub(crate) async fn held(&self) -> Result<Arc<v1::QueueShapeReply>, Failure> {
+        self.console.shared.held.get(self.visitor.revision, self.shape("held")).await
+    }
+
+    async fn shape(&self, state: &str) -> Result<v1::QueueShapeReply, Failure> {
+        let filter = Some(v1::QueueRequest { state: state.to_owned(), in_pages: true, ..Default::default() });
+        call!(self, queue_shape, v1::QueueShapeRequest { filter, by: "domain".to_owned(), counts_once: false }).await
     }
 
     /// The first refused devices, and the totals of all devices.

@@ -48,6 +48,7 @@ pub(super) enum Call {
     Invite(v1::CreateConsoleLinkRequest),
     PutUser(v1::PutAdministratorRequest),
     CancelRule(String),
+    ResetQuota(v1::ResetQuotaRequest),
     Queue(Verb, Box<v1::QueueRequest>),
     Resend(Box<v1::MessageResendRequest>),
     Quarantine(v1::QuarantineRequest),
@@ -67,6 +68,7 @@ pub(super) enum Outcome {
     Written(v1::WriteReply, String),
     /// `more` has the nodes that are not through.
     Messages(v1::QueueChangeReply),
+    Reset(v1::ResetQuotaReply),
 }
 
 impl Call {
@@ -146,6 +148,18 @@ impl Call {
             Self::Invite(request) => {
                 let reply = send!(create_console_link, request);
                 return Ok(Outcome::Written(reply.written.unwrap_or_default(), reply.url));
+            }
+            // The call has no dry run.
+            Self::ResetQuota(v1::ResetQuotaRequest { client_ip, credential, .. }) if is_review => {
+                let all = admin.list_quotas(visit.request(v1::ListRequest::default(), true)).await?.into_inner().quotas;
+                let own = all
+                    .iter()
+                    .filter(|used| used.client_ip == client_ip && used.credential.eq_ignore_ascii_case(&credential));
+                let recipients = own.map(|used| used.day).fold(0, u32::saturating_add);
+                return Ok(Outcome::Reset(v1::ResetQuotaReply { recipients, ..Default::default() }));
+            }
+            Self::ResetQuota(request) => {
+                return Ok(Outcome::Reset(admin.reset_quota(visit.request(request, false)).await?.into_inner()));
             }
             Self::Quarantine(request) => {
                 let v1::QuarantineReply { messages, unreachable, errors, .. } = send!(queue_quarantine, request);

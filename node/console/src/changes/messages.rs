@@ -8,6 +8,7 @@ use super::call::{Call, Verb};
 use super::plan::{Plan, Undo};
 use crate::failure::Failure;
 use crate::pages::messages::Search;
+use crate::pages::queue::Selection;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::parts::check;
@@ -17,16 +18,24 @@ const SENT: Undo = Undo::Impossible("A message that was sent cannot be called ba
 const GONE: Undo = Undo::Impossible("This cannot be undone.");
 
 pub(super) async fn retry_one(visit: &Visit) -> Result<Plan, Failure> {
-    queue_plan(visit, "retry", visit.params.needed("id")?, String::new())
+    queue_plan(visit, "retry", visit.params.needed("id")?)
 }
 
 pub(super) async fn change(visit: &Visit) -> Result<Plan, Failure> {
-    queue_plan(visit, visit.params.text("verb"), visit.params.owned("id"), visit.params.owned("domain"))
+    queue_plan(visit, visit.params.text("verb"), visit.params.owned("id"))
 }
 
-/// A change of the message `id`, or of those for `domain`. The service refuses it without both.
-fn queue_plan(visit: &Visit, word: &str, id: String, domain: String) -> Result<Plan, Failure> {
-    let opposite = |verb| Undo::Opposite(url("/change/queue", &[("verb", verb), ("id", &id), ("domain", &domain)]));
+/// A change of the message `id`, or of the messages that the filters select. The service refuses it without both.
+fn queue_plan(visit: &Visit, word: &str, id: String) -> Result<Plan, Failure> {
+    let selection = Selection::of(visit);
+    // Holding changes the state.
+    let opposite = |verb| {
+        let filters = selection.fields.iter().copied().filter(|(name, _)| *name != "state");
+        Undo::Opposite(url(
+            "/change/queue",
+            &[("verb", verb), ("id", id.as_str())].into_iter().chain(filters).collect::<Vec<_>>(),
+        ))
+    };
     let (verb, label, done, undo, warning) = match word {
         "retry" => (Verb::Retry, "Retry", "will be tried now", SENT, ""),
         "hold" => (Verb::Hold, "Hold", "held", opposite("release"), "Messages that arrive later are not held."),
@@ -39,19 +48,19 @@ fn queue_plan(visit: &Visit, word: &str, id: String, domain: String) -> Result<P
         }
         _ => return Err(Failure::invalid("the change is not known", format!("it is \"{word}\""))),
     };
-    let command = Command::new(&format!("queue {word}")).option("id", &id).option("domain", &domain);
+    let command = selection.command(word).option("id", &id);
     let (what, back) = match id.as_str() {
-        "" => (format!("the messages for {domain}"), "/queue".to_owned()),
+        "" => (format!("the {}", selection.words()), "/queue".to_owned()),
         id => (format!("message {id}"), url("/messages", &[("id", id)])),
     };
     // What has arrived since the review was not counted in it, and must not be destroyed.
     let reviewed_ms: Option<i64> = visit.params.parsed("reviewed_at")?;
     let since_review = reviewed_ms
         .map(|at_ms| u64::try_from(Timestamp::now().as_millisecond().saturating_sub(at_ms) / 1000).unwrap_or(0));
-    let older_than_secs =
-        since_review.filter(|_| id.is_empty() && !domain.is_empty() && matches!(verb, Verb::Bounce | Verb::Delete));
+    let older_than_secs = since_review
+        .filter(|_| id.is_empty() && !selection.fields.is_empty() && matches!(verb, Verb::Bounce | Verb::Delete));
     let ids = Some(id).into_iter().filter(|id| !id.is_empty()).collect();
-    let call = Call::Queue(verb, Box::new(v1::QueueRequest { ids, domain, older_than_secs, ..Default::default() }));
+    let call = Call::Queue(verb, Box::new(v1::QueueRequest { ids, older_than_secs, ..selection.request }));
     let checks = if warning.is_empty() { maud::Markup::default() } else { check(Tone::Warning, warning) };
     Ok(Plan { checks, undo, ..Plan::new(format!("{label} {what}"), done.to_owned(), command, call, back) })
 }
@@ -97,4 +106,16 @@ pub(super) async fn quarantine(visit: &Visit) -> Result<Plan, Failure> {
         (format!("{label} message {id}"), Command::new(&format!("queue quarantine {verb}")).argument(&id));
     let call = Call::Quarantine(v1::QuarantineRequest { verb: verb.to_owned(), ids: vec![id], ..Default::default() });
     Ok(Plan { undo, ..Plan::new(title, done.to_owned(), command, call, "/queue") })
+}
+
+pub(super) async fn reset_quota(visit: &Visit) -> Result<Plan, Failure> {
+    let credential = visit.params.owned("credential");
+    let client_ip = if credential.is_empty() { visit.params.needed("client-ip")? } else { String::new() };
+    let command = Command::new("quota reset").option("client-ip", &client_ip).option("credential", &credential);
+    let (title, done) =
+        (format!("Reset the quota of {client_ip}{credential}"), format!("{client_ip}{credential} counts from 0 again"));
+    let back = url("/queue", &[("client-ip", &client_ip), ("credential", &credential)]);
+    let checks = check(Tone::Warning, "Held messages stay held until you release them.");
+    let call = Call::ResetQuota(v1::ResetQuotaRequest { client_ip, credential, this_node_only: false });
+    Ok(Plan { checks, undo: GONE, ..Plan::new(title, done, command, call, back) })
 }

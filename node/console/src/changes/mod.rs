@@ -60,6 +60,7 @@ pub(crate) const ACTIONS: &[Action] = &[
     linked!("/change/queue", "Retry, hold, release, return or delete messages", Queue, ChangeMessages, messages::change),
     linked!("/change/resend", "Send failed messages again", Messages, ChangeMessages, messages::resend),
     linked!("/change/cancel-rule", "Cancel a queue rule", Queue, ChangeMessages, messages::cancel_rule),
+    linked!("/change/reset-quota", "Reset a quota", Queue, ResetClients, messages::reset_quota),
     linked!("/change/quarantine", "Release or delete a quarantined message", Queue, ChangeMessages, messages::quarantine),
     asked!("/change/new-connector", "Create a connector", Connectors, Administer, connectors::new_form, connectors::create),
     asked!("/change/edit-connector", "Edit a connector", Connectors, Administer, connector_form::form, connectors::edit),

@@ -16,8 +16,8 @@ use crate::pages::{card, dkim, nodes};
 use crate::params::{CARRIED, url};
 use crate::ui::command::Command;
 use crate::ui::forms::{Field, from_setup};
-use crate::ui::parts;
 use crate::ui::parts::{answer, begin, changes, check, differences, gap, guard_check, mark, problem, shape};
+use crate::ui::remedies;
 use crate::ui::text::{count, sentence, text};
 use crate::visit::{Page, Visit, call};
 
@@ -59,7 +59,9 @@ fn address_for_history(visit: &Visit, action: &Action) -> String {
 
 async fn step(visit: &Visit, action: &Action) -> Result<Page, Failure> {
     let step = visit.params.text("step");
-    if action.form.is_some() && !matches!(step, "review" | "apply") {
+    let is_real = visit.is_post && step == "apply";
+    // The service refuses a lower role too, but not every review is a dry run.
+    if action.form.is_some() && !matches!(step, "review" | "apply") || !is_real && !visit.has(action.role) {
         return form(visit, action, None).await;
     }
     let plan = match (action.plan)(visit).await {
@@ -68,7 +70,7 @@ async fn step(visit: &Visit, action: &Action) -> Result<Page, Failure> {
         Ok(plan) => plan,
         Err(failure) => return form(visit, action, Some(failure)).await,
     };
-    let is_real = visit.is_post && step == "apply";
+
     let options = WriteOptions { dry_run: !is_real, ..write_options(visit)? };
     let command = plan.command.clone().switch("accept-risk", options.accept_risk).option("reason", &options.reason);
     match plan.call.clone().make(visit, options.clone()).await {
@@ -165,7 +167,8 @@ fn review(
 /// What a change would do, or what it `has_done`.
 fn effects(visit: &Visit, plan: &Plan, outcome: &Outcome, has_done: bool) -> Markup {
     let checks = match outcome {
-        Outcome::Written(write, _) => write_checks(write, has_done),
+        Outcome::Written(write, _) => write_checks(visit, write, has_done),
+        Outcome::Reset(_) => Markup::default(),
         Outcome::Messages(reply) => message_checks(reply, has_done),
     };
     let own = if has_done { Markup::default() } else { plan.checks.clone() };
@@ -177,6 +180,7 @@ fn effects(visit: &Visit, plan: &Plan, outcome: &Outcome, has_done: bool) -> Mar
                 @else { (answer(Tone::Good, "The cluster would accept this change.", "It was tried on a copy; nothing has changed yet.")) }
             },
             Outcome::Written(..) => (answer(Tone::Warning, "This would change nothing.", "It is so already.")),
+            Outcome::Reset(reply) => (answer(Tone::Good, &format!("This forgets {} of the last day.", count(reply.recipients.into(), "recipient")), "Nothing has changed yet.")),
             Outcome::Messages(reply) => (answer(
                 if reply.changed == 0 { Tone::Warning } else { Tone::Good },
                 &format!("This concerns {}{}.", if reply.more.is_empty() { "" } else { "more than " }, messages(reply.changed)),
@@ -188,6 +192,7 @@ fn effects(visit: &Visit, plan: &Plan, outcome: &Outcome, has_done: bool) -> Mar
                 (differences(&write.differences))
                 @if write.has_more_differences { p { "More would change than these " (write.differences.len()) " objects." } }
             }
+            Outcome::Reset(reply) => (gap(&reply.unreachable, "Its counts may come back.")),
             Outcome::Messages(reply) => (gap(&reply.unreachable, "Its messages are not included.")),
         }
         @if !(own.0.is_empty() && checks.0.is_empty()) { ul.checks { (own) (checks) } }
@@ -201,14 +206,14 @@ fn effects(visit: &Visit, plan: &Plan, outcome: &Outcome, has_done: bool) -> Mar
     }
 }
 
-fn write_checks(write: &v1::WriteReply, has_done: bool) -> Markup {
+fn write_checks(visit: &Visit, write: &v1::WriteReply, has_done: bool) -> Markup {
     let when = if has_done { "From now on" } else { "From then on" };
     html! {
         @if let Some(guard) = write.guard.as_ref().filter(|guard| guard.addresses <= guard.addresses_max) { (guard_check(guard)) }
         @for gain in &write.gains {
             (check(Tone::Warning, &format!("{when}, {} may send to anyone without a login, by connector {}.", gain.range, gain.after)))
         }
-        (parts::warnings(&of_change(write)))
+        (remedies::warnings(visit, &of_change(write)))
     }
 }
 
@@ -231,8 +236,18 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
             (tone, plan.done.clone(), detail, secret.as_str())
         }
         Outcome::Written(..) => (Tone::Warning, "Nothing was changed".to_owned(), "It was so already.".to_owned(), ""),
+        Outcome::Reset(reply) => {
+            visit.console.shared.status.forget().await;
+            (
+                if reply.unreachable.is_empty() { Tone::Good } else { Tone::Warning },
+                plan.done.clone(),
+                String::new(),
+                "",
+            )
+        }
         Outcome::Messages(reply) => {
-            tokio::join!(visit.console.shared.queue.forget(), visit.console.shared.status.forget());
+            let shared = &visit.console.shared;
+            tokio::join!(shared.queue.forget(), shared.held.forget(), shared.status.forget());
             let is_whole = reply.changed > 0 && reply.unreachable.is_empty() && reply.more.is_empty();
             let detail = if reply.changed == 0 && reply.held_by_rules.is_empty() {
                 "No message matched any more, or it was so already."
@@ -253,7 +268,7 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
             Some(url("/change/undo", &[("revision", &write.revision.to_string())]))
         }
         (Undo::Opposite(address), _) => Some(address.clone()),
-        (Undo::History, Outcome::Messages(_)) => None,
+        (Undo::History, _) => None,
     };
     let (sequel, source) = match &plan.sequel {
         Sequel::Nothing => (Markup::default(), None),

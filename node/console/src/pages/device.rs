@@ -16,6 +16,7 @@ use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::parts::{answer, begin, changes, class, mark, shape};
+use crate::ui::remedies::{advice, buttons};
 use crate::ui::text::{capital, count, moment, sentence, short, text, when};
 use crate::visit::{Visit, call};
 
@@ -58,6 +59,11 @@ pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
             allowed_since(visit, address, &explained).await?,
             format!("Its attempt at {} was refused, and has to be repeated.", moment(&refusal.time)),
         ),
+        (None, Some(device)) if !device.held_by_quota.is_empty() => (
+            Tone::Warning,
+            "This device has used its quota, so its new messages are held.".to_owned(),
+            sentence(&device.held_by_quota),
+        ),
         (None, Some(device)) if device.is_silent => (
             Tone::Warning,
             format!("This device has sent nothing since {}.", moment(&device.last_sent)),
@@ -83,7 +89,10 @@ pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
         refusal.as_ref().map(|refusal| &refusal.helo).filter(|helo| !helo.is_empty()).or_else(|| Some(&device?.helo));
     let mend = match &refusal {
         Some(refusal) if tone == Tone::Bad => mending(visit, refusal).await,
-        _ => Markup::default(),
+        _ => device
+            .filter(|device| !device.held_by_quota.is_empty())
+            .map(|device| over_quota(visit, device))
+            .unwrap_or_default(),
     };
     // `explain` cannot repeat such a refusal, and would name another.
     let shown = match is_explained {
@@ -111,7 +120,7 @@ pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
                 }
                 @if let Some(device) = device { (facts(device)) }
                 (mend)
-                @if is_refused_now && is_explained && !may_help { @for remedy in &explained.remedies { (Command::remedy(remedy)) } }
+                @if is_refused_now && is_explained && !may_help { (remedies(visit, &explained)) }
                 @if allow.0.is_empty() { (shown) }
             }
             (allow)
@@ -137,7 +146,7 @@ pub(super) async fn tested(visit: &Visit, request: ExplainIpRequest) -> Result<M
                 (answer(tone, &first, &more))
                 (steps(&request, &explained, None))
                 p.muted.small { "The device would get " samp { (text(&explained.reply)) } }
-                @if !may_help { @for remedy in &explained.remedies { (Command::remedy(remedy)) } }
+                @if !may_help { (remedies(visit, &explained)) }
                 @if allow.0.is_empty() { (command(&request)) }
             }
             (allow)
@@ -242,6 +251,19 @@ async fn mending(visit: &Visit, refusal: &Refusal) -> Markup {
         return Markup::default();
     };
     html! { div.row { (changes(visit, "", &possible)) } }
+}
+
+fn over_quota(visit: &Visit, device: &Device) -> Markup {
+    let client = if device.user.is_empty() { ("client-ip", &*device.address) } else { ("credential", &*device.user) };
+    html! { div.row { (changes(visit, "", &[
+        begin("Its held messages", "/queue", &[client, ("state", "held")]),
+        begin("Release", "/change/queue", &[client, ("verb", "release")]),
+        begin("Reset the quota", "/change/reset-quota", &[client]),
+    ])) } }
+}
+
+fn remedies(visit: &Visit, explained: &ExplainIpReply) -> Markup {
+    html! { @if let Some(buttons) = buttons(visit, &explained.remedies) { div.row { (buttons) } } (advice(&explained.remedies)) }
 }
 
 /// The index in [`STEPS`] at which a refusal came.

@@ -1,7 +1,6 @@
 //! The overview: whether mail flows, the figures of the day, what needs attention, and the path of a message.
 
 use maud::{Markup, html};
-use posthouse_client::advice::remedy_words;
 use posthouse_client::devices::refusal_in_words;
 use posthouse_client::messages::{hop_error, messages};
 use posthouse_client::parse::grouped;
@@ -14,6 +13,7 @@ use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::parts::{class, gap, icon, mark, shape};
+use crate::ui::remedies::{advice, buttons};
 use crate::ui::text::{capital, count, distance, sentence, short, text};
 use crate::visit::{Page, Visit, call};
 
@@ -23,16 +23,17 @@ const BARS: usize = 14;
 const FEW: usize = 4;
 
 pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
-    let (status, devices, queue, oldest, changes) = tokio::try_join!(
+    let (status, devices, queue, held, oldest, changes) = tokio::try_join!(
         visit.status(),
         visit.refused_devices(),
         visit.queue(),
+        visit.held(),
         call!(visit, queue_list, v1::QueueRequest { limit: 1, in_pages: true, ..Default::default() }),
         call!(visit, list_audit, v1::ListAuditRequest { limit: FEW as u32, without_nodes: true, ..Default::default() }),
     )?;
     let totals = devices.totals.clone().unwrap_or_default();
     let (tone, title, detail) = verdict(&status);
-    let attention = attention(&status, &devices, &queue);
+    let attention = attention(visit, &status, &devices, [&queue, &held]);
     let content = html! {
         div.stack #overview data-live {
             div.verdict { (mark(Some(tone), shape(tone))) div { h1 { (title) } p.muted { (text(&detail)) } } }
@@ -46,7 +47,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
                 }
                 (latest(&changes.records, "/history"))
             }
-            (path(&status, &totals, &queue))
+            (path(&status, &totals, [&queue, &held]))
         }
         (Command::new("status"))
     };
@@ -120,27 +121,41 @@ pub(super) fn bars(days: &[u64]) -> Markup {
 
 /// A line of "Needs attention". `link` has the label and the address of its button.
 fn item(tone: Tone, symbol: &str, title: &str, detail: Markup, link: Option<(&str, &str)>) -> Markup {
-    html! {
-        li {
-            (mark(Some(tone), symbol))
-            div { strong { (text(&capital(title))) } p.muted.small { (detail) } }
-            @if let Some((label, address)) = link { a.button href=(address) { (label) } }
-        }
-    }
+    line(mark(Some(tone), symbol), title, html! { p.muted.small { (detail) } }, link.map(button))
 }
 
-fn remedies(remedies: &[v1::Remedy]) -> Markup {
-    html! { @for remedy in remedies { code { (text(&remedy_words(remedy))) } } }
+/// A warning, with the buttons of its remedies or else with `link`.
+fn remedied(
+    visit: &Visit,
+    tone: Tone,
+    [title, cause]: [&str; 2],
+    remedies: &[v1::Remedy],
+    link: Option<(&str, &str)>,
+) -> Markup {
+    let detail = html! { p.muted.small { (text(&capital(cause))) } (advice(remedies)) };
+    line(mark(Some(tone), shape(tone)), title, detail, buttons(visit, remedies).or_else(|| link.map(button)))
 }
 
-fn attention(status: &ClusterStatusReply, devices: &ListDevicesReply, queue: &QueueShapeReply) -> Vec<Markup> {
+fn line(mark: Markup, title: &str, detail: Markup, buttons: Option<Markup>) -> Markup {
+    html! { li { (mark) div { strong { (text(&capital(title))) } (detail) } @if let Some(buttons) = buttons { span.row { (buttons) } } } }
+}
+
+fn button((label, address): (&str, &str)) -> Markup {
+    html! { a.button href=(address) { (label) } }
+}
+
+fn attention(
+    visit: &Visit,
+    status: &ClusterStatusReply,
+    devices: &ListDevicesReply,
+    [queue, held]: [&QueueShapeReply; 2],
+) -> Vec<Markup> {
     let (mut all, totals) = (Vec::new(), devices.totals.clone().unwrap_or_default());
     let verb = |number: u64, one: &'static str, many: &'static str| if number == 1 { one } else { many };
     // The rows of the queue say the same as the risks and warnings about waiting messages.
     for risk in status.mail_risks.iter().filter(|risk| risk.kind != "waits_for_next_hop") {
         let link = if risk.kind == "route_fails" { ("Open routes", "/routes") } else { ("Open nodes", "/nodes") };
-        let detail = html! { (text(&capital(&risk.cause))) (remedies(&risk.remedies)) };
-        all.push(item(Tone::Bad, "no", &risk.summary, detail, Some(link)));
+        all.push(remedied(visit, Tone::Bad, [&risk.summary, &risk.cause], &risk.remedies, Some(link)));
     }
     if let Some((device, refusal)) =
         devices.devices.first().and_then(|device| Some((device, device.last_refusal.as_ref()?)))
@@ -158,6 +173,19 @@ fn attention(status: &ClusterStatusReply, devices: &ListDevicesReply, queue: &Qu
             &title,
             short(&hop_error(&row.last_error)),
             Some(("Open queue", "/queue")),
+        ));
+    }
+    if held.letters > 0 || status.warning_details.iter().any(|warning| warning.kind == "held") {
+        let title = match held.more.is_empty() {
+            true => format!("{} {} held", messages(held.letters), verb(held.letters, "is", "are")),
+            false => "messages are held".to_owned(),
+        };
+        all.push(item(
+            Tone::Warning,
+            "clock",
+            &title,
+            text("By a person, a rule or a quota"),
+            Some(("Open queue", "/queue?state=held")),
         ));
     }
     let kept: u64 = status.members.iter().map(|member| member.kept).sum();
@@ -187,22 +215,22 @@ fn attention(status: &ClusterStatusReply, devices: &ListDevicesReply, queue: &Qu
         all.push(item(Tone::Warning, "warn", &trouble, Markup::default(), Some(("Open nodes", "/nodes"))));
     }
     for warning in
-        status.warning_details.iter().filter(|warning| !matches!(warning.kind.as_str(), "waiting" | "failed"))
+        status.warning_details.iter().filter(|warning| !matches!(warning.kind.as_str(), "waiting" | "failed" | "held"))
     {
         let link = match warning.kind.as_str() {
             "node" | "front" | "clock" | "certificate" => Some(("Open nodes", "/nodes")),
             "route" => Some(("Open routes", "/routes")),
             "connector" | "shared_address" => Some(("Open connectors", "/connectors")),
-            "quota" | "held" => Some(("Open queue", "/queue")),
+            "quota" => Some(("Open queue", "/queue")),
             "settings" => Some(("Open settings", "/settings")),
             _ => None,
         };
-        all.push(item(Tone::Warning, "warn", &warning.text, remedies(&warning.remedies), link));
+        all.push(remedied(visit, Tone::Warning, [&warning.text, ""], &warning.remedies, link));
     }
     all
 }
 
-fn path(status: &ClusterStatusReply, totals: &DeviceTotals, queue: &QueueShapeReply) -> Markup {
+fn path(status: &ClusterStatusReply, totals: &DeviceTotals, [queue, held]: [&QueueShapeReply; 2]) -> Markup {
     let stop = |address: &str, tone: Option<Tone>, symbol: &str, name: &str, detail: &str| {
         html! { li { a class=[tone.map(class)] href=(address) { (icon(symbol)) (short(name)) span { (detail) } } } }
     };
@@ -231,8 +259,13 @@ fn path(status: &ClusterStatusReply, totals: &DeviceTotals, queue: &QueueShapeRe
                 } } }
                 li { h3 { "Queue, by domain" } ul {
                     @for row in queue.rows.iter().take(FEW) {
-                        @let (tone, symbol, word) = if row.last_error.is_empty() { (Tone::Good, "ok", "queued") } else { (Tone::Warning, "clock", "deferred") };
-                        (stop(&url("/queue", &[("domain", &row.key)]), Some(tone), symbol, &row.key, &format!("{} {word}", grouped(row.total))))
+                        @let (tone, symbol, number, word) = match held.rows.iter().find(|held| held.key == row.key) {
+                            Some(held) => (Tone::Warning, "clock", held.total, "held"),
+                            None if row.last_error.is_empty() => (Tone::Good, "ok", row.total, "queued"),
+                            None => (Tone::Warning, "clock", row.total, "deferred"),
+                        };
+                        @let of = if number < row.total { format!(" of {}", grouped(row.total)) } else { String::new() };
+                        (stop(&url("/queue", &[("domain", &row.key)]), Some(tone), symbol, &row.key, &format!("{}{of} {word}", grouped(number))))
                     }
                     @if queue.rows.is_empty() { (stop("/queue", Some(Tone::Good), "ok", "Empty", "")) }
                 } }

@@ -10,7 +10,8 @@ use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::parts::{Table, answer, badge, begin, changes, gap};
-use crate::ui::text::{count, short, text, when};
+use crate::ui::remedies::QUEUE_FILTERS;
+use crate::ui::text::{capital, count, short, text, when};
 use crate::visit::{Page, ROWS, Visit, call};
 
 /// The columns of `by_age`.
@@ -19,21 +20,49 @@ const AGES: [&str; 7] =
 /// Begins the name of the field that has the position of a node.
 const AFTER: &str = "after.";
 
+/// The messages that the fields of a page or a change select.
+pub(crate) struct Selection<'a> {
+    /// Those that are not empty.
+    pub(crate) fields: Vec<(&'a str, &'a str)>,
+    pub(crate) request: v1::QueueRequest,
+}
+
+impl<'a> Selection<'a> {
+    pub(crate) fn of(visit: &'a Visit) -> Self {
+        let fields = QUEUE_FILTERS.map(|name| (name, visit.params.text(name)));
+        let [domain, client_ip, credential, state] = fields.map(|(_, value)| value.to_owned());
+        let request = v1::QueueRequest { domain, client_ip, credential, state, ..Default::default() };
+        Self { fields: fields.into_iter().filter(|(_, value)| !value.is_empty()).collect(), request }
+    }
+
+    /// `held messages of 10.20.31.7 for partner.example`.
+    pub(crate) fn words(&self) -> String {
+        let v1::QueueRequest { domain, client_ip, credential, state, .. } = &self.request;
+        let parts = [("of", client_ip), ("of login", credential), ("for", domain)]
+            .into_iter()
+            .filter(|(_, value)| !value.is_empty());
+        let first = format!("{} messages", if state == "retry" { "deferred" } else { state });
+        parts.fold(first.trim().to_owned(), |words, (word, value)| format!("{words} {word} {value}"))
+    }
+
+    pub(crate) fn command(&self, verb: &str) -> Command {
+        self.fields
+            .iter()
+            .fold(Command::new(&format!("queue {verb}")), |command, (name, value)| command.option(name, value))
+    }
+}
+
 pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
-    let domain = visit.params.text("domain");
+    let selection = Selection::of(visit);
+    let is_all = selection.fields.is_empty();
     let after =
         visit.params.iter().filter_map(|(name, place)| Some((name.strip_prefix(AFTER)?.to_owned(), place.to_owned())));
     // Each node answers with its own rows.
     let limit = ROWS.div_ceil(visit.visitor.nodes.len().max(1) as u32);
-    let request = v1::QueueRequest {
-        domain: domain.to_owned(),
-        after: after.collect(),
-        limit,
-        in_pages: true,
-        ..Default::default()
-    };
-    let (shape, listed, rules, quarantine, nodes) = tokio::try_join!(
+    let request = v1::QueueRequest { after: after.collect(), limit, in_pages: true, ..selection.request.clone() };
+    let (shape, held, listed, rules, quarantine, nodes) = tokio::try_join!(
         visit.queue(),
+        visit.held(),
         visit.scan(call!(visit, queue_list, request)),
         call!(visit, list_queue_rules, v1::ListRequest::default()),
         call!(visit, queue_quarantine, v1::QuarantineRequest::default()),
@@ -43,21 +72,23 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let kept: u64 = nodes.nodes.iter().map(|node| node.kept).sum();
     let places: Vec<(String, &String)> =
         listed.more.iter().map(|(node, place)| (format!("{AFTER}{node}"), place)).collect();
-    let next: Vec<(&str, &str)> =
-        places.iter().map(|(name, place)| (name.as_str(), place.as_str())).chain([("domain", domain)]).collect();
-    let title =
-        if domain.is_empty() { "Messages, the oldest first".to_owned() } else { format!("Messages for {domain}") };
+    let next: Vec<(&str, &str)> = places
+        .iter()
+        .map(|(name, place)| (name.as_str(), place.as_str()))
+        .chain(selection.fields.iter().copied())
+        .collect();
+    let title = if is_all { "Messages, the oldest first".to_owned() } else { capital(&selection.words()) };
     let content = html! {
         div.row { h1 { "Queue" } @if kept > 0 { a.button.end href="/messages?status=kept" { (count(kept, "failed message")) " kept" } } }
         div.stack #queue data-live {
-            (verdict(&shape, queued))
+            (verdict(&shape, queued, held.letters))
             (gap(&[shape.unreachable.as_slice(), &listed.unreachable].concat(), "Its messages are not shown. The messages of a node that stays away are taken over."))
             @if !shape.arriving.is_empty() { (answer(Tone::Warning, &format!("Messages of {} may be missing.", shape.arriving.join(" and ")), "Another node is taking them over.")) }
             @if !shape.rows.is_empty() { (domains(visit, &shape)) }
-            @if !listed.messages.is_empty() || !domain.is_empty() || !places.is_empty() {
+            @if !listed.messages.is_empty() || !is_all || !places.is_empty() {
                 (Table {
                     empty: if places.is_empty() { "No further message waits." } else { "None in this part of the queue." },
-                    control: (!domain.is_empty()).then(|| domain_changes(visit, domain)),
+                    control: (!is_all).then(|| changes_of(visit, &selection)),
                     foot: (!places.is_empty()).then(|| html! { a href=(url("/queue", &next)) { "Next" } }),
                     ..Table::new(&title, &["Received", "From", "To", "State", "Next attempt", "Last error"], listed.messages.iter().map(message))
                 })
@@ -67,12 +98,12 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
                 (Table::new("Quarantine", &["Message", "From", "To", "Why", "_Changes"], quarantine.messages.iter().take(ROWS as usize).map(|one| quarantined(visit, one))))
             }
         }
-        (Command::new(if domain.is_empty() { "queue shape" } else { "queue list" }).option("domain", domain))
+        (selection.command(if is_all { "shape" } else { "list" }))
     };
     Ok(Page::new("Queue", content).live(visit))
 }
 
-fn verdict(shape: &QueueShapeReply, queued: u64) -> Markup {
+fn verdict(shape: &QueueShapeReply, queued: u64, held: u64) -> Markup {
     let verb = |number: u64| if number == 1 { "waits" } else { "wait" };
     match shape.rows.iter().find(|row| !row.last_error.is_empty()) {
         Some(row) => answer(
@@ -85,6 +116,16 @@ fn verdict(shape: &QueueShapeReply, queued: u64) -> Markup {
                 row.key
             ),
             &hop_error(&row.last_error),
+        ),
+        None if held > 0 => answer(
+            Tone::Warning,
+            &format!(
+                "{} of {} in the queue {} held.",
+                grouped(held),
+                messages(queued),
+                if held == 1 { "is" } else { "are" }
+            ),
+            "A held message waits until it is released, or until its rule ends.",
         ),
         None if queued == 0 && !shape.unreachable.is_empty() => Markup::default(),
         None if queued == 0 => answer(Tone::Good, "Nothing waits.", "The queue of every node is empty."),
@@ -114,12 +155,12 @@ fn domains(visit: &Visit, shape: &QueueShapeReply) -> Markup {
     html! { (Table { foot, ..Table::new("By domain", &["Domain", "Messages", "Oldest", "Last error", "_Changes"], shape.rows.iter().take(ROWS as usize).map(row)) }) }
 }
 
-fn domain_changes(visit: &Visit, domain: &str) -> Markup {
+fn changes_of(visit: &Visit, selection: &Selection<'_>) -> Markup {
     let verbs = [("Hold", "hold"), ("Release", "release"), ("Return to senders", "bounce"), ("Delete", "delete")];
-    let fields = verbs.map(|(_, verb)| [("verb", verb), ("domain", domain)]);
+    let fields = verbs.map(|(_, verb)| [&[("verb", verb)], selection.fields.as_slice()].concat());
     let all: Vec<_> =
         verbs.iter().zip(&fields).map(|((label, _), fields)| begin(label, "/change/queue", fields)).collect();
-    html! { div.row { (changes(visit, domain, &all)) } }
+    html! { div.row { (changes(visit, &selection.words(), &all)) } }
 }
 
 fn message(message: &QueuedMessage) -> Markup {

@@ -7,6 +7,7 @@ pub(crate) mod forms;
 pub(crate) mod frame;
 pub(crate) mod list;
 pub(crate) mod parts;
+pub(crate) mod remedies;
 pub(crate) mod setting_words;
 pub(crate) mod tested;
 pub(crate) mod text;

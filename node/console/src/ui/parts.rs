@@ -68,15 +68,6 @@ pub(crate) fn guard_check(guard: &v1::GuardCount) -> Markup {
     check(Tone::Good, &format!("The open-relay guard agrees: the connector would relay for {}.", guard_words(guard)))
 }
 
-/// The warnings about a change or a test, as lines of a list of checks.
-pub(crate) fn warnings(warnings: &[v1::Warning]) -> Markup {
-    let words = |warning: &v1::Warning| match warning.command.as_str() {
-        "" => sentence(&warning.text),
-        remedies => format!("{}: {remedies}", capital(&warning.text)),
-    };
-    html! { @for warning in warnings { (check(Tone::Warning, &words(warning))) } }
-}
-
 /// Names the nodes that did not answer, and what is `missing` without them.
 pub(crate) fn gap(unreachable: &[String], missing: &str) -> Markup {
     let mut names = unreachable.to_vec();
