@@ -1,6 +1,6 @@
 //! Devices and their refusals in words that need no knowledge of SMTP.
 
-use posthouse_proto::v1::{Device, Refusal};
+use posthouse_proto::v1::{Device, ExplainIpRequest, Refusal};
 use posthouse_smtp::mail::{Reply, reply};
 
 use crate::replies;
@@ -11,6 +11,7 @@ pub fn state(device: &Device) -> (Tone, &'static str) {
     match device {
         Device { is_refused: true, .. } => (Tone::Bad, "refused"),
         _ if !device.held_by_quota.is_empty() => (Tone::Warning, "held"),
+        Device { is_allowed_now: true, .. } => (Tone::Good, "allowed"),
         Device { is_silent: true, .. } => (Tone::Warning, "silent"),
         Device { is_new: true, .. } => (Tone::Good, "new"),
         _ if device.last_sent.is_empty() => (Tone::Warning, "never sent"),
@@ -47,4 +48,12 @@ pub fn is_about_address(refusal: &Refusal) -> bool {
 /// Whether the client got this reply, where several replies have the same codes. Sessions add to its text.
 pub fn has_reply(refusal: &Refusal, reply: &Reply) -> bool {
     refusal.reply.starts_with(&reply.to_string())
+}
+
+/// The attempt that ended in `refusal`, to be tried again.
+pub fn attempt(address: &str, refusal: Option<&Refusal>) -> ExplainIpRequest {
+    let Refusal { port, sender, recipient, user, kind, is_tls, .. } = refusal.cloned().unwrap_or_default();
+    let recipients = Some(recipient).into_iter().filter(|recipient| !recipient.is_empty()).collect();
+    let user = if kind == "login" { String::new() } else { user };
+    ExplainIpRequest { ip: address.to_owned(), port, sender, recipients, user, tls: is_tls, ..Default::default() }
 }

@@ -168,7 +168,7 @@ impl Visit {
     /// The first refused devices, and the totals of all devices.
     pub(crate) async fn refused_devices(&self) -> Result<Arc<v1::ListDevicesReply>, Failure> {
         let request = v1::ListDevicesRequest { state: "refused".to_owned(), limit: ROWS, ..Default::default() };
-        self.console.shared.refused_devices.get(0, call!(self, list_devices, request)).await
+        self.console.shared.refused_devices.get(self.visitor.revision, call!(self, list_devices, request)).await
     }
 
     pub(crate) async fn connectors(&self) -> Result<Vec<v1::Connector>, Failure> {

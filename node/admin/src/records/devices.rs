@@ -6,6 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use futures_util::future::OptionFuture;
+use posthouse_client::devices::{attempt, is_about_address};
 use posthouse_core::records::devices::{DAYS, Device};
 use posthouse_policy::connector::{OverQuota, RemoteIpRange, SMTP_PORT};
 use posthouse_policy::limits::QuotaAccount;
@@ -21,6 +22,7 @@ use super::refusals::refusal_out;
 use super::sessions::source;
 use crate::cluster::shared_addresses;
 use crate::config::allowlist::check_connector;
+use crate::config::explain::explain_ip;
 use crate::context::Context;
 use crate::messages::queue::limit;
 use crate::problem::reject;
@@ -73,11 +75,15 @@ pub(crate) async fn list(
         context.quotas.list(&view.state).into_iter().filter(|(_, used)| used.action() == Some(OverQuota::Hold));
     let holding: HashMap<_, _> =
         holding.filter_map(|(account, used)| Some((account.client, used.reached()?))).collect();
+    let context = Arc::clone(context);
     let reply = run_blocking(move || {
         let (new_since, refused_since) = (rfc3339(now.ms - NEW_DAYS * DAY_MS), rfc3339(now.ms - DAY_MS));
         for device in &mut devices {
             device.is_new = device.first_seen >= new_since;
-            device.is_refused = is_refused(device, &refused_since);
+            let was_refused = is_refused(device, &refused_since);
+            let is_mended = was_refused && is_allowed_now(&context, &view, device).unwrap_or(false);
+            let has_sent = device.last_refusal.as_ref().is_some_and(|refusal| refusal.time < device.last_sent);
+            (device.is_refused, device.is_allowed_now) = (was_refused && !is_mended, is_mended && !has_sent);
             device.is_silent = now.has_all_nodes && is_silent(device, now);
             device.is_shared = shared.contains(&device.address);
             let user = Some(device.user.as_str()).filter(|user| !user.is_empty());
@@ -250,6 +256,19 @@ fn is_refused(device: &v1::Device, since: &str) -> bool {
             !refusal.recipient.is_empty() && (&refusal.connector, &refusal.user) == (&device.connector, &device.user);
         refusal.time.as_str() >= since && (refusal.time >= device.last_sent || may_last)
     })
+}
+
+/// Whether the last attempt of a device, which was refused for its address, would be accepted now.
+fn is_allowed_now(context: &Context, view: &StateView, device: &v1::Device) -> Option<bool> {
+    let refusal = device.last_refusal.as_ref().filter(|refusal| is_about_address(refusal))?;
+    let local = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), u16::try_from(refusal.port).ok()?);
+    let connector = view.table.find(local, device.address.parse().ok()?, now_ms())?.connector;
+    // The whole test would be too slow for the thousands of addresses of a port scan.
+    if connector.name == refusal.connector && !connector.relays_anonymously() {
+        return Some(false);
+    }
+    let request = attempt(&device.address, Some(refusal));
+    Some(explain_ip(view, &request, None, &context.quotas, &|_, _, _| None).ok()?.verdict == "accept")
 }
 
 /// Whether a device has paused for twice its longest pause, and at least two days. After four weeks it counts as gone.

@@ -2,9 +2,10 @@
 
 use maud::{Markup, html};
 use posthouse_client::connector::values;
+use posthouse_client::devices::attempt;
 use posthouse_client::words::{Tone, is_any};
 use posthouse_policy::state::Task;
-use posthouse_proto::v1::{self, Device, ExplainIpRequest, Refusal};
+use posthouse_proto::v1::{self, Device, ExplainIpRequest};
 use posthouse_smtp::mail::is_internal;
 
 use crate::failure::Failure;
@@ -22,14 +23,6 @@ pub(crate) async fn find(visit: &Visit, address: &str) -> Result<(Option<Device>
         call!(visit, list_devices, v1::ListDevicesRequest { client_ip: address.to_owned(), ..Default::default() })
             .await?;
     Ok((reply.devices.pop(), reply.unreachable))
-}
-
-/// The attempt that ended in `refusal`, to be tried again.
-pub(crate) fn attempt(address: &str, refusal: Option<&Refusal>) -> ExplainIpRequest {
-    let Refusal { port, sender, recipient, user, kind, is_tls, .. } = refusal.cloned().unwrap_or_default();
-    let recipients = Some(recipient).into_iter().filter(|recipient| !recipient.is_empty()).collect();
-    let user = if kind == "login" { String::new() } else { user };
-    ExplainIpRequest { ip: address.to_owned(), port, sender, recipients, user, tls: is_tls, ..Default::default() }
 }
 
 /// The connectors that the visitor may add a device to: those for listed clients without a login, the helpdesk's first.

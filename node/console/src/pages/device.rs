@@ -3,7 +3,7 @@
 
 use futures_util::future::join_all;
 use maud::{Markup, html};
-use posthouse_client::devices::{has_reply, is_about_address, refusal_in_words};
+use posthouse_client::devices::{attempt, has_reply, is_about_address, refusal_in_words};
 use posthouse_client::replies;
 use posthouse_client::words::{Tone, is_any, size};
 use posthouse_policy::connector::{SenderPattern, StepKind};
@@ -11,7 +11,7 @@ use posthouse_policy::state::Task;
 use posthouse_proto::v1::{self, Device, ExplainIpReply, ExplainIpRequest, Refusal};
 use posthouse_smtp::mail::reply;
 
-use super::allow::{allow_fields, attempt, connectors_for_devices, find, no_connector, preview};
+use super::allow::{allow_fields, connectors_for_devices, find, no_connector, preview};
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
@@ -30,7 +30,7 @@ pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
     let (found, of_session) = tokio::try_join!(find(visit, address), refusal_of_session(visit, address))?;
     let device = found.0.as_ref();
     let last = device
-        .filter(|device| device.is_refused || device.last_sent.is_empty())
+        .filter(|device| device.is_refused || device.is_allowed_now || device.last_sent.is_empty())
         .and_then(|device| device.last_refusal.clone());
     let refusal = of_session.or(last);
     let mut request = attempt(address, refusal.as_ref());

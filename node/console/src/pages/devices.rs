@@ -95,6 +95,7 @@ fn row(visit: &Visit, device: &Device, tab: &str, is_shown: bool) -> Markup {
             1 => ("once".to_owned(), refusal_in_words(refusal)),
             times => (count(times, "time"), refusal_in_words(refusal)),
         },
+        _ if device.is_allowed_now => (String::new(), "Allowed; has not tried again".to_owned()),
         _ if device.is_silent => {
             (count(sum(&device.sent, usize::MAX), "message"), format!("Silent since {}", moment(&device.last_sent)))
         }
