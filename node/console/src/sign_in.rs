@@ -1,12 +1,13 @@
 //! The pages that sign in and out, and the cookie of a session.
 
 use maud::{Markup, html};
+use posthouse_client::words::Tone;
 use posthouse_proto::v1::{self, visitors_client::VisitorsClient};
 
 use crate::caller::Transport;
 use crate::failure::Failure;
 use crate::params::{Params, url};
-use crate::ui::parts::problem;
+use crate::ui::parts::{answer, problem};
 use crate::visit::{Answer, Page, Visit};
 
 /// The name of the session's cookie.
@@ -53,7 +54,14 @@ fn form(visit: &Visit, failure: Option<&Failure>) -> Page {
     let title = if is_invitation { "Choose your password" } else { "Sign in" };
     let content = html! {
         h1 { (title) }
-        @if let Some(failure) = failure { (problem(failure)) }
+        @match failure {
+            // The service's advice to recover a cluster is not for a person who is not signed in.
+            Some(failure) if matches!(failure.problem.code.as_str(), "PH-RAFT-001" | "PH-RAFT-002") => {
+                div role="alert" { (answer(Tone::Warning, "Sign-ins wait until most nodes are back.", "Try again later.")) }
+            },
+            Some(failure) => (problem(failure)),
+            None => {},
+        }
         @if is_invitation { (invitation(visit)) } @else { (ways(visit)) }
     };
     Page { status: failure.map_or(http::StatusCode::OK, |failure| failure.status), ..Page::new(title, content) }

@@ -183,7 +183,8 @@ fn without_a_quorum_sessions_only_read(Site { cluster, admin }: &mut Site) {
     page.has(200, &["printers"]);
     admin.get("/").has(200, &["n2 and n3 did not answer"]);
     admin.post("/change/remove-domain", &[("step", "apply"), ("name", "corp.example")]).has(503, &["PH-RAFT"]);
-    cluster.stranger(0).post("/sign-in", &[("user", "anna"), ("password", &password("anna"))]).has(503, &["PH-RAFT"]);
+    let refused = cluster.stranger(0).post("/sign-in", &[("user", "anna"), ("password", &password("anna"))]);
+    assert!(!refused.has(503, &["Sign-ins wait until most nodes are back."]).text().contains("recover"));
 }
 
 /// Every other text is escaped by the templates.
