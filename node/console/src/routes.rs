@@ -6,8 +6,8 @@ use posthouse_policy::state::Task;
 
 use crate::changes::{self, Action};
 use crate::pages::{
-    alerts, aliases, audit, card, certificates, connectors, devices, directories, dkim, domains, history, logins,
-    messages, nodes, overview, people, queue, roles, routes, search, settings,
+    alerts, aliases, audit, card, certificates, connectors, devices, directories, dkim, domains, exports, history,
+    logins, messages, nodes, overview, people, queue, roles, routes, search, settings,
 };
 use crate::sign_in;
 use crate::sitemap::{Address, Section};
@@ -59,11 +59,14 @@ const PAGES: &[Route] = &[
     view("/messages", "Messages", Section::Messages, page!(messages::page)),
     view("/messages.csv", "Messages as CSV", Section::Messages, handler!(messages::csv)),
     view("/devices", "Devices", Section::Devices, page!(devices::page)),
+    view("/devices.csv", "Devices as CSV", Section::Devices, handler!(exports::devices)),
     view("/devices/test", "Test an address", Section::Devices, page!(devices::test)),
     view("/devices/card", "Settings card", Section::Devices, page!(card::page)),
     open("/ca.pem", "The certificate of the cluster's CA", Some(handler!(card::authority)), None),
     view("/queue", "Queue", Section::Queue, page!(queue::page)),
-    view("/connectors", "Receive connectors", Section::Connectors, page!(connectors::list)),
+    view("/queue.csv", "The queue as CSV", Section::Queue, handler!(exports::queue)),
+    view("/connectors", "Receive connectors", Section::Connectors, handler!(connectors::list)),
+    view("/ranges.csv", "Ranges as CSV", Section::Connectors, handler!(exports::ranges)),
     view("/connector", "One connector with its ranges", Section::Connectors, page!(connectors::one)),
     view("/directories", "Directories", Section::Directories, handler!(directories::page)),
     test("/directories/test", "Test a directory", Section::Directories, Task::Test, page!(directories::test)),

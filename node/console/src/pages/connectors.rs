@@ -10,9 +10,10 @@ use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::{editable, json, text_of, title};
+use crate::ui::list::{Cell, List};
 use crate::ui::parts::{Table, answer, badge, begin, changes, find, usage_gaps};
 use crate::ui::text::{capital, count, sentence, short, text, when};
-use crate::visit::{Page, ROWS, Visit, call};
+use crate::visit::{Answer, Page, ROWS, Visit, call};
 
 /// `Clients in 12 ranges may send to anyone without a login.`
 pub(crate) fn who_may(connector: &Connector) -> String {
@@ -33,33 +34,27 @@ pub(crate) fn who_may(connector: &Connector) -> String {
     format!("{who} may {what}{}.", if is_limited { ", within its lists of recipient domains" } else { "" })
 }
 
-/// The rows of a list that match the field `find`, from the field `skip` on, and the link to the next ones.
-pub(super) fn part<'a, T>(
-    visit: &Visit,
-    all: &'a [T],
-    texts: impl Fn(&T) -> String,
-) -> Result<(Vec<&'a T>, Option<Markup>), Failure> {
-    let (wanted, skip) = (visit.params.text("find").to_lowercase(), visit.params.parsed("skip")?.unwrap_or(0_usize));
-    let mut rest = all.iter().filter(|one| texts(one).to_lowercase().contains(&wanted)).skip(skip);
-    let rows: Vec<&T> = rest.by_ref().take(ROWS as usize).collect();
-    let next =
-        rest.next().map(|_| html! { a href=(visit.here(&[("skip", &(skip + rows.len()).to_string())])) { "Next" } });
-    Ok((rows, next))
-}
-
-pub(crate) async fn list(visit: &Visit) -> Result<Page, Failure> {
-    let reply = call!(visit, list_connectors, v1::ListRequest { with_usage: true }).await?;
-    let (shown, foot) =
-        part(visit, &reply.connectors, |connector| format!("{} {}", connector.name, connector.comment()))?;
-    let row = |connector: &&Connector| {
-        html! {
-            th scope="row" { a href=(url("/connector", &[("name", &connector.name)])) { (text(&connector.name)) } p.muted.plain { (short(connector.comment())) } }
-            td { (who_may(connector)) }
-            td { span.number { (bind_words(values(&connector.bindings)).trim_start_matches(':')) } }
-            td { (tls_word(connector)) }
-            td { (when(&connector.last_seen)) }
-            td { (state(connector)) }
-        }
+pub(crate) async fn list(visit: &Visit) -> Result<Answer, Failure> {
+    let (reply, certificates) = tokio::try_join!(
+        call!(visit, list_connectors, v1::ListRequest { with_usage: true }),
+        call!(visit, list_certificates, v1::ListRequest::default()),
+    )?;
+    let has_implicit_tls = |binding: &String| {
+        certificates
+            .endpoints
+            .iter()
+            .any(|endpoint| endpoint.implicit_tls && binding.ends_with(&format!(":{}", endpoint.port)))
+    };
+    let row = |connector: &Connector| {
+        let (bindings, (tone, state)) = (values(&connector.bindings), state(connector));
+        vec![
+            Cell::link(&connector.name, &url("/connector", &[("name", &connector.name)])).noted(connector.comment()),
+            Cell::new(who_may(connector), text(&who_may(connector))),
+            Cell::text(bind_words(bindings).trim_start_matches(':')),
+            Cell::text(if bindings.iter().all(has_implicit_tls) { "always" } else { tls_word(connector) }),
+            Cell::time(&connector.last_seen),
+            Cell::badge(tone, state),
+        ]
     };
     let relaying =
         reply.connectors.iter().filter(|connector| connector.relay == "external" && connector.enabled()).count() as u64;
@@ -67,40 +62,53 @@ pub(crate) async fn list(visit: &Visit) -> Result<Page, Failure> {
         0 => "No client may send to outside addresses without a login.".to_owned(),
         _ => format!("The clients of {} may send to outside addresses without a login.", count(relaying, "connector")),
     };
-    let headings = ["Connector", "Who may send where", "Port", "TLS", "Last used", "State"];
-    let content = html! {
-        div.row { h1 { "Receive connectors" } div.row.end { (changes(visit, "", &[begin("Import from another server", "/change/import", &[]), begin("New connector", "/change/new-connector", &[])])) } }
-        p.muted { (first) " A client gets the connector with the narrowest range that contains its address." }
-        (usage_gaps(reply.usage.as_ref()))
-        (Table { foot, control: Some(find(visit, "Name or comment", &[])), ..Table::new("Connectors", &headings, shown.iter().map(row)) })
-        (Command::new("connector list"))
+    let list = List {
+        file: "connectors.csv",
+        title: "Connectors",
+        headings: &["Connector", "Who may send where", "Port", "TLS", "Last used", "State"],
+        rows: reply.connectors.iter().map(row).collect(),
+        empty: "There is no connector, so every device is refused.",
     };
-    Ok(Page::new("Receive connectors", content))
+    let content = |table| {
+        html! {
+            div.row { h1 { "Receive connectors" } div.row.end { (changes(visit, "", &[begin("Import from another server", "/change/import", &[]), begin("New connector", "/change/new-connector", &[])])) } }
+            p.muted { (first) " A client gets the connector with the narrowest range that contains its address." }
+            (usage_gaps(reply.usage.as_ref()))
+            (table)
+            (Command::new("connector list"))
+        }
+    };
+    list.answer(visit, |table| Page::new("Receive connectors", content(table)))
 }
 
-fn state(connector: &Connector) -> Markup {
+fn state(connector: &Connector) -> (Tone, &'static str) {
     match (connector.enabled(), connector.warnings.is_empty()) {
-        (false, _) => badge(Tone::Warning, "disabled"),
-        (true, false) => badge(Tone::Warning, "has a warning"),
-        (true, true) => badge(Tone::Good, "enabled"),
+        (false, _) => (Tone::Warning, "disabled"),
+        (true, false) => (Tone::Warning, "has a warning"),
+        (true, true) => (Tone::Good, "enabled"),
     }
 }
 
-pub(crate) async fn one(visit: &Visit) -> Result<Page, Failure> {
-    let (name, wanted) = (visit.params.needed("name")?, visit.params.text("find"));
+/// The ranges that the page of a connector lists.
+pub(super) fn ranges_request(visit: &Visit) -> Result<v1::ListAllowlistEntriesRequest, Failure> {
+    let (name, wanted) = (visit.params.needed("name")?, visit.params.owned("find"));
     let is_address = wanted.parse::<std::net::IpAddr>().is_ok();
-    let (containing, text_filter) =
-        if is_address { (wanted.to_owned(), String::new()) } else { (String::new(), wanted.to_owned()) };
-    let request = v1::ListAllowlistEntriesRequest {
+    let (containing, text) = if is_address { (wanted, String::new()) } else { (String::new(), wanted) };
+    Ok(v1::ListAllowlistEntriesRequest {
         connector: name.clone(),
-        after_connector: name.clone(),
+        after_connector: name,
         after_range: visit.params.owned("after"),
         containing,
-        text: text_filter.clone(),
+        text,
         limit: ROWS,
         with_usage: true,
         without: Vec::new(),
-    };
+    })
+}
+
+pub(crate) async fn one(visit: &Visit) -> Result<Page, Failure> {
+    let request = ranges_request(visit)?;
+    let (name, text_filter) = (request.connector.clone(), request.text.clone());
     let own = |kind: &str| v1::ListAddressRulesRequest {
         kind: kind.to_owned(),
         connector: name.clone(),
@@ -123,7 +131,7 @@ pub(crate) async fn one(visit: &Visit) -> Result<Page, Failure> {
     let table = Table {
         empty: "No range of this connector has this address or text.",
         control: Some(
-            html! { div.row { (find(visit, "Address or note", &["name"])) (changes(visit, "", &[begin("Add ranges", "/change/add-ranges", &[("connector", &name)])])) } },
+            html! { div.row { (find(visit, "Address or note", &["name"])) (changes(visit, "", &[begin("Add ranges", "/change/add-ranges", &[("connector", &name)])])) a href=(visit.params.with("/ranges.csv", &[("after", "")])) { "CSV" } } },
         ),
         foot: last.map(|last| html! { a href=(visit.here(&[("after", &last.range)])) { "Next" } }),
         ..Table::new(
@@ -134,7 +142,7 @@ pub(crate) async fn one(visit: &Visit) -> Result<Page, Failure> {
     };
     let content = html! {
         div.row {
-            h1 { "Connector " (text(&name)) } (state(&connector))
+            h1 { "Connector " (text(&name)) } @let (tone, word) = state(&connector); (badge(tone, word))
             div.row.end {
                 a.button href=(url("/history", &[("object", &format!("connector/{name}"))])) { "Its history" }
                 (changes(visit, "", &[begin("Edit", "/change/edit-connector", &named), begin("Delete", "/change/delete-connector", &named)]))
@@ -142,7 +150,7 @@ pub(crate) async fn one(visit: &Visit) -> Result<Page, Failure> {
         }
         (answer(if connector.enabled() { Tone::Good } else { Tone::Warning }, &who_may(&connector), if connector.enabled() { connector.comment() } else { "It is disabled, so other connectors get these clients." }))
         @for warning in &connector.warnings { (answer(Tone::Warning, &sentence(warning), "")) }
-        @if lint.found > 0 { p.muted { (count(lint.found, "range")) " should get a second look: " code { "posthousectl allowlist lint" } } }
+        @if lint.found > 0 { p.muted { (count(lint.found, "range")) " should get a second look. The list marks them." } }
         section.card.detail aria-label="Settings" { div {
             h2.plain-size { "Settings that differ from the defaults" }
             dl.facts { @for setting in changed { div { dt { (title(setting)) } dd { (text(&text_of(setting, &object))) } } } }

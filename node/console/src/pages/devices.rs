@@ -57,7 +57,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     let content = html! {
         div.row {
             h1 { "Devices" }
-            div.row.end { a.button href="/devices/test" { "Test an address" } (changes(visit, "", &[begin("Add a device", "/change/allow", &[])])) }
+            div.row.end { a.button href=(url("/devices.csv", &[("state", tab), ("find", &text)])) { "Export CSV" } a.button href="/devices/test" { "Test an address" } (changes(visit, "", &[begin("Add a device", "/change/allow", &[])])) }
         }
         nav.tabs #tabs data-live aria-label="Devices by state" {
             @for ((state, name, ..), number) in TABS.into_iter().zip([totals.refused, totals.silent, totals.new, totals.all]) {

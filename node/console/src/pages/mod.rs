@@ -13,6 +13,7 @@ pub(crate) mod devices;
 pub(crate) mod directories;
 pub(crate) mod dkim;
 pub(crate) mod domains;
+pub(crate) mod exports;
 pub(crate) mod history;
 pub(crate) mod logins;
 mod message;

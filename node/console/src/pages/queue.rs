@@ -79,7 +79,10 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
         .collect();
     let title = if is_all { "Messages, the oldest first".to_owned() } else { capital(&selection.words()) };
     let content = html! {
-        div.row { h1 { "Queue" } @if kept > 0 { a.button.end href="/messages?status=kept" { (count(kept, "failed message")) " kept" } } }
+        div.row { h1 { "Queue" } div.row.end {
+            @if kept > 0 { a.button href="/messages?status=kept" { (count(kept, "failed message")) " kept" } }
+            a.button href=(url("/queue.csv", &selection.fields)) { "Export CSV" }
+        } }
         div.stack #queue data-live {
             (verdict(&shape, queued, held.letters))
             (gap(&[shape.unreachable.as_slice(), &listed.unreachable].concat(), "Its messages are not shown. The messages of a node that stays away are taken over."))

@@ -6,11 +6,11 @@ use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
 use posthouse_proto::v1::{self, Route};
 
-use super::connectors::part;
 use crate::failure::Failure;
 use crate::ui::command::Command;
 use crate::ui::forms::{Field, hidden};
-use crate::ui::parts::{Table, answer, badge, begin, changes, check, find, problem, warnings};
+use crate::ui::parts::{Table, answer, badge, begin, changes, check, find, problem};
+use crate::ui::remedies::warnings;
 use crate::ui::text::{capital, sentence, short, text};
 use crate::visit::{Page, ROWS, Visit, call};
 
@@ -109,7 +109,7 @@ pub(crate) async fn test(visit: &Visit) -> Result<Page, Failure> {
         h1 { "Test of a route" }
         div.stack.narrow {
             @match &tested {
-                Some(Ok(reply)) => (result(params.text("route"), reply)),
+                Some(Ok(reply)) => (result(visit, params.text("route"), reply)),
                 Some(Err(failure)) => (problem(failure)),
                 None => p { "This route goes to the mail servers of each recipient's domain. Name a recipient; no message is sent." },
             }
@@ -126,7 +126,7 @@ pub(crate) async fn test(visit: &Visit) -> Result<Page, Failure> {
     Ok(Page { status, address: Some("/routes".to_owned()), ..Page::new("Test of a route", content) })
 }
 
-fn result(wanted: &str, reply: &v1::TestRouteReply) -> Markup {
+fn result(visit: &Visit, wanted: &str, reply: &v1::TestRouteReply) -> Markup {
     let (route, node) = (&reply.route, &reply.node);
     html! {
         @if !wanted.is_empty() && wanted != route { (answer(Tone::Warning, &format!("The route {wanted} was not tested."), "Messages to this address take another route.")) }
@@ -139,7 +139,20 @@ fn result(wanted: &str, reply: &v1::TestRouteReply) -> Markup {
             @for hop in reply.hops.iter().filter(|hop| hop.is_connected) { (check(Tone::Good, &format!("{} at {} accepted the connection.", hop.host, hop.address))) }
             @for hop in &reply.unusable { (check(Tone::Bad, &format!("{}: {}", hop.host, hop.reply))) }
             @if !reply.tls_rule.is_empty() { (check(if reply.deliverable { Tone::Good } else { Tone::Warning }, &format!("TLS: {}", reply.tls_rule))) }
-            (warnings(&reply.warning_details))
+            (warnings(visit, &reply.warning_details))
         }
     }
+}
+/// The rows of a list that match the field `find`, from the field `skip` on, and the link to the next ones.
+fn part<'a, T>(
+    visit: &Visit,
+    all: &'a [T],
+    texts: impl Fn(&T) -> String,
+) -> Result<(Vec<&'a T>, Option<Markup>), Failure> {
+    let (wanted, skip) = (visit.params.text("find").to_lowercase(), visit.params.parsed("skip")?.unwrap_or(0_usize));
+    let mut rest = all.iter().filter(|one| texts(one).to_lowercase().contains(&wanted)).skip(skip);
+    let rows: Vec<&T> = rest.by_ref().take(ROWS as usize).collect();
+    let next =
+        rest.next().map(|_| html! { a href=(visit.here(&[("skip", &(skip + rows.len()).to_string())])) { "Next" } });
+    Ok((rows, next))
 }

@@ -1,0 +1,91 @@
+//! The CSV files of the lists whose pages read only a part at a time.
+
+use posthouse_client::devices::{refusal_in_words, state as device_state};
+use posthouse_proto::v1;
+
+use super::connectors::ranges_request;
+use super::queue::Selection;
+use crate::failure::Failure;
+use crate::ui::csv::{csv_file, lacking};
+use crate::ui::text::local;
+use crate::visit::{Answer, Visit, call};
+
+/// The most that the service lists.
+const ROWS_MAX: u32 = 10_000;
+
+fn file<const N: usize>(
+    name: &'static str,
+    headings: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+    last: Vec<Vec<String>>,
+) -> Result<Answer, Failure> {
+    let rows = [headings.map(str::to_owned)].into_iter().chain(rows).map(Vec::from);
+    csv_file(name, &rows.chain(last).collect::<Vec<_>>())
+}
+
+fn time(time: &str) -> String {
+    local(time, "%F %T")
+}
+
+pub(crate) async fn devices(visit: &Visit) -> Result<Answer, Failure> {
+    let state = visit.params.text("state").trim_start_matches("all").to_owned();
+    let request =
+        v1::ListDevicesRequest { state, text: visit.params.owned("find"), limit: ROWS_MAX, ..Default::default() };
+    let reply = visit.scan(call!(visit, list_devices, request)).await?;
+    let last = lacking(reply.matched > reply.devices.len() as u64, &reply.gaps, &reply.unreachable);
+    let row = |device: v1::Device| {
+        let (state, refusal) = (device_state(&device).1.to_owned(), device.last_refusal.as_ref().map(refusal_in_words));
+        [
+            device.address,
+            device.helo,
+            device.note,
+            state,
+            device.connector,
+            device.user,
+            device.sender,
+            time(&device.last_sent),
+            refusal.unwrap_or_default(),
+        ]
+    };
+    let headings = ["Address", "Name", "Note", "State", "Connector", "Login", "Sender", "Last message", "Last refusal"];
+    file("devices.csv", headings, reply.devices.into_iter().map(row), last)
+}
+
+pub(crate) async fn ranges(visit: &Visit) -> Result<Answer, Failure> {
+    let request = v1::ListAllowlistEntriesRequest { limit: ROWS_MAX, ..ranges_request(visit)? };
+    let reply = visit.scan(call!(visit, list_allowlist_entries, request)).await?;
+    let usage = reply.usage.unwrap_or_default();
+    let row = |entry: v1::AllowlistEntry| {
+        let [added, used, ends] = [&entry.created_at, &entry.last_seen, entry.expires_at()].map(time);
+        [entry.range, entry.note, entry.owner, entry.ticket, added, entry.created_by, used, ends]
+    };
+    let headings = ["Range", "Note", "Owner", "Ticket", "Added", "Added by", "Last used", "Ends"];
+    file(
+        "ranges.csv",
+        headings,
+        reply.entries.into_iter().map(row),
+        lacking(reply.more, &usage.gaps, &usage.unreachable),
+    )
+}
+
+pub(crate) async fn queue(visit: &Visit) -> Result<Answer, Failure> {
+    let request = v1::QueueRequest { limit: ROWS_MAX, in_pages: true, ..Selection::of(visit).request };
+    let reply = visit.scan(call!(visit, queue_list, request)).await?;
+    let row = |message: v1::QueuedMessage| {
+        [
+            message.id,
+            time(&message.received_at),
+            message.sender,
+            message.recipients.join(", "),
+            message.state,
+            message.last_error,
+        ]
+    };
+    let last = lacking(!reply.more.is_empty(), &[], &[reply.unreachable, reply.arriving].concat());
+    file(
+        "queue.csv",
+        ["Id", "Received", "From", "To", "State", "Last error"],
+        reply.messages.into_iter().map(row),
+        last,
+    )
+}
