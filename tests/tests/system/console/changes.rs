@@ -5,7 +5,7 @@ use posthouse_tests::clients::visitor::{CONSOLE, Page, Visitor};
 use posthouse_tests::{TestCluster, claims, needs};
 use serde_json::json;
 
-use super::site::{MARKUP, last_change, refusing_route, send};
+use super::site::{MARKUP, borrowed, last_change, refusing_route, send, untouched};
 
 struct Site {
     cluster: TestCluster,
@@ -48,7 +48,7 @@ fn a_change_of_the_configuration_is_its_command(site: &Site) {
     let ctl = &site.cluster.ctl;
     // With its quotes, the note would be left out of the command.
     let note = format!("-3rd floor {}", MARKUP.replace(['"', '\''], ""));
-    let all: [(&str, &[(&str, &str)]); 11] = [
+    let all: [(&str, &[(&str, &str)]); 13] = [
         ("allow", &[("address", "127.0.44.1"), ("connector", "printers"), ("note", &note), ("ticket", "T 1")]),
         ("add-ranges", &[("connector", "printers"), ("ranges", "127.0.45.0/28\r\n127.0.46.1-127.0.46.9 # hall\r\n")]),
         (
@@ -77,6 +77,11 @@ fn a_change_of_the_configuration_is_its_command(site: &Site) {
         ),
         ("edit-route", &[("name", "default"), ("hosts", "localhost:1"), ("set.enabled", "false")]),
         ("add-domain", &[("name", "*.new.example"), ("type", "internal_relay")]),
+        ("new-alias", &[("pattern", "root"), ("to", "a@corp.example, b@corp.example"), ("connector", "printers")]),
+        (
+            "new-alias",
+            &[("kind", "rewrite"), ("pattern", "@old.example"), ("to", "@corp.example"), ("from_line", "true")],
+        ),
         ("remove-domain", &[("name", "corp.example")]),
         ("settings", &[("set.time_zone", "Europe/Berlin"), ("set.helpdesk_connectors", "printers")]),
     ];
@@ -99,28 +104,6 @@ fn a_change_of_the_configuration_is_its_command(site: &Site) {
         assert_eq!(site.export(), by_console, "{}", commands[0]);
         ctl.ok(&["history", "undo", "last", "--yes"]);
     }
-}
-
-/// The fields that a browser sends with a form in which nothing was touched.
-fn untouched(page: &Page) -> Vec<(String, String)> {
-    let controls = page.all("(?s)(<input [^>]*name=\"[^>]*>|<select .*?</select>|<textarea .*?</textarea>)");
-    let field = |control: &String| {
-        let part = |from: &str, to: &str| Some(control.split_once(from)?.1.split_once(to)?.0.to_owned());
-        let value = match &control[1..6] {
-            "input" => part(" value=\"", "\""),
-            "texta" => part(">", "</textarea>"),
-            _ => match control.split_once("\" selected") {
-                Some((before, _)) => before.rsplit('"').next().map(str::to_owned),
-                None => part("<option value=\"", "\""),
-            },
-        };
-        (part(" name=\"", "\"").unwrap(), value.unwrap_or_default())
-    };
-    controls.iter().map(field).filter(|(name, _)| name != "q").collect()
-}
-
-fn borrowed(fields: &[(String, String)]) -> Vec<(&str, &str)> {
-    fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
 }
 
 fn a_form_that_is_sent_as_it_came_changes_nothing(site: &Site) {
@@ -191,13 +174,22 @@ fn the_other_changes_have_commands_that_run(site: &Site) {
     let id = cluster.ctl.json(&["queue", "list"])["messages"][0]["id"].as_str().unwrap().to_owned();
     let (domain, id) = (("domain", "slow.example"), ("id", id.as_str()));
     // Each with a command that shows its effect, and what that prints.
-    let all: [(_, &[_], _, _); 12] = [
+    let all: [(_, &[_], _, _); 16] = [
         ("new-login", &[user, ("set.senders", "mfp@corp.example")], "credential list", "mfp@corp.example"),
         ("edit-login", &[user, ("set.note", "Floor 9")], "credential show mfp@corp.example", "Floor 9"),
         ("rotate-login", &[user], "history list --limit 1", "mfp@corp.example"),
         ("delete-login", &[user], "credential show mfp@corp.example", "PH-CRED-001"),
         ("invite", &[("name", "ben"), ("role", "helpdesk")], "user list", "helpdesk"),
         ("user", &[("name", "ben"), ("verb", "disable")], "user list", "disabled"),
+        ("role", &[("name", "ben"), ("role", "operator")], "user show ben", "operator"),
+        ("remove-user", &[("name", "ben")], "user show ben", "not found"),
+        (
+            "new-dkim-key",
+            &[("domain", "corp.example"), ("selector", "s1"), ("algorithm", "ed25519")],
+            "dkim list",
+            "s1",
+        ),
+        ("delete-dkim-key", &[("domain", "corp.example"), ("selector", "s1")], "dkim list -o json", "\"keys\": []"),
         ("queue", &[domain, ("verb", "hold")], "queue list -o json", "\"held\""),
         ("queue", &[domain, ("verb", "release")], "queue list -o json", "\"retry\""),
         ("retry-message", &[id], "queue list -o json", "\"retry\""),
@@ -247,6 +239,15 @@ fn every_page_has_commands_that_run(site: &Site) {
         "/nodes",
         "/history?object=connector/printers",
         "/settings",
+        "/domains",
+        "/aliases?kind=rewrite",
+        "/dkim",
+        "/directories",
+        "/alerts",
+        "/people",
+        "/tokens",
+        "/audit?who=anna&since=1d",
+        "/queue?client-ip=127.0.31.7&state=held",
     ] {
         let commands = site.admin.get(path).has(200, &[]).commands();
         assert!(!commands.is_empty(), "{path}");

@@ -93,9 +93,9 @@ fn every_route_with_every_role(site: &Site) {
     post(&site.people[1], "/change/allow", "step=apply&connector=printers&address=127.0.46.1&note=Plotter")
         .has(200, &[]);
     let before = last_change(ctl);
-    let routes = site.people[0].get("/roles").all("<td>(\\w+</td><td><code>[^<]*)</code>");
+    let routes = site.people[0].get("/roles").all(">(\\w+</td><td[^>]*><code>[^<]*)</code>");
     assert!(routes.len() >= 49, "{routes:?}");
-    for route in routes.iter().map(|route| route.replace("</td><td><code>", " ")) {
+    for route in routes.iter().map(|route| route.replace("</td><td data-label=\"Address\"><code>", " ")) {
         let [lowest, methods, path] = route.split(' ').collect::<Vec<_>>()[..] else { panic!("{route}") };
         let Some(lowest) = ROLES.iter().position(|role| *role == lowest) else {
             assert!(

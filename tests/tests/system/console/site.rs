@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use posthouse_tests::clients::visitor::CONSOLE;
+use posthouse_tests::clients::visitor::{CONSOLE, Page};
 use posthouse_tests::cluster::START;
 use posthouse_tests::tools::Clocks;
 use posthouse_tests::{Ctl, NextHop, TestCluster, Wire, free_port, repository, until};
@@ -120,4 +120,30 @@ pub(super) fn last_change(ctl: &Ctl) -> u64 {
     let history = ctl.json(&["history", "list"]);
     let mut records = history["records"].as_array().unwrap().iter();
     records.find(|record| !record["who"].as_str().unwrap().starts_with("node:")).unwrap()["revision"].as_u64().unwrap()
+}
+
+/// The fields that a browser sends with a form in which nothing was touched.
+pub(super) fn untouched(page: &Page) -> Vec<(String, String)> {
+    let controls = page.all("(?s)(<input [^>]*name=\"[^>]*>|<select .*?</select>|<textarea .*?</textarea>)");
+    let field = |control: &String| {
+        let part = |from: &str, to: &str| Some(control.split_once(from)?.1.split_once(to)?.0.to_owned());
+        let value = match &control[1..6] {
+            "input" => part(" value=\"", "\""),
+            "texta" => part(">", "</textarea>"),
+            _ => match control.split_once("\" selected") {
+                Some((before, _)) => before.rsplit('"').next().map(str::to_owned),
+                None => part("<option value=\"", "\""),
+            },
+        };
+        (part(" name=\"", "\"").unwrap(), value.unwrap_or_default())
+    };
+    let is_sent = |control: &&String| {
+        control.contains(" checked")
+            || !["type=\"checkbox\"", "type=\"radio\""].iter().any(|kind| control.contains(kind))
+    };
+    controls.iter().filter(is_sent).map(field).filter(|(name, _)| name != "q").collect()
+}
+
+pub(super) fn borrowed(fields: &[(String, String)]) -> Vec<(&str, &str)> {
+    fields.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect()
 }
