@@ -85,12 +85,13 @@ async function invited(browser, name, role, options = {}) {
 /** Runs named checks one after another, also after a failure, and sets the exit code. */
 async function check(name, work) {
   try {
+    const began = Date.now();
     await work();
-    console.log(`ok      ${name}`);
+    console.log(`ok      ${name} (${Date.now() - began} ms)`);
   } catch (error) {
     console.log(`FAILED  ${name}\n${error.stack}`);
     process.exitCode = 1;
   }
 }
 
-module.exports = { arrival, check, ctl, invited, launch, link, send, tab, until };
+module.exports = { arrival, check, ctl, invited, launch, link, send, site, tab, until };

@@ -1,66 +1,11 @@
-// The ten tasks of docs/console.md, each within its clicks and with the lowest role, checked by posthousectl and real
-// mail: by mouse, by keyboard, and without script.
+// The daily tasks of docs/console.md, each within its clicks and with the lowest role, checked by posthousectl and real
+// mail. The arguments are the ways.
 
 const assert = require("node:assert/strict");
 const { arrival, check, ctl, invited, launch, link, send, tab, until } = require("./site.cjs");
+const { Person } = require("./person.cjs");
 
-const WAYS = ["mouse", "keyboard", "no-script"];
-
-/** Works a page in one of the ways, and counts the clicks. Typing is free; Enter is a click. */
-class Person {
-  clicks = 0;
-
-  constructor(page, way) {
-    this.page = page;
-    this.way = way;
-  }
-
-  async tabTo(control) {
-    for (let presses = 0; presses < 200; presses++) {
-      if (await control.evaluate((element) => element === element.ownerDocument.activeElement)) return;
-      await this.page.keyboard.press("Tab");
-    }
-    throw new Error(`Tab does not reach ${control}`);
-  }
-
-  async leave(act) {
-    this.clicks++;
-    await Promise.all([this.page.waitForEvent("load"), act()]);
-  }
-
-  async press(role, name) {
-    const control = this.page.getByRole(role, { name }).first();
-    if (this.way !== "keyboard") return this.leave(() => control.click());
-    await this.tabTo(control);
-    return this.leave(() => this.page.keyboard.press("Enter"));
-  }
-
-  async type(name, text) {
-    const field = this.page.getByRole("textbox", { name, exact: true });
-    if (this.way !== "keyboard") return field.fill(text);
-    await this.tabTo(field);
-    return this.page.keyboard.type(text);
-  }
-
-  async search(text) {
-    if (this.way === "keyboard") await this.page.keyboard.type(`/${text}`);
-    else await this.type("Search", text);
-    await this.leave(() => this.page.keyboard.press("Enter"));
-  }
-
-  async sees(...parts) {
-    const text = await this.page.getByRole("main").innerText();
-    for (const part of parts) assert.ok(text.includes(part), `no "${part}" in:\n${text}`);
-  }
-
-  /** Waits for a text that the script brings by itself. Without script the person asks again. */
-  waitsFor(part, again) {
-    return until(part, async () => {
-      if (this.way === "no-script") await again();
-      return (await this.page.getByRole("main").innerText()).includes(part);
-    });
-  }
-}
+const WAYS = process.argv.slice(2);
 
 const ranges = () => ctl("allowlist", "list", "printers").entries.map((entry) => entry.range);
 const member = (name) => ctl("status").members.find((one) => one.name === name);
@@ -112,12 +57,12 @@ const tasks = (way, device) => [
     send({ source: device, to: "office@partner.example", subject: `Allowed by ${way}` });
     await arrival(`Allowed by ${way}`);
   }],
-  ["4 a login and its card", "admin", 4, async (person) => {
+  ["4 a login and its card", "admin", 5, async (person) => {
     const user = `mfp-${way}@corp.example`;
-    await person.press("link", "Logins");
+    await person.press("link", /^Receiving/);
+    await person.press("link", "Device logins");
     await person.press("link", "New login");
     await person.type("User name", user);
-    await person.type("Senders", user);
     await person.press("button", "Review");
     await person.press("button", `Create login ${user}`);
     await person.sees("STARTTLS", "Waiting for its first message.");
@@ -147,7 +92,7 @@ const tasks = (way, device) => [
   }],
   ["7 a connector for anonymous relay", "admin", 5, async (person) => {
     const source = device.replace("127.0.", "127.1.");
-    await person.press("link", "Receive connectors");
+    await person.press("link", /^Receiving/);
     await person.press("link", "New connector");
     await person.type("Name", `labels-${way}`);
     await person.type("Addresses of its clients", source);
@@ -177,7 +122,7 @@ const tasks = (way, device) => [
     ctl("node", "resume", "n2");
   }],
   ["10 does the route work", "operator", 2, async (person) => {
-    await person.press("link", /^Routes$/);
+    await person.press("link", /^Sending/);
     await person.press("button", "Test microsoft-365");
     await person.sees("The route microsoft-365 works.");
     assert.equal(ctl("route", "test", "postmaster@corp.example", "--connect").deliverable, true);
@@ -202,11 +147,7 @@ async function main() {
     for (const [name, role, clicks, steps] of tasks(way, `127.0.46.${index + 11}`)) {
       await check(`${way}: ${name}`, async () => {
         const { page, faults } = (tabs[role] ??= await invited(browser, `${role}-${way}`, role, options));
-        page.setDefaultTimeout(15_000);
-        const person = new Person(page, way);
-        await page.goto("/");
-        await steps(person);
-        assert.ok(person.clicks <= clicks, `${person.clicks} clicks of ${clicks}`);
+        await new Person(page, way).does(steps, clicks);
         assert.deepEqual(faults, []);
       });
     }
