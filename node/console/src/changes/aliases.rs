@@ -6,7 +6,7 @@ use posthouse_client::words::Tone;
 use posthouse_proto::v1;
 
 use super::call::Call;
-use super::plan::{Form, Plan};
+use super::plan::{Form, Plan, write_options};
 use crate::failure::Failure;
 use crate::pages::aliases::{kind, rules};
 use crate::params::url;
@@ -76,7 +76,7 @@ fn plan(visit: &Visit, [verb, label, done]: [&str; 3], request: v1::PutAddressRu
 
 pub(super) async fn put(visit: &Visit) -> Result<Plan, Failure> {
     let (to, from_line) = (parse::words(&[visit.params.needed("to")?]), visit.params.text("from_line") == "true");
-    let open_relay = visit.is_post && !visit.params.text("accept_risk").is_empty();
+    let open_relay = write_options(visit)?.accept_risk;
     let (targets, rule) = (to.join(","), v1::AddressRule { to, from_line, open_relay, ..key(visit)? });
     let checks = check(Tone::Good, &format!("{} becomes: {}", rule.pattern, rule.to.join(", ")));
     let plan =

@@ -83,7 +83,7 @@ fn with_group(plan: Plan, directory: v1::PutDirectoryRequest, name: &str, group:
     let login = v1::PutCredentialRequest { credential: Some(credential), create: true, ..Default::default() };
     let call = Call::InOrder(vec![Change::PutDirectory(directory), Change::PutCredential(login)]);
     let undo = Undo::Impossible("To take it back, delete the login and then remove the directory.");
-    Plan { call, checks, undo, then: Some(then), ..plan }
+    Plan { call, checks, undo, first_command: Some(plan.command), command: then, ..plan }
 }
 
 pub(super) async fn remove(visit: &Visit) -> Result<Plan, Failure> {

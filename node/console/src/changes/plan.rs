@@ -51,8 +51,6 @@ pub(super) struct Plan {
     /// `10.20.44.18 is allowed`.
     pub(super) done: String,
     pub(super) command: Command,
-    /// A second command, if one does not do all.
-    pub(super) then: Option<Command>,
     pub(super) call: Call,
     /// The page of the object.
     pub(super) back: String,
@@ -127,7 +125,6 @@ impl Plan {
             undo: Undo::History,
             sequel: Sequel::Nothing,
             connects: false,
-            then: None,
         }
     }
 }

@@ -84,7 +84,7 @@ fn first_device(visit: &Visit, address: String) -> Result<Plan, Failure> {
     let checks =
         check(Tone::Warning, &format!("The devices in the new connector {name} may send to anyone without a login."));
     let undo = Undo::Opposite(url("/change/delete-connector", &[("name", name)]));
-    Ok(Plan { checks, undo, then: Some(then), ..allowing(address, command, call) })
+    Ok(Plan { checks, undo, first_command: Some(command), ..allowing(address, then, call) })
 }
 
 fn adding(

@@ -150,7 +150,6 @@ fn review(
                 (reason.show(visit))
                 @if let Some(first) = &plan.first_command { (first) }
                 (command)
-                @if let Some(then) = &plan.then { (then) }
                 div.row {
                     @if tried.is_ok() { button.primary name="step" value="apply" { (text(&plan.title)) } }
                     @else { button.primary name="step" value="review" { "Review with the override" } }
@@ -296,7 +295,6 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
             (sequel)
             @if let Some(first) = &plan.first_command { (first) }
             (command)
-            @if let Some(then) = &plan.then { (then) }
             div.row {
                 a.button.primary href=(plan.back) { "Continue" }
                 @if let Some(undo) = undo { a.button href=(undo) { "Undo" } }
