@@ -55,7 +55,7 @@ const PAGES: &[Route] = &[
     open("/sign-in/oidc/return", "Return from the OpenID provider", Some(handler!(sign_in::finish_oidc)), None),
     open("/sign-out", "Sign out", None, Some(handler!(sign_in::sign_out))),
     view("/", "Overview", Section::Overview, page!(overview::page)),
-    view("/search", "Search", Section::Messages, handler!(search::redirect)),
+    view("/search", "Search", Section::Messages, handler!(search::page)),
     view("/messages", "Messages", Section::Messages, page!(messages::page)),
     view("/messages.csv", "Messages as CSV", Section::Messages, handler!(messages::csv)),
     view("/devices", "Devices", Section::Devices, page!(devices::page)),

@@ -137,8 +137,18 @@ pub(crate) fn visit(context: &Context, name: &str, (user, from): (&str, &str), m
 
 /// The fields of a request that say what is meant, as `sender="a@corp.example"`.
 fn fields(request: &Value) -> Vec<String> {
-    const LEFT_OUT: [&str; 9] =
-        ["after", "without", "in_pages", "limit", "this_node_only", "dry_run", "since_secs", "since_ms", "until_ms"];
+    const LEFT_OUT: [&str; 10] = [
+        "after",
+        "without",
+        "in_pages",
+        "limit",
+        "this_node_only",
+        "dry_run",
+        "since_secs",
+        "since_ms",
+        "until_ms",
+        "with_device_names",
+    ];
     let set = request
         .as_object()
         .into_iter()

@@ -7,7 +7,6 @@ use posthouse_proto::v1;
 use super::call::{Call, Verb};
 use super::plan::{Plan, Undo};
 use crate::failure::Failure;
-use crate::pages::messages::Search;
 use crate::pages::queue::Selection;
 use crate::params::url;
 use crate::ui::command::Command;
@@ -68,7 +67,7 @@ fn queue_plan(visit: &Visit, word: &str, id: String) -> Result<Plan, Failure> {
 /// Sends one kept message again, or all that a search without a subject finds.
 pub(super) async fn resend(visit: &Visit) -> Result<Plan, Failure> {
     let id = visit.params.owned("id");
-    let v1::LetterFilter { sender, recipient, client_ip, .. } = Search::of(visit)?.filter;
+    let [sender, recipient, client_ip] = ["sender", "recipient", "client-ip"].map(|name| visit.params.owned(name));
     let command = Command::new("message resend").option("status", "kept").option("id", &id);
     let command = command.option("sender", &sender).option("recipient", &recipient).option("client-ip", &client_ip);
     let is_all = [&id, &sender, &recipient, &client_ip].iter().all(|filter| filter.is_empty());

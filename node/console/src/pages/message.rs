@@ -22,13 +22,14 @@ const SENT_AGAIN: &str = "sent again";
 const OUTCOME_UNKNOWN: &str = "outcome unknown";
 
 /// Longer than tracking is kept.
-pub(super) const EVER_SECS: u64 = 10 * 365 * 24 * 3600;
+const EVER_SECS: u64 = 10 * 365 * 24 * 3600;
 /// Lines of a timeline. A message may have thousands of recipients.
 const LINES_MAX: usize = 200;
 
 pub(super) fn state(message: &TracedMessage) -> (Tone, &'static str) {
     match message.status.as_str() {
         "delivered" => (Tone::Good, "delivered"),
+        "queued" | "deferred" if !message.held_by.is_empty() => (Tone::Warning, "held"),
         "queued" => (Tone::Warning, "queued"),
         "deferred" => (Tone::Warning, "deferred"),
         "unknown" => (Tone::Warning, OUTCOME_UNKNOWN),
@@ -43,6 +44,17 @@ pub(super) fn state(message: &TracedMessage) -> (Tone, &'static str) {
 /// Whether the cluster has written this message itself, to report a failure.
 pub(super) fn is_report(message: &TracedMessage) -> bool {
     message.connector == "dsn"
+}
+
+pub(super) fn title(message: &TracedMessage) -> String {
+    Some(subject(&message.subject))
+        .filter(|subject| !subject.is_empty())
+        .unwrap_or_else(|| format!("Message {}", message.id))
+}
+
+/// The page that explains a refusal.
+pub(super) fn refusal_address(refusal: &Refusal) -> String {
+    url("/devices", &[("address", &refusal.client_ip), ("session", &refusal.session_id)])
 }
 
 /// The title and the card of the message `id`.
@@ -62,9 +74,7 @@ pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Markup), 
         let card = html! { article.card.detail #message { div { h2 { "Message " (text(id)) } (missing) (answer(Tone::Warning, "This id was not found.", cause)) } } };
         return Ok((format!("Message {id}"), card));
     };
-    let title = Some(subject(&message.subject))
-        .filter(|subject| !subject.is_empty())
-        .unwrap_or_else(|| format!("Message {}", message.id));
+    let title = title(message);
     let (tone, first, more) = verdict(message, &queued);
     let lines = timeline(message, &queued);
     let of_id = [("id", message.id.as_str())];
@@ -88,7 +98,7 @@ pub(super) async fn detail(visit: &Visit, id: &str) -> Result<(String, Markup), 
                         (changes(visit, "", &possible))
                     }
                 }
-                (missing)
+                @if matches!(message.status.as_str(), "queued" | "deferred" | "unknown") { (missing) }
                 (answer(tone, &first, &more))
                 dl.facts {
                     div { dt { "From" } dd { (text(sender(&message.sender))) } }
@@ -123,7 +133,7 @@ pub(super) fn refused(refusal: &Refusal) -> Markup {
         article.card.detail #message { div {
             div.row {
                 h2 { "Refused at " (when(&refusal.time)) }
-                a.button.end href=(url("/devices", &[("address", &refusal.client_ip), ("session", &refusal.session_id)])) { "See why" }
+                a.button.end href=(refusal_address(refusal)) { "See why" }
             }
             (answer(Tone::Bad, "Posthouse did not accept this message.", &more))
             dl.facts {
@@ -168,11 +178,12 @@ fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone, String, S
                 ),
             )
         }
-        "queued" | "deferred" => {
+        "queued" | "deferred" | "held" => {
             let error =
                 queued.message.as_ref().map_or_else(|| last(&["deferred"]).reply, |message| message.last_error.clone());
             let cause = match error.as_str() {
-                _ if !queued.held_by.is_empty() => format!("It is held: {}", sentence(&queued.held_by)),
+                _ if !queued.held_by.is_empty() => format!("It is held: {}", sentence(&holder(&queued.held_by))),
+                _ if word == "held" => format!("It is held: {}", sentence(&message.held_by)),
                 "" => "It waits for its turn.".to_owned(),
                 error => format!("Posthouse tries again by itself. The last attempt ended with: {error}"),
             };
@@ -191,6 +202,15 @@ fn verdict(message: &TracedMessage, queued: &QueueShowReply) -> (Tone, String, S
         }
     };
     (tone, first, more)
+}
+
+/// Who holds a message. The service writes the end of a rule in RFC 3339.
+fn holder(held_by: &str) -> String {
+    let word = |word: &str| match word.trim_end_matches([':', ',']) {
+        time if time.parse::<jiff::Timestamp>().is_ok() => word.replace(time, &moment(time)),
+        _ => word.to_owned(),
+    };
+    held_by.split(' ').map(word).collect::<Vec<_>>().join(" ")
 }
 
 /// `mail.corp.example:25 [192.0.2.7]` without port and address.

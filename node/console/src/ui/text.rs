@@ -20,6 +20,20 @@ pub(crate) fn short(text: &str) -> Markup {
     html! { bdi { (cut(text, CHARS_MAX / 4)) } }
 }
 
+/// As [`short`], with each occurrence of `word` marked, in any case.
+pub(crate) fn marked(text: &str, word: &str) -> Markup {
+    let (text, length, word) = (cut(text, CHARS_MAX / 4), word.chars().count(), word.to_lowercase());
+    let places: Vec<usize> = text.char_indices().map(|(at, _)| at).chain([text.len()]).collect();
+    let (mut parts, mut done) = (Vec::new(), 0);
+    for (&start, &end) in places.iter().zip(places.iter().skip(length)) {
+        if start >= done && start < end && text[start..end].to_lowercase() == word {
+            parts.push((&text[done..start], &text[start..end]));
+            done = end;
+        }
+    }
+    html! { bdi { @for (before, found) in parts { (before) mark { (found) } } (text[done..]) } }
+}
+
 pub(crate) fn cut(text: &str, chars_max: usize) -> String {
     match text.char_indices().nth(chars_max) {
         Some((end, _)) => format!("{}…", &text[..end]),

@@ -47,8 +47,7 @@ fn an_error_without_its_id_finds_the_device(site: &Site) {
     site.refused("127.0.44.1");
     let search = |text: &str| site.admin.get(site.admin.get(&format!("/search?q={text}")).header("location"));
     assert!(!search("550+5.7.54+Unable+to+relay").has(200, &["127.0.44.1"]).text().contains("127.0.31.7"));
-    let other = search("hall-1").all("href=\"(/devices[^\"]*find=[^\"]*)").concat().replace("&amp;", "&");
-    site.admin.get(&other).has(200, &["127.0.44.1"]);
+    site.admin.get("/search?q=hall-1").has(200, &["127.0.44.1"]);
 }
 
 fn a_wrong_password_leads_to_the_login(site: &Site) {
@@ -63,7 +62,7 @@ fn a_wrong_sender_has_a_command_that_helps(site: &Site) {
         || site.logged_in("127.0.44.3", &site.cluster.password).command("MAIL FROM:<mfp@printer.local>").unwrap();
     assert!(mail().starts_with("550 5.7.60"));
     let page = site.refused("127.0.44.3");
-    let cure = &page.has(200, &["may not send as mfp@printer.local", "Edit the login"]).commands()[0];
+    let cure = &page.has(200, &["may not send as mfp@printer.local", "Edit the login"]).all_commands()[0];
     site.cluster.ctl.says(cure, 0, &[]);
     assert!(mail().starts_with("250"), "{cure}");
 }

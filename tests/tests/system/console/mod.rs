@@ -11,6 +11,7 @@ mod printed_commands;
 mod proxies;
 mod requests;
 mod rights;
+mod search;
 mod sign_in;
 pub(crate) mod site;
 mod uploads;

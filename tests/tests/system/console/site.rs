@@ -7,7 +7,7 @@ use std::time::Duration;
 use posthouse_tests::clients::visitor::{CONSOLE, Page};
 use posthouse_tests::cluster::START;
 use posthouse_tests::tools::Clocks;
-use posthouse_tests::{Ctl, NextHop, TestCluster, Wire, free_port, repository, until};
+use posthouse_tests::{Ctl, NextHop, TestCluster, Trust, Wire, free_port, repository, until};
 use serde_json::json;
 
 /// Sent on each of the first days, and then stopped.
@@ -27,6 +27,32 @@ pub(super) fn send(target: SocketAddr, [source, name]: [&str; 2], [from, to]: [&
         }
     }
     wire.command(&format!("From: <{from}>\r\nSubject: {subject}\r\n\r\nPage one.\r\n.")).unwrap()
+}
+
+/// One message in a session that has said `EHLO`.
+pub(super) fn send_on(wire: &mut Wire, from: &str, to: &[&str], subject: &str) {
+    wire.expect_to(&format!("MAIL FROM:<{from}>"), "250").unwrap();
+    to.iter().for_each(|to| _ = wire.expect_to(&format!("RCPT TO:<{to}>"), "250").unwrap());
+    wire.expect_to("DATA", "354").unwrap();
+    wire.expect_to(&format!("From: <{from}>\r\nSubject: {subject}\r\n\r\nPage one.\r\n."), "250").unwrap();
+}
+
+/// A session that has said `EHLO`, behind STARTTLS if there is a `trust`.
+pub(super) fn session(target: SocketAddr, [source, name]: [&str; 2], trust: Option<&Trust>) -> Wire {
+    let (mut wire, hello) = (Wire::greeted(source, target).unwrap(), format!("EHLO {name}"));
+    wire.expect_to(&hello, "250").unwrap();
+    if let Some(trust) = trust {
+        wire = wire.starttls(trust).unwrap();
+        wire.expect_to(&hello, "250").unwrap();
+    }
+    wire
+}
+
+/// A handshake that fails because it offers only TLS 1.0.
+pub(super) fn try_old_tls(target: SocketAddr, source: &str) {
+    let words =
+        format!("s_client -starttls smtp -tls1 -cipher AES128-SHA:@SECLEVEL=0 -bind {source}:0 -connect {target}");
+    assert!(!std::process::Command::new("openssl").args(words.split(' ')).output().unwrap().status.success());
 }
 
 /// Adds a route for `domain` to a next hop that answers each recipient with `reply`.

@@ -1,4 +1,4 @@
-//! The one search field. The form of its text decides where it leads.
+//! Texts that open their page at once: an IP address, an id, an error or a whole mail address.
 
 use std::net::IpAddr;
 
@@ -8,10 +8,7 @@ use posthouse_proto::v1;
 
 use crate::failure::Failure;
 use crate::params::url;
-use crate::visit::{Answer, Visit, call};
-
-/// Scanners name their file in the subject. None of these is a top-level domain.
-const FILE_ENDINGS: [&str; 11] = ["pdf", "tif", "tiff", "jpg", "jpeg", "png", "xps", "docx", "xlsx", "csv", "txt"];
+use crate::visit::{Visit, call};
 
 #[derive(Debug, PartialEq, Eq)]
 enum Wanted<'a> {
@@ -22,23 +19,22 @@ enum Wanted<'a> {
     Devices(String),
     /// A field of the page of messages, with its value.
     Messages(&'static str, String),
+    Anything,
 }
 
 fn wanted(text: &str) -> Wanted<'_> {
-    let is_id = |text: &str, length: usize| {
-        text.len() == length
-            && text.bytes().all(|byte| byte.is_ascii_alphanumeric())
-            && text.starts_with(|c: char| c.is_ascii_digit())
-    };
+    // Crockford's base 32. Digits alone are more likely the number of an order.
+    let is_id = text.len() == 13
+        && text.starts_with('0')
+        && !text.bytes().all(|byte| byte.is_ascii_digit())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() && !b"ILOU".contains(&byte.to_ascii_uppercase()));
     // A whole reply may be pasted: `550 5.7.54 Unable to relay [08DE2C41F0A31B77]`.
     let bracketed = text.rsplit('[').next().unwrap_or(text).trim_end_matches(']');
     // Outlook copies `Office <office@partner.example>`.
     let named = text.strip_suffix('>').and_then(|text| text.rsplit('<').next()).filter(|word| word.contains('@'));
     let word = named.unwrap_or(text).trim_start_matches("mailto:");
-    let is_word = !word.contains(' ');
-    let is_domain = word.rsplit_once('.').is_some_and(|(_, last)| {
-        last.len() > 1 && last.chars().all(char::is_alphabetic) && !FILE_ENDINGS.contains(&&*last.to_lowercase())
-    });
+    let is_address = !word.contains(' ')
+        && word.split_once('@').is_some_and(|(local, domain)| !local.is_empty() && domain.contains(['.', '*']));
     // The panels of printers show 010.020.044.018.
     let octets: Vec<u8> = bracketed.split('.').map(str::parse).collect::<Result<_, _>>().unwrap_or_default();
     let padded = <[u8; 4]>::try_from(octets.as_slice()).ok().map(IpAddr::from);
@@ -48,11 +44,10 @@ fn wanted(text: &str) -> Wanted<'_> {
             Wanted::Session(bracketed)
         }
         (_, Some(code)) => Wanted::Devices(code.to_owned()),
-        _ if is_id(text, 13) => Wanted::Messages("id", text.to_uppercase()),
+        _ if is_id => Wanted::Messages("id", text.to_uppercase()),
         _ if text.parse::<RemoteIpRange>().is_ok() => Wanted::Messages("client-ip", text.to_owned()),
-        _ if is_word && word.contains('@') => Wanted::Messages("address", word.to_owned()),
-        _ if is_word && is_domain => Wanted::Messages("address", format!("@{word}")),
-        _ => Wanted::Messages("subject", text.to_owned()),
+        _ if is_address => Wanted::Messages("address", word.to_owned()),
+        _ => Wanted::Anything,
     }
 }
 
@@ -63,8 +58,9 @@ fn reply_code(text: &str) -> Option<&str> {
     words.find(|word| (is_error || *word == text) && replies::reply(word).is_some())
 }
 
-pub(crate) async fn redirect(visit: &Visit) -> Result<Answer, Failure> {
+pub(super) async fn address(visit: &Visit) -> Result<Option<String>, Failure> {
     let to = match wanted(visit.params.text("q")) {
+        Wanted::Anything => return Ok(None),
         Wanted::Device(address) => url("/devices", &[("address", &address.to_string())]),
         Wanted::Devices(code) => url("/devices", &[("state", "all"), ("find", &code)]),
         Wanted::Messages(field, value) => url("/messages", &[(field, &value)]),
@@ -81,7 +77,7 @@ pub(crate) async fn redirect(visit: &Visit) -> Result<Answer, Failure> {
             }
         }
     };
-    Ok(Answer::Redirect(to, None))
+    Ok(Some(to))
 }
 
 #[cfg(test)]
@@ -101,11 +97,12 @@ mod tests {
             ("010.020.044.018", Wanted::Device([10, 20, 44, 18].into())),
             ("Error: 550-5.7.54 SMTP; Unable to relay", Wanted::Devices("5.7.54".to_owned())),
             ("5.7.3", Wanted::Devices("5.7.3".to_owned())),
-            ("Release 5.7.3", messages("subject", "Release 5.7.3")),
-            ("Scan.PDF", messages("subject", "Scan.PDF")),
-            ("partner.example", messages("address", "@partner.example")),
-            ("Confirmations", messages("subject", "Confirmations")),
-            ("Order 4.2 for a@b.example", messages("subject", "Order 4.2 for a@b.example")),
+            ("Release 5.7.3", Wanted::Anything),
+            ("4006381333931", Wanted::Anything),
+            ("accounts@", Wanted::Anything),
+            ("partner.example", Wanted::Anything),
+            ("Confirmations", Wanted::Anything),
+            ("Order 4.2 for a@b.example", Wanted::Anything),
         ] {
             assert_eq!(wanted(text), expected, "{text}");
         }
