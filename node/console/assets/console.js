@@ -85,9 +85,10 @@ function keepFresh() {
 }
 
 document.addEventListener("click", (event) => {
-  if (!(event.target instanceof HTMLElement)) return;
-  if ("copy" in event.target.dataset) void copy(event.target);
-  if ("print" in event.target.dataset) print();
+  const button = event.target instanceof Element ? event.target.closest("button") : null;
+  if (!button) return;
+  if ("copy" in button.dataset) void copy(button);
+  if ("print" in button.dataset) print();
 });
 
 document.addEventListener("keydown", (event) => {

@@ -7,7 +7,7 @@ use posthouse_policy::state::Task;
 use crate::changes::{self, Action};
 use crate::pages::{
     alerts, aliases, audit, card, certificates, connectors, devices, directories, dkim, domains, exports, history,
-    logins, messages, nodes, overview, people, queue, roles, routes, search, settings,
+    logins, messages, nodes, overview, people, queue, reports, roles, routes, search, settings,
 };
 use crate::sign_in;
 use crate::sitemap::{Address, Section};
@@ -65,6 +65,8 @@ const PAGES: &[Route] = &[
     open("/ca.pem", "The certificate of the cluster's CA", Some(handler!(card::authority)), None),
     view("/queue", "Queue", Section::Queue, page!(queue::page)),
     view("/queue.csv", "The queue as CSV", Section::Queue, handler!(exports::queue)),
+    view("/reports", "Reports", Section::Reports, page!(reports::page)),
+    view("/reports/list", "One list of a report", Section::Reports, handler!(reports::list)),
     view("/connectors", "Receive connectors", Section::Connectors, handler!(connectors::list)),
     view("/ranges.csv", "Ranges as CSV", Section::Connectors, handler!(exports::ranges)),
     view("/connector", "One connector with its ranges", Section::Connectors, page!(connectors::one)),

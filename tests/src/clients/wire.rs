@@ -26,10 +26,21 @@ pub struct Trust(Arc<ClientConfig>);
 impl Trust {
     /// Trusts only the authority in a PEM file.
     pub fn of(authority: &Path) -> Self {
+        Self::with_versions(authority, rustls::DEFAULT_VERSIONS)
+    }
+
+    /// The same for a client without TLS 1.3.
+    pub fn of_tls12(authority: &Path) -> Self {
+        Self::with_versions(authority, &[&rustls::version::TLS12])
+    }
+
+    fn with_versions(authority: &Path, versions: &[&'static rustls::SupportedProtocolVersion]) -> Self {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(authority).unwrap()).unwrap();
-        Self(Arc::new(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()))
+        Self(Arc::new(
+            ClientConfig::builder_with_protocol_versions(versions).with_root_certificates(roots).with_no_client_auth(),
+        ))
     }
 
     /// Makes the ClientHello longer by at least this many bytes.

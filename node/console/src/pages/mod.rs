@@ -24,6 +24,7 @@ pub(crate) mod overview;
 pub(crate) mod people;
 mod period;
 pub(crate) mod queue;
+pub(crate) mod reports;
 pub(crate) mod roles;
 pub(crate) mod routes;
 pub(crate) mod search;

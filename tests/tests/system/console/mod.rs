@@ -9,6 +9,7 @@ mod objects;
 mod openid;
 mod printed_commands;
 mod proxies;
+mod reports;
 mod requests;
 mod rights;
 mod search;
