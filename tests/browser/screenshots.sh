@@ -7,4 +7,6 @@ POSTHOUSE_SCREENSHOTS=$(mktemp -d)
 export POSTHOUSE_SCREENSHOTS
 cargo test --workspace "$@" every_page_is_for_everyone -- --ignored
 for page in overview devices; do cp "$POSTHOUSE_SCREENSHOTS/full-$page-light.png" "docs/images/console-$page.png"; done
+cargo test --workspace "$@" a_month_of_mail -- --ignored
+cp "$POSTHOUSE_SCREENSHOTS/reports.png" docs/images/console-reports.png
 echo "All pages are in $POSTHOUSE_SCREENSHOTS"

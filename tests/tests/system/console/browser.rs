@@ -25,7 +25,7 @@ fn ways() -> String {
     std::env::var("POSTHOUSE_WAYS").unwrap_or_else(|_| "keyboard no-script".to_owned())
 }
 
-fn run(cluster: &TestCluster, script: &str, arguments: &[&str]) {
+pub(super) fn run(cluster: &TestCluster, script: &str, arguments: &[&str]) {
     assert!(command(cluster, script, json!({})).args(arguments).status().unwrap().success(), "{script} {arguments:?}");
 }
 

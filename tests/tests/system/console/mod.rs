@@ -5,6 +5,7 @@ mod browser;
 mod changes;
 mod devices;
 mod json_api;
+mod month;
 mod objects;
 mod openid;
 mod printed_commands;
