@@ -28,13 +28,14 @@ const RESIDENT_MAX_MB: f64 = 600.0;
 const READY_MAX: Duration = Duration::from_secs(30);
 /// Time limit for these pages of the console.
 const PAGE_MAX: Duration = Duration::from_secs(2);
-const PAGES: [&str; 7] = [
+const PAGES: [&str; 8] = [
     "/",
     "/queue",
     "/queue?domain=d7.example",
     "/change/queue?verb=retry&domain=d7.example",
     "/messages",
     "/messages?address=user7@d7.example",
+    "/reports",
     "/nodes",
 ];
 /// After this time, the start has failed.

@@ -2,6 +2,7 @@
 //! their medians, because absolute times on shared machines mean little.
 #![forbid(unsafe_code)]
 
+pub mod crowd;
 pub mod pages;
 #[expect(clippy::disallowed_methods, reason = "a measurement ends with its process; nothing here must be drained")]
 pub mod proxy;
