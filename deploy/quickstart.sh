@@ -230,7 +230,7 @@ say "5/5 a message from printer 127.0.31.7 through the front to somebody@partner
 message_id="quickstart-$(date +%s)-$$@corp.example"
 printf 'From: <scan@corp.example>\r\nTo: <somebody@partner.example>\r\nSubject: A scan\r\nMessage-ID: <%s>\r\n\r\nScanned page one.\r\n' \
     "$message_id" > "$dir/message.eml"
-curl -sS --interface 127.0.31.7 --url "smtp://$front_smtp" --mail-from scan@corp.example \
+curl -sS --interface 127.0.31.7 --url "smtp://$front_smtp/mfp-floor3" --mail-from scan@corp.example \
     --mail-rcpt somebody@partner.example --upload-file "$dir/message.eml" || die "the message was refused"
 arrived() { grep -rqsF "$message_id" "$dir/maildir/new" "$dir/maildir/cur"; }
 await 30 "delivery of the message" sink arrived
@@ -242,9 +242,25 @@ if $once; then
     exit 0
 fi
 
-# Something for the console to show: a printer that no connector lists.
-curl -s --interface 127.0.44.18 --url "smtp://$front_smtp/mfp-reception" --mail-from scan@corp.example \
-    --mail-rcpt somebody@partner.example --upload-file "$dir/message.eml" || true
+# ---- Mail for the console to show ---------------------------------------------------------------------------------
+send() { # device's address, its name, service, recipient, subject, curl's flags...
+    printf 'From: <%s@corp.example>\r\nTo: <%s>\r\nSubject: %s\r\n\r\nSent by the quickstart.\r\n' "$2" "$4" "$5" |
+        curl -s --max-time 20 --interface "$1" --url "smtp://$3/$2" --mail-from "$2@corp.example" --mail-rcpt "$4" \
+            --cacert "$dir/n1/data/ca.crt" --upload-file - "${@:6}"
+}
+sample() { send "$@" || echo "warning  the sample message of $2 was not accepted" >&2; }
+for number in 1 2 3; do
+    sample 127.0.31.7 mfp-floor3 "$front_smtp" accounts@corp.example "Scan $number from the third floor" --ssl-reqd
+    sample 127.0.31.8 erp "$front_smtp" orders@supplier.example "Order 223$number" --ssl-reqd
+done
+sample 127.0.31.9 ups-basement "$front_smtp" it@corp.example "Battery test passed"
+sample 127.0.32.5 scanner "$front_submission" office@partner.example "Signed contract" --ssl-reqd \
+    --config <(printf 'user = "%s:%s"\n' "$user" "$(cat "$dir/password")")
+# A failure: the sink refuses recipients that begin with reject-.
+sample 127.0.31.8 erp "$front_smtp" reject-billing@supplier.example "Invoice 88" --ssl-reqd
+# A refusal: no connector lets this printer relay.
+send 127.0.44.18 mfp-reception "$front_smtp" office@partner.example "Scan from the reception" || true
+
 # A cluster that an older release made has no sign-ins before its upgrade is finished.
 link=$("$PH_CTL" console 2>"$dir/console.out") || link=$(cat "$dir/console.out")
 

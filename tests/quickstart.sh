@@ -51,6 +51,10 @@ for _ in $(seq 50); do grep -q Ctrl-C "$dir/run.out" && break; sleep 0.1; done
 link=$(grep -o 'http://[^ ]*/sign-in#[^ ]*' "$dir/run.out") || fail "no link to the console was printed"
 curl -fsSL --cookie "" -H "Origin: ${link%/sign-in*}" --data-urlencode "link=$link" "${link%#*}" >"$dir/overview.html"
 grep -q '1 device is refused' "$dir/overview.html" || fail "the link does not lead to the overview"
+if grep 'sample message' "$dir/run.out"; then fail "a sample message was not accepted"; fi
+has_failure() { [[ $("$PH_CTL" message trace --status failed -o json) == *"Invoice 88"* ]]; }
+for _ in $(seq 50); do has_failure && break; sleep 0.1; done
+has_failure || fail "the console has no failed message to show"
 
 # The commands of the README that use $PH_CTL, in order.
 mapfile -t commands < <(awk '/^```sh/{code=1;next} /^```/{code=0} code && /^\$PH_CTL/' "$root/README.md")
