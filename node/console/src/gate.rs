@@ -141,14 +141,15 @@ async fn page(
         let devices = async {
             if let Some(kept) = shared.for_badge().await { Some(kept) } else { visit.refused_devices().await.ok() }
         };
-        let (answer, devices) = tokio::join!(handler(&visit), devices);
+        let (answer, devices, _) = tokio::join!(handler(&visit), devices, visit.progress());
         // The page may have got newer figures.
         Ok((answer, shared.for_badge().await.or(devices)))
     })
     .await?;
     let answer = answer.unwrap_or_else(|failure| Answer::Page(frame::failure_page(&failure)));
     let refused = devices.and_then(|devices| Some(devices.totals.as_ref()?.refused)).unwrap_or(0);
-    Ok(respond(answer, |page| frame::framed(&visit, route.section, refused, page)))
+    let setup = visit.progress().await;
+    Ok(respond(answer, |page| frame::framed(&visit, route.section, refused, setup, page)))
 }
 
 fn route(head: &Parts) -> Result<(Route, Handler<Answer>), Failure> {

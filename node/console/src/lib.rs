@@ -13,6 +13,7 @@ mod gate;
 mod limits;
 mod pages;
 mod params;
+mod progress;
 mod response;
 mod routes;
 mod shared;

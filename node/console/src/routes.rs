@@ -6,8 +6,8 @@ use posthouse_policy::state::Task;
 
 use crate::changes::{self, Action};
 use crate::pages::{
-    alerts, aliases, audit, card, certificates, connectors, devices, directories, dkim, domains, exports, history,
-    logins, messages, nodes, overview, people, queue, reports, roles, routes, search, settings,
+    alerts, aliases, audit, backup, card, certificates, connectors, devices, directories, dkim, domains, exports,
+    history, logins, messages, nodes, overview, people, queue, reports, roles, routes, search, settings, setup,
 };
 use crate::sign_in;
 use crate::sitemap::{Address, Section};
@@ -55,6 +55,8 @@ const PAGES: &[Route] = &[
     open("/sign-in/oidc/return", "Return from the OpenID provider", Some(handler!(sign_in::finish_oidc)), None),
     open("/sign-out", "Sign out", None, Some(handler!(sign_in::sign_out))),
     view("/", "Overview", Section::Overview, page!(overview::page)),
+    view("/setup", "Setup", Section::Setup, page!(setup::page)),
+    test("/setup/test-message", "Send a test message", Section::Setup, Task::Test, handler!(setup::send)),
     view("/search", "Search", Section::Messages, handler!(search::page)),
     view("/messages", "Messages", Section::Messages, page!(messages::page)),
     view("/messages.csv", "Messages as CSV", Section::Messages, handler!(messages::csv)),
@@ -74,16 +76,8 @@ const PAGES: &[Route] = &[
     test("/directories/test", "Test a directory", Section::Directories, Task::Test, page!(directories::test)),
     view("/logins", "Device logins", Section::Logins, handler!(logins::page)),
     view("/certificates", "Certificates", Section::Certificates, handler!(certificates::page)),
-    view("/routes", "Routes", Section::Routes, page!(routes::page)),
-    // A POST, because it logs in at the next hop.
-    Route {
-        path: "/routes/test",
-        title: "Test a route",
-        section: Some(Section::Routes),
-        role: Some(Task::Test.role()),
-        get: None,
-        post: Some(page!(routes::test)),
-    },
+    view("/routes", "Routes", Section::Routes, handler!(routes::page)),
+    test("/routes/test", "Test a route", Section::Routes, Task::Test, page!(routes::test)),
     view("/domains", "Domains", Section::Domains, handler!(domains::page)),
     view("/aliases", "Aliases and rewrites", Section::Aliases, handler!(aliases::page)),
     view("/dkim", "DKIM", Section::Dkim, handler!(dkim::page)),
@@ -91,6 +85,8 @@ const PAGES: &[Route] = &[
     view("/nodes", "Nodes and fronts", Section::Nodes, page!(nodes::page)),
     view("/alerts", "Alerts", Section::Alerts, handler!(alerts::page)),
     test("/alerts/test", "Test an alert", Section::Alerts, Task::Test, page!(alerts::test)),
+    view("/backup", "Backup", Section::Backup, page!(backup::page)),
+    test("/backup/download", "Download a backup", Section::Backup, Task::Administer, handler!(backup::download)),
     view("/history", "History", Section::History, page!(history::page)),
     view("/history.csv", "History as CSV", Section::History, handler!(history::csv)),
     view("/settings", "Settings", Section::Settings, handler!(settings::page)),

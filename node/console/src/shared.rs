@@ -46,6 +46,7 @@ pub(crate) struct Shared {
     pub(crate) queue: SharedResult<v1::QueueShapeReply>,
     pub(crate) held: SharedResult<v1::QueueShapeReply>,
     pub(crate) refused_devices: SharedResult<v1::ListDevicesReply>,
+    pub(crate) setup: crate::progress::KeptProgress,
 }
 
 impl Default for Shared {
@@ -59,6 +60,7 @@ impl Default for Shared {
             queue: SharedResult::default(),
             held: SharedResult::default(),
             refused_devices: SharedResult::default(),
+            setup: Default::default(),
         }
     }
 }

@@ -151,10 +151,18 @@ pub(crate) async fn finish_oidc(visit: &Visit) -> Result<Answer, Failure> {
 async fn open_session(visit: &Visit, request: v1::SignInRequest, next: &str) -> Answer {
     match visitors(visit).sign_in(visit.request(request, false)).await {
         Ok(reply) => {
-            Answer::Redirect(own_path(next).to_owned(), Some(set_cookie(visit, SESSION, &reply.get_ref().secret)))
+            let (secret, next) = (&reply.get_ref().secret, own_path(next));
+            let next = if next == "/" && is_new_cluster(visit, secret).await { "/setup" } else { next };
+            Answer::Redirect(next.to_owned(), Some(set_cookie(visit, SESSION, secret)))
         }
         Err(status) => Answer::Page(form(visit, Some(&status.into()))),
     }
+}
+
+/// Whether the cluster has no route yet. `secret` is that of the new session.
+async fn is_new_cluster(visit: &Visit, secret: &str) -> bool {
+    let request = crate::visit::request(v1::ListRequest::default(), secret, visit.caller);
+    visit.admin().list_routes(request).await.is_ok_and(|reply| reply.get_ref().routes.is_empty())
 }
 
 /// The browser forgets the session also if the cluster, without a leader, cannot end it.

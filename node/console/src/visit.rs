@@ -11,6 +11,7 @@ use posthouse_proto::v1::{self, admin_client::AdminClient};
 use crate::caller::{Caller, Transport};
 use crate::failure::Failure;
 use crate::params::Params;
+use crate::progress::Progress;
 use crate::shared::Console;
 use crate::sitemap::Address;
 
@@ -169,6 +170,17 @@ impl Visit {
     pub(crate) async fn refused_devices(&self) -> Result<Arc<v1::ListDevicesReply>, Failure> {
         let request = v1::ListDevicesRequest { state: "refused".to_owned(), limit: ROWS, ..Default::default() };
         self.console.shared.refused_devices.get(self.visitor.revision, call!(self, list_devices, request)).await
+    }
+
+    /// The steps of the setup as they are now.
+    pub(crate) async fn setup(&self) -> Result<v1::SetupStatusReply, Failure> {
+        let reply = self.scan(call!(self, setup_status, v1::SetupStatusRequest {})).await?;
+        self.console.shared.setup.set(self.visitor.revision, Progress::of(&reply)).await;
+        Ok(reply)
+    }
+
+    pub(crate) async fn progress(&self) -> Progress {
+        self.console.shared.setup.get(self.visitor.revision, call!(self, setup_status, v1::SetupStatusRequest {})).await
     }
 
     pub(crate) async fn connectors(&self) -> Result<Vec<v1::Connector>, Failure> {

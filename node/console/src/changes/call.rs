@@ -28,6 +28,7 @@ pub(super) enum Call {
     PutLogin(Box<v1::PutCredentialRequest>),
     DeleteLogin(String),
     PutRoute(Box<v1::PutRouteRequest>),
+    DeleteRoute(String),
     PutDomain(v1::PutDomainRequest),
     DeleteDomain(String),
     PutDirectory(Box<v1::PutDirectoryRequest>),
@@ -113,6 +114,7 @@ impl Call {
             }
             Self::DeleteCertificate(name) => send!(delete_certificate, named(name)),
             Self::DeleteLogin(name) => send!(delete_credential, named(name)),
+            Self::DeleteRoute(name) => send!(delete_route, named(name)),
             Self::PutRoute(request) => send!(put_route, *request),
             Self::PutDomain(request) => send!(put_domain, request),
             Self::DeleteDomain(name) => send!(delete_domain, named(name)),

@@ -16,10 +16,12 @@ mod domains;
 mod import;
 mod logins;
 mod messages;
+mod new_route;
 mod people;
 mod plan;
 mod ranges;
 mod routes;
+mod setup;
 mod steps;
 
 pub(crate) use plan::Action;
@@ -72,7 +74,9 @@ pub(crate) const ACTIONS: &[Action] = &[
     asked!("/change/edit-login", "Edit, disable or enable a login", Logins, Administer, logins::edit_form, logins::edit),
     linked!("/change/rotate-login", "Give a login a new password", Logins, Administer, logins::rotate),
     linked!("/change/delete-login", "Delete a login", Logins, Administer, logins::delete),
-    asked!("/change/new-route", "Add a smart host", Routes, Administer, routes::new_form, routes::create),
+    asked!("/change/new-route", "Add a route", Routes, Administer, new_route::form, new_route::plan),
+    linked!("/change/delete-route", "Delete a route", Routes, Administer, routes::delete),
+    linked!("/change/setup-step", "Decline a step of the setup", Setup, Administer, setup::decline),
     asked!("/change/edit-route", "Edit a route", Routes, Administer, routes::edit_form, routes::edit),
     asked!("/change/route-secret", "Give a route a new secret", Routes, Administer, routes::secret_form, routes::secret),
     asked!("/change/add-domain", "Add an accepted domain", Domains, Administer, domains::form, domains::add),

@@ -1,99 +1,148 @@
-//! Changes of routes.
+//! Changes of a route that exists.
 
-use maud::html;
+use maud::{Markup, html};
 use posthouse_client::connector::values;
 use posthouse_client::parse::words;
 use posthouse_client::words::Tone;
 use posthouse_policy::route::SendConnector;
+use posthouse_policy::setting::Kind;
 use posthouse_proto::v1::{self, StringList};
+use serde_json::Value;
 
 use super::call::Call;
 use super::plan::{Form, Plan};
 use crate::failure::Failure;
+use crate::params::url;
 use crate::ui::command::Command;
-use crate::ui::forms::{Edited, Field, editable, edited, grouped, hidden, json, setting_field, text_of};
+use crate::ui::forms::{
+    Edited, Field, authorities_field, control_name, editable, edited, grouped, hidden, json, list_field, radio,
+    sent_authorities, setting_field, text_of, tick,
+};
+use crate::ui::next_hop::{HOSTS_HINT, TLS, destination};
 use crate::ui::parts::check;
 use crate::visit::Visit;
 
-const HOSTS_HINT: &str = "HOST:PORT; several are separated by commas, and tried in their order";
-const TLS: [(&str, &str); 5] = [
-    ("", "Choose…"),
-    ("verified", "Required, with a checked certificate"),
-    ("required", "Required, with any certificate"),
-    ("opportunistic", "If the smart host offers it"),
-    ("off", "Off"),
+/// The settings that the sections of the form have: name, label and hint. The table of settings words the rest.
+const WORDED: [[&str; 3]; 11] = [
+    ["enabled", "Use this route", "Otherwise its messages take the next route that fits, or wait."],
+    ["senders", "Only from these senders", "addresses or @domains; empty: all"],
+    ["connectors", "", ""],
+    ["tls", "", ""],
+    ["auth_user", "User name", "empty: no login"],
+    ["rewrite_from", "Send all messages as", "for providers that refuse other senders; empty: no change"],
+    ["archive_to", "Send a copy of each message to", ""],
+    ["hide_client", "Hide the device’s name and address", "They are left out of the Received fields."],
+    ["recipients_per_day_total", "Recipients a day", ""],
+    ["rate_per_minute_total", "Messages a minute", ""],
+    ["max_connections_total", "Connections at once", ""],
 ];
 
 fn put(request: v1::PutRouteRequest) -> Call {
     Call::PutRoute(Box::new(request))
 }
 
-fn with_hosts(command: Command, hosts: &[String]) -> Command {
-    hosts.iter().fold(command, |command, host| command.option("to", host))
-}
-
-pub(super) async fn new_form(visit: &Visit) -> Result<Form, Failure> {
-    let fields = html! {
-        div.form {
-            (Field::new("name", "Name", "").needed().show(visit))
-            (Field { value: "*", ..Field::new("domains", "For recipients in", "domains, separated by commas; * for all others") }.needed().show(visit))
-            (Field::new("hosts", "Smart host", HOSTS_HINT).needed().show(visit))
-            (Field { choices: &TLS, ..Field::new("tls", "Encryption (TLS)", "") }.needed().show(visit))
-            (Field::new("user", "User name", "if the smart host asks for a login").show(visit))
-            (Field { is_secret: true, ..Field::new("password", "Password", "") }.show(visit))
-        }
-        p.muted.small { "For Microsoft 365, Google and other providers, " code { "posthousectl route add --preset" } " also sets their limits and OAuth2." }
-    };
-    Ok(Form::new("Add a smart host", fields))
-}
-
-pub(super) async fn create(visit: &Visit) -> Result<Plan, Failure> {
-    let params = &visit.params;
-    let (name, tls, user) = (params.needed("name")?, params.needed("tls")?, params.owned("user"));
-    let (domains, hosts) = (words(&[params.needed("domains")?]), words(&[params.needed("hosts")?]));
-    let auth_password = visit.typed_secret("password");
-    let command = domains.iter().fold(Command::new("route add"), |command, domain| command.argument(domain));
-    let command = with_hosts(command.option("name", &name), &hosts).option("tls", &tls).option("auth-user", &user);
-    let command = command.switch("auth-password-stdin", auth_password.is_some());
-    let checks =
-        check(Tone::Good, &format!("The route is for {}, and leads to {}.", domains.join(", "), hosts.join(", ")));
-    let route = v1::Route {
-        name: name.clone(),
-        address_spaces: Some(StringList { values: domains }),
-        smart_hosts: Some(StringList { values: hosts }),
-        tls: Some(tls),
-        auth_user: Some(user).filter(|user| !user.is_empty()),
-        ..Default::default()
-    };
-    let call = put(v1::PutRouteRequest { route: Some(route), create: true, auth_password, ..Default::default() });
-    Ok(Plan {
-        checks,
-        ..Plan::new(format!("Add route {name}"), format!("Route {name} is added"), command, call, "/routes")
-    })
-}
-
 pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
-    let route = visit.route(&visit.params.needed("name")?).await?;
-    let (object, hosts) = (json(&route), values(&route.smart_hosts).join(", "));
-    let fields = html! {
-        (hidden(visit, "name", "")) (hidden(visit, "if_revision", &route.revision.to_string()))
-        @if !hosts.is_empty() { (Field { value: &hosts, ..Field::new("hosts", "Smart host", HOSTS_HINT) }.needed().show(visit)) }
-        (grouped(editable::<SendConnector>(), |setting| setting_field(visit, setting, &text_of(setting, &object))))
+    let (route, connectors) = (visit.route(&visit.params.needed("name")?).await?, visit.connectors().await?);
+    let connectors: Vec<&str> = connectors.iter().map(|connector| connector.name.as_str()).collect();
+    let (object, [domains, hosts]) =
+        (json(&route), [&route.address_spaces, &route.smart_hosts].map(|list| values(list).join(", ")));
+    let own = |name| worded(visit, name, &object, &connectors);
+    let part = |title: &str, hint: &str, controls: Markup| html! { section { div { h2 { (title) } p.hint { (hint) } } div { (controls) } } };
+    let others = editable::<SendConnector>().filter(|setting| WORDED.iter().all(|[name, ..]| *name != setting.name));
+    let secret = if route.oauth_grant.is_empty() { "Password" } else { "Client secret" };
+    let page = html! {
+        form.card.parts method="post" action=(visit.path) {
+            (part("Which mail", "If no connector is ticked, mail of all connectors.", html! {
+                (own("enabled"))
+                div.form {
+                    (Field { value: &domains, ..Field::new("domains", "For recipients in", "domains, separated by commas; * for all others") }.needed().show(visit))
+                    (own("senders"))
+                }
+                (own("connectors"))
+            }))
+            @if !route.mx() { (part("Next hop", "The stored secret is not sent to a new server: enter it again.", html! {
+                div.form {
+                    (Field { value: &hosts, ..Field::new("hosts", "Smart host", HOSTS_HINT) }.needed().show(visit))
+                    (own("auth_user"))
+                    (Field { is_secret: true, ..Field::new("secret", secret, "empty: it stays as it is") }.show(visit))
+                }
+                @if !route.oauth_grant.is_empty() {
+                    p.small { a href=(url("/change/route-secret", &[("name", &route.name)])) { "New secret, certificate or key, with its end date" } }
+                }
+            })) }
+            (part("TLS", "Encryption between Posthouse and the next hop.", own("tls")))
+            (part("Messages", "What the next hop gets.", html! { div.form { (own("rewrite_from")) (own("archive_to")) } (own("hide_client")) }))
+            (part("Limits", "Of all nodes together. Further messages wait.", html! {
+                div.fields { (own("recipients_per_day_total")) (own("rate_per_minute_total")) (own("max_connections_total")) }
+            }))
+            details {
+                summary { "All other settings" }
+                div.stack {
+                    (grouped(others, |setting| setting_field(visit, setting, &text_of(setting, &object))))
+                    (authorities_field(visit, route.tls_ca()))
+                }
+            }
+            div.row {
+                (hidden(visit, "name", "")) (hidden(visit, "if_revision", &route.revision.to_string()))
+                button.primary name="step" value="review" { "Review…" }
+                a.button href="/routes" { "Cancel" }
+                span.end.muted.small { "A review follows, and you can undo it." }
+            }
+        }
+        (Command::new("route show").argument(&route.name))
     };
-    Ok(Form::new(format!("Edit route {}", route.name), fields))
+    let lead = format!("It leads to {}. Waiting messages use a change at once.", destination(&route));
+    Ok(Form { is_whole: true, lead, ..Form::new(format!("Edit route {}", route.name), page) })
+}
+
+/// The control of a setting in [`WORDED`].
+fn worded(visit: &Visit, name: &str, object: &Value, connectors: &[&str]) -> Markup {
+    let found = editable::<SendConnector>()
+        .find(|setting| setting.name == name)
+        .zip(WORDED.into_iter().find(|[own, ..]| *own == name));
+    let Some((setting, [_, label, hint])) = found else { return Markup::default() };
+    let (control, present) = (control_name(setting), text_of(setting, object));
+    match name {
+        "connectors" => list_field(visit, setting, &present, connectors),
+        "tls" => {
+            html! { fieldset { legend.unseen { "TLS" } @for (value, label) in TLS { (radio(visit, [&control, value, &present], label, "")) } } }
+        }
+        _ if setting.kind == Kind::Switch => tick(visit, &control, label, hint, present == "true"),
+        _ => Field { value: &present, ..Field::new(&control, label, hint) }.show(visit),
+    }
 }
 
 pub(super) async fn edit(visit: &Visit) -> Result<Plan, Failure> {
     let present = visit.route(&visit.params.needed("name")?).await?;
     let name = &present.name;
-    let hosts = Some(words(&[visit.params.owned("hosts")]))
-        .filter(|hosts| !hosts.is_empty() && hosts != values(&present.smart_hosts));
-    let command = with_hosts(Command::new("route set").argument(name), hosts.as_deref().unwrap_or_default());
+    let changed = |field, before| {
+        let sent = words(&[visit.params.owned(field)]);
+        (!sent.is_empty() && sent != values(before)).then_some(StringList { values: sent })
+    };
+    let (smart_hosts, address_spaces) =
+        (changed("hosts", &present.smart_hosts), changed("domains", &present.address_spaces));
+    let secret = visit.typed_secret("secret");
+    let (auth_password, oauth_secret) = if present.oauth_grant.is_empty() { (secret, None) } else { (None, secret) };
+    let command = Command::new("route set")
+        .argument(name)
+        .option("to", &values(&smart_hosts).join(","))
+        .option("address-spaces", &values(&address_spaces).join(","))
+        .switch("auth-password-stdin", auth_password.is_some())
+        .option("oauth-secret-file", oauth_secret.as_ref().map_or("", |_| "FILE"));
+    let (tls_ca, command) = sent_authorities(visit, present.tls_ca(), command);
     let Edited { message, command, .. } = edited::<SendConnector, v1::Route>(visit, &json(&present), command)?;
-    let route =
-        Some(v1::Route { name: name.clone(), smart_hosts: hosts.map(|values| StringList { values }), ..message });
-    let call = put(v1::PutRouteRequest { route, ..Default::default() });
+    let route = Some(v1::Route { name: name.clone(), smart_hosts, address_spaces, tls_ca, ..message });
+    let call = put(v1::PutRouteRequest { route, auth_password, oauth_secret, ..Default::default() });
     Ok(Plan::new(format!("Change route {name}"), format!("Route {name} is changed"), command, call, "/routes"))
+}
+
+pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {
+    let name = visit.params.needed("name")?;
+    let (title, done) = (format!("Delete route {name}"), format!("Route {name} is deleted"));
+    let checks =
+        check(Tone::Warning, "Its messages take the next route that fits. Without one, they wait until they expire.");
+    let command = Command::new("route remove").argument(&name);
+    Ok(Plan { checks, ..Plan::new(title, done, command, Call::DeleteRoute(name), "/routes") })
 }
 
 pub(super) async fn secret_form(visit: &Visit) -> Result<Form, Failure> {

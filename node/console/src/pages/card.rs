@@ -163,7 +163,7 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
 }
 
 /// The host and port at which devices reach a service: the virtual address, or else a front, or else a node.
-fn server(status: &ClusterStatusReply, service: u32) -> (String, u16) {
+pub(super) fn server(status: &ClusterStatusReply, service: u32) -> (String, u16) {
     let of_front = status.fronts.iter().find_map(|front| {
         let listener = front.report.as_ref()?.listeners.iter().find(|listener| listener.service_port == service)?;
         let address: SocketAddr = listener.address.parse().ok()?;

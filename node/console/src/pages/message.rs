@@ -295,6 +295,15 @@ impl Line {
     }
 }
 
+/// The events of a message, for a narrow card.
+pub(super) fn short_timeline(message: &TracedMessage) -> Markup {
+    html! { ol.timeline.short { @for line in timeline(message, &QueueShowReply::default()).iter().take(LINES_MAX) { li {
+        (mark(line.tone, line.symbol))
+        div { strong { (text(&line.title)) (line.repeats()) } p { "On " (line.node) ". " (text(&line.detail)) } }
+        time datetime=(line.time) { (local(&line.time, "%T")) }
+    } } } }
+}
+
 /// The events, with equal attempts of a node as one line, and the next attempt.
 fn timeline(message: &TracedMessage, queued: &QueueShowReply) -> Vec<Line> {
     let mut lines: Vec<Line> = Vec::new();

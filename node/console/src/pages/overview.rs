@@ -32,11 +32,16 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
         call!(visit, list_audit, v1::ListAuditRequest { limit: FEW as u32, without_nodes: true, ..Default::default() }),
     )?;
     let totals = devices.totals.clone().unwrap_or_default();
-    let (tone, title, detail) = verdict(&status);
+    let is_new = call!(visit, list_routes, v1::ListRequest::default()).await?.routes.is_empty();
+    let (tone, title, detail) = match verdict(&status) {
+        (Tone::Good, _, detail) if is_new => (Tone::Warning, "Mail has no route yet".to_owned(), detail),
+        verdict => verdict,
+    };
     let attention = attention(visit, &status, &devices, [&queue, &held]);
     let content = html! {
         div.stack #overview data-live {
             div.verdict { (mark(Some(tone), shape(tone))) div { h1 { (title) } p.muted { (text(&detail)) } } }
+            @if is_new { div.row { a.button.primary href="/setup" { "Set up this cluster" } } }
             (gap(&[devices.unreachable.as_slice(), &queue.unreachable].concat(), "Its messages and devices are missing from these figures."))
             (figures(&status, &totals, oldest.messages.first()))
             div.columns {

@@ -1,61 +1,100 @@
-//! Routes, accepted domains and DKIM records, and the test of a route.
+//! The routes with their state, and the test of a saved route.
 
 use maud::{Markup, html};
 use posthouse_client::connector::values;
+use posthouse_client::messages::{hop_error, messages};
+use posthouse_client::parse::grouped;
 use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
 use posthouse_proto::v1::{self, Route};
 
 use crate::failure::Failure;
 use crate::ui::command::Command;
+use crate::ui::csv::lacking;
 use crate::ui::forms::{Field, hidden};
-use crate::ui::parts::{Table, answer, badge, begin, changes, check, find, problem};
+use crate::ui::list::{Cell, List};
+use crate::ui::next_hop::destination;
+use crate::ui::parts::{answer, begin, changes, check, head, problem, record_gaps};
 use crate::ui::remedies::warnings;
-use crate::ui::text::{capital, sentence, short, text};
-use crate::visit::{Page, ROWS, Visit, call};
+use crate::ui::text::{sentence, text};
+use crate::visit::{Answer, Page, Visit, call};
 
+const DAY_MS: i64 = 24 * 3_600_000;
 /// Time limit for the test of a route.
 const TEST_TIMEOUT_MS: u64 = 30_000;
 
-pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
-    let (routes, domains, keys) = tokio::try_join!(
+pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
+    let (by, since_ms) = ("route".to_owned(), Some(jiff::Timestamp::now().as_millisecond() - DAY_MS));
+    let filter = Some(v1::QueueRequest { in_pages: true, ..Default::default() });
+    let waiting = v1::QueueShapeRequest { filter, by: by.clone(), ..Default::default() };
+    let (routes, queue, day) = tokio::try_join!(
         call!(visit, list_routes, v1::ListRequest::default()),
-        call!(visit, list_domains, v1::ListRequest::default()),
-        call!(visit, list_dkim_keys, v1::ListRequest::default()),
+        visit.scan(call!(visit, queue_shape, waiting)),
+        call!(visit, report, v1::ReportRequest { since_ms, by, limit: u32::MAX, ..Default::default() }),
     )?;
-    let (shown, foot) =
-        part(visit, &routes.routes, |route| format!("{} {}", route.name, values(&route.address_spaces).join(" ")))?;
-    let (accepted, more) = part(visit, &domains.domains, |domain| domain.name.clone())?;
-    let domain = |domain: &&v1::Domain| {
-        html! {
-            th scope="row" { (text(&domain.name)) } td { (capital(&domain.r#type().replace('_', " "))) }
-            td { div.row { (changes(visit, &domain.name, &[begin("Remove", "/change/remove-domain", &[("name", &domain.name)])])) } }
-        }
+    let list = List {
+        file: "routes.csv",
+        title: "Next hops",
+        headings: &["Route", "Goes to", "State", "Waiting", "Last error", "_Changes"],
+        rows: routes.routes.iter().map(|route| row(visit, route, &queue, &day)).collect(),
+        empty: "There is no route, so messages wait.",
     };
-    let key = |key: &v1::DkimKey| {
-        html! {
-            th scope="row" { (text(&key.record_name)) }
-            td { (if key.signs { badge(Tone::Good, "signs") } else { badge(Tone::Warning, "does not sign") }) }
-            td { code { (key.record) } }
-            td { button type="button" data-copy=(key.record) aria-label={ "Copy the record of " (key.record_name) } hidden { "Copy" } }
-        }
-    };
+    let (unreachable, is_cut) = ([queue.unreachable.as_slice(), &day.unreachable].concat(), !queue.more.is_empty());
+    if visit.params.text("csv") == list.file {
+        return list.file_with(visit, &lacking(is_cut, &day.gaps, &unreachable));
+    }
+    let lead = "A message takes the route with the narrowest match for its recipient's domain; among equal routes, that with the lowest cost.";
     let content = html! {
-        div.row { h1 { "Routes" } div.row.end { (changes(visit, "", &[begin("Add a smart host", "/change/new-route", &[]), begin("Add a domain", "/change/add-domain", &[])])) } }
-        @if routes.routes.is_empty() { (answer(Tone::Warning, "There is no route, so messages wait.", "Add the server that takes your mail as a smart host.")) }
-        @else { p.muted { "A message takes the route with the narrowest match for its recipient's domain; among equal routes, that with the lowest cost." } }
-        (Table { foot, control: Some(find(visit, "Route or domain", &[])), ..Table::new("Next hops", &["Route", "For", "Goes to", "TLS and login", "_Changes"], shown.iter().map(|route| row(visit, route))) })
-        (Table { foot: more, ..Table::new("Accepted domains", &["Domain", "Type", "_Changes"], accepted.iter().map(domain)) })
-        @if !keys.keys.is_empty() { (Table::new("DKIM records", &["Name in DNS", "State", "TXT record", "_Copy"], keys.keys.iter().take(ROWS as usize).map(key))) }
+        (head(visit, "Routes", &[begin("New route", "/change/new-route", &[])], lead))
+        @if let Some(none) = queue.rows.iter().find(|row| row.key.is_empty()) {
+            (answer(Tone::Warning, &format!("There is no route for {}.", messages(none.total)), ""))
+        }
+        (record_gaps(&day.gaps, &unreachable, "The counts may be too low."))
+        @if is_cut { (answer(Tone::Warning, "The queue is long.", "Only a part of the waiting messages is counted.")) }
+        (list.table(visit)?)
         (Command::new("route list"))
+        (Command::new("queue shape").option("by", "route"))
     };
-    Ok(Page::new("Routes", content))
+    Ok(Answer::Page(Page::new("Routes", content)))
 }
 
-fn row(visit: &Visit, route: &Route) -> Markup {
+fn row(visit: &Visit, route: &Route, queue: &v1::QueueShapeReply, day: &v1::ReportReply) -> Vec<Cell> {
+    let (waiting, error) =
+        queue.rows.iter().find(|row| row.key == route.name).map_or((0, ""), |row| (row.total, &row.last_error));
+    let (delivered, failed) = day
+        .rows
+        .iter()
+        .find(|row| row.name == route.name)
+        .map_or((0, 0), |row| (row.delivered_recipients, row.failed_recipients));
+    let state = match (delivered, failed) {
+        _ if !route.enabled() => Cell::badge(Tone::Warning, "disabled"),
+        _ if !error.is_empty() => Cell::badge(Tone::Warning, "messages wait"),
+        (0, 0) => Cell::text("No delivery in 24 hours"),
+        (0, _) => Cell::badge(Tone::Bad, "has failed"),
+        _ => Cell::badge(Tone::Good, "has delivered"),
+    };
+    let counts = format!("Recipients in 24 hours: {} delivered, {} failed", grouped(delivered), grouped(failed));
+    let spaces =
+        values(&route.address_spaces).iter().map(|space| if space == "*" { "all other domains" } else { space });
+    let mut terms = vec![format!("for {}", spaces.collect::<Vec<_>>().join(", "))];
+    terms.extend(values(&route.senders).iter().chain(values(&route.connectors)).map(|name| format!("from {name}")));
+    terms.extend((route.cost() > 1).then(|| format!("cost {}", route.cost())));
+    let login = if route.auth_user().is_empty() { String::new() } else { format!(", as {}", route.auth_user()) };
     let named = [("name", route.name.as_str())];
-    let mut all = vec![begin("Edit", "/change/edit-route", &named)];
-    all.extend((!route.auth_user().is_empty()).then(|| begin("New secret", "/change/route-secret", &named)));
+    let all = [begin("Edit", "/change/edit-route", &named), begin("Delete", "/change/delete-route", &named)];
+    vec![
+        Cell::text(&route.name).noted(&terms.join(", ")),
+        Cell::text(destination(route)).noted(&format!("TLS {}{login}", route.tls())),
+        state.noted(if delivered + failed == 0 { "" } else { &counts }),
+        if waiting == 0 { Cell::text("0") } else { Cell::link(&waiting.to_string(), "/queue") },
+        Cell::text(if error.is_empty() { String::new() } else { hop_error(error) }),
+        Cell::buttons(
+            &html! { (test_button(visit, route)) @if visit.may(Task::Test) { (changes(visit, &route.name, &all)) } },
+        ),
+    ]
+}
+
+pub(super) fn test_button(visit: &Visit, route: &Route) -> Markup {
     // An address that this route is for. No message is sent to it.
     let example = |patterns: &Option<v1::StringList>| match values(patterns)
         .first()
@@ -69,24 +108,17 @@ fn row(visit: &Visit, route: &Route) -> Markup {
         Some(domain) => format!("postmaster@{domain}"),
     };
     html! {
-        th scope="row" { (text(&route.name)) @if !route.enabled() { " " (badge(Tone::Warning, "disabled")) } @if route.cost() > 1 { span.muted { " · cost " (route.cost()) } } }
-        td { (short(&values(&route.address_spaces).iter().map(|space| if space == "*" { "all other domains" } else { space }).collect::<Vec<_>>().join(", "))) }
-        td { @if route.mx() { "the domain's mail servers (MX)" } @else { (short(&values(&route.smart_hosts).join(", "))) } }
-        td { (route.tls()) @if !route.auth_user().is_empty() { span.muted { " · " (short(route.auth_user())) } } }
-        td { div.row {
-            @if visit.may(Task::Test) {
-                form method="post" action="/routes/test" {
-                    input type="hidden" name="route" value=(route.name);
-                    input type="hidden" name="recipient" value=(example(&route.address_spaces));
-                    @if !values(&route.senders).is_empty() { input type="hidden" name="sender" value=(example(&route.senders)); }
-                    @if let Some(connector) = values(&route.connectors).first() { input type="hidden" name="connector" value=(connector); }
-                    button { "Test" span.unseen { " " (text(&route.name)) } }
-                }
-                (changes(visit, &route.name, &all))
-            } @else {
-                span.muted.small { "Test needs the role " (Task::Test.role().as_str()) }
+        @if visit.may(Task::Test) {
+            form method="post" action="/routes/test" {
+                input type="hidden" name="route" value=(route.name);
+                input type="hidden" name="recipient" value=(example(&route.address_spaces));
+                @if !values(&route.senders).is_empty() { input type="hidden" name="sender" value=(example(&route.senders)); }
+                @if let Some(connector) = values(&route.connectors).first() { input type="hidden" name="connector" value=(connector); }
+                button { "Test" span.unseen { " " (text(&route.name)) } }
             }
-        } }
+        } @else {
+            span.muted.small { "Test needs the role " (Task::Test.role().as_str()) }
+        }
     }
 }
 
@@ -142,17 +174,4 @@ fn result(visit: &Visit, wanted: &str, reply: &v1::TestRouteReply) -> Markup {
             (warnings(visit, &reply.warning_details))
         }
     }
-}
-/// The rows of a list that match the field `find`, from the field `skip` on, and the link to the next ones.
-fn part<'a, T>(
-    visit: &Visit,
-    all: &'a [T],
-    texts: impl Fn(&T) -> String,
-) -> Result<(Vec<&'a T>, Option<Markup>), Failure> {
-    let (wanted, skip) = (visit.params.text("find").to_lowercase(), visit.params.parsed("skip")?.unwrap_or(0_usize));
-    let mut rest = all.iter().filter(|one| texts(one).to_lowercase().contains(&wanted)).skip(skip);
-    let rows: Vec<&T> = rest.by_ref().take(ROWS as usize).collect();
-    let next =
-        rest.next().map(|_| html! { a href=(visit.here(&[("skip", &(skip + rows.len()).to_string())])) { "Next" } });
-    Ok((rows, next))
 }

@@ -8,6 +8,7 @@ use super::assets::{self, ICON, ICONS, SCRIPT, STYLE};
 use super::parts::{answer, icon, problem};
 use super::text::{capital, cut, text};
 use crate::failure::Failure;
+use crate::progress::Progress;
 use crate::response::{Response, response};
 use crate::sitemap::{DAILY, GROUPS, Section};
 use crate::visit::{Page, Visit};
@@ -18,7 +19,7 @@ pub(crate) fn failure_page(failure: &Failure) -> Page {
 }
 
 /// A page for a person who is signed in. `refused` is the number of refused devices.
-pub(crate) fn framed(visit: &Visit, section: Option<Section>, refused: u64, page: &Page) -> Response {
+pub(crate) fn framed(visit: &Visit, section: Option<Section>, refused: u64, setup: Progress, page: &Page) -> Response {
     let visitor = &visit.visitor;
     let body = html! {
         body data-source=[&page.source] data-address=[&page.address] {
@@ -27,7 +28,7 @@ pub(crate) fn framed(visit: &Visit, section: Option<Section>, refused: u64, page
                 (brand(&visitor.cluster))
                 button.opener type="button" popovertarget="menu" { (icon("menu")) "Menu" }
                 div.menu #menu popover {
-                    (menu(visit, section, refused))
+                    (menu(visit, section, refused, setup))
                     div.foot {
                         "Answered by " (visitor.node) br; "Times in " (time_zone::name())
                         form method="post" action="/sign-out" { (text(&visitor.user)) " · " (visitor.role) " " button.link { "Sign out" } }
@@ -89,7 +90,7 @@ fn brand(cluster: &str) -> Markup {
 }
 
 /// The pages that the visitor's role includes.
-fn menu(visit: &Visit, current: Option<Section>, refused: u64) -> Markup {
+fn menu(visit: &Visit, current: Option<Section>, refused: u64, setup: Progress) -> Markup {
     let entry = |section: Section, symbol: Option<&str>| {
         let (address, title) = section.entry();
         html! {
@@ -97,13 +98,18 @@ fn menu(visit: &Visit, current: Option<Section>, refused: u64) -> Markup {
                 li { a href=(address) aria-current=[(current == Some(section)).then_some("page")] {
                     @if let Some(symbol) = symbol { (icon(symbol)) }
                     (title)
+                    @if section == Section::Setup && setup.is_open() { span.badge.todo { (setup.done) " of " (setup.needed) } }
                     @if section == Section::Devices && refused > 0 { span.badge.bad { (refused) span.unseen { " refused" } } }
                 } }
             }
         }
     };
     html! {
-        ul { @for (section, symbol) in DAILY { (entry(section, Some(symbol))) } }
+        ul {
+            @for (section, symbol) in DAILY {
+                @if section != Section::Setup || setup.is_open() || current == Some(section) { (entry(section, Some(symbol))) }
+            }
+        }
         ul.sections { @for group in GROUPS { li {
             a href=(group.sections[0].entry().0) { (icon(group.icon)) span { (group.title) small { (group.summary) } } }
             ul { @for section in group.sections { (entry(section, None)) } }

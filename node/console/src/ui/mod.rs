@@ -6,6 +6,7 @@ pub(crate) mod csv;
 pub(crate) mod forms;
 pub(crate) mod frame;
 pub(crate) mod list;
+pub(crate) mod next_hop;
 pub(crate) mod parts;
 pub(crate) mod remedies;
 pub(crate) mod setting_words;

@@ -59,6 +59,16 @@ pub(crate) fn problem(failure: &Failure) -> Markup {
     }
 }
 
+/// Text to copy into another program.
+pub(crate) fn script(place: &str, lines: &str) -> Markup {
+    html! {
+        div.script {
+            div.row { span.muted { (place) } button.link.end type="button" data-copy=(lines) aria-label="Copy the script" hidden { "Copy" } }
+            pre tabindex="0" { (lines) }
+        }
+    }
+}
+
 /// A line of a list of checks.
 pub(crate) fn check(tone: Tone, words: &str) -> Markup {
     html! { li class=(class(tone)) { (icon(shape(tone))) span { (text(words)) } } }

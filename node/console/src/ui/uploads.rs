@@ -3,6 +3,8 @@
 use maud::{Markup, html};
 use posthouse_import::exports::{ADD_MACHINE, CONNECTORS, DOMAINS, METABASE, RIGHTS};
 
+use super::parts::script;
+
 /// The values of the field `product`, with their labels. It only chooses the instructions.
 pub(crate) const PRODUCTS: [(&str, &str); 3] = [("exchange", "Exchange"), ("postfix", "Postfix"), ("iis", "IIS SMTP")];
 
@@ -24,10 +26,7 @@ pub(crate) fn export_fields(product: &str) -> Markup {
         ),
     };
     html! {
-        div.script {
-            div.row { span.muted { (place) } button.link.end type="button" data-copy=(lines) aria-label="Copy the script" hidden { "Copy" } }
-            pre tabindex="0" { (lines) }
-        }
+        (script(place, &lines))
         div.fields.send {
             input type="hidden" name="product" value=(product);
             label { (label) input type="file" name="files" multiple required; }

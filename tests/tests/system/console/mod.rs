@@ -14,6 +14,7 @@ mod reports;
 mod requests;
 mod rights;
 mod search;
+mod setup;
 mod sign_in;
 pub(crate) mod site;
 mod uploads;

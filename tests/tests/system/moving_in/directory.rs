@@ -341,7 +341,10 @@ fn devices_log_in_with_accounts_of_slapd() {
         let (code, said) = cluster.ctl.line(&format!("{add} {}", file(&cluster, "password", password)));
         assert!(code != 0 && said.contains(cause), "{said}");
     }
+    cluster.ctl.says(&format!("{add} {} --test", file(&cluster, "password", PASSWORD)), 0, &["n3", "can search"]);
     cluster.ctl.says(&format!("{add} {}", file(&cluster, "password", PASSWORD)), 0, &[]);
+    cluster.ctl.says("directory set corp --server ldaps://localhost:1 --test", 8, &["PH-AUTH-011"]);
+    cluster.ctl.says("status --setup", 1, &["Directory corp answered"]);
     cluster.ctl.says("credential create printers --directory corp --group relay --own-addresses", 0, &[]);
     cluster.ctl.ok(&["connector", "set", "submissions", "--tarpit-interval", "0s"]);
     let wrong = [("mfp", ""), ("mfp", "wrong"), ("m*", PASSWORD), ("mfp)(cn=*", PASSWORD), ("outsider", PASSWORD)];

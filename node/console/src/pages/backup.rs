@@ -1,0 +1,89 @@
+//! The download of a backup. It has all keys of the cluster, so it never leaves without TLS.
+
+use http::StatusCode;
+use maud::{Markup, html};
+use posthouse_client::words::Tone;
+use posthouse_policy::backup::PASSPHRASE_LENGTH_MIN;
+use posthouse_policy::state::Task;
+use posthouse_proto::v1;
+
+use crate::failure::Failure;
+use crate::ui::command::Command;
+use crate::ui::parts::{answer, gap, problem};
+use crate::ui::text::moment;
+use crate::visit::{Answer, Page, Visit};
+
+const SIGN_IN_TOO_OLD: &str = "PH-AUTH-012";
+
+pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
+    show(visit, None).await
+}
+
+async fn show(visit: &Visit, failure: Option<&Failure>) -> Result<Page, Failure> {
+    let setup = visit.setup().await?;
+    let last = setup.steps.iter().find(|step| step.name == "backup" && step.state == "done");
+    let content = html! {
+        div { h1 { "Backup" } p.muted {
+            @if let Some(last) = last { "The last backup was made at " (moment(&last.time)) "." } @else { "No backup is on record." }
+            " A backup has the configuration and all keys, and no messages or records."
+        } }
+        div.stack.narrow {
+            (gap(&setup.unreachable, "Its backups may be missing."))
+            @if let Some(failure) = failure { (problem(failure)) }
+            @if failure.is_some_and(|failure| failure.problem.code == SIGN_IN_TOO_OLD) {
+                div.row { a.button.primary href="/sign-in?next=/backup" { "Sign in again" } }
+            } @else {
+                div.card { div.pad { (form(visit)) } }
+            }
+            (Command::new("backup create").argument("FILE"))
+        }
+    };
+    Ok(Page::new("Backup", content))
+}
+
+pub(super) fn form(visit: &Visit) -> Markup {
+    html! {
+        @if !visit.may(Task::Administer) {
+            p.muted.small { "A backup needs the role " (Task::Administer.role().as_str()) "." }
+        } @else if !has_tls(visit) {
+            (answer(Tone::Warning, "A backup is downloaded only over HTTPS.", "This console has no TLS, so make the backup with posthousectl."))
+        } @else {
+            form.stack method="post" action="/backup/download" {
+                div.fields { @for (name, label) in [("password", "Passphrase"), ("again", "Passphrase again")] {
+                    label { (label) input type="password" name=(name) minlength=(PASSPHRASE_LENGTH_MIN) autocomplete="new-password" required; }
+                } }
+                p.muted.small {
+                    "At least " (PASSPHRASE_LENGTH_MIN) " characters; the file cannot be read without it. "
+                    "You must have signed in within ten minutes. The download causes an alert."
+                }
+                div.row { button { "Download a backup" } }
+            }
+        }
+    }
+}
+
+pub(crate) async fn download(visit: &Visit) -> Result<Answer, Failure> {
+    match create(visit).await {
+        Ok(bytes) => Ok(Answer::File { name: "posthouse.backup", media_type: "application/octet-stream", bytes }),
+        Err(failure) => {
+            let page = show(visit, Some(&failure)).await?;
+            Ok(Answer::Page(Page { status: failure.status, address: Some("/backup".to_owned()), ..page }))
+        }
+    }
+}
+
+async fn create(visit: &Visit) -> Result<Vec<u8>, Failure> {
+    if !has_tls(visit) {
+        return Err(Failure::new(StatusCode::FORBIDDEN, "no backup was made", "the connection has no TLS"));
+    }
+    let passphrase = visit.typed_secret("password");
+    if passphrase != visit.typed_secret("again") {
+        return Err(Failure::invalid("the two passphrases differ", "type them again"));
+    }
+    let request = v1::CreateBackupRequest { passphrase: passphrase.unwrap_or_default() };
+    Ok(visit.admin().create_backup(visit.request(request, false)).await?.into_inner().file)
+}
+
+fn has_tls(visit: &Visit) -> bool {
+    visit.origin.starts_with("https://")
+}
