@@ -2,13 +2,19 @@
 // policy, no request to another host, no sideways scrolling. The argument says what the cluster has in it.
 
 const assert = require("node:assert/strict");
+const fs = require("node:fs");
 const path = require("node:path");
-const axe = require("axe-core");
 const { check, ctl, invited, launch, tab } = require("./site.cjs");
 
 const content = process.argv[2];
+const AXE = fs.readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
 const WIDE = { width: 1440, height: 900 };
 const NARROW = { width: 320, height: 640 };
+
+/** Files, and changes without a form: they all have the review of `/change/queue`. */
+const LEFT_OUT = /\.csv$|^\/change\/(remove-|delete-|retry-|rotate-|cancel-|reset-|(resend|quarantine|node|front|user|undo|setup-step)$)/;
+/** The rules of axe whose results depend on colours or on the width. */
+const OF_LAYOUT = ["color-contrast", "link-in-text-block", "scrollable-region-focusable"];
 
 /** Fields for the addresses that need some. An address with `null` is not a page that a link opens. */
 function fields() {
@@ -16,9 +22,9 @@ function fields() {
   const [name, user] = ["name=printers", "user=scanner@corp.example"];
   return {
     "/sign-in/oidc": null,
-    "/search": null,
-    "/messages.csv": null,
-    "/history.csv": null,
+    "/search": ["q=corp", "q=nowhere"],
+    "/reports": ["", "since=today"],
+    "/reports/list": ["of=devices"],
     "/ca.pem": null,
     "/messages": ["", `id=${id}`, "status=kept", "address=office@partner.example", "since=soon"],
     "/devices": ["", "state=silent", "state=all", "address=127.0.44.18", "address=127.0.31.7"],
@@ -29,20 +35,16 @@ function fields() {
     "/history": ["", `revision=${ctl("history", "list").records[0].revision}`],
     "/change/allow": ["", "step=review&address=127.0.44.18&connector=printers&note=Reception"],
     "/change/add-ranges": ["connector=printers", "step=review&connector=printers&ranges=8.0.0.0/8"],
-    "/change/remove-range": ["connector=printers&range=127.0.32.5"],
-    "/change/retry-message": [`id=${id}`],
     "/change/queue": ["verb=delete&domain=supplier.example"],
-    "/change/edit-connector": [name, `${name}&step=review&set.max_message_size=10MB`],
-    "/change/delete-connector": [name],
+    "/change/edit-connector": [name, `${name}&step=review&requires_tls=true`],
     "/change/edit-login": [user],
-    "/change/rotate-login": [user],
-    "/change/delete-login": [user],
+    "/change/new-route": ["provider=microsoft", "provider=google", "provider=other"],
     "/change/edit-route": ["name=default"],
     "/change/route-secret": ["name=default"],
-    "/change/remove-domain": ["name=corp.example"],
-    "/change/node": ["name=n2&verb=drain"],
-    "/change/front": ["name=front1&verb=drain"],
-    "/change/user": ["name=anna&verb=disable"],
+    "/change/edit-alias": ["pattern=root"],
+    "/change/edit-alert": ["name=chat"],
+    "/change/finish-dkim-rotation": ["domain=corp.example"],
+    "/change/role": ["name=anna"],
   };
 }
 
@@ -53,12 +55,18 @@ async function addresses(page) {
   assert.ok(listed.length > 40, listed.join());
   const known = fields();
   const queries = (path) => (path in known ? (known[path] ?? []) : [""]);
-  return listed.map((text) => text.split(" ")[1]).flatMap((path) => queries(path).map((query) => (query ? `${path}?${query}` : path)));
+  return listed.map((text) => text.split(" ")[1]).filter((path) => !LEFT_OUT.test(path)).flatMap((path) => queries(path).map((query) => (query ? `${path}?${query}` : path)));
 }
 
-async function findings(page) {
+/** Not by a script element, which the policy would refuse. */
+async function withAxe(page) {
+  await page.evaluate(AXE);
+  return page;
+}
+
+async function findings(page, within, runOnly) {
   // Otherwise axe also describes each element that passes.
-  const { violations } = await page.evaluate(() => globalThis.axe.run({ resultTypes: ["violations"] }));
+  const { violations } = await page.evaluate((all) => globalThis.axe.run(...all), [within, { resultTypes: ["violations"], runOnly }]);
   return violations.flatMap(({ id, nodes }) => nodes.slice(0, 3).map((node) => `${id}: ${node.html.slice(0, 200)} ${node.failureSummary}`));
 }
 
@@ -73,16 +81,18 @@ async function examine({ page, faults }, name) {
   await page.emulateMedia({ colorScheme: "light" });
   await page.setViewportSize(WIDE);
   await save(page, `${name}-light`);
-  // Not by a script element, which the policy would refuse.
-  await page.evaluate(axe.source);
+  await withAxe(page);
   await page.locator("details").evaluateAll((all) => all.forEach((one) => (one.open = true)));
-  const found = await findings(page);
+  // The frame is the same on the other pages.
+  const within = ["overview", "/connectors", "/sign-in"].includes(name) ? "html" : "main";
+  const found = await findings(page, within);
+  if ((await page.locator("h1").count()) !== 1) found.push("not one heading");
   const isBroken = (all) => all.map((use) => use.href.baseVal).filter((id) => all[0].ownerDocument.querySelector(id)?.tagName !== "symbol");
   found.push(...(await page.locator("use").evaluateAll(isBroken)).map((id) => `no icon ${id}`));
   await page.emulateMedia({ colorScheme: "dark" });
   await save(page, `${name}-dark`);
   await page.setViewportSize(NARROW);
-  found.push(...(await findings(page)));
+  found.push(...(await findings(page, within, within === "html" ? undefined : OF_LAYOUT)));
   await save(page, `${name}-narrow`);
   const width = await page.locator("html").evaluate((root) => root.scrollWidth);
   if (width > NARROW.width) found.push(`${width} pixels wide`);
@@ -91,18 +101,38 @@ async function examine({ page, faults }, name) {
 
 async function everyPage(browser, opened) {
   const { page } = opened;
+  if (content === "full") {
+    ctl("alias", "add", "root", "--to", "ops@corp.example");
+    ctl("dkim", "add", "corp.example");
+    for (const [change, fields] of [["alert", { name: "chat", url_secret: "https://127.0.0.1:1/hook" }], ["token", { name: "monitoring", role: "viewer" }]]) {
+      const sent = { form: { step: "apply", ...fields }, headers: { "Sec-Fetch-Site": "same-origin" } };
+      assert.ok((await page.request.post(`/change/new-${change}`, sent)).ok());
+    }
+  }
   const stranger = await tab(browser);
   for (const address of await addresses(page)) {
     // Forms and reviews are the same whatever mail there was.
-    if (content === "empty" && address.startsWith("/change/")) continue;
+    if (content === "empty" && /^\/(change|sign-in|invitation|roles|settings)|\?/.test(address)) continue;
     await check(address, async () => {
       const own = /^\/(sign-in|invitation)/.test(address) ? stranger : opened;
       assert.ok((await own.page.goto(address)).status() < 500);
       await examine(own, address === "/" ? "overview" : address.replace(/id=\w+/, "id"));
     });
   }
+  if (content === "empty") return;
+  await check("the menu of a phone", async () => {
+    await page.goto("/");
+    const entry = page.getByRole("link", { name: "Aliases", exact: true });
+    assert.ok(!(await entry.isVisible()));
+    await page.getByRole("button", { name: "Menu" }).click();
+    assert.deepEqual(await findings(await withAxe(page), "html"), []);
+    await entry.click();
+    const { x, width } = await page.getByRole("link", { name: "Remove root" }).boundingBox();
+    assert.ok(x + width <= NARROW.width, "the buttons of a row are in sight");
+  });
   for (const [address, button] of [
     ["/routes", "Test default"],
+    ["/alerts", "Test chat"],
     ["/change/new-login?step=review&user=new@corp.example&set.senders=new@corp.example", "Create login"],
     ["/change/invite?step=review&name=ben&role=viewer", "Invite ben"],
     ["/change/node?name=n2&verb=drain", "Drain n2"],
@@ -124,6 +154,8 @@ async function markup(opened) {
     ["/messages?client-ip=127.0.31.66", "subject", "reply"],
     ["/messages?client-ip=127.0.66.1"],
     ["/queue", "reply"],
+    ["/search?q=hostile", "subject"],
+    ["/reports"],
     ["/devices?address=127.0.66.1"],
     ["/devices?address=127.0.66.2", "user"],
     ["/devices?address=127.0.31.66"],

@@ -53,6 +53,17 @@ const CALLS: [(Role, &str); 4] = [
         RemoveFront SetSettings Rollback AcceptLoss ListActions"),
 ];
 
+/// Forms that need HTTPS, files or other servers. The system test `each_role_has_its_rights` sends them with each role.
+const IN_SYSTEM_TEST: [(&str, Role); 7] = [
+    ("/backup/download", Admin),
+    ("/setup/test-message", Operator),
+    ("/change/import", Admin),
+    ("/change/import-certificate", Admin),
+    ("/change/delete-certificate", Admin),
+    ("/change/edit-alert", Admin),
+    ("/change/edit-directory", Admin),
+];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Done,
@@ -211,6 +222,7 @@ async fn cases(site: &Site) -> (Vec<Case>, Vec<Case>) {
         let changes: Vec<Value> = changes.iter().map(|add| json!({"change": {"add_allowlist_entries": add}})).collect();
         json!({"changes": changes, "share_revisions": true})
     };
+    let alias = json!({"kind": "alias", "put": [{"pattern": "root", "to": ["a@corp.example"]}]});
     let case = |role, form: &str, call, body| (role, form.to_owned(), call, body);
     let (id, user) = ("0000000000001", "scan@corp.example");
     #[rustfmt::skip]
@@ -249,6 +261,25 @@ async fn cases(site: &Site) -> (Vec<Case>, Vec<Case>) {
         case(Admin, "/change/remove-domain?name=old.example", "DeleteDomain", json!({"name": "old.example"})),
         case(Admin, "/change/settings?set.time_zone=Europe/Berlin", "SetSettings", setting("time_zone", "Europe/Berlin")),
         case(Admin, "/change/invite?name=new&role=admin", "CreateConsoleLink", json!({"user": "new", "role": "admin", "is_invitation": true})),
+        case(Admin, "/change/role?name=viewer&role=admin", "PutAdministrator", json!({"name": "viewer", "role": "admin"})),
+        case(Admin, "/change/remove-user?name=viewer", "DeleteAdministrator", json!({"name": "viewer"})),
+        case(Admin, "/change/new-token?name=new&role=admin", "PutAdministrator", json!({"name": "new", "role": "admin", "create": true, "new_token": true})),
+        case(Admin, "/change/delete-route?name=slow", "DeleteRoute", json!({"name": "slow"})),
+        case(Admin, "/change/setup-step?name=directory", "SetSettings", setting("setup_declined", "directory")),
+        case(Admin, "/change/new-alias?pattern=root&to=a@corp.example", "PutAddressRules", alias.clone()),
+        case(Admin, "/change/edit-alias?pattern=root&to=a@corp.example", "PutAddressRules", alias),
+        case(Admin, "/change/remove-alias?pattern=root", "PutAddressRules", json!({"kind": "alias", "remove": [{"pattern": "root"}]})),
+        case(Admin, "/change/new-dkim-key?domain=corp.example&algorithm=ed25519", "AddDkimKey", json!({"domain": "corp.example", "algorithm": "ed25519"})),
+        case(Admin, "/change/finish-dkim-rotation?domain=corp.example", "FinishDkimRotation", json!({"domain": "corp.example"})),
+        case(Admin, "/change/delete-dkim-key?domain=corp.example&selector=s", "DeleteDkimKey", json!({"domain": "corp.example", "selector": "s"})),
+        case(Admin, "/change/new-alert?name=chat", "PutAlert", json!({"alert": {"name": "chat"}, "create": true})),
+        case(Admin, "/change/remove-alert?name=chat", "DeleteAlert", json!({"name": "chat"})),
+        case(Admin, "/change/new-directory?name=ad&group=relay", "PutDirectory", json!({"directory": {"name": "ad"}, "create": true})),
+        case(Admin, "/change/remove-directory?name=ad", "DeleteDirectory", json!({"name": "ad"})),
+        case(Operator, "/change/reset-quota?client-ip=172.16.1.1", "ResetQuota", json!({"client_ip": "172.16.1.1"})),
+        case(Operator, "/alerts/test?name=chat", "TestAlert", json!({"name": "chat"})),
+        case(Operator, "/directories/test?name=ad", "TestDirectory", json!({"name": "ad"})),
+        case(Viewer, "/dkim/check?name=corp.example", "CheckDkimKeys", json!({"domain": "corp.example"})),
         case(Admin, "/change/user?name=viewer&verb=disable", "PutAdministrator", json!({"name": "viewer", "disabled": true})),
     ];
     #[rustfmt::skip]
@@ -277,7 +308,7 @@ async fn verdicts(
     let (mut body, options) = (body.clone(), json!({"reason": "test", "accept_risk": accept_risk, "dry_run": dry_run}));
     match body.get_mut("changes").and_then(Value::as_array_mut) {
         Some(all) => all.iter_mut().for_each(|one| one["change"]["add_allowlist_entries"]["options"] = options.clone()),
-        None if *call == "TestRoute" => {}
+        None if call.starts_with("Test") || matches!(*call, "ResetQuota" | "CheckDkimKeys") => {}
         None => body["options"] = options,
     }
     let mut verdicts = vec![site.by_grpc(role, call, &body).await, site.by_json(role, call, &body).await];
@@ -293,7 +324,7 @@ async fn verdicts(
 async fn each_form_gets_the_verdict_of_its_call() {
     let dir = tempfile::tempdir().unwrap();
     let site = Site::start(dir.path()).await;
-    let ((accepted, guarded), mut lowest_of_forms) = (cases(&site).await, BTreeMap::new());
+    let ((accepted, guarded), mut lowest_of_forms) = (cases(&site).await, BTreeMap::from(IN_SYSTEM_TEST));
     let before = site.last_change().await;
     for (role, accept_risk) in Role::ALL.into_iter().flat_map(|role| [(role, false), (role, true)]) {
         // An override that is not needed changes no verdict.
@@ -326,7 +357,7 @@ async fn each_form_gets_the_verdict_of_its_call() {
         *lowest = (*lowest).min(*role);
     }
     let (_, page) = site.page(Viewer, "GET /roles", "").await;
-    let cells: Vec<&str> = page.split("</td><td><code>").collect();
+    let cells: Vec<&str> = page.split("</td><td data-label=\"Address\"><code>").collect();
     let shown = cells.windows(2).filter_map(|pair| {
         let role = Role::ALL.into_iter().find(|role| pair[0].ends_with(role.as_str()))?;
         Some((pair[1].split('<').next()?.split_once("POST ")?.1, role))

@@ -1,8 +1,12 @@
 //! What each role may do, at every address in the list of the router.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use std::net::SocketAddr;
+
 use posthouse_tests::clients::visitor::{CONSOLE, Page, Visitor};
-use posthouse_tests::{TestCluster, claims, needs};
+use posthouse_tests::servers::directory::Slapd;
+use posthouse_tests::servers::name_server;
+use posthouse_tests::{TestCluster, claims, free_port, needs};
 
 use super::site::{last_change, refusing_route, send};
 
@@ -19,8 +23,10 @@ struct Site {
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn each_role_has_its_rights() {
-    needs!("curl");
-    let cluster = TestCluster::start_with(CONSOLE);
+    needs!("curl", "/usr/sbin/slapd");
+    let dns = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    name_server::start(dns, &[]);
+    let cluster = TestCluster::start_with(&format!("{CONSOLE}[dns]\nservers = [\"{dns}\"]\n"));
     refusing_route(&cluster, "slow.example", "451 4.3.0 Later");
     cluster.ctl.ok(&["settings", "set", "helpdesk_connectors=printers"]);
     send(cluster.smtp, ["127.0.31.7", "mfp"], ["scan@corp.example", "a@slow.example"], "Salaries");
@@ -42,9 +48,13 @@ fn fields(site: &Site, path: &str, revision: u64) -> String {
     let of_change = match path.strip_prefix("/change/") {
         None => {
             return match path {
-                "/connector" => "name=printers",
+                "/connector" | "/ranges.csv" => "name=printers",
                 "/devices/card" => "user=scanner@corp.example",
-                "/routes/test" => "recipient=a@partner.example",
+                "/reports/list" => "of=devices",
+                "/alerts/test" | "/directories/test" => "name=site",
+                "/dkim/check" => "name=corp.example",
+                "/backup/download" => "password=four words at least&again=four words at least",
+                "/routes/test" | "/setup/test-message" => "recipient=a@partner.example",
                 _ => "",
             }
             .to_owned();
@@ -76,6 +86,19 @@ fn fields(site: &Site, path: &str, revision: u64) -> String {
         Some("settings") => "set.time_zone=Europe/Berlin",
         Some("invite") => "name=new&role=admin",
         Some("user") => "name=a-viewer&verb=disable",
+        Some("role" | "remove-user") => "name=a-viewer&role=admin",
+        Some("new-token") => "name=script&role=admin",
+        Some("reset-quota") => "client-ip=127.0.31.7",
+        Some("delete-route") => "name=slow",
+        Some("setup-step") => "name=directory",
+        Some("new-alias" | "edit-alias" | "remove-alias") => "pattern=root&to=b@corp.example",
+        Some("new-dkim-key") => "domain=new.example&algorithm=ed25519",
+        Some("finish-dkim-rotation" | "delete-dkim-key") => {
+            "domain=corp.example&algorithm=ed25519&selector=next&force=true"
+        }
+        Some("new-alert") => "name=new&url_secret=https://127.0.0.1:1/hook",
+        Some("new-directory") => "name=new&servers=127.0.0.1:1&set.user=svc@corp.example&password=secret",
+        Some("edit-alert" | "remove-alert" | "edit-directory" | "remove-directory") => "name=site",
         Some(_) => panic!("{path} has no fields here"),
     };
     of_change.to_owned()
@@ -90,11 +113,29 @@ fn every_route_with_every_role(site: &Site) {
     let with_login =
         "step=apply&name=with-login&domains=login.example&hosts=localhost:1&tls=verified&user=a&password=b";
     post(&site.people[3], "/change/new-route", with_login).has(200, &["is added"]);
+    let reader = "dn: cn=svc,dc=corp,dc=example\nobjectClass: person\ncn: svc\nsn: svc\nuserPassword: secret\n";
+    let slapd = Slapd::start(&site.cluster.path().join("ldap"), reader);
+    let directory = format!(
+        "name=site&servers={}&set.user=cn=svc,dc=corp,dc=example&password=secret&set.kind=ldap&\
+         set.base=dc=corp,dc=example&set.user_filter=(uid={{user}})&tls_ca={}",
+        slapd.url,
+        std::fs::read_to_string(&slapd.authority).unwrap()
+    );
+    for (change, form) in [
+        ("new-directory", directory.as_str()),
+        ("new-alert", "name=site&url_secret=https://127.0.0.1:1/hook"),
+        ("new-alias", "pattern=root&to=a@corp.example"),
+        ("new-dkim-key", "domain=corp.example&algorithm=ed25519"),
+        ("new-dkim-key", "domain=corp.example&algorithm=ed25519&selector=next&rotate=true"),
+    ] {
+        post(&site.people[3], &format!("/change/{change}"), &format!("step=apply&{form}")).has(200, &["Continue"]);
+    }
     post(&site.people[1], "/change/allow", "step=apply&connector=printers&address=127.0.46.1&note=Plotter")
         .has(200, &[]);
     let before = last_change(ctl);
     let routes = site.people[0].get("/roles").all(">(\\w+</td><td[^>]*><code>[^<]*)</code>");
-    assert!(routes.len() >= 49, "{routes:?}");
+    assert!(routes.len() >= 90, "{routes:?}");
+    let mut wrong = Vec::new();
     for route in routes.iter().map(|route| route.replace("</td><td data-label=\"Address\"><code>", " ")) {
         let [lowest, methods, path] = route.split(' ').collect::<Vec<_>>()[..] else { panic!("{route}") };
         let Some(lowest) = ROLES.iter().position(|role| *role == lowest) else {
@@ -121,15 +162,24 @@ fn every_route_with_every_role(site: &Site) {
                 let page = ask(visitor, if method == "POST" && rank >= lowest { "review" } else { "apply" });
                 let expected = match path {
                     _ if rank < lowest => 403,
-                    "/search" => 303,
+                    "/search" | "/setup/test-message" => 303,
+                    "/change/new-directory" if method == "POST" => 422,
                     "/change/import" | "/change/import-certificate" => 400,
                     "/change/cancel-rule" => 404,
                     _ => 200,
                 };
-                assert_eq!(page.status, expected, "{method} {path} as {}:\n{}", ROLES[rank], page.text());
+                if page.status != expected {
+                    wrong.push(format!(
+                        "{method} {path} as {}: {} {:?}",
+                        ROLES[rank],
+                        page.status,
+                        page.all("role=\"alert\">(.*?)</p>")
+                    ));
+                }
             }
         }
     }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert_eq!(last_change(ctl), before);
     assert_eq!(ctl.json(&["queue", "list"])["messages"][0]["id"], site.id);
 }
