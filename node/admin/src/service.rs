@@ -23,6 +23,9 @@ use super::rights::{Right, authorize, bearer, signed_in_at_ms};
 use super::setup::evidence;
 use super::write::{Actor, write};
 
+/// The console ends a request after a minute. A script should get the names of the late nodes before that.
+const CONSOLE_AWAIT_MS_MAX: u64 = 55_000;
+
 #[derive(Clone)]
 pub struct AdminService {
     slot: ContextSlot,
@@ -731,7 +734,11 @@ impl Admin for AdminService {
         request: Request<v1::AwaitRevisionRequest>,
     ) -> Result<Response<v1::AwaitRevisionReply>, Status> {
         let (context, _) = self.open(&request, Call::AwaitRevision)?;
-        Ok(Response::new(super::peers::await_revision(&context, request.get_ref()).await))
+        let mut asked = *request.get_ref();
+        if request.extensions().get::<posthouse_console::Caller>().is_some() {
+            asked.timeout_ms = asked.timeout_ms.min(CONSOLE_AWAIT_MS_MAX);
+        }
+        Ok(Response::new(super::peers::await_revision(&context, &asked).await))
     }
 
     async fn explain_ip(&self, request: Request<v1::ExplainIpRequest>) -> Result<Response<v1::ExplainIpReply>, Status> {
