@@ -211,6 +211,9 @@ async fn list(args: ListArgs, console: &Console) -> Result<Exit, Failure> {
         }
         rows
     })?;
+    if reply.is_cut {
+        output::note(&format!("the newest {} shown; for more, use --limit N or --until TIME", reply.records.len()));
+    }
     Ok(Exit::Done)
 }
 

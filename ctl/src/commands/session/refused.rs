@@ -86,6 +86,9 @@ pub(in crate::commands) async fn run(args: RefusedArgs, console: &Console) -> Re
     };
     let reply = find(&mut console.client_in_zone().await?, request).await?;
     print(&reply, console)?;
+    if reply.is_cut {
+        output::note(&format!("the newest {} shown; for more, use --limit N or --until TIME", reply.refusals.len()));
+    }
     if let Some(since) = since.filter(|_| reply.refusals.is_empty()) {
         note_period(since, until);
     }
