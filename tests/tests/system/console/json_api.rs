@@ -245,8 +245,9 @@ fn every_call_has_the_rights_of_the_token(cluster: &TestCluster) {
     let (before, description) = (last_change(&cluster.ctl), description(cluster));
     for name in names {
         let page = call(cluster, &token, name, "{}");
-        let changes =
-            ["Put", "Set", "Add", "Remove", "Delete", "Undo", "Rollback"].iter().any(|verb| name.starts_with(verb));
+        let changes = ["Put", "Set", "Add", "Remove", "Delete", "Undo", "Rollback"]
+            .iter()
+            .any(|verb| name.strip_prefix(verb).is_some_and(|rest| !rest.starts_with(char::is_lowercase)));
         assert!(page.status < 500 && (page.status == 403 || !changes), "{name}: {}", page.body);
         let described = &description["paths"][format!("/api/v1/{name}")]["post"];
         let is_for_viewers = described["x-role"] == "viewer" || name == "AwaitRevision";
