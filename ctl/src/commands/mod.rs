@@ -21,7 +21,6 @@ pub(crate) mod route;
 pub(crate) mod rules;
 pub(crate) mod session;
 pub(crate) mod settings;
-mod setup;
 pub(crate) mod shared;
 pub(crate) mod status;
 pub(crate) mod tls;

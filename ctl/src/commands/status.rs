@@ -59,7 +59,7 @@ pub(crate) async fn run(args: StatusArgs, console: &Console) -> Result<Exit, Fai
     args.watch
         .run(console.out.format, async |format| {
             if args.setup {
-                return super::setup::status(Out { format, headers }, &mut client).await;
+                return super::shared::setup::status(Out { format, headers }, &mut client).await;
             }
             let reply = client.cluster_status().await?;
             print(Out { format, headers }, &reply)?;

@@ -5,9 +5,12 @@ use std::sync::LazyLock;
 use posthouse_policy::state::Task;
 
 use crate::changes::{self, Action};
+use crate::pages::clients::{card, devices};
+use crate::pages::receiving::{certificates, connectors, directories, logins};
+use crate::pages::sending::{aliases, dkim, domains, routes};
 use crate::pages::{
-    alerts, aliases, audit, backup, card, certificates, connectors, devices, directories, dkim, domains, exports,
-    history, logins, messages, nodes, overview, people, queue, reports, roles, routes, search, settings, setup,
+    alerts, audit, backup, exports, history, messages, nodes, overview, people, queue, reports, roles, search,
+    settings, setup,
 };
 use crate::sign_in;
 use crate::sitemap::{Address, Section};

@@ -100,7 +100,7 @@ pub(crate) async fn run(command: MessageCommand, console: &Console) -> Result<Ex
         MessageCommand::Export(args) => return export::run(args, console).await,
         MessageCommand::Resend(args) => return resend::resend(args, console).await,
         MessageCommand::Purge(args) => return resend::purge(args, console).await,
-        MessageCommand::Test { address } => return super::setup::send_test(console, address).await,
+        MessageCommand::Test { address } => return super::shared::setup::send_test(console, address).await,
     };
     let needs_no_period = args.messages.needs_no_period();
     let messages = args.messages.request(console).await?;

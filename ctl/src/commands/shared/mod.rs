@@ -11,6 +11,7 @@ pub(crate) mod noun;
 pub(crate) mod paging;
 pub(crate) mod ranges;
 pub(crate) mod risks;
+pub(crate) mod setup;
 pub(crate) mod sheet;
 pub(crate) mod tested;
 pub(crate) mod usage;

@@ -8,7 +8,7 @@ use posthouse_proto::v1;
 use super::call::Call;
 use super::plan::{Form, Plan, write_options};
 use crate::failure::Failure;
-use crate::pages::aliases::{kind, rules};
+use crate::pages::sending::aliases::{kind, rules};
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::{Field, hidden, tick};

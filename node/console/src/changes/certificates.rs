@@ -11,7 +11,7 @@ use posthouse_proto::v1::{self, Certificate};
 use super::call::Call;
 use super::plan::{Form, Plan, Undo, uploads};
 use crate::failure::Failure;
-use crate::pages::certificates::{DEFAULT, all, day};
+use crate::pages::receiving::certificates::{DEFAULT, all, day};
 use crate::ui::command::Command;
 use crate::ui::forms::Field;
 use crate::ui::parts::check;

@@ -13,8 +13,8 @@ use super::connector_choices::Choices;
 use super::connector_use::{Demand, Use};
 use super::plan::Form;
 use crate::failure::Failure;
-use crate::pages::connectors::who_may;
 use crate::pages::history::latest;
+use crate::pages::receiving::connectors::who_may;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::{

@@ -14,7 +14,7 @@ use super::connector_use::Use;
 use super::plan::{Form, Plan};
 use super::ranges::{RANGES_HINT, pasted};
 use crate::failure::Failure;
-use crate::pages::connectors::who_may;
+use crate::pages::receiving::connectors::who_may;
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::{Edited, Field, edited_with, json};

@@ -10,7 +10,7 @@ use posthouse_proto::v1::configuration_change::Change;
 use super::call::Call;
 use super::plan::{Form, Plan, Undo, removal};
 use crate::failure::Failure;
-use crate::pages::directories::{PASSED, fields};
+use crate::pages::receiving::directories::{PASSED, fields};
 use crate::ui::command::Command;
 use crate::ui::forms::{Edited, edited_with, hidden, json, sent_authorities};
 use crate::ui::parts::check;

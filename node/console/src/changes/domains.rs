@@ -5,7 +5,7 @@ use posthouse_proto::v1;
 use super::call::Call;
 use super::plan::{Form, Plan, removal};
 use crate::failure::Failure;
-use crate::pages::domains::fields;
+use crate::pages::sending::domains::fields;
 use crate::ui::command::Command;
 use crate::visit::Visit;
 

@@ -14,7 +14,9 @@ use posthouse_proto::v1::configuration_change::Change;
 use super::call::Call;
 use super::plan::{Form, Plan, Sequel, Undo};
 use crate::failure::Failure;
-use crate::pages::allow::{ENDS, allow_fields, connectors_for_devices, device_checks, find, no_connector, usual};
+use crate::pages::clients::allow::{
+    ENDS, allow_fields, connectors_for_devices, device_checks, find, no_connector, usual,
+};
 use crate::params::url;
 use crate::ui::command::Command;
 use crate::ui::forms::{Field, hidden};

@@ -3,8 +3,8 @@
 use posthouse_client::devices::{refusal_in_words, state as device_state};
 use posthouse_proto::v1;
 
-use super::connectors::ranges_request;
 use super::queue::Selection;
+use super::receiving::connectors::ranges_request;
 use crate::failure::Failure;
 use crate::ui::csv::{csv_file, lacking};
 use crate::ui::text::local;

@@ -2,21 +2,11 @@
 //! `posthousectl` command.
 
 pub(crate) mod alerts;
-pub(crate) mod aliases;
-pub(crate) mod allow;
 pub(crate) mod audit;
 pub(crate) mod backup;
-pub(crate) mod card;
-pub(crate) mod certificates;
-pub(crate) mod connectors;
-pub(crate) mod device;
-pub(crate) mod devices;
-pub(crate) mod directories;
-pub(crate) mod dkim;
-pub(crate) mod domains;
+pub(crate) mod clients;
 pub(crate) mod exports;
 pub(crate) mod history;
-pub(crate) mod logins;
 mod message;
 mod message_search;
 pub(crate) mod messages;
@@ -25,10 +15,11 @@ pub(crate) mod overview;
 pub(crate) mod people;
 mod period;
 pub(crate) mod queue;
+pub(crate) mod receiving;
 pub(crate) mod reports;
 pub(crate) mod roles;
-pub(crate) mod routes;
 pub(crate) mod search;
+pub(crate) mod sending;
 pub(crate) mod settings;
 pub(crate) mod setup;
 mod test_message;

@@ -5,7 +5,10 @@ use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
 use posthouse_proto::v1::{self, SetupStep};
 
-use super::{alerts, backup, card, directories, domains, routes, test_message};
+use super::clients::card;
+use super::receiving::directories;
+use super::sending::{domains, routes};
+use super::{alerts, backup, test_message};
 use crate::failure::Failure;
 use crate::params::url;
 use crate::progress::Progress;

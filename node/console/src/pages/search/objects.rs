@@ -6,7 +6,7 @@ use posthouse_client::words::senders;
 use posthouse_proto::v1;
 
 use crate::failure::Failure;
-use crate::pages::connectors::who_may;
+use crate::pages::receiving::connectors::who_may;
 use crate::params::url;
 use crate::sitemap::{DAILY, GROUPS, Section};
 use crate::visit::{ROWS, Visit, call};

@@ -26,7 +26,7 @@ const STEPS: [&str; 4] = ["Connection", "Sender", "Recipient", "Delivery"];
 /// The codes of replies that follow from the configuration alone, so that `explain` can tell whether they still hold.
 const EXPLAINED: [&str; 5] = ["550 5.7.54", "530 5.7.57", "550 5.7.60", "451 5.7.3", "550 5.7.1 "];
 
-pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failure> {
+pub(crate) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failure> {
     let (found, of_session) = tokio::try_join!(find(visit, address), refusal_of_session(visit, address))?;
     let device = found.0.as_ref();
     let last = device
@@ -129,7 +129,7 @@ pub(super) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
 }
 
 /// The card of "Test an address".
-pub(super) async fn tested(visit: &Visit, request: ExplainIpRequest) -> Result<Markup, Failure> {
+pub(crate) async fn tested(visit: &Visit, request: ExplainIpRequest) -> Result<Markup, Failure> {
     let explained = call!(visit, explain_ip, request.clone()).await?;
     let (tone, first, more) = decision(&request, &explained);
     let refusal = Refusal { reply: explained.reply.clone(), user: request.user.clone(), ..Refusal::default() };

@@ -56,7 +56,7 @@ pub(crate) async fn authority(visit: &Visit) -> Result<Answer, Failure> {
 }
 
 /// The service port of a connector's first binding.
-pub(super) fn port(connector: &Connector) -> Option<u32> {
+pub(crate) fn port(connector: &Connector) -> Option<u32> {
     values(&connector.bindings).first()?.rsplit(':').next()?.parse().ok()
 }
 
@@ -163,7 +163,7 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
 }
 
 /// The host and port at which devices reach a service: the virtual address, or else a front, or else a node.
-pub(super) fn server(status: &ClusterStatusReply, service: u32) -> (String, u16) {
+pub(crate) fn server(status: &ClusterStatusReply, service: u32) -> (String, u16) {
     let of_front = status.fronts.iter().find_map(|front| {
         let listener = front.report.as_ref()?.listeners.iter().find(|listener| listener.service_port == service)?;
         let address: SocketAddr = listener.address.parse().ok()?;

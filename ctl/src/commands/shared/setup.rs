@@ -3,13 +3,13 @@
 use posthouse_policy::advice::command;
 use posthouse_proto::v1::{SendTestMessageRequest, SetupStatusRequest};
 
-use super::shared::nodes::complete;
+use super::nodes::complete;
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
 use crate::output::{self, Cell, Format, Out, Rows, Tone, ago};
 
-pub(super) async fn status(out: Out, client: &mut Client) -> Result<Exit, Failure> {
+pub(crate) async fn status(out: Out, client: &mut Client) -> Result<Exit, Failure> {
     let reply = client.read(async |mut admin| admin.setup_status(SetupStatusRequest {}).await).await?;
     out.list("status-setup", &reply, "steps", "name", || {
         let mut rows = Rows::new(&["STEP", "STATE", "EVIDENCE"]);
@@ -30,7 +30,7 @@ pub(super) async fn status(out: Out, client: &mut Client) -> Result<Exit, Failur
     complete(&reply.unreachable, "its tests and backups may be missing").map(|_| Exit::No)
 }
 
-pub(super) async fn send_test(console: &Console, recipient: String) -> Result<Exit, Failure> {
+pub(crate) async fn send_test(console: &Console, recipient: String) -> Result<Exit, Failure> {
     let (mut client, request) = (console.client().await?, SendTestMessageRequest { recipient });
     let reply = client.write(async |mut admin| admin.send_test_message(request.clone()).await).await?;
     if !matches!(console.out.format, Format::Table | Format::Wide) {

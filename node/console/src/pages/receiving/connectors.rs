@@ -90,7 +90,7 @@ fn state(connector: &Connector) -> (Tone, &'static str) {
 }
 
 /// The ranges that the page of a connector lists.
-pub(super) fn ranges_request(visit: &Visit) -> Result<v1::ListAllowlistEntriesRequest, Failure> {
+pub(crate) fn ranges_request(visit: &Visit) -> Result<v1::ListAllowlistEntriesRequest, Failure> {
     let (name, wanted) = (visit.params.needed("name")?, visit.params.owned("find"));
     let is_address = wanted.parse::<std::net::IpAddr>().is_ok();
     let (containing, text) = if is_address { (wanted, String::new()) } else { (String::new(), wanted) };

@@ -94,7 +94,7 @@ fn row(visit: &Visit, route: &Route, queue: &v1::QueueShapeReply, day: &v1::Repo
     ]
 }
 
-pub(super) fn test_button(visit: &Visit, route: &Route) -> Markup {
+pub(crate) fn test_button(visit: &Visit, route: &Route) -> Markup {
     // An address that this route is for. No message is sent to it.
     let example = |patterns: &Option<v1::StringList>| match values(patterns)
         .first()
