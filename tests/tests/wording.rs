@@ -42,11 +42,7 @@ const SEARCHES: &[(&str, &[&str])] = &[
     ),
     (
         "the result is only another wording or layout of the same text",
-        &[
-            "node/console/src/ui/forms.rs",
-            "node/console/src/ui/parts.rs",
-            "node/core/src/queue/results/tls_report_mail.rs",
-        ],
+        &["node/console/src/ui/parts.rs", "node/core/src/queue/results/tls_report_mail.rs"],
     ),
     (
         "texts of providers, classified where they enter",

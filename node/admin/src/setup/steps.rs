@@ -56,23 +56,35 @@ pub(crate) async fn read(context: &Arc<Context>, actor: &Actor) -> Result<v1::Se
     let main = view.routes.for_all_mail().or(any_route).map(Arc::as_ref);
     let (route, (message, test_message)) =
         tokio::try_join!(route(context, actor, &view, main, &trail), message(context, actor, &trail))?;
-    let for_route = if main.is_some() { "route test ADDRESS --connect" } else { "route add '*' --to HOST:PORT" };
-    let for_directory = if state.directories.is_empty() { "directory add --help" } else { "directory test NAME" };
-    let for_alerts = if state.alerts.is_empty() { "alert add NAME --url-file FILE" } else { "alert test NAME" };
+    let for_route = if main.is_some() {
+        "posthousectl route test ADDRESS --connect"
+    } else {
+        "posthousectl route add '*' --to HOST:PORT"
+    };
+    let for_directory = if state.directories.is_empty() {
+        "posthousectl directory add --help"
+    } else {
+        "posthousectl directory test NAME"
+    };
+    let for_alerts = if state.alerts.is_empty() {
+        "posthousectl alert add NAME --url-file FILE"
+    } else {
+        "posthousectl alert test NAME"
+    };
     let steps = [
-        (SetupStep::Domains, domains(state), "domain add DOMAIN"),
+        (SetupStep::Domains, domains(state), "posthousectl domain add DOMAIN"),
         (SetupStep::Route, route, for_route),
-        (SetupStep::Certificate, certificate(&view), "tls import NAME --cert FILE --key FILE"),
-        (SetupStep::Devices, devices(state), "connector create --help"),
+        (SetupStep::Certificate, certificate(&view), "posthousectl tls import NAME --cert FILE --key FILE"),
+        (SetupStep::Devices, devices(state), "posthousectl connector create --help"),
         (SetupStep::Directory, directory(state, &answers), for_directory),
         (SetupStep::Alerts, alerts(context, state, &answers, &trail), for_alerts),
-        (SetupStep::Backup, backup(&answers, &trail), "backup create FILE"),
-        (SetupStep::TestMessage, message, "message test ADDRESS"),
+        (SetupStep::Backup, backup(&answers, &trail), "posthousectl backup create FILE"),
+        (SetupStep::TestMessage, message, "posthousectl message test ADDRESS"),
     ];
     let steps = steps.map(|(step, Finding { is_done, evidence, time }, command)| {
         let otherwise = if state.settings.setup_declined.contains(&step) { "declined" } else { "open" };
         let state = if is_done { "done" } else { otherwise }.to_owned();
-        v1::SetupStep { name: step.to_string(), state, evidence, time, command: format!("posthousectl {command}") }
+        v1::SetupStep { name: step.to_string(), state, evidence, time, command: command.to_owned() }
     });
     let silent = members
         .into_iter()

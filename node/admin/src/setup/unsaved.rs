@@ -98,13 +98,11 @@ async fn test_route(
     let domain = domain_to_try(&new, domain)?;
     audit.note(SETTINGS, &evidence::of_route(context, &new));
     let tested = route::try_route(context, apart(context, &new)?.into(), domain.clone(), true, ROUTE_TIMEOUT).await?;
-    // The time limit of this test is fixed.
-    let cause = tested.verdict.trim_start_matches("would wait: ").split("; to wait longer").next().unwrap_or_default();
     let result = v1::TestResult {
         node: context.node_name.clone(),
         server: if new.mx { format!("the mail servers of {domain}") } else { route::destination(&new) },
         ok: tested.deliverable,
-        detail: if tested.deliverable { tested.connected } else { cause.to_owned() },
+        detail: if tested.deliverable { tested.connected } else { tested.cause },
         failed_at: tested.failed_at.map_or("", ConnectStage::as_str).to_owned(),
     };
     Ok(v1::TestReply { results: vec![result], warnings, ..Default::default() })

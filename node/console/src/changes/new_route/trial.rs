@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use posthouse_client::words::Tone;
+use posthouse_policy::advice::Warning;
 use posthouse_proto::v1;
 
 use super::wanted::chosen;
@@ -94,8 +95,7 @@ impl Trial {
                 }
             }
             @if !self.reply.warnings.is_empty() { ul.checks { @for warning in &self.reply.warnings {
-                // A command follows after three spaces.
-                (check(Tone::Warning, &sentence(warning.split("   ").next().unwrap_or_default())))
+                (check(Tone::Warning, &sentence(&Warning::of_release(warning).text())))
             } } }
         }
     }

@@ -19,6 +19,8 @@ pub struct RouteTest {
     pub is_returned: bool,
     /// What would happen, as text.
     pub verdict: String,
+    /// Why the message would not be sent; else empty.
+    pub cause: String,
     /// The next hop that accepted the connection, whether with TLS, and the user of the login; else empty.
     pub connected: String,
     pub connected_to: Option<SocketAddr>,
@@ -41,12 +43,12 @@ impl QueueHandle {
     ) -> RouteTest {
         let (outbound, mx_domain, until) = (self.outbound(), route.mx.then_some(domain), Instant::now() + patience);
         let late = |what: String| {
-            let secs = patience.as_secs_f32();
-            format!("would wait: {what} did not answer within {secs}s; to wait longer, add --timeout 6m")
+            let cause = format!("{what} did not answer within {}s", patience.as_secs_f32());
+            (format!("would wait: {cause}; to wait longer, add --timeout 6m"), cause)
         };
         let Ok(probe) = timeout_at(until, outbound.probe(route, mx_domain)).await else {
-            let verdict = late(format!("the name servers ({})", outbound.dns.server_list()));
-            return RouteTest { verdict, ..RouteTest::default() };
+            let (verdict, cause) = late(format!("the name servers ({})", outbound.dns.server_list()));
+            return RouteTest { verdict, cause, ..RouteTest::default() };
         };
         let mut tested = RouteTest::of(route, probe);
         if !(connect && tested.deliverable) {
@@ -61,9 +63,10 @@ impl QueueHandle {
                 tested.failed_at = Some(none.stage);
                 let why = none.reply.reason();
                 let advice = outbound.tls.advice(route, &none).map(|advice| format!("; {advice}")).unwrap_or_default();
-                (tested.deliverable, tested.verdict) = (false, format!("would wait: {why}{advice}"));
+                tested.cause = format!("{why}{advice}");
+                (tested.deliverable, tested.verdict) = (false, format!("would wait: {}", tested.cause));
             }
-            Err(_) => (tested.deliverable, tested.verdict) = (false, late("the next hops".to_owned())),
+            Err(_) => (tested.deliverable, (tested.verdict, tested.cause)) = (false, late("the next hops".to_owned())),
         }
         tested.note_failures(outbound, route);
         tested
@@ -74,16 +77,18 @@ impl RouteTest {
     fn of(route: &SendConnector, probe: Probe) -> Self {
         let deliverable = !probe.hops.is_empty();
         let is_returned = !deliverable && !probe.unusable.is_empty() && probe.unusable.iter().all(|one| one.lasting);
-        let verdict = match (probe.hops.first(), probe.unusable.first()) {
-            (Some((hop, ..)), _) => would_be_sent(&hop.label(), route),
-            _ if is_returned => {
-                let why = probe.unusable.iter().map(|one| one.reply.to_string()).collect::<Vec<_>>();
-                format!("would be returned to its sender at once: {}", why.join("; "))
-            }
-            (None, Some(first)) => format!("would wait: {}", first.reply.reason()),
-            (None, None) => format!("would wait: route \"{}\" has no next hop", route.name),
+        let cause = match probe.unusable.first() {
+            _ if deliverable => String::new(),
+            _ if is_returned => probe.unusable.iter().map(|one| one.reply.to_string()).collect::<Vec<_>>().join("; "),
+            Some(first) => first.reply.reason(),
+            None => format!("route \"{}\" has no next hop", route.name),
         };
-        Self { deliverable, is_returned, verdict, probe, ..Self::default() }
+        let verdict = match probe.hops.first() {
+            Some((hop, ..)) => would_be_sent(&hop.label(), route),
+            None if is_returned => format!("would be returned to its sender at once: {cause}"),
+            None => format!("would wait: {cause}"),
+        };
+        Self { deliverable, is_returned, verdict, cause, probe, ..Self::default() }
     }
 
     fn note_connection(&mut self, route: &SendConnector, connection: &Connection) {
