@@ -208,8 +208,15 @@ impl Page {
         Regex::new(pattern).unwrap().captures_iter(&self.body).map(|found| unescaped(&found[1])).collect()
     }
 
-    /// The commands that it offers to copy, without `posthousectl`.
+    /// The commands of the page or change itself, without the remedies of warnings.
     pub fn commands(&self) -> Vec<String> {
+        let body =
+            Regex::new("(?s)<details class=\"shell.*?</details>").unwrap().replace_all(&self.body, "").into_owned();
+        Self { body, head: String::new(), ..*self }.all_commands()
+    }
+
+    /// The commands that it offers to copy, without `posthousectl`.
+    pub fn all_commands(&self) -> Vec<String> {
         self.all("data-copy=\"posthousectl ([^\"]*)\"")
     }
 }

@@ -75,7 +75,7 @@ impl Site {
 
     fn page_commands(&self, path: &str, field: &str, text: &str) -> Vec<String> {
         let encoded: String = text.bytes().map(|byte| format!("%{byte:02X}")).collect();
-        let commands = self.admin.get(&format!("{path}?{field}={encoded}")).commands();
+        let commands = self.admin.get(&format!("{path}?{field}={encoded}")).all_commands();
         commands.iter().map(|command| format!("posthousectl {command}")).collect()
     }
 
@@ -182,6 +182,6 @@ fn a_command_with_a_gap_says_so_and_is_refused(site: &Site) {
     site.cluster.ctl.until_it_says("device list --state refused", "127.0.46.1");
     let page = site.admin.get("/devices?address=127.0.46.1");
     let command = format!("explain ip 127.0.46.1 --sender {LEFT_OUT} --recipient a@partner.example");
-    assert_eq!(page.has(200, &["VALUE_LEFT_OUT stands for a value"]).commands()[0], command);
+    assert_eq!(page.has(200, &["VALUE_LEFT_OUT stands for a value"]).all_commands()[0], command);
     site.cluster.ctl.says(&command, 2, &["VALUE_LEFT_OUT is not a value"]);
 }
