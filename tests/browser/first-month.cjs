@@ -147,7 +147,8 @@ const TASKS = [
     const counted = ctl("report", "--by", "device").rows.filter((row) => row.accepted_messages > row.accepted_messages_with_tls);
     const listed = csv.match(/127[\d.]+(?=,No TLS)/g).sort();
     assert.deepEqual(listed, ["127.0.30.1", PRINTER, "127.0.77.5"]);
-    assert.deepEqual(listed, counted.map(({ name }) => name).sort());
+    // The test message is of no device.
+    assert.deepEqual(["127.0.0.1", ...listed], counted.map(({ name }) => name).sort());
   }],
   ["12 require TLS, knowing whom that stops", "admin", 6, async (person) => {
     await person.press("link", /^Receiving/);

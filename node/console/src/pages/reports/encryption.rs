@@ -111,7 +111,8 @@ pub(super) fn list(span: &Span, counts: &ReportReply, old: &ListFailedHandshakes
 /// The most attempts first.
 fn devices<'a>(counts: &'a ReportReply, old: &'a ListFailedHandshakesReply) -> Vec<Device<'a>> {
     let mut all = Vec::new();
-    for row in &counts.rows {
+    // Test messages have this address. What a node sends to itself crosses no network.
+    for row in counts.rows.iter().filter(|row| row.name != "127.0.0.1") {
         let (with_tls, with_tls13) = (row.accepted_messages_with_tls, row.accepted_messages_with_tls13);
         let levels = [
             (NO_TLS, row.accepted_messages.saturating_sub(with_tls)),
