@@ -67,7 +67,13 @@ fn queue_plan(visit: &Visit, word: &str, id: String) -> Result<Plan, Failure> {
 /// Sends one kept message again, or all that a search without a subject finds.
 pub(super) async fn resend(visit: &Visit) -> Result<Plan, Failure> {
     let id = visit.params.owned("id");
-    let [sender, recipient, client_ip] = ["sender", "recipient", "client-ip"].map(|name| visit.params.owned(name));
+    // A search finds more for a domain without its `@`, but a change takes only that domain.
+    let [sender, recipient] = ["sender", "recipient"].map(|name| match visit.params.text(name) {
+        text if text.is_empty() || text.contains(['@', '*', '<']) => text.to_owned(),
+        domain if domain.contains('.') => format!("@{domain}"),
+        part => format!("*{part}*"),
+    });
+    let client_ip = visit.params.owned("client-ip");
     let command = Command::new("message resend").option("status", "kept").option("id", &id);
     let command = command.option("sender", &sender).option("recipient", &recipient).option("client-ip", &client_ip);
     let is_all = [&id, &sender, &recipient, &client_ip].iter().all(|filter| filter.is_empty());

@@ -64,7 +64,7 @@ fn fields(site: &Site, path: &str, revision: u64) -> String {
         Some("remove-range") => "connector=printers&range=127.0.46.1",
         Some("retry-message") => &format!("id={}", site.id),
         Some("queue") => "verb=hold&domain=slow.example",
-        Some("resend") => "",
+        Some("resend") => "recipient=slow.example&sender=scan",
         Some("cancel-rule") => "id=1",
         Some("quarantine") => &format!("verb=delete&id={}", site.id),
         Some("new-connector") => "name=labels&template=anonymous-relay&ranges=127.0.47.1",
