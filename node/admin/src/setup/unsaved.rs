@@ -33,21 +33,20 @@ pub(crate) async fn test(
     request: v1::TestChangeRequest,
 ) -> Result<Response<v1::TestReply>, Status> {
     let actor = &Actor { trial: Some(Arc::new(Trial::new(context.view()))), repeats_secrets: true, ..actor.clone() };
-    let begin = |action, name: &str, servers: &Option<v1::StringList>| {
-        Audit::action(context, actor, action, &json!({"name": name, "servers": servers, "unsaved": true}))
-    };
+    // The servers are noted once they are valid, because a mistyped server may have a password in it.
+    let begin = |action, name: &str| Audit::action(context, actor, action, &json!({"name": name, "unsaved": true}));
     let mut audit;
     let mut tested = match (&request.route, &request.directory, &request.alert) {
         (Some(put @ v1::PutRouteRequest { route: Some(new), .. }), None, None) => {
-            audit = begin(ROUTE_TEST, &new.name, &new.smart_hosts);
+            audit = begin(ROUTE_TEST, &new.name);
             Box::pin(test_route(context, actor, (&new.name, put), &request.domain, &mut audit)).await
         }
         (None, Some(put @ v1::PutDirectoryRequest { directory: Some(new), .. }), None) => {
-            audit = begin(DIRECTORY_TEST, &new.name, &new.servers);
-            Box::pin(test_directory(context, actor, (&new.name, put))).await
+            audit = begin(DIRECTORY_TEST, &new.name);
+            Box::pin(test_directory(context, actor, (&new.name, put), &mut audit)).await
         }
         (None, None, Some(put @ v1::PutAlertRequest { alert: Some(new), .. })) => {
-            audit = begin(ALERT_TEST, &new.name, &None);
+            audit = begin(ALERT_TEST, &new.name);
             Box::pin(test_alert(context, actor, (&new.name, put), &mut audit)).await
         }
         _ => return Err(untestable("the request must have one route, directory or alert")),
@@ -96,6 +95,7 @@ async fn test_route(
         return Err(untestable("the provider may accept a refresh token only once"));
     }
     let domain = domain_to_try(&new, domain)?;
+    audit.note("servers", &route::destination(&new));
     audit.note(SETTINGS, &evidence::of_route(context, &new));
     let tested = route::try_route(context, apart(context, &new)?.into(), domain.clone(), true, ROUTE_TIMEOUT).await?;
     let result = v1::TestResult {
@@ -135,10 +135,12 @@ async fn test_directory(
     context: &Context,
     actor: &Actor,
     (name, put): (&str, &v1::PutDirectoryRequest),
+    audit: &mut Audit<'_>,
 ) -> Result<v1::TestReply, Status> {
     // This fails for a wrong password, so that only one node sends it.
     directory::put(context, actor, v1::PutDirectoryRequest { options: None, ..put.clone() }).await?;
     let new = changed(&actor.view(context).state.directories, name)?;
+    audit.note("servers", &new.servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "));
     let results = directory::results_out(context, &new, context.directories.test_unsaved(&new).await);
     Ok(v1::TestReply { results, ..Default::default() })
 }
