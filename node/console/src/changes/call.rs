@@ -235,9 +235,7 @@ async fn in_order(
 ) -> Result<v1::WriteReply, Failure> {
     let with_options = |mut change: Change| {
         if let Change::PutDirectory(v1::PutDirectoryRequest { options: own, .. })
-        | Change::PutCredential(v1::PutCredentialRequest { options: own, .. })
-        | Change::PutConnector(v1::PutConnectorRequest { options: own, .. })
-        | Change::AddAllowlistEntries(v1::AddAllowlistEntriesRequest { options: own, .. }) = &mut change
+        | Change::PutCredential(v1::PutCredentialRequest { options: own, .. }) = &mut change
         {
             own.clone_from(&options);
         }

@@ -3,6 +3,7 @@
 use http::StatusCode;
 use maud::Markup;
 use posthouse_client::words::Tone;
+use posthouse_policy::advice::WarningKind;
 use posthouse_policy::state::Task;
 use posthouse_proto::v1;
 use posthouse_proto::v1::WriteOptions;
@@ -66,6 +67,8 @@ pub(super) struct Plan {
     pub(super) sequel: Sequel,
     /// Its dry run asks another server, which a GET must not cause.
     pub(super) connects: bool,
+    /// A warning that follows from the change's own first step, and is not shown.
+    pub(super) expected: Option<WarningKind>,
 }
 
 pub(super) enum Undo {
@@ -125,6 +128,7 @@ impl Plan {
             undo: Undo::History,
             sequel: Sequel::Nothing,
             connects: false,
+            expected: None,
         }
     }
 }

@@ -7,12 +7,13 @@ use maud::html;
 use posthouse_client::shortcuts::Template;
 use posthouse_client::words::{Tone, is_any};
 use posthouse_client::{parse, range_list};
+use posthouse_policy::advice::WarningKind;
 use posthouse_policy::state::Task;
 use posthouse_proto::v1;
 use posthouse_proto::v1::configuration_change::Change;
 
 use super::call::Call;
-use super::plan::{Form, Plan, Sequel, Undo};
+use super::plan::{Form, Plan, Sequel, write_options};
 use crate::failure::Failure;
 use crate::pages::clients::allow::{
     ENDS, allow_fields, connectors_for_devices, device_checks, find, no_connector, usual,
@@ -81,12 +82,20 @@ fn first_device(visit: &Visit, address: String) -> Result<Plan, Failure> {
     let remote_ip_ranges = Some(v1::StringList { values: vec![address.clone()] });
     let connector =
         Some(v1::Connector { name: name.to_owned(), remote_ip_ranges, ..Template::AnonymousRelay.connector()? });
-    let create = v1::PutConnectorRequest { connector, create: true, options: None };
-    let call = Call::InOrder(vec![Change::PutConnector(create), Change::AddAllowlistEntries(note)]);
+    let options = Some(write_options(visit)?);
+    let create = v1::PutConnectorRequest { connector, create: true, options: options.clone() };
+    let call = Call::Atomic(vec![
+        Change::PutConnector(create),
+        Change::AddAllowlistEntries(v1::AddAllowlistEntriesRequest { options, ..note }),
+    ]);
     let checks =
         check(Tone::Warning, &format!("The devices in the new connector {name} may send to anyone without a login."));
-    let undo = Undo::Opposite(url("/change/delete-connector", &[("name", name)]));
-    Ok(Plan { checks, undo, first_command: Some(command), ..allowing(address, then, call) })
+    Ok(Plan {
+        checks,
+        expected: Some(WarningKind::ListedAlready),
+        first_command: Some(command),
+        ..allowing(address, then, call)
+    })
 }
 
 fn adding(

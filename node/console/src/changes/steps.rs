@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 use maud::{Markup, html};
-use posthouse_client::advice::of_change;
+use posthouse_client::advice::{is, of_change};
 use posthouse_client::messages::{messages, rule_holds};
 use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
@@ -168,7 +168,7 @@ fn review(
 /// What a change would do, or what it `has_done`.
 fn effects(visit: &Visit, plan: &Plan, outcome: &Outcome, has_done: bool) -> Markup {
     let checks = match outcome {
-        Outcome::Written(write, _) => write_checks(visit, write, has_done),
+        Outcome::Written(write, _) => write_checks(visit, plan, write, has_done),
         Outcome::Reset(_) => Markup::default(),
         Outcome::Messages(reply) => message_checks(reply, has_done),
     };
@@ -207,14 +207,16 @@ fn effects(visit: &Visit, plan: &Plan, outcome: &Outcome, has_done: bool) -> Mar
     }
 }
 
-fn write_checks(visit: &Visit, write: &v1::WriteReply, has_done: bool) -> Markup {
+fn write_checks(visit: &Visit, plan: &Plan, write: &v1::WriteReply, has_done: bool) -> Markup {
+    let mut warnings = of_change(write);
+    warnings.retain(|warning| plan.expected.is_none_or(|kind| !is(warning, kind)));
     let when = if has_done { "From now on" } else { "From then on" };
     html! {
         @if let Some(guard) = write.guard.as_ref().filter(|guard| guard.addresses <= guard.addresses_max) { (guard_check(guard)) }
         @for gain in &write.gains {
             (check(Tone::Warning, &format!("{when}, {} may send to anyone without a login, by connector {}.", gain.range, gain.after)))
         }
-        (remedies::warnings(visit, &of_change(write)))
+        (remedies::warnings(visit, &warnings))
     }
 }
 

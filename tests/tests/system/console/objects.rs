@@ -8,7 +8,7 @@ use posthouse_tests::servers::tls_server::TlsServer;
 use posthouse_tests::{TestCluster, claims, needs, until};
 use serde_json::json;
 
-use super::site::{MARKUP, borrowed, send, untouched};
+use super::site::{MARKUP, borrowed, last_change, send, untouched};
 
 struct Site {
     cluster: TestCluster,
@@ -55,6 +55,7 @@ fn objects_are_managed_without_a_shell() {
         an_alert_is_tested_first_and_keeps_its_secret,
         a_new_token_works,
         hostile_text_stays_text_in_every_list,
+        the_first_device_is_one_change,
     }
 }
 
@@ -211,4 +212,16 @@ fn hostile_text_stays_text_in_every_list(site: &Site) {
         assert!(page.status < 500 && page.body.contains("&lt;img") && !page.body.contains("<img"), "{change}");
     }
     assert!(site.admin.get("/ranges.csv?name=printers").body.contains("127.0.30.1,\"'="));
+}
+
+fn the_first_device_is_one_change(site: &Site) {
+    let ctl = &site.cluster.ctl;
+    for name in ["printers", "hall", "yard", "office"] {
+        ctl.ok(&["connector", "delete", name, "--yes"]);
+    }
+    let result = site.confirm("/change/allow?step=review&address=127.0.60.1&note=Plotter", "new connector devices");
+    assert!(!result.has(200, &["is allowed"]).text().contains("listed already"));
+    assert!(site.scan("127.0.60.1", "a@partner.example").starts_with("250"));
+    site.confirm(&format!("/change/undo?revision={}", last_change(ctl)), "would accept").has(200, &["is undone"]);
+    assert!(site.scan("127.0.60.1", "a@partner.example").starts_with("550"));
 }
