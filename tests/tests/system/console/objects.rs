@@ -56,6 +56,7 @@ fn objects_are_managed_without_a_shell() {
         a_new_token_works,
         hostile_text_stays_text_in_every_list,
         the_first_device_is_one_change,
+        a_changed_route_gets_no_credit_for_old_mail,
     }
 }
 
@@ -224,4 +225,9 @@ fn the_first_device_is_one_change(site: &Site) {
     assert!(site.scan("127.0.60.1", "a@partner.example").starts_with("250"));
     site.confirm(&format!("/change/undo?revision={}", last_change(ctl)), "would accept").has(200, &["is undone"]);
     assert!(site.scan("127.0.60.1", "a@partner.example").starts_with("550"));
+}
+
+fn a_changed_route_gets_no_credit_for_old_mail(site: &Site) {
+    site.cluster.ctl.says("route set default --to 127.0.0.1:1", 0, &[]);
+    assert!(!site.admin.get("/routes").has(200, &["Recipients in 24 hours"]).text().contains("Has delivered"));
 }

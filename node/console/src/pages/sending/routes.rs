@@ -27,16 +27,18 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     let (by, since_ms) = ("route".to_owned(), Some(jiff::Timestamp::now().as_millisecond() - DAY_MS));
     let filter = Some(v1::QueueRequest { in_pages: true, ..Default::default() });
     let waiting = v1::QueueShapeRequest { filter, by: by.clone(), ..Default::default() };
-    let (routes, queue, day) = tokio::try_join!(
+    let (routes, queue, day, older) = tokio::try_join!(
         call!(visit, list_routes, v1::ListRequest::default()),
         visit.scan(call!(visit, queue_shape, waiting)),
         call!(visit, report, v1::ReportRequest { since_ms, by, limit: u32::MAX, ..Default::default() }),
+        call!(visit, list_audit, v1::ListAuditRequest { until_ms: since_ms, limit: 1, ..Default::default() }),
     )?;
+    let settled = older.records.first().map_or(0, |record| record.revision);
     let list = List {
         file: "routes.csv",
         title: "Next hops",
         headings: &["Route", "Goes to", "State", "Waiting", "Last error", "_Changes"],
-        rows: routes.routes.iter().map(|route| row(visit, route, &queue, &day)).collect(),
+        rows: routes.routes.iter().map(|route| row(visit, route, &queue, &day, settled)).collect(),
         empty: "There is no route, so messages wait.",
     };
     let (unreachable, is_cut) = ([queue.unreachable.as_slice(), &day.unreachable].concat(), !queue.more.is_empty());
@@ -58,7 +60,8 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     Ok(Answer::Page(Page::new("Routes", content)))
 }
 
-fn row(visit: &Visit, route: &Route, queue: &v1::QueueShapeReply, day: &v1::ReportReply) -> Vec<Cell> {
+/// `settled` is the last revision before the day that is counted.
+fn row(visit: &Visit, route: &Route, queue: &v1::QueueShapeReply, day: &v1::ReportReply, settled: u64) -> Vec<Cell> {
     let (waiting, error) =
         queue.rows.iter().find(|row| row.key == route.name).map_or((0, ""), |row| (row.total, &row.last_error));
     let (delivered, failed) = day
@@ -71,6 +74,8 @@ fn row(visit: &Visit, route: &Route, queue: &v1::QueueShapeReply, day: &v1::Repo
         _ if !error.is_empty() => Cell::badge(Tone::Warning, "messages wait"),
         (0, 0) => Cell::text("No delivery in 24 hours"),
         (0, _) => Cell::badge(Tone::Bad, "has failed"),
+        // The deliveries may have gone to the next hop before.
+        _ if route.revision > settled => Cell::text("Changed within 24 hours"),
         _ => Cell::badge(Tone::Good, "has delivered"),
     };
     let counts = format!("Recipients in 24 hours: {} delivered, {} failed", grouped(delivered), grouped(failed));
