@@ -27,13 +27,13 @@ pub(super) async fn change(visit: &Visit) -> Result<Plan, Failure> {
 /// A change of the message `id`, or of the messages that the filters select. The service refuses it without both.
 fn queue_plan(visit: &Visit, word: &str, id: String) -> Result<Plan, Failure> {
     let selection = Selection::of(visit);
-    // Holding changes the state.
-    let opposite = |verb| {
-        let filters = selection.fields.iter().copied().filter(|(name, _)| *name != "state");
-        Undo::Opposite(url(
+    let opposite = |verb| match selection.request.state.as_str() {
+        "" => Undo::Opposite(url(
             "/change/queue",
-            &[("verb", verb), ("id", id.as_str())].into_iter().chain(filters).collect::<Vec<_>>(),
-        ))
+            &[&[("verb", verb), ("id", id.as_str())], selection.fields.as_slice()].concat(),
+        )),
+        // They have another state afterwards, which they share with other messages.
+        _ => Undo::Impossible("To take it back, release the messages in the queue."),
     };
     let (verb, label, done, undo, warning) = match word {
         "retry" => (Verb::Retry, "Retry", "will be tried now", SENT, ""),

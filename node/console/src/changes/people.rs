@@ -16,7 +16,7 @@ use crate::ui::parts::check;
 use crate::visit::{Visit, call};
 
 const ROLES: [(&str, &str); 5] = [
-    ("", "as before, for a person who has a role"),
+    ("", "Choose, or keep the role of a person who has one"),
     ("viewer", "viewer: reads"),
     ("helpdesk", "helpdesk: also allows single devices"),
     ("operator", "operator: also changes the queue and ranges, drains nodes"),
@@ -43,7 +43,7 @@ pub(super) async fn invite_form(visit: &Visit) -> Result<Form, Failure> {
         p.muted { "The person gets a link from you, and chooses a password. Invite them again if they forget it." }
         div.form {
             (Field::new("name", "Name", "such as first.last@corp.example").needed().show(visit))
-            (Field { choices: &ROLES, value: "helpdesk", ..Field::new("role", "Role", "") }.show(visit))
+            (Field { choices: &ROLES,  ..Field::new("role", "Role", "") }.show(visit))
         }
     };
     Ok(Form::new("Invite a person", fields))
@@ -52,9 +52,12 @@ pub(super) async fn invite_form(visit: &Visit) -> Result<Form, Failure> {
 pub(super) async fn invite(visit: &Visit) -> Result<Plan, Failure> {
     let (user, role) = (visit.params.needed("name")?, visit.params.owned("role"));
     let command = Command::new("user invite").argument(&user).option("role", &role);
-    let (title, undo) = match role.as_str() {
-        "" => (format!("Invite {user} again"), Undo::Impossible("The old password works until the link is used.")),
-        _ => (
+    let (title, undo) = match person(visit).await {
+        Ok(_) => (format!("Invite {user} again"), Undo::Impossible("The old password works until the link is used.")),
+        Err(_) if role.is_empty() => {
+            return Err(Failure::invalid("a new person needs a role", "choose it in the form"));
+        }
+        Err(_) => (
             format!("Invite {user} as {role}"),
             Undo::Opposite(url("/change/user", &[("name", &user), ("verb", "disable")])),
         ),
@@ -136,6 +139,12 @@ pub(super) async fn token_form(visit: &Visit) -> Result<Form, Failure> {
 pub(super) async fn token(visit: &Visit) -> Result<Plan, Failure> {
     let (name, role, ends) =
         (visit.params.needed("name")?, visit.params.needed("role")?, visit.params.or("expires", "365d"));
+    if person(visit).await.is_ok() {
+        return Err(Failure::invalid(
+            format!("the name \"{name}\" is in use"),
+            "people and tokens need different names",
+        ));
+    }
     let lifetime = parse::lifetime(ends).map_err(|cause| Failure::invalid("the end is not valid", cause))?;
     let command = Command::new("api-token create").argument(&name).option("role", &role).option("expires", ends);
     let (title, done) = (format!("Create token {name} as {role}"), format!("Token {name} is created"));
