@@ -188,12 +188,17 @@ impl Call {
         is_review: bool,
     ) -> Result<v1::QueueChangeReply, Failure> {
         let (mut admin, mut sum) = (visit.admin(), v1::QueueChangeReply::default());
-        let until = Instant::now() + if is_review { COUNTS_FOR } else { CHANGES_FOR };
+        let began = Instant::now();
+        let until = began + if is_review { COUNTS_FOR } else { CHANGES_FOR };
         loop {
             let (after, options) = (std::mem::take(&mut sum.more), options.clone());
             let reply = match self.clone() {
                 Self::Queue(verb, request) => {
-                    let request = visit.request(v1::QueueRequest { after, options, ..*request }, is_review);
+                    // The age grows with the time, so that later pages take no newer messages.
+                    let older_than_secs =
+                        request.older_than_secs.map(|secs| secs.saturating_add(began.elapsed().as_secs()));
+                    let request =
+                        visit.request(v1::QueueRequest { after, options, older_than_secs, ..*request }, is_review);
                     match verb {
                         Verb::Retry => admin.queue_retry(request).await,
                         Verb::Hold => admin.queue_hold(request).await,
