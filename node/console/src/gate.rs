@@ -50,7 +50,7 @@ async fn answer(console: &Console, request: Request<Incoming>, arrival: Arrival)
     };
     let mut response = answered.unwrap_or_else(|failure| match is_api {
         true => api::failure(&failure),
-        false => frame::alone(&frame::failure_page(&failure)),
+        false => frame::alone(&frame::failure_page(&failure, None)),
     });
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
@@ -146,7 +146,7 @@ async fn page(
         Ok((answer, shared.for_badge().await.or(devices)))
     })
     .await?;
-    let answer = answer.unwrap_or_else(|failure| Answer::Page(frame::failure_page(&failure)));
+    let answer = answer.unwrap_or_else(|failure| Answer::Page(frame::failure_page(&failure, route.section)));
     let refused = devices.and_then(|devices| Some(devices.totals.as_ref()?.refused)).unwrap_or(0);
     let setup = visit.progress().await;
     Ok(respond(answer, |page| frame::framed(&visit, route.section, refused, setup, page)))

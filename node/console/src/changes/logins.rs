@@ -30,10 +30,11 @@ async fn fields(visit: &Visit, first: Markup, object: &Value) -> Result<Markup, 
     let field = |setting: &Setting| {
         let (name, value) = (control_name(setting), &text_of(setting, object));
         let (label, hint) = match setting.name {
-            "senders" if object.is_null() => {
-                ("May send as", "addresses, @DOMAIN, or * for any; empty: its user name, if that is an address")
-            }
-            "senders" => ("May send as", "addresses, @DOMAIN, or * for any"),
+            "senders" if object.is_null() => (
+                "May send as",
+                "addresses, @DOMAIN, or * for any, separated by commas; empty: its user name, if that is an address",
+            ),
+            "senders" => ("May send as", "addresses, @DOMAIN, or * for any, separated by commas"),
             "note" => ("What it is for", ""),
             "source_ranges" => ("Only from these addresses", "such as 10.20.31.0/26; empty: from anywhere"),
             "connectors" => {

@@ -62,8 +62,8 @@ fn address_for_history(visit: &Visit, action: &Action) -> String {
 async fn step(visit: &Visit, action: &Action) -> Result<Page, Failure> {
     let step = visit.params.text("step");
     let is_real = visit.is_post && step == "apply";
-    // The service refuses a lower role too, but not every review is a dry run.
-    if action.form.is_some() && !matches!(step, "review" | "apply") || !is_real && !visit.has(action.role) {
+    // A POST of a lower role goes on, and the service refuses it.
+    if action.form.is_some() && !matches!(step, "review" | "apply") || !visit.is_post && !visit.has(action.role) {
         return form(visit, action, None).await;
     }
     let plan = match (action.plan)(visit).await {
@@ -156,7 +156,8 @@ fn review(
                     @if tried.is_ok() { button.primary name="step" value="apply" { (text(&plan.title)) } }
                     @else { button.primary name="step" value="review" { "Review with the override" } }
                     @if action.form.is_some() { button name="step" value="form" formnovalidate { "Back to the form" } }
-                    a.button href=(plan.back) { "Cancel" }
+                    // A new object has no page yet.
+                    a.button href=(if action.path.starts_with("/change/new-") && plan.back.contains('?') { action.section.entry().0 } else { &plan.back }) { "Cancel" }
                     span.muted.small.end { @if let Undo::Impossible(why) = plan.undo { (why) } @else { "You can undo this." } }
                 }
             }

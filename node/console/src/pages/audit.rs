@@ -19,7 +19,7 @@ const FILTERS: [(&str, &str); 5] = [
     ("action", "Action, such as delete"),
     ("filter", "Asked for"),
     ("since", "Since, such as 7d"),
-    ("until", "Until, such as 2026-12-21"),
+    ("until", "Before, such as 2026-12-21"),
 ];
 /// Entries that a page reads, and that a file has.
 const READ_MAX: [u32; 2] = [1000, 10_000];

@@ -17,7 +17,7 @@ const FILTERS: [(&str, &str); 4] = [
     ("who", "Who"),
     ("object", "Object, such as route/default"),
     ("since", "Since, such as 7d"),
-    ("until", "Until, such as 2026-12-21"),
+    ("until", "Before, such as 2026-12-21"),
 ];
 
 /// The audit record of one revision.
@@ -87,7 +87,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
             @for (name, label) in FILTERS { (Field::new(name, label, "").show(visit)) }
             div { button { "Filter" } }
         }
-        (Table { foot, empty: "The history has no such change any more.", ..Table::new(&title, &["Change", "Who", "When", "Reason", "_Undo"], records.iter().map(row)) })
+        (Table { foot, empty: "No change in the history matches.", ..Table::new(&title, &["Change", "Who", "When", "Reason", "_Undo"], records.iter().map(row)) })
         (FILTERS.iter().fold(Command::new("history list"), |command, (name, _)| command.option(name, visit.params.text(name))))
     };
     Ok(Page::new("History", content))

@@ -13,8 +13,9 @@ use crate::response::{Response, response};
 use crate::sitemap::{DAILY, GROUPS, Section};
 use crate::visit::{Page, Visit};
 
-pub(crate) fn failure_page(failure: &Failure) -> Page {
-    let content = html! { h1 { "That did not work" } (problem(failure)) p { a href="/" { "To the overview" } } };
+pub(crate) fn failure_page(failure: &Failure, section: Option<Section>) -> Page {
+    let (address, title) = section.unwrap_or(Section::Overview).entry();
+    let content = html! { h1 { "That did not work" } (problem(failure)) p { a href=(address) { "Back to " (title) } } };
     Page { status: failure.status, ..Page::new(capital(&failure.problem.message), content) }
 }
 

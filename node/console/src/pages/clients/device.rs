@@ -72,6 +72,9 @@ pub(crate) async fn detail(visit: &Visit, address: &str) -> Result<Markup, Failu
         (None, Some(device)) if !is_refused_now && !device.last_sent.is_empty() => {
             (Tone::Good, format!("This device sent its last message at {}.", moment(&device.last_sent)), String::new())
         }
+        (None, None) if address == "127.0.0.1" => {
+            (Tone::Good, "This is the address of a node itself.".to_owned(), "Test messages have it.".to_owned())
+        }
         (None, None) => (
             Tone::Warning,
             "No message and no refusal of this address is known.".to_owned(),

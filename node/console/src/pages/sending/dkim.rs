@@ -17,12 +17,15 @@ pub(crate) async fn page(visit: &Visit) -> Result<Answer, Failure> {
     let row = |key: &v1::DkimKey| {
         let named = [("domain", key.domain.as_str()), ("selector", &key.selector)];
         let rotated = [("domain", key.domain.as_str()), ("algorithm", &key.algorithm), ("rotate", "true")];
-        let is_older = |other: &v1::DkimKey| {
-            (&other.domain, &other.algorithm) == (&key.domain, &key.algorithm) && other.created_at < key.created_at
+        let follows = |new: &v1::DkimKey, old: &v1::DkimKey| {
+            (&new.domain, &new.algorithm) == (&old.domain, &old.algorithm)
+                && old.signs
+                && old.created_at < new.created_at
         };
-        let is_successor = keys.iter().any(|other| other.signs && is_older(other));
+        let is_successor = keys.iter().any(|other| follows(key, other));
+        let is_replaceable = key.signs && !keys.iter().any(|other| follows(other, key));
         let buttons = [
-            key.signs.then(|| begin("Replace", "/change/new-dkim-key", &rotated)),
+            is_replaceable.then(|| begin("Replace", "/change/new-dkim-key", &rotated)),
             is_successor.then(|| begin("Sign with it", "/change/finish-dkim-rotation", &rotated)),
             Some(begin("Delete", "/change/delete-dkim-key", &named)),
         ];
