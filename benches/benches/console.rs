@@ -20,13 +20,16 @@ use rustix::process::Signal;
 const RANGES: u32 = 100_000;
 const DEVICES: u32 = 5_000;
 const SENDERS: u32 = 16;
-const PAGES: [&str; 16] = [
+const PAGES: [&str; 19] = [
     "/",
     "/messages?address=a@partner.example",
     "/devices?address=127.0.44.18",
     "/devices/card?address=127.0.31.7",
     "/search?q=partner",
     "/reports",
+    "/setup",
+    "/audit",
+    "/domains",
     "/queue",
     "/connectors",
     "/connector?name=printers",
