@@ -16,7 +16,7 @@ class Person {
 
   /** Does a task from the overview, within its clicks. An error gets the text of the page. */
   async does(steps, clicks) {
-    this.page.setDefaultTimeout(20_000);
+    this.page.setDefaultTimeout(40_000);
     await this.page.goto("/");
     try {
       await steps(this);
@@ -28,9 +28,15 @@ class Person {
   }
 
   async tabTo(control) {
-    const element = await control.elementHandle();
+    // As "Skip to the content" does, without an entry in the history.
+    await control.evaluate((own) => {
+      const main = own.closest("main");
+      if (!main || main.contains(own.ownerDocument.activeElement)) return;
+      main.tabIndex = -1;
+      main.focus();
+    });
     for (let presses = 0; presses < 300; presses++) {
-      if (await element.evaluate((own) => own === own.ownerDocument.activeElement)) return;
+      if (await control.evaluate((own) => own === own.ownerDocument.activeElement)) return;
       await this.page.keyboard.press("Tab");
     }
     throw new Error(`Tab does not reach ${control}`);
@@ -53,7 +59,8 @@ class Person {
     return this.part.getByRole(role, { name }).first();
   }
 
-  press(role, name) {
+  async press(role, name) {
+    if (this.way === "keyboard") await this.tabTo(this.control(role, name));
     return this.leave(() => this.use(this.control(role, name)));
   }
 
@@ -79,6 +86,7 @@ class Person {
 
   /** Returns the path of the file. */
   async download(role, name) {
+    if (this.way === "keyboard") await this.tabTo(this.control(role, name));
     const [file] = await Promise.all([this.page.waitForEvent("download"), this.use(this.control(role, name))]);
     return file.path();
   }

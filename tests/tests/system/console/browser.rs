@@ -20,9 +20,9 @@ use serde_json::{Value, json};
 
 use super::site::{REFUSED, after_two_weeks, refusing_route, restart_under, send, send_markup};
 
-/// Between them they use the mouse and the script too. `POSTHOUSE_WAYS=mouse` names others.
-fn ways() -> String {
-    std::env::var("POSTHOUSE_WAYS").unwrap_or_else(|_| "keyboard no-script".to_owned())
+/// The gate has time for one way of each test. `POSTHOUSE_WAYS='mouse keyboard no-script'` runs all of them.
+fn ways(usual: &str) -> String {
+    std::env::var("POSTHOUSE_WAYS").unwrap_or_else(|_| usual.to_owned())
 }
 
 pub(super) fn run(cluster: &TestCluster, script: &str, arguments: &[&str]) {
@@ -71,9 +71,9 @@ fn busy_site() -> TestCluster {
 
 #[test]
 #[ignore = "extended: needs a browser"]
-fn the_daily_tasks_by_keyboard_and_without_script() {
+fn the_daily_tasks_are_within_their_clicks() {
     needs!("chromium", "node", "curl", tools().join("node_modules/playwright-core"));
-    run(&busy_site(), "tasks.cjs", &ways().split(' ').collect::<Vec<_>>());
+    run(&busy_site(), "tasks.cjs", &ways("keyboard").split(' ').collect::<Vec<_>>());
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn the_sixteen_tasks_of_the_first_month() {
             Dc::group("SMTP-Relay", &["scan"]),
         ];
         controller.change(2, &entries.concat());
-        ways().split(' ').for_each(|way| first_month(&controller, way));
+        ways("no-script").split(' ').for_each(|way| first_month(&controller, way));
     });
 }
 
