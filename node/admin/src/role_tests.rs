@@ -326,6 +326,7 @@ async fn each_form_gets_the_verdict_of_its_call() {
     let site = Site::start(dir.path()).await;
     let ((accepted, guarded), mut lowest_of_forms) = (cases(&site).await, BTreeMap::from(IN_SYSTEM_TEST));
     let before = site.last_change().await;
+    let mut wrong = Vec::new();
     for (role, accept_risk) in Role::ALL.into_iter().flat_map(|role| [(role, false), (role, true)]) {
         // An override that is not needed changes no verdict.
         for case @ (lowest, ..) in &accepted {
@@ -333,7 +334,7 @@ async fn each_form_gets_the_verdict_of_its_call() {
             let allowed: &[Verdict] =
                 if role < *lowest { &[Verdict::NotPermitted] } else { &[Verdict::Done, Verdict::Refused] };
             let is_right = allowed.iter().any(|allowed| all.iter().all(|verdict| verdict == allowed));
-            assert!(is_right, "{case:?} as {role:?}, accept_risk {accept_risk}: {all:?}");
+            wrong.extend((!is_right).then(|| format!("{case:?} as {role:?}, accept_risk {accept_risk}: {all:?}")));
         }
         for case @ (lowest, ..) in &guarded {
             let expected = match (role, accept_risk) {
@@ -349,6 +350,7 @@ async fn each_form_gets_the_verdict_of_its_call() {
             assert!(all.iter().all(|verdict| *verdict == expected), "{case:?} as {role:?}, {expected:?}: {all:?}");
         }
     }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     assert_eq!(site.last_change().await, before);
 
     // The page of roles has every address, with the role by which its buttons are shown.

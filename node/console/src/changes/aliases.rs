@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use posthouse_client::parse;
 use posthouse_client::words::Tone;
+use posthouse_policy::address::AddressPattern;
 use posthouse_proto::v1;
 
 use super::call::Call;
@@ -76,7 +77,9 @@ fn plan(visit: &Visit, [verb, label, done]: [&str; 3], request: v1::PutAddressRu
 
 pub(super) async fn put(visit: &Visit) -> Result<Plan, Failure> {
     let (to, from_line) = (parse::words(&[visit.params.needed("to")?]), visit.params.text("from_line") == "true");
-    let open_relay = write_options(visit)?.accept_risk;
+    // Only an alias from many names to a whole domain can open the relay.
+    let is_wide = visit.params.text("pattern").parse::<AddressPattern>().is_ok_and(|pattern| pattern.name().is_none());
+    let open_relay = write_options(visit)?.accept_risk && is_wide && to.iter().any(|target| target.starts_with('@'));
     let (targets, rule) = (to.join(","), v1::AddressRule { to, from_line, open_relay, ..key(visit)? });
     let checks = check(Tone::Good, &format!("{} becomes: {}", rule.pattern, rule.to.join(", ")));
     let plan =
