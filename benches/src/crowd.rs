@@ -31,15 +31,15 @@ type Times = BTreeMap<String, Vec<Duration>>;
 /// When a message is refused or does not arrive, or a page fails.
 pub fn measure(cluster: &TestCluster, visitor: &Visitor, limit: Duration) -> Result<Vec<String>> {
     let (address, (arrival, arrivals)) = (SocketAddr::from(([127, 0, 0, 1], free_port())), sync_channel(1));
-    NextHop::start_with(address, move |id, promise| {
-        if id.contains("timed") {
-            let _ = arrival.try_send(Instant::now());
-        }
+    NextHop::start_with(address, move |_, promise| {
+        let _ = arrival.try_send(Instant::now());
         promise();
     });
     cluster.ctl.says(&format!("route set default --to {address}"), 0, &[]);
     println!("With {} messages of {DEVICES} devices, for one person", fill(cluster)?);
     let (slow, mut times) = (slower_than(limit, visitor, &PAGES, false), Times::new());
+    // That of the first message of the fill.
+    let _ = arrivals.try_recv();
     let device = Device::new("127.0.31.200", cluster.nodes[0].smtp);
     for people in [0, PEOPLE].repeat(TURNS) {
         let end = Instant::now() + TURN_TIME;
