@@ -93,6 +93,7 @@ fn a_refused_password_is_tried_once(cluster: &mut TestCluster) {
     assert!(waiting["last_error"].as_str().unwrap().contains("correct --auth-user or the password"), "{waiting}");
     assert!(test_route(cluster, "a@login.example").contains("credentials were incorrect"));
     assert_eq!(logins(), 2, "a test logs in again");
+    std::fs::write(&file, "another\n").unwrap();
     cluster.ctl.ok(&[&["route", "set", "login.example"][..], &login].concat());
     until(SOON, "a new password is tried at once", || (logins() >= 3).then_some(()));
 }
