@@ -135,8 +135,9 @@ const ERRORS_INTRODUCTION: &str = "\
 # Error codes
 
 Each error of `posthousectl`, the console and the JSON API has a code, which keeps its meaning in later versions. The
-error itself has the facts of your case. This page has the rule behind each code, and so has
-`posthousectl explain PH-ALLOW-007`. *Exit* is the usual [exit code](troubleshooting.md#errors-of-posthousectl).
+error message has the details of your case. This page gives the general cause and fix for each code;
+`posthousectl explain PH-ALLOW-007` prints the same. *Exit* is the usual
+[exit code](troubleshooting.md#errors-of-posthousectl).
 For SMTP replies such as `550 5.7.54`, see [Troubleshooting](troubleshooting.md#replies-to-clients).
 
 | Code | Exit | What failed | Why | What to do |

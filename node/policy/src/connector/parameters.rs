@@ -38,9 +38,9 @@ settings! {
         bindings: Vec<Binding> = Binding::everywhere(25) => row(2, Bindings, General).bounds(1, 64).short_name("bind");
         /// TLS and login mechanisms that are offered
         auth_mechanism: BTreeSet<AuthMechanism> = [AuthMechanism::Tls].into() => row(6, List, Security);
-        /// Named sets of rights
+        /// Who may send: the permission groups of Exchange
         permission_groups: BTreeSet<PermissionGroup> = BTreeSet::new() => row(7, List, Security);
-        /// Single rights in addition, such as anonymous:accept_any_recipient
+        /// Rights in addition to the permission groups, such as anonymous:accept_any_recipient
         rights: BTreeSet<GrantedRight> = BTreeSet::new() => row(8, List, Security).value_name("WHO:RIGHT");
         /// Refuse messages without TLS
         require_tls: bool = false => row(9, Switch, Security);
@@ -85,7 +85,7 @@ settings! {
         /// Longest session; it ends between messages
         connection_timeout_secs: u64 = 600 => row(24, Seconds, Limits).bounds(1, DAY_SECS);
         // RFC 5321 §4.5.3.2.7 requires 5 minutes.
-        /// Longest idle time
+        /// Time after which an idle session is closed
         connection_inactivity_timeout_secs: u64 = 300 => row(25, Seconds, Limits).bounds(1, DAY_SECS);
         /// Delay of replies to anonymous clients that cause errors
         tarpit_interval_ms: u64 = 5000 => row(23, Milliseconds, Limits).bounds(0, TEN_MINUTES_MS);
@@ -113,7 +113,7 @@ settings! {
         // On, unlike in Exchange, because bare line feeds can smuggle messages.
         /// Refuse messages with a bare CR or LF instead of repairing them
         bare_linefeed_rejection_enabled: bool = true => row(39, Switch, Protocol);
-        /// Refuse harmless errors of form, except those in --leniencies
+        /// Refuse harmless syntax errors, except those in --leniencies
         strict_syntax: bool = false => row(44, Switch, Protocol).level(2);
         /// Errors of old devices to accept
         leniencies: BTreeSet<Leniency> = BTreeSet::new() => row(45, List, Protocol);
@@ -145,9 +145,9 @@ settings! {
         reject_single_label_recipient_domains: bool = false => row(43, Switch, Addresses);
         /// Refuse EHLO without a domain
         require_ehlo_domain: bool = false => row(40, Switch, Protocol);
-        /// Quota of each login or else address: recipients in an hour in the whole cluster, or unlimited
+        /// Quota per login, or per address without a login: recipients an hour in the whole cluster, or unlimited
         recipients_per_hour: u32 = 0 => row(51, Limit, Limits).bounds(0, NUMBER_MAX).level(3);
-        /// Quota of each login or else address: recipients in a day in the whole cluster, or unlimited
+        /// Quota per login, or per address without a login: recipients a day in the whole cluster, or unlimited
         recipients_per_day: u32 = 0 => row(52, Limit, Limits).bounds(0, NUMBER_MAX).level(3);
         /// What happens to messages over the quota
         over_quota: OverQuota = OverQuota::Hold => row(53, Word, Limits).level(3);

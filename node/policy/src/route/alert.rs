@@ -21,7 +21,7 @@ settings! {
         proxy: Option<SmartHost> = None => row(1, Text, General).value_name("HOST:PORT");
         /// Authorities that are trusted beside those of the machine; --tls-ca-file
         tls_ca: String = String::new() => row(2, Pem, General).bounds(0, 1 << 16).reach(Reach::Files);
-        /// What the receiver reads; auto goes by the host of the URL
+        /// Format of the webhook; auto chooses it by the host of the URL
         format: AlertFormat = AlertFormat::Auto => row(3, Word, General).level(4);
         /// Send only mail risks, as for a pager, and no other warnings
         mail_risks_only: bool = false => row(4, Switch, General).alone().level(4);

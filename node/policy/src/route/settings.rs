@@ -76,7 +76,7 @@ settings! {
         rate_per_minute_total: Option<u32> = None => row(24, Limit, Limits).bounds(1, RATE_MAX).level(2);
         /// Messages per hour to one destination from all nodes together, or unlimited
         rate_per_hour_total: Option<u32> = None => row(25, Limit, Limits).bounds(1, RATE_MAX).level(2);
-        /// Recipients per message, or unlimited; the others follow in another copy
+        /// Recipients per message, or unlimited; further recipients get another copy
         max_recipients_per_message: Option<u32> = None => row(26, Limit, Limits).bounds(1, 1000).level(2);
         /// Connect from this address; at most one IPv4 and one IPv6; empty: the machine decides. Every node must have
         /// the address. With only an IPv4 address, IPv6 is used only for next hops without IPv4, and the reverse
