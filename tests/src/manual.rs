@@ -21,8 +21,10 @@ pub(crate) struct Shown {
 }
 
 /// The root of the repository, found from the directory of the tested crate.
-pub(crate) fn root() -> &'static Path {
-    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+pub(crate) fn root() -> PathBuf {
+    // At run time, because cargo reuses what was built in another clone from the same sources.
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
+    Path::new(&package).join("..")
 }
 
 /// The pages in the root directory and in `docs`, and the alert rules, which name commands too.
@@ -30,7 +32,7 @@ pub(crate) fn pages() -> Vec<Page> {
     let path = root().join("deploy/monitoring/alerts.yml");
     let text = fs::read_to_string(&path).unwrap().replace("{{ $labels.instance }}", "n1");
     let mut pages = vec![Page { path, text }];
-    let mut directories = vec![root().to_owned()];
+    let mut directories = vec![root()];
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(&directory).unwrap() {
             let path = entry.unwrap().path();
