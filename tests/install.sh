@@ -30,6 +30,10 @@ if [ ! -x "$tools/venv/bin/mypy" ]; then
     echo "installing mypy"
     "$tools/venv/bin/python3" -m pip install --quiet 'mypy>=1.10,<2'
 fi
+if [ ! -x "$tools/venv/bin/mkdocs" ]; then
+    echo "installing MkDocs"
+    "$tools/venv/bin/python3" -m pip install --quiet --no-compile --requirement docs/site/requirements.txt
+fi
 # For Debian's aiosmtpd, which does not know SCRAM: by itself, because that runs on Debian's Python.
 if ! PYTHONPATH="$tools/scram" "$tools/venv/bin/python3" -c 'import scramp' 2>/dev/null; then
     echo "installing scramp"

@@ -1,13 +1,15 @@
 //! Checks that pages for engineers and operators match the code: paths exist, ARCHITECTURE.md names every source
 //! folder, each decision cited in a comment is listed, and docs/limits.md has the values of the constants that it
-//! names. The programs' crates test commands and links.
+//! names. Builds the manual's site and tries it in a browser. The programs' crates test the manual's commands.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::LazyLock;
 
-use posthouse_tests::repository;
+use posthouse_tests::tools::tools;
+use posthouse_tests::{needs, repository};
 use regex::Regex;
 
 /// The files below `dir` whose names end with `ending`, without build output.
@@ -37,6 +39,30 @@ fn paths_in_the_manual_exist() {
             assert!(repository().join(&found[1]).exists(), "{}: there is no {}", page.display(), &found[1]);
         }
     }
+}
+
+/// The contents are also the navigation of the site.
+#[test]
+fn the_contents_list_every_page() {
+    let (docs, mut pages) = (repository().join("docs"), Vec::new());
+    files(&docs, ".md", &mut pages);
+    let contents = std::fs::read_to_string(docs.join("README.md")).unwrap();
+    let entry = Regex::new(r"(?m)^- \[.+?\]\((.+?)\)").unwrap();
+    let listed: BTreeSet<PathBuf> = entry.captures_iter(&contents).map(|found| docs.join(&found[1])).collect();
+    pages.retain(|page| !listed.contains(page));
+    assert_eq!(pages, [docs.join("README.md")], "add the other pages to docs/README.md");
+}
+
+#[test]
+#[ignore = "extended: needs a browser"]
+fn links_and_search_of_the_site_work_offline() {
+    let (mkdocs, modules) = (tools().join("venv/bin/mkdocs"), tools().join("node_modules"));
+    needs!(mkdocs, "node", "chromium", modules.join("playwright-core"));
+    let built = tempfile::tempdir().unwrap();
+    let run = |command: &mut Command| assert!(command.current_dir(repository()).status().unwrap().success());
+    run(Command::new(mkdocs).args(["build", "-f", "docs/site/mkdocs.yml", "-d"]).arg(built.path()));
+    let site = serde_json::json!({ "origin": format!("file://{}", built.path().display()) }).to_string();
+    run(Command::new("node").arg("tests/browser/manual.cjs").env("NODE_PATH", modules).env("POSTHOUSE_SITE", site));
 }
 
 /// The comments become the reference of the JSON API.

@@ -1,0 +1,43 @@
+# The manual as a site with search. docs/README.md has the command, and its lists are the navigation.
+site_name: Posthouse
+docs_dir: ..
+site_dir: ../../target/manual
+exclude_docs: |
+  /site/*
+  !/site/manual.css
+hooks: [hooks.py]
+
+strict: true
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+theme:
+  name: material
+  # Otherwise each page loads fonts from Google.
+  font: false
+  logo: site/icon.svg
+  favicon: site/icon.svg
+  features: [content.code.copy, navigation.footer, search.highlight]
+  palette:
+    - { media: "(prefers-color-scheme: light)", scheme: default, primary: white }
+    - { media: "(prefers-color-scheme: dark)", scheme: slate, primary: black }
+extra_css: [site/manual.css]
+extra:
+  # hooks.py makes this file. Without a script of this name, the offline plugin loads a script from unpkg.com.
+  polyfills: [site/iframe-worker.js]
+
+plugins:
+  - search:
+      # Not the dot and the underscore: 5.7.54 and keep_failed_hours are words.
+      separator: '[\s\-,:=/()\[\]"]+'
+      pipeline: [trimmer, stopWordFilter]
+  - offline
+
+markdown_extensions:
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      toc_depth: 3
