@@ -45,7 +45,8 @@ modules=(nodemailer@7 eslint@9 @eslint/js@9 globals@16 typescript@5)
 if [ "${2:-}" = --extended ]; then
     install_packages chromium fonts-inter faketime slapd \
         samba samba-ad-dc samba-ad-provision samba-dsdb-modules samba-vfs-modules winbind ldb-tools \
-        ansible-core openssh-client lego pebble libmail-java libactivation-java prometheus-alertmanager
+        ansible-core openssh-client lego pebble libmail-java libactivation-java prometheus-alertmanager \
+        apt-utils gpg gpg-agent
     command -v javac >/dev/null || install_packages default-jdk-headless
     if [ ! -x "$tools/venv/bin/openapi-spec-validator" ]; then
         echo "installing openapi-spec-validator"
@@ -56,6 +57,10 @@ if [ "${2:-}" = --extended ]; then
     if ! command -v pwsh >/dev/null && command -v micromamba >/dev/null && [ ! -e "$tools/powershell/bin/pwsh" ]; then
         echo "installing PowerShell"
         micromamba create --quiet --yes --prefix "$tools/powershell" --channel conda-forge powershell
+    fi
+    if command -v micromamba >/dev/null && [ ! -e "$tools/actionlint/bin/actionlint" ]; then
+        echo "installing actionlint"
+        micromamba create --quiet --yes --prefix "$tools/actionlint" --channel conda-forge actionlint
     fi
     if command -v micromamba >/dev/null && [ ! -e "$tools/kubernetes/bin/kube-apiserver" ]; then
         echo "installing Kubernetes"
