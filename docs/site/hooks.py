@@ -51,17 +51,9 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
     outside["site/icon.svg"] = ROOT / "node/console/assets/icon.svg"
     for path, source in outside.items():
         files.append(File.generated(config, path, abs_src_path=str(source), inclusion=included))
-    files.append(File.generated(config, "site/iframe-worker.js", content=inline_worker(files), inclusion=included))
-
-
-def inline_worker(files: Files) -> str:
-    """A script that starts the theme's search from memory, because browsers start no worker from a file: URL."""
     (worker,) = (file for file in files if Path(file.src_uri).match("workers/search.*.js"))
-    return f"""if (location.protocol === "file:") {{
-  const script = URL.createObjectURL(new Blob([{json.dumps(worker.content_string)}]));
-  window.Worker = Worker.bind(null, script, {{}});
-}}
-"""
+    script = f"window.searchWorkerSource = {json.dumps(worker.content_string)};"
+    files.append(File.generated(config, "site/search-source.js", content=script, inclusion=included))
 
 
 def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Files) -> str:
@@ -69,9 +61,21 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
     # A search should show the page for a task before lists of changes, fields and internals.
     if page.file.src_uri.startswith(("README", "api-reference", "project/", "internals/")):
         page.meta["search"] = {"boost": 0.1}
-    # Python-Markdown needs four spaces where CommonMark needs three.
-    markdown = STEP_BODY.sub(lambda step: step[1] + re.sub(r"(?m)^ ", "  ", step[2]), markdown)
+    elif page.file.src_uri == "troubleshooting.md":
+        # The search ranks long sections low, and the error messages are in long tables.
+        page.meta["search"] = {"boost": 3}
+    markdown = STEP_BODY.sub(spaced_step, markdown)
     return LINK.sub(lambda link: site_link(link, page.file, files), markdown)
+
+
+def on_page_content(html: str, page: Page, config: MkDocsConfig, files: Files) -> str:
+    """Removes the backslash that a pipe needs in a table. Python-Markdown keeps it in code."""
+    return re.sub(r"<td>.*</td>", lambda cell: cell[0].replace(r"\|", "|"), html)
+
+
+def spaced_step(step: re.Match[str]) -> str:
+    """Python-Markdown needs four spaces where CommonMark needs three, and an empty line after a step with a block."""
+    return step[1] + re.sub(r"(?m)^ ", "  ", step[2]) + "\n"
 
 
 def site_link(link: re.Match[str], page: File, files: Files) -> str:

@@ -4,7 +4,8 @@ docs_dir: ..
 site_dir: ../../target/manual
 exclude_docs: |
   /site/*
-  !/site/manual.css
+  !/site/*.css
+  !/site/*.js
 hooks: [hooks.py]
 
 strict: true
@@ -21,22 +22,22 @@ theme:
   logo: site/icon.svg
   favicon: site/icon.svg
   features: [content.code.copy, navigation.footer, search.highlight]
-  palette:
-    - { media: "(prefers-color-scheme: light)", scheme: default, primary: white }
-    - { media: "(prefers-color-scheme: dark)", scheme: slate, primary: black }
+  palette: { primary: white }
 extra_css: [site/manual.css]
 extra:
-  # hooks.py makes this file. Without a script of this name, the offline plugin loads a script from unpkg.com.
-  polyfills: [site/iframe-worker.js]
+  polyfills: [site/search-source.js, site/iframe-worker.js]
 
 plugins:
   - search:
       # Not the dot and the underscore: 5.7.54 and keep_failed_hours are words.
       separator: '[\s\-,:=/()\[\]"]+'
       pipeline: [trimmer, stopWordFilter]
+      # By default, one word in a heading outweighs a whole error message in the text.
+      fields: { title: { boost: 4.0 } }
   - offline
 
 markdown_extensions:
+  - pymdownx.escapeall
   - pymdownx.superfences
   - toc:
       permalink: true

@@ -18,6 +18,8 @@ const SEARCHES = {
   downgrade: "upgrading",
   "5.7.54": "troubleshooting",
   keep_failed_hours: "queue",
+  "--oauth-proxy": "smart-hosts",
+  "relay access denied": "troubleshooting",
 };
 
 /** Runs in the browser. */
