@@ -14,7 +14,7 @@ Builds posthouse_VERSION-N_ARCH.deb, posthousectl_VERSION-N_ARCH.deb, and packag
   --rpm            build .rpm packages too, for distributions with glibc and libstdc++ as new as this machine's
   -h, --help       print this help
 
-DEBFULLNAME and DEBEMAIL name the maintainer in the packages.
+DEBFULLNAME and DEBEMAIL name the maintainer in the packages. DPKG_DEB_COMPRESSOR_TYPE=none turns compression off.
 END
 }
 
@@ -39,7 +39,7 @@ while [ $# -gt 0 ]; do
 done
 case "$revision" in *[!0-9]*|'') echo "error  --revision needs a number, not \"$revision\"" >&2; exit 2 ;; esac
 
-install_packages dpkg-dev debhelper
+install_packages dpkg-dev debhelper python3
 ! $rpm || install_packages rpm
 if [ -z "$programs" ]; then
     install_build_tools
@@ -63,7 +63,11 @@ trap 'rm -rf "$work"' EXIT
 source=$work/posthouse-$version
 tree=$source/tree
 install -D -t "$tree/usr/bin" "$programs/posthouse" "$programs/posthousectl"
+command -v cargo >/dev/null || install_build_tools
+"$root/deploy/components.py" >"$work/components.txt"
 for name in posthouse posthousectl; do
+    # Not in /usr/share/doc, which small container images leave out.
+    install -D -m 644 -t "$tree/usr/share/licenses/$name" "$work/components.txt"
     "$root/deploy/man.sh" "$programs/$name" "$tree/usr/share/man/man1"
     for target in bash:bash-completion/completions/$name zsh:zsh/vendor-completions/_$name \
         fish:fish/vendor_completions.d/$name.fish; do
@@ -97,7 +101,7 @@ END
     cat "$work/log" >&2
     exit 1
 }
-cp "$work"/*.deb "$work"/*.changes "$work"/*.buildinfo "$out/"
+mv "$work"/*.deb "$work"/*.changes "$work"/*.buildinfo "$out/"
 
 # ---- .rpm ---------------------------------------------------------------------------------------------------------
 if $rpm; then
@@ -106,7 +110,9 @@ if $rpm; then
     done
     mv "$tree/usr/share/zsh/vendor-completions" "$tree/usr/share/zsh/site-functions"
     strip "$tree"/usr/bin/*
-    rpmbuild -bb --quiet --define "_topdir $work/rpm" --define "_rpmdir $out" --define "tree $tree" \
+    payload=()
+    [ "${DPKG_DEB_COMPRESSOR_TYPE:-}" != none ] || payload=(--define '_binary_payload w.ufdio')
+    rpmbuild -bb --quiet "${payload[@]}" --define "_topdir $work/rpm" --define "_rpmdir $out" --define "tree $tree" \
         --define "version $version" --define "revision $revision" "$root/deploy/posthouse.spec"
 fi
 find "$out" -name "posthouse*$version-$revision*.deb" -o -name "posthouse*$version-$revision*.rpm"

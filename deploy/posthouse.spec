@@ -58,6 +58,7 @@ fi
 /usr/share/bash-completion/completions/posthouse
 /usr/share/doc/posthouse
 /usr/share/fish/vendor_completions.d/posthouse.fish
+%license /usr/share/licenses/posthouse
 /usr/share/man/man1/posthouse.1
 /usr/share/man/man1/posthouse-*.1
 /usr/share/zsh/site-functions/_posthouse
@@ -66,6 +67,7 @@ fi
 /usr/bin/posthousectl
 /usr/share/bash-completion/completions/posthousectl
 /usr/share/fish/vendor_completions.d/posthousectl.fish
+%license /usr/share/licenses/posthousectl
 /usr/share/man/man1/posthousectl.1
 /usr/share/man/man1/posthousectl-*.1
 /usr/share/zsh/site-functions/_posthousectl
