@@ -2,6 +2,8 @@
 # Writes the manual pages of a program and of each of its commands, from their help texts.
 #
 #   man.sh PROGRAM DIRECTORY
+#
+# POSTHOUSE_MAN_PAGES, a regular expression, limits the pages of commands to the names that match.
 set -euo pipefail
 program=$1 into=$2
 name=$(basename "$program")
@@ -91,7 +93,9 @@ write_page() {
     mapfile -t commands < <(
         awk '/^[^ ]/ { inside = $0 == "Commands:" } inside && /^  [a-z]/ && $1 != "help" { print $1 }' <<<"$help"
     )
-    for command in "${commands[@]}"; do write_page "$@" "$command"; done
+    for command in "${commands[@]}"; do
+        if [[ $page-$command =~ ${POSTHOUSE_MAN_PAGES:-.} ]]; then write_page "$@" "$command"; fi
+    done
 }
 mkdir -p "$into"
 write_page

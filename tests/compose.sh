@@ -31,7 +31,7 @@ cp -r "$root/deploy/compose" "$work"
 cd "$work/compose"
 clean_up() {
     [ $? = 0 ] || for name in n1 front configure; do podman logs --tail 15 "compose_${name}_1" || true; done
-    podman-compose down --timeout 1 --volumes >/dev/null 2>&1
+    podman-compose down --timeout 0 --volumes >/dev/null 2>&1
 }
 trap clean_up EXIT
 

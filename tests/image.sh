@@ -1,29 +1,30 @@
 #!/usr/bin/env bash
 # Builds the container image and runs a node in it, without rights and with a read-only root, until its health check passes.
-# Then tests/compose.sh uses the image.
+# Then tests/compose.sh uses the image. Needs mounts of its own:
 #
-#   image.sh MACHINE PACKAGES    the directory of machine.sh, in place of the public base image; the directory of the packages
+#   unshare --mount image.sh MACHINE PACKAGES    the directory of machine.sh, in place of the public base image; the
+#                                                directory of the packages
 set -euo pipefail
 machine=$1 packages=$2
 file=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)/deploy/Containerfile
 work=$(mktemp -d)
+mount -t tmpfs tmpfs "$work"
+export TMPDIR=$work
 # crun, the default, needs control groups that not every test machine has.
 in_own_store() { podman --root "$work/images" --runroot "$work/run" --runtime runc "$@"; }
 clean_up() {
     in_own_store rm --force --all --time 0 >/dev/null || true
-    # The end of a container starts another podman, which can leave the store mounted.
-    local tries=0
-    until rm -rf "$work" 2>/dev/null; do
-        [ $((tries += 1)) -lt 50 ] || { echo "error  $work cannot be removed" >&2; return 1; }
-        umount "$work/images/overlay" 2>/dev/null || true
-        sleep 0.2
-    done
+    umount --lazy "$work"
+    rm -rf "$work"
 }
 trap clean_up EXIT
 
-# Without this file no index of all manual pages is made.
-tar -C "$machine" --exclude ./var/lib/man-db/auto-update -c . | in_own_store import - localhost/debian
-in_own_store build --isolation chroot --format docker --build-arg BASE=localhost/debian --tag posthouse --file "$file" "$packages"
+# Without Debian's package server, the index of manual pages, and large directories that the image does not use.
+tar -C "$machine" --exclude=./{etc/apt/sources.list,var/lib/man-db/auto-update} \
+    --exclude=./usr/{share/{doc,man,locale,groff,zoneinfo},lib/{python3\*,udev,\*/gconv}} -cf "$work/base.tar" .
+in_own_store import "$work/base.tar" localhost/debian
+in_own_store build --layers=false --isolation chroot --format docker --build-arg BASE=localhost/debian --tag posthouse \
+    --file "$file" "$packages"
 
 mkdir "$work/data"
 cat >"$work/node.toml" <<'END'

@@ -9,7 +9,8 @@ machine=$1 packages=$2
 spec=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)/deploy/posthouse.spec
 work=$(mktemp -d)
 root=$work/root
-trap '{ ! mountpoint --quiet "$root" || umount "$root"; } && rm -rf "$work"' EXIT
+mount -t tmpfs tmpfs "$work"
+trap 'umount --lazy "$work" && rmdir "$work"' EXIT
 mkdir "$work/changes" "$work/work" "$root"
 mount -t overlay overlay -o "lowerdir=$machine,upperdir=$work/changes,workdir=$work/work" "$root"
 
@@ -42,11 +43,12 @@ root:root 644 /usr/lib/systemd/system/posthouse-node.service' \
     "$(in_root sh -c "stat -c '%U:%G %a %n' /etc/posthouse /usr/bin/posthouse* /usr/lib/systemd/system/posthouse-*")"
 for program in posthouse posthousectl; do in_root "$program" --version; done
 
-# The same files as a newer version.
+# The same files as a newer version, with small programs.
 version=$(run_rpm --query --queryformat '%{VERSION}' posthouse)
 mkdir "$work/tree"
 run_rpm --query --list posthouse posthousectl | sed 's,^/,,' |
     tar -C "$root" --no-recursion --files-from - -c | tar -C "$work/tree" -x
+for program in "$work"/tree/usr/bin/*; do cp /bin/true "$program"; done
 rpmbuild -bb --quiet --define "_topdir $work/rpm" --define "_rpmdir $work/newer" --define '_binary_payload w0.gzdio' \
     --define "tree $work/tree" --define "version $version" --define 'revision 99' "$spec"
 echo '[node]' >"$root/etc/posthouse/node.toml"

@@ -31,7 +31,7 @@ pub fn boot_site(directory: &Path, dir: &Path) -> (Lab, Vec<Machine>) {
     // The devices of `Tally` are in the second range.
     lab.owns("office", "10.20.31.0/24");
     lab.owns("office", "10.98.31.0/24");
-    let hosts = format!("{MAIL_SERVER} mail.corp.example\n");
+    let hosts = format!("{MAIL_SERVER} mail.corp.example packages.corp.example\n");
     let machines = (1..=3).map(|number| {
         let name = format!("n{number}");
         let netns = lab.host(&name, &[]);
@@ -61,10 +61,12 @@ impl Machine {
         std::fs::write(own.join("etc/hostname"), format!("{name}\n")).unwrap();
         std::fs::write(own.join("etc/hosts"), format!("127.0.0.1 localhost\n127.0.1.1 {name}\n{hosts}")).unwrap();
         // The mounts belong to the container's own namespace, so they end with it, even if the test is killed. On a
-        // common disk, a package that one machine installs would delay the syncs of all nodes at once.
+        // common disk, a package that one machine installs would delay the syncs of all nodes at once. Debian's
+        // package server is out of reach, and no test needs an index of the manual pages.
         let mount_and_boot = "set -e; m=$2/memory; mkdir \"$m\"; mount -t tmpfs tmpfs \"$m\"; cd \"$m\"; \
                               mkdir changes work root; cp -r ../etc changes; \
                               mount -t overlay overlay -o \"lowerdir=$1,upperdir=$m/changes,workdir=$m/work\" root; \
+                              : >root/etc/apt/sources.list; rm root/var/lib/man-db/auto-update; \
                               exec systemd-nspawn --quiet --register=no --keep-unit --console=pipe \
                               --capability=CAP_NET_ADMIN --network-namespace-path=\"$3\" --machine=\"$4\" \
                               --directory=\"$m/root\" --boot";

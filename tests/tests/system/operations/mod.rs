@@ -17,6 +17,7 @@ mod monitoring;
 mod packages;
 mod protocol_log;
 mod refusals;
+mod release;
 mod scripts;
 mod service_manager;
 mod sessions;

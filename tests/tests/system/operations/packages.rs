@@ -1,5 +1,5 @@
-//! Installs and upgrades Posthouse as the manual says, on Debian machines that have nothing but the packages: the test
-//! runs the commands of docs/install.md and docs/upgrading.md.
+//! Installs and upgrades Posthouse as the manual says, on Debian machines that have nothing but the apt repository
+//! of a release: the test runs the commands of docs/install.md and docs/upgrading.md.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::BTreeSet;
@@ -14,11 +14,12 @@ use posthouse_tests::cluster::PATIENT;
 use posthouse_tests::faults::netns::{Lab, inside, run};
 use posthouse_tests::machine::{DIRECTORY, MAIL_SERVER, Machine, boot_site};
 use posthouse_tests::needs::skip;
-use posthouse_tests::packages::repack;
+use posthouse_tests::packages::{packages_in, repack};
 use posthouse_tests::{Ability, Device, Outcome, Proc, binary, needs, repository, until};
 use regex::Regex;
 use tempfile::TempDir;
 
+use super::release::{NEWER, Releases, VERSION, assert_installed};
 use crate::console::site::blocks;
 
 #[path = "../../../../deploy/commit.rs"]
@@ -33,65 +34,77 @@ const PRINTER: &str = "10.20.31.7";
 #[test]
 #[ignore = "extended: boots machines"]
 fn the_manual_leads_from_packages_to_a_printer_that_relays() {
-    needs!(Ability::Networks);
+    needs!(Ability::Networks, "apt-ftparchive", "git", "gpg");
     let Some(directory) = std::env::var_os(DIRECTORY).filter(|directory| !directory.is_empty()) else {
         return skip(&format!("needs a machine to boot: {DIRECTORY}=$(tests/machine.sh)"));
     };
     let began = Instant::now();
     let step = |what: &str| println!("{:>5.1} s: {what}", began.elapsed().as_secs_f64());
     let dir = tempfile::tempdir().unwrap();
-    let packages = build(dir.path());
-    step("packages are built");
-    lintian_is_content(&packages, dir.path());
-    step("packages are checked");
-    let script = |name: &str| repository().join("tests").join(name).display().to_string();
-    let places = [Path::new(&directory), &dir.path().join("packages")].map(|path| path.display().to_string());
-    println!("{}", run("unshare", &["--mount", &script("rpm.sh"), &places[0], &places[1]]));
-    step("packages for rpm were installed, upgraded and removed");
-    println!("{}", run(&script("image.sh"), &[&places[0], &places[1]]));
-    step("a node ran in a container, and the Compose file relayed a message");
-    let mut site = Site::boot(Path::new(&directory), dir, &packages);
+    let releases = Releases::prepare(dir.path());
+    releases.bad_input_is_refused();
+    step("bad input was refused");
+    let release = releases.make();
+    let packages = packages_in(&release);
+    step("the release is made");
+    let check = |script: &str| {
+        let path = repository().join("tests").join(script);
+        let [path, machine, release] = [&path, Path::new(&directory), &release].map(|path| path.to_str().unwrap());
+        println!("{}", run("unshare", &["--mount", path, machine, release]));
+        step(script);
+    };
+    let mut site = Site::boot(Path::new(&directory), dir, &releases);
     step("three machines have booted");
-    let secrets = blocks("docs/install.md", "sh").into_iter().find(|block| block.contains("openssl rand")).unwrap();
-    assert!(Command::new("sh").args(["-c", &secrets]).current_dir(site.dir.path()).status().unwrap().success());
-    let done = site.follow("install.md", &[0, 1, 2]);
-    assert!(done >= 7, "only {done} blocks of commands were found");
-    step("docs/install.md was followed");
+    // These checks end before the load begins.
+    std::thread::scope(|scope| {
+        scope.spawn(|| check("image.sh"));
+        scope.spawn(|| {
+            releases.files_are_complete(&install_block("SHA256SUMS"));
+            lintian_is_content(&packages);
+            step("files and packages are checked");
+            check("rpm.sh");
+        });
+        let secrets = install_block("openssl rand");
+        assert!(Command::new("sh").args(["-c", &secrets]).current_dir(site.dir.path()).status().unwrap().success());
+        let done = site.follow("install.md", &[0, 1, 2]);
+        assert!(done >= 8, "only {done} blocks of commands were found");
+        step("docs/install.md was followed");
+        releases.make_newer(&packages);
+        releases.signed_releases_cannot_change();
+        releases.apt_refuses_altered_files(site.machine(0));
+        step("altered files were refused");
+    });
     site.a_printer_relays();
     site.the_console_shows_the_printer();
     site.examples_and_pages_are_there();
     site.services_are_confined();
     site.a_reload_logs_no_problem();
     step("a printer relays, and a front was reloaded");
-    site.an_upgrade_refuses_no_client(&packages);
+    site.an_upgrade_refuses_no_client();
     step("docs/upgrading.md was followed under load");
+    site.a_machine_goes_back();
+    step("the older version was installed again");
     site.the_address_survives_its_machine();
+    step("a machine was lost");
     site.purged_packages_leave_accepted_mail();
-    step("a machine was lost, and packages were purged and installed again");
+    step("packages were purged and installed again");
 }
 
-/// Builds the packages for Debian and for rpm.
-fn build(dir: &Path) -> Vec<PathBuf> {
-    let (packages, out) = (posthouse_tests::packages::build(dir, &["--rpm"]), dir.join("packages"));
-    for (query, ending) in [("dpkg-deb --field \"$0\" Depends", "_*.deb"), ("rpm -qp --requires \"$0\"", "-[0-9]*.rpm")]
-    {
-        let file = run("find", &[out.to_str().unwrap(), "-name", &format!("posthouse{ending}")]);
-        assert!(run("sh", &["-c", query, file.trim()]).contains("ca-certificates"), "{file}");
-    }
-    packages
+/// The block of commands in docs/install.md that has this text.
+fn install_block(text: &str) -> String {
+    blocks("docs/install.md", "sh").into_iter().find(|block| block.contains(text)).unwrap()
 }
 
 /// Without the programs: their size makes it take half a minute, and it finds nothing in them.
-fn lintian_is_content(packages: &[PathBuf], dir: &Path) {
-    let into = dir.join("lintian");
-    std::fs::create_dir(&into).unwrap();
+fn lintian_is_content(packages: &[PathBuf]) {
+    let into = tempfile::tempdir().unwrap();
     let change = "for program in usr/bin/*; do cp /bin/true \"$program\"; done; \
                   find usr lib -type f 2>/dev/null | sort | xargs md5sum >DEBIAN/md5sums";
-    let small: Vec<_> = packages.iter().map(|package| repack(package, &into, change, "xz")).collect();
+    packages.iter().for_each(|package| repack(package, into.path(), change, "xz"));
     let mut command = Command::new("lintian");
     // For uploads to Debian's archive.
     command.args(["--allow-root", "--fail-on", "error,warning", "--suppress-tags", "initial-upload-closes-no-bugs"]);
-    let output = command.args(small).output().expect("lintian; tests/run.sh installs it");
+    let output = command.args(packages_in(into.path())).output().expect("lintian; tests/run.sh installs it");
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && said.trim().is_empty(), "{said}");
 }
@@ -119,16 +132,17 @@ struct Site {
     /// What each machine's administrator has typed as its name and address.
     own: [String; 3],
     mail_server: Option<Proc>,
+    _web_server: Proc,
     lab: Lab,
     dir: TempDir,
 }
 
 impl Site {
-    fn boot(directory: &Path, dir: TempDir, packages: &[PathBuf]) -> Self {
+    fn boot(directory: &Path, dir: TempDir, releases: &Releases) -> Self {
         let (lab, machines) = boot_site(directory, dir.path());
-        machines.iter().for_each(|machine| packages.iter().for_each(|package| machine.bring(package)));
+        let _web_server = releases.serve(&lab.netns("office"), &machines);
         let machines = machines.into_iter().map(Some).collect();
-        let mut site = Self { machines, own: Default::default(), mail_server: None, lab, dir };
+        let mut site = Self { machines, own: Default::default(), mail_server: None, _web_server, lab, dir };
         site.start_mail_server();
         site
     }
@@ -237,6 +251,7 @@ impl Site {
             "cd /usr/share/doc/posthouse/examples
              ls node.toml front.toml monitoring/{alerts.yml,prometheus.yml,grafana-dashboard.json}
              ls /usr/share/{bash-completion/completions/,zsh/vendor-completions/_}posthouse{,ctl}
+             ls /usr/share/licenses/posthouse{,ctl}/components.txt
              ls /etc/needrestart/conf.d/posthouse.conf
              man --where posthouse posthousectl posthousectl-connector-create",
         );
@@ -277,15 +292,7 @@ impl Site {
         assert!(log.contains("listening for devices") && problems.is_empty(), "{problems:#?}");
     }
 
-    fn an_upgrade_refuses_no_client(&mut self, packages: &[PathBuf]) {
-        let into = self.dir.path().join("newer");
-        std::fs::create_dir(&into).unwrap();
-        let change = "sed -i 's/^Version: .*/&.1/' DEBIAN/control";
-        let newer: Vec<_> = packages.iter().map(|package| repack(package, &into, change, "none")).collect();
-        for machine in self.machines.iter().flatten() {
-            machine.run("rm *.deb");
-            newer.iter().for_each(|package| machine.bring(package));
-        }
+    fn an_upgrade_refuses_no_client(&mut self) {
         self.machine(0).run("sudo posthousectl allowlist add printers 10.98.31.0/24");
         let status = self.machine(0).run("sudo posthousectl cluster status -o json");
         let status: serde_json::Value = serde_json::from_str(&status).unwrap();
@@ -300,8 +307,7 @@ impl Site {
             assert_eq!(done, 1);
         });
         for (index, before) in before.iter().enumerate() {
-            let version = self.machine(index).run("dpkg-query --show --showformat '${Version}' posthouse");
-            assert!(version.ends_with(".1"), "{version}");
+            assert_installed(self.machine(index), NEWER);
             let now = self.front_process(index);
             assert!(now != *before && now.trim().ends_with("/usr/bin/posthouse"), "{before} {now}");
         }
@@ -320,6 +326,12 @@ impl Site {
         let promised: BTreeSet<_> = tally.taken.into_inner().unwrap().into_keys().collect();
         self.all_arrive(&promised);
         println!("UPGRADE of three machines: messages {tried}, refused 0, lost 0, cut by pauses {}", failed.len());
+    }
+
+    fn a_machine_goes_back(&self) {
+        let example = Regex::new(r"=[0-9.]+-1").unwrap();
+        self.machine(0).run(&example.replace_all(&install_block("posthouse="), format!("={VERSION}-1")));
+        assert_installed(self.machine(0), VERSION);
     }
 
     #[track_caller]
@@ -369,7 +381,9 @@ impl Site {
         });
         let said = self.machine(index).run("sudo apt purge posthouse posthousectl");
         assert!(said.contains("/var/lib/posthouse is kept"), "{said}");
-        let left = self.machine(index).run("sudo find /etc /lib /run /usr /var -xdev -name '*posthouse*' | sort");
+        let left = self
+            .machine(index)
+            .run("sudo find /etc /lib /run /usr /var -xdev -name apt -prune -o -name '*posthouse*' -print | sort");
         let keepalived = "/etc/systemd/system/keepalived.service.d/posthouse.conf";
         assert_eq!(left.lines().collect::<Vec<_>>(), [keepalived, "/var/lib/posthouse"]);
 

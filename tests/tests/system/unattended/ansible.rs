@@ -2,12 +2,13 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Instant;
 
 use posthouse_tests::cluster::{PATIENT, START};
 use posthouse_tests::faults::netns::{in_namespace, run};
 use posthouse_tests::machine::{DIRECTORY, MAIL_SERVER, Machine, boot_site};
 use posthouse_tests::needs::skip;
-use posthouse_tests::packages::{build, repack};
+use posthouse_tests::packages::{build, with_version};
 use posthouse_tests::{Ability, Device, Outcome, needs, repository, until};
 
 use super::{arrived, start_mail_server, succeeds};
@@ -20,6 +21,7 @@ fn the_playbook_installs_and_upgrades_a_cluster() {
     let Some(directory) = std::env::var_os(DIRECTORY).filter(|directory| !directory.is_empty()) else {
         return skip(&format!("needs a machine to boot: {DIRECTORY}=$(tests/machine.sh)"));
     };
+    let began = Instant::now();
     let dir = tempfile::tempdir().unwrap();
     let (root, example) = (dir.path(), dir.path().join("ansible"));
     let text = |path: &Path| path.display().to_string();
@@ -28,7 +30,8 @@ fn the_playbook_installs_and_upgrades_a_cluster() {
     let template = example.join("templates/node.toml.j2");
     let patient = std::fs::read_to_string(&template).unwrap().replace("[cluster]\n", &format!("[cluster]\n{PATIENT}"));
     std::fs::write(template, patient).unwrap();
-    let packages = build(root, &[]);
+    let offered = example.join("packages");
+    let packages = build(&offered);
     let (lab, machines) = boot_site(Path::new(&directory), root);
     let (office, key) = (lab.netns("office"), root.join("key"));
     let _mail_server = start_mail_server(Some(&office), root, SocketAddr::new(MAIL_SERVER.parse().unwrap(), 25));
@@ -38,43 +41,39 @@ fn the_playbook_installs_and_upgrades_a_cluster() {
         machine.run("mkdir -m 700 .ssh; cp key.pub .ssh/authorized_keys; sudo systemctl start ssh");
     }
     // Returns what was changed on each machine.
-    let play = || {
+    let play = |options: &str| {
         let mut command = in_namespace(Some(&office), Path::new("sh"));
-        command.args(["-c", &blocks("docs/ansible.md", "sh")[0]]).current_dir(&example);
+        command.args(["-c", &format!("{} {options}", blocks("docs/ansible.md", "sh")[0])]).current_dir(&example);
         command.env("HOME", root).env("LC_ALL", "C.UTF-8").env("ANSIBLE_PRIVATE_KEY_FILE", &key);
         let ssh =
             "-o ControlMaster=auto -o ControlPersist=20s -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
-        let said = succeeds(command.env("ANSIBLE_SSH_ARGS", ssh));
-        println!("{}", said.split_once("PLAY RECAP").unwrap().1);
+        let said = succeeds(command.env("ANSIBLE_SSH_ARGS", format!("{ssh} -o Ciphers=aes128-gcm@openssh.com")));
+        println!("{:.1?}{}", began.elapsed(), said.split_once("PLAY RECAP").unwrap().1);
         said
     };
-    let is_unchanged = |said: String| assert_eq!(said.matches(" changed=0 ").count(), 3, "{said}");
     let relays = |id: &str| {
         let printer = Device::new("10.20.31.7", "10.20.0.25:25".parse().unwrap());
         let is_accepted = || matches!(lab.at("office", || printer.send(id, "a@partner.example")), Outcome::Promised(_));
         until(START, "the shared address accepts mail", || is_accepted().then_some(()));
         until(START, "the message arrives", || arrived(&root.join("maildir")).contains(id).then_some(()));
     };
-    let offered = example.join("packages");
-    std::fs::create_dir(&offered).unwrap();
-    for package in &packages {
-        std::fs::hard_link(package, offered.join(package.file_name().unwrap())).unwrap();
-    }
 
-    play();
+    play("");
     relays("first");
-    is_unchanged(play());
+    // All machines have the same tasks, and the first also applies the configuration.
+    let again = play("--limit n1");
+    assert!(again.contains(" changed=0 "), "{again}");
 
     for package in &packages {
-        std::fs::remove_file(offered.join(package.file_name().unwrap())).unwrap();
-        repack(package, &offered, "sed -i 's/^Version: .*/&.1/' DEBIAN/control", "none");
+        with_version(package, "99.0.0-1", &offered);
+        std::fs::remove_file(package).unwrap();
     }
-    play();
+    play("");
     relays("second");
     let times: Vec<[u64; 2]> = machines.iter().map(stop_and_start).collect();
     assert!(times.windows(2).all(|pair| pair[0][1] < pair[1][0]), "not one at a time: {times:?}");
     for machine in &machines {
-        assert!(machine.run("dpkg-query --show --showformat '${Version}' posthouse").ends_with(".1"));
+        assert_eq!(machine.run("dpkg-query --show --showformat '${Version}' posthouse"), "99.0.0-1");
         let program = machine.run("sudo readlink /proc/$(systemctl show -P MainPID posthouse-node)/exe");
         assert_eq!(program.trim(), "/usr/bin/posthouse");
     }
