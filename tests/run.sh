@@ -162,7 +162,7 @@ extended() {
     [ "$(id -u)" = 0 ] || { echo 'error  the extended tests need root: sudo -E env "PATH=$PATH" tests/run.sh --extended' >&2; exit 2; }
     prepare --extended
     install_packages debhelper lintian mmdebstrap podman rpm runc systemd-container \
-        podman-compose netavark aardvark-dns iptables
+        podman-compose netavark aardvark-dns iptables chromium-headless-shell
 
     step "a machine for the packages"
     POSTHOUSE_MACHINE=$(tests/machine.sh)

@@ -58,10 +58,10 @@ async function addresses(page) {
   return listed.map((text) => text.split(" ")[1]).filter((path) => !LEFT_OUT.test(path)).flatMap((path) => queries(path).map((query) => (query ? `${path}?${query}` : path)));
 }
 
-/** Not by a script element, which the policy would refuse. */
-async function withAxe(page) {
-  await page.evaluate(AXE);
-  return page;
+/** Gives each later page of the tab axe. The policy would refuse a script element. */
+async function withAxe(opened) {
+  await opened.page.addInitScript(AXE);
+  return opened;
 }
 
 async function findings(page, within, runOnly) {
@@ -81,7 +81,6 @@ async function examine({ page, faults }, name) {
   await page.emulateMedia({ colorScheme: "light" });
   await page.setViewportSize(WIDE);
   await save(page, `${name}-light`);
-  await withAxe(page);
   await page.locator("details").evaluateAll((all) => all.forEach((one) => (one.open = true)));
   // The frame is the same on the other pages.
   const within = ["overview", "/connectors", "/sign-in"].includes(name) ? "html" : "main";
@@ -109,7 +108,7 @@ async function everyPage(browser, opened) {
       assert.ok((await page.request.post(`/change/new-${change}`, sent)).ok());
     }
   }
-  const stranger = await tab(browser);
+  const stranger = await withAxe(await tab(browser));
   for (const address of await addresses(page)) {
     // Forms and reviews are the same whatever mail there was.
     if (content === "empty" && /^\/(change|sign-in|invitation|roles|settings)|\?/.test(address)) continue;
@@ -125,7 +124,7 @@ async function everyPage(browser, opened) {
     const entry = page.getByRole("link", { name: "Aliases", exact: true });
     assert.ok(!(await entry.isVisible()));
     await page.getByRole("button", { name: "Menu" }).click();
-    assert.deepEqual(await findings(await withAxe(page), "html"), []);
+    assert.deepEqual(await findings(page, "html"), []);
     await entry.click();
     const { x, width } = await page.getByRole("link", { name: "Remove root" }).boundingBox();
     assert.ok(x + width <= NARROW.width, "the buttons of a row are in sight");
@@ -173,7 +172,7 @@ async function markup(opened) {
 
 async function main() {
   const browser = await launch();
-  const opened = await invited(browser, "anna", "admin");
+  const opened = await withAxe(await invited(browser, "anna", "admin"));
   await (content === "markup" ? markup(opened) : everyPage(browser, opened));
   await browser.close();
 }

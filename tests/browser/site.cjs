@@ -39,7 +39,9 @@ function arrival(subject) {
 }
 
 function launch() {
-  const executablePath = execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
+  // The same engine without a user interface takes much less processor time.
+  const find = "command -v chromium-headless-shell || command -v chromium";
+  const executablePath = execFileSync("sh", ["-c", find], { encoding: "utf8" }).trim();
   // The browser itself must not call its maker either.
   return chromium.launch({ executablePath, args: ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost"] });
 }
