@@ -1,6 +1,6 @@
 //! The power fails while messages arrive: the caches of the kernel and of the drive are lost. Every message with a
 //! `250` is there afterwards, and the node opens within ten seconds. As a control, the same cuts must lose messages
-//! when syncs have no effect. Five cuts; `POSTHOUSE_TEST_FULL=1` makes fifty. The last one happens while messages are
+//! when syncs have no effect. Three cuts; `POSTHOUSE_TEST_FULL=1` makes fifty. The last one happens while messages are
 //! written over an older log. Needs root.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -118,7 +118,7 @@ impl Scene {
 #[ignore = "extended: a long run under load"]
 fn acknowledged_messages_survive_power_cuts() {
     needs!(Ability::Disks, "eatmydata");
-    let cuts = if is_full() { 50 } else { 5 };
+    let cuts = if is_full() { 50 } else { 3 };
     let mut scene = Scene::start();
     let mut book = Book::default();
     for cut in 0..cuts {

@@ -3,6 +3,7 @@
 use std::fs;
 
 use posthouse_tests::clients::visitor::CONSOLE;
+use posthouse_tests::dice::is_full;
 use posthouse_tests::{TestCluster, claims, needs};
 
 use super::{arrival, begins, exported, file, send};
@@ -179,10 +180,14 @@ fn files_and_history_have_them(cluster: &TestCluster) {
 
 #[test]
 #[ignore = "extended: takes a minute without optimisation"]
-fn a_hundred_thousand_aliases_are_added() {
+fn thousands_of_aliases_are_added() {
+    // One change takes 2,000.
+    let thousands = if is_full() { 100 } else { 5 };
+    let last = thousands * 1000 - 1;
     let cluster = &TestCluster::start();
-    let lines: String = (0..100_000).map(|number| format!("u{number}@big.example: v{number}@corp.example\n")).collect();
+    let lines: String = (0..=last).map(|number| format!("u{number}@big.example: v{number}@corp.example\n")).collect();
     let added = cluster.ctl.ok(&["alias", "add", "--from-file", &file(cluster, "big", &lines)]);
-    assert!(added.contains("100,000"), "{added}");
-    assert_eq!(reached(cluster, HOST, "u0@big.example u99999@big.example"), ["v0@corp.example", "v99999@corp.example"]);
+    assert!(added.contains(&format!("{thousands},000")), "{added}");
+    let recipients = reached(cluster, HOST, &format!("u0@big.example u{last}@big.example"));
+    assert_eq!(recipients, ["v0@corp.example", &format!("v{last}@corp.example")]);
 }

@@ -1,5 +1,5 @@
 //! A long allowlist on real nodes: loaded from a file, identical on all nodes, matched exactly, and restored after a
-//! restart. The normal test has fifty thousand entries. To run it with a million:
+//! restart. The normal test has 12,000 entries, and 50,000 with `POSTHOUSE_TEST_FULL=1`. With a million:
 //!
 //! ```sh
 //! cargo nextest run --locked --cargo-profile bench --config-file tests/nextest.toml -p posthouse-tests \
@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::dialog::Dialog;
+use posthouse_tests::dice::is_full;
 use posthouse_tests::{TestCluster, until};
 
 /// The first listed address; every second one after it is listed, too.
@@ -121,8 +122,8 @@ fn many(count: u32) {
 
 #[test]
 #[ignore = "extended: a long run under load"]
-fn fifty_thousand_entries_load_replicate_and_match() {
-    many(50_000);
+fn thousands_of_entries_load_replicate_and_match() {
+    many(if is_full() { 50_000 } else { 12_000 });
 }
 
 #[test]

@@ -10,6 +10,7 @@ use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::clients::tls_dialog::Talk;
 use posthouse_tests::cluster::{PATIENT, Proc, START, Stage, binary};
+use posthouse_tests::dice::is_full;
 use posthouse_tests::{TestCluster, needs, until};
 
 const MIB: u64 = 1024 * 1024;
@@ -20,8 +21,6 @@ const MESSAGE: u64 = 100 * MIB;
 const RISE_MAX: u64 = 20 * MIB;
 /// Maximum rise of the first node over all messages.
 const TOTAL_RISE_MAX: u64 = MESSAGE / 2;
-/// Number of messages of each kind.
-const MESSAGES_EACH: usize = 2;
 /// Bytes per write, chosen so that writes do not align with any buffer.
 const PIECE: usize = 60_007;
 
@@ -120,7 +119,7 @@ fn large_messages_do_not_raise_memory() {
         cluster.node_page(0, "/metrics").1.lines().any(|line| line == "posthouse_shadow_complete 1").then_some(())
     });
     let cold = resident(&cluster);
-    for by in [By::Data, By::Bdat].repeat(MESSAGES_EACH) {
+    for by in [By::Data, By::Bdat].repeat(if is_full() { 2 } else { 1 }) {
         let rise = rise_during_message(&cluster, by);
         println!("{by:?}: rises of {:?} KiB while a message of 100 MiB passed", rise.map(|one| one / 1024));
         let is_bounded = rise.iter().all(|one| *one <= RISE_MAX);

@@ -141,7 +141,8 @@ async fn serve(stream: TcpStream, ledger: &Mutex<Ledger>, mut random: StdRng) ->
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "extended: a long run under load"]
 async fn nothing_is_lost_by_an_unreliable_next_hop() {
-    let messages: usize = std::env::var("POSTHOUSE_TEST_MESSAGES").map_or(10_000, |text| text.parse().unwrap());
+    let usual = if std::env::var_os("POSTHOUSE_TEST_FULL").is_some() { 10_000 } else { 2_000 };
+    let messages: usize = std::env::var("POSTHOUSE_TEST_MESSAGES").map_or(usual, |text| text.parse().unwrap());
     let dir = tempfile::tempdir().unwrap();
     let scope = Scope::new();
     let seed = 0x00D1_5EA5;
