@@ -54,7 +54,8 @@ tools=$cache/posthouse-test-tools
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$cache/posthouse-target}"
 
 # Ignored tests that not even --extended runs; docs/internals/testing.md has their commands.
-by_hand=(a_month_of_mail with_a_long_queue for_five_minutes for_ten_minutes of_six_thousand a_million_entries every_mistake shadow::model_tests)
+by_hand=(a_month_of_mail with_a_long_queue for_five_minutes for_ten_minutes of_six_thousand a_million_entries every_mistake
+    no_longer_history broken_late)
 
 # prepare [--extended]
 prepare() {

@@ -667,6 +667,7 @@ fn find(flaw: Flaw, expected: &str, (crashes, disks): (u8, u8)) {
 }
 
 #[test]
+#[ignore = "extended: searches for half a minute"]
 fn no_short_history_loses_or_doubles_a_message() {
     let situations = search(1, 1, None).unwrap_or_else(|finding| panic!("{finding:#?}"));
     assert!(situations > 10_000, "{situations} are too few: the model does not do what it should");

@@ -134,6 +134,7 @@ const SIGNED: [(&str, Signed); 3] =
     [("nsec.example", Signed::Yes), ("hashed.example", Signed::Hashed), ("optout.example", Signed::OptOut)];
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn dane_behind_bind() {
     needs!(third_party("usr/sbin/named"), "dnssec-keygen", "dnssec-signzone");
     let (dir, dns) = (tempfile::tempdir().unwrap(), local());

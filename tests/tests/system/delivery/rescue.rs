@@ -10,6 +10,7 @@ const SOON: Duration = Duration::from_secs(30);
 const PRINTER: &str = "127.0.31.7";
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn failed_messages_are_rescued() {
     let mut cluster = TestCluster::start();
     let unknown = ScriptedHost::start(([127, 0, 0, 1], 0).into(), |line| {

@@ -86,6 +86,7 @@ fn told(manager: &UnixDatagram) -> Pid {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn a_front_upgrade_refuses_no_connection() {
     let mut cluster = TestCluster::start();
     cluster.wait_healthy();

@@ -57,6 +57,7 @@ pub(super) fn with_verdict(cluster: &TestCluster, arguments: &str, verdict: &str
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn advice_for_clients_of_exchange_works() {
     let cluster = TestCluster::start();
     // With two relay connectors, `explain` has no command without a placeholder.

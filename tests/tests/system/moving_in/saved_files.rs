@@ -9,6 +9,7 @@ use proptest::test_runner::TestRunner;
 use super::file;
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn saved_files_are_read() {
     let mut cluster = TestCluster::start();
     claims! {

@@ -11,6 +11,7 @@ const DEADLINE: Duration = Duration::from_secs(20);
 const CLIENTS: usize = 1000;
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn refusals_are_kept() {
     needs!("fail2ban-regex");
     let mut cluster = TestCluster::start();

@@ -58,6 +58,7 @@ fn the_audit_trail_survives_its_node() {
 }
 
 #[test]
+#[ignore = "extended: a quick test covers its subject"]
 fn the_history_is_filtered_and_the_manual_works() {
     let cluster = TestCluster::start_with(CONSOLE);
     let sudo = cluster.own_ctl(0).under(vec!["env".to_owned(), "SUDO_USER=bert".to_owned()]);
