@@ -24,7 +24,7 @@ step() {
     printf '\n== [%ss] %s\n' "$SECONDS" "$*"
 }
 
-# The job that builds beside the extended tests.
+# The job that runs beside the extended tests.
 background=
 
 # Ends the run, also a failed one, with what was skipped and where the time went.
@@ -139,9 +139,9 @@ check_licences() {
     cargo deny --offline --locked check --hide-inclusion-graph bans licenses sources
 }
 
-# What the extended checks compile besides the tests.
-build_the_rest() {
-    with_lints tests/simulation/run.sh --unoptimised --count 0
+# The extended checks that no busy processor disturbs.
+check_the_rest() {
+    with_lints tests/simulation/run.sh --unoptimised --count 69
     RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet --profile first-look
     # Not of the workspace, and built from its sources: what they need must be there too.
     cargo check --locked --quiet --manifest-path tests/fuzz/Cargo.toml
@@ -149,11 +149,11 @@ build_the_rest() {
 }
 
 # Runs it on processors that the tests leave unused: many tests wait, or run alone. The job has its own process group.
-start_building_the_rest() {
+start_checking_the_rest() {
     set -m
     {
         chrt --idle --pid 0 "$BASHPID" || true
-        build_the_rest
+        check_the_rest
     } </dev/null >"$work/rest.log" 2>&1 &
     background=$!
     set +m
@@ -173,23 +173,20 @@ extended() {
     step "older releases"
     tests/previous_release.sh >/dev/null
 
-    start_building_the_rest
+    start_checking_the_rest
     local name skipped=() status=0
     for name in "${by_hand[@]}"; do skipped+=(--skip "$name"); done
     run_tests $((($(nproc) * 3 + 1) / 2)) --ignored "${skipped[@]}"
 
-    step "the rest of building the simulation, documentation and fuzz targets; licences"
+    step "the README's first command"
+    # With the compiler of the tests it finds everything built.
+    with_lints tests/quickstart.sh
+
+    step "the rest of the simulation's stories; fuzz targets and licences"
     wait "$background" || status=$?
     background=
     cat "$work/rest.log"
     [ "$status" = 0 ]
-
-    step "simulation: each story once"
-    with_lints tests/simulation/run.sh --unoptimised --count 69
-
-    step "the README's first command"
-    # With the compiler of the tests it finds everything built.
-    with_lints tests/quickstart.sh
 }
 
 case "$*" in

@@ -19,7 +19,7 @@ use crate::{Arguments, SEED_VARIABLE};
 const TWICE_EVERY: u64 = 31;
 /// Runs that are spent on leaving out faults of a seed that fails.
 const SHRINK_RUNS_MAX: usize = 150;
-/// Real time after which a seed counts as hanging.
+/// Real time after which a seed counts as hanging. Waiting for a processor does not count.
 const SEED_TIME_MAX: Duration = Duration::from_secs(300);
 
 const MALLOC: &str =
@@ -81,6 +81,12 @@ fn processor_ms() -> Option<u64> {
     let times = stat.rsplit_once(") ")?.1.split(' ').skip(13).take(2);
     // Linux counts them in hundredths.
     Some(times.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>() * 10)
+}
+
+/// How long other processes have kept this process from running. The gate runs seeds at the lowest priority.
+fn waited_for_processor(pid: u32) -> Option<Duration> {
+    let times = std::fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?;
+    times.split(' ').nth(1)?.parse().ok().map(Duration::from_nanos)
 }
 
 fn run_and_repeat(arguments: &Arguments) -> Outcome {
@@ -161,7 +167,7 @@ fn output(arguments: &Arguments) -> io::Result<String> {
         .spawn()?;
     let began = Instant::now();
     while child.try_wait()?.is_none() {
-        if began.elapsed() > SEED_TIME_MAX {
+        if began.elapsed() > SEED_TIME_MAX + waited_for_processor(child.id()).unwrap_or_default() {
             child.kill()?;
         }
         std::thread::sleep(Duration::from_millis(20));
