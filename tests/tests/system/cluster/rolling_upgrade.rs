@@ -1,7 +1,8 @@
 //! A cluster of a released version is upgraded node by node, goes back, and is upgraded again, while devices that
 //! never retry send messages and an administrator makes changes. No device is refused, no message is lost, and after
 //! each step all members have the same state: a field that older members ignore shows as a difference. Each version
-//! also accepts messages that wait through all later steps.
+//! also accepts messages that wait through all later steps. Back at 0.3.0, that version delivers and traces messages
+//! that this version accepted.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::path::{Path, PathBuf};
@@ -17,11 +18,15 @@ use posthouse_tests::faults::strikes::in_rotation;
 use posthouse_tests::stalls::ran_since;
 use posthouse_tests::tools::cache;
 use posthouse_tests::{Device, Outcome, Proc, TestCluster, binary, free_port, needs, until};
-use serde_json::json;
+use serde_json::{Value, json};
 
 const SOON: Duration = Duration::from_secs(30);
 /// A domain whose next hop refuses connections until the end.
 const WAITS: &str = "waits.example";
+/// A domain whose next hop refuses connections until all nodes have gone back.
+const BACK: &str = "back.example";
+/// Sends the messages for both domains, and no others.
+const SCANNER: &str = "127.0.31.254";
 
 #[test]
 #[ignore = "extended: needs an older release"]
@@ -84,9 +89,11 @@ fn upgrade_under_load(old: &Path, level: u32) {
     let (tally, stop, target) = (Tally::default(), AtomicBool::new(false), cluster.smtp);
     let began = Instant::now();
     let mut restarts = 0;
-    cluster.ctl.ok(&["route", "add", WAITS, "--to", &format!("127.0.0.1:{}", free_port())]);
+    for domain in [WAITS, BACK] {
+        cluster.ctl.ok(&["route", "add", domain, "--to", &format!("127.0.0.1:{}", free_port())]);
+    }
     until(SOON, "every node has the route", || cluster.agrees().then_some(()));
-    let mut waiting = Vec::new();
+    let (mut waiting, mut for_old) = (Vec::new(), Vec::new());
     std::thread::scope(|scope| {
         let _stop = OnDrop(&stop);
         scope.spawn(|| tally.storm(devices, target, &stop));
@@ -95,7 +102,7 @@ fn upgrade_under_load(old: &Path, level: u32) {
             restarts += 1;
             // Large enough for table files on both nodes, once from each version.
             let lines = if matches!(restarts, 3 | 4) { 140_000 } else { 1 };
-            waiting.push(send_waiting(cluster, index, restarts, lines));
+            waiting.push(send_waiting(cluster, index, WAITS, restarts, lines));
             restart(cluster, index, program);
             change_everything(cluster, index, restarts, level);
             if level >= 2 {
@@ -126,7 +133,14 @@ fn upgrade_under_load(old: &Path, level: u32) {
         }
         order[1..].iter().for_each(|index| change_program(&mut cluster, *index, &new));
         let back = if is_full() || level >= 2 { &order[..] } else { &order[..1] };
+        if level >= 3 {
+            for_old.extend((0..3).map(|index| send_waiting(&cluster, index, BACK, index, 1)));
+        }
         back.iter().for_each(|index| change_program(&mut cluster, *index, old));
+        if level >= 3 {
+            deliver_waiting(&cluster, BACK, &for_old);
+            assert_traced(&cluster, BACK, &for_old);
+        }
         back.iter().for_each(|index| change_program(&mut cluster, *index, &new));
 
         cluster.ctl.until_it_says("node upgrade-check", "posthousectl cluster upgrade finish");
@@ -146,7 +160,12 @@ fn upgrade_under_load(old: &Path, level: u32) {
     // cannot decide by a recent state.
     let allowed = if is_full() { 0 } else { tried / 50 };
     assert!(failed.len() <= allowed, "{} of {tried} messages were not accepted", failed.len());
-    deliver_waiting(&cluster, &waiting);
+    deliver_waiting(&cluster, WAITS, &waiting);
+    if level >= 3 {
+        assert_traced(&cluster, WAITS, &waiting);
+        assert_traced(&cluster, BACK, &for_old);
+        assert_counted(&cluster, waiting.len() + for_old.len());
+    }
     let twice = ledger.settle(&cluster, Duration::from_secs(60));
     println!(
         "UPGRADE {restarts} restarts with another version; messages {tried}, refused {}, lost 0, twice {twice}; the slowest \
@@ -157,15 +176,15 @@ fn upgrade_under_load(old: &Path, level: u32) {
     demand_load(tried, took);
 }
 
-/// Gives a node a message for [`WAITS`]. Returns its subject line and its body.
-fn send_waiting(cluster: &TestCluster, index: usize, number: usize, lines: usize) -> (String, String) {
-    let subject = format!("Subject: waiting-{number}.");
+/// Gives a node a message for `domain`. Returns its subject line and its body.
+fn send_waiting(cluster: &TestCluster, index: usize, domain: &str, number: usize, lines: usize) -> (String, String) {
+    let subject = format!("Subject: {domain}-{number}.");
     let body: String = (0..lines).map(|line| format!("{line:078}\r\n")).collect();
     // A node refuses clients for a moment while it has no leader.
     let mut dialog = until(START, "the node is ready for a message", || {
-        let mut dialog = Dialog::connect("127.0.31.7".parse().unwrap(), cluster.nodes[index].smtp).ok()?;
+        let mut dialog = Dialog::connect(SCANNER.parse().unwrap(), cluster.nodes[index].smtp).ok()?;
         dialog.reply().ok()?;
-        for line in ["EHLO device.example", "MAIL FROM:<scan@corp.example>", &format!("RCPT TO:<x@{WAITS}>")] {
+        for line in ["EHLO device.example", "MAIL FROM:<scan@corp.example>", &format!("RCPT TO:<x@{domain}>")] {
             dialog.command(line).ok().filter(|reply| reply.starts_with("250"))?;
         }
         dialog.command("DATA").ok()?.starts_with("354").then_some(dialog)
@@ -177,12 +196,12 @@ fn send_waiting(cluster: &TestCluster, index: usize, number: usize, lines: usize
     (subject, body)
 }
 
-/// Opens the route for [`WAITS`]. Each message arrives whole, and once.
-fn deliver_waiting(cluster: &TestCluster, waiting: &[(String, String)]) {
-    cluster.ctl.ok(&["route", "set", WAITS, "--to", &cluster.sink_addr.to_string()]);
+/// Opens the route for `domain`. Each message arrives whole, and once.
+fn deliver_waiting(cluster: &TestCluster, domain: &str, waiting: &[(String, String)]) {
+    cluster.ctl.ok(&["route", "set", domain, "--to", &cluster.sink_addr.to_string()]);
     until(START, "the waiting messages have left all queues", || {
-        cluster.ctl.run(&["queue", "retry", "--domain", WAITS]);
-        let summary = cluster.ctl.try_json(&["queue", "summary", "--domain", WAITS])?;
+        cluster.ctl.run(&["queue", "retry", "--domain", domain]);
+        let summary = cluster.ctl.try_json(&["queue", "summary", "--domain", domain])?;
         (summary["messages"] == 0 && summary["unreachable"] == json!([]) && cluster.has_no_takeover()).then_some(())
     });
     let deliveries = cluster.deliveries();
@@ -191,6 +210,30 @@ fn deliver_waiting(cluster: &TestCluster, waiting: &[(String, String)]) {
         assert_eq!(found.len(), 1, "deliveries of {subject}");
         assert!(found[0].replace('\r', "").ends_with(&body.replace('\r', "")), "{subject} has changed");
     }
+}
+
+/// Each node lists each of these messages once, as delivered.
+fn assert_traced(cluster: &TestCluster, domain: &str, messages: &[(String, String)]) {
+    let expected = Vec::from_iter(messages.iter().map(|(subject, _)| format!("{subject} delivered")));
+    for index in 0..3 {
+        until(SOON, &format!("n{} traces {expected:?}", index + 1), || {
+            let traced =
+                cluster.own_ctl(index).try_json(&["message", "trace", "--recipient", &format!("x@{domain}")])?;
+            let line = |one: &Value| format!("Subject: {} {}", one["subject"], one["status"]).replace('"', "");
+            let mut found = Vec::from_iter(traced["messages"].as_array()?.iter().map(line));
+            found.sort();
+            println!("traced: {found:?}");
+            (found == expected).then_some(())
+        });
+    }
+}
+
+/// The device list has each message of [`SCANNER`] once, whichever version counted it.
+fn assert_counted(cluster: &TestCluster, messages: usize) {
+    let listed = cluster.ctl.json(&["device", "list", "--limit", "1000"]);
+    let device = listed["devices"].as_array().unwrap().iter().find(|one| one["address"] == SCANNER).unwrap();
+    let sent: u64 = device["sent"].as_array().unwrap().iter().filter_map(Value::as_u64).sum();
+    assert_eq!(sent, messages as u64, "{device}");
 }
 
 /// Whether each node has a shadow, and no message with a single copy.
