@@ -116,8 +116,9 @@ quick() {
     step "format and scripts"
     cargo fmt --all --check
     shellcheck --external-sources --severity=warning .ci/run deploy/*.sh deploy/*/*.sh tests/*.sh tests/*/*.sh
-    "$tools/venv/bin/ruff" check --quiet tests
-    "$tools/venv/bin/mypy" --strict --ignore-missing-imports --no-error-summary --cache-dir "$tools/mypy" tests/content
+    "$tools/venv/bin/ruff" check --quiet --config tests/ruff.toml tests deploy docs/site
+    "$tools/venv/bin/mypy" --strict --ignore-missing-imports --no-error-summary --cache-dir "$tools/mypy" \
+        tests/content deploy/*.py docs/site
     NODE_PATH=$tools/node_modules "$tools/node_modules/.bin/eslint" --config tests/browser/eslint.cjs \
         node/console/assets tests/browser tests/content
     "$tools/node_modules/.bin/tsc" --noEmit --allowJs --checkJs --strict --target es2022 \
@@ -164,6 +165,12 @@ extended() {
     prepare --extended
     install_packages debhelper lintian mmdebstrap podman rpm runc systemd-container \
         podman-compose netavark aardvark-dns iptables chromium-headless-shell
+
+    if [ -x "$tools/actionlint/bin/actionlint" ]; then
+        "$tools/actionlint/bin/actionlint"
+    else
+        echo "SKIPPED the check of the workflows: actionlint comes from conda-forge, by micromamba" >>"$POSTHOUSE_GATE"
+    fi
 
     step "a machine for the packages"
     POSTHOUSE_MACHINE=$(tests/machine.sh)
