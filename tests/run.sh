@@ -24,8 +24,25 @@ step() {
     printf '\n== [%ss] %s\n' "$SECONDS" "$*"
 }
 
-# The job that runs beside the extended tests.
 background=
+
+# Runs a command on processors that nothing else uses. The job has its own process group.
+in_background() {
+    set -m
+    {
+        chrt --idle --pid 0 "$BASHPID" || true
+        "$@"
+    } </dev/null &
+    background=$!
+    set +m
+}
+
+wait_for_background() {
+    local status=0
+    wait "$background" || status=$?
+    background=
+    return $status
+}
 
 # Ends the run, also a failed one, with what was skipped and where the time went.
 finish() {
@@ -68,10 +85,13 @@ prepare() {
     trap 'exit 143' TERM HUP
     step "tools"
     install_build_tools
+    # On a new machine RocksDB compiles during the downloads.
+    in_background deploy/rocksdb.sh quick >/dev/null
     tests/install.sh "$tools" "$@"
     # Cargo would keep the crates of each clone apart if the compiler's path differed.
     install -p tests/clippy.sh "$tools/"
     step "RocksDB"
+    wait_for_background || true
     set_build_environment quick
 }
 
@@ -149,17 +169,6 @@ check_the_rest() {
     check_licences
 }
 
-# Runs it on processors that the tests leave unused: many tests wait, or run alone. The job has its own process group.
-start_checking_the_rest() {
-    set -m
-    {
-        chrt --idle --pid 0 "$BASHPID" || true
-        check_the_rest
-    } </dev/null >"$work/rest.log" 2>&1 &
-    background=$!
-    set +m
-}
-
 extended() {
     [ "$(id -u)" = 0 ] || { echo 'error  the extended tests need root: sudo -E env "PATH=$PATH" tests/run.sh --extended' >&2; exit 2; }
     prepare --extended
@@ -180,7 +189,8 @@ extended() {
     step "older releases"
     tests/previous_release.sh >/dev/null
 
-    start_checking_the_rest
+    # Many tests wait, or run alone.
+    in_background check_the_rest >"$work/rest.log" 2>&1
     local name skipped=() status=0
     for name in "${by_hand[@]}"; do skipped+=(--skip "$name"); done
     run_tests $((($(nproc) * 3 + 1) / 2)) --ignored "${skipped[@]}"
@@ -190,8 +200,7 @@ extended() {
     with_lints tests/quickstart.sh
 
     step "the rest of the simulation's stories; fuzz targets and licences"
-    wait "$background" || status=$?
-    background=
+    wait_for_background || status=$?
     cat "$work/rest.log"
     [ "$status" = 0 ]
 }
