@@ -9,7 +9,7 @@ usage() {
 Usage: tests/run.sh [--extended]
 
 Checks format and lints, and runs all unit tests and the quick system tests. Without root it names the tests that it
-skipped. It ends with the minutes of each step, and the ten slowest tests.
+skipped. It ends with the minutes of each step, and the tests that took the most processor time.
 
   --extended   run the rest instead, as root: the other system tests, the simulation, booted machines, older releases,
                large servers, a browser, measured times, long runs under load, documentation, licences and the quickstart
@@ -46,7 +46,7 @@ wait_for_background() {
 
 # Ends the run, also a failed one, with what was skipped and where the time went.
 finish() {
-    local status=$? junit=$work/default/junit.xml
+    local status=$?
     [ -z "$background" ] || kill -- "-$background" 2>/dev/null || true
     printf '\n== %s\n' "$([ $status = 0 ] && echo passed || echo FAILED)"
     sort "$POSTHOUSE_GATE"
@@ -55,12 +55,14 @@ finish() {
         NR > 1 { printf "%7.1f  %s\n", ($1 - began) / 60, name }
         { began = $1; name = substr($0, length($1) + 2) }
         END { printf "%7.1f  in all\n", began / 60 }'
-    if [ -e "$junit" ]; then
-        echo "The slowest tests, in seconds"
-        sed -n 's/^ *<testcase name="\([^"]*\)".* time="\([0-9.]*\)".*/\2 \1/p' "$junit" | sort -rn |
-            awk 'NR <= 10 { printf "%7.0f  %s\n", $1, $2 }'
+    if [ -e "$work/times" ]; then
+        echo "Seconds of the 30 costliest tests, with the programs that they waited for: processor, elapsed"
+        awk '$5 == "--exact" { print $1 + $2, $3, $6 }' "$work/times" | sort -rn | awk '
+            { processor += $1; elapsed += $2 }
+            NR <= 30 { printf "%7.0f %7.0f  %s\n", $1, $2, $3 }
+            END { printf "%7.0f %7.0f  all tests\n", processor, elapsed }'
     elif [ $status = 0 ]; then
-        echo "The slowest tests are listed only with nextest: cargo install --locked cargo-nextest"
+        echo "The times of the tests are listed only with nextest: cargo install --locked cargo-nextest"
     fi
     rm -rf "$work"
 }
@@ -87,6 +89,7 @@ prepare() {
     install_build_tools
     # On a new machine RocksDB compiles during the downloads.
     in_background deploy/rocksdb.sh quick >/dev/null
+    install_packages time
     tests/install.sh "$tools" "$@"
     # Cargo would keep the crates of each clone apart if the compiler's path differed.
     install -p tests/clippy.sh "$tools/"
@@ -120,9 +123,10 @@ run_tests() {
     shift
     step "tests"
     if has_nextest; then
-        # The times of the tests are written into its store.
+        # Otherwise its store is in the clone.
         printf '[store]\ndir = "%s"\n' "$work" | cat - tests/nextest.toml >"$work/nextest.toml"
         cargo nextest run --binaries-metadata "$work/binaries.json" --no-fail-fast \
+            --config "target.'cfg(unix)'.runner = ['/usr/bin/time', '-qao', '$work/times', '-f', '%U %S %e %C']" \
             --config-file "$work/nextest.toml" --test-threads "$threads" -- "$@"
     else
         # Only nextest can run some tests alone and others side by side.
