@@ -1,18 +1,20 @@
 #!/usr/bin/env bash
-# The gate, in two sizes. Installs what the tests need, and changes no tracked file.
+# The gate, in three sizes. Installs what the tests need, and changes no tracked file.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . deploy/lib.sh
 
 usage() {
     cat <<'END'
-Usage: tests/run.sh [--extended]
+Usage: tests/run.sh [--extended | --full]
 
-Checks format and lints, and runs all unit tests and the quick system tests. Without root it names the tests that it
+Checks format and lints, and runs the unit tests and the quick system tests. Without root it names the tests that it
 skipped. It ends with the minutes of each step, and the tests that took the most processor time.
 
-  --extended   run the rest instead, as root: the other system tests, the simulation, booted machines, older releases,
-               large servers, a browser, measured times, long runs under load, documentation, licences and the quickstart
+  --extended   run the rest of CI instead, as root: the other system tests, the simulation, booted machines, older
+               releases, large servers, a browser, measured times, runs under load, licences and the quickstart
+  --full       run what CI leaves out instead, as root: the documentation of the code, the long tests that
+               docs/internals/testing.md lists, and the durability tests at their full size
   -h, --help   print this help
 END
 }
@@ -72,12 +74,29 @@ cache=${XDG_CACHE_HOME:-$HOME/.cache}
 tools=$cache/posthouse-test-tools
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$cache/posthouse-target}"
 
-# Ignored tests that not even --extended runs; docs/internals/testing.md has their commands.
+# Ignored tests that no size runs; docs/internals/testing.md has their commands.
 by_hand=(a_month_of_mail with_a_long_queue for_five_minutes for_ten_minutes of_six_thousand a_million_entries every_mistake
     no_longer_history broken_late)
 
+# Tests that --full runs with POSTHOUSE_TEST_FULL=1.
+larger=(kill_ledger:: power_cut:: durable_order:: disk_errors:: fail_points:: crash_points:: a_damaged_spool sick_starts::
+    a_destroyed_node thousands_of_aliases thousands_of_entries large_messages_do_not by_an_unreliable_next_hop
+    take_the_same_time)
+
+# The tests that only --full runs are the first column of a table in the manual.
+read_full_only() {
+    local name
+    mapfile -t full_only < <(sed -n '/^## What CI leaves out/,/^## /s/^| `\([a-z0-9_]*\)` |.*/\1/p' docs/internals/testing.md)
+    # Without the table, the empty name fails.
+    for name in "${full_only[@]:-}"; do
+        grep -rqF --include='*.rs' "fn $name()" tests/tests ctl node ||
+            { echo "error  docs/internals/testing.md, What CI leaves out: no test is named '$name'" >&2; exit 2; }
+    done
+}
+
 # prepare [--extended]
 prepare() {
+    read_full_only
     work=$(mktemp -d)
     # tests/src/needs.rs lists skipped tests here, and fails a test whose program is missing.
     export POSTHOUSE_GATE=$work/skipped
@@ -130,9 +149,16 @@ run_tests() {
             --config-file "$work/nextest.toml" --test-threads "$threads" -- "$@"
     else
         # Only nextest can run some tests alone and others side by side.
-        [ $# -eq 0 ] || threads=1
+        [[ $1 != *ignored ]] || threads=1
         with_lints cargo test --locked --workspace --profile first-look --no-fail-fast -- --test-threads "$threads" "$@"
     fi
+}
+
+# run_tests_without 'NAMES' THREADS [ARGUMENTS]
+run_tests_without() {
+    local name skipped=()
+    for name in $1; do skipped+=(--skip "$name"); done
+    run_tests "${@:2}" "${skipped[@]}"
 }
 
 quick() {
@@ -149,7 +175,7 @@ quick() {
         node/console/assets/console.js
     build
     # These tests wait half of their time.
-    run_tests $(($(nproc) * 2))
+    run_tests_without "${full_only[*]}" $(($(nproc) * 2))
 }
 
 check_licences() {
@@ -167,14 +193,14 @@ check_licences() {
 # The extended checks that no busy processor disturbs.
 check_the_rest() {
     with_lints tests/simulation/run.sh --unoptimised --count 69
-    RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet --profile first-look
     # Not of the workspace, and built from its sources: what they need must be there too.
     cargo check --locked --quiet --manifest-path tests/fuzz/Cargo.toml
     check_licences
 }
 
-extended() {
-    [ "$(id -u)" = 0 ] || { echo 'error  the extended tests need root: sudo -E env "PATH=$PATH" tests/run.sh --extended' >&2; exit 2; }
+# prepare_as_root FLAG
+prepare_as_root() {
+    [ "$(id -u)" = 0 ] || { echo 'error  these tests need root: sudo -E env "PATH=$PATH" tests/run.sh' "$1" >&2; exit 2; }
     prepare --extended
     install_packages debhelper lintian mmdebstrap podman rpm runc systemd-container \
         podman-compose netavark aardvark-dns iptables chromium-headless-shell
@@ -192,12 +218,14 @@ extended() {
     build
     step "older releases"
     tests/previous_release.sh >/dev/null
+}
 
+extended() {
+    local status=0
+    prepare_as_root --extended
     # Many tests wait, or run alone.
     in_background check_the_rest >"$work/rest.log" 2>&1
-    local name skipped=() status=0
-    for name in "${by_hand[@]}"; do skipped+=(--skip "$name"); done
-    run_tests $((($(nproc) * 3 + 1) / 2)) --ignored "${skipped[@]}"
+    run_tests_without "${by_hand[*]} ${full_only[*]}" $((($(nproc) * 3 + 1) / 2)) --ignored
 
     step "the README's first command"
     # With the compiler of the tests it finds everything built.
@@ -209,9 +237,20 @@ extended() {
     [ "$status" = 0 ]
 }
 
+full() {
+    prepare_as_root --full
+    RUSTDOCFLAGS="-D warnings" in_background cargo doc --locked --workspace --no-deps --quiet --profile first-look
+    run_tests_without "${by_hand[*]}" $((($(nproc) * 3 + 1) / 2)) --include-ignored "${full_only[@]}"
+    step "the rest of the code's documentation"
+    wait_for_background
+    # These demand a rate of messages, so nothing runs beside them.
+    POSTHOUSE_TEST_FULL=1 run_tests 1 --include-ignored "${larger[@]}"
+}
+
 case "$*" in
     '') quick ;;
     --extended) extended ;;
+    --full) full ;;
     -h | --help) usage; exit 0 ;;
     *) echo "error  unknown argument $*" >&2; usage >&2; exit 2 ;;
 esac

@@ -156,8 +156,15 @@ fn first_month(controller: &Dc, way: &str) {
 fn every_page_is_for_everyone() {
     needs!("chromium", "node", tools().join("node_modules/playwright-core"), tools().join("node_modules/axe-core"));
     run(&TestCluster::start_with(CONSOLE), "pages.cjs", &["empty"]);
+    run(&busy_site(), "pages.cjs", &["full"]);
+}
+
+/// These pages also get the checks of the test above.
+#[test]
+#[ignore = "extended: needs a browser"]
+fn markup_of_devices_is_shown_as_text() {
+    needs!("chromium", "node", tools().join("node_modules/playwright-core"), tools().join("node_modules/axe-core"));
     let cluster = busy_site();
-    run(&cluster, "pages.cjs", &["full"]);
     send_markup(&cluster);
     run(&cluster, "pages.cjs", &["markup"]);
 }

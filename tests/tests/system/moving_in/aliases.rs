@@ -179,7 +179,7 @@ fn files_and_history_have_them(cluster: &TestCluster) {
 }
 
 #[test]
-#[ignore = "extended: takes a minute without optimisation"]
+#[ignore = "extended: a quick test covers its subject"]
 fn thousands_of_aliases_are_added() {
     // One change takes 2,000.
     let thousands = if is_full() { 100 } else { 5 };
