@@ -25,6 +25,7 @@ use super::change::{Answer, Change, PendingAnswer};
 use super::group_commit::{GROUP_WAIT_MAX, GroupCommit, OpenMessage, OpenMessages, room_in_small_group};
 use super::inbox::Inbox;
 use super::message_update::{MessageUpdate, UpdateResult};
+use super::spare_batch::{BatchedChunks, SpareBatch};
 use super::write_batch::{BatchBuilder, BatchTotals, Families};
 use crate::disk::FullDisk;
 use crate::disk::watermark::Watermark;
@@ -370,7 +371,7 @@ fn write(
     watermark: &mut Watermark,
     metrics: &CommitMetrics,
 ) {
-    let ended = std::mem::take(&mut batch.ended);
+    let (ended, chunks) = (std::mem::take(&mut batch.ended), std::mem::take(&mut batch.chunks));
     let BatchBuilder { batch, sync, answers, arrivals, recent, totals, frame, settled, required, sent_again, .. } =
         batch;
     debug_assert!(sync || totals.commits + totals.adopted == 0, "a message is synced before it is queued");
@@ -383,7 +384,7 @@ fn write(
     let written = if batch.is_empty() {
         Ok(store.db.latest_sequence_number())
     } else {
-        write_when_there_is_room(store, batch, sync, changes)
+        write_when_there_is_room(store, batch, chunks, sync, changes)
     };
     let written = written.and_then(|confirmed| match sync {
         true => watermark.confirm(confirmed).map_err(|error| store.fail(&error.to_string())),
@@ -438,6 +439,7 @@ fn write(
 fn write_when_there_is_room(
     store: &Store,
     batch: WriteBatch,
+    chunks: BatchedChunks,
     sync: bool,
     changes: &mut Inbox,
 ) -> Result<u64, SpoolError> {
@@ -445,8 +447,8 @@ fn write_when_there_is_room(
     // changes at the same time; those after the batch are not counted.
     let length = batch.len() as u64;
     let last = || store.db.latest_sequence_number() + length;
-    // RocksDB takes the batch. A disk without inodes is full, too, however much space it has.
-    let copy = batch.data().to_vec();
+    // Always: a disk without inodes is full, too, however much space it has.
+    let spare = SpareBatch::of(&batch, chunks);
     let (mut confirmed, mut written) = (last(), store.write(batch, sync));
     if written != Err(SpoolError::NoRoom) {
         return written.map(|()| confirmed);
@@ -459,7 +461,7 @@ fn write_when_there_is_room(
             return Err(store.fail("the database does not continue although the disk has space again"));
         }
         store.set_busy(true);
-        (confirmed, written) = (last(), store.write(WriteBatch::from_data(&copy), sync));
+        (confirmed, written) = (last(), store.write(spare.rebuild(), sync));
     }
     if written.is_ok() {
         tracing::info!("the disk has space again");

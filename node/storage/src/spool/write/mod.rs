@@ -7,5 +7,6 @@ mod group_commit;
 mod inbox;
 pub(super) mod large_body;
 pub(super) mod message_update;
+mod spare_batch;
 pub(super) mod upkeep;
 pub(super) mod write_batch;

@@ -10,7 +10,7 @@ use super::BatchBuilder;
 use super::deletion::End;
 use crate::spool::copies::frame::{FinishedMessage, Frame};
 use crate::spool::copies::{CopyOwner, RecordKey, copy_key, copy_value};
-use crate::spool::db::store::{chunk_key, key};
+use crate::spool::db::store::key;
 use crate::spool::tracking::{EventDetail, TrackingEventKind, TrackingStatus};
 use crate::spool::{
     Arrival, CopyMark, MessageFate, MessageId, MessageRecord, QuarantineReason, SpoolError, TrackingEvent, UnknownCopy,
@@ -21,7 +21,7 @@ impl BatchBuilder<'_> {
     pub(super) fn store_frame(&mut self, owner: CopyOwner, frame: Frame) -> Result<(), SpoolError> {
         for chunk in frame.chunks {
             self.state.copies.note_arriving(chunk.id);
-            self.batch.put_cf(&self.families.body, chunk_key(chunk.id, chunk.chunk), chunk.bytes);
+            self.put_chunk(chunk.id, chunk.chunk, chunk.bytes);
         }
         for one in frame.records {
             let stored = copy_key(one.id, owner);
@@ -30,7 +30,7 @@ impl BatchBuilder<'_> {
                 continue;
             }
             if !one.body.is_empty() {
-                self.batch.put_cf(&self.families.body, chunk_key(one.id, 0), one.body);
+                self.put_chunk(one.id, 0, one.body);
             }
             self.batch.put(stored, copy_value(one.length, one.chunks, &one.record));
             if one.chunks > 1 {

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use self::deletion::End;
 use super::change::{Change, PendingAnswer, Work};
 use super::message_update::{DsnMessage, MessageUpdate, UpdateResult, apply};
+use super::spare_batch::BatchedChunks;
 use crate::spool::copies::frame::{FinishedMessage, FrameBuilder};
 use crate::spool::copies::frame_queue::{RequiredCopy, Settled};
 use crate::spool::db::failed_index::{Evicted, Kept};
@@ -22,7 +23,7 @@ use crate::spool::db::id::IdSource;
 use crate::spool::db::recent_cache::CachedBody;
 use crate::spool::db::record::{BodyHasher, Held, RecipientState, Redirect};
 use crate::spool::db::record_overlay::RecordOverlay;
-use crate::spool::db::store::{BODY, Family, META, Store, TRACKING, chunk_key, key, step_key};
+use crate::spool::db::store::{BODY, Family, META, Store, TRACKING, key, step_key};
 use crate::spool::state::SpoolState;
 use crate::spool::tracking::counting::Changed;
 use crate::spool::tracking::{
@@ -66,6 +67,7 @@ pub(in crate::spool) struct BatchBuilder<'a> {
     /// over by then belongs to the successor, too.
     epoch: u64,
     pub(in crate::spool) batch: WriteBatch,
+    pub(super) chunks: BatchedChunks,
     /// Whether a caller waits until the batch is synced.
     pub(in crate::spool) sync: bool,
     /// Whether it has complete deliveries, which are synced soon even if no caller waits.
@@ -146,6 +148,7 @@ impl<'a> BatchBuilder<'a> {
             overlay,
             epoch: state.copies.epoch(),
             batch: WriteBatch::with_capacity_bytes(capacity),
+            chunks: BatchedChunks::default(),
             sync: false,
             has_deliveries: false,
             answers: Vec::new(),
@@ -167,7 +170,7 @@ impl<'a> BatchBuilder<'a> {
     pub(in crate::spool) fn add(&mut self, change: Change) {
         match change {
             Change::Chunk { id, chunk, bytes, done } => {
-                self.batch.put_cf(&self.families.body, chunk_key(id, chunk), bytes);
+                self.put_chunk(id, chunk, bytes);
                 self.answers.push(PendingAnswer::Done(done));
             }
             Change::Commit { record, tail, cached, needs_copy, sent_on, done } => {
@@ -257,11 +260,15 @@ impl<'a> BatchBuilder<'a> {
         }
     }
 
+    fn put_chunk(&mut self, id: MessageId, chunk: u32, bytes: Bytes) {
+        self.chunks.put(&mut self.batch, &self.families.body, id, chunk, bytes);
+    }
+
     /// Runs the only change of this batch.
     fn run(&mut self, work: Work) -> Result<u64, SpoolError> {
         debug_assert!(self.batch.is_empty());
         let concerned = work(self).inspect_err(|_| {
-            (self.batch, self.totals, self.frame, *self.overlay) = Default::default();
+            (self.batch, self.chunks, self.totals, self.frame, *self.overlay) = Default::default();
             (self.arrivals, self.recent, self.settled) = Default::default();
         })?;
         self.sync = !self.batch.is_empty();
@@ -345,12 +352,11 @@ impl<'a> BatchBuilder<'a> {
         debug_assert!(!is_copied || self.frame.is_some() && record.wants_copy, "a copy travels in a frame");
         let encoded = record.stored()?;
         self.put_tracking_head(&record)?;
-        let Families { meta, body, .. } = self.families;
-        self.batch.put_cf(meta, key(record.id), &encoded);
+        self.batch.put_cf(&self.families.meta, key(record.id), &encoded);
         let mut copied_body = Bytes::new();
         if let Some((chunk, bytes)) = tail {
-            self.batch.put_cf(body, chunk_key(record.id, chunk), &bytes);
             let shared = cached.push(bytes);
+            self.put_chunk(record.id, chunk, shared.clone());
             if chunk == 0 {
                 copied_body = shared;
             }
