@@ -247,7 +247,7 @@ impl Copies<'_> {
     /// Whether there is room for other nodes' copies beside the space that own messages need.
     #[must_use]
     pub fn has_room(self) -> bool {
-        self.spool.space().room_for_copies(self.spool.store.free_bytes()) > 0
+        self.spool.store.has_room_for(self.spool.store.plan.reserve() + 1)
     }
 
     /// The shadow has got every message that was here when it was compared.

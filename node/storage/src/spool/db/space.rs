@@ -5,6 +5,10 @@
 
 use std::path::Path;
 use std::sync::atomic::Ordering;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::store::{BODY, META, RETAINED, Store, TRACKING};
 use crate::disk;
@@ -32,6 +36,9 @@ const TRACKING_PART: u64 = 8;
 const FAILED_PART: u64 = 10;
 /// Compactions begin again when this many times the necessary space is free.
 const COMPACTIONS_RESUME: u64 = 2;
+/// While this much is free beyond what a write needs, the disk is asked only at this interval. No disk writes so fast.
+const AMPLE_BYTES: u64 = 1024 * MIB;
+const AMPLE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Options of RocksDB, with its defaults: from how many tables at level 0 on it delays writes, and stops them.
 const SLOWDOWN_TRIGGER: &str = "level0_slowdown_writes_trigger";
@@ -118,6 +125,22 @@ impl SpacePlan {
     }
 }
 
+/// The free space at the last reading. Without it, a message with two copies would wait for three readings.
+#[derive(Default)]
+pub(super) struct LastFree(Mutex<Option<(u64, Instant)>>);
+
+impl LastFree {
+    fn is_at_least(&self, needed: u64, read: impl FnOnce() -> u64) -> bool {
+        let (last, now) = (|| self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        if last().is_some_and(|(free, at)| free.saturating_sub(needed) >= AMPLE_BYTES && now < at + AMPLE_INTERVAL) {
+            return true;
+        }
+        let free = read();
+        *last() = Some((free, now));
+        free >= needed
+    }
+}
+
 impl Store {
     pub(in crate::spool) fn free_bytes(&self) -> u64 {
         disk::free_bytes(self.db.path())
@@ -125,7 +148,7 @@ impl Store {
 
     /// Whether `bytes` more of new messages would leave the reserve.
     pub(in crate::spool) fn has_room_for(&self, bytes: u64) -> bool {
-        self.free_bytes() >= self.plan.reserve().saturating_add(bytes)
+        self.last_free.is_at_least(self.plan.reserve().saturating_add(bytes), || self.free_bytes())
     }
 
     /// Bytes on disk that become free once all messages are delivered.
@@ -195,6 +218,17 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_ample_space_is_not_read_again() {
+        let last = LastFree::default();
+        assert!(last.is_at_least(5, || AMPLE_BYTES + 5));
+        assert!(last.is_at_least(5, || panic!("it was just read")));
+        assert!(!last.is_at_least(6, || 5), "not ample for this size");
+        assert!(last.is_at_least(5, || AMPLE_BYTES + 5));
+        tokio::time::advance(AMPLE_INTERVAL).await;
+        assert!(!last.is_at_least(5, || 4), "the reading is too old");
+    }
 
     #[test]
     fn most_of_every_disk_is_for_messages() {

@@ -14,7 +14,7 @@ use rocksdb::{
 use tokio::time::Instant;
 
 use super::failed_index::FailedIndex;
-use super::space::{MEMTABLE_BYTES_MAX, SpacePlan};
+use super::space::{LastFree, MEMTABLE_BYTES_MAX, SpacePlan};
 use crate::disk;
 use crate::spool::{MessageId, MessageRecord, SpoolError};
 
@@ -61,6 +61,7 @@ const OTHERS_TRIED: usize = 3;
 pub(in crate::spool) struct Store {
     pub(in crate::spool) db: Db,
     pub(in crate::spool) plan: SpacePlan,
+    pub(super) last_free: LastFree,
     pub(in crate::spool) node_id: u64,
     pub(in crate::spool) node_name: String,
     opened: Instant,
@@ -125,6 +126,7 @@ impl Store {
         Ok(Self {
             db,
             plan,
+            last_free: LastFree::default(),
             node_id,
             node_name: node_name.to_owned(),
             opened: Instant::now(),
