@@ -43,10 +43,12 @@ impl LineBuffer {
     }
 
     /// The buffer, to append input directly; do nothing else with it. It has room for `octets`, or for at least half as
-    /// many, so that an incomplete line does not force a reallocation.
+    /// many, so that an incomplete line does not force a reallocation. A much larger buffer is freed.
     pub fn room(&mut self, octets: usize) -> &mut Vec<u8> {
         self.forget_used();
-        if self.bytes.capacity() - self.bytes.len() < octets / 2 {
+        if self.bytes.capacity() - self.bytes.len() > 2 * octets {
+            self.bytes.shrink_to(self.bytes.len() + octets);
+        } else if self.bytes.capacity() - self.bytes.len() < octets / 2 {
             self.bytes.reserve_exact(octets);
         }
         &mut self.bytes
@@ -154,6 +156,15 @@ impl LineBuffer {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn a_large_read_leaves_no_large_buffer() {
+        let mut buffer = LineBuffer::default();
+        buffer.room(4096).extend_from_slice(b"data\r\n.\r\nQU");
+        buffer.consume(9);
+        assert!((512..1024).contains(&buffer.room(512).capacity()));
+        assert_eq!(buffer.rest(), b"QU");
+    }
 
     fn next(buffer: &mut LineBuffer, limit: usize, bare_lf: bool) -> Option<Result<String, LineError>> {
         let mut line = Vec::new();

@@ -49,6 +49,8 @@ use shared_address::LastSeen;
 
 /// Bytes of one read. With one line and one header they bound the memory of a session.
 const READ_BYTES: usize = 16 * 1024;
+/// The same for the rest of a message that has filled such a read.
+const LARGE_READ_BYTES: usize = 96 * 1024;
 /// Reads before the loop checks timeouts and shutdown, for a client that never pauses.
 const READS_IN_A_ROW: u32 = 16;
 /// Bytes of the reply buffer that an idle session keeps.
@@ -351,9 +353,10 @@ impl Driver<'_> {
             if let Some(deadline) = deadline {
                 timer.as_mut().reset(Instant::from_std(deadline));
             }
+            let read_bytes = if session.data_received() < READ_BYTES as u64 { READ_BYTES } else { LARGE_READ_BYTES };
             tokio::select! {
                 biased;
-                read = stream.read_buf(session.room(READ_BYTES)), if session.wants_input() => match read {
+                read = stream.read_buf(session.room(read_bytes)), if session.wants_input() => match read {
                     Ok(0) | Err(_) => session.handle_disconnect(now()),
                     Ok(_) => {
                         if let Some(peer) = self.watch_for_header.take()

@@ -247,6 +247,12 @@ impl Session {
 
 /// The octets.
 impl Session {
+    /// Octets of the message that is arriving; 0 outside mail data.
+    #[must_use]
+    pub fn data_received(&self) -> u64 {
+        if let Phase::Data(transfer) = &self.phase { transfer.size } else { 0 }
+    }
+
     /// Where a silent client has stopped, if it is sending a message.
     pub(super) fn stalled(&self) -> Option<Stalled> {
         match &self.phase {
