@@ -24,7 +24,7 @@ use posthouse_runtime::client_tls::certificate_probe_config;
 use posthouse_runtime::system::TcpStream;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
@@ -111,7 +111,10 @@ pub fn waiting_server_config() -> Result<Arc<ServerConfig>, TlsError> {
 /// Client configuration between members: presents our certificate and trusts only our authority.
 fn member_client_config(identity: &Identity) -> Result<Arc<ClientConfig>, TlsError> {
     let (chain, key, ca) = identity.tls_parts()?;
-    let mut config = ClientConfig::builder_with_provider(provider())
+    // Every second copy is encrypted, and AES-128 has ten rounds instead of fourteen.
+    let mut ciphers = Arc::unwrap_or_clone(provider());
+    ciphers.cipher_suites.sort_by_key(|one| one.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    let mut config = ClientConfig::builder_with_provider(Arc::new(ciphers))
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots(ca)?)
         .with_client_auth_cert(chain, key)?;
