@@ -8,23 +8,24 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use posthouse_benches::relay::generator::{Load, send};
-use posthouse_benches::relay::nodes::{Node, administrator, cluster, node, run};
+use posthouse_benches::relay::nodes::{Node, administrator, cluster, node, run, start_node};
 use posthouse_benches::relay::sink::Sink;
 use posthouse_benches::relay::{Stage, process};
 use posthouse_core::queue::MESSAGES;
 use posthouse_tests::faults::lost_nodes::times_to_first_delivery;
-use posthouse_tests::{Device, Outcome, binary, free_port, until};
+use posthouse_tests::{Device, Outcome, binary, free_port, try_http_get, until};
 use tokio::runtime::Runtime;
 
 /// Results of one case: what was measured, with its unit, and the value.
 type Figures = Vec<(&'static str, f64)>;
 type Case = fn(&Bench<'_>, u32) -> Result<Figures>;
 
-const CASES: [(&str, u32, Case); 7] = [
+const CASES: [(&str, u32, Case); 8] = [
     ("megabytes", 10, large_message),
     ("connections", 1_000, connections),
     ("aliases", 10_000, aliases),
     ("devices", 5_000, devices),
+    ("delivered", 100_000, delivered),
     ("takeover", 100_000, takeover),
     ("failover", 10, failover),
     // A cluster has 10,000 at most, and some from the start.
@@ -177,6 +178,39 @@ fn devices(bench: &Bench<'_>, count: u32) -> Result<Figures> {
         ("device list, s", bench.command("device list")),
         bench.plain_message(&node)?,
     ])
+}
+
+/// Three nodes deliver so many messages, and keep their tracking and counts.
+fn delivered(bench: &Bench<'_>, count: u32) -> Result<Figures> {
+    let mut nodes = cluster(&binary("posthouse"), bench.dir, bench.sink.address)?;
+    let used = || nodes.iter().map(|node| process::cpu(node.process.child.id())).sum::<Duration>();
+    let (arrivals, before, began) = (bench.sink.expect(count as usize), used(), Instant::now());
+    bench.send(&nodes[0], count as usize)?;
+    until(TAKEOVER_MAX, "all arrive", || (arrivals.distinct() == u64::from(count)).then_some(()));
+    let mut figures = vec![
+        ("all have arrived, s", began.elapsed().as_secs_f64()),
+        ("processor time of all nodes, s", (used() - before).as_secs_f64()),
+        ("arrived twice", arrivals.doubled() as f64),
+        ("memory of their node at most, MB", process::resident_max(nodes[0].process.child.id()) as f64 / 1e6),
+        ("its spool, MB", file_megabytes(&bench.dir.join("data/spool"))?),
+        ("its records, MB", file_megabytes(&bench.dir.join("data/records"))?),
+        ("status, s", bench.command("cluster status")),
+        ("queue list, s", bench.command("queue list")),
+        ("report by device, s", bench.command("report --by device")),
+        ("trace of the newest messages, s", bench.command("message trace --recipient b@partner.example")),
+        bench.plain_message(&nodes[0])?,
+    ];
+    nodes[0].process.kill();
+    let began = Instant::now();
+    nodes[0].process = start_node(&binary("posthouse"), bench.dir);
+    until(TAKEOVER_MAX, "it is ready", || try_http_get(nodes[0].http, "/readyz").ok().filter(|(code, _)| *code == 200));
+    figures.push(("ready after a kill, s", began.elapsed().as_secs_f64()));
+    Ok(figures)
+}
+
+/// Size of the files in `dir`. A file may be deleted meanwhile.
+fn file_megabytes(dir: &Path) -> Result<f64> {
+    Ok(std::fs::read_dir(dir)?.filter_map(|file| Some(file.ok()?.metadata().ok()?.len() as f64 / 1e6)).sum())
 }
 
 /// The next hop refuses every connection, and the node that has accepted all messages is killed.
