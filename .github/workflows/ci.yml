@@ -18,7 +18,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 150
+    timeout-minutes: 240
     env:
       EXTENDED: ${{ github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' }}
     steps:
@@ -50,9 +50,10 @@ jobs:
         if: env.EXTENDED != 'true'
         run: tests/run.sh
 
-      - name: Both sizes as root
+      - name: All sizes as root
         if: env.EXTENDED == 'true'
         run: |
           # The cache is saved without root.
           trap 'sudo chown -R "$USER" ~/.cache ~/.cargo' EXIT
           sudo -E env "PATH=$PATH" "HOME=$HOME" .ci/run
+          sudo -E env "PATH=$PATH" "HOME=$HOME" tests/run.sh --full
