@@ -48,6 +48,7 @@ version=$(run_rpm --query --queryformat '%{VERSION}' posthouse)
 mkdir "$work/tree"
 run_rpm --query --list posthouse posthousectl | sed 's,^/,,' |
     tar -C "$root" --no-recursion --files-from - -c | tar -C "$work/tree" -x
+rm -rf "$work/tree/usr/lib/.build-id"
 for program in "$work"/tree/usr/bin/*; do cp /bin/true "$program"; done
 rpmbuild -bb --quiet --define "_topdir $work/rpm" --define "_rpmdir $work/newer" --define '_binary_payload w0.gzdio' \
     --define "tree $work/tree" --define "version $version" --define 'revision 99' "$spec"
