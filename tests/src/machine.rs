@@ -60,6 +60,8 @@ impl Machine {
         std::fs::create_dir_all(own.join("etc")).unwrap();
         std::fs::write(own.join("etc/hostname"), format!("{name}\n")).unwrap();
         std::fs::write(own.join("etc/hosts"), format!("127.0.0.1 localhost\n127.0.1.1 {name}\n{hosts}")).unwrap();
+        // No name server is in reach, and apt would wait for an SRV record before each download.
+        std::fs::write(own.join("etc/resolv.conf"), "nameserver 127.0.0.1\n").unwrap();
         // The mounts belong to the container's own namespace, so they end with it, even if the test is killed. On a
         // common disk, a package that one machine installs would delay the syncs of all nodes at once. Debian's
         // package server is out of reach, and no test needs an index of the manual pages.
