@@ -148,7 +148,7 @@ async fn a_full_waiting_line_says_so_instead_of_growing() {
 }
 
 /// The time of a refusal must not show whether the user exists. Both kinds alternate, so that other load on the machine
-/// affects both. The medians are compared, and a noisy round may be repeated. The default is 200 logins of each kind;
+/// affects both. The medians are compared, and a noisy round may be repeated. The default is 100 logins of each kind;
 /// POSTHOUSE_LOGINS=1000 measures more exactly.
 #[tokio::test]
 #[ignore = "extended: measures times, so it runs alone"]
