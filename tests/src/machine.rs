@@ -69,7 +69,7 @@ impl Machine {
                               mkdir changes work root; cp -r ../etc changes; \
                               mount -t overlay overlay -o \"lowerdir=$1,upperdir=$m/changes,workdir=$m/work\" root; \
                               : >root/etc/apt/sources.list; rm root/var/lib/man-db/auto-update; \
-                              exec systemd-nspawn --quiet --register=no --keep-unit --console=pipe \
+                              exec systemd-nspawn --quiet --register=no --keep-unit --console=pipe --resolv-conf=off \
                               --capability=CAP_NET_ADMIN --network-namespace-path=\"$3\" --machine=\"$4\" \
                               --directory=\"$m/root\" --boot";
         let ([image, own], network) =

@@ -86,7 +86,7 @@ impl Releases {
                ./posthouse --version; ./posthousectl --version; ls LICENSE posthouse-{node,front}.service
                dpkg-deb --field ../posthouse_*.deb Depends | grep ca-certificates
                rpm -qp --requires ../posthouse-[0-9]*.rpm | grep ca-certificates
-               cmp components.txt ../*-components.txt; cat components.txt"#,
+               cmp components.txt ../*-components.txt; cat components.txt; cd ../..; rm -r got"#,
         );
         for part in ["\nopenraft\t", "\nRocksDB\t", "\njemalloc\t", "The LevelDB Authors", "Yann Collet"] {
             assert!(components.contains(part), "{part}");
