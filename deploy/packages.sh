@@ -86,7 +86,7 @@ install -D -m 644 -t "$tree/usr/share/doc/posthouse/examples/monitoring" "$root"
 
 # ---- .deb ---------------------------------------------------------------------------------------------------------
 cp -r "$root/deploy/debian" "$root/CHANGELOG.md" "$source/"
-sed -i "s/@MAINTAINER@/$maintainer/" "$source/debian/control"
+MAINTAINER=$maintainer perl -pi -e 's/\@MAINTAINER\@/$ENV{MAINTAINER}/' "$source/debian/control"
 for name in node front; do
     mv "$tree/usr/lib/systemd/system/posthouse-$name.service" "$source/debian/posthouse.posthouse-$name.service"
 done
