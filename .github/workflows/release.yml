@@ -72,8 +72,11 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
+          fetch-depth: 0
           persist-credentials: false
-      - run: |
+      - name: Build the manual of the highest version
+        run: |
+          git switch --detach "$(git tag --sort=version:refname | grep -xE 'v[0-9]+\.[0-9]+\.[0-9]+' | tail -n 1)"
           python3 -m venv target/venv
           target/venv/bin/pip install --requirement docs/site/requirements.txt
           target/venv/bin/mkdocs build --config-file docs/site/mkdocs.yml --site-dir "$PWD/target/manual"
