@@ -60,7 +60,7 @@ pub(crate) enum TokenCommand {
 /// What an administrator may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Role {
-    /// read everything except the text of messages
+    /// read everything except the text of messages, SMTP dialogues and the audit log
     Viewer,
     /// also retry one message, and add one address to the connectors in helpdesk_connectors
     Helpdesk,
