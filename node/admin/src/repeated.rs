@@ -1,8 +1,6 @@
 //! Makes a repeated request change nothing. `apply` recognises an equal object, but not equal ranges and weights, and it
 //! must stay the same as on older nodes. Nor can it compare secrets, which differ each time that they are sealed.
 
-use std::time::Duration;
-
 use posthouse_policy::state::{
     Applied, Change, ClusterState, Command, OIDC_SECRET_KEY, ObjectKey, Outcome, PROXY_PASSWORD_KEY, SealedSecret,
     SecretName, StateView, apply,
@@ -10,10 +8,7 @@ use posthouse_policy::state::{
 use tonic::Status;
 
 use super::context::Context;
-use super::problem::not_committed;
-
-/// How long this node may take to apply what the cluster has committed. After that, the change is made again.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+use super::write::catch_up;
 
 /// Replaces each sealed secret of `change` by the stored one, if both have the same content.
 pub(super) fn keep_equal_secrets(context: &Context, state: &ClusterState, change: &mut Change) {
@@ -66,10 +61,8 @@ pub(super) async fn unchanged(
     if found.is_none() || is_dry_run {
         return Ok(found);
     }
-    // This node may not have the removal of a range yet. An empty change commits after all earlier changes.
-    let empty = Command { change: Change::SetSettings { values: Vec::new() }, if_revision: None, ..command.clone() };
-    let revision = context.raft.propose(empty).await.map_err(|error| not_committed(&error))?.revision;
-    let is_current = context.raft.await_published(revision, CATCH_UP_TIMEOUT).await >= revision;
+    // This node may not have the removal of a range yet. If it stays behind, the change is made again.
+    let is_current = catch_up(context, &command.who, &command.from).await?;
     Ok(unchanged_in(&context.view(), command).filter(|_| is_current))
 }
 

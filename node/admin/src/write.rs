@@ -18,6 +18,9 @@ use super::problem::{invalid, not_committed, refused};
 use super::rights::Right;
 use super::{convert, repeated};
 
+/// How long a request waits until this node has applied what the cluster has committed.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Who requests a change, and from where.
 #[derive(Clone)]
 pub(super) struct Actor {
@@ -140,6 +143,8 @@ pub(super) async fn write(
         (view.revision, outcome)
     } else {
         let committed = context.raft.propose(command).await.map_err(|error| not_committed(&error))?;
+        // The leader answers before a follower has applied the change, and the caller's next request reads it here.
+        context.raft.await_published(committed.revision, CATCH_UP_TIMEOUT).await;
         (committed.revision, committed.outcome)
     };
     warnings.extend(outcome.warnings());
@@ -169,6 +174,22 @@ pub(super) async fn write(
         }
         Outcome::Refused(refusal) => Err(refused(refusal)),
     }
+}
+
+/// Waits until this node has all changes that were made before now, through any node. Returns whether it has them.
+pub(super) async fn catch_up(context: &Context, who: &str, from: &str) -> Result<bool, Status> {
+    // An empty change commits after all earlier changes.
+    let empty = Command {
+        who: who.to_owned(),
+        from: from.to_owned(),
+        at_ms: now_ms(),
+        reason: String::new(),
+        if_revision: None,
+        accept_risk: false,
+        change: Change::SetSettings { values: Vec::new() },
+    };
+    let revision = context.raft.propose(empty).await.map_err(|error| not_committed(&error))?.revision;
+    Ok(context.raft.await_published(revision, CATCH_UP_TIMEOUT).await >= revision)
 }
 
 /// Attempts of a read-modify-write whose object keeps changing.

@@ -12,8 +12,8 @@ use tonic::{Code, Status};
 
 use super::shared_revision::SharedRevision;
 use crate::context::Context;
-use crate::problem::{carried, invalid};
-use crate::write::{Actor, MERGE_ATTEMPTS, MERGE_PAUSE, Trial, write};
+use crate::problem::{carried, invalid, reject};
+use crate::write::{Actor, MERGE_ATTEMPTS, MERGE_PAUSE, Trial, catch_up, write};
 
 /// Changes of one revision. No other change of the cluster is applied meanwhile.
 const ATOMIC_CHANGES_MAX: usize = 500;
@@ -108,6 +108,11 @@ async fn change_atomically(
         |cause: &str| invalid(code::USAGE, "these changes cannot share a revision", cause, "posthousectl apply -f DIR");
     if request.changes.len() > ATOMIC_CHANGES_MAX {
         return Err(refuse(&format!("they are {}, and the limit is {ATOMIC_CHANGES_MAX}", request.changes.len())));
+    }
+    // On an old state, a part could seem to change nothing, and would be left out.
+    if !request.dry_run && !catch_up(context, &actor.who, &actor.from).await? {
+        let cause = "this node has not applied the latest changes; repeat the request, or send it to another node";
+        return Err(reject("PH-RAFT-003", "the change was not made", cause));
     }
     let view = context.view();
     let trial = Arc::new(Trial::new(Arc::clone(&view)));

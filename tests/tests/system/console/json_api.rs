@@ -56,6 +56,7 @@ fn scripts_call_the_service_by_https() {
             a_repeated_range_counts_once,
     the_mapping_of_protobuf_is_accepted,
     the_same_request_again_changes_nothing,
+    a_request_follows_the_change_before_it,
     cut_lists_go_on,
             changes_before_a_refused_change_stay,
             every_call_has_the_rights_of_the_token,
@@ -172,6 +173,33 @@ fn the_same_request_again_changes_nothing(cluster: &TestCluster) {
             request = request.replace("\"create\":true", "\"create\":false");
         }
     }
+}
+
+/// One curl keeps its connections, so each request arrives before a follower would have applied the last change.
+fn a_request_follows_the_change_before_it(cluster: &TestCluster) {
+    let bearer = format!("Authorization: Bearer {}", token(cluster, "hasty", "admin"));
+    let replies = |requests: &[(usize, &str, &Value)]| -> Vec<Value> {
+        let mut curl = Command::new("curl");
+        for (index, (node, name, request)) in requests.repeat(6).into_iter().enumerate() {
+            curl.args((index > 0).then_some("--next"));
+            curl.args(["-s4", "--noproxy", "*", "--max-time", "70", "--cacert"]).arg(cluster.authority());
+            curl.args(["-H", &bearer, "--data-binary", &request.to_string()]);
+            curl.arg(format!("{}/api/v1/{name}", cluster.stranger(node).origin));
+        }
+        let output = curl.output().unwrap().stdout;
+        let replies: Vec<Value> =
+            serde_json::Deserializer::from_slice(&output).into_iter().map(Result::unwrap).collect();
+        assert_eq!(replies.len(), requests.len() * 6);
+        replies
+    };
+    let (range, list) = (json!({"connector": "printers", "ranges": ["10.6.0.77"]}), json!({"connector": "printers"}));
+    let batch = json!({"changes": [{"add_allowlist_entries": range}], "atomic": true});
+    let (add, remove) = ("AddAllowlistEntries", "RemoveAllowlistEntries");
+    let own = replies(&[(1, add, &range), (1, "ListAllowlistEntries", &list), (1, remove, &range)]);
+    let missed = own.chunks(3).filter(|round| !round[1].to_string().contains("10.6.0.77")).count();
+    let others = replies(&[(1, "ChangeConfiguration", &batch), (0, remove, &range)]);
+    let dropped = others.chunks(2).filter(|round| round[0]["write"]["changed"] != true).count();
+    assert_eq!((missed, dropped), (0, 0), "{own:?} {others:?}");
 }
 
 fn cut_lists_go_on(cluster: &TestCluster) {
