@@ -2,7 +2,7 @@
 //! mail to half of the Internet. The names are those of the Public Suffix List (publicsuffix.org). The check is here
 //! and not in `apply`, because members of two versions have two lists and their states would differ.
 
-use posthouse_policy::state::{AcceptedDomain, ClusterState, Command, StateView, apply};
+use posthouse_policy::state::{AcceptedDomain, Change, ClusterState, Command, ObjectKey, StateView, apply};
 use tonic::Status;
 
 use crate::problem::reject;
@@ -31,6 +31,16 @@ fn is_registry(name: &str) -> bool {
 
 /// Refuses a rollback that would restore such a domain.
 pub(crate) fn check_rollback(view: &StateView, rollback: &Command) -> Result<(), Status> {
+    let revisions = match rollback.change {
+        Change::Rollback { to, .. } => to.saturating_add(1)..=u64::MAX,
+        Change::Undo { revision } => revision..=revision,
+        _ => return Ok(()),
+    };
+    // Trying a rollback of thousands of connectors takes seconds.
+    let mut restored = view.state.history.range(revisions).flat_map(|(_, record)| &record.replaced);
+    if !restored.any(|(key, _)| matches!(key, ObjectKey::Domain(_))) {
+        return Ok(());
+    }
     let (before, mut after) = (&view.state, view.state.clone());
     apply(&mut after, rollback, view.revision + 1);
     let is_wide =
