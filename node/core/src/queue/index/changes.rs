@@ -93,6 +93,7 @@ impl QueueIndex {
                 connector: known.connector.clone(),
                 source: known.source,
                 user: known.user.clone(),
+                has_other_domains: known.has_other_domains,
                 redirect: redirect.clone().after(known.redirect.as_ref()),
             });
             self.origins.release(before);

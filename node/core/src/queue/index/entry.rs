@@ -50,6 +50,8 @@ pub(super) struct Origin {
     pub(super) source: IpAddr,
     pub(super) user: Option<String>,
     pub(super) redirect: Option<Redirect>,
+    /// A search for a recipient must read the record, whatever domains the message waits for.
+    pub(super) has_other_domains: bool,
 }
 
 impl IndexEntry {

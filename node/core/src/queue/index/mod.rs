@@ -163,8 +163,8 @@ impl QueueIndex {
         }
         self.bytes += arrival.size;
         self.held_bytes += if arrival.held { arrival.size } else { 0 };
-        let Arrival { sender, original_sender, connector, source, user, redirect, .. } = arrival;
-        let origin = Origin { sender, original_sender, connector, source, user, redirect };
+        let Arrival { sender, original_sender, connector, source, user, redirect, has_other_domains, .. } = arrival;
+        let origin = Origin { sender, original_sender, connector, source, user, redirect, has_other_domains };
         let origin = self.origins.intern(origin);
         let (size, held, copy) = (arrival.size, arrival.held, arrival.copy);
         let entry = IndexEntry { size, origin, held, copy, parts };

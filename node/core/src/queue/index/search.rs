@@ -73,7 +73,9 @@ impl QueueIndex {
         }
         let domains: Vec<_> =
             entry.parts.iter().filter_map(|part| self.domains.get(part.domain).map(Arc::clone)).collect();
-        if filter.domain.as_ref().is_some_and(|wanted| domains.iter().all(|domain| **domain != *wanted)) {
+        let of_recipient =
+            filter.recipient.as_ref().and_then(AddressFilter::domain).filter(|_| !origin.has_other_domains);
+        if filter.domain.iter().chain(of_recipient).any(|wanted| domains.iter().all(|domain| **domain != *wanted)) {
             return None;
         }
         let due_ms = entry.parts.iter().map(|part| part.due_ms).min().unwrap_or(0);

@@ -41,6 +41,7 @@ fn arrival(id: u64, domains: &[&str]) -> Arrival {
         held: false,
         copy: CopyMark::NEVER,
         redirect: None,
+        has_other_domains: false,
         domains: domains.iter().map(|name| pending(name, 0, false)).collect(),
     }
 }

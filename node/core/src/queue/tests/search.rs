@@ -197,3 +197,36 @@ async fn long_search_is_answered_in_parts() {
     assert_eq!((listed.len(), listed[0].id, next), (1, last, None));
     test.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_search_for_a_recipient_reads_only_records_that_can_match() {
+    let dir = tempfile::tempdir().unwrap();
+    let scope = Scope::new();
+    let hop = FakeNextHop::start(&scope, FakeReplies { after_dot: "451 4.7.1 Later", ..FakeReplies::default() }).await;
+    let test = TestQueue::start(dir.path(), vec![hourly(&hop)], outbound(None)).await;
+    let mut ids = Vec::new();
+    for (to, alias) in
+        [("a@x.example", None), ("b@y.example", Some("all@Y.example")), ("c@z.example", Some("all@x.example"))]
+    {
+        let mut envelope = Envelope::new(ReversePath::Null, [ForwardPath::try_from(to.to_owned()).unwrap()]);
+        envelope.recipients[0].originals.extend(alias.map(str::to_owned));
+        let mut new = new_message(envelope);
+        new.original_recipients.extend(alias.map(str::to_owned));
+        ids.push(test.put_new(MESSAGE, new).await);
+    }
+    wait("all wait", || test.queue.index().count(MessageState::Retry) == 3).await;
+    let (a, b, c) = (ids[0], ids[1], ids[2]);
+    for (text, read, found) in [
+        ("a@x.example", vec![a, c], vec![a]),
+        ("all@x.example", vec![a, c], vec![c]),
+        ("all@y.example", vec![b, c], vec![b]),
+        ("@w.example", vec![c], vec![]),
+        ("all@*", vec![a, b, c], vec![b, c]),
+    ] {
+        let recipient = AddressFilter::pattern(text).or_else(|| AddressFilter::recipient(text).ok());
+        let filter = QueueFilter { recipient, ..QueueFilter::default() };
+        let (page, _) = test.queue.index().page(&filter, None, 10, 10);
+        assert_eq!(page.iter().map(|message| message.id).collect::<Vec<_>>(), read, "{text}");
+        assert_eq!(test.chosen(&filter).await, found, "{text}");
+    }
+}

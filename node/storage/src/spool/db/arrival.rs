@@ -33,6 +33,8 @@ pub struct Arrival {
     pub redirect: Option<Redirect>,
     /// The domains of its pending recipients, each once.
     pub domains: Vec<PendingDomain>,
+    /// Whether the client gave a recipient in another domain, as before an alias. Administrators search for it.
+    pub has_other_domains: bool,
 }
 
 /// Whether another node may have a copy of a message. One that was accepted without a copy has none until the next
@@ -105,8 +107,14 @@ impl Arrival {
             copy: if record.wants_copy { CopyMark::POSSIBLE } else { CopyMark::NEVER },
             redirect: record.redirect.clone(),
             domains,
+            has_other_domains: record.recipients.iter().any(is_named_in_other_domain),
         }
     }
+}
+
+fn is_named_in_other_domain(recipient: &Recipient) -> bool {
+    let own = recipient.path.domain().map_or("", Domain::as_str);
+    recipient.named_as().filter_map(|name| name.rsplit_once('@')).any(|(_, domain)| !domain.eq_ignore_ascii_case(own))
 }
 
 #[cfg(test)]
