@@ -17,3 +17,4 @@ pub mod text_file;
 pub mod text_lines;
 pub mod tick;
 mod variables;
+pub mod wake;

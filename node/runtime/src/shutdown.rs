@@ -1,11 +1,8 @@
 //! Starts and ends tasks. The only module that spawns them. A [`Scope`] owns the tasks of one part of the process; its
 //! creator ends it and waits for the tasks with a deadline. There are no detached tasks.
 
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 #[cfg(feature = "simulation")]
@@ -13,6 +10,8 @@ pub use posthouse_simulated_machine::thread::run_blocking;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+
+use crate::wake::when_woken;
 
 /// The tasks of one part of the process, and their stop signal.
 ///
@@ -50,21 +49,14 @@ impl Scope {
     pub fn spawn_until_ended(&self, task: impl Future<Output = ()> + Send + 'static) {
         let ended = self.ended.clone();
         self.spawn(async move {
-            // A look at the token takes locks that many tasks share, so it waits until the token has woken this task.
-            let alarm = Arc::new(Alarm {
-                has_rung: AtomicBool::new(true),
-                task: poll_fn(|context| Poll::Ready(context.waker().clone())).await,
-            });
-            let (waker, mut task, mut end) = (Waker::from(Arc::clone(&alarm)), pin!(task), pin!(ended.cancelled()));
-            let mut has_ended = || {
-                alarm.has_rung.swap(false, Ordering::AcqRel)
-                    && end.as_mut().poll(&mut Context::from_waker(&waker)).is_ready()
-            };
-            if !has_ended() {
-                poll_fn(|context| {
-                    if task.as_mut().poll(context).is_ready() || has_ended() { Poll::Ready(()) } else { Poll::Pending }
-                })
-                .await;
+            if ended.is_cancelled() {
+                return;
+            }
+            let end = pin!(ended.cancelled());
+            tokio::select! {
+                biased;
+                () = task => {}
+                () = when_woken(end) => {}
             }
         });
     }
@@ -105,19 +97,6 @@ impl Scope {
     pub async fn join(&self, deadline: Duration) -> bool {
         self.tasks.close();
         tokio::time::timeout(deadline, self.tasks.wait()).await.is_ok()
-    }
-}
-
-/// Wakes a task, and notes that it did.
-struct Alarm {
-    has_rung: AtomicBool,
-    task: Waker,
-}
-
-impl Wake for Alarm {
-    fn wake(self: Arc<Self>) {
-        self.has_rung.store(true, Ordering::Release);
-        self.task.wake_by_ref();
     }
 }
 

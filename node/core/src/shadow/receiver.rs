@@ -1,6 +1,7 @@
 //! The side that stores copies, and gives messages to the node that takes them over. It stores copies only while its
 //! own state names this node as the shadow of the caller in that epoch: after a takeover the lost node cannot add any.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_server::{Shadow, ShadowServer};
 use posthouse_runtime::system::small_in_simulation;
 use posthouse_runtime::tick::tick;
+use posthouse_runtime::wake::when_woken;
 use posthouse_storage::spool::{CopyOwner, FrameStream, MessageId, SpoolError};
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
@@ -293,10 +295,12 @@ async fn store(
             tick(DISK_CHECK_INTERVAL).await;
         }
     };
+    let (until_failed, name_large_clients) = (pin!(until_failed), pin!(name_large_clients));
+    let (receive, confirm) = (pin!(receive), pin!(confirm));
     tokio::select! {
-        () = until_failed => {}
-        () = receive => {}
-        () = confirm => {}
-        () = name_large_clients => {}
+        () = when_woken(until_failed) => {}
+        () = when_woken(receive) => {}
+        () = when_woken(confirm) => {}
+        () = when_woken(name_large_clients) => {}
     }
 }

@@ -1,6 +1,7 @@
 //! The side whose messages are copied: keeps one connection to the shadow and sends the changes of the spool over it.
 //! It reconciles both nodes after a new connection, when messages were accepted with one copy, and once a day.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use posthouse_proto::v1 as pb;
 use posthouse_proto::v1::shadow_client::ShadowClient;
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::tick::{TICK, tick, tick_or_change};
+use posthouse_runtime::wake::when_woken;
 use posthouse_storage::spool::{CopyLink, CopyOwner};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -125,11 +127,11 @@ async fn copy_to(shared: &Arc<Shared>, target: &Target) -> Ended {
     tracing::info!(node = target.name, "messages are copied to another node");
     let ended = tokio::select! {
         ended = exchange(shared, target, &link, frames, replies) => ended,
-        Err(error) = keep_reconciled(shared, target, &link, peer) => {
+        Err(error) = when_woken(Box::pin(keep_reconciled(shared, target, &link, peer))) => {
             tracing::warn!(node = target.name, %error, "the copies of this node's messages could not be compared");
             Ended::Broken
         }
-        () = until_replaced(shared, target) => Ended::Broken,
+        () = when_woken(Box::pin(until_replaced(shared, target))) => Ended::Broken,
     };
     if !shared.scope.is_ended() {
         tracing::info!(node = target.name, "messages are not copied to this node any more");
@@ -200,9 +202,10 @@ async fn exchange(
         }
         Ended::Broken
     };
+    let (send, receive) = (pin!(send), pin!(receive));
     tokio::select! {
-        () = send => Ended::Broken,
-        ended = receive => ended,
+        () = when_woken(send) => Ended::Broken,
+        ended = when_woken(receive) => ended,
     }
 }
 

@@ -25,6 +25,7 @@ use posthouse_policy::limits::QuotaAccount;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::system::TcpStream;
+use posthouse_runtime::wake::when_woken;
 use posthouse_smtp::mail::{Envelope, ReversePath, reply};
 use posthouse_smtp::smtp::Mechanism;
 use posthouse_smtp::smtp::session::{Action, OUTPUT_MAX, Probe, Session, SessionConfig, TlsMode, Verdict};
@@ -286,8 +287,8 @@ impl Driver<'_> {
         let mut reads = 0;
         // Created once, because registering these waits anew in each turn is expensive.
         let ended = self.ended.clone();
-        let mut ended = pin!(ended.ended().fuse());
-        let mut killed = pin!(killed(self.entry.as_ref()).fuse());
+        let (ended, killed) = (pin!(ended.ended().fuse()), pin!(killed(self.entry.as_ref()).fuse()));
+        let (mut ended, mut killed) = (when_woken(ended), when_woken(killed));
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         loop {
             session.set_transcript(self.transcript.as_mut().is_some_and(Transcript::is_wanted));
