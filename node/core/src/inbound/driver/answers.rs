@@ -52,7 +52,7 @@ impl Driver<'_> {
                 session.handle_mail(now(), verdict);
             }
             Action::CheckRcpt { forward_path } => {
-                (self.context.is_checked, self.context.recipient) = (true, forward_path.to_string());
+                (self.context.is_checked, self.context.recipient) = (true, forward_path.text());
                 let verdict = self.check_rcpt(session, &forward_path);
                 self.tarpit(&verdict).await;
                 session.handle_rcpt(now(), verdict);

@@ -28,12 +28,18 @@ impl Driver<'_> {
     /// Counts and keeps the refusals among replies that are about to be sent.
     pub(super) fn record_refusals(&mut self, session: &mut Session, replies: &[u8]) {
         let Some(opened) = &self.opened else { return };
-        count_refusals(&opened.connector.name, replies);
+        let is_refused = refused_lines(replies).next().is_some();
+        if is_refused {
+            count_refusals(&opened.connector.name, replies);
+        }
         // The login goes on.
         if replies.starts_with(b"334") {
             return;
         }
         let RefusalContext { user, is_checked, mut recipient, mut cause, client } = std::mem::take(&mut self.context);
+        if !is_refused {
+            return;
+        }
         let is = |text: &str, known: Reply| text.ends_with(known.lines.last().map_or("", AsRef::as_ref));
         // The end of each reply has a space behind its code.
         if replies.split(|byte| *byte == b'\n').filter(|line| line.get(3) == Some(&b' ')).count() > 1 {

@@ -107,6 +107,8 @@ pub(in crate::queue) async fn record_outcomes(
         shared.times.record_delivery(now_ms.saturating_sub(record.received_at_ms));
     }
     let mut decisions = Decisions::default();
+    decisions.outcomes.reserve_exact(indexes.len());
+    decisions.events.reserve_exact(indexes.len());
     for (&index, outcome) in indexes.iter().zip(outcomes) {
         if let Some(recipient) = record.recipients.get(index) {
             facts.decide(index, recipient, outcome, &mut decisions);
@@ -119,7 +121,10 @@ pub(in crate::queue) async fn record_outcomes(
     for (kind, recipients) in
         [(ReportKind::Failed, failed), (ReportKind::Delayed { until_ms }, delayed), (ReportKind::Relayed, relayed)]
     {
-        reports.extend(build_reports(shared, record, quoted_hop, kind, &recipients, now_ms).await);
+        if !recipients.is_empty() {
+            // Boxed, because its large state would be part of every delivery.
+            reports.extend(Box::pin(build_reports(shared, record, quoted_hop, kind, &recipients, now_ms)).await);
+        }
     }
     let via = Via { route: job.route.as_ref().map(|route| route.name.clone()).unwrap_or_default(), is_tls };
     let is_delivered = |outcome: &RecipientOutcome| outcome.state == RecipientState::Delivered;

@@ -117,7 +117,9 @@ impl Progress {
     ) -> (Self, Vec<u8>) {
         let mut out = Vec::with_capacity(512);
         put(&mut out, ["MAIL FROM:<", &transaction.reverse_path, ">", parameters, "\r\n"]);
-        let (mut expected, mut waiting) = (VecDeque::from([Expect::Mail]), None);
+        // Room for RSET, MAIL, one RCPT and DATA.
+        let (mut expected, mut waiting) = (VecDeque::with_capacity(4), None);
+        expected.push_back(Expect::Mail);
         if options.reset {
             expected.push_front(Expect::Rset);
             let mail = std::mem::replace(&mut out, b"RSET\r\n".to_vec());

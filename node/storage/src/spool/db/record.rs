@@ -403,7 +403,7 @@ impl MessageRecord {
 
     /// The stored form: the format byte, then JSON.
     pub(in crate::spool) fn encode(&self) -> Result<Vec<u8>, RecordError> {
-        let mut out = Vec::with_capacity(512);
+        let mut out = Vec::with_capacity(1024);
         out.push(RECORD_FORMAT);
         serde_json::to_writer(&mut out, self).map_err(|error| RecordError::Decode(error.to_string()))?;
         Ok(out)
