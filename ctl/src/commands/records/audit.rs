@@ -19,7 +19,7 @@ use crate::output::{self, Rows, or_dash, short_time};
 #[command(
     after_help = "Actions: sign-in, sign-out, backup create, device list, log session, report, audit, session refused and \
 kill; message trace (also for show), export, resend and purge; queue list, show, export, retry, hold, release, redirect, \
-bounce, delete, rule and quarantine.
+bounce, delete, rule and quarantine; alert test, credential test, directory test, message test and route test.
 
 It needs the role admin. Changes of the configuration are in posthousectl history list."
 )]
