@@ -265,6 +265,15 @@ impl Ctl {
         })
     }
 
+    /// The record of the newest change that no node made by itself. Nodes may reassign copies at any moment, and the
+    /// history in JSON lists such changes too.
+    #[track_caller]
+    pub fn last_change(&self) -> Value {
+        let history = self.json(&["history", "list"]);
+        let mut records = history["records"].as_array().unwrap().iter();
+        records.find(|record| !record["who"].as_str().unwrap().starts_with("node:")).unwrap().clone()
+    }
+
     /// The output of `status`. Its exit code is 1 also while one node has a slow disk for a moment.
     pub fn status(&self) -> String {
         String::from_utf8_lossy(&self.run(&["status"]).stdout).into_owned()

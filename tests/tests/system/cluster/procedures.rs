@@ -51,11 +51,7 @@ fn a_colleague_comes_and_goes(cluster: &mut TestCluster) {
     anna.ok(&["context", "add", "hers", "--from-file", file]);
     anna.ok(&["node", "drain", "n2"]);
     anna.ok(&["node", "resume", "n2"]);
-    let records = cluster.ctl.json(&["history", "list", "--limit", "20"]);
-    // Nodes change the assignment of copies themselves.
-    let is_by_node = |record: &&serde_json::Value| record["who"].as_str().unwrap().starts_with("node:");
-    let newest = records["records"].as_array().unwrap().iter().find(|record| !is_by_node(record)).unwrap();
-    assert_eq!(newest["who"], "anna", "{records}");
+    assert_eq!(cluster.ctl.last_change()["who"], "anna");
     let (code, said) = anna.fails(&["domain", "add", "annas.example"]);
     assert!(code != 0 && said.contains("this needs admin"), "{code}: {said}");
     cluster.ctl.ok(&["user", "set", "anna", "--role", "admin"]);

@@ -143,9 +143,7 @@ pub(super) fn token(cluster: &TestCluster, name: &str, role: &str) -> String {
 
 /// The revision of the newest change that no node made by itself.
 pub(super) fn last_change(ctl: &Ctl) -> u64 {
-    let history = ctl.json(&["history", "list"]);
-    let mut records = history["records"].as_array().unwrap().iter();
-    records.find(|record| !record["who"].as_str().unwrap().starts_with("node:")).unwrap()["revision"].as_u64().unwrap()
+    ctl.last_change()["revision"].as_u64().unwrap()
 }
 
 /// The fields that a browser sends with a form in which nothing was touched.

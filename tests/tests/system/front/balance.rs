@@ -220,8 +220,7 @@ fn fronts_follow_weights_and_drains() {
             let began = Instant::now();
             let (_, held_up) = held_up(&cluster, || cluster.ctl.ok(&["node", verb, "n2"]));
             let all = began.elapsed();
-            let history = cluster.ctl.json(&["history", "list", "--limit", "1"]);
-            let asked = of_day(&history["records"][0].to_string());
+            let asked = of_day(&cluster.ctl.last_change().to_string());
             let fronts = [cluster.front.as_ref().unwrap(), &turns.proc, &hashes.proc];
             let last = fronts
                 .map(|front| said(front, &["administrative state changed"], nth))

@@ -166,7 +166,7 @@ fn bad_input_changes_nothing(cluster: &TestCluster) {
 fn files_and_history_have_them(cluster: &TestCluster) {
     let (ctl, folder) = (&cluster.ctl, exported(cluster));
     ctl.says("alias remove root", 0, &[]);
-    let removed = ctl.json(&["history", "list", "--limit", "1"])["records"][0]["revision"].clone();
+    let removed = ctl.last_change()["revision"].clone();
     ctl.says("rewrite remove mfp@corp.example", 0, &[]);
     ctl.says("alias add extra --to a@corp.example", 0, &[]);
     ctl.says(&format!("diff -f {folder} --prune"), 1, &["root", "mfp@corp.example", "extra"]);

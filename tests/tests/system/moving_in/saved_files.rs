@@ -115,7 +115,7 @@ fn one_thing_has_one_name(cluster: &TestCluster) {
         ("connector set printers --tls optional --note x", "changed"),
         ("allowlist stale --since 30d -o json", "\"days\": 30"),
         ("settings set keep_failed_hours=3d keep_failed_mib=2GB", "set"),
-        ("history list --limit 1 -o json", "72, keep_failed_mib = 2048"),
+        ("history list -o json", "72, keep_failed_mib = 2048"),
         (&format!("message export --all --since 1h --out {dir}/x.csv"), ""),
         (&format!("api-token create script --expires never --out {dir}/x.toml"), "added"),
         ("api-token list", "script"),

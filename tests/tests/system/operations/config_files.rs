@@ -54,7 +54,7 @@ impl Small {
 
     /// The revision of the last change.
     fn revision(&self) -> u64 {
-        self.ctl.json(&["history", "list", "--limit", "1"])["records"][0]["revision"].as_u64().unwrap()
+        self.ctl.last_change()["revision"].as_u64().unwrap()
     }
 }
 
@@ -287,7 +287,7 @@ fn rolled_back_unless_confirmed(cluster: &Small, file: &Path) {
     assert!(std::io::read_to_string(said).unwrap().contains("not confirmed within 5s"));
     assert_eq!(child.wait().unwrap().code(), Some(2), "nobody answers");
     assert_eq!(comment(), "");
-    let is_override = || cluster.ctl.json(&["history", "list"])["records"][0]["accepted_risk"] == true;
+    let is_override = || cluster.ctl.last_change()["accepted_risk"] == true;
     assert!(!is_override());
 
     // Changes that others make meanwhile stay.

@@ -43,12 +43,12 @@ fn a_script_gets_in_with_the_token_alone(farm: &Farm) {
     let file = farm.write("relay.toml", "[domain]\n'corp.example' = 'authoritative'\n");
     let apply = format!("apply -f {file} --yes --changed-exit-code 10");
     ctl.says(&apply, 10, &["corp.example"]);
-    let revision = ctl.json(&["history", "list"])["records"].to_string();
+    let revision = ctl.last_change()["revision"].to_string();
     ctl.says(&apply, 0, &[]);
     ctl.says("node remove n9 --if-exists", 0, &["unchanged", "no member"]);
     ctl.says("node allow n9", 0, &["unchanged", "no node of this name is kept out"]);
     ctl.says("node remove n9 --yes", 3, &[]);
-    assert_eq!(ctl.json(&["history", "list"])["records"].to_string(), revision);
+    assert_eq!(ctl.last_change()["revision"].to_string(), revision);
     assert_eq!(ctl.ok(&["user", "list", "-o", "name"]), "automation\n");
 }
 
