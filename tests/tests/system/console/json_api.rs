@@ -2,9 +2,11 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::process::Command;
+use std::time::Duration;
 
 use posthouse_tests::clients::visitor::{CONSOLE, Page};
 use posthouse_tests::cluster::START;
+use posthouse_tests::faults::strace::{Strace, newest_log};
 use posthouse_tests::needs::skip;
 use posthouse_tests::shells::powershell;
 use posthouse_tests::{TestCluster, claims, needs, until};
@@ -49,19 +51,19 @@ fn scripts_call_the_service_by_https() {
     needs!("curl", "jq");
     let mut cluster = TestCluster::start_with(CONSOLE);
     claims! {
-            cluster;
-            the_examples_for_curl_work,
-            only_tokens_are_accepted,
-            a_slip_changes_nothing,
-            a_repeated_range_counts_once,
-    the_mapping_of_protobuf_is_accepted,
-    the_same_request_again_changes_nothing,
-    a_request_follows_the_change_before_it,
-    cut_lists_go_on,
-            changes_before_a_refused_change_stay,
-            every_call_has_the_rights_of_the_token,
-    the_reference_is_that_of_the_description,
-        }
+        cluster;
+        the_examples_for_curl_work,
+        only_tokens_are_accepted,
+        a_slip_changes_nothing,
+        a_repeated_range_counts_once,
+        the_mapping_of_protobuf_is_accepted,
+        the_same_request_again_changes_nothing,
+        a_request_follows_the_change_before_it,
+        cut_lists_go_on,
+        changes_before_a_refused_change_stay,
+        every_call_has_the_rights_of_the_token,
+        the_reference_is_that_of_the_description,
+    }
 }
 
 #[test]
@@ -200,6 +202,33 @@ fn a_request_follows_the_change_before_it(cluster: &TestCluster) {
     let others = replies(&[(1, "ChangeConfiguration", &batch), (0, remove, &range)]);
     let dropped = others.chunks(2).filter(|round| round[0]["write"]["changed"] != true).count();
     assert_eq!((missed, dropped), (0, 0), "{own:?} {others:?}");
+}
+
+/// The follower still lists a range that was removed, so adding the range again would seem to change nothing.
+#[test]
+#[ignore = "extended: a quick test covers its subject"]
+fn a_lagging_node_refuses_an_atomic_batch() {
+    needs!("curl", "strace");
+    let cluster = TestCluster::start_with(CONSOLE);
+    let bearer = format!("Authorization: Bearer {}", token(&cluster, "hasty", "admin"));
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    let range = json!({"connector": "printers", "ranges": ["10.6.0.77"]});
+    let batch = json!({"changes": [{"add_allowlist_entries": range}], "atomic": true}).to_string();
+    let script = cluster.stranger(follower);
+    let add = || script.request("/api/v1/ChangeConfiguration", &["-H", &bearer, "--data-binary", &batch]);
+    cluster.ctl.says("allowlist add printers 10.6.0.77", 0, &[]);
+    cluster.own_ctl(follower).until_it_says("allowlist list printers", "10.6.0.77");
+
+    let log = newest_log(&cluster.nodes[follower].dir.join("data/raft/db"));
+    let stall = Strace::delay(cluster.procs[follower].as_ref().unwrap().pid(), &log, "write", Duration::from_secs(60));
+    cluster.own_ctl(leader).says("allowlist remove printers 10.6.0.77 --yes --no-wait", 0, &[]);
+    let refused = add();
+    assert!(refused.status >= 500 && refused.body.contains("PH-RAFT-003"), "{} {}", refused.status, refused.body);
+
+    drop(stall);
+    until(START, "the follower accepts the batch", || (add().status == 200).then_some(()));
+    cluster.own_ctl(leader).until_it_says("allowlist list printers", "10.6.0.77");
 }
 
 fn cut_lists_go_on(cluster: &TestCluster) {
