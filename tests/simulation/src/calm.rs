@@ -54,6 +54,9 @@ pub(crate) async fn run(world: &'static World, care: Care) {
     if let Some(number) = signals::untold_loss(&status, u64::MAX) {
         fail("told", Some(number), "is lost with two disks, and no status has said so");
     }
+    // The check *healthy* may have sent a message for that status. No answer can have a message that is
+    // accepted after its question.
+    sleep(3_000).await;
     checks::records::after_calm(world, &status).await;
 }
 
