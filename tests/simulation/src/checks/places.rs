@@ -5,7 +5,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -29,7 +28,7 @@ const WRITE_WAITS_MS: u64 = 30_000;
 
 thread_local! {
     /// Each machine whose clock was set, when, and how far the clock was ahead before.
-    static JUMPS: RefCell<Vec<(IpAddr, u64, i64)>> = const { RefCell::new(Vec::new()) };
+    static JUMPS: RefCell<Vec<(Machine, u64, i64)>> = const { RefCell::new(Vec::new()) };
     /// The bytes of failed messages that one node keeps, once a fault has made that small.
     static KEPT_BYTES_MAX: Cell<Option<u64>> = const { Cell::new(None) };
     static SPOOLS: RefCell<BTreeMap<usize, Arc<Mutex<Stored>>>> = const { RefCell::new(BTreeMap::new()) };
@@ -326,7 +325,7 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
         let has_place = |message: &Message, to: &str| message.records.values().any(|one| one.is_place_for(to));
         let lost = before.owed().into_iter().find(|to| has_place(&before, to) && !has_place(&after, to));
         let is_halved = before.holders().len() >= 2 && after.holders().len() == 1 && after.wants_copy;
-        let expired = of_expired_report(&before, &after);
+        let expired = of_expired_report(&before, &after, host);
         // An end counts at once, also if other machines still have places: they follow its tombstone.
         match lost {
             _ if !expired.is_empty() => {
@@ -335,7 +334,7 @@ pub(crate) fn on_write(dir: &Path, changes: &[Change]) {
                     message.recipients.iter_mut().for_each(|one| one.is_reported |= expired.contains(&&*one.address))
                 });
             }
-            _ if has_aged(&before, &after) => {
+            _ if has_aged(&before, &after, host) => {
                 excuse("a failed message ages by a clock that is days ahead");
                 with_message(number, |message| message.has_aged = true);
             }
@@ -385,12 +384,12 @@ fn is_replaced_by_report(before: &Message, after: &Message) -> bool {
 }
 
 /// A report that cannot be delivered ends there. Returns the recipients that it was about.
-fn of_expired_report<'a>(before: &'a Message, after: &Message) -> Vec<&'a str> {
+fn of_expired_report<'a>(before: &'a Message, after: &Message, host: usize) -> Vec<&'a str> {
     let ended = before
         .records
         .iter()
         .filter(|(key, record)| record.is_report && record.is_queued && !after.records.contains_key(key));
-    let ids: Vec<&str> = ended.filter(|_| was_ahead_by(5)).map(|(_, record)| &*record.id).collect();
+    let ids: Vec<&str> = ended.filter(|_| was_ahead_by(host, 5)).map(|(_, record)| &*record.id).collect();
     let is_named =
         |to: &&str| before.records.values().any(|record| ids.contains(&&*record.id) && record.is_place_for(to));
     before.owed().into_iter().filter(is_named).collect()
@@ -406,23 +405,29 @@ fn was_returned_as_damaged(message: &Message, host: usize) -> bool {
         })
 }
 
-fn has_aged(before: &Message, after: &Message) -> bool {
-    was_ahead_by(7) && ends_failed(before, after)
+fn has_aged(before: &Message, after: &Message, host: usize) -> bool {
+    // While the owner's disk hangs, its shadow makes the deletion first.
+    let is_deleted = |id| before.records.contains_key(&(host, id)) && !after.records.contains_key(&(host, id));
+    let mut failed = before.records.iter().filter(|(_, record)| record.is_failed);
+    was_ahead_by(host, 7) && ends_failed(before, after)
+        || failed.any(|(&(owner, id), _)| is_deleted(id) && was_ahead_by(owner, 7))
 }
 
 /// The clock of a machine is about to be set.
 pub(crate) fn before_jump(host: &Host) {
     let ahead_ms = host.machine.state().wall_clock_ahead_ms;
-    JUMPS.with_borrow_mut(|jumps| jumps.push((host.machine.ip(), true_ms(), ahead_ms)));
+    JUMPS.with_borrow_mut(|jumps| jumps.push((host.machine.clone(), true_ms(), ahead_ms)));
 }
 
-/// Whether the clock of the running machine was so many days ahead when it decided on a write.
-fn was_ahead_by(days: i64) -> bool {
-    let (machine, min_ms) = (Machine::running(), days * 86_400_000);
-    let was = |(ip, at_ms, ahead_ms): &(IpAddr, u64, i64)| {
-        *ip == machine.ip() && at_ms + WRITE_WAITS_MS > true_ms() && *ahead_ms > min_ms
+/// Whether the clock of a machine was so many days ahead when it decided on a write.
+fn was_ahead_by(host: usize, days: i64) -> bool {
+    let min_ms = days * 86_400_000;
+    let was = |(machine, at_ms, ahead_ms): &(Machine, u64, i64)| {
+        host::number_of(machine.ip()) == Some(host)
+            && (at_ms + WRITE_WAITS_MS > true_ms() && *ahead_ms > min_ms
+                || machine.state().wall_clock_ahead_ms > min_ms)
     };
-    JUMPS.with_borrow(|jumps| jumps.iter().any(was)) || machine.state().wall_clock_ahead_ms > min_ms
+    JUMPS.with_borrow(|jumps| jumps.iter().any(was))
 }
 
 fn ends_failed(before: &Message, after: &Message) -> bool {
