@@ -11,7 +11,7 @@ use posthouse_simulated_machine::{now_ms, true_ms};
 
 use super::reach::{self, Effect, OLD_DATA};
 use crate::faults::Kind;
-use crate::host::Host;
+use crate::host::{Host, Identity};
 use crate::journal::{count, excuse, fail};
 use crate::outside::administrator::{Error, admin};
 use crate::outside::{DEFAULT_PORT, devices, number_in};
@@ -28,6 +28,7 @@ const ALL: u32 = 10_000;
 thread_local! {
     static WORLD: Cell<Option<&'static World>> = const { Cell::new(None) };
     static EVENTS: RefCell<Vec<Event>> = const { RefCell::new(Vec::new()) };
+    static REMOVED: RefCell<Vec<Identity>> = const { RefCell::new(Vec::new()) };
     static ATTEMPTS: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -46,6 +47,8 @@ struct Event {
     fact: Fact,
     host: usize,
     cluster_id: String,
+    /// The node was removed by force before it.
+    is_removed: bool,
     true_ms: u64,
     /// Its earliest and latest time by the clock of the node.
     clock_ms: (i64, i64),
@@ -67,9 +70,18 @@ type Gaps = [Vec<v1::RecordGap>; 4];
 
 fn note(fact: Fact, host: usize, took_ms: u64, now_ms: i64) {
     let Some(machine) = WORLD.get().map(|world| &world.hosts[host]) else { return };
-    let cluster_id = machine.identity().map(|one| one.cluster_id).unwrap_or_default();
+    let identity = machine.identity();
+    let is_removed = identity.as_ref().is_some_and(|one| REMOVED.with_borrow(|removed| removed.contains(one)));
+    let cluster_id = identity.map(|one| one.cluster_id).unwrap_or_default();
     let clock_ms = (now_ms - took_ms.cast_signed() * 11 / 10, now_ms);
-    EVENTS.with_borrow_mut(|events| events.push(Event { fact, host, cluster_id, true_ms: true_ms(), clock_ms }));
+    EVENTS.with_borrow_mut(|events| {
+        events.push(Event { fact, host, cluster_id, is_removed, true_ms: true_ms(), clock_ms })
+    });
+}
+
+/// The node runs on, and learns of its removal later.
+pub(crate) fn on_forced_removal(identity: Option<Identity>) {
+    REMOVED.with_borrow_mut(|removed| removed.extend(identity));
 }
 
 pub(super) fn on_acknowledged(number: usize, host: usize) {
@@ -223,8 +235,9 @@ fn complete(world: &World, host: &Host, answer: &Answer, gaps: &Gaps) {
             count("records missing in a named gap", 1);
         } else if world.plan.count(Kind::ClockJumps) + world.plan.count(Kind::ClockDrifts) > 0 {
             excuse("a wrong clock has moved a record or a gap");
-        } else if gaps.iter().filter(is_of_node).any(|gap| gap.cause == "removed" && gap.to < to)
-            && is_after(&[Effect::Forgets, Effect::Leaves, Effect::BeginsAgain])
+        } else if event.is_removed
+            || gaps.iter().filter(is_of_node).any(|gap| gap.cause == "removed" && gap.to < to)
+                && is_after(&[Effect::Forgets, Effect::Leaves, Effect::BeginsAgain])
         {
             excuse("a node has recorded something after its removal");
         } else if world.plan.count(Kind::IgnoredSyncs) > 0

@@ -7,7 +7,7 @@ use posthouse_simulated_machine::true_ms;
 use super::{FOR_GOOD, Kind, Strike, rolling};
 use crate::checks::orders::{self, Order};
 use crate::checks::signals::{self, Signal};
-use crate::checks::{places, single};
+use crate::checks::{places, records, single};
 use crate::host::Host;
 use crate::outside::administrator::{self, Error, admin, local, member};
 use crate::outside::devices::{self, Mail};
@@ -61,7 +61,9 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
         }
         Kind::RemoveByForce => {
             let _alone = world.administrator.lock().await;
+            let identity = host.identity();
             strike.remove(true).await?;
+            records::on_forced_removal(identity);
             sleep(lasts_ms).await;
             administrator::join(world, host).await?;
         }
