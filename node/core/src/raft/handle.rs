@@ -320,7 +320,7 @@ impl RaftHandle {
             Ok::<_, StoreError>((store, machine, view, must_catch_up, is_removed))
         })
         .await?;
-        let peers = Peers::new(&options);
+        let peers = Peers::new(&options, view.clone());
         let weak = Arc::downgrade(&store);
         let stopped = |error: &dyn std::fmt::Display| RaftError::Stopped(error.to_string());
         let mut log = LogStore::new(store);
@@ -595,7 +595,7 @@ impl RaftHandle {
     pub(super) async fn note_removal(&self, is_alone: bool) {
         let voters = self.status().voters;
         let others: Vec<u64> = voters.into_iter().filter(|id| *id != self.inner.node_id).collect();
-        let generation = self.current_view().state.facts.as_ref().map_or(0, |facts| facts.generation);
+        let generation = self.inner.peers.generation().unwrap_or(0);
         let is_refused = self.inner.peers.contacts().is_removed(&others, generation, is_alone);
         if !(is_refused || self.is_removed_here()) || self.inner.is_removed.swap(true, Ordering::Relaxed) {
             return;

@@ -1,6 +1,7 @@
 //! Tests with complete members that leave, are replaced, move, or go on alone.
 #![allow(clippy::unwrap_used)]
 
+use std::path::Path;
 use std::time::Duration;
 
 use posthouse_policy::state::{AuditRecord, Change, Command, MemberRole, Outcome};
@@ -98,16 +99,9 @@ fn two_members_that_moved_together_find_the_leader() {
     assert_equal_digests(&nodes);
 }
 
-#[test]
-fn a_survivor_goes_on_alone_and_the_others_are_shut_out() {
-    let (dirs, rebuilt, fresh) = (dirs(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let mut nodes = three(&dirs);
-    let last = applied(&nodes[0], put_domain("before.example")).revision;
-    wait_for_revision(&nodes, last);
-    let others: Vec<_> = nodes.split_off(1).into_iter().map(|node| (node.id, node.name.clone(), node.kill())).collect();
-    let address = nodes.pop().unwrap().stop();
-
-    let salvaged = salvage(dirs[0].path(), &dirs[0].path().join("raft.confirmed"), CLUSTER, 1).unwrap();
+/// Rebuilds the data of n1, which has the revision `last`. Returns the index at which the new log begins.
+fn recover_n1(dir: &Path, rebuilt: &Path, last: u64) -> u64 {
+    let salvaged = salvage(dir, &dir.join("raft.confirmed"), CLUSTER, 1).unwrap();
     assert!(salvaged.last.index >= last);
     let position = salvaged.last.after_rebuild();
     let record = AuditRecord {
@@ -120,11 +114,23 @@ fn a_survivor_goes_on_alone_and_the_others_are_shut_out() {
         reason: String::new(),
     };
     let state = salvaged.state.rebuilt_with(salvaged.state.members[&1].value.clone(), record);
-    write_rebuilt(rebuilt.path(), &rebuilt.path().join("raft.confirmed"), 1, &state, position).unwrap();
+    write_rebuilt(rebuilt, &rebuilt.join("raft.confirmed"), 1, &state, position).unwrap();
+    position.index
+}
 
+#[test]
+fn a_survivor_goes_on_alone_and_the_others_are_shut_out() {
+    let (dirs, rebuilt, fresh) = (dirs(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut nodes = three(&dirs);
+    let last = applied(&nodes[0], put_domain("before.example")).revision;
+    wait_for_revision(&nodes, last);
+    let others: Vec<_> = nodes.split_off(1).into_iter().map(|node| (node.id, node.name.clone(), node.kill())).collect();
+    let address = nodes.pop().unwrap().stop();
+
+    let first_index = recover_n1(dirs[0].path(), rebuilt.path(), last);
     let survivor = TestNode::start(1, "n1", bind(Some(address)), rebuilt.path(), LogLimits::default());
     let next = applied(&survivor, put_domain("alone.example")).revision;
-    assert!(next > position.index, "revisions only grow");
+    assert!(next > first_index, "revisions only grow");
     // The old majority returns and would be a cluster of its own.
     let old: Vec<TestNode> = others.into_iter().map(|(id, name, address)| restart(id, &name, address, &dirs)).collect();
     wait_until("both know that they are out", || old.iter().all(|node| node.handle.status().is_removed));
@@ -135,6 +141,33 @@ fn a_survivor_goes_on_alone_and_the_others_are_shut_out() {
     wait_for_revision(&both, next);
     assert_equal_digests(&both);
     assert!(both[1].handle.view().borrow().state.domains.contains_key("before.example"));
+}
+
+#[test]
+fn members_that_the_survivor_never_knew_are_shut_out() {
+    let (dirs, [rebuilt, fourth, fifth]) = (dirs(), dirs());
+    let mut old = three(&dirs);
+    let last = applied(&old[0], put_domain("before.example")).revision;
+    wait_for_revision(&old, last);
+    let address = old.remove(0).stop();
+    // Both other voters are replaced, so the survivor cannot know whichever of them leads.
+    for (name, dir) in [("n4", &fourth), ("n5", &fifth)] {
+        let joined = join(&old[0], name, dir.path(), LogLimits::default());
+        wait_until("it votes", || joined.handle.status().voters.contains(&joined.id));
+        let known = old.remove(0);
+        applied(&joined, remove(&known.name));
+        wait_until("the known member has left", || !joined.handle.status().voters.contains(&known.id));
+        wait_until("it has learned that", || known.handle.status().is_removed);
+        old.push(joined);
+    }
+    applied(&old[0], put_domain("lost.example"));
+
+    recover_n1(dirs[0].path(), rebuilt.path(), last);
+    let survivor = TestNode::start(1, "n1", bind(Some(address)), rebuilt.path(), LogLimits::default());
+    wait_until("both know that they are out", || old.iter().all(|node| node.handle.status().is_removed));
+    applied(&survivor, put_domain("alone.example"));
+    assert!(survivor.handle.status().is_leader());
+    assert!(!survivor.handle.view().borrow().state.domains.contains_key("lost.example"));
 }
 
 #[test]

@@ -11,10 +11,12 @@ use openraft::error::{
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{OptionalSend, Snapshot};
+use posthouse_policy::state::StateView;
 use posthouse_proto::v1::peer_client::PeerClient;
 use posthouse_proto::v1::{self as pb, snapshot_part::Part};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::run_blocking;
+use tokio::sync::watch;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
@@ -66,10 +68,11 @@ pub(crate) struct Peers {
     address: Arc<str>,
     seed_addresses: Arc<[String]>,
     contacts: Arc<Mutex<Contacts>>,
+    view: watch::Receiver<Arc<StateView>>,
 }
 
 impl Peers {
-    pub(crate) fn new(options: &RaftOptions) -> Self {
+    pub(crate) fn new(options: &RaftOptions, view: watch::Receiver<Arc<StateView>>) -> Self {
         let backoff = options.heartbeat;
         Self {
             dialer: Arc::clone(&options.dialer),
@@ -80,7 +83,13 @@ impl Peers {
             address: options.address.as_str().into(),
             seed_addresses: options.seed_addresses.iter().filter(|seed| **seed != options.address).cloned().collect(),
             contacts: Arc::default(),
+            view,
         }
+    }
+
+    /// How often this member's cluster was rebuilt; `None` until it has a state.
+    pub(in crate::raft) fn generation(&self) -> Option<u64> {
+        self.view.borrow().state.facts.as_ref().map(|facts| facts.generation)
     }
 
     pub(super) fn dialer(&self) -> &dyn Dial {
@@ -145,8 +154,12 @@ impl Peers {
         mut client: PeerClient<Channel>,
         timeout: Duration,
     ) -> Result<pb::MemberStatusReply, Status> {
-        let request =
-            pb::MemberStatusRequest { from: self.node_id, address: self.address.to_string(), ..Default::default() };
+        let request = pb::MemberStatusRequest {
+            from: self.node_id,
+            address: self.address.to_string(),
+            generation: self.generation(),
+            ..Default::default()
+        };
         with_deadline(timeout, client.member_status(with_timeout(request, timeout))).await
     }
 
@@ -282,6 +295,7 @@ impl RaftNetwork<TypeConfig> for PeerNetwork {
             cluster_id: self.peers.cluster_id.to_string(),
             confirmed_ms_ago: Some(confirmed_ms_ago),
             address: self.peers.address.to_string(),
+            generation: self.peers.generation(),
         };
         let timeout = option.hard_ttl();
         let mut client = self.client();
@@ -308,6 +322,7 @@ impl RaftNetwork<TypeConfig> for PeerNetwork {
             last_log: rpc.last_log_id.as_ref().map(codec::log_ident),
             cluster_id: self.peers.cluster_id.to_string(),
             address: self.peers.address.to_string(),
+            generation: self.peers.generation(),
         };
         let timeout = option.hard_ttl();
         let mut client = self.client();
@@ -337,6 +352,7 @@ impl RaftNetwork<TypeConfig> for PeerNetwork {
             membership_log: meta.last_membership.log_id().as_ref().map(codec::log_ident),
             membership: Some(codec::membership_config(meta.last_membership.membership())),
             snapshot_id: meta.snapshot_id.clone(),
+            generation: self.peers.generation(),
             cluster_id: self.peers.cluster_id.to_string(),
         };
         let head = stream::iter([pb::SnapshotPart { part: Some(Part::Header(header)) }]);
@@ -362,8 +378,9 @@ impl RaftNetwork<TypeConfig> for PeerNetwork {
         );
         let reply = tokio::select! {
             closed = cancel => return Err(closed.into()),
-            reply = call => reply.map_err(|status| StreamingError::Unreachable(Unreachable::new(&status)))?,
+            reply = call => reply.inspect_err(|status| self.peers.read_refusal(Some(self.id), status)),
         };
+        let reply = reply.map_err(|status| StreamingError::Unreachable(Unreachable::new(&status)))?;
         match reply.vote {
             Some(vote) => Ok(SnapshotResponse::new(codec::vote(&vote))),
             None => Err(StreamingError::Unreachable(Unreachable::new(&codec::CodecError::Missing("vote")))),

@@ -55,6 +55,22 @@ struct Caller {
     key: String,
 }
 
+/// What a caller says about itself.
+#[derive(Clone, Copy)]
+struct Claim {
+    from: u64,
+    generation: Option<u64>,
+}
+
+impl Claim {
+    /// Whether the caller was removed, or the cluster was rebuilt without it. The id alone does not show a rebuild: the
+    /// caller may have joined after the last change that the survivor or the backup had.
+    fn is_former(self, view: &StateView) -> bool {
+        let generations = self.generation.zip(view.state.facts.as_ref());
+        view.state.was_removed(self.from) || generations.is_some_and(|(claimed, facts)| claimed < facts.generation)
+    }
+}
+
 fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     match request.extensions().get::<PeerInfo>() {
         Some(PeerInfo { identity: PeerIdentity::Node { name }, key, .. }) => {
@@ -73,17 +89,17 @@ fn missing(what: &'static str) -> Status {
     invalid(&CodecError::Missing(what))
 }
 
-/// Whether the calling node may act as the Raft member `from`.
+/// Whether the calling node may act as the Raft member that it claims to be.
 ///
 /// A node without any state accepts every node certificate of its cluster. An id greater than all known ones is
 /// accepted too, because ids are never reused: otherwise a member that was away would reject a newer leader that could
-/// bring it up to date. The id of a removed member is refused.
-fn may_speak_as(view: &StateView, in_group: Option<&str>, from: u64, caller: &Caller) -> bool {
-    match (view.state.members.get(&from), in_group) {
+/// bring it up to date. A former member is refused.
+fn may_speak_as(view: &StateView, in_group: Option<&str>, claim: Claim, caller: &Caller) -> bool {
+    match (view.state.members.get(&claim.from), in_group) {
         (Some(member), _) => member.value.name == caller.name && member.value.has_key(&caller.key),
         // It was removed and takes part until the group has changed.
         (None, Some(known)) => known == caller.name,
-        (None, None) => !view.state.was_removed(from),
+        (None, None) => !claim.is_former(view),
     }
 }
 
@@ -95,16 +111,17 @@ impl PeerService {
         Err(Status::permission_denied("this member belongs to another cluster"))
     }
 
-    fn admit_raft<T>(&self, request: &Request<T>, from: u64, cluster_id: &str) -> Result<(), Status> {
+    fn admit_raft<T>(&self, request: &Request<T>, claim: Claim, cluster_id: &str) -> Result<(), Status> {
         self.check_cluster(cluster_id)?;
-        self.admit_as(&caller(request)?, from)
+        self.admit_as(&caller(request)?, claim)
     }
 
-    fn admit_as(&self, caller: &Caller, from: u64) -> Result<(), Status> {
+    fn admit_as(&self, caller: &Caller, claim: Claim) -> Result<(), Status> {
+        let from = claim.from;
         let node = self.handle.node(from);
         let in_group = node.as_ref().map(|node| node.name.as_str());
         let view = self.handle.current_view();
-        if may_speak_as(&view, in_group, from, caller) {
+        if may_speak_as(&view, in_group, claim, caller) {
             // Until the group has changed, the member that this node has replaced is called at the same address.
             if from == self.handle.node_id() {
                 return Err(Status::failed_precondition("a member does not follow itself"));
@@ -112,25 +129,24 @@ impl PeerService {
             return Ok(());
         }
         tracing::debug!(caller.name, from, "refused a node that is not this member");
-        Err(refusal(&view, from, &caller.name))
+        Err(refusal(&view, claim, &caller.name))
     }
 
-    /// The name of the calling member. Without any state, every node certificate is accepted. `from`: its id, if the
-    /// request has it.
-    fn admit_member<T>(&self, request: &Request<T>, from: Option<u64>) -> Result<String, Status> {
+    /// The name of the calling member. Without any state, every node certificate is accepted.
+    fn admit_member<T>(&self, request: &Request<T>, claim: Option<Claim>) -> Result<String, Status> {
         let caller = caller(request)?;
         let view = self.handle.current_view();
         if view.state.facts.is_none() || view.state.is_member(&caller.name, &caller.key) {
             return Ok(caller.name);
         }
-        let Some(from) = from else { return Err(Status::permission_denied("not a member of this cluster")) };
-        Err(refusal(&view, from, &caller.name))
+        let Some(claim) = claim else { return Err(Status::permission_denied("not a member of this cluster")) };
+        Err(refusal(&view, claim, &caller.name))
     }
 }
 
-/// Refuses a node that is not the member `from`. If that one was removed, the caller learns it.
-fn refusal(view: &StateView, from: u64, name: &str) -> Status {
-    if from == 0 || !view.state.was_removed(from) {
+/// Refuses a node that is not the member that it claims to be. A former member learns that it was removed.
+fn refusal(view: &StateView, claim: Claim, name: &str) -> Status {
+    if claim.from == 0 || !claim.is_former(view) {
         return Status::permission_denied("the certificate belongs to no member with this id");
     }
     let mut status = Status::permission_denied("this node was removed from the cluster");
@@ -176,7 +192,8 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::AppendEntriesRequest>,
     ) -> Result<Response<pb::AppendEntriesReply>, Status> {
-        self.admit_raft(&request, request.get_ref().from, &request.get_ref().cluster_id)?;
+        let &pb::AppendEntriesRequest { from, generation, ref cluster_id, .. } = request.get_ref();
+        self.admit_raft(&request, Claim { from, generation }, cluster_id)?;
         let message = request.into_inner();
         self.handle.note_address(message.from, &message.address);
         let ago_ms = message.confirmed_ms_ago.unwrap_or(0);
@@ -218,7 +235,8 @@ impl Peer for PeerService {
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
-        self.admit_raft(&request, request.get_ref().from, &request.get_ref().cluster_id)?;
+        let &pb::VoteRequest { from, generation, ref cluster_id, .. } = request.get_ref();
+        self.admit_raft(&request, Claim { from, generation }, cluster_id)?;
         let message = request.into_inner();
         self.handle.note_address(message.from, &message.address);
         if self.handle.must_catch_up() {
@@ -276,9 +294,9 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::MemberStatusRequest>,
     ) -> Result<Response<pb::MemberStatusReply>, Status> {
-        let &pb::MemberStatusRequest { from, ref address, ref process, ref disk } = request.get_ref();
+        let &pb::MemberStatusRequest { from, generation, ref address, ref process, ref disk } = request.get_ref();
         let inner = &self.handle.inner;
-        let name = self.admit_member(&request, Some(from))?;
+        let name = self.admit_member(&request, Some(Claim { from, generation }))?;
         if let Some(process) = process.as_ref().filter(|_| from == inner.node_id && name == inner.node_name) {
             let peer = request.extensions().get::<PeerInfo>();
             inner.clones.note_call(process, peer.map_or("", |peer| peer.from.as_str()));
@@ -329,7 +347,7 @@ impl Peer for PeerService {
 
     async fn take_lead(&self, request: Request<pb::TakeLeadRequest>) -> Result<Response<pb::TakeLeadReply>, Status> {
         let &pb::TakeLeadRequest { from, ref cluster_id, term } = request.get_ref();
-        self.admit_raft(&request, from, cluster_id)?;
+        self.admit_raft(&request, Claim { from, generation: None }, cluster_id)?;
         let status = self.handle.status();
         if (status.leader, status.term) != (Some(from), term) {
             return Err(Status::failed_precondition("the caller does not lead this member"));
@@ -365,7 +383,7 @@ impl PeerService {
             return Err(missing("snapshot header"));
         };
         self.check_cluster(&header.cluster_id)?;
-        self.admit_as(caller, header.from)?;
+        self.admit_as(caller, Claim { from: header.from, generation: header.generation })?;
         let vote = codec::vote(header.vote.as_ref().ok_or_else(|| missing("vote"))?);
         let meta = SnapshotMeta {
             last_log_id: header.last_log.as_ref().map(codec::log_id),
@@ -419,7 +437,8 @@ mod tests {
     }
 
     fn may(view: &StateView, in_group: Option<&str>, from: u64, name: &str) -> bool {
-        may_speak_as(view, in_group, from, &Caller { name: name.to_owned(), key: "its key".to_owned() })
+        let claim = Claim { from, generation: None };
+        may_speak_as(view, in_group, claim, &Caller { name: name.to_owned(), key: "its key".to_owned() })
     }
 
     #[test]
@@ -444,6 +463,14 @@ mod tests {
         assert!(may(&view, None, 2, "n2"), "given out after what we know");
         assert!(!may(&view, Some("n2"), 2, "n9"));
         assert!(!may(&view, None, 0, "n0"), "below the next id and not a member: gone");
+    }
+
+    #[test]
+    fn only_an_earlier_generation_makes_a_new_id_a_former_member() {
+        let mut view = view_of_one_member();
+        std::sync::Arc::make_mut(view.state.facts.as_mut().unwrap()).generation = 1;
+        let is_former = |generation| Claim { from: 9, generation }.is_former(&view);
+        assert_eq!([Some(0), Some(1), Some(2), None].map(is_former), [true, false, false, false]);
     }
 
     #[test]
