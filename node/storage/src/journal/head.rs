@@ -77,6 +77,8 @@ impl Head {
 pub struct Replica {
     /// The disk has each entry up to its position, or a later entry with the same key, or has deleted the entry.
     pub head: Head,
+    /// The highest number that was stored. After half a pull it is beyond the position.
+    pub highest: u64,
     pub deleted: BTreeMap<Kind, Deleted>,
     /// Number and bytes of the entries.
     pub sizes: BTreeMap<Kind, (u64, u64)>,

@@ -275,6 +275,7 @@ impl JournalStore {
         }
         let size = replica.sizes.entry(*kind).or_default();
         *size = (size.0 + 1, size.1 + entry_bytes(key, value));
+        replica.highest = replica.highest.max(number);
         Ok(())
     }
 

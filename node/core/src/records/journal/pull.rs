@@ -53,6 +53,12 @@ pub(super) enum LinkState {
 }
 
 impl Link {
+    /// Whether the member answers, and has all entries of a journal up to a number.
+    fn can_send(&self, id: JournalId, number: u64) -> bool {
+        matches!(self.state, LinkState::Current(_) | LinkState::Behind(GapCause::Fetching))
+            && self.offers.get(&id).is_some_and(|offer| offer.head.position >= number)
+    }
+
     /// Returns when the member has pulled from this node.
     pub(super) fn ask_to_pull(&self) -> impl Future<Output = Result<(), Status>> + use<> {
         let (mut client, is_slow) = (self.client.clone(), self.is_slow);
@@ -98,6 +104,8 @@ struct Puller {
     /// The last change of the member's replicas that it has told.
     seen: u64,
     pulls: BTreeMap<JournalId, Pull>,
+    /// The highest number that the member offered when the last pull of each journal began.
+    requested: BTreeMap<JournalId, u64>,
 }
 
 /// The pull of one journal, which may take many replies. Replaced entries leave holes in the numbers, so half a pull
@@ -114,12 +122,12 @@ impl Puller {
     fn start(journal: &Arc<Journal>, name: &str, address: &str, scope: &Scope) -> Scope {
         let client = JournalsClient::new(journal.deps.dialer.own_channel(address, name))
             .max_decoding_message_size(REPLY_BYTES_MAX);
-        let (offers, fetching, pulls) = Default::default();
+        let (offers, fetching, pulls, requested) = Default::default();
         let link =
             Link { client: client.clone(), state: LinkState::Silent, answered: 0, is_slow: false, offers, fetching };
         journal.links.send_modify(|links| drop(links.insert(name.to_owned(), link)));
-        let puller =
-            Self { journal: Arc::clone(journal), name: name.to_owned(), client, source: 0, own: 0, seen: 0, pulls };
+        let (journal, name) = (Arc::clone(journal), name.to_owned());
+        let puller = Self { journal, name, client, source: 0, own: 0, seen: 0, pulls, requested };
         let task = scope.child();
         let ended = task.clone();
         scope.spawn(async move {
@@ -166,6 +174,7 @@ impl Puller {
         let own = self.journal.opened().map_or(0, |(_, id)| id);
         if std::mem::replace(&mut self.own, own) != own {
             self.pulls.clear();
+            self.requested.clear();
         }
         self.plan(true);
         let mut wanted: Vec<_> =
@@ -181,6 +190,7 @@ impl Puller {
         };
         let is_new = std::mem::replace(&mut self.source, reply.source) != reply.source;
         self.pulls.retain(|_, _| !is_new);
+        self.requested.retain(|_, _| !is_new);
         self.seen = reply.seen;
         let offers: Vec<Replica> = reply.replicas.iter().filter_map(|json| serde_json::from_slice(json).ok()).collect();
         self.change_link(|link| {
@@ -253,13 +263,19 @@ impl Puller {
                 with_running
             } else {
                 let is_running = others().any(|link| link.state == LinkState::Current(*id) && !link.is_slow);
-                (refetches || offer.head.revision > before.head.revision && !is_running && !offer.is_spent(now_ms))
+                // What is left of half a pull moves no position. It is fetched once, unless a member has all of it.
+                let has_remnant = offer.highest > before.head.position
+                    && self.requested.get(id) < Some(&offer.highest)
+                    && !others().any(|link| link.can_send(*id, offer.highest));
+                let has_more = offer.head.revision > before.head.revision || has_remnant;
+                (refetches || has_more && !is_running && !offer.is_spent(now_ms))
                     && self.pulls.len() < WANTED_MAX
                     && !others().any(|link| link.fetching.contains(id))
             };
-            if is_wanted {
+            if is_wanted && !self.pulls.contains_key(id) {
                 let after = if refetches { 0 } else { before.head.position };
-                self.pulls.entry(*id).or_insert(Pull { after, next: after, before, target: None });
+                self.pulls.insert(*id, Pull { after, next: after, before, target: None });
+                self.requested.insert(*id, offer.highest);
             }
         }
     }
