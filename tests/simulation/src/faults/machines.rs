@@ -20,6 +20,7 @@ use crate::world::sleep;
 
 const DAY_MS: i64 = 86_400_000;
 const BURST_MESSAGES: usize = 12;
+const PULL_WAIT_MS: u64 = 20_000;
 /// From the stop of a machine until its node starts without its volume.
 const REBOOT_MS: u64 = 2_000;
 /// The free space of each disk when a flood begins, and what each record of a message of the flood takes of it.
@@ -53,6 +54,16 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
         }
         Kind::HideVolume => strike.hide_volume().await,
         Kind::Destroy => strike.while_down(|host| host.replace("", None)).await,
+        Kind::DestroyInPull => {
+            let until_ms = true_ms() + PULL_WAIT_MS;
+            while !world.nodes().iter().any(has_half_a_pull) {
+                if true_ms() > until_ms {
+                    return Err("no pull took a second reply".to_owned());
+                }
+                sleep(2).await;
+            }
+            strike.while_down(|host| host.replace("", None)).await;
+        }
         Kind::NewSpool => strike.while_down(|host| host.replace("spool", None)).await,
         Kind::Repair => strike.while_down(Host::repair_spool).await,
         Kind::Stop => {
@@ -155,6 +166,16 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
         _ => procedures::strike(strike).await?,
     }
     Ok(())
+}
+
+/// Whether a replica on this machine has entries beyond its position.
+fn has_half_a_pull(host: &Host) -> bool {
+    let Some(journals) = stored::find(&host.dir().join("records")) else { return false };
+    let local = lock(&journals).live.family("default");
+    local
+        .range(b"r".to_vec()..b"s".to_vec())
+        .filter_map(|(_, value)| serde_json::from_slice::<serde_json::Value>(&value.bytes).ok())
+        .any(|replica| replica["highest"].as_u64() > replica["head"]["position"].as_u64())
 }
 
 fn start(host: &Host) {

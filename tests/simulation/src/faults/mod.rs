@@ -54,7 +54,7 @@ kinds! {
     MessageRots: Nothing, BadSector: Nothing, CopyRots: Nothing, FileRots: Nothing, RecordRots: Forgets,
     // No decision about mail reads the journals, so these excuse nothing but the crash.
     JournalsFail: Nothing, JournalsRot: Nothing, JournalsLost: Interrupts,
-    Destroy: Forgets, NewSpool: Forgets, Repair: Forgets, HideVolume: Forgets,
+    Destroy: Forgets, DestroyInPull: Forgets, NewSpool: Forgets, Repair: Forgets, HideVolume: Forgets,
     IgnoredSyncs: TurnsBack, LostWrites: TurnsBack, OldSpool: TurnsBack, OldDirectory: TurnsBack, Clone: TurnsBack,
 
     Cut: InterruptsAll, Isolate: Interrupts, Reset: Interrupts, SlowLink: InterruptsAll, ClockJumps: Nothing,
@@ -79,6 +79,8 @@ impl Kind {
             Resend | ResendElsewhere | Purge | SmallBound => keeps_failed,
             CopyRots | Cut | Isolate | SlowLink | MoveQueue | Remove | RemoveByForce => nodes > 1,
             JoinAgain => nodes > 2,
+            // It needs the long pull that its story prepares.
+            DestroyInPull => false,
             _ => !self.is_rolling() || nodes > 2,
         }
     }
@@ -101,7 +103,7 @@ impl Kind {
         use Kind::*;
         matches!(self, Crash | Stop | PowerCut | Pause | Suspend | Isolate | Destroy | NewSpool | Repair | HideVolume)
             || matches!(self, SyncsHang | RaftFails | BothStoresFail | DiskIsFull | IgnoredSyncs | LostWrites)
-            || self == JournalsLost
+            || matches!(self, JournalsLost | DestroyInPull)
     }
 }
 

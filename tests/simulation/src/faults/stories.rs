@@ -570,4 +570,20 @@ pub(crate) const STORIES: &[Story] = &[
         ],
         ..ANY
     },
+    Story {
+        name: "a disk is lost while its journal is fetched",
+        nodes: &[3],
+        steps: &[
+            (0, Isolate, Hero, 24),
+            (2, Burst, Hero, 0),
+            (5, Burst, Hero, 0),
+            (8, Burst, Hero, 0),
+            (11, Burst, Hero, 0),
+            (14, Burst, Hero, 0),
+            (20, Isolate, Next(1), 15),
+            (22, DestroyInPull, Hero, 2),
+        ],
+        connectors: Some(&[Off]),
+        ..ANY
+    },
 ];
