@@ -122,8 +122,9 @@ impl Replica {
                 self.deleted.extend(source.deleted.get_key_value(&kind));
             }
         }
+        // Only a position that moves would claim the entries that the source has deleted.
         for (kind, deleted) in source.deleted {
-            if deleted.number > self.head.position {
+            if deleted.number.min(source.head.position) > self.head.position {
                 self.note_deleted(kind, deleted);
             }
         }

@@ -61,6 +61,19 @@ fn a_deletion_is_passed_on_until_it_is_fetched_again() {
 }
 
 #[test]
+fn a_deletion_in_a_remnant_is_not_passed_on() {
+    let [(writer, _a), (half, _b), (other, _c)] = [open(), open(), open()];
+    writer.append(&mut head(1, "n1"), &[counter(1, 10), counter(2, 20)]).unwrap();
+    pull(&half, &writer, 0, 1);
+    pull(&other, &half, 0, usize::MAX);
+    let oldest = half.oldest(Kind::USAGE, i64::MAX, 1, |_, _| false).unwrap();
+    half.delete(Kind::USAGE, &oldest, Some(GapCause::DiskFull)).unwrap();
+    pull(&other, &half, 0, usize::MAX);
+    let replica = other.replica(1).unwrap();
+    assert_eq!((values(&other), replica.highest, replica.head.position, replica.deleted.len()), (vec![10], 1, 0, 0));
+}
+
+#[test]
 fn the_newest_entry_of_an_object_can_be_spared() {
     let (store, _dir) = open();
     for (id, entries) in [
