@@ -218,6 +218,7 @@ fn missing(answer: &Answer) -> Vec<Event> {
 fn complete(world: &World, host: &Host, answer: &Answer, gaps: &Gaps) {
     let cluster_id = host.identity().map(|one| one.cluster_id).unwrap_or_default();
     for event in missing(answer).into_iter().filter(|event| event.cluster_id == cluster_id) {
+        let gaps_of_counts = &gaps[1];
         let gaps = &gaps[match event.fact {
             Fact::Tracked(_) => 0,
             Fact::Counted(_) => 1,
@@ -228,6 +229,11 @@ fn complete(world: &World, host: &Host, answer: &Answer, gaps: &Gaps) {
             gap.node.is_empty() || gap.cause == "unreadable" || gap.node == world.hosts[event.host].name
         };
         let (from, to) = (rfc3339(event.clock_ms.0), rfc3339(event.clock_ms.1));
+        // After a crash only the spool has the tracking of that time.
+        let is_in_crash = gaps_of_counts
+            .iter()
+            .filter(is_of_node)
+            .any(|gap| gap.cause == "crash" && gap.from <= to && gap.to >= from);
         let faults = reach::since(event.true_ms);
         let is_after =
             |effects: &[Effect]| faults.iter().any(|one| one.is_on(event.host) && effects.contains(&one.effect));
@@ -240,7 +246,7 @@ fn complete(world: &World, host: &Host, answer: &Answer, gaps: &Gaps) {
                 && is_after(&[Effect::Forgets, Effect::Leaves, Effect::BeginsAgain])
         {
             excuse("a node has recorded something after its removal");
-        } else if world.plan.count(Kind::IgnoredSyncs) > 0
+        } else if (world.plan.count(Kind::IgnoredSyncs) > 0 || world.plan.count(Kind::OldSpool) > 0 && is_in_crash)
             && matches!(event.fact, Fact::Tracked(_))
             && is_after(&[Effect::TurnsBack])
         {
