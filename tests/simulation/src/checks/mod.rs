@@ -5,7 +5,7 @@ pub(crate) mod orders;
 pub(crate) mod places;
 pub(crate) mod reach;
 pub(crate) mod records;
-mod repeats;
+pub(crate) mod repeats;
 pub(crate) mod rights;
 pub(crate) mod signals;
 pub(crate) mod single;

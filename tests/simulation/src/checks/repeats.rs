@@ -1,12 +1,32 @@
 //! The checks *one* and *twice*: two nodes never deliver at the same time, and each repeated delivery has a cause that
 //! `docs/durability.md` or `docs/internals/replication.md` names.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
 use posthouse_simulated_machine::true_ms;
 
 use super::reach::{self, Effect, RECORDED_MS, SETTLED_MS, Struck};
 use super::{Arrival, Message, message, with_message};
 use crate::host;
 use crate::journal::{self, excuse, fail};
+
+/// The delivery lease, on a clock that is a tenth slow.
+const LEASE_MS: u64 = 3_340;
+
+thread_local! {
+    /// When each machine was last removed by force.
+    static REMOVED_MS: RefCell<BTreeMap<usize, u64>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+pub(crate) fn on_forced_removal(host: usize) {
+    REMOVED_MS.with_borrow_mut(|removed| removed.insert(host, true_ms()));
+}
+
+/// Whether a node was removed by force so lately that it may still have its lease.
+fn has_last_lease(host: usize) -> bool {
+    REMOVED_MS.with_borrow(|removed| removed.get(&host).is_some_and(|at_ms| true_ms() <= at_ms + LEASE_MS))
+}
 
 #[derive(Clone, Copy)]
 pub(super) struct Delivery {
@@ -35,6 +55,8 @@ pub(super) fn on_end_of_mail_data(number: usize, host: usize) {
         excuse("two nodes deliver what an administrator has released from quarantine");
     } else if !message.wants_copy && message.faults_on(host) > 0 && !super::is_story_alone() {
         excuse("a node starts again with a disk that another node has read");
+    } else if has_last_lease(host) && !super::is_story_alone() {
+        excuse("a node that was removed by force delivers until its lease ends");
     } else {
         let (name, later) = (host::name(host), host::name(later));
         fail("one", Some(number), &format!("is sent by {name} after {later} has become its owner"));

@@ -7,7 +7,7 @@ use posthouse_simulated_machine::true_ms;
 use super::{FOR_GOOD, Kind, Strike, rolling};
 use crate::checks::orders::{self, Order};
 use crate::checks::signals::{self, Signal};
-use crate::checks::{places, records, single};
+use crate::checks::{places, records, repeats, single};
 use crate::host::Host;
 use crate::outside::administrator::{self, Error, admin, local, member};
 use crate::outside::devices::{self, Mail};
@@ -64,6 +64,7 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Error> {
             let identity = host.identity();
             strike.remove(true).await?;
             records::on_forced_removal(identity);
+            repeats::on_forced_removal(host.number);
             sleep(lasts_ms).await;
             administrator::join(world, host).await?;
         }
