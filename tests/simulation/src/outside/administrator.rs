@@ -321,8 +321,9 @@ pub(crate) async fn reset_connectors(world: &'static World) -> Result<(), Error>
 
 /// Takes a machine out of whatever cluster it is in.
 pub(crate) async fn leave(world: &'static World, host: &Host) -> Result<(), Error> {
-    let before = host.identity();
-    for round in 0..60 {
+    // On a disk that hangs, each round waits for the timeout of its call.
+    let (before, until_ms) = (host.identity(), true_ms() + 180_000);
+    for round in (0..60).take_while(|_| true_ms() < until_ms) {
         if !host.is_given_up.get() {
             host.start();
         }
