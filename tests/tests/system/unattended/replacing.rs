@@ -173,6 +173,11 @@ fn a_loss_is_named_until_it_is_settled() {
     let (mut farm, next_hop) = (Farm::formed(5), Farm::at(60, free_port()));
     [4, 5].into_iter().for_each(|node| farm.start(node));
     farm.healthy(5);
+    // A founder that is quicker than the next founder gives its copies to n1 at first. Two disks are then two losses.
+    until(START, "the copies of the first two members are on the next member", || {
+        let members = farm.ctl(1).try_json(&["cluster", "status"])?["members"].take();
+        (0..2).all(|index| members[index]["shadow"] == members[index + 1]["name"]).then_some(())
+    });
     farm.relay_to(next_hop);
     let promised = farm.fill(5, 20);
     let shadow = farm.shadow_of(1);
