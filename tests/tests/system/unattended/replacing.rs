@@ -226,3 +226,39 @@ fn one_copy_is_a_loss_too(farm: &mut Farm, node: u8) {
     ctl.says(&format!("node accept-loss n{node}"), 0, &["accepted"]);
     assert_eq!(farm.risk(node, "lost_disk"), None);
 }
+
+#[test]
+#[ignore = "extended: five nodes lose disks"]
+fn one_disk_of_a_pair_brings_back_the_messages_of_both() {
+    needs!("openssl");
+    let (mut farm, next_hop) = (Farm::formed(5), Farm::at(60, free_port()));
+    [4, 5].into_iter().for_each(|node| farm.start(node));
+    farm.healthy(5);
+    farm.relay_to(next_hop);
+    let ctl = farm.ctl(3);
+    // Drained nodes get no copies.
+    (3..=5).for_each(|node| drop(ctl.says(&format!("node drain n{node}"), 0, &[])));
+    until(START, "n1 and n2 have each other's copies", || {
+        (farm.shadow_of(1) == 2 && farm.shadow_of(2) == 1).then_some(())
+    });
+    let promised = farm.fill(2, 4);
+    (1..=2).for_each(|node| drop(ctl.says(&format!("node safe-to-destroy n{node} --wait 60s"), 0, &[])));
+    farm.running.clear();
+    (1..=2).for_each(|node| farm.unmount(node));
+    (1..=5).for_each(|node| farm.start(node));
+    (1..=2).for_each(|node| farm.is_ready(node));
+    farm.healthy(5);
+    ctl.says("status --strict", 1, &["messages of n1 may be lost", "messages of n2 may be lost"]);
+
+    farm.mount(1);
+    // Only the disk of n2 could tell which of its messages were delivered.
+    until(2 * START, "the messages of n2 wait for an administrator", || {
+        ctl.line("status").1.contains("n1 has 4 messages in quarantine").then_some(())
+    });
+    farm.healthy(5);
+    for message in ctl.json(&["queue", "quarantine", "list"])["messages"].as_array().unwrap() {
+        ctl.says(&format!("queue quarantine release {}", message["id"].as_str().unwrap()), 0, &[]);
+    }
+    farm.delivers(3, next_hop, &promised);
+    assert_eq!(farm.risk(3, "lost_disk"), None);
+}
