@@ -59,6 +59,19 @@ thread_local! {
     static AGREED_MS: Cell<u64> = const { Cell::new(0) };
     /// The cluster of the last status.
     static CLUSTER_ID: RefCell<String> = const { RefCell::new(String::new()) };
+    /// The machines that the cluster was rebuilt without, and the identities that they had.
+    static SHUT_OUT: RefCell<Vec<(usize, Identity)>> = const { RefCell::new(Vec::new()) };
+}
+
+/// The cluster begins again without `others`.
+pub(crate) fn on_rebuild(others: &[&Host]) {
+    SHUT_OUT.set(others.iter().filter_map(|host| Some((host.number, host.identity()?))).collect());
+}
+
+/// How many machines have an identity that no rebuild has ended.
+pub(crate) fn count_members(world: &World) -> usize {
+    let identities = world.nodes().iter().filter_map(|host| Some((host.number, host.identity()?)));
+    identities.filter(|identity| !SHUT_OUT.with_borrow(|ended| ended.contains(identity))).count()
 }
 
 /// Whether `status --strict` exits with 0.
@@ -76,6 +89,8 @@ pub(crate) fn is_member(host: &Host, status: &v1::ClusterStatusReply) -> bool {
 pub(crate) fn on_status(world: &'static World, status: &v1::ClusterStatusReply, asked_ms: u64) {
     check_states(status, asked_ms);
     single::on_status(status);
+    // After a restore a machine may get its old id again.
+    SHUT_OUT.with_borrow_mut(|ended| ended.retain(|(host, _)| !is_member(&world.hosts[*host], status)));
     CLUSTER_ID.set(status.cluster_id.clone());
     if status.mail_risks.iter().any(|risk| risk.kind == LOST_DISK) {
         loss_is_told();

@@ -195,6 +195,7 @@ impl Strike {
                 administrator::init(world, host).await?;
             }
         }
+        signals::on_rebuild(&others);
         administrator::lead_from(world, host);
         sleep(self.lasts_ms).await;
         for other in others.into_iter().filter(|other| !other.is_given_up.get()) {

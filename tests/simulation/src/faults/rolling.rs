@@ -53,9 +53,7 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
             asked_ms => asked_ms?,
         };
         signals::before_step(host, signal, asked_ms, |message| match &before {
-            _ if world.nodes().iter().filter(|other| other.identity().is_some()).count() < 2 => {
-                Some("there is no second node")
-            }
+            _ if signals::count_members(world) < 2 => Some("there is no second node"),
             Some(before) if signal == Signal::Ready && !before.copied.contains(&message.number) => {
                 Some("the ready node never had the message")
             }
