@@ -9,7 +9,7 @@ usage() {
     cat <<'END'
 Usage: deploy/release.sh --key FILE [--only build|sign] [--programs DIR] [--out DIR] TAG
 
-Makes the release of a tag such as v0.4.0, which must be checked out. It publishes nothing.
+Makes the release of a tag such as v0.5.0, which must be checked out. It publishes nothing.
 
   build   puts packages, an archive of the programs and the list of components into OUT/TAG, for this architecture
   sign    adds signed checksums to OUT/TAG, and makes the apt repository OUT/apt from all releases in OUT
@@ -165,7 +165,7 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
-[[ $tag =~ ^v[0-9]+\.[0-9]+\.[0-9]+$ ]] || misuse "name a tag such as v0.4.0${tag:+, not \"$tag\"}"
+[[ $tag =~ ^v[0-9]+\.[0-9]+\.[0-9]+$ ]] || misuse "name a tag such as v0.5.0${tag:+, not \"$tag\"}"
 [[ $only =~ ^(build|sign|)$ ]] || misuse "--only needs build or sign, not \"$only\""
 [ "$only" = build ] || [ -n "$key" ] || misuse "--key is missing"
 version=${tag#v}
