@@ -32,7 +32,7 @@ const MEMBER_DNS_NAME: &str = "node.posthouse.internal";
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// Largest reply: an allowlist with a million ranges.
 const REPLY_BYTES_MAX: usize = 256 << 20;
-/// How long to wait for a leader. An election takes half a second.
+/// How long to wait for a leader. An election ends within three seconds.
 const ELECTION_PATIENCE: Duration = Duration::from_secs(3);
 /// Time between two tries to find a leader.
 const ELECTION_PAUSE: Duration = Duration::from_millis(200);

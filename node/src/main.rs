@@ -222,6 +222,9 @@ fn run(command: Command) -> Result<(), (u8, String)> {
             if let Some(reason) = start_check::other_name(&config.node.data_dir, &config.node.name) {
                 tracing::warn!(reason, "node.name is not the name of this member");
             }
+            if let Some(reason) = start_check::short_times(&config) {
+                tracing::warn!(reason, "the node file shortens the times of raft");
+            }
             let data_dir = config.node.data_dir.clone();
             let served = serve(Builder::new_multi_thread(), |scope| async move {
                 scope.spawn_until_ended(telemetry::upkeep(metrics.clone()));

@@ -19,7 +19,19 @@ use socket2::{Domain, Socket, Type};
 /// What `check-config` warns of for a node.
 pub(crate) fn node(config: &NodeConfig) -> Vec<String> {
     let name = other_name(&config.node.data_dir, &config.node.name);
-    name.into_iter().chain(taken_port(&config.socket(), &sockets(config))).collect()
+    name.into_iter().chain(short_times(config)).chain(taken_port(&config.socket(), &sockets(config))).collect()
+}
+
+/// The warning for a file that shortens the times of Raft, as the example file did before version 0.5.0.
+pub(crate) fn short_times(config: &NodeConfig) -> Option<String> {
+    let times = config.cluster.times;
+    times.are_short().then(|| {
+        format!(
+            "the Raft times ({:?}, {:?}, {:?}) are shorter than the defaults, which bear a busy disk or link: remove \
+             heartbeat, election_timeout_min and election_timeout_max from [cluster]",
+            times.heartbeat, times.election_timeout_min, times.election_timeout_max
+        )
+    })
 }
 
 /// As [`node`], for a front.

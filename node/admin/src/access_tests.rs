@@ -17,9 +17,7 @@ use posthouse_core::pki::{
 };
 use posthouse_core::queue::{DkimKeys, NodeFacts, QueueDeps, QueueError, QueueManager, QueueSettings, Run};
 use posthouse_core::raft::fake::{CLUSTER, command, init_cluster};
-use posthouse_core::raft::{
-    ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, HEARTBEAT, LocalFacts, LogLimits, RaftHandle, RaftOptions,
-};
+use posthouse_core::raft::{LocalFacts, LogLimits, RaftHandle, RaftOptions};
 use posthouse_core::records::journal::{Journal, JournalDeps, JournalService, MemberStart};
 use posthouse_core::records::protocol_log::LiveLog;
 use posthouse_core::records::sessions::Sessions;
@@ -184,9 +182,7 @@ impl Member {
             is_new: true,
             address: String::new(),
             seed_addresses: Vec::new(),
-            heartbeat: HEARTBEAT,
-            election_timeout_min: ELECTION_TIMEOUT_MIN,
-            election_timeout_max: ELECTION_TIMEOUT_MAX,
+            times: posthouse_core::raft_times::RaftTimes::DEFAULT,
             limits: LogLimits::every(5000),
             dialer: Arc::new(dialer.clone()),
             local_facts: Arc::new(LocalFacts::default),

@@ -13,6 +13,8 @@ pub use posthouse_runtime::log_output::LogOutput;
 use posthouse_smtp::mail::Domain;
 use serde::{Deserialize, Deserializer};
 
+use crate::raft_times::RaftTimes;
+
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
@@ -84,28 +86,48 @@ pub struct NodeSection {
 
 /// `[cluster]`
 #[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(from = "ClusterKeys")]
 pub struct ClusterSection {
     /// Address for members, fronts and administrators (gRPC, mutual TLS).
     pub listen: SocketAddr,
     /// The address that others connect to. Default: `listen`, which must then be a specific address.
-    #[serde(default)]
     pub advertise: Option<String>,
     /// Addresses of members to ask for the leader when no member is where it was, because all moved at the same time.
-    #[serde(default)]
     pub seed_addresses: Vec<String>,
-    /// Interval of the leader's heartbeats.
-    #[serde(default = "default_heartbeat", deserialize_with = "duration")]
-    pub heartbeat: Duration,
-    /// Shortest time without a heartbeat before a follower starts an election.
-    #[serde(default = "default_election_min", deserialize_with = "duration")]
-    pub election_timeout_min: Duration,
-    /// Longest such time; each follower picks a random value between the two.
-    #[serde(default = "default_election_max", deserialize_with = "duration")]
-    pub election_timeout_max: Duration,
+    pub times: RaftTimes,
     /// Log entries between two snapshots (etcd's `--snapshot-count`). A fifth as many are kept after a snapshot.
-    #[serde(default = "default_snapshot_count")]
     pub snapshot_count: u64,
+}
+
+/// `[cluster]` as it is written. The default of each time depends on the other two.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ClusterKeys {
+    listen: SocketAddr,
+    #[serde(default)]
+    advertise: Option<String>,
+    #[serde(default)]
+    seed_addresses: Vec<String>,
+    #[serde(default, deserialize_with = "some_duration")]
+    heartbeat: Option<Duration>,
+    #[serde(default, deserialize_with = "some_duration")]
+    election_timeout_min: Option<Duration>,
+    #[serde(default, deserialize_with = "some_duration")]
+    election_timeout_max: Option<Duration>,
+    #[serde(default = "default_snapshot_count")]
+    snapshot_count: u64,
+}
+
+impl From<ClusterKeys> for ClusterSection {
+    fn from(keys: ClusterKeys) -> Self {
+        Self {
+            listen: keys.listen,
+            advertise: keys.advertise,
+            seed_addresses: keys.seed_addresses,
+            times: RaftTimes::complete(keys.heartbeat, keys.election_timeout_min, keys.election_timeout_max),
+            snapshot_count: keys.snapshot_count,
+        }
+    }
 }
 
 /// `[[smtp]]`: one SMTP socket.
@@ -138,8 +160,6 @@ impl SmtpSection {
     }
 }
 
-/// The state counts as stale when no quorum has confirmed it for this long. Electing a leader must take less time.
-const STATE_FRESH: Duration = Duration::from_secs(5);
 /// RFC 8314 §3.3: submission over implicit TLS.
 const SUBMISSIONS_PORT: u16 = 465;
 
@@ -421,18 +441,8 @@ fn default_drain_timeout() -> Duration {
     Duration::from_secs(30)
 }
 
-/// A dead leader is replaced within 2 × max + 1.5 × heartbeat, because a follower waits for the lease to end and then
-/// for its own timeout.
-fn default_heartbeat() -> Duration {
-    Duration::from_millis(50)
-}
-
-fn default_election_min() -> Duration {
-    Duration::from_millis(100)
-}
-
-fn default_election_max() -> Duration {
-    Duration::from_millis(150)
+fn some_duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    duration(from).map(Some)
 }
 
 /// The state changes rarely, so this is days of work.
@@ -477,16 +487,8 @@ impl NodeConfig {
         if let Some(Err((key, cause))) = self.join.as_ref().map(|join| join.check(false)) {
             return bad(key, &cause);
         }
-        let (heartbeat, min, max) =
-            (self.cluster.heartbeat, self.cluster.election_timeout_min, self.cluster.election_timeout_max);
-        if heartbeat.is_zero() || min <= heartbeat || max <= min {
-            return bad("cluster.heartbeat", "must hold: 0 < heartbeat < election_timeout_min < election_timeout_max");
-        }
-        if max * 2 + heartbeat * 5 >= STATE_FRESH {
-            return bad(
-                "cluster.heartbeat",
-                "is too long: a new leader must be found within five seconds (two election_timeout_max and five heartbeats)",
-            );
+        if let Err(error) = self.cluster.times.check() {
+            return bad("cluster.heartbeat", &error.to_string());
         }
         if self.cluster.snapshot_count == 0 {
             return bad("cluster.snapshot_count", "must be 1 or more");

@@ -14,6 +14,7 @@ pub mod pickup;
 pub mod pki;
 pub mod queue;
 pub mod raft;
+pub mod raft_times;
 pub mod records;
 pub mod rpc;
 pub mod shadow;

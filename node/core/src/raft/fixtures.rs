@@ -20,7 +20,7 @@ use tonic::{Request, Status};
 pub(super) use super::fake::{CLUSTER, command, init_cluster};
 use super::handle::LogLimits;
 use super::storage::store::{Owner, Store};
-use super::{Dial, ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, HEARTBEAT, LocalFacts, RaftHandle, RaftOptions};
+use super::{Dial, LocalFacts, RaftHandle, RaftOptions};
 use crate::pki::{PeerIdentity, PeerInfo};
 
 const TOKEN: &str = "token";
@@ -145,9 +145,7 @@ impl TestNode {
             node_id: id,
             node_name: name.to_owned(),
             cluster_id: CLUSTER.to_owned(),
-            heartbeat: HEARTBEAT,
-            election_timeout_min: ELECTION_TIMEOUT_MIN,
-            election_timeout_max: ELECTION_TIMEOUT_MAX,
+            times: crate::raft_times::RaftTimes::DEFAULT,
             dialer: PlainDialer::new(name),
             local_facts: Arc::new(|| LocalFacts { ready: true, version: "9.9".to_owned(), ..LocalFacts::default() }),
             data_key: Arc::new(|| vec![7; 32]),

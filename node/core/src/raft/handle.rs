@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::apply_lag::{ApplyLag, ApplyProgress};
-use super::membership::election_gate::ElectionGate;
+use super::elections::ElectionTimer;
 use super::network::client::{Dial, Peers};
 use super::network::clones::Clones;
 use super::network::search;
@@ -25,23 +25,19 @@ use super::storage::log_store::{LogStore, repair_gap};
 use super::storage::state_machine::StateMachine;
 use super::storage::store::{MUST_CATCH_UP, Owner, REMOVED, Store, StoreError};
 use super::types::{Fatal, Proposal, Raft, RaftNode};
-use super::{membership, metrics};
+use super::{elections, heartbeats, membership, metrics};
+use crate::raft_times::RaftTimes;
 
-/// Together with the election timeouts this determines failover. A follower waits twice the maximum and checks every
-/// one and a half heartbeats, so a killed leader is replaced within 2 × 150 + 75 ms and one election.
-pub const HEARTBEAT: Duration = Duration::from_millis(50);
-/// Also the deadline of a vote request, so it is longer than a slow sync and a round trip.
-pub const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// See [`HEARTBEAT`].
-pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(150);
-
+/// Deadline of a replication message: a round trip, the transfer, and the syncs of a busy disk.
+const REPLICATION_DEADLINE: Duration = Duration::from_secs(2);
+/// Changes that a leader writes at a time. openraft syncs each waiting change before it sends the next heartbeat.
+const WRITES_MAX: usize = 3;
 /// A member is in contact with a quorum if the last sign of it is this recent.
 pub(crate) const QUORUM_RECENT: Duration = Duration::from_secs(5);
-/// openraft publishes metrics at each heartbeat. It hangs if it has missed two, and this time more.
-const HANG_AFTER: Duration = Duration::from_secs(3);
-/// A leader without an answer from its quorum for this long may have been replaced: 20 heartbeats, longer than an
-/// election.
-const LEADERSHIP_RECENT: Duration = Duration::from_secs(1);
+/// Raft hangs if it has published no metrics for so long. It does so at least every 1.5 deadlines of replication.
+pub const HANG_AFTER: Duration = Duration::from_millis(3_750);
+/// A leader without an answer from its quorum for this long may have been replaced.
+const LEADERSHIP_RECENT: Duration = Duration::from_secs(2);
 /// How long shutdown waits for the member's tasks, and for the database to close.
 const SHUTDOWN_DEADLINE: Duration = Duration::from_secs(5);
 /// How long the first leader of a new cluster may take to elect itself.
@@ -97,12 +93,7 @@ pub struct RaftOptions {
     pub node_name: String,
     /// Members of other clusters are refused by this id.
     pub cluster_id: String,
-    /// Interval of heartbeats, and deadline of a replication message.
-    pub heartbeat: Duration,
-    /// Lower bound of the election timeout, which is drawn once per start.
-    pub election_timeout_min: Duration,
-    /// Upper bound of the election timeout.
-    pub election_timeout_max: Duration,
+    pub times: RaftTimes,
     pub limits: LogLimits,
     /// Opens connections to other members.
     pub dialer: Arc<dyn Dial>,
@@ -247,8 +238,12 @@ pub(crate) struct Inner {
     /// For how long this process has run since openraft last published metrics.
     pub(super) metrics_age: Mutex<Duration>,
     lag: Mutex<ApplyLag>,
-    /// Heartbeat interval and longest election timeout.
-    timing: (Duration, Duration),
+    pub(super) times: RaftTimes,
+    pub(super) election_timer: Mutex<ElectionTimer>,
+    /// Whether this leader sends no heartbeats, so that the other voters may elect its successor.
+    pub(super) is_silent: AtomicBool,
+    /// Has [`WRITES_MAX`] permits.
+    pub(super) writes: Semaphore,
     pub(super) store: Weak<Store>,
     /// Whether log entries were lost that other members may count on (see `log_store::repair_gap`).
     must_catch_up: AtomicBool,
@@ -268,24 +263,27 @@ impl std::fmt::Debug for RaftHandle {
     }
 }
 
+/// openraft's timers are off: `heartbeats` and `elections` replace them. Its three times then only serve as deadlines
+/// and as the lease, so the order that `Config::validate` demands of them does not apply.
 fn config(options: &RaftOptions) -> Result<Config, RaftError> {
+    options.times.check().map_err(|error| RaftError::Config(error.to_string()))?;
     let limits = options.limits;
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    Config {
+    let lease_ms = ms(options.times.election_timeout_max).max(1);
+    Ok(Config {
         cluster_name: options.cluster_id.clone(),
-        heartbeat_interval: ms(options.heartbeat),
-        election_timeout_min: ms(options.election_timeout_min),
-        election_timeout_max: ms(options.election_timeout_max),
+        heartbeat_interval: ms(REPLICATION_DEADLINE),
+        // The deadline of a vote request. It must be below the maximum.
+        election_timeout_min: lease_ms - 1,
+        election_timeout_max: lease_ms,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(limits.snapshot_every),
         max_in_snapshot_log_to_keep: limits.entries_kept,
         // A member further behind gets a snapshot, which is shorter than the log.
         replication_lag_threshold: limits.snapshot_every.saturating_add(limits.entries_kept),
-        // Elections start in `enable_elections`, once other members can reach this one.
         enable_elect: false,
+        enable_heartbeat: false,
         ..Config::default()
-    }
-    .validate()
-    .map_err(|error| RaftError::Config(error.to_string()))
+    })
 }
 
 fn open_store(options: &RaftOptions) -> Result<Arc<Store>, StoreError> {
@@ -347,8 +345,11 @@ impl RaftHandle {
                 publisher: Mutex::new(Some(publisher)),
                 last_leader_contact: Mutex::new(None),
                 metrics_age: Mutex::default(),
-                lag: Mutex::new(ApplyLag::new(Instant::now(), options.election_timeout_max)),
-                timing: (options.heartbeat, options.election_timeout_max),
+                lag: Mutex::new(ApplyLag::new(Instant::now(), options.times.election_timeout_max)),
+                times: options.times,
+                election_timer: Mutex::new(ElectionTimer::at_start()),
+                is_silent: AtomicBool::new(false),
+                writes: Semaphore::new(WRITES_MAX),
                 store: weak,
                 must_catch_up: AtomicBool::new(must_catch_up),
                 is_removed: AtomicBool::new(is_removed),
@@ -358,6 +359,7 @@ impl RaftHandle {
                 scope: scope.clone(),
             }),
         };
+        scope.spawn_until_ended(heartbeats::send(handle.clone()));
         scope.spawn_until_ended(metrics::report(handle.clone()));
         scope.spawn_until_ended(metrics::track_quorum_answers(handle.clone()));
         scope.spawn_until_ended(membership::reconcile(handle.clone()));
@@ -368,18 +370,10 @@ impl RaftHandle {
     /// this one.
     pub(super) fn enable_elections(&self) {
         self.inner.scope.spawn_until_ended(search::run(self.clone()));
-        let (handle, (interval, timeout)) = (self.clone(), self.inner.timing);
-        *self.inner.lag.lock().unwrap_or_else(PoisonError::into_inner) = ApplyLag::new(Instant::now(), timeout);
-        self.inner.scope.spawn_until_ended(async move {
-            let mut gate = ElectionGate::new(interval, Instant::now());
-            // openraft calls an election at a tick, at least the shortest timeout after the gate may open.
-            let mut heartbeats = handle.heartbeats(Duration::ZERO, interval.saturating_mul(2));
-            loop {
-                let may = gate.may_call_election(handle.leader_contact_within(timeout), Instant::now());
-                handle.inner.raft.runtime_config().elect(may && !handle.must_catch_up() && !handle.is_removed());
-                heartbeats.next().await;
-            }
-        });
+        let lag = ApplyLag::new(Instant::now(), self.inner.times.election_timeout_max);
+        *self.inner.lag.lock().unwrap_or_else(PoisonError::into_inner) = lag;
+        *self.election_timer() = ElectionTimer::at_start();
+        self.inner.scope.spawn_until_ended(elections::run(self.clone()));
     }
 
     /// Makes this node the first voter of a new cluster, and returns when it leads.
@@ -439,10 +433,14 @@ impl RaftHandle {
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
         let acked_within = |limit| self.quorum_answered_within(metrics.millis_since_quorum_ack, limit);
-        let recent = match metrics.state {
+        let (role, leader) = match metrics.state {
+            ServerState::Follower if self.election_timer().is_candidate => (ServerState::Candidate, None),
+            role => (role, metrics.current_leader),
+        };
+        let recent = match role {
             ServerState::Leader => acked_within(QUORUM_RECENT),
             ServerState::Follower | ServerState::Learner => {
-                metrics.current_leader.is_some() && self.leader_contact_within(QUORUM_RECENT)
+                leader.is_some() && self.leader_contact_within(QUORUM_RECENT)
             }
             ServerState::Candidate | ServerState::Shutdown => false,
         };
@@ -453,19 +451,19 @@ impl RaftHandle {
             Err(error) => Some(error.to_string()),
         };
         let applied = metrics.last_applied.map_or(0, |id| id.index);
-        let follows = matches!(metrics.state, ServerState::Follower | ServerState::Learner);
+        let follows = matches!(role, ServerState::Follower | ServerState::Learner);
         // openraft's leader stays leader until another contacts it, and a learner keeps its last leader.
-        let has_leader = metrics.current_leader.is_some()
-            && match metrics.state {
+        let has_leader = leader.is_some()
+            && match role {
                 ServerState::Leader => acked_within(LEADERSHIP_RECENT),
                 ServerState::Learner => self.leader_contact_within(LEADERSHIP_RECENT),
                 ServerState::Follower | ServerState::Candidate | ServerState::Shutdown => true,
             };
         let progress = {
             let mut lag = self.inner.lag.lock().unwrap_or_else(PoisonError::into_inner);
-            match metrics.state {
+            match role {
                 ServerState::Leader if has_leader => lag.as_leader(Instant::now()),
-                _ if follows && metrics.current_leader.is_some() => {
+                _ if follows && leader.is_some() => {
                     lag.as_follower(applied, self.leader_contact_within(QUORUM_RECENT), Instant::now())
                 }
                 _ => lag.without_leader(Instant::now()),
@@ -475,16 +473,16 @@ impl RaftHandle {
             progress,
             hangs: self.hangs(),
             node_id: self.inner.node_id,
-            leader: metrics.current_leader,
+            leader,
             has_leader,
-            leader_name: metrics.current_leader.and_then(|id| membership.get_node(&id)).map(|node| node.name.clone()),
+            leader_name: leader.and_then(|id| membership.get_node(&id)).map(|node| node.name.clone()),
             term: metrics.current_term,
             last_applied: applied,
             last_log: metrics.last_log_index.unwrap_or(0),
             state: if metrics.running_state.is_err() {
                 "stopped"
             } else {
-                match metrics.state {
+                match role {
                     ServerState::Leader => "leader",
                     ServerState::Follower => "follower",
                     ServerState::Candidate => "candidate",
@@ -539,6 +537,8 @@ impl RaftHandle {
             process: Some(self.inner.clones.own.clone()),
             caller_address: String::new(),
             clone: self.inner.clones.seen(),
+            round_trips: self.inner.peers.round_trips().shortest(Instant::now()),
+            has_short_times: self.inner.times.are_short(),
             clock_ms: posthouse_runtime::clock::now_ms(),
         }
     }
@@ -571,9 +571,9 @@ impl RaftHandle {
         self.inner.raft.metrics().has_changed().is_err()
     }
 
-    fn hangs(&self) -> bool {
+    pub(super) fn hangs(&self) -> bool {
         let age = *self.inner.metrics_age.lock().unwrap_or_else(PoisonError::into_inner);
-        age >= HANG_AFTER.saturating_add(self.inner.timing.0.saturating_mul(3))
+        age >= HANG_AFTER
     }
 
     /// Whether this member waits for log entries that it has lost. Until then it must not vote.
@@ -587,8 +587,12 @@ impl RaftHandle {
 
     /// How long a leader must have been silent until the other members vote for another one.
     pub(crate) fn silence(&self) -> Duration {
-        let (heartbeat, timeout) = self.inner.timing;
-        timeout + heartbeat
+        self.inner.times.election_timeout_max + self.inner.times.heartbeat
+    }
+
+    /// The longest interval between two heartbeats of this leader.
+    pub(crate) fn heartbeat(&self) -> Duration {
+        self.inner.times.heartbeat
     }
 
     /// Stores that the other members have removed this one, once enough of them say so. `is_alone`: it has no leader.
@@ -600,8 +604,6 @@ impl RaftHandle {
         if !(is_refused || self.is_removed_here()) || self.inner.is_removed.swap(true, Ordering::Relaxed) {
             return;
         }
-        // Members that follow this one then find out, too.
-        self.inner.raft.runtime_config().heartbeat(false);
         if self.is_replaced() {
             tracing::error!(
                 "this node was replaced while this disk was away: it accepts and delivers nothing, and keeps its queue. \
@@ -669,11 +671,12 @@ impl RaftHandle {
     }
 
     /// A leader has just sent something. `committed` is its commit index, and `ago_ms` the time since its quorum last
-    /// answered.
-    pub(crate) fn on_leader_contact(&self, committed: Option<u64>, ago_ms: u64) {
+    /// answered. That time counts from `arrived_ms`, because storing the message may have taken long.
+    pub(crate) fn on_leader_contact(&self, committed: Option<u64>, ago_ms: u64, arrived_ms: u64) {
+        self.postpone_election();
         if let Some(committed) = committed {
             let applied = self.applied();
-            self.inner.peers.staleness().on_leader_commit(committed, ago_ms, applied, uptime_ms());
+            self.inner.peers.staleness().on_leader_commit(committed, ago_ms, applied, arrived_ms);
             self.inner.lag.lock().unwrap_or_else(PoisonError::into_inner).on_leader_commit(committed);
             if applied >= committed && self.inner.must_catch_up.swap(false, Ordering::Relaxed) {
                 tracing::info!("this member has its lost log entries again and votes");

@@ -1,14 +1,45 @@
-//! Lets frequent checks run when Raft has woken the process anyway: openraft publishes its metrics at each tick of its
-//! heartbeat timer, and after each message.
+//! Sends the leader's heartbeats, as often as the most impatient member needs them. openraft's own timer is not used,
+//! because its interval is fixed, and is also the deadline of replication.
+//!
+//! Frequent checks can run when a heartbeat has woken the process anyway.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::RaftMetrics;
+use openraft::{RaftMetrics, ServerState};
+use posthouse_runtime::tick::tick_or_change;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::handle::RaftHandle;
 use super::types::RaftNode;
+
+/// Sends heartbeats whenever this member leads, until Raft stops.
+pub(super) async fn send(handle: RaftHandle) {
+    let raft = &handle.inner.raft;
+    let mut roles = raft.server_metrics();
+    let mut needs = handle.inner.peers.needed_heartbeats();
+    while roles.wait_for(|metrics| metrics.state == ServerState::Leader).await.is_ok() {
+        handle.postpone_election();
+        // The followers of a removed leader must find out, too.
+        let is_silent = handle.inner.is_silent.load(Ordering::Relaxed) || handle.is_removed();
+        if !is_silent {
+            let _ = raft.trigger().heartbeat().await;
+        }
+        // Waits for openraft, so that no requests pile up behind a disk that hangs.
+        if raft.with_raft_state(|_| ()).await.is_err() {
+            return;
+        }
+
+        let mut interval = handle.inner.times.heartbeat;
+        for (id, needed) in needs.borrow_and_update().iter() {
+            if *needed < interval && handle.node(*id).is_some() {
+                interval = *needed;
+            }
+        }
+        tick_or_change(interval, &mut needs).await;
+    }
+}
 
 /// The moments at which a check runs. See [`RaftHandle::heartbeats`].
 pub struct Heartbeats {
@@ -38,7 +69,7 @@ impl Heartbeats {
 }
 
 impl RaftHandle {
-    /// Paces a check that runs with pauses between these bounds. If they include one and a half heartbeats, the check
+    /// Paces a check that runs with pauses between these bounds. If they include the heartbeat's interval, the check
     /// needs no wake-up of its own.
     #[must_use]
     pub fn heartbeats(&self, pause_min: Duration, pause_max: Duration) -> Heartbeats {

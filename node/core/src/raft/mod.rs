@@ -4,6 +4,7 @@
 
 mod apply_lag;
 mod codec;
+mod elections;
 mod handle;
 mod heartbeats;
 mod membership;
@@ -25,8 +26,8 @@ mod fixtures;
 pub use apply_lag::ApplyProgress;
 pub use codec::CodecError;
 pub use handle::{
-    DataKeyFn, ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, HEARTBEAT, LocalFacts, LocalFactsFn, LogLimits, RaftError,
-    RaftHandle, RaftOptions, RaftStatus, create_store,
+    DataKeyFn, HANG_AFTER, LocalFacts, LocalFactsFn, LogLimits, RaftError, RaftHandle, RaftOptions, RaftStatus,
+    create_store,
 };
 pub use heartbeats::Heartbeats;
 pub use metrics::{APPLIED_INDEX, HAS_LEADER, IS_LEADER, LAG_ENTRIES, LEADER_CHANGES_TOTAL, PROPOSALS_TOTAL, TERM};

@@ -29,8 +29,8 @@ pub(crate) const NOT_LEADER_METADATA: &str = "posthouse-not-leader";
 /// might take effect much later. openraft 0.9 has no such check.
 const QUORUM_FOR_WRITES: Duration = Duration::from_millis(1500);
 /// Time for the supposed leader to confirm that it leads. One that hangs is replaced sooner.
-const PROBE_DEADLINE: Duration = Duration::from_millis(500);
-/// Interval between checks for a leader. An election takes a few hundred milliseconds.
+const PROBE_DEADLINE: Duration = Duration::from_secs(1);
+/// Interval between checks for a leader.
 const LEADER_POLL: Duration = Duration::from_millis(10);
 /// Interval at which a member without contact to a leader asks all others, because each of them has to answer.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
@@ -269,6 +269,8 @@ impl RaftHandle {
         term: Option<u64>,
         deadline: Instant,
     ) -> Option<Result<Committed, ProposeError>> {
+        self.leads_with_quorum()?;
+        let _turn = tokio::time::timeout_at(deadline, self.inner.writes.acquire()).await.ok()?;
         let current = self.leads_with_quorum()?;
         if term.is_some_and(|term| term != current) {
             return None;

@@ -32,7 +32,6 @@ pub(crate) struct StateStaleness {
 
 impl StateStaleness {
     pub(crate) fn new(heartbeat: Duration, now: u64) -> Self {
-        // openraft sends a heartbeat every one and a half intervals.
         let beats = u64::try_from(heartbeat.as_millis()).unwrap_or(u64::MAX).saturating_mul(4);
         Self {
             started_at: now,

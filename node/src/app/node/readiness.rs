@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use super::{Node, REPLACED};
 use crate::app::{certificates, restoring};
 
-/// Bounds of the pause between two computations of readiness. A member computes it with each heartbeat of Raft, by
-/// default after 75 ms, and at once when the state changes. Fronts learn of a change a network round trip later.
+/// Bounds of the pause between two computations of readiness. A member computes it when Raft is active, and at once
+/// when the state changes. Fronts learn of a change a network round trip later.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// How long a node with a new disk stays unready for copies that cannot be made.

@@ -107,8 +107,8 @@ fn nothing_is_lost_by_a_kill_and_a_drain() {
 /// or resumes must not cause an election.
 #[test]
 #[ignore = "extended: measures times, so it runs alone"]
-fn a_killed_leader_is_replaced_in_half_a_second() {
-    const ROUNDS: usize = 5;
+fn a_killed_leader_is_replaced_in_three_seconds() {
+    const ROUNDS: usize = 3;
     let mut cluster = TestCluster::start_on(&Stage::loopback());
     let (mut took, mut kept) = (Vec::new(), 0);
     for _ in 0..ROUNDS {
@@ -130,16 +130,15 @@ fn a_killed_leader_is_replaced_in_half_a_second() {
     }
     println!("another node leads after {took:?}, and still leads when the first is back in {kept} of {ROUNDS} rounds");
     took.sort();
-    assert!(took[ROUNDS / 2] <= Duration::from_millis(500), "{took:?}");
-    assert!(kept > ROUNDS / 2, "who comes back calls elections");
+    assert!(took[ROUNDS / 2] <= Duration::from_secs(3), "{took:?}");
+    assert_eq!(kept, ROUNDS, "a node that returns has called an election");
 
     // A pause of the whole machine may cause another election, so this is repeated after one.
     undisturbed(|| {
         let leader = cluster.leader();
         let stopped = cluster.procs[(leader + 1) % 3].as_ref().unwrap();
         stopped.signal(Signal::STOP);
-        std::thread::sleep(Duration::from_secs(6));
-        // Only now: meanwhile the other follower calls an election if a heartbeat is a tenth of a second late.
+        std::thread::sleep(Duration::from_secs(3));
         let before = term(cluster.nodes[leader].http);
         stopped.signal(Signal::CONT);
         std::thread::sleep(Duration::from_secs(1));
@@ -150,7 +149,7 @@ fn a_killed_leader_is_replaced_in_half_a_second() {
 }
 
 /// The current Raft term of a node.
-fn term(http: std::net::SocketAddr) -> u64 {
+pub(super) fn term(http: std::net::SocketAddr) -> u64 {
     let page = posthouse_tests::http_get(http, "/metrics").1;
     let line = page.lines().find(|line| line.starts_with("posthouse_raft_term")).expect("a term");
     line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64

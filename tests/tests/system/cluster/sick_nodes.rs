@@ -30,9 +30,9 @@ const MISSING: Duration = Duration::from_millis(2_500);
 /// Limit for a sync that does not return: `health.sync_timeout` (1 s), plus a second.
 const SYNC: Duration = Duration::from_secs(2);
 /// Limit for a lost leader: the election timeout, plus a second.
-const LEADERLESS: Duration = Duration::from_millis(1_400);
-/// Limit for a leader without a quorum: a second until it detects that, plus a second.
-const ALONE: Duration = Duration::from_secs(2);
+const LEADERLESS: Duration = Duration::from_millis(3_650);
+/// Limit for a leader without a quorum: two seconds until it detects that, plus a second.
+const ALONE: Duration = Duration::from_secs(3);
 
 /// The front's status line for a node.
 fn line(cluster: &TestCluster, node: usize) -> String {

@@ -18,9 +18,9 @@ const ANSWERED_RECENTLY: Duration = Duration::from_secs(2);
 /// Voters of which the leader and its successor are a quorum.
 const VOTERS_WITHOUT_SILENCE: usize = 3;
 /// Time for a successor to get the last log entries.
-const CATCH_UP_DEADLINE: Duration = Duration::from_millis(500);
+const CATCH_UP_DEADLINE: Duration = Duration::from_secs(1);
 /// Time for a successor to answer, and for its election.
-const ELECTION_DEADLINE: Duration = Duration::from_secs(1);
+const ELECTION_DEADLINE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(2);
 
 impl RaftHandle {
@@ -36,7 +36,7 @@ impl RaftHandle {
         let successor = self.pass_lead().await;
         if !self.inner.is_stopping.load(Ordering::Relaxed) {
             self.inner.handed_over_in.store(0, Ordering::Relaxed);
-            self.inner.raft.runtime_config().heartbeat(!self.is_removed());
+            self.inner.is_silent.store(false, Ordering::Relaxed);
         }
         successor
     }
@@ -109,7 +109,7 @@ impl RaftHandle {
             }
             return;
         }
-        self.inner.raft.runtime_config().heartbeat(false);
+        self.inner.is_silent.store(true, Ordering::Relaxed);
         let (mut silent_since, mut last_log) = (Instant::now(), self.status().last_log);
         while silent_since.elapsed() < silence && Instant::now() < deadline {
             tokio::time::sleep(POLL).await;

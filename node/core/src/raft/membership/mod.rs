@@ -5,7 +5,6 @@
 
 #[cfg(test)]
 mod cluster_tests;
-pub(super) mod election_gate;
 mod hand_over;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,5 +1,6 @@
 //! The client side of the `Peer` service, with which members call each other. Every call has a deadline.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,14 +18,17 @@ use posthouse_proto::v1::{self as pb, snapshot_part::Part};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use super::contacts::{Contacts, Removal};
+use super::round_trips::RoundTrips;
 use crate::raft::codec;
 use crate::raft::handle::RaftOptions;
 use crate::raft::staleness::StateStaleness;
-use crate::raft::types::{RaftNode, TypeConfig, Vote};
+use crate::raft::types::{LogId, RaftNode, TypeConfig, Vote};
+use crate::raft_times::RaftTimes;
 use crate::tls::Dialer;
 
 /// Largest message between members: a replication message has about 1 MiB, or a single command.
@@ -68,12 +72,15 @@ pub(crate) struct Peers {
     address: Arc<str>,
     seed_addresses: Arc<[String]>,
     contacts: Arc<Mutex<Contacts>>,
+    round_trips: Arc<Mutex<RoundTrips>>,
+    /// The interval of heartbeats that each member has last asked for.
+    needed_heartbeats: watch::Sender<BTreeMap<u64, Duration>>,
     view: watch::Receiver<Arc<StateView>>,
 }
 
 impl Peers {
     pub(crate) fn new(options: &RaftOptions, view: watch::Receiver<Arc<StateView>>) -> Self {
-        let backoff = options.heartbeat;
+        let backoff = options.times.heartbeat;
         Self {
             dialer: Arc::clone(&options.dialer),
             node_id: options.node_id,
@@ -83,6 +90,8 @@ impl Peers {
             address: options.address.as_str().into(),
             seed_addresses: options.seed_addresses.iter().filter(|seed| **seed != options.address).cloned().collect(),
             contacts: Arc::default(),
+            round_trips: Arc::default(),
+            needed_heartbeats: watch::Sender::default(),
             view,
         }
     }
@@ -106,6 +115,20 @@ impl Peers {
 
     pub(in crate::raft) fn contacts(&self) -> MutexGuard<'_, Contacts> {
         self.contacts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(in crate::raft) fn round_trips(&self) -> MutexGuard<'_, RoundTrips> {
+        self.round_trips.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(in crate::raft) fn needed_heartbeats(&self) -> watch::Receiver<BTreeMap<u64, Duration>> {
+        self.needed_heartbeats.subscribe()
+    }
+
+    /// A version before 0.5.0 names no interval, and by default calls an election after 250 ms of silence.
+    fn note_needed_heartbeat(&self, id: u64, heartbeat_ms: u64) {
+        let needed = if heartbeat_ms == 0 { RaftTimes::SHORT.heartbeat } else { Duration::from_millis(heartbeat_ms) };
+        self.needed_heartbeats.send_if_modified(|all| all.insert(id, needed) != Some(needed));
     }
 
     /// The address at which to call a member.
@@ -181,6 +204,44 @@ impl Peers {
         }
         self.read_refusal(id, &failure);
         None
+    }
+
+    fn vote_request(&self, last_log: Option<LogId>) -> pb::VoteRequest {
+        pb::VoteRequest {
+            from: self.node_id,
+            vote: None,
+            last_log: last_log.as_ref().map(codec::log_ident),
+            cluster_id: self.cluster_id.to_string(),
+            address: self.address.to_string(),
+            generation: self.generation(),
+        }
+    }
+
+    /// Whether a member would vote for this member, whose log ends with `last_log`.
+    pub(in crate::raft) async fn pre_vote(
+        &self,
+        (id, node): (u64, &RaftNode),
+        last_log: Option<LogId>,
+        timeout: Duration,
+    ) -> bool {
+        let mut client = self.client(id, node);
+        let sent_at = Instant::now();
+        let answer = with_deadline(timeout, client.pre_vote(with_timeout(self.vote_request(last_log), timeout))).await;
+        match answer {
+            Ok(reply) => {
+                self.round_trips().note(id, sent_at, Instant::now());
+                reply.granted
+            }
+            // A version before 0.5.0 agrees unless its status shows a leader.
+            Err(status) if status.code() == tonic::Code::Unimplemented => {
+                let status = self.status_of(client, timeout).await;
+                !status.is_ok_and(|reply| !reply.leader_address.is_empty())
+            }
+            Err(status) => {
+                self.read_refusal(Some(id), &status);
+                false
+            }
+        }
     }
 
     /// Asks a member to call an election, because this leader of `term` stops. False if it does not, or is of an older
@@ -299,10 +360,15 @@ impl RaftNetwork<TypeConfig> for PeerNetwork {
         };
         let timeout = option.hard_ttl();
         let mut client = self.client();
+        let sent_at = Instant::now();
         let reply = with_deadline(timeout, client.append_entries(with_timeout(message, timeout)))
             .await
             .map_err(|status| self.call_error(&status))?;
         self.peers.contacts().report_answer(self.id, uptime_ms());
+        self.peers.note_needed_heartbeat(self.id, reply.heartbeat_ms);
+        if rpc.entries.is_empty() {
+            self.peers.round_trips().note(self.id, sent_at, Instant::now());
+        }
         match reply.result.as_str() {
             "success" => Ok(AppendEntriesResponse::Success),
             "conflict" => Ok(AppendEntriesResponse::Conflict),
@@ -316,14 +382,8 @@ impl RaftNetwork<TypeConfig> for PeerNetwork {
     }
 
     async fn vote(&mut self, rpc: VoteRequest<u64>, option: RPCOption) -> Result<VoteResponse<u64>, CallError> {
-        let message = pb::VoteRequest {
-            from: self.peers.node_id,
-            vote: Some(codec::vote_ident(&rpc.vote)),
-            last_log: rpc.last_log_id.as_ref().map(codec::log_ident),
-            cluster_id: self.peers.cluster_id.to_string(),
-            address: self.peers.address.to_string(),
-            generation: self.peers.generation(),
-        };
+        let vote = Some(codec::vote_ident(&rpc.vote));
+        let message = pb::VoteRequest { vote, ..self.peers.vote_request(rpc.last_log_id) };
         let timeout = option.hard_ttl();
         let mut client = self.client();
         let reply = with_deadline(timeout, client.vote(with_timeout(message, timeout)))

@@ -3,5 +3,6 @@
 pub(super) mod client;
 pub(super) mod clones;
 pub(super) mod contacts;
+mod round_trips;
 pub(super) mod search;
 pub(super) mod service;

@@ -14,7 +14,7 @@ use crate::raft::handle::RaftHandle;
 
 /// How often the others are asked.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Without a leader for this long, the others are asked. An election takes less.
+/// Without a leader for this long, the others are asked.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// From this round of questions on, the member counts as alone: `cluster.seed_addresses` are asked as well, and a single
 /// answer proves its removal. In the first round, a member that starts may not have heard its leader yet.

@@ -196,6 +196,7 @@ impl Peer for PeerService {
         self.admit_raft(&request, Claim { from, generation }, cluster_id)?;
         let message = request.into_inner();
         self.handle.note_address(message.from, &message.address);
+        let arrived_ms = uptime_ms();
         let ago_ms = message.confirmed_ms_ago.unwrap_or(0);
         let rpc = AppendEntriesRequest {
             vote: codec::vote(message.vote.as_ref().ok_or_else(|| missing("vote"))?),
@@ -213,7 +214,8 @@ impl Peer for PeerService {
         }
         let committed = rpc.leader_commit.map(|id| id.index);
         let answer = self.handle.inner.raft.append_entries(rpc).await.map_err(core_stopped)?;
-        let mut reply = pb::AppendEntriesReply::default();
+        let heartbeat_ms = u64::try_from(self.handle.heartbeat().as_millis()).unwrap_or(u64::MAX);
+        let mut reply = pb::AppendEntriesReply { heartbeat_ms, ..Default::default() };
         let result = match answer {
             AppendEntriesResponse::Success => "success",
             AppendEntriesResponse::Conflict => "conflict",
@@ -227,7 +229,7 @@ impl Peer for PeerService {
             }
         };
         if reply.higher_vote.is_none() {
-            self.handle.on_leader_contact(committed, ago_ms);
+            self.handle.on_leader_contact(committed, ago_ms, arrived_ms);
             self.handle.inner.peers.contacts().last_leader = Some((message.from, uptime_ms()));
         }
         reply.result = result.to_owned();
@@ -249,11 +251,22 @@ impl Peer for PeerService {
             last_log_id: message.last_log.as_ref().map(codec::log_id),
         };
         let answer = self.handle.inner.raft.vote(rpc).await.map_err(core_stopped)?;
+        if answer.vote_granted {
+            self.handle.postpone_election();
+        }
         Ok(Response::new(pb::VoteReply {
             vote: Some(codec::vote_ident(&answer.vote)),
             granted: answer.vote_granted,
             last_log: answer.last_log_id.as_ref().map(codec::log_ident),
         }))
+    }
+
+    async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteReply>, Status> {
+        let &pb::VoteRequest { from, generation, ref cluster_id, ref address, ref last_log, .. } = request.get_ref();
+        self.admit_raft(&request, Claim { from, generation }, cluster_id)?;
+        self.handle.note_address(from, address);
+        let granted = self.handle.would_vote(last_log.as_ref().map(codec::log_id)).await.map_err(stopped)?;
+        Ok(Response::new(pb::VoteReply { granted, ..Default::default() }))
     }
 
     async fn install_snapshot(
@@ -266,7 +279,7 @@ impl Peer for PeerService {
         let (vote, snapshot) =
             received.await.map_err(|_| Status::deadline_exceeded("the snapshot took too long"))??;
         let answer = self.handle.inner.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
-        self.handle.on_leader_contact(None, 0);
+        self.handle.on_leader_contact(None, 0, uptime_ms());
         Ok(Response::new(pb::SnapshotReply { vote: Some(codec::vote_ident(&answer.vote)) }))
     }
 

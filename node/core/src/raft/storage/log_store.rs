@@ -22,7 +22,7 @@ const COMMITTED: &[u8] = b"committed";
 const PURGED: &[u8] = b"purged";
 
 /// Bytes of commands in one replication message, unless a single command is larger. It has to be written and answered
-/// within a heartbeat interval.
+/// within the deadline of replication.
 const APPEND_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone)]

@@ -1,0 +1,147 @@
+//! Decides when this member calls an election. It first asks whether a quorum would vote for it (Pre-Vote: Ongaro's
+//! dissertation, §9.6), so a member that starts, was paused or was cut off does not depose a working leader. Safety
+//! never depends on this module: openraft holds the election, and checks each vote again.
+
+use std::collections::BTreeSet;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use openraft::ServerState;
+use posthouse_runtime::tick::tick;
+use tokio::time::Instant;
+
+use super::handle::RaftHandle;
+use super::types::{Fatal, LogId, Membership};
+use crate::raft_times::RaftTimes;
+
+/// How long a member waits for a leader after its start. A single voter waits too, because it may be an old copy of a
+/// member that has other voters by now.
+const START_WAIT: Duration = Duration::from_secs(1);
+
+/// When the next election is due.
+#[derive(Debug)]
+pub(super) struct ElectionTimer {
+    due_at: Instant,
+    /// Whether this member looks for votes. openraft counts it as a follower until it has won a Pre-Vote.
+    pub(super) is_candidate: bool,
+}
+
+impl ElectionTimer {
+    pub(super) fn at_start() -> Self {
+        Self { due_at: Instant::now() + START_WAIT, is_candidate: false }
+    }
+}
+
+/// Calls elections until Raft stops.
+pub(super) async fn run(handle: RaftHandle) {
+    loop {
+        tick(handle.inner.times.heartbeat).await;
+        if handle.elect_if_due().await.is_err() {
+            return;
+        }
+    }
+}
+
+impl RaftHandle {
+    pub(super) fn election_timer(&self) -> MutexGuard<'_, ElectionTimer> {
+        self.inner.election_timer.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Restarts the timer: this member leads, has a message of its leader, or has just granted its vote. The winner of
+    /// a vote gets the whole wait, because it syncs twice before its first message.
+    pub(super) fn postpone_election(&self) {
+        let RaftTimes { election_timeout_min: min, election_timeout_max: max, .. } = self.inner.times;
+        let due_at = Instant::now() + max + rand::random_range(min..=max);
+        *self.election_timer() = ElectionTimer { due_at, is_candidate: false };
+    }
+
+    fn is_election_due(&self) -> bool {
+        Instant::now() >= self.election_timer().due_at
+    }
+
+    async fn elect_if_due(&self) -> Result<(), Fatal> {
+        if !self.is_election_due() {
+            return Ok(());
+        }
+        // This waits while openraft waits for the disk, so a member whose disk hangs calls no election.
+        let raft = &self.inner.raft;
+        let role = raft.with_raft_state(|state| state.server_state).await?;
+        let may_lead = matches!(role, ServerState::Follower | ServerState::Candidate);
+        if !may_lead || self.must_catch_up() || self.is_removed() || !self.is_election_due() {
+            return Ok(());
+        }
+
+        self.election_timer().is_candidate = true;
+        let has_won = self.hold_pre_vote().await;
+        if !has_won || !self.is_election_due() {
+            return Ok(());
+        }
+
+        raft.trigger().elect().await?;
+        let vote = raft.with_raft_state(|state| *state.vote_ref()).await?;
+        // A refusal with a higher term ends this wait. A member without Pre-Vote raises its term several times a
+        // second, and would always be ahead of a candidate that waits longer.
+        let mut changes = raft.server_metrics();
+        let is_decided = changes.wait_for(|metrics| metrics.vote > vote);
+        let _ = tokio::time::timeout(self.inner.times.election_timeout_max, is_decided).await;
+        Ok(())
+    }
+
+    /// Whether a quorum would vote for this member.
+    async fn hold_pre_vote(&self) -> bool {
+        let group = self.inner.raft.metrics().borrow().membership_config.membership().clone();
+        let last_log = self.last_log();
+        let timeout = self.inner.times.election_timeout_max;
+        let mut voters = self.other_nodes();
+        voters.retain(|(id, _)| group.voter_ids().any(|voter| voter == *id));
+        let mut answers = FuturesUnordered::new();
+        for (id, node) in voters {
+            answers.push(async move { (id, self.inner.peers.pre_vote((id, &node), last_log, timeout).await) });
+        }
+
+        let mut granted = BTreeSet::from([self.inner.node_id]);
+        while !is_quorum(&group, &granted) {
+            let Some((id, is_granted)) = answers.next().await else { return false };
+            if is_granted {
+                granted.insert(id);
+            }
+        }
+        true
+    }
+
+    /// The answer to the Pre-Vote of a member whose log ends with `last_log`.
+    pub(super) async fn would_vote(&self, last_log: Option<LogId>) -> Result<bool, Fatal> {
+        if self.must_catch_up() || self.hangs() {
+            return Ok(false);
+        }
+        // The time of the leader's last message, or of this member's last vote in an election.
+        let voted_at = self.inner.raft.with_raft_state(|state| state.vote_last_modified()).await?;
+        let is_bound = voted_at.is_some_and(|at| at.elapsed() <= self.inner.times.election_timeout_max);
+        let status = self.status();
+        let leads = status.is_leader() && status.has_leader;
+        Ok(!is_bound && !leads && last_log >= self.last_log())
+    }
+
+    fn last_log(&self) -> Option<LogId> {
+        self.inner.raft.data_metrics().borrow().last_log
+    }
+}
+
+/// During a change of the voters, a quorum is a majority of the old voters and a majority of the new voters.
+fn is_quorum(group: &Membership, ids: &BTreeSet<u64>) -> bool {
+    group.get_joint_config().iter().all(|voters| voters.intersection(ids).count() > voters.len() / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_joint_quorum_needs_both_majorities() {
+        let group = Membership::new(vec![[1, 2, 3].into(), [1, 2, 3, 4].into()], ());
+        assert!(!is_quorum(&group, &[1, 2].into()) && !is_quorum(&group, &[1, 4, 9].into()));
+        assert!(is_quorum(&group, &[1, 2, 4].into()));
+    }
+}
