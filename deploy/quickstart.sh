@@ -130,10 +130,6 @@ http = "$(http $n)"
 
 [cluster]
 listen = "$(rpc $n)"
-# Longer than the defaults, because everything shares one machine with other programs.
-heartbeat = "250ms"
-election_timeout_min = "800ms"
-election_timeout_max = "1200ms"
 
 [console]
 listen = "$(console $n)"

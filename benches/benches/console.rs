@@ -13,7 +13,7 @@ use std::time::Duration;
 use posthouse_benches::crowd;
 use posthouse_benches::pages::slower_than;
 use posthouse_tests::clients::visitor::{CONSOLE, Visitor};
-use posthouse_tests::cluster::{PATIENT, Stage};
+use posthouse_tests::cluster::Stage;
 use posthouse_tests::{Device, TestCluster};
 use rustix::process::Signal;
 
@@ -44,12 +44,8 @@ const PAGES: [&str; 19] = [
 
 fn main() -> Result<()> {
     let program = std::env::var_os("POSTHOUSE_PROGRAM").map(PathBuf::from);
-    let cluster = TestCluster::start_on(&Stage {
-        cluster_lines: PATIENT,
-        node_lines: CONSOLE,
-        program: program.as_deref(),
-        ..Stage::loopback()
-    });
+    let cluster =
+        TestCluster::start_on(&Stage { node_lines: CONSOLE, program: program.as_deref(), ..Stage::loopback() });
     let visitor = cluster.invited("anna", "admin");
     let slow = match std::env::args().any(|word| word == "crowd") {
         true => crowd::measure(&cluster, &visitor, Duration::from_millis(300))?,

@@ -243,7 +243,7 @@ fn takeover(bench: &Bench<'_>, count: u32) -> Result<Figures> {
 /// Seconds from the loss of a node with so many messages to the first delivery.
 fn failover(bench: &Bench<'_>, count: u32) -> Result<Figures> {
     std::fs::create_dir_all(bench.dir)?;
-    Ok(times_to_first_delivery(count as usize, "").map(|(way, took)| (way, took.as_secs_f64())).to_vec())
+    Ok(times_to_first_delivery(count as usize).map(|(way, took)| (way, took.as_secs_f64())).to_vec())
 }
 
 fn main() -> Result<()> {

@@ -354,7 +354,7 @@ pub struct Stage<'a> {
     pub target: IpAddr,
     /// The addresses of devices that may relay.
     pub devices: &'a str,
-    /// Lines for the `[cluster]` section of every node file. If empty, election timeouts are the defaults.
+    /// Lines for the `[cluster]` section of every node file.
     pub cluster_lines: &'a str,
     /// More lines for every node file and the front's file.
     pub node_lines: &'a str,
@@ -391,12 +391,6 @@ impl Stage<'_> {
         self.program.map_or_else(|| binary("posthouse"), Path::to_owned)
     }
 }
-
-/// Longer election timeouts. On a machine that runs several clusters, a leader may wait for a processor longer than the
-/// default timeout, and a follower needs longer than the default heartbeat to answer. Tests that measure elections use
-/// the defaults.
-pub const PATIENT: &str =
-    "heartbeat = \"250ms\"\nelection_timeout_min = \"800ms\"\nelection_timeout_max = \"1200ms\"\n";
 
 /// Retries each second, however long a test takes. The first interval alone counts for only four retries.
 pub const EVERY_SECOND: &str = "[queue]\nglitch_retry_interval = \"1s\"\ntransient_failure_retry_interval = \"1s\"\n\
@@ -442,7 +436,7 @@ impl TestCluster {
 
     /// Starts a cluster with more lines in every node file.
     pub fn start_with(extra: &str) -> Self {
-        Self::start_on(&Stage { cluster_lines: PATIENT, node_lines: extra, ..Stage::loopback() })
+        Self::start_on(&Stage { node_lines: extra, ..Stage::loopback() })
     }
 
     /// Starts a cluster on this stage.
@@ -591,7 +585,7 @@ impl TestCluster {
 
     /// Starts another node on loopback and joins it to the cluster. It becomes the last of `nodes`.
     pub fn join_node(&mut self, name: &str) {
-        self.join_node_on(&Stage { cluster_lines: PATIENT, ..Stage::loopback() }, name);
+        self.join_node_on(&Stage::loopback(), name);
     }
 
     /// Starts another node on this stage and joins it to the cluster.
@@ -601,7 +595,7 @@ impl TestCluster {
 
     /// Like [`Self::join_node`], without a vote.
     pub fn join_learner(&mut self, name: &str) {
-        self.join_as("learner", &Stage { cluster_lines: PATIENT, ..Stage::loopback() }, name);
+        self.join_as("learner", &Stage::loopback(), name);
     }
 
     fn join_as(&mut self, role: &str, stage: &Stage<'_>, name: &str) {

@@ -12,10 +12,6 @@ http = "0.0.0.0:9180"
 [cluster]
 listen = "0.0.0.0:7180"
 advertise = "${POD_NAME}.{{ include "posthouse.dns" . }}:7180"
-# For network disks.
-heartbeat = "250ms"
-election_timeout_min = "800ms"
-election_timeout_max = "1200ms"
 
 [join]
 cluster = "{{ .Values.cluster }}"

@@ -4,15 +4,15 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::cluster::{START, Stage, stop};
+use crate::cluster::{START, stop};
 use crate::stalls::ran_since;
 use crate::{Book, Load, NextHop, TestCluster, until};
 
 /// The time from the loss of a node that has so many `messages` to the first of them at the next hop, for each way.
-/// Demands that all of them arrive. `cluster_lines` may change the timeouts of Raft.
+/// Demands that all of them arrive.
 #[must_use]
-pub fn times_to_first_delivery(messages: usize, cluster_lines: &str) -> [(&'static str, Duration); 4] {
-    let mut cluster = TestCluster::start_on(&Stage { cluster_lines, ..Stage::loopback() });
+pub fn times_to_first_delivery(messages: usize) -> [(&'static str, Duration); 4] {
+    let mut cluster = TestCluster::start();
     cluster.sink.kill();
     let hop = NextHop::start(cluster.sink_addr);
     cluster.wait_healthy();

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use crate::cluster::{PATIENT, Place, Stage, TestCluster};
+use crate::cluster::{Place, Stage, TestCluster};
 use crate::faults::power::PoweredDisk;
 use crate::servers::next_hop::NextHop;
 
@@ -26,8 +26,7 @@ impl OnDisk {
         let disk = PoweredDisk::new(mib);
         let place = on_disk(disk.path());
         let node_lines = "[queue]\nglitch_retry_interval = \"1s\"\n";
-        let cluster_lines = format!("{PATIENT}{cluster_lines}");
-        let stage = Stage { place: &place, cluster_lines: &cluster_lines, node_lines, ..Stage::loopback() };
+        let stage = Stage { place: &place, cluster_lines, node_lines, ..Stage::loopback() };
         let mut cluster = TestCluster::start_on(&stage);
         cluster.sink.kill();
         let hop = NextHop::start(cluster.sink_addr);

@@ -13,7 +13,7 @@ use posthouse_tests::clients::grpc::{
 };
 use posthouse_tests::clients::load::demand_load;
 use posthouse_tests::clients::never_retry::{OnDrop, Tally};
-use posthouse_tests::cluster::{PATIENT, START, Stage};
+use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::strikes::{Kill, in_rotation};
 use posthouse_tests::stalls::ran_since;
@@ -29,7 +29,7 @@ fn replaced_and_removed_nodes_fail_no_device() {
     needs!("curl");
     // Retry after a second instead of a minute, to shorten the test.
     let node_lines = "[queue]\nglitch_retry_interval = \"1s\"\n";
-    let stage = Stage { cluster_lines: PATIENT, node_lines, ..Stage::loopback() };
+    let stage = Stage { node_lines, ..Stage::loopback() };
     let mut cluster = TestCluster::start_on(&stage);
     cluster.wait_healthy();
     (0..3).for_each(|index| in_rotation(&cluster, index));

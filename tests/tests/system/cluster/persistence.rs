@@ -153,7 +153,7 @@ fn damage(node: &NodeAddresses, word: &str) {
 #[ignore = "extended: a quick test covers its subject"]
 fn a_damaged_message_is_replaced_by_its_copy() {
     let mut cluster = TestCluster::start();
-    // The node is away for a moment only.
+    // A takeover would deliver the copy without mending the message.
     cluster.ctl.ok(&["settings", "set", "shadow_takeover_secs=600", "--reason", "test"]);
     cluster.ctl.ok(&["route", "remove", "default", "--yes"]);
     let is_copied = || http_get(cluster.nodes[0].http, "/metrics").1.contains("posthouse_shadow_complete 1\n");

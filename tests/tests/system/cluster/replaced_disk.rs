@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use posthouse_tests::cluster::{PATIENT, START, Stage};
+use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::{Device, Outcome, TestCluster, until};
 
 const LEARNS_WITHIN: Duration = Duration::from_secs(30);
@@ -11,7 +11,7 @@ const LEARNS_WITHIN: Duration = Duration::from_secs(30);
 #[test]
 #[ignore = "extended: replaces all disks"]
 fn a_replaced_disk_stops_without_any_former_peer() {
-    let (mut cluster, stage) = (TestCluster::start(), Stage { cluster_lines: PATIENT, ..Stage::loopback() });
+    let (mut cluster, stage) = (TestCluster::start(), Stage::loopback());
     cluster.wait_healthy();
     let (data, volume) = (cluster.nodes[0].dir.join("data"), cluster.path().join("volume"));
     for (index, name) in ["n1", "n2", "n3"].into_iter().enumerate() {

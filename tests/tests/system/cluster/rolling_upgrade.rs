@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::load::demand_load;
 use posthouse_tests::clients::never_retry::{OnDrop, Tally};
-use posthouse_tests::cluster::{PATIENT, START, Stage};
+use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::strikes::in_rotation;
 use posthouse_tests::stalls::ran_since;
@@ -58,8 +58,7 @@ fn upgrade_from_0_3_0_fails_no_device() {
 fn nodes_of_0_2_0_and_of_this_version_take_each_other_over() {
     let (old, new) = (released_program("0.2.0"), binary("posthouse"));
     needs!(old);
-    let mut cluster =
-        TestCluster::start_on(&Stage { program: Some(&old), cluster_lines: PATIENT, ..Stage::loopback() });
+    let mut cluster = TestCluster::start_on(&Stage { program: Some(&old), ..Stage::loopback() });
     cluster.wait_healthy();
     cluster.ctl.ok(&["connector", "set", "printers", "--shadow", "require"]);
     // A node that runs another version than both others has its copies on that version.
@@ -80,7 +79,7 @@ pub(crate) fn released_program(version: &str) -> PathBuf {
 /// Starts a cluster with the program `old`, which has the feature level `level`, and upgrades it.
 fn upgrade_under_load(old: &Path, level: u32) {
     let new = binary("posthouse");
-    let stage = Stage { program: Some(old), cluster_lines: PATIENT, ..Stage::loopback() };
+    let stage = Stage { program: Some(old), ..Stage::loopback() };
     let mut cluster = TestCluster::start_on(&stage);
     cluster.wait_healthy();
     (0..3).for_each(|index| in_rotation(&cluster, index));

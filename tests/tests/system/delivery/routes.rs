@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::load::FIRST_FIELD;
-use posthouse_tests::cluster::{PATIENT, Place, Stage, free_port};
+use posthouse_tests::cluster::{Place, Stage, free_port};
 use posthouse_tests::faults::netns::{Lab, run};
 use posthouse_tests::faults::strikes::node_address;
 use posthouse_tests::servers::name_server::{self, Fact};
@@ -213,7 +213,6 @@ fn mx_routes_avoid_the_cluster_itself() {
         listen: FRONT.into(),
         target: FRONT.into(),
         devices: "10.98.31.0/24",
-        cluster_lines: PATIENT,
         node_lines: &format!(
             "[dns]\nservers = [\"{asked}\"]\n[[smtp]]\nlisten = \"0.0.0.0:25\"\nservice_port = 2525\n"
         ),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use posthouse_tests::cluster::{PATIENT, Place, Stage};
+use posthouse_tests::cluster::{Place, Stage};
 use posthouse_tests::faults::netns::Lab;
 use posthouse_tests::faults::strikes::node_address;
 use posthouse_tests::servers::bind::Bind;
@@ -201,7 +201,6 @@ fn mail_leaves_as_domains_demand() {
         listen: FRONT.into(),
         target: FRONT.into(),
         devices: "10.98.31.0/24",
-        cluster_lines: PATIENT,
         node_lines: &lines,
         ..Stage::loopback()
     });

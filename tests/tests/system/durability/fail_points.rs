@@ -72,7 +72,7 @@ fn a_death_at_any_system_call_loses_nothing() {
     let rounds = if is_full() { 10 } else { 1 };
     let mut dice = Dice::seeded("FAIL POINTS");
     let mut cluster = TestCluster::start_on(&posthouse_tests::cluster::Stage {
-        cluster_lines: &format!("{}{SNAPSHOTS}", posthouse_tests::cluster::PATIENT),
+        cluster_lines: SNAPSHOTS,
         node_lines: "[queue]\nglitch_retry_interval = \"1s\"\n",
         ..posthouse_tests::cluster::Stage::loopback()
     });

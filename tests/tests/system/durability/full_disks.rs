@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::load::WITH_FILE_BYTES;
 use posthouse_tests::clients::never_retry::OnDrop;
-use posthouse_tests::cluster::{PATIENT, Place, Stage};
+use posthouse_tests::cluster::{Place, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::disk::Disk;
 use posthouse_tests::faults::on_disk::{NODE, on_disk};
@@ -64,7 +64,7 @@ fn fill_and_empty(mib: u32, others_mib: u32, bytes: Option<usize>) {
     }
     let place = on_disk(disk.path());
     let node_lines = "[queue]\nglitch_retry_interval = \"1s\"\n";
-    let stage = Stage { place: &place, cluster_lines: PATIENT, node_lines, ..Stage::loopback() };
+    let stage = Stage { place: &place, node_lines, ..Stage::loopback() };
     let mut cluster = TestCluster::start_on(&stage);
     cluster.sink.kill();
     let hop = NextHop::start(cluster.sink_addr);
@@ -130,7 +130,7 @@ fn a_disk_that_others_fill_completely_recovers() {
     let disk = Disk::new(512);
     let place = on_disk(disk.path());
     let node_lines = "[queue]\nglitch_retry_interval = \"1s\"\n";
-    let stage = Stage { place: &place, cluster_lines: PATIENT, node_lines, ..Stage::loopback() };
+    let stage = Stage { place: &place, node_lines, ..Stage::loopback() };
     let mut cluster = TestCluster::start_on(&stage);
     cluster.sink.kill();
     let hop = NextHop::start(cluster.sink_addr);
@@ -185,7 +185,7 @@ fn a_flood_is_deferred_before_copies_and_other_devices() {
         }
         Place { address: IpAddr::from([127, 0, 0, if name == "front" { 2 } else { 1 }]), netns: None }
     };
-    let cluster = TestCluster::start_on(&Stage { place: &place, cluster_lines: PATIENT, ..Stage::loopback() });
+    let cluster = TestCluster::start_on(&Stage { place: &place, ..Stage::loopback() });
     let (ctl, book) = (&cluster.ctl, Book::default());
     ctl.ok(&["route", "add", "partner.example", "--to", &format!("127.0.0.1:{}", free_port())]);
     until(SOON, "each node has the copies of the node before it", || {

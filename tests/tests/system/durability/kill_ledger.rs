@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::load::least_load;
 use posthouse_tests::clients::never_retry::OnDrop;
-use posthouse_tests::cluster::{PATIENT, Stage};
+use posthouse_tests::cluster::Stage;
 use posthouse_tests::dice::{Dice, is_full};
 use posthouse_tests::stalls::ran_since;
 use posthouse_tests::{Book, Ctl, Load, NextHop, TestCluster, until};
@@ -195,7 +195,7 @@ fn print_story(cluster: &TestCluster, id: &str) {
 fn acknowledged_messages_survive_sigkill() {
     let (kills, messages) = if is_full() { (200, 20_000) } else { (14, 600) };
     let mut cluster = TestCluster::start_on(&Stage {
-        cluster_lines: &format!("{PATIENT}{SNAPSHOTS}"),
+        cluster_lines: SNAPSHOTS,
         node_lines: "[queue]\nglitch_retry_interval = \"1s\"\n",
         ..Stage::loopback()
     });

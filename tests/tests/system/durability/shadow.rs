@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::load::demand_load;
 use posthouse_tests::clients::never_retry::OnDrop;
-use posthouse_tests::cluster::{PATIENT, START, Stage};
+use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::lost_nodes::times_to_first_delivery;
 use posthouse_tests::stalls::ran_since;
@@ -27,14 +27,14 @@ const MOVED_WITHIN: Duration = Duration::from_secs(90);
 /// As in the tests with SIGKILL: what a next hop accepted before that is recorded.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// From the loss of a node to the first of its messages at the next hop: six seconds with the timeouts of these
-/// tests. Short runs share the machine with other tests.
+/// From the loss of a node to the first of its messages at the next hop: nine seconds if it is the leader.
+/// Short runs share the machine with other tests.
 fn taken_over_within() -> Duration {
-    Duration::from_secs(if is_full() { 8 } else { 30 })
+    Duration::from_secs(if is_full() { 9 } else { 30 })
 }
 
 fn stage() -> Stage<'static> {
-    Stage { cluster_lines: PATIENT, node_lines: "[queue]\nglitch_retry_interval = \"1s\"\n", ..Stage::loopback() }
+    Stage { node_lines: "[queue]\nglitch_retry_interval = \"1s\"\n", ..Stage::loopback() }
 }
 
 /// A cluster whose printers get this policy, and a next hop instead of the sink. Where a message must have two copies,
@@ -132,10 +132,8 @@ fn a_destroyed_node_loses_no_message() {
 #[test]
 #[ignore = "extended: waits for four takeovers"]
 fn killed_and_paused_nodes_are_taken_over() {
-    // A full run has the machine to itself, and the default timeouts.
-    let (cluster_lines, time_max) =
-        if is_full() { ("", Duration::from_secs(6)) } else { (PATIENT, taken_over_within()) };
-    for (way, took) in times_to_first_delivery(5, cluster_lines) {
+    for (way, took) in times_to_first_delivery(5) {
+        let time_max = Duration::from_secs(if way.ends_with("leader") { 9 } else { 6 });
         println!("TAKEOVER of a {way}: the first message left after {took:.2?}");
         assert!(took <= time_max, "{way}: {took:?}");
     }

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use posthouse_tests::cluster::{PATIENT, START, Stage};
+use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::slow_link::SlowLink;
 use posthouse_tests::stalls::ran_since;
@@ -55,7 +55,7 @@ fn move_behind_link(cluster: &mut TestCluster, index: usize) -> SlowLink {
 #[ignore = "extended: a long run under load"]
 fn copies_are_made_as_fast_as_the_link_allows() {
     let lines = "[queue]\nglitch_retry_interval = \"1s\"\n";
-    let mut cluster = TestCluster::start_on(&Stage { cluster_lines: PATIENT, node_lines: lines, ..Stage::loopback() });
+    let mut cluster = TestCluster::start_on(&Stage { node_lines: lines, ..Stage::loopback() });
     cluster.sink.kill();
     let hop = NextHop::start(cluster.sink_addr);
     cluster.wait_healthy();

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::load::least_load;
 use posthouse_tests::clients::never_retry::{Failed, OnDrop, Tally};
-use posthouse_tests::cluster::{PATIENT, Place, Proc, Stage, binary, free_port, front_files};
+use posthouse_tests::cluster::{Place, Proc, Stage, binary, free_port, front_files};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::netns::{Lab, inside};
 use posthouse_tests::faults::strikes::{Loss, Striker, in_rotation, node_address};
@@ -69,15 +69,7 @@ fn storm(lasts: Duration) {
     let (listen, target) = (Ipv4Addr::UNSPECIFIED.into(), FRONT.into());
     // Retry interrupted deliveries after a second instead of a minute, to shorten the test.
     let node_lines = "[queue]\nglitch_retry_interval = \"1s\"\n";
-    let stage = Stage {
-        place: &place,
-        listen,
-        target,
-        devices: "10.98.31.0/24",
-        cluster_lines: PATIENT,
-        node_lines,
-        ..Stage::loopback()
-    };
+    let stage = Stage { place: &place, listen, target, devices: "10.98.31.0/24", node_lines, ..Stage::loopback() };
     let mut cluster = TestCluster::start_on(&stage);
     cluster.wait_healthy();
     (0..3).for_each(|index| in_rotation(&cluster, index));

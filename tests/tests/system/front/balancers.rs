@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::never_retry::OnDrop;
-use posthouse_tests::cluster::{PATIENT, Place, Stage, free_port};
+use posthouse_tests::cluster::{Place, Stage, free_port};
 use posthouse_tests::stalls::{disturbed, ran_since};
 use posthouse_tests::{Device, Outcome, Proc, TestCluster, needs, until};
 
@@ -36,7 +36,6 @@ fn start() -> (TestCluster, u16) {
     let agent_port = free_port();
     let stage = Stage {
         place: &place,
-        cluster_lines: PATIENT,
         node_lines: "[proxy_protocol]\ntrusted = [\"127.0.0.1\", \"127.0.7.2\"]\n",
         agent_port: Some(agent_port),
         ..Stage::loopback()

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::grpc::{self, OK, PERMISSION_DENIED};
-use posthouse_tests::cluster::{PATIENT, Stage};
+use posthouse_tests::cluster::Stage;
 use posthouse_tests::stalls::undisturbed;
 use posthouse_tests::{Device, Outcome, TestCluster, needs, try_http_get, until};
 
@@ -257,7 +257,7 @@ fn a_certificate_opens_what_its_role_needs(cluster: &TestCluster) {
 fn one_id_finds_a_session_in_every_log() {
     needs!("curl");
     let debug = "[log]\nlevel = \"debug\"\n";
-    let stage = Stage { cluster_lines: PATIENT, node_lines: debug, front_lines: debug, ..Stage::loopback() };
+    let stage = Stage { node_lines: debug, front_lines: debug, ..Stage::loopback() };
     let cluster = TestCluster::start_on(&stage);
     cluster.wait_healthy();
     (1..4).for_each(|node| until_in(&cluster, &format!("n{node}")));
@@ -316,7 +316,7 @@ fn one_id_finds_a_session_in_every_log() {
 fn implicit_tls_survives_sick_nodes() {
     // Without slow start, each node has its full share from the first device.
     let front_lines = "[check]\nslowstart = \"0s\"\n";
-    let cluster = TestCluster::start_on(&Stage { cluster_lines: PATIENT, front_lines, ..Stage::loopback() });
+    let cluster = TestCluster::start_on(&Stage { front_lines, ..Stage::loopback() });
     cluster.wait_healthy();
     (1..4).for_each(|node| until_in(&cluster, &format!("n{node}")));
     let source: IpAddr = "127.0.31.7".parse().unwrap();

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use base64::Engine as _;
 use posthouse_tests::clients::dialog::Dialog;
-use posthouse_tests::cluster::{PATIENT, Place, Stage};
+use posthouse_tests::cluster::{Place, Stage};
 use posthouse_tests::faults::netns::Lab;
 use posthouse_tests::servers::name_server::{self, Fact};
 use posthouse_tests::servers::postfix::Postfix;
@@ -47,7 +47,6 @@ fn postfix_and_the_imported_cluster_agree() {
         place: &place,
         listen: HERE.into(),
         target: HERE.into(),
-        cluster_lines: PATIENT,
         node_lines: "[dns]\nservers = [\"127.0.0.1:53\"]\n",
         ..Stage::loopback()
     });

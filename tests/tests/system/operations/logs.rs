@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use posthouse_tests::cluster::{PATIENT, Stage};
+use posthouse_tests::cluster::Stage;
 use posthouse_tests::{Ability, Device, Outcome, Proc, TestCluster, binary, free_port, needs, repository, until};
 use regex::Regex;
 use serde_json::{Map, Value};
@@ -174,7 +174,7 @@ impl Logged {
             .replace("/var/log/posthouse.json", written.to_str().unwrap());
         let rsyslog = start_rsyslog(directory.path(), &settings);
         let lines = format!("[log]\noutput = \"tcp://127.0.0.1:{port}\"\n");
-        let stage = Stage { cluster_lines: PATIENT, node_lines: &lines, front_lines: &lines, ..Stage::loopback() };
+        let stage = Stage { node_lines: &lines, front_lines: &lines, ..Stage::loopback() };
         let cluster = TestCluster::start_on(&stage);
         cluster.wait_healthy();
         Self { cluster, _rsyslog: rsyslog, written, _directory: directory }

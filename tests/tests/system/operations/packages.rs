@@ -10,7 +10,6 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use posthouse_tests::clients::never_retry::{Failed, OnDrop, Tally};
-use posthouse_tests::cluster::PATIENT;
 use posthouse_tests::faults::netns::{Lab, inside, run};
 use posthouse_tests::machine::{DIRECTORY, MAIL_SERVER, Machine, boot_site};
 use posthouse_tests::needs::skip;
@@ -182,7 +181,6 @@ impl Site {
                 example.replace("n1", &format!("n{}", index + 1)).replace(".11", &format!(".1{}", index + 1));
             script = rest.to_owned();
         }
-        script = script.replace("\n[cluster]\n", &format!("\n[cluster]\n{PATIENT}"));
         // Administrators look again until the cluster is healthy.
         let at = script.find("sudo posthousectl status").unwrap_or(script.len());
         let (change, look) = script.split_at(at);

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use base64::Engine as _;
-use posthouse_tests::cluster::{NodeAddresses, PATIENT, Stage};
+use posthouse_tests::cluster::{NodeAddresses, Stage};
 use posthouse_tests::{Device, Outcome, TestCluster, Wire, until};
 
 const CANARY: &str = "canary-Zq7-password";
@@ -119,8 +119,7 @@ fn protocol_logging_follows_the_connector() {
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn hostile_names_forge_no_log_records() {
-    let snapshots = format!("{PATIENT}snapshot_count = 3\n");
-    let cluster = TestCluster::start_on(&Stage { cluster_lines: &snapshots, ..Stage::loopback() });
+    let cluster = TestCluster::start_on(&Stage { cluster_lines: "snapshot_count = 3\n", ..Stage::loopback() });
     let node = &cluster.nodes[0];
     let create = "connector create logins --from 127.0.73.0/24 --auth-mechanism tls,basic_auth \
                   --permission-groups anonymous_users,exchange_users --auth-tarpit-interval 0s --max-logon-failures 0 \

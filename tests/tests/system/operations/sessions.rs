@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use posthouse_tests::cluster::{PATIENT, Stage};
+use posthouse_tests::cluster::Stage;
 use posthouse_tests::faults::disk::Disk;
 use posthouse_tests::faults::on_disk::on_disk;
 use posthouse_tests::{Ability, TestCluster, Wire, claims, needs, until};
@@ -177,7 +177,7 @@ fn a_killed_session_still_answers_its_message() {
     needs!(Ability::Disks);
     let disk = Disk::new(512);
     let place = on_disk(disk.path());
-    let cluster = TestCluster::start_on(&Stage { place: &place, cluster_lines: PATIENT, ..Stage::loopback() });
+    let cluster = TestCluster::start_on(&Stage { place: &place, ..Stage::loopback() });
     cluster.wait_healthy();
     let mut wire = open("127.0.31.3", cluster.nodes[2].smtp);
     almost(&mut wire, "complete");

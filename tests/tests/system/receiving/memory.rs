@@ -9,7 +9,7 @@ use base64::Engine as _;
 use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::clients::never_retry::OnDrop;
 use posthouse_tests::clients::tls_dialog::Talk;
-use posthouse_tests::cluster::{PATIENT, Proc, START, Stage, binary};
+use posthouse_tests::cluster::{Proc, START, Stage, binary};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::{TestCluster, needs, until};
 
@@ -106,7 +106,7 @@ fn rise_during_message(cluster: &TestCluster, by: By) -> [u64; 3] {
 #[test]
 #[ignore = "extended: a long run under load"]
 fn large_messages_do_not_raise_memory() {
-    let mut cluster = TestCluster::start_on(&Stage { cluster_lines: PATIENT, ..Stage::loopback() });
+    let mut cluster = TestCluster::start_on(&Stage::loopback());
     let limit = (2 * MESSAGE).to_string();
     cluster.sink.kill();
     let (listen, maildir) = (cluster.sink_addr.to_string(), cluster.path().join("maildir"));

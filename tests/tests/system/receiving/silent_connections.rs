@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use posthouse_tests::cluster::{PATIENT, Place, Stage};
+use posthouse_tests::cluster::{Place, Stage};
 use posthouse_tests::stalls::ran_since;
 use posthouse_tests::{TestCluster, Wire, free_port, http_get, until};
 
@@ -41,8 +41,7 @@ fn silent_connections_delay_no_other_client() {
         Place { address: IpAddr::from([127, 0, 0, last]), netns: None }
     };
     let node_lines = "[xclient]\ntrusted = [\"127.0.7.1\"]\n";
-    let stage =
-        Stage { place: &place, agent_port: Some(agent_port), cluster_lines: PATIENT, node_lines, ..Stage::loopback() };
+    let stage = Stage { place: &place, agent_port: Some(agent_port), node_lines, ..Stage::loopback() };
     let cluster = TestCluster::start_on(&stage);
     cluster.wait_healthy();
     let node = &cluster.nodes[0];

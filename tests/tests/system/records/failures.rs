@@ -3,7 +3,7 @@
 use std::fs;
 
 use posthouse_tests::clients::visitor::CONSOLE;
-use posthouse_tests::cluster::{PATIENT, START, Stage};
+use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::faults::disk::Disk;
 use posthouse_tests::faults::on_disk::{NODE, on_disk};
 use posthouse_tests::{Ability, Device, Outcome, TestCluster, binary, free_port, needs, until};
@@ -148,7 +148,7 @@ fn records_give_way_to_mail_and_come_back() {
     needs!(Ability::Disks);
     let disk = Disk::new(600);
     let place = on_disk(disk.path());
-    let cluster = TestCluster::start_on(&Stage { place: &place, cluster_lines: PATIENT, ..Stage::loopback() });
+    let cluster = TestCluster::start_on(&Stage { place: &place, ..Stage::loopback() });
     let (mut ledger, own, others) = (Ledger::new(&cluster), cluster.own_ctl(NODE), disk.path().join("others"));
     ledger.send(&cluster, 0..50);
     // Another program fills the disk step by step.
@@ -172,8 +172,7 @@ fn records_give_way_to_mail_and_come_back() {
 fn records_of_0_3_0_are_taken_over_whole() {
     let (old, new) = (released_program("0.3.0"), binary("posthouse"));
     needs!(old);
-    let mut cluster =
-        TestCluster::start_on(&Stage { program: Some(&old), cluster_lines: PATIENT, ..Stage::loopback() });
+    let mut cluster = TestCluster::start_on(&Stage { program: Some(&old), ..Stage::loopback() });
     let mut ledger = Ledger::new(&cluster);
     ledger.send(&cluster, 0..2);
     // The nodes that are asked after each step. A node that has gone back has only what it has counted since.

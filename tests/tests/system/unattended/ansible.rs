@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Instant;
 
-use posthouse_tests::cluster::{PATIENT, START};
+use posthouse_tests::cluster::START;
 use posthouse_tests::faults::netns::{in_namespace, run};
 use posthouse_tests::machine::{DIRECTORY, MAIL_SERVER, Machine, boot_site};
 use posthouse_tests::needs::skip;
@@ -26,10 +26,6 @@ fn the_playbook_installs_and_upgrades_a_cluster() {
     let (root, example) = (dir.path(), dir.path().join("ansible"));
     let text = |path: &Path| path.display().to_string();
     run("cp", &["-r", &text(&repository().join("deploy/ansible")), &text(&example)]);
-    // Three machines share two processors.
-    let template = example.join("templates/node.toml.j2");
-    let patient = std::fs::read_to_string(&template).unwrap().replace("[cluster]\n", &format!("[cluster]\n{PATIENT}"));
-    std::fs::write(template, patient).unwrap();
     let offered = example.join("packages");
     let packages = build(&offered);
     let (lab, machines) = boot_site(Path::new(&directory), root);

@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use posthouse_tests::cluster::{PATIENT, START};
+use posthouse_tests::cluster::START;
 use posthouse_tests::faults::netns::run;
 use posthouse_tests::{Ctl, Proc, binary, free_port, try_http_get, until};
 use serde_json::Value;
@@ -47,7 +47,7 @@ impl Farm {
         let common = format!("name = '${{NAME}}'\ndata_dir = '{root}/${{NAME}}'\nhttp = '${{ADDRESS}}:{http}'");
         let join = format!("[join]\ncluster = 'mail'\nfounders = {founders:?}");
         let node = format!(
-            "[node]\n{common}\n[cluster]\nlisten = '${{ADDRESS}}:{rpc}'\n{PATIENT}\
+            "[node]\n{common}\n[cluster]\nlisten = '${{ADDRESS}}:{rpc}'\n\
              [[smtp]]\nlisten = '${{ADDRESS}}:{smtp}'\nservice_port = 25\n\
              {join}\ndiscover = {further:?}\nsecret_file = '{root}/node.secret'\n\
              front_secret_file = '{root}/front.secret'\nadmin_token_file = '{root}/admin.token'\n"
