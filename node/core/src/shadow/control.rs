@@ -31,6 +31,8 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 const SEARCH_MAX: Duration = Duration::from_secs(10);
 /// A leader whose quorum has not answered for so long cannot tell who is silent.
 const QUORUM_SILENCE_MAX: Duration = Duration::from_millis(1_500);
+/// Heartbeats that a member must miss before it is fenced.
+const FENCE_HEARTBEATS: u32 = 4;
 
 /// Lets no message wait too long for its second copy.
 pub(super) async fn expire(shared: Arc<Shared>) {
@@ -207,7 +209,8 @@ pub(super) async fn watch_members(shared: Arc<Shared>) {
         let mut answered_ms = shared.deps.raft.answered_ms();
         answered_ms.insert(shared.node_id(), now_ms);
         let mut changes = watch.changes(&view.state, &answered_ms, now_ms);
-        changes.extend(watch.fences(&view.state, &answered_ms, now_ms, (confirmed_ago, shared.deps.raft.silence())));
+        let patience = shared.deps.raft.heartbeat() * FENCE_HEARTBEATS;
+        changes.extend(watch.fences(&view.state, &answered_ms, now_ms, (confirmed_ago, patience)));
         for change in changes {
             let primary = match change {
                 Change::StartTakeover { primary, successor, .. } => {

@@ -10,6 +10,10 @@ use crate::state::{Change, ClusterState, TakeoverReason};
 
 /// A longer time between two calls means that this process was paused, and could not receive any answer.
 const PAUSE_MS: u64 = 1_500;
+/// The longest time from the last message of a leader until its successor is confirmed, in an ordinary failover.
+const ELECTION_MS: u64 = 5_000;
+/// So much of a former leader's silence counts. It is fenced at once, and has most of the successor's wait to answer.
+const HEAD_START_MS: u64 = 1_500;
 /// A node that answered so recently can take over messages. Heartbeats come several times a second.
 const RECENT_MS: u64 = 1_500;
 /// The usual time between two calls.
@@ -35,7 +39,8 @@ impl SilenceWatch {
     #[must_use]
     pub fn new(now_ms: u64, former_leader: Option<(u64, u64)>) -> Self {
         // After a longer time without a leader, all nodes may be returning, and each gets the whole wait.
-        let former_leader = former_leader.filter(|(_, at_ms)| now_ms.saturating_sub(*at_ms) <= PAUSE_MS);
+        let former_leader = former_leader.filter(|(_, at_ms)| now_ms.saturating_sub(*at_ms) <= ELECTION_MS);
+        let former_leader = former_leader.map(|(id, at_ms)| (id, at_ms.max(now_ms.saturating_sub(HEAD_START_MS))));
         Self { since_ms: now_ms, called_ms: now_ms, former_leader, lifted_ms: BTreeMap::new() }
     }
 
@@ -77,7 +82,7 @@ impl SilenceWatch {
     /// The fences to set and to lift. Call it after [`Self::changes`], with the same arguments. No timing here matters
     /// for safety: a takeover without a fence only waits longer.
     ///
-    /// `confirmed_ago` is the time since a quorum answered. A silence below `patience` is normal with Raft's timeouts.
+    /// `confirmed_ago` is the time since a quorum answered. A silence below `patience` is normal with Raft's heartbeat.
     pub fn fences(
         &mut self,
         state: &ClusterState,
@@ -263,7 +268,9 @@ mod tests {
     #[test]
     fn the_silence_of_a_leader_includes_the_election() {
         // The election, the former leader, and the first delivery.
-        for (elected_ms, leader, expected_ms) in [(500, 1, 5_000), (500, 3, 5_500), (2_000, 1, 7_000)] {
+        for (elected_ms, leader, expected_ms) in
+            [(500, 1, 5_000), (500, 3, 5_500), (3_000, 1, 7_000), (5_500, 1, 10_500)]
+        {
             let events = events(cluster(3), SilenceWatch::new(elected_ms, Some((leader, 0))), USUAL, first_is_lost);
             assert_eq!(events.last(), Some(&(expected_ms, "delivered")), "{events:?}");
         }
