@@ -7,8 +7,8 @@
 //! less is refused, and its logs are saved (`wal_backup.rs`).
 //!
 //! The watermark is written after each sync, and synced itself once a second. After a crash of the process it is exact;
-//! after a power cut it may be a second old. It never exceeds what was synced, so a power cut alone never causes a
-//! refusal.
+//! after a power cut it may be a second old, on a slow disk up to ten. It never exceeds what was synced, so a power cut
+//! alone never causes a refusal.
 //!
 //! On a full disk the last watermark stays. It is lower than what was synced, so it refuses no database wrongly.
 //!
@@ -29,6 +29,10 @@ use super::wal_backup::{self, BACKUP_DIR};
 pub const FILE: &str = "CONFIRMED";
 /// Time between two syncs of that file.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// Writes wait behind that sync. So on a slow disk the interval is so many times the sync's duration...
+const SYNC_INTERVAL_FACTOR: u32 = 30;
+/// ...up to this.
+const SYNC_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// Offsets of two copies, one sector each, which are written in turn: a power cut damages only one of them.
 const COPY_OFFSETS: [u64; 2] = [0, 512];
 /// Length of a copy: six numbers of twenty digits, five spaces and the line end.
@@ -67,7 +71,7 @@ pub struct Watermark {
     confirmed: Confirmed,
     /// Index of the copy that was written last.
     copy: usize,
-    synced: Instant,
+    sync_due_at: Instant,
 }
 
 /// What was synced.
@@ -123,7 +127,8 @@ impl Watermark {
         let file = open(&dir.join(FILE)).map_err(failed)?;
         let copy_file = copy.map(open).transpose().map_err(failed)?;
         let confirmed = Confirmed { write: found, ..confirmed };
-        let mut watermark = Self { dir: dir.to_owned(), file, copy_file, confirmed, copy: 0, synced: Instant::now() };
+        let sync_due_at = Instant::now() + SYNC_INTERVAL;
+        let mut watermark = Self { dir: dir.to_owned(), file, copy_file, confirmed, copy: 0, sync_due_at };
         // Both copies.
         let written = watermark.confirm_manifest().and_then(|()| watermark.write()).and_then(|()| watermark.write());
         written.map_err(failed)?;
@@ -142,11 +147,13 @@ impl Watermark {
 
     /// Syncs the watermark if that is due. Call it after the callers of a write were answered.
     pub fn sync_if_due(&mut self) -> io::Result<()> {
-        if self.synced.elapsed() < SYNC_INTERVAL {
+        let began = Instant::now();
+        if began < self.sync_due_at {
             return Ok(());
         }
-        self.synced = Instant::now();
-        unless_full(self.confirm_manifest().and_then(|()| self.write()).and_then(|()| self.file.sync_data()))
+        let synced = self.confirm_manifest().and_then(|()| self.write()).and_then(|()| self.file.sync_data());
+        self.sync_due_at = began + (began.elapsed() * SYNC_INTERVAL_FACTOR).clamp(SYNC_INTERVAL, SYNC_INTERVAL_MAX);
+        unless_full(synced)
     }
 
     fn confirm_manifest(&mut self) -> io::Result<()> {
