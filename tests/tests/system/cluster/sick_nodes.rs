@@ -357,14 +357,20 @@ fn one_way_network_cuts_are_noticed() {
         // be trusted.
         let began = Instant::now();
         cluster.ctl.ok(&["connector", "delete", &visiting, "--yes", "--no-wait"]);
-        until(Duration::from_secs(10), &format!("{kind}: an open session ends"), || {
+        held.stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+        let took = until(Duration::from_secs(10), &format!("{kind}: an open session has to wait"), || {
             // More than a hundred commands without a message end the session, too.
             std::thread::sleep(Duration::from_millis(100));
-            let reply = held.command("MAIL FROM:<a@x.example>").unwrap();
-            let _ = held.command("RSET");
-            reply.starts_with("421 4.3.2").then_some(())
+            let asked_after = ran_since(began);
+            let replies = held.command("MAIL FROM:<a@x.example>").and_then(|_| held.command("RSET"));
+            replies.is_err().then_some(asked_after)
         });
-        let took = ran_since(began);
+        // Once only, because the session waits ten seconds for a confirmation.
+        if round == 0 {
+            held.stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+            let reply = held.reply().unwrap();
+            assert!(reply.starts_with("421 4.3.2"), "{reply}");
+        }
         println!("SICK {kind}: a withdrawn right ends after {} ms (bound 6000 ms)", took.as_millis());
         assert!(took <= Duration::from_secs(6), "{took:?}");
         drop((held, beside));

@@ -18,10 +18,13 @@ use crate::inbound::xclient::{Reopened, reopen};
 use crate::inbound::{STATE_FRESH, tarpit};
 use crate::records::sessions::SessionFacts;
 
-/// How often a session checks whether a process that was suspended has a newer state...
-const WAKING_LOOK: Duration = Duration::from_millis(20);
-/// ...and how many times.
-const WAKING_LOOKS: u32 = 75;
+/// How often a waiting session checks whether the state is confirmed.
+const CONFIRMATION_POLL: Duration = Duration::from_millis(50);
+/// How long any session waits in a process that was suspended, and has not received the missed changes yet.
+const WAKING_WAIT: Duration = Duration::from_millis(1_500);
+/// How long a session waits before it is sent away. That covers a stalled datastore and the election after it, and is
+/// below the timeouts of devices, which often do not send again.
+const CONFIRMATION_WAIT: Duration = Duration::from_secs(10);
 
 impl Driver<'_> {
     /// Applies `XCLIENT`. From here on, the session is treated as that of the client that the listed peer names.
@@ -60,18 +63,19 @@ impl Driver<'_> {
         Ok(config)
     }
 
-    /// Whether the state is too old to trust. A session that began with a fresh state ends, so that its device
-    /// reconnects through a front to a node with a newer state. For sessions that begin now, `on_quorum_loss` decides.
+    /// Whether the state is too old to trust. A session that began with a fresh state waits for a confirmation. Without
+    /// one it ends, so that its device reconnects through a front to a node with a newer state. For sessions that begin
+    /// now, `on_quorum_loss` decides.
     pub(super) async fn is_too_old(&mut self) -> bool {
         let Some(opened) = &mut self.opened else { return false };
         let state_age = &self.shared.options.state_age;
         let mut age = state_age();
-        // The process was suspended and has not received the missed changes yet.
-        for _ in 0..WAKING_LOOKS {
-            if !age.is_waking || age.confirmed_ago <= STATE_FRESH {
-                break;
-            }
-            tokio::time::sleep(WAKING_LOOK).await;
+        let mut waited = Duration::ZERO;
+        while age.confirmed_ago > STATE_FRESH
+            && (opened.is_fresh && waited < CONFIRMATION_WAIT || age.is_waking && waited < WAKING_WAIT)
+        {
+            tokio::time::sleep(CONFIRMATION_POLL).await;
+            waited += CONFIRMATION_POLL;
             age = state_age();
         }
         if age.confirmed_ago <= STATE_FRESH {
