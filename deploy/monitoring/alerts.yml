@@ -224,7 +224,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.job }} has elected several leaders within 15 minutes"
-          description: "A disk or the network is too slow: raise heartbeat and both election timeouts in the node files. `posthousectl status` shows the nodes."
+          description: "A disk or the network is too slow, or a node file shortens the Raft times. `posthousectl status` names the node."
 
       - alert: PosthouseFrontStale
         expr: max by (job, instance, reason) (posthouse_front_stale) == 1

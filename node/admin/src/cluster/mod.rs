@@ -32,7 +32,9 @@ use super::problem::{internal, reject};
 use super::status::obstacles::Findings;
 use super::status::strangers::{self, Stranger};
 use super::status::warnings::add_to;
-use super::status::{copies, divergence, expiry, failures, losses, machines, quotas, risks, seen_disks, waiting};
+use super::status::{
+    copies, divergence, expiry, failures, latency, losses, machines, quotas, risks, seen_disks, waiting,
+};
 use super::write::{Actor, write};
 
 /// Time limit for a member's answer in `cluster status`.
@@ -172,6 +174,7 @@ async fn survey(
         }
         warnings.extend(answered.mail.as_ref().and_then(|mail| machines::repaired_spool(&member.name, mail)));
         warnings.extend(answered.mail.iter().flat_map(|mail| machines::records(&member.name, mail)));
+        warnings.extend(latency::warnings(&view.state, &answered));
         if member.role == MemberRole::Voter && !voter {
             warnings.push(warning(format!("{} does not vote yet: it copies the configuration", member.name)));
         }

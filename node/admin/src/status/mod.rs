@@ -8,6 +8,7 @@ pub(super) mod expiry;
 pub(super) mod failures;
 mod fronts;
 mod large_clients;
+pub(super) mod latency;
 pub(super) mod losses;
 pub(super) mod machines;
 pub(super) mod obstacles;

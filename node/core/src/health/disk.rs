@@ -25,6 +25,8 @@ pub struct DiskLimits {
 /// Distance between full and healthy again, so that single messages do not change the state back and forth. It is
 /// small, because the space may be used by other data: then delivering all messages would not be enough.
 const HYSTERESIS_PERCENT: u8 = 1;
+/// Syncs for which one write of a database may wait: its log, watermark and MANIFEST, and those of the write before.
+const SYNCS_OF_WRITE_MAX: u32 = 6;
 /// In the directory of the data, and so on the same file system.
 const PROBE_FILE: &str = ".sync-probe";
 
@@ -37,6 +39,8 @@ struct State {
     /// Start of a running probe.
     began: Option<Instant>,
     sync_timeout: Duration,
+    /// How long the last probes took, the newest first.
+    took: [Duration; 3],
     trouble: Option<String>,
     /// The only problem is that little space is left.
     is_full: bool,
@@ -52,13 +56,16 @@ impl DiskProbe {
         scope.spawn_until_ended(async move {
             let mut was_full = false;
             loop {
-                this.state().began = Some(Instant::now());
+                let began = Instant::now();
+                this.state().began = Some(began);
                 let dir = dir.clone();
                 let (trouble, is_full) = run_blocking(move || look(&dir, limits, was_full)).await;
                 was_full = is_full;
                 {
                     let mut state = this.state();
                     (state.began, state.trouble, state.is_full) = (None, trouble, is_full);
+                    state.took.rotate_right(1);
+                    state.took[0] = began.elapsed();
                 }
                 tick(limits.interval).await;
             }
@@ -74,23 +81,43 @@ impl DiskProbe {
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
         let state = self.state();
-        if state.hangs() {
+        if state.waits_for(state.sync_timeout) {
             return Some(format!("a sync has not returned for {} ms or more", state.sync_timeout.as_millis()));
         }
         state.trouble.clone()
+    }
+
+    /// How long syncs take at present. A single slow sync does not count.
+    #[must_use]
+    pub fn sync_time(&self) -> Duration {
+        self.state().sync_time()
+    }
+
+    /// After how long a write counts as hanging. A disk whose syncs all return late is slow, and has not failed.
+    #[must_use]
+    pub fn hang_time(&self) -> Duration {
+        self.state().hang_time()
     }
 
     /// Whether messages can be written. A disk that counts as full still has room for some.
     #[must_use]
     pub fn can_write(&self) -> bool {
         let state = self.state();
-        !state.hangs() && (state.trouble.is_none() || state.is_full)
+        !state.waits_for(state.hang_time()) && (state.trouble.is_none() || state.is_full)
     }
 }
 
 impl State {
-    fn hangs(&self) -> bool {
-        self.began.is_some_and(|began| began.elapsed() >= self.sync_timeout)
+    fn sync_time(&self) -> Duration {
+        self.took.into_iter().min().unwrap_or_default()
+    }
+
+    fn hang_time(&self) -> Duration {
+        self.sync_timeout.max(self.sync_time() * SYNCS_OF_WRITE_MAX)
+    }
+
+    fn waits_for(&self, time: Duration) -> bool {
+        self.began.is_some_and(|began| began.elapsed() >= time)
     }
 }
 
@@ -160,7 +187,7 @@ mod tests {
         let probe = DiskProbe::default();
         let with = |trouble: Option<&str>, is_full, began| {
             let (trouble, sync_timeout) = (trouble.map(str::to_owned), LIMITS.sync_timeout);
-            *probe.state() = State { began, sync_timeout, trouble, is_full };
+            *probe.state() = State { began, sync_timeout, trouble, is_full, took: Default::default() };
             (probe.trouble().is_none(), probe.can_write())
         };
         assert_eq!(with(None, false, Some(Instant::now())), (true, true));

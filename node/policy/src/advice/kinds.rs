@@ -117,6 +117,10 @@ kinds! {
     SpoolRepaired = Warning "node" "spool_repaired";
     RecordsUnwritten = Warning "node" "records_unwritten";
     RecordsSetAside = Warning "node" "records_set_aside";
+    NameNotFound = Warning "node" "name_not_found";
+    SlowDisk = Warning "node" "slow_disk";
+    SlowLink = Warning "node" "slow_link";
+    ShortRaftTimes = Warning "node" "short_raft_times";
     AddressHeldTwice = Warning "front" "held_twice";
     Clock = Warning "clock" "";
     Upgrade = Warning "upgrade" "";

@@ -9,7 +9,7 @@ use std::time::Duration;
 use posthouse_admin::{Context, PushedReadiness, Restoration};
 use posthouse_core::health::{AgentState, Readiness, assess};
 use posthouse_core::inbound::{Admission, STATE_FRESH};
-use posthouse_core::raft::ApplyProgress;
+use posthouse_core::raft::{ApplyProgress, HANG_AFTER};
 use posthouse_policy::state::{MemberState, OnQuorumLoss, Settings, StateAge};
 use posthouse_proto::v1::{LargeClient, MailFacts};
 use posthouse_runtime::clock::now_ms;
@@ -156,13 +156,14 @@ impl Node {
 
     fn collect_mail_facts(&self, admission: &Admission) -> MailFacts {
         let failing = self.slot.get().and_then(|context| {
-            let hangs = context.spool.hangs_for() >= self.config.health.sync_timeout;
+            let hangs = context.spool.hangs_for() >= self.disk.hang_time();
             context.spool.failing().or_else(|| hangs.then(|| "a write of the spool does not return".to_owned()))
         });
         let disk_fault = failing.or_else(|| self.disk.trouble().filter(|_| !self.disk.can_write()));
         MailFacts {
             refuses_mail: admission.refusing.is_some() || admission.shortage.is_some() || disk_fault.is_some(),
             is_stopping: self.scope.is_ended(),
+            sync_ms: u64::try_from(self.disk.sync_time().as_millis()).unwrap_or(u64::MAX),
             disk_fault: disk_fault.or_else(|| self.raft_fault()).unwrap_or_default(),
             refused_fronts: self.running.get().map(|one| one.inbound.fronts_with_other_time()).unwrap_or_default(),
             ..MailFacts::default()
@@ -171,8 +172,8 @@ impl Node {
 
     fn raft_fault(&self) -> Option<String> {
         let raft = self.slot.get()?.raft.status();
-        // On a full disk the store waits for space.
-        let hangs = raft.hangs && self.disk.trouble().is_none();
+        // On a full disk the store waits for space, and on a slow disk for several syncs.
+        let hangs = raft.hangs && self.disk.trouble().is_none() && self.disk.hang_time() <= HANG_AFTER;
         let stopped = raft.failed.map(|reason| format!("Raft has stopped: {reason}"));
         stopped.or_else(|| hangs.then(|| "a write of the Raft store does not return".to_owned()))
     }
