@@ -6,5 +6,6 @@ pub mod netns;
 pub mod on_disk;
 pub mod power;
 pub mod slow_link;
+pub mod slow_site;
 pub mod strace;
 pub mod strikes;

@@ -4,11 +4,14 @@
 use std::net::Ipv4Addr;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+use crate::wait::until;
 
 /// Where iproute2 stores the names of namespaces.
 const NAMES: &str = "/run/netns";
@@ -127,6 +130,33 @@ impl Lab {
     pub fn one_way(&self, from: Ipv4Addr, to: Ipv4Addr, dropped: bool) {
         let verb = if dropped { "add" } else { "delete" };
         self.nft(&format!("{verb} element bridge cut pairs {{ {from} . {to} }}"));
+    }
+
+    /// Delays the frames of one machine in both directions, until the lab or the returned processes end. VDE does it,
+    /// because many kernels lack netem. `dir` is for its sockets.
+    pub fn delay(&self, name: &str, round_trip_ms: u64, dir: &Path) -> [Child; 2] {
+        let switch = self.netns("switch");
+        ip(&format!("-n {switch} link add br1 up type bridge"));
+        for (tap, bridge) in [("near", "br0"), ("far", "br1")] {
+            ip(&format!("-n {switch} tuntap add {tap} mode tap"));
+            ip(&format!("-n {switch} link set {tap} master {bridge} up"));
+        }
+
+        // Both programs end with their standard input.
+        let start = |program: &str, args: &[&str], tap: &str| -> Child {
+            let mut command = in_namespace(Some(&switch), Path::new(program));
+            let child = command.args(args).stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+            until(Duration::from_secs(30), "the tap device is in use", || {
+                ip(&format!("-n {switch} -d link show {tap}")).contains("state forwarding").then_some(())
+            });
+            child
+        };
+        let hub = dir.join("hub").display().to_string();
+        let far = start("vde_switch", &["--hub", "--tap", "far", "--sock", &hub], "far");
+        let one_way_ms = (round_trip_ms / 2).to_string();
+        let near = start("wirefilter", &["-v", &format!("{hub}:tap://near"), "-d", &one_way_ms], "near");
+        ip(&format!("-n {switch} link set port-{name} master br1"));
+        [far, near]
     }
 
     fn nft(&self, rules: &str) {

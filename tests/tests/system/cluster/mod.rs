@@ -14,4 +14,5 @@ mod released_console;
 mod replaced_disk;
 pub(crate) mod rolling_upgrade;
 mod sick_nodes;
+mod slow_sites;
 mod wrong_clock;
