@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Builds `posthouse` of the releases from which the rolling upgrade is tested, once for each machine. Prints a directory
-# that has VERSION/posthouse for each release, or nothing if this clone lacks one of the commits.
+# that has VERSION/posthouse for each release, or nothing if this clone lacks one of the commits. With --extended it
+# builds only the last release.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 . deploy/lib.sh
@@ -9,7 +10,9 @@ releases=(
     0.1.0:613e8bbeadf9045221e118da01ea39766418609c
     0.2.0:75dc478bc13601b887f60294791e6a3af7031638
     0.3.0:d572d17595ad51f18a02b462a6c06b7880be7e77
+    0.4.0:99ca51c6fb39a65ddc7babf43d8e218238d5abec
 )
+[ "${1:-}" != --extended ] || releases=("${releases[-1]}")
 
 cache="${XDG_CACHE_HOME:-$HOME/.cache}/posthouse-previous"
 work=

@@ -1,8 +1,8 @@
 //! A cluster of a released version is upgraded node by node, goes back, and is upgraded again, while devices that
 //! never retry send messages and an administrator makes changes. No device is refused, no message is lost, and after
 //! each step all members have the same state: a field that older members ignore shows as a difference. Each version
-//! also accepts messages that wait through all later steps. Back at 0.3.0, that version delivers and traces messages
-//! that this version accepted.
+//! also accepts messages that wait through all later steps. Back at 0.3.0 or later, that version delivers and
+//! traces messages that this version accepted. Each version runs with its own defaults.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::path::{Path, PathBuf};
@@ -15,10 +15,12 @@ use posthouse_tests::clients::never_retry::{OnDrop, Tally};
 use posthouse_tests::cluster::{START, Stage};
 use posthouse_tests::dice::is_full;
 use posthouse_tests::faults::strikes::in_rotation;
-use posthouse_tests::stalls::ran_since;
+use posthouse_tests::stalls::{ran_since, undisturbed};
 use posthouse_tests::tools::cache;
 use posthouse_tests::{Device, Outcome, Proc, TestCluster, binary, free_port, needs, until};
 use serde_json::{Value, json};
+
+use super::failover::term;
 
 const SOON: Duration = Duration::from_secs(30);
 /// A domain whose next hop refuses connections until the end.
@@ -50,6 +52,50 @@ fn upgrade_from_0_3_0_fails_no_device() {
     let old = released_program("0.3.0");
     needs!(old);
     upgrade_under_load(&old, 3);
+}
+
+#[test]
+#[ignore = "extended: needs an older release"]
+fn upgrade_from_0_4_0_fails_no_device() {
+    let old = released_program("0.4.0");
+    needs!(old);
+    upgrade_under_load(&old, 4);
+}
+
+#[test]
+#[ignore = "extended: needs an older release"]
+fn the_heartbeat_suits_members_with_short_times() {
+    // Longer than any wait of a member with the short times.
+    const LONG: &str = "heartbeat = \"500ms\"\n";
+    const OLD_EXAMPLE: &str =
+        "heartbeat = \"50ms\"\nelection_timeout_min = \"100ms\"\nelection_timeout_max = \"150ms\"\n";
+    let old = released_program("0.4.0");
+    needs!(old);
+    let mut cluster = TestCluster::start_on(&Stage { cluster_lines: LONG, ..Stage::loopback() });
+    cluster.wait_healthy();
+    let index = (cluster.leader() + 1) % 3;
+    let file = cluster.nodes[index].dir.join("node.toml");
+    let text = std::fs::read_to_string(&file).unwrap();
+
+    for (program, times) in [(old, ""), (binary("posthouse"), OLD_EXAMPLE)] {
+        std::fs::write(&file, text.replace(LONG, times)).unwrap();
+        restart(&mut cluster, index, &program);
+        undisturbed(|| {
+            let before = term(cluster.nodes[index].http);
+            let keeps_leader = (0..40).all(|_| {
+                std::thread::sleep(Duration::from_millis(50));
+                cluster.node_page(index, "/readyz?verbose").1.contains("[+]leader ok")
+            });
+            let is_calm = keeps_leader && term(cluster.nodes[index].http) == before && cluster.leader() != index;
+            is_calm.then_some(()).ok_or_else(|| format!("{} misses its leader", program.display()))
+        });
+    }
+
+    cluster.ctl.until_it_says("status", &format!("the node file of n{} shortens the Raft times", index + 1));
+    let mut check = std::process::Command::new(binary("posthouse"));
+    let checked = check.args(["check-config", "--config"]).arg(&file).output().unwrap();
+    let warning = String::from_utf8_lossy(&checked.stderr);
+    assert!(checked.status.success() && warning.contains("remove heartbeat"), "{warning}");
 }
 
 /// Until `cluster upgrade finish`, the guarantees of 0.2.0 hold.
@@ -113,7 +159,9 @@ fn upgrade_under_load(old: &Path, level: u32) {
         let leader = cluster.leader();
         // The leader last, as docs/upgrading.md has it.
         let order = [(leader + 1) % 3, (leader + 2) % 3, leader];
-        cluster.ctl.until_it_says("node ok-to-stop n1", "ask an upgraded node");
+        if level < 4 {
+            cluster.ctl.until_it_says("node ok-to-stop n1", "ask an upgraded node");
+        }
         change_program(&mut cluster, order[0], &new);
         if level < 2 {
             let upgraded = cluster.nodes[order[0]].rpc.to_string();
@@ -142,7 +190,9 @@ fn upgrade_under_load(old: &Path, level: u32) {
         }
         back.iter().for_each(|index| change_program(&mut cluster, *index, &new));
 
-        cluster.ctl.until_it_says("node upgrade-check", "posthousectl cluster upgrade finish");
+        if level < 4 {
+            cluster.ctl.until_it_says("node upgrade-check", "posthousectl cluster upgrade finish");
+        }
         cluster.ctl.ok(&["cluster", "upgrade", "finish"]);
         cluster.ctl.ok(&["node", "set", "n1", "--label", "site=north"]);
         until(SOON, "all members have the same state", || cluster.agrees().then_some(()));
@@ -168,9 +218,10 @@ fn upgrade_under_load(old: &Path, level: u32) {
     let twice = ledger.settle(&cluster, Duration::from_secs(60));
     println!(
         "UPGRADE {restarts} restarts with another version; messages {tried}, refused {}, lost 0, twice {twice}; the slowest \
-         banner came after {} ms",
+         banner came after {} ms; the last term is {}",
         failed.len(),
-        tally.slowest_banner_ms.into_inner()
+        tally.slowest_banner_ms.into_inner(),
+        term(cluster.nodes[0].http)
     );
     demand_load(tried, took);
 }
