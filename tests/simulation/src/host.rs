@@ -18,7 +18,7 @@ use crate::checks::{places, rights};
 use crate::faults::Kind;
 use crate::journal;
 use crate::outside::{Connector, DEFAULT_PORT};
-use crate::plan::{DEFAULT_HEARTBEAT_MS, Plan};
+use crate::plan::Plan;
 use crate::world::until;
 
 pub(crate) fn name(number: usize) -> String {
@@ -72,14 +72,11 @@ struct Running {
 impl Host {
     pub(crate) fn new(number: usize, plan: &Plan) -> Self {
         let (name, ip) = (name(number), Ipv4Addr::new(10, 0, 0, u8::try_from(number + 1).expect("there are few")));
-        let Plan { heartbeat_ms, retry_secs, snapshot_count, .. } = plan;
-        let (election_min_ms, election_max_ms) =
-            if *heartbeat_ms == DEFAULT_HEARTBEAT_MS { (100, 150) } else { (heartbeat_ms * 3, heartbeat_ms * 5) };
+        let Plan { retry_secs, snapshot_count, .. } = plan;
         let mut text = format!(
             "[node]\nname = '{name}'\nfqdn = '{name}.relay.example'\ndata_dir = '{name}'\nsocket = '{name}.socket'\n\
              http = '{ip}:9100'\ndrain_timeout = '5s'\n\
-             [cluster]\nlisten = '{ip}:7100'\nheartbeat = '{heartbeat_ms}ms'\nsnapshot_count = {snapshot_count}\n\
-             election_timeout_min = '{election_min_ms}ms'\nelection_timeout_max = '{election_max_ms}ms'\n\
+             [cluster]\nlisten = '{ip}:7100'\nsnapshot_count = {snapshot_count}\n\
              [health]\ndisk_probe_interval = '1s'\n[dns]\nservers = ['10.0.9.53']\n[queue]\n"
         );
         // Shorter than the later intervals, or a long backlog would have no retries to spread.

@@ -10,7 +10,6 @@ use crate::outside::Connector;
 
 /// How long a story is told alone, at least.
 pub(crate) const STORY_MS: u64 = 60_000;
-pub(crate) const DEFAULT_HEARTBEAT_MS: u64 = 50;
 /// How often the first seeds tell each story. Its outcome depends on the times and messages of the seed.
 const STORY_ROUNDS: usize = 4;
 
@@ -22,7 +21,6 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) story: Option<&'static str>,
     pub(crate) nodes: usize,
-    pub(crate) heartbeat_ms: u64,
     pub(crate) snapshot_count: u64,
     pub(crate) retry_secs: u64,
     /// The connectors that devices use.
@@ -75,14 +73,12 @@ impl Plan {
             }
         }
         opening.sort_by_key(|fault| fault.wait_ms);
-        let is_timed = random.one_in(12) || alone.is_some_and(|story| story.is_timed);
         let mixes: [&[Connector]; 5] =
             [&[Prefer], &[Require], &[Prefer, Require], &[Prefer, Off], &[Prefer, Require, Off]];
         Self {
             seed,
             story: story.map(|story| story.name),
             nodes,
-            heartbeat_ms: if is_timed { DEFAULT_HEARTBEAT_MS } else { 3 * DEFAULT_HEARTBEAT_MS },
             snapshot_count: random.pick(&[10, 5_000]),
             retry_secs: random.pick(&[10, 20, 30]),
             connectors: story.and_then(|story| story.connectors).unwrap_or_else(|| random.pick(&mixes)),

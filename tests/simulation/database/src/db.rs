@@ -248,8 +248,8 @@ impl DB {
         lock(&self.stored).append(changes.clone());
         let mut seen = changes.clone();
         if sync {
-            let slow_ms = self.machine.state().drive.slow_ms;
-            thread::sleep(Duration::from_millis(random::draw(1..=4 + slow_ms)));
+            let drive = self.machine.state().drive;
+            thread::sleep(Duration::from_millis(drive.busy_ms + random::draw(1..=4 + drive.slow_ms)));
             self.wait_while(|health| matches!(health, Health::Hangs | Health::SyncsHang));
             if self.health().fails_writes() {
                 return self.check_write();

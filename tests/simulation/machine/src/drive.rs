@@ -23,6 +23,8 @@ pub struct Drive {
     pub are_records_full: bool,
     /// Each sync takes up to so much longer.
     pub slow_ms: u64,
+    /// Each sync takes exactly so much longer, in addition.
+    pub busy_ms: u64,
 }
 
 /// How the drive treats one database.

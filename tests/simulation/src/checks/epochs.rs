@@ -18,6 +18,12 @@ thread_local! {
     static TICKS: RefCell<BTreeMap<usize, BTreeSet<u128>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
+/// Whether this machine has stored an epoch after that time.
+pub(super) fn has_begun_since(host: usize, since_ms: u64) -> bool {
+    let last = TICKS.with_borrow(|all| all.get(&host)?.last().copied());
+    last.is_some_and(|tick| tick * TICK.as_millis() > u128::from(since_ms))
+}
+
 pub(super) fn on_write(host: usize) {
     let now = u128::from(true_ms()) / TICK.as_millis();
     let epochs = TICKS.with_borrow_mut(|all| {

@@ -1,4 +1,4 @@
-//! The checks that judge what the product says: *healthy*, *paced*, *told*, *replaced* and *prompt*.
+//! The checks that judge what the product says: *healthy*, *paced*, *told*, *replaced*, *prompt* and *borne*.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use posthouse_simulated_machine::true_ms;
 
 use super::places::is_recent;
 use super::reach::{self, Effect, OLD_DATA, SETTLED_MS};
-use super::{Message, message, messages, single};
+use super::{Message, epochs, message, messages, single};
 use crate::host::{Host, Identity};
 use crate::journal::{self, excuse, fail};
 use crate::outside::{administrator, devices};
@@ -25,6 +25,8 @@ const RETURNED_MS: u64 = 30_000;
 
 /// Another node has the messages of a lost node within this time.
 const TAKEN_OVER_MS: u64 = 6_000;
+/// The loss of a leader may take so much longer.
+const ELECTION_MS: u64 = 3_000;
 
 /// What lets an administrator go on with the next node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -263,8 +265,25 @@ pub(crate) async fn after_return(world: &'static World, host: &Host, former: Ide
     }
 }
 
+/// The check *borne*: the datastore is busy for `lasts_ms` from now on, and the story restarts only the first node.
+pub(crate) async fn while_busy(world: &'static World, lasts_ms: u64) {
+    let since_ms = true_ms();
+    sleep(lasts_ms.saturating_sub(NOTICED_MS)).await;
+    if let Err(error) = administrator::status(world).await {
+        fail("borne", None, &format!("on a busy datastore {error}"));
+    }
+    for host in &world.nodes()[1..] {
+        if epochs::has_begun_since(host.number, since_ms) {
+            fail("borne", None, &format!("{} runs on a busy datastore, and was taken over", host.name));
+        }
+        if !devices::is_accepted_by(world, host).await {
+            fail("borne", None, &format!("{} refuses mail on a busy datastore", host.name));
+        }
+    }
+}
+
 /// The check *prompt*: `host` has just fallen silent in a cluster that was well. `own` is the number of that fault.
-pub(crate) async fn after_silence(host: &Host, own: usize) {
+pub(crate) async fn after_silence(world: &'static World, host: &Host, own: usize) {
     let since_ms = true_ms();
     let is_queued = |message: &Message| {
         let mut records = message.records.iter();
@@ -272,12 +291,14 @@ pub(crate) async fn after_silence(host: &Host, own: usize) {
     };
     let mut waiting = messages();
     waiting.retain(|message| is_queued(message) && message.holders().len() > 1);
-    sleep(TAKEN_OVER_MS).await;
+    let has_led = administrator::is_named_leader(world, host).await;
+    let time_max_ms = if has_led { TAKEN_OVER_MS + ELECTION_MS } else { TAKEN_OVER_MS };
+    sleep((since_ms + time_max_ms).saturating_sub(true_ms())).await;
     let has_moved = |number| message(number).owned_since_ms.values().any(|at_ms| *at_ms > since_ms);
     if let Some(first) = waiting.iter().find(|one| !message(one.number).owed().is_empty())
         && !waiting.iter().any(|message| has_moved(message.number))
         && !reach::is_disturbed_since(since_ms.saturating_sub(SETTLED_MS), &[own])
     {
-        fail("prompt", Some(first.number), &format!("is not taken over 6 s after {} was lost", host.name));
+        fail("prompt", Some(first.number), &format!("is not taken over {time_max_ms} ms after {} was lost", host.name));
     }
 }

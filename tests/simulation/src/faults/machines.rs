@@ -15,11 +15,12 @@ use crate::host::Host;
 use crate::outside::FLOODER;
 use crate::outside::devices::{self, Mail};
 use crate::outside::next_hop::{self, LATER, Mood};
-use crate::plan::DEFAULT_HEARTBEAT_MS;
 use crate::world::sleep;
 
 const DAY_MS: i64 = 86_400_000;
 const BURST_MESSAGES: usize = 12;
+/// The slowest disk of docs/sizing.md.
+const BUSY_SYNC_MS: u64 = 300;
 const PULL_WAIT_MS: u64 = 20_000;
 /// From the stop of a machine until its node starts without its volume.
 const REBOOT_MS: u64 = 2_000;
@@ -33,11 +34,10 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
     if (matches!(kind, Kind::Crash | Kind::Pause)
         || kind == Kind::DiskFails && world.plan.goes_idle && strike.lasts_ms == FOR_GOOD)
         && world.plan.is_story_alone
-        && world.plan.heartbeat_ms == DEFAULT_HEARTBEAT_MS
         && world.plan.nodes > 2
         && strike.lasts_ms > 8_000
     {
-        world.spawn(signals::after_silence(host, strike.noted));
+        world.spawn(signals::after_silence(world, host, strike.noted));
     }
     match kind {
         Kind::Crash | Kind::Stop | Kind::Pause | Kind::Suspend | Kind::Reset | Kind::Burst
@@ -94,6 +94,15 @@ pub(super) async fn strike(strike: &mut Strike) -> Result<(), Miss> {
         Kind::DiskIsFull => strike.with_drive(|drive, is_on| drive.free_bytes = is_on.then_some(0)).await,
         // More than the node needs for its own messages, and too little for copies.
         Kind::DiskIsLow => strike.with_drive(|drive, is_on| drive.free_bytes = is_on.then_some(700 << 20)).await,
+        Kind::BusyDatastore => {
+            let set = |busy_ms| world.nodes().iter().for_each(|host| host.machine.state().drive.busy_ms = busy_ms);
+            set(BUSY_SYNC_MS);
+            if world.plan.is_story_alone {
+                world.spawn(signals::while_busy(world, strike.lasts_ms));
+            }
+            sleep(strike.lasts_ms).await;
+            set(0);
+        }
         Kind::DiskIsSlow => {
             let slow_ms = strike.random.pick(&[30, 300, 2_000]);
             strike.with_drive(|drive, is_on| drive.slow_ms = u64::from(is_on) * slow_ms).await;

@@ -51,6 +51,7 @@ kinds! {
 
     DiskFails: FailsWrites, DiskDies: Interrupts, DiskHangs: Interrupts, DiskIsFull: Interrupts, DiskIsLow: Interrupts,
     DiskIsSlow: Interrupts, SyncsHang: Interrupts, RaftFails: Interrupts, BothStoresFail: FailsWrites,
+    BusyDatastore: InterruptsAll,
     MessageRots: Nothing, BadSector: Nothing, CopyRots: Nothing, FileRots: Nothing, RecordRots: Forgets,
     // No decision about mail reads the journals, so these excuse nothing but the crash.
     JournalsFail: Nothing, JournalsRot: Nothing, JournalsLost: Interrupts,

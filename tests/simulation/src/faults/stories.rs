@@ -18,8 +18,6 @@ pub(crate) struct Story {
     pub(crate) keeps_failed: bool,
     /// Whether the nodes have `[join]`.
     pub(crate) has_secret: bool,
-    /// Whether it needs the default heartbeat. Most runs have a slower heartbeat, which costs less.
-    pub(crate) is_timed: bool,
     /// Whether its faults leave the links whole and come one at a time, so that each costs two seconds of records at most.
     pub(crate) keeps_records: bool,
 }
@@ -34,7 +32,6 @@ const ANY: Story = Story {
     goes_idle: false,
     keeps_failed: false,
     has_secret: false,
-    is_timed: false,
     keeps_records: false,
 };
 
@@ -420,7 +417,6 @@ pub(crate) const STORIES: &[Story] = &[
     Story {
         name: "one node dies and another one pauses while all is well",
         steps: &[(10, Burst, Last, 0), (12, Crash, Last, 10), (44, Burst, First, 0), (46, Pause, First, 10)],
-        is_timed: true,
         connectors: Some(&[Prefer, Require]),
         ..ANY
     },
@@ -508,7 +504,6 @@ pub(crate) const STORIES: &[Story] = &[
         steps: &[(10, Hold, Hero, 0), (11, Hold, Hero, 0), (12, Hold, Hero, 0), (22, DiskFails, Hero, FOR_GOOD)],
         connectors: Some(&[Prefer, Require]),
         goes_idle: true,
-        is_timed: true,
         ..ANY
     },
     Story {
@@ -584,6 +579,12 @@ pub(crate) const STORIES: &[Story] = &[
             (22, DestroyInPull, Hero, 2),
         ],
         connectors: Some(&[Off]),
+        ..ANY
+    },
+    Story {
+        name: "the datastore of all nodes is busy, and the leader restarts",
+        steps: &[(10, BusyDatastore, Hero, 45), (12, Burst, Hero, 0), (14, Label, Hero, 0), (32, Crash, First, 8)],
+        connectors: Some(&[Require]),
         ..ANY
     },
 ];

@@ -129,6 +129,13 @@ pub(crate) async fn status(world: &'static World) -> Result<(&'static Host, v1::
     Err("no node has a leader".to_owned())
 }
 
+/// Whether the next node names `host` as its leader.
+pub(crate) async fn is_named_leader(world: &'static World, host: &Host) -> bool {
+    let next = &world.nodes()[(host.number + 1) % world.plan.nodes];
+    let status = admin!(world, next, cluster_status, v1::ClusterStatusRequest::default());
+    status.is_ok_and(|status| status.leader.as_ref() == Some(&host.name))
+}
+
 /// A node that has lately known a leader.
 pub(crate) async fn member(world: &'static World) -> Result<&'static Host, Error> {
     let last = LAST.get().filter(|(_, at_ms)| true_ms() < at_ms + 8_000).map(|(number, _)| &world.hosts[number]);
