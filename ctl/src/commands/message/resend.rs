@@ -13,6 +13,7 @@ use crate::commands::shared::message_filter::{MessageFlags, State};
 use crate::commands::shared::messages::{messages, note_arriving};
 use crate::commands::shared::nodes::{complete_change, needs_new_nodes, of_which_node};
 use crate::commands::shared::paging::Progress;
+use crate::commands::shared::spared::{self, AliasFlag};
 use crate::console::Console;
 use crate::error::{Exit, Failure, code};
 use crate::mutation::MessageWriteFlags;
@@ -30,7 +31,8 @@ use crate::output;
 Each message is sent as a new one with the same content; with --recipient, only to that recipient.
 
 With --status kept, failed messages go to the recipients for which they have failed, by today's aliases and rewrites. \
-They are sent once, however often you repeat the command.
+They are sent once, however often you repeat the command. With --deliver-to, the recipients that aliases have made of \
+--recipient need --with-aliases.
 
 Without it, delivered messages go to their recipients. They are stored only if this is set before: posthousectl \
 settings set keep_sent_hours=24. If you repeat the command, they are sent once more. If a node did not answer, repeat \
@@ -79,6 +81,8 @@ pub(crate) struct PurgeArgs {
 struct Selection {
     #[command(flatten)]
     messages: MessageFlags,
+    #[command(flatten)]
+    aliases: AliasFlag,
     /// All messages; needed when there is no filter
     #[arg(long)]
     all: bool,
@@ -134,7 +138,7 @@ pub(crate) async fn purge(args: PurgeArgs, console: &Console) -> Result<Exit, Fa
 }
 
 async fn acknowledge(selection: Selection, console: &Console) -> Result<Exit, Failure> {
-    let Selection { messages: filter, all, since, until, write } = selection;
+    let Selection { messages: filter, all, since, until, write, .. } = selection;
     if !filter.is_empty() || all || since.or(until).is_some() {
         return Err(Failure::usage(
             "--acknowledge takes no filter",
@@ -157,7 +161,7 @@ async fn acknowledge(selection: Selection, console: &Console) -> Result<Exit, Fa
 }
 
 async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console: &Console) -> Result<Exit, Failure> {
-    let Selection { messages: mut filter, all, since, until, write } = selection;
+    let Selection { messages: mut filter, aliases, all, since, until, write } = selection;
     let on_node = std::mem::take(&mut filter.on_node);
     if (work != Work::ResendFailed || !deliver_to.is_empty()) && filter.is_empty() && on_node.is_empty() && !all {
         let (which, or) = match work {
@@ -202,6 +206,7 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
         node: on_node,
         acknowledge: false,
         deliver_to,
+        with_aliases: aliases.with_aliases,
     };
     let mut client = console.client().await?;
     let mut sum = QueueChangeReply { dry_run: write.dry_run, ..QueueChangeReply::default() };
@@ -224,6 +229,7 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
         };
         sum.changed += reply.changed;
         sum.ids.extend(reply.ids);
+        sum.add_spared(reply.spared, reply.spared_addresses);
         sum.without_recipient.extend(reply.without_recipient);
         sum.unreachable.extend(reply.unreachable);
         sum.errors.extend(reply.errors);
@@ -238,7 +244,7 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
     sum.unreachable.sort_unstable();
     sum.unreachable.dedup();
     print(console, work, &sum)?;
-    let QueueChangeReply { changed, unreachable, errors, without_recipient, .. } = sum;
+    let QueueChangeReply { changed, unreachable, errors, without_recipient, spared, .. } = sum;
     // A message is on one node, so no other node matters.
     if !id.is_empty() && changed >= id.split(',').count() as u64 {
         return Ok(Exit::Done);
@@ -264,6 +270,7 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
     }
     if let Some(LetterFilter { recipient, .. }) = request.letters.filter(|filter| !filter.recipient.is_empty())
         && work != Work::Purge
+        && spared == 0
     {
         return Err(Failure::new(
             Exit::NotFound,
@@ -297,13 +304,16 @@ async fn run(work: Work, selection: Selection, deliver_to: Vec<String>, console:
 fn print(console: &Console, work: Work, sum: &QueueChangeReply) -> io::Result<()> {
     let QueueChangeReply { changed, ids, unreachable, dry_run, .. } = sum;
     if console.out.format.is_json() {
-        let object = json!({"changed": changed, "ids": ids, "unreachable": unreachable, "dry_run": dry_run});
-        console.out.json(if work == Work::Purge { "message-purge" } else { "message-resend" }, &object)
-    } else if *dry_run {
-        output::text(&format!("{} would be {}; nothing was changed\n", messages(*changed), work.participle()))
-    } else if work == Work::Purge {
-        output::text(&format!("{} purged\n", messages(*changed)))
-    } else {
-        output::text(&format!("sending {} again\n", messages(*changed)))
+        let mut object = json!({"changed": changed, "ids": ids, "unreachable": unreachable, "dry_run": dry_run});
+        spared::add_fields(&mut object, sum);
+        return console.out.json(if work == Work::Purge { "message-purge" } else { "message-resend" }, &object);
     }
+    if *dry_run {
+        output::text(&format!("{} would be {}; nothing was changed\n", messages(*changed), work.participle()))?;
+    } else if work == Work::Purge {
+        output::text(&format!("{} purged\n", messages(*changed)))?;
+    } else {
+        output::text(&format!("sending {} again\n", messages(*changed)))?;
+    }
+    spared::print(sum)
 }

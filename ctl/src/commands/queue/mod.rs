@@ -28,6 +28,7 @@ use super::shared::messages::{hop_error, messages, note_arriving, reads_first, r
 use super::shared::nodes::{complete, complete_change, of_which_node};
 use super::shared::paging::{self, Progress};
 use super::shared::risks;
+use super::shared::spared::{self, AliasFlag};
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure};
@@ -98,7 +99,7 @@ pub(crate) enum QueueCommand {
     #[command(before_help = "Examples:
   posthousectl queue bounce --older-than 2d --error 'user unknown' --dry-run
   posthousectl queue bounce --domain partnr.example --reason 'wrong domain'")]
-    Bounce(ChangeArgs),
+    Bounce(FinalArgs),
     /// Delete messages without notifying their senders
     ///
     /// With --domain, --recipient or --error, only the matching recipients are deleted. A message that is being sent
@@ -106,7 +107,7 @@ pub(crate) enum QueueCommand {
     #[command(before_help = "Examples:
   posthousectl queue delete --id 01ABCDEFGHJKM --reason 'sent by mistake'
   posthousectl queue delete --sender erp@corp.example --dry-run")]
-    Delete(ChangeArgs),
+    Delete(FinalArgs),
     /// Save waiting or failed messages as files; they stay
     Export(export::ExportArgs),
     /// Hold, redirect, return or refuse messages for a time
@@ -141,7 +142,7 @@ pub(crate) struct ListArgs {
     limit: u32,
 }
 
-/// Options of `queue retry`, `hold`, `release`, `bounce` and `delete`.
+/// Options of `queue retry`, `hold` and `release`.
 #[derive(Debug, Args)]
 #[command(after_help = "If the command is interrupted, a part of the messages is done. Repeat it for the others.")]
 pub(crate) struct ChangeArgs {
@@ -152,6 +153,15 @@ pub(crate) struct ChangeArgs {
     all: bool,
     #[command(flatten)]
     write: MessageWriteFlags,
+}
+
+/// Options of the changes that cannot be taken back.
+#[derive(Debug, Args)]
+pub(crate) struct FinalArgs {
+    #[command(flatten)]
+    change: ChangeArgs,
+    #[command(flatten)]
+    aliases: AliasFlag,
 }
 
 /// Options of `queue redirect`.
@@ -175,7 +185,7 @@ pub(crate) struct RedirectArgs {
     #[arg(long, conflicts_with = "to")]
     back: bool,
     #[command(flatten)]
-    change: ChangeArgs,
+    change: FinalArgs,
 }
 
 /// Runs `queue …`.
@@ -190,8 +200,8 @@ pub(crate) async fn run(command: QueueCommand, console: &Console) -> Result<Exit
         QueueCommand::List(args) => list(args, console).await,
         QueueCommand::Export(args) => export::run(args, console).await,
         QueueCommand::Retry(args) => change(args, console, Verb::Retry).await,
-        QueueCommand::Delete(args) => change(args, console, Verb::Delete).await,
-        QueueCommand::Bounce(args) => change(args, console, Verb::Bounce).await,
+        QueueCommand::Delete(args) => change_to(args, String::new(), console, Verb::Delete).await,
+        QueueCommand::Bounce(args) => change_to(args, String::new(), console, Verb::Bounce).await,
         QueueCommand::Hold(args) => change(args, console, Verb::Hold).await,
         QueueCommand::Release(args) => change(args, console, Verb::Release).await,
         QueueCommand::Quarantine(command) => quarantine::run(command, console).await,
@@ -326,11 +336,12 @@ enum Verb {
 }
 
 async fn change(args: ChangeArgs, console: &Console, verb: Verb) -> Result<Exit, Failure> {
+    let args = FinalArgs { change: args, aliases: AliasFlag { with_aliases: true } };
     change_to(args, String::new(), console, verb).await
 }
 
-async fn change_to(args: ChangeArgs, to: String, console: &Console, verb: Verb) -> Result<Exit, Failure> {
-    let ChangeArgs { filter, all, write } = args;
+async fn change_to(args: FinalArgs, to: String, console: &Console, verb: Verb) -> Result<Exit, Failure> {
+    let FinalArgs { change: ChangeArgs { filter, all, write }, aliases } = args;
     if filter.is_empty() && !all {
         return Err(which_messages());
     }
@@ -348,6 +359,10 @@ async fn change_to(args: ChangeArgs, to: String, console: &Console, verb: Verb) 
     };
     let is_everything = filter.is_empty();
     let mut request = QueueRequest { all, to, options: Some(write.options()), ..filter.request(console).await? };
+    if !request.recipient.is_empty() {
+        // Set also where it is the default, so that the question counts the same messages as the change.
+        request.with_aliases = Some(aliases.with_aliases);
+    }
     if let Some((doing, consequence)) = question.filter(|_| !write.dry_run) {
         let which = how_many(console, &request, is_everything).await?;
         console.confirm(&format!("{doing} {which}"), &consequence)?;
@@ -368,6 +383,7 @@ async fn change_to(args: ChangeArgs, to: String, console: &Console, verb: Verb) 
         };
         sum.changed += reply.changed;
         sum.left += reply.left;
+        sum.add_spared(reply.spared, reply.spared_addresses);
         sum.staying += reply.staying;
         sum.recipients += reply.recipients;
         sum.awaiting_quorum += reply.awaiting_quorum;
@@ -449,6 +465,9 @@ fn print_change(console: &Console, verb: Verb, reply: &QueueChangeReply) -> Resu
         if matches!(verb, Verb::Delete | Verb::Bounce) {
             (object["staying"], object["recipients"]) = (json!(staying), json!(reply.recipients));
         }
+        if matches!(verb, Verb::Delete | Verb::Bounce | Verb::Redirect) {
+            spared::add_fields(&mut object, reply);
+        }
         if verb == Verb::Retry {
             (object["awaiting_quorum"], object["mail_risks"]) = (json!(awaiting_quorum), json!(mail_risks));
         }
@@ -479,6 +498,7 @@ fn print_change(console: &Console, verb: Verb, reply: &QueueChangeReply) -> Resu
                 command!("posthousectl queue rules cancel", rule.id)
             ))?;
         }
+        spared::print(reply)?;
         risks::note(mail_risks);
     }
     if *left > 0 && !console.out.format.is_json() {

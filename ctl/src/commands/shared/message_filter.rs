@@ -46,7 +46,7 @@ impl OriginFlags {
 pub(in crate::commands) struct MessageFlags {
     #[command(flatten)]
     pub(in crate::commands) origin: OriginFlags,
-    /// Recipient address, before or after aliases; @corp.example matches the whole domain; here and in --sender, * is any text
+    /// Recipient address, also before aliases unless the change is final; @corp.example matches the whole domain; here and in --sender, * is any text
     #[arg(long, alias = "rcpt", value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     pub(in crate::commands) recipient: String,
     /// Subject contains this text (case-insensitive)

@@ -13,5 +13,6 @@ pub(crate) mod ranges;
 pub(crate) mod risks;
 pub(crate) mod setup;
 pub(crate) mod sheet;
+pub(crate) mod spared;
 pub(crate) mod tested;
 pub(crate) mod usage;

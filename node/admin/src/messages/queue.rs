@@ -54,6 +54,16 @@ pub(crate) enum Verb {
     Redirect,
 }
 
+impl Verb {
+    /// Whether it cannot be taken back. The filters of such a change must never select more than in a released version.
+    fn is_final(self) -> bool {
+        match self {
+            Self::Delete | Self::Bounce | Self::Redirect => true,
+            Self::Retry | Self::Hold | Self::Release => false,
+        }
+    }
+}
+
 /// Searches this node's queue and asks the other nodes at the same time. Returns this node's result first. A request
 /// with positions to continue from only goes to the nodes that it names.
 pub(crate) async fn ask_all<O, T, F>(
@@ -174,6 +184,7 @@ pub(crate) fn filter(request: &v1::QueueRequest) -> Result<QueueFilter, Status> 
         domain: domain(&request.domain)?,
         sender,
         recipient,
+        ignores_aliases: request.with_aliases == Some(false),
         status,
         message_id: some(&request.message_id),
         session_id: some(&request.session_id),
@@ -378,10 +389,11 @@ pub(super) fn message_out(message: QueuedMessage) -> v1::QueuedMessage {
 pub(crate) async fn change(
     context: &Arc<Context>,
     actor: &Actor,
-    request: v1::QueueRequest,
+    mut request: v1::QueueRequest,
     verb: Verb,
 ) -> Result<v1::QueueChangeReply, Status> {
     admit(context, actor, &request)?;
+    request.with_aliases.get_or_insert_with(|| !verb.is_final());
     let (filter, to) = check_change(context, &request, verb)?;
     let options = request.options.clone().unwrap_or_default();
     // The reason that is forwarded to other nodes includes the administrator's name, which senders must not see.
@@ -469,14 +481,21 @@ async fn change_here(
     let failed = |error| internal("the queue cannot be changed", error);
     let arriving = context.arriving();
     let began = Instant::now();
-    let (chosen, mut next) = context.queue.choose(&order.filter, after, CHANGES_MAX).await.map_err(failed)?;
+    // The search includes aliases, so that the reply can name the recipients that the change spares.
+    let search = QueueFilter { ignores_aliases: false, ..order.filter.clone() };
+    let (chosen, mut next) = context.queue.choose(&search, after, CHANGES_MAX).await.map_err(failed)?;
     let (order, mut changed) = (Arc::new(order), Vec::new());
     let mut partly = BTreeMap::new();
     let mut steps = chosen.chunks(CHANGES_PER_STEP).peekable();
     while let Some(step) = steps.next() {
+        let sorted = context.queue.meant_and_spared(step.to_vec(), &order.filter, order.verb == Verb::Redirect);
+        let (meant, spared) = sorted.await.map_err(failed)?;
+        if order.verb.is_final() {
+            reply.add_spared(spared.len() as u64, spared);
+        }
         let (ids, left) = match order.verb {
-            Verb::Bounce => context.queue.returnable(step.to_vec(), &order.filter),
-            _ => (step.to_vec(), 0),
+            Verb::Bounce => context.queue.returnable(meant, &order.filter),
+            _ => (meant, 0),
         };
         reply.left += left;
         if matches!(order.verb, Verb::Delete | Verb::Bounce) {
@@ -534,6 +553,7 @@ async fn change_elsewhere(
     for other in came {
         reply.changed += other.changed;
         reply.left += other.left;
+        reply.add_spared(other.spared, other.spared_addresses);
         reply.staying += other.staying;
         reply.recipients += other.recipients;
         reply.awaiting_quorum += other.awaiting_quorum;

@@ -24,6 +24,8 @@ use crate::write::Actor;
 
 /// Most messages that one call sends again on each node. The caller continues from the position in the reply.
 const MESSAGES_MAX: usize = 256;
+/// A call starts no further messages when it has spared this many recipients.
+const SPARED_MAX: usize = 10_000;
 const OTHER_ADDRESSES_MAX: usize = 10;
 /// How long one call starts further messages. They may be large, and a node that asks another one gives up after five
 /// seconds, without learning what was sent or where to continue.
@@ -37,6 +39,8 @@ pub(crate) struct SentAgain {
     pub(crate) next: Option<RetainedPosition>,
     /// They stay kept.
     without_recipient: Vec<MessageId>,
+    /// The addresses of the recipients that stay kept, because the filter ignores aliases.
+    spared: Vec<String>,
     /// The first error of a message, or why no more messages can be found.
     trouble: Option<SpoolError>,
 }
@@ -82,6 +86,27 @@ pub(crate) struct Order {
 }
 
 impl Order {
+    /// The next messages to change, and the addresses of the recipients that the filter spares.
+    async fn page(
+        &self,
+        spool: &Spool,
+        window: (i64, i64),
+        after: Option<RetainedPosition>,
+    ) -> Result<(RetainedPage, Vec<String>), SpoolError> {
+        let search = TrackingFilter { ignores_aliases: false, ..self.filter.clone() };
+        let mut page = self.work.page(spool, &search, (window, after), RESENDS_MAX).await?;
+        let mut spared = Vec::new();
+        if self.filter.ignores_aliases && self.filter.recipient.is_some() {
+            for record in spool.records(std::mem::take(&mut page.messages)).await? {
+                spared.extend(self.filter.spared(&record).map(|recipient| recipient.path.text()));
+                if record.open_recipients().any(|recipient| self.filter.means(recipient)) {
+                    page.messages.push(record.id);
+                }
+            }
+        }
+        Ok((page, spared))
+    }
+
     /// Makes or tries the change of one message. Returns whether it changes the message.
     async fn on(&self, spool: &Spool, id: MessageId) -> Result<bool, SpoolError> {
         let (Self { filter, by, .. }, at_ms) = (self, now_ms());
@@ -121,7 +146,7 @@ pub(crate) async fn resend(
     if !request.node.is_empty() {
         unknown_node(context, &request.node)?;
     }
-    let filter = messages(context, actor, request.letters.as_ref())?;
+    let mut filter = messages(context, actor, request.letters.as_ref())?;
     let work = match filter.is_kept || filter.status == Some(TrackingStatus::Failed) {
         _ if purges => Work::Purge,
         true => Work::ResendFailed,
@@ -131,6 +156,9 @@ pub(crate) async fn resend(
         return Err(reject("PH-SENT-002", "delivered messages are not stored", "keep_sent_hours is 0"));
     }
     let deliver_to = other_addresses(context, actor, &request.deliver_to, work)?;
+    // After these changes the selected recipients can never get the message.
+    let is_final = work == Work::Purge || work == Work::ResendFailed && !deliver_to.is_empty();
+    filter.ignores_aliases = is_final && !request.with_aliases;
     let options = request.options.clone().unwrap_or_default();
     let is_meant = |name: &str| request.node.is_empty() || name == request.node;
     let goes_on = |name: &str| is_meant(name) && (request.after.is_empty() || request.after.contains_key(name));
@@ -148,7 +176,7 @@ pub(crate) async fn resend(
         let view = (work == Work::ResendFailed).then(|| context.view());
         let lacks_lease =
             work != Work::ResendDelivered && context.queue.kept().messages > 0 && !context.queue.may_end_kept();
-        let SentAgain { messages: sent, next, without_recipient, trouble } = if lacks_lease {
+        let SentAgain { messages: sent, next, without_recipient, spared, trouble } = if lacks_lease {
             SentAgain { trouble: Some(SpoolError::NoLease), ..SentAgain::default() }
         } else {
             let (spool, order) = (
@@ -166,6 +194,7 @@ pub(crate) async fn resend(
             reply.errors.insert(context.node_name.clone(), why);
         }
         reply.changed = sent.len() as u64;
+        reply.add_spared(spared.len() as u64, spared);
         reply.without_recipient = without_recipient.iter().map(ToString::to_string).collect();
         reply.ids = sent.iter().map(ToString::to_string).collect();
         let next = next.map(|(at_ms, id)| (context.node_name.clone(), format!("{at_ms}.{id}.{until_ms}")));
@@ -186,6 +215,7 @@ pub(crate) async fn resend(
         for other in came {
             reply.changed += other.changed;
             reply.ids.extend(other.ids);
+            reply.add_spared(other.spared, other.spared_addresses);
             reply.without_recipient.extend(other.without_recipient);
             reply.more.extend(other.more);
             reply.unreachable.extend(other.unreachable);
@@ -261,11 +291,11 @@ pub(crate) async fn send_next(
     after: Option<RetainedPosition>,
     time: Duration,
 ) -> SentAgain {
-    let Order { work, filter, by, run, .. } = order;
+    let Order { work, by, run, .. } = order;
     let (mut all, began) = (SentAgain { next: after, ..SentAgain::default() }, Instant::now());
     loop {
-        let page = match work.page(spool, filter, (window, all.next), RESENDS_MAX).await {
-            Ok(page) => page,
+        let (page, spared) = match order.page(spool, window, all.next).await {
+            Ok(found) => found,
             // Returns what was sent so far; without it the caller would send those messages twice.
             Err(error) => {
                 tracing::warn!(%error, "messages that were sent cannot be found");
@@ -274,6 +304,7 @@ pub(crate) async fn send_next(
                 break;
             }
         };
+        all.spared.extend(spared);
         let mut is_over = false;
         let again = page.messages.iter().map(|id| with_retry(order, spool, *id));
         for (id, done) in page.messages.iter().zip(join_all(again).await) {
@@ -292,6 +323,7 @@ pub(crate) async fn send_next(
         all.next = page.next.filter(|_| !is_over && !spool.is_failing());
         if all.next.is_none()
             || all.messages.len() + all.without_recipient.len() >= MESSAGES_MAX
+            || all.spared.len() >= SPARED_MAX
             || began.elapsed() >= time
         {
             break;

@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
+use posthouse_tests::clients::visitor::CONSOLE;
 use posthouse_tests::servers::scripted_host::ScriptedHost;
-use posthouse_tests::{TestCluster, Wire, claims, until};
+use posthouse_tests::{Ctl, TestCluster, Wire, claims, needs, until};
+use serde_json::json;
 
 const SOON: Duration = Duration::from_secs(30);
 const PRINTER: &str = "127.0.31.7";
@@ -12,7 +14,8 @@ const PRINTER: &str = "127.0.31.7";
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
 fn failed_messages_are_rescued() {
-    let mut cluster = TestCluster::start();
+    needs!("curl");
+    let mut cluster = TestCluster::start_with(CONSOLE);
     let unknown = ScriptedHost::start(([127, 0, 0, 1], 0).into(), |line| {
         line.starts_with("RCPT").then_some("550 5.1.1 No such user")
     });
@@ -25,6 +28,9 @@ fn failed_messages_are_rescued() {
         it_is_exported_and_sent_elsewhere,
         one_filter_selects_the_same_messages,
         aliases_discard_and_reject,
+        final_changes_spare_members_of_an_alias,
+        an_old_domain_is_cleared_alone,
+        kept_members_of_an_alias_are_spared,
     }
 }
 
@@ -152,7 +158,7 @@ fn one_filter_selects_the_same_messages(cluster: &TestCluster) {
             ("queue list --status kept", &failed),
             ("message resend --status kept --dry-run", &failed),
             ("message trace --status held", &held),
-            ("queue delete --state held --dry-run", &held),
+            ("queue delete --state held --dry-run --with-aliases", &held),
         ] {
             assert_eq!(
                 ids(cluster, &format!("{command} {filter}")),
@@ -178,4 +184,84 @@ fn aliases_discard_and_reject(cluster: &TestCluster) {
     let tracked = ids(cluster, "message trace --recipient noreply@corp.example");
     assert_eq!(ids(cluster, "message trace --status discarded"), tracked[..1]);
     ctl.says(&format!("message show {}", tracked[1]), 0, &["discarded", "by an alias"]);
+}
+
+/// Holds the messages of a sender, and returns the rule's id.
+fn hold(cluster: &TestCluster, sender: &str) -> String {
+    cluster.ctl.json(&["queue", "rules", "add", "hold", "--sender", sender])["revision"].to_string()
+}
+
+fn final_changes_spare_members_of_an_alias(cluster: &TestCluster) {
+    let ctl = &cluster.ctl;
+    ctl.says("alias add anna@corp.example --to anna@corp.example,deputy@far.example", 0, &[]);
+    let rule = hold(cluster, "hr@corp.example");
+    for subject in ["delete", "bounce", "redirect", "script"] {
+        send_as(cluster, (PRINTER, "hr@corp.example"), &["anna@corp.example"], subject);
+    }
+    until(SOON, "all wait", || (ids(cluster, "queue list --sender hr@corp.example").len() == 4).then_some(()));
+
+    // A node adds the counts of the other nodes.
+    for node in 0..3 {
+        let reply = cluster.own_ctl(node).json(&["queue", "delete", "--recipient", "anna", "--dry-run"]);
+        assert_eq!([&reply["recipients"], &reply["spared"]], [4, 4], "{reply}");
+        assert_eq!(reply["spared_addresses"], json!(["deputy@far.example"]));
+    }
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let elsewhere = format!("--to {}", silent.local_addr().unwrap());
+    for (verb, more) in [("delete", "--yes"), ("bounce", "--yes"), ("redirect", &elsewhere)] {
+        let line = format!("queue {verb} --recipient anna@corp.example --subject {verb} {more}");
+        ctl.says(&line, 0, &["1 recipient from aliases left alone: deputy@far.example"]);
+    }
+
+    let file = cluster.path().join("script.toml");
+    ctl.says(&format!("api-token create script --role operator --out {}", file.display()), 0, &[]);
+    let context = std::fs::read_to_string(file).unwrap();
+    let token = context.lines().find_map(|line| line.strip_prefix("token = ")).unwrap().trim_matches('"');
+    let request = json!({"recipient": "anna@corp.example", "subject": "script"}).to_string();
+    let options = ["-H", &format!("Authorization: Bearer {token}"), "--data-binary", &request];
+    cluster.stranger(0).request("/api/v1/QueueDelete", &options).has(200, &["deputy@far.example"]);
+
+    assert_eq!(ids(cluster, "queue hold --recipient anna@corp.example --dry-run").len(), 4);
+    ctl.ok(&["queue", "rules", "cancel", &rule]);
+    for subject in ["delete", "bounce", "redirect", "script"] {
+        reaches(cluster, subject, &["deputy@far.example"]);
+    }
+}
+
+fn an_old_domain_is_cleared_alone(cluster: &TestCluster) {
+    let ctl = &cluster.ctl;
+    let send = |to| send_as(cluster, (PRINTER, "erp@corp.example"), &[to], "moved");
+    hold(cluster, "erp@corp.example");
+    send("before@old.example");
+    ctl.says("alias add @old.example --to @corp.example", 0, &[]);
+    send("after@old.example");
+    send("after@corp.example");
+    let waiting = || ids(cluster, "queue list --subject moved");
+    let all = until(SOON, "all wait", || Some(waiting()).filter(|ids| ids.len() == 3));
+
+    let advice = ctl.says("queue delete --recipient @old.example --yes", 0, &["1 message deleted", "after@corp"]);
+    let fields = [("verb", "delete"), ("domain", "old.example"), ("step", "apply"), ("reason", "moved")];
+    cluster.invited("olga", "operator").post("/change/queue", &fields).has(200, &["0 messages deleted"]);
+    assert_eq!(waiting(), all[1..]);
+
+    // The printed command has the options of the context.
+    Ctl::new(&[]).follow(&advice, "--with-aliases");
+    assert_eq!(waiting(), all[2..]);
+}
+
+fn kept_members_of_an_alias_are_spared(cluster: &TestCluster) {
+    let ctl = &cluster.ctl;
+    ctl.says("alias add bea@typo.example --to bea@typo.example,second@typo.example", 0, &[]);
+    for (subject, change) in [("purged", "purge"), ("forwarded", "resend --deliver-to bea@corp.example")] {
+        send(cluster, &["bea@typo.example"], subject);
+        let id = kept(cluster, subject);
+        let line = format!("message {change} --recipient bea@typo.example --yes");
+        ctl.says(&line, 0, &["1 message"]);
+        let of_second = "queue list --state kept --recipient second@typo.example";
+        assert_eq!(ids(cluster, of_second), [id]);
+
+        let advice = ctl.says(&line, 0, &["0 messages", "left alone: second@typo.example"]);
+        Ctl::new(&[]).follow(&advice, "--with-aliases");
+        assert!(ids(cluster, of_second).is_empty());
+    }
 }

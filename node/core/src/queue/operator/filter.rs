@@ -17,6 +17,8 @@ pub struct QueueFilter {
     pub sender: Option<AddressFilter>,
     /// A pending recipient, also as the device gave it.
     pub recipient: Option<AddressFilter>,
+    /// See [`TrackingFilter::ignores_aliases`].
+    pub ignores_aliases: bool,
     pub connector: Option<String>,
     /// The device's address.
     pub client: Option<RemoteIpRange>,
@@ -45,7 +47,7 @@ impl QueueFilter {
     /// Whether any field is given.
     #[must_use]
     pub fn is_chosen(&self) -> bool {
-        self.all || *self != Self::default()
+        self.all || *self != Self { ignores_aliases: self.ignores_aliases, ..Self::default() }
     }
 
     /// The first message that is too new to match.
@@ -87,6 +89,7 @@ impl QueueFilter {
             recipient,
             connector,
             user: credential,
+            ignores_aliases: self.ignores_aliases,
             message_id,
             session_id,
             subject,

@@ -181,6 +181,37 @@ impl QueueHandle {
         Ok(groups)
     }
 
+    /// Of messages that were chosen with aliases, those that `filter` means, and the addresses of the recipients that
+    /// it spares. `is_by_domain`: the change takes all recipients in the domain of a matching recipient.
+    ///
+    /// # Errors
+    /// When the spool cannot be read.
+    pub async fn meant_and_spared(
+        &self,
+        ids: Vec<MessageId>,
+        filter: &QueueFilter,
+        is_by_domain: bool,
+    ) -> Result<(Vec<MessageId>, Vec<String>), QueueError> {
+        if !filter.ignores_aliases || filter.recipient.is_none() {
+            return Ok((ids, Vec::new()));
+        }
+        let conditions = filter.conditions();
+        let (mut meant, mut spared) = (Vec::new(), Vec::new());
+        for record in self.spool().records(ids).await? {
+            let matching = record.open_recipients().filter(|recipient| conditions.means(recipient));
+            let domains: BTreeSet<_> = matching.map(|recipient| recipient.path.domain()).collect();
+            if !domains.is_empty() {
+                meant.push(record.id);
+            }
+            for recipient in conditions.spared(&record) {
+                if !(is_by_domain && domains.contains(&recipient.path.domain())) {
+                    spared.push(recipient.path.text());
+                }
+            }
+        }
+        Ok((meant, spared))
+    }
+
     /// The state of a message that waits on this node.
     #[must_use]
     pub fn state_of(&self, id: MessageId) -> Option<MessageState> {

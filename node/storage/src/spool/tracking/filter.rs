@@ -27,6 +27,8 @@ pub struct TrackingFilter {
     pub sender: Option<AddressFilter>,
     /// One of the recipients, also as the device gave it.
     pub recipient: Option<AddressFilter>,
+    /// `recipient` means only a recipient's own address, and not the address that an alias has replaced.
+    pub ignores_aliases: bool,
     /// The domain to which a recipient is delivered.
     pub domain: Option<Domain>,
     /// The device's address: first and last of a range.
@@ -159,8 +161,17 @@ impl TrackingFilter {
     /// Whether one recipient meets all conditions about recipients.
     #[must_use]
     pub fn means(&self, recipient: &Recipient) -> bool {
+        self.matches_recipient(recipient, !self.ignores_aliases)
+    }
+
+    /// The open recipients that are left out only because aliases are ignored.
+    pub fn spared<'a>(&self, record: &'a MessageRecord) -> impl Iterator<Item = &'a Recipient> {
+        record.open_recipients().filter(|recipient| !self.means(recipient) && self.matches_recipient(recipient, true))
+    }
+
+    fn matches_recipient(&self, recipient: &Recipient, with_aliases: bool) -> bool {
         let is_named = |wanted: &AddressFilter| {
-            wanted.means(&recipient.path.text()) || recipient.named_as().any(|name| wanted.means(name))
+            wanted.means(&recipient.path.text()) || with_aliases && recipient.named_as().any(|name| wanted.means(name))
         };
         self.recipient.as_ref().is_none_or(is_named)
             && self.domain.as_ref().is_none_or(|wanted| recipient.path.domain() == Some(wanted))
