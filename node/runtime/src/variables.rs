@@ -84,7 +84,9 @@ fn find(name: &str, file: &Path) -> Result<String, String> {
             && value.split_whitespace().any(|word| word.starts_with('#'))
     }) {
         return Err(format!(
-            "in {}, a comment follows the value of {name}; give it a line of its own, or quote the whole value",
+            "in {}, a comment follows the value of {name}. Version 0.3.0 took it for a part of the value: a node or \
+             front that has run with this line keeps its value only if you quote the whole value, comment included. \
+             On a new machine, give the comment a line of its own",
             file.display()
         ));
     }
@@ -139,6 +141,21 @@ mod tests {
         type File = std::collections::BTreeMap<String, std::net::SocketAddr>;
         let error = parse_toml::<File>("node.toml".as_ref(), "listen = '${ADDRESS}:25'").unwrap_err().to_string();
         assert!(error.contains("variables work only in a file with a section [join]"), "{error}");
+    }
+
+    #[test]
+    fn the_first_advice_keeps_the_released_value() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(super::FILE_NAME);
+        for (written, in_0_3_0) in [("/srv/mail # disk 2", "/srv/mail # disk 2"), ("'/srv' # disk", "/srv' # disk")] {
+            std::fs::write(&file, format!("PH_DIR={written}\n")).unwrap();
+            let error = super::find("PH_DIR", &file).unwrap_err();
+            let (first, _) = error.split_once("a line of its own").unwrap();
+            assert!(first.contains("keeps its value only if you quote the whole value"), "{error}");
+
+            std::fs::write(&file, format!("PH_DIR=\"{written}\"\n")).unwrap();
+            assert_eq!(super::find("PH_DIR", &file).unwrap(), in_0_3_0);
+        }
     }
 
     #[test]
