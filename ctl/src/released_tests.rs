@@ -6,10 +6,11 @@ use clap::Command;
 use crate::cli;
 
 /// A line: the command, its arguments in brackets, its flags. A line without a command has the global options.
-const RELEASES: [&str; 3] = [
+const RELEASES: [&str; 4] = [
     include_str!("../../tests/released/0.1.0/posthousectl.txt"),
     include_str!("../../tests/released/0.2.0/posthousectl.txt"),
     include_str!("../../tests/released/0.3.0/posthousectl.txt"),
+    include_str!("../../tests/released/0.4.0/posthousectl.txt"),
 ];
 
 fn has_flag(command: &Command, name: &str) -> bool {

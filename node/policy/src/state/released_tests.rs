@@ -16,7 +16,7 @@ struct Release {
     digest: &'static str,
 }
 
-const RELEASES: [Release; 3] = [
+const RELEASES: [Release; 4] = [
     Release {
         version: "0.1.0",
         objects: include_str!("../../../../tests/released/0.1.0/objects.txt"),
@@ -34,6 +34,12 @@ const RELEASES: [Release; 3] = [
         objects: include_str!("../../../../tests/released/0.3.0/objects.txt"),
         log: include_str!("../../../../tests/released/0.3.0/log.txt"),
         digest: "abe200b0d4d2bec8",
+    },
+    Release {
+        version: "0.4.0",
+        objects: include_str!("../../../../tests/released/0.4.0/objects.txt"),
+        log: include_str!("../../../../tests/released/0.4.0/log.txt"),
+        digest: "b3ab81fa298a3371",
     },
 ];
 

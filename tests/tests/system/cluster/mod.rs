@@ -11,6 +11,7 @@ mod planned_work;
 mod procedures;
 mod released;
 mod released_console;
+mod released_output;
 mod replaced_disk;
 pub(crate) mod rolling_upgrade;
 mod sick_nodes;

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use jiff::Timestamp;
-use posthouse_tests::cluster::{PATIENT, START, is_report, lock_fixed_ports};
+use posthouse_tests::cluster::{START, is_report, lock_fixed_ports};
 use posthouse_tests::tools::at_time;
 use posthouse_tests::{Ctl, Device, Outcome, Proc, Trust, Wire, binary, needs, repository, until};
 use serde_json::{Value, json};
@@ -49,10 +49,47 @@ fn data_of_0_3_0_opens_whole() {
     cluster.logs_in("mfp", "Kept.Directory.Password.1");
     cluster.user_and_token_are_viewers();
     cluster.exported_files_change_nothing();
+    cluster.features_of_0_4_0_wait_for_their_level();
+    cluster.held_and_failed_messages_leave_unchanged(26);
+    cluster.stop();
+    cluster.backup_restores();
+}
+
+#[test]
+#[ignore = "extended: a quick test covers its subject"]
+fn calls_and_addresses_of_0_3_0_answer() {
+    needs!("zstd", "curl");
+    let mut cluster = Released::unpack("0.3.0");
+    cluster.start_unchanged();
     cluster.calls_take_their_fields();
+    let traffic = cluster.make_traffic();
     cluster.calls_answer_with_their_fields();
+    drop(traffic);
     cluster.console_addresses_answer();
-    cluster.held_and_failed_messages_leave_unchanged();
+}
+
+#[test]
+#[ignore = "extended: a quick test covers its subject"]
+fn data_of_0_4_0_opens_whole() {
+    needs!("zstd", "curl");
+    let mut cluster = Released::unpack("0.4.0");
+    cluster.start_unchanged();
+    cluster.only_the_loss_of_n2_is_open();
+    cluster.both_passwords_log_in();
+    cluster.logs_in("mfp", "Kept.Directory.Password.1");
+    cluster.user_and_token_are_viewers();
+    cluster.exported_files_change_nothing();
+    cluster.calls_take_their_fields();
+    cluster.description_has_its_parts();
+
+    let traffic = cluster.make_traffic();
+    cluster.calls_answer_with_their_fields();
+    cluster.csv_columns_have_their_places();
+    cluster.metrics_have_their_types_and_labels();
+    drop(traffic);
+
+    cluster.console_addresses_answer();
+    cluster.held_and_failed_messages_leave_unchanged(31);
     cluster.stop();
     cluster.backup_restores();
 }
@@ -72,8 +109,8 @@ fn copies_of_0_2_0_are_taken_over() {
 
 #[test]
 fn released_flags_of_posthouse_are_accepted() {
-    let lists =
-        ["0.1.0", "0.2.0", "0.3.0"].map(|version| std::fs::read_to_string(released(version, "posthouse.txt")).unwrap());
+    let lists = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"]
+        .map(|version| std::fs::read_to_string(released(version, "posthouse.txt")).unwrap());
     for line in lists.iter().flat_map(|list| list.lines()) {
         let mut words = line.split(' ');
         let command = words.next().unwrap();
@@ -86,14 +123,15 @@ fn released_flags_of_posthouse_are_accepted() {
     }
 }
 
-pub(super) fn released(version: &str, name: &str) -> PathBuf {
+fn released(version: &str, name: &str) -> PathBuf {
     repository().join("tests/released").join(version).join(name)
 }
 
 /// The cluster of a released version, run by the programs of this build. It keeps its ports, which are in its state.
 pub(super) struct Released {
+    pub(super) version: &'static str,
     nodes: Vec<Proc>,
-    ctl: Ctl,
+    pub(super) ctl: Ctl,
     /// The words before each program, which may set its clock.
     under: Vec<String>,
     dir: TempDir,
@@ -102,7 +140,7 @@ pub(super) struct Released {
 }
 
 impl Released {
-    fn unpack(version: &str) -> Self {
+    fn unpack(version: &'static str) -> Self {
         let ports = lock_fixed_ports();
         let dir = tempfile::Builder::new().prefix("posthouse-test-").tempdir().unwrap();
         let root = dir.path().to_str().unwrap();
@@ -112,17 +150,20 @@ impl Released {
         for name in ["n1/node.toml", "n2/node.toml", "n3/node.toml", "front/front.toml"] {
             let file = dir.path().join(name);
             let mut text = std::fs::read_to_string(&file).unwrap().replace("/srv/posthouse", root);
-            if !text.contains(PATIENT) {
-                text = text.replace("[cluster]\n", &format!("[cluster]\n{PATIENT}"));
-            }
             if name.ends_with("node.toml") {
                 text += OLD_MESSAGES;
             }
             std::fs::write(file, text).unwrap();
         }
-        let under = if version == "0.3.0" { at_time(dir.path(), STOPPED_0_3_0.parse().unwrap()) } else { Vec::new() };
+        let stopped = STOPPED.iter().find(|(known, _)| *known == version);
+        let under = stopped.map(|(_, time)| at_time(dir.path(), time.parse().unwrap())).unwrap_or_default();
         let ctl = Ctl::new(&["--config-dir", &format!("{root}/ctl"), "--context", "quickstart"]).under(under.clone());
-        Self { nodes: Vec::new(), ctl, under, dir, _ports: ports }
+        Self { version, nodes: Vec::new(), ctl, under, dir, _ports: ports }
+    }
+
+    /// A file beside the archive.
+    pub(super) fn list(&self, name: &str) -> String {
+        std::fs::read_to_string(released(self.version, name)).unwrap()
     }
 
     pub(super) fn path(&self, name: &str) -> String {
@@ -244,7 +285,7 @@ impl Released {
 
     /// Makes what nodes keep only in memory: a front's report, a counted quota, the size limit of a next hop, and a
     /// session. Returns the front and the session.
-    pub(super) fn make_traffic(&self) -> (Proc, Wire) {
+    fn make_traffic(&self) -> (Proc, Wire) {
         let front = self.run("front", &["front", "--config", &self.path("front/front.toml")]);
         let _sink = self.run("sink", &["sink", "--listen", SINK, "--maildir", &self.path("traffic")]);
         let session = until(START, "the front has a node", || Wire::greeted("127.0.31.7", FRONT).ok());
@@ -262,13 +303,12 @@ impl Released {
         (front, session)
     }
 
-    /// Sends every message that is queued, held or kept to the sink, and compares its body with `messages.txt`.
-    fn held_and_failed_messages_leave_unchanged(&self) {
-        let list = std::fs::read_to_string(self.path("messages.txt")).unwrap();
-        let waiting =
-            list.lines().map(|line| line.split_once(' ').unwrap()).filter(|(id, _)| !id.starts_with("<sent-"));
-        let hashes: BTreeMap<&str, &str> = waiting.collect();
-        assert_eq!(hashes.len(), 26);
+    fn only_the_loss_of_n2_is_open(&self) {
+        let said = self.ctl.says("status --strict", 1, &["accept-loss n2"]);
+        assert!(!said.contains("accept-loss n1"), "{said}");
+    }
+
+    fn features_of_0_4_0_wait_for_their_level(&self) {
         for unknown_to_old_nodes in [
             "message resend --status kept --deliver-to a@corp.example --all --yes",
             "message purge --domain other.example --yes",
@@ -279,14 +319,29 @@ impl Released {
         ] {
             self.ctl.says(unknown_to_old_nodes, 1, &["cluster upgrade finish"]);
         }
-        self.ctl.ok(&["queue", "rules", "cancel", "39"]);
+    }
+
+    /// Sends the `count` messages that are queued, held or kept to the sink, and compares their bodies with
+    /// `messages.txt`.
+    fn held_and_failed_messages_leave_unchanged(&self, count: usize) {
+        let list = std::fs::read_to_string(self.path("messages.txt")).unwrap();
+        let mut hashes: BTreeMap<&str, &str> = list.lines().map(|line| line.split_once(' ').unwrap()).collect();
+        hashes.retain(|id, _| ["<queued-", "<held-", "<failed-"].iter().any(|state| id.starts_with(state)));
+        assert_eq!(hashes.len(), count);
+
+        let rule = self.ctl.ok(&["queue", "rules", "list", "-o", "name"]);
+        self.ctl.ok(&["queue", "rules", "cancel", rule.trim()]);
         self.ctl.ok(&["queue", "release", "--all", "--yes"]);
         self.ctl.ok(&["route", "set", "refusing.example", "--to", SINK]);
         let _sink = self.deliver_queue();
         self.ctl.ok(&["message", "resend", "--status", "kept", "--since", "1h", "--yes"]);
         self.assert_delivered_once(&hashes.keys().map(|&id| id.to_owned()).collect::<Vec<_>>());
         for (id, message) in self.delivered() {
-            let body = message.split_once("\r\n\r\n").unwrap().1;
+            let mut body = message.split_once("\r\n\r\n").unwrap().1.to_owned();
+            if id == "<queued-long-line@kept.example>" {
+                assert!(message.contains("Content-Transfer-Encoding: quoted-printable"), "{message}");
+                body = from_quoted_printable(&body);
+            }
             let hash: String =
                 digest(&SHA256, body.as_bytes()).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
             assert_eq!(hash, hashes[id.as_str()], "{id}");
@@ -355,8 +410,8 @@ impl Released {
     }
 }
 
-/// Just after the cluster of 0.3.0 was killed. Its programs run at this time, because much of its data expires.
-const STOPPED_0_3_0: &str = "2026-12-29T18:03:00Z";
+/// Just after these clusters were killed. Their programs run at this time, because much of their data expires.
+const STOPPED: [(&str, &str); 2] = [("0.3.0", "2026-12-29T18:03:00Z"), ("0.4.0", "2027-01-01T21:35:00Z")];
 
 const FRONT: SocketAddr = local(22_525);
 /// Port 587 of `n1`.
@@ -372,6 +427,19 @@ const fn local(port: u16) -> SocketAddr {
 const OLD_MESSAGES: &str = "[queue]\nmessage_expiration_timeout = \"30000d\"\ndelay_notification_timeout = \"0s\"\n\
                             [tracking]\nmax_age = \"30000d\"\n";
 
+/// RFC 2045 §6.7.
+fn from_quoted_printable(text: &str) -> String {
+    let text = text.replace("=\r\n", "");
+    let mut parts = text.split('=');
+    let mut bytes = parts.next().unwrap().as_bytes().to_vec();
+    for part in parts {
+        let (hex, rest) = part.split_at(2);
+        bytes.push(u8::from_str_radix(hex, 16).unwrap());
+        bytes.extend(rest.bytes());
+    }
+    String::from_utf8(bytes).unwrap()
+}
+
 fn queued_ids() -> Vec<String> {
     let queued = (0..12).map(|index| format!("<queued-{index}@kept.example>"));
     let held = (0..3).map(|index| format!("<held-{index}@kept.example>"));
@@ -383,14 +451,36 @@ fn queued_ids() -> Vec<String> {
 fn assert_kept(now: &Value, then: &Value, place: &str, is_aged: bool) {
     match then {
         Value::Object(fields) => {
-            for (name, then) in fields.iter().filter(|(name, _)| !is_volatile(place, name)) {
-                assert_kept(&now[name], then, &format!("{place}.{name}"), is_aged);
+            for (name, then) in fields {
+                assert!(now.get(name).is_some(), "{place} lacks {name}: {now}");
+                if !is_volatile(place, name) {
+                    assert_kept(&now[name], then, &format!("{place}.{name}"), is_aged);
+                }
+            }
+        }
+        // Each start adds a gap, and each search adds an action.
+        Value::Array(items) if place.ends_with(".gaps") || place.ends_with(".actions") => {
+            for then in items {
+                let is_same = |now: &Value| {
+                    then.as_object().unwrap().iter().all(|(name, value)| match name.as_str() {
+                        // After a kill, the released programs too let an older gap begin some seconds earlier.
+                        "from" if then["cause"] == "crash" => {
+                            now[name].is_string() && now[name].as_str() <= value.as_str()
+                        }
+                        _ => now[name] == *value,
+                    })
+                };
+                assert!(now.as_array().unwrap().iter().any(is_same), "{place} lacks {then}: {now}");
             }
         }
         Value::Array(items) => {
             // Join tokens and queue rules are listed until they expire.
             let ages = is_aged && (place.ends_with(".tokens") || place.ends_with(".rules"));
-            let items: Vec<&Value> = items.iter().filter(|item| !(ages && has_expired(item))).collect();
+            let mut items: Vec<&Value> = items.iter().filter(|item| !(ages && has_expired(item))).collect();
+            if place == "status.certificates" {
+                // A front's certificate is listed while the front is connected.
+                items.retain(|item| item["kind"] != "front");
+            }
             // Later versions have more settings.
             let is_open = place.ends_with(".settings");
             let length = now.as_array().map_or(0, Vec::len);
@@ -411,7 +501,10 @@ fn has_expired(item: &Value) -> bool {
 
 /// Whether a field changes in a running cluster, or is a text for people. `place` begins with the name of the answer.
 fn is_volatile(place: &str, field: &str) -> bool {
+    let place = place.replace("status.members", "node_list").replace("status.fronts", "front_list");
     let fields: &[&str] = match place.split(['_', '.']).next().unwrap() {
+        // The leader remembers in memory what it has sent.
+        "alert" => &["last_error", "last_tried", "open"],
         "allowlist" | "connector" | "credential" => &["count", "first_seen", "hits", "last_seen", "usage"],
         "front" => &["report", "reported_at"],
         "message" => &["events", "status"],
@@ -420,7 +513,9 @@ fn is_volatile(place: &str, field: &str) -> bool {
         "node" => &["applied", "digest", "lag", "level", "ready", "reason", "role", "sessions", "version"],
         "queue" => &["attempts", "by_state", "last_error", "next_attempt_at", "oldest_age_secs", "state"],
         // Nodes count in memory.
+        "device" => &["held_by_quota"],
         "quota" => &["clients", "quotas"],
+        "status" => &["answered_by", "healthy", "leader", "mail_risks", "term", "warning_details", "warnings"],
         "settings" => &["meaning"],
         // A restored cluster has no sign-ins. `user show` has them before that.
         "user" if place.starts_with("user_list") => &["sessions"],

@@ -1,4 +1,4 @@
-//! The JSON API and the console's addresses of version 0.3.0 still answer, on the cluster that it stored.
+//! The JSON API and the console's addresses of a released version still answer, on the cluster that it stored.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::BTreeMap;
@@ -7,11 +7,8 @@ use std::mem::discriminant;
 use posthouse_tests::clients::visitor::{Page, Visitor};
 use serde_json::Value;
 
-use super::released::{Released, released};
-
-fn list(name: &str) -> String {
-    std::fs::read_to_string(released("0.3.0", name)).unwrap()
-}
+use super::released::Released;
+use super::released_output::assert_columns;
 
 impl Released {
     /// A browser at `n1`.
@@ -31,7 +28,7 @@ impl Released {
 
     /// The refusal of an unknown field lists the known fields, and changes nothing.
     pub(super) fn calls_take_their_fields(&self) {
-        for line in list("api-calls.txt").lines() {
+        for line in self.list("api-calls.txt").lines() {
             let mut words = line.split_whitespace();
             let name = words.next().unwrap();
             let page = self.call(name, r#"{"no_such_field":1}"#);
@@ -42,14 +39,19 @@ impl Released {
     }
 
     pub(super) fn calls_answer_with_their_fields(&self) {
-        let samples: BTreeMap<String, Value> = serde_json::from_str(&list("api-samples.json")).unwrap();
-        let (_traffic, mut lost) = (self.make_traffic(), Vec::new());
+        let samples: BTreeMap<String, Value> = serde_json::from_str(&self.list("api-samples.json")).unwrap();
+        let mut lost = Vec::new();
         for (name, sample) in &samples {
             let page = self.call(name, &sample["request"].to_string());
             assert_eq!(page.status, 200, "{name}: {}", page.body);
             lost.extend(missing(&serde_json::from_str(&page.body).unwrap(), &sample["reply"], name));
         }
         assert_eq!(lost, Vec::<String>::new());
+    }
+
+    pub(super) fn description_has_its_parts(&self) {
+        let now = serde_json::from_str(&self.visitor().get("/api/v1/openapi.json").body).unwrap();
+        assert_described(&now, &serde_json::from_str(&self.list("openapi.json")).unwrap(), "");
     }
 
     pub(super) fn console_addresses_answer(&self) {
@@ -61,13 +63,42 @@ impl Released {
             visitor
         };
         let [.., admin] = ["viewer", "helpdesk", "operator", "admin"].map(signed_in);
-        for line in list("console.txt").lines() {
+        let mut headings = self.console_headings();
+        for line in self.list("console.txt").lines() {
             let (status, address) = line.split_once(' ').unwrap();
             let page = admin.get(address);
             // This address leads to the provider of OpenID, which does not run.
             let is_answered = if status == "any" { page.status != 404 } else { page.status.to_string() == status };
             assert!(is_answered, "{address}: {} instead of {status}: {}", page.status, page.text());
+            if let Some(heading) = headings.remove(address) {
+                assert_columns(&page.body, &heading, address);
+            }
         }
+        assert_eq!(headings, BTreeMap::new());
+    }
+}
+
+/// Checks that a part of the OpenAPI description has all that it had. Its sentences may change.
+fn assert_described(now: &Value, then: &Value, place: &str) {
+    match then {
+        Value::Object(fields) => {
+            assert!(now.is_object(), "{place} is gone");
+            for (name, then) in fields {
+                let is_sentence = then.is_string() && ["description", "summary"].contains(&name.as_str());
+                if !is_sentence {
+                    assert_described(&now[name], then, &format!("{place}/{name}"));
+                }
+            }
+        }
+        Value::Array(names) if place.ends_with("/required") || place.ends_with("/enum") => {
+            assert!(names.iter().all(|name| now.as_array().is_some_and(|now| now.contains(name))), "{place}: {now}");
+        }
+        Value::Array(items) => {
+            for (index, then) in items.iter().enumerate() {
+                assert_described(&now[index], then, &format!("{place}/{index}"));
+            }
+        }
+        _ => assert_eq!(now, then, "{place}"),
     }
 }
 
