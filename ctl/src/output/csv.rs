@@ -8,14 +8,30 @@ use serde_json::Value;
 
 use super::terminal::printable;
 
+/// The order of each list's columns. Spreadsheets and scripts read them by position.
+const COLUMNS: &str = include_str!("columns.txt");
+
 /// A row for each item, with the fields and exact values that JSON has; the field `name` comes first.
-pub(crate) fn of_items(items: &[Value], name: &str, headers: bool) -> io::Result<String> {
+pub(crate) fn of_items(schema: &str, items: &[Value], name: &str, headers: bool) -> io::Result<String> {
     let keys: BTreeSet<&str> =
         items.iter().filter_map(Value::as_object).flatten().map(|(key, _)| key.as_str()).collect();
-    let keys: Vec<&str> = std::iter::once(name).chain(keys.into_iter().filter(|key| *key != name)).collect();
+    let mut keys: Vec<&str> = std::iter::once(name).chain(keys.into_iter().filter(|key| *key != name)).collect();
+    let order = columns(schema);
+    keys[1..].sort_by_key(|key| order.iter().position(|column| column == key).unwrap_or(usize::MAX));
+
     let heading = headers.then(|| keys.iter().map(|key| (*key).to_owned()).collect());
     let rows = items.iter().map(|item| keys.iter().map(|key| cell(item.get(key).unwrap_or(&Value::Null))).collect());
     of_rows(heading.into_iter().chain(rows))
+}
+
+fn columns(schema: &str) -> Vec<&'static str> {
+    let found = lists().find(|[schemas, ..]| schemas.split(' ').any(|known| known == schema));
+    found.map(|[.., columns]| columns.split(',').collect()).unwrap_or_default()
+}
+
+/// The three parts of each line of [`COLUMNS`].
+fn lists() -> impl Iterator<Item = [&'static str; 3]> {
+    COLUMNS.lines().filter_map(|line| line.split(" | ").collect::<Vec<_>>().try_into().ok())
 }
 
 /// RFC 4180.
@@ -44,5 +60,81 @@ pub(crate) fn cell(value: &Value) -> String {
             entries.iter().map(cell).collect::<Vec<_>>().join(", ")
         }
         other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use std::collections::BTreeMap;
+    use std::path::PathBuf;
+
+    use posthouse_proto::json::JsonCall;
+    use posthouse_proto::schema::FieldKind;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_new_field_is_the_last_column() {
+        let items = [json!({"name": "corp.example", "added": true, "revision": 7, "type": "relay"})];
+        let text = of_items("domain-list", &items, "name", true).unwrap();
+        assert_eq!(text, "name,revision,type,added\r\ncorp.example,7,relay,true\r\n");
+    }
+
+    /// That version sorted the fields after the first by name.
+    #[test]
+    fn columns_of_0_4_0_keep_their_places() {
+        let released: Value = serde_json::from_str(include_str!("../../../tests/released/0.4.0/openapi.json")).unwrap();
+        let mut compared = 0;
+        for [schemas, message, columns] in lists() {
+            let Some(fields) = released["components"]["schemas"][message]["properties"].as_object() else { continue };
+            let columns: Vec<&str> = columns.split(',').collect();
+            let mut sorted: BTreeSet<&str> = fields.keys().map(String::as_str).collect();
+            sorted.remove(columns[0]);
+            if schemas == "front-backends" {
+                sorted.insert("front");
+            }
+            assert!(columns[1..].starts_with(&Vec::from_iter(sorted)), "{schemas}: {columns:?}");
+            compared += 1;
+        }
+        assert!(compared >= 37, "{compared}");
+    }
+
+    /// Otherwise the next new field could move it.
+    #[test]
+    fn each_field_has_its_column() {
+        let mut unread: Vec<_> = JsonCall::ALL.iter().map(|call| call.reply_schema).collect();
+        let mut messages = BTreeMap::new();
+        while let Some(message) = unread.pop() {
+            messages.insert(message.name, message.fields);
+            unread.extend(message.fields.iter().filter_map(|field| match field.kind {
+                FieldKind::Message(inner) if !messages.contains_key(inner.name) => Some(inner),
+                _ => None,
+            }));
+        }
+        for [_, message, columns] in lists().filter(|[_, message, _]| *message != "-") {
+            for name in messages[message].iter().map(|field| field.name) {
+                assert!(columns.split(',').any(|column| column == name), "append {name} to {message} in columns.txt");
+            }
+        }
+    }
+
+    #[test]
+    fn each_list_has_its_columns() {
+        let mut unread = vec![PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("src")];
+        let mut schemas = BTreeSet::new();
+        while let Some(path) = unread.pop() {
+            if path.is_dir() {
+                unread.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+                continue;
+            }
+            let text: String = std::fs::read_to_string(path).unwrap().split_whitespace().collect();
+            let calls = [".list(\"", ".show(\""].into_iter().flat_map(|call| text.split(call).skip(1));
+            schemas.extend(calls.map(|rest| rest.split('"').next().unwrap().to_owned()));
+        }
+        schemas.retain(|schema| columns(schema).is_empty());
+        // A report writes its own CSV.
+        assert_eq!(Vec::from_iter(schemas), ["report"], "add a line to columns.txt");
     }
 }

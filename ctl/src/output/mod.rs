@@ -87,7 +87,7 @@ impl Out {
             Format::Csv => {
                 let value = flattened(reply);
                 let items = value.get(list).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
-                raw(&csv::of_items(items, name, self.headers)?)
+                raw(&csv::of_items(schema, items, name, self.headers)?)
             }
             Format::Table | Format::Wide => {
                 let rows = table();
@@ -122,7 +122,7 @@ impl Out {
         }
         let value = flattened(object);
         if self.format == Format::Csv {
-            return raw(&csv::of_items(&[value], name, self.headers)?);
+            return raw(&csv::of_items(schema, &[value], name, self.headers)?);
         }
         let title = value.get(name).and_then(Value::as_str).unwrap_or_default();
         if self.format == Format::Name {

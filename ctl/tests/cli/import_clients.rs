@@ -111,7 +111,10 @@ fn the_csv_file_has_no_formula() {
     let out = dir.path().join("clients.csv");
     exchange(&format!("--out {}", out.display())).exits(0);
     let text = std::fs::read_to_string(&out).unwrap();
-    assert!(text.starts_with("address,") && text.contains(",'=fax(),"), "{text}");
+    let released = "address,busiest_day_messages,busiest_hour_messages,connectors,ehlo_names,first_used,\
+                    is_likely_balancer,largest_message_bytes,last_used,logins,mechanisms,messages,name,ports,\
+                    recipients,recipients_inside,recipients_outside,senders,tls";
+    assert!(text.starts_with(released) && text.contains(",'=fax(),"), "{text}");
     std::fs::copy(fixture(TRACKING), &out).unwrap();
     import(&[], &format!("{0} --out {0}", out.display())).exits(2);
 }
