@@ -86,7 +86,8 @@ fn forward(mut from: TcpStream, to: TcpStream, way: &Arc<Way>) {
     std::thread::spawn(move || {
         let mut piece = vec![0; PIECE];
         while let Ok(length @ 1..) = from.read(&mut piece) {
-            let left = sending.send(length);
+            // The time that an idle link makes up for must not shorten the delay.
+            let left = sending.send(length).max(Instant::now());
             std::thread::sleep(left.saturating_duration_since(Instant::now()));
             if pieces.send((left + sending.delay, piece[..length].to_vec())).is_err() {
                 break;
