@@ -112,7 +112,7 @@ pub struct CheckSection {
     pub rise: u32,
     /// Failures in a row until it is down.
     pub fall: u32,
-    /// Time limit for one whole check.
+    /// Time limit for each step of a check.
     #[serde(deserialize_with = "duration")]
     pub timeout: Duration,
     /// How long a connection to a backend may take, for checks and devices alike.

@@ -137,7 +137,7 @@ async fn check_forever(node: String, port: u16, pool: Arc<Pool>, outward: Arc<Ou
         let depth = if is_whole { ProbeDepth::Full(inside) } else { ProbeDepth::Banner(tls) };
         let limits = Limits {
             connect: pool.connect_deadline(outward.connect_timeout()),
-            walk: pool.check_deadline(config.timeout),
+            step: pool.check_deadline(config.timeout),
         };
         let result = probe(&backend.node, service, &outward, depth, limits).await;
         let is_changing = pool.checked(&node, port, is_whole, &result);

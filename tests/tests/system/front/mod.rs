@@ -2,6 +2,7 @@
 
 mod balance;
 mod balancers;
+mod far_node;
 mod flood;
 mod health;
 mod operations;

@@ -334,7 +334,7 @@ impl Pool {
         self.patience().grown(base, CONNECT_TIMEOUT_MAX, Instant::now())
     }
 
-    /// Current time limit for a whole check: `base`, longer under overload.
+    /// Current time limit for each step of a check: `base`, longer under overload.
     pub(super) fn check_deadline(&self, base: Duration) -> Duration {
         let mut patience = self.patience();
         let (now, most) = (Instant::now(), patience.deadline(Instant::now(), true));

@@ -26,8 +26,8 @@ use crate::{clock, tls};
 pub(crate) struct Limits {
     /// For the connection.
     pub connect: Duration,
-    /// For everything after it.
-    pub walk: Duration,
+    /// For each reply, and for the TLS handshake. A limit for all steps together would fail a node at another site.
+    pub step: Duration,
 }
 
 /// A probe that uses TLS.
@@ -72,29 +72,31 @@ pub(crate) async fn probe(
         device: None,
         is_deep: inside.is_some_and(|inside| inside.deep.is_some()),
     });
-    let path = async {
-        stream.write_all(&header).await.map_err(|_| CheckFailure::Closed)?;
-        match inside {
-            // With implicit TLS, the server waits for the client.
-            None if service.implicit_tls => Ok(()),
-            Some(inside) if service.implicit_tls => {
-                let mut dialogue = Dialogue::new(look(stream, inside.tls).await?);
-                dialogue.greeted().await?;
-                dialogue.go_on(inside.deep).await
-            }
-            _ if matches!(depth, ProbeDepth::Banner(_)) => {
-                let mut dialogue = Dialogue::new(stream);
-                dialogue.greeted().await?;
-                dialogue.quit().await
-            }
-            _ => in_clear(stream, inside).await,
+    let limit = limits.step;
+    within(limit, stream.write_all(&header)).await?.map_err(|_| CheckFailure::Closed)?;
+    match inside {
+        // With implicit TLS, the server waits for the client.
+        None if service.implicit_tls => Ok(()),
+        Some(inside) if service.implicit_tls => {
+            let mut dialogue = Dialogue::new(within(limit, look(stream, inside.tls)).await??, limit);
+            dialogue.greeted().await?;
+            dialogue.go_on(inside.deep).await
         }
-    };
-    timeout(limits.walk, path).await.unwrap_or(Err(CheckFailure::Silent))
+        _ if matches!(depth, ProbeDepth::Banner(_)) => {
+            let mut dialogue = Dialogue::new(stream, limit);
+            dialogue.greeted().await?;
+            dialogue.quit().await
+        }
+        _ => in_clear(stream, inside, limit).await,
+    }
 }
 
-async fn in_clear(stream: TcpStream, inside: Option<Inside<'_>>) -> Result<(), CheckFailure> {
-    let mut dialogue = Dialogue::new(stream);
+async fn within<T>(limit: Duration, step: impl Future<Output = T>) -> Result<T, CheckFailure> {
+    timeout(limit, step).await.map_err(|_| CheckFailure::Silent)
+}
+
+async fn in_clear(stream: TcpStream, inside: Option<Inside<'_>>, limit: Duration) -> Result<(), CheckFailure> {
+    let mut dialogue = Dialogue::new(stream, limit);
     dialogue.greeted().await?;
     dialogue.hello().await?;
     let Some(Inside { tls, deep }) = inside else { return dialogue.quit().await };
@@ -108,7 +110,7 @@ async fn in_clear(stream: TcpStream, inside: Option<Inside<'_>>) -> Result<(), C
     if !answer.starts_with("220") || !dialogue.buffer.is_empty() {
         return Err(CheckFailure::StartTls(answer));
     }
-    Dialogue::new(look(dialogue.stream, tls).await?).go_on(deep).await
+    Dialogue::new(within(limit, look(dialogue.stream, tls)).await??, limit).go_on(deep).await
 }
 
 /// Starts TLS and checks the validity period of the certificates. Their CA is not checked.
@@ -124,6 +126,8 @@ async fn look(stream: TcpStream, config: &Arc<ClientConfig>) -> Result<TlsStream
 /// Sends commands and reads replies, one at a time.
 struct Dialogue<S> {
     stream: S,
+    /// Time limit for each reply.
+    limit: Duration,
     buffer: Vec<u8>,
     offers_starttls: bool,
 }
@@ -134,12 +138,12 @@ const REPLY_BYTES_MAX: usize = 16 * 1024;
 const SHOWN_CHARS_MAX: usize = 120;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<S> {
-    fn new(stream: S) -> Self {
-        Self { stream, buffer: Vec::new(), offers_starttls: false }
+    fn new(stream: S, limit: Duration) -> Self {
+        Self { stream, limit, buffer: Vec::new(), offers_starttls: false }
     }
 
     async fn greeted(&mut self) -> Result<(), CheckFailure> {
-        let greeting = self.reply().await?;
+        let greeting = within(self.limit, self.reply()).await??;
         if greeting.starts_with("220") { Ok(()) } else { Err(CheckFailure::Greeting(greeting)) }
     }
 
@@ -167,15 +171,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Dialogue<S> {
         if answer.starts_with(code) { Ok(()) } else { Err(CheckFailure::Deep(step, answer)) }
     }
 
-    /// Ends the session (RFC 5321 §4.1.1.10). The reply does not matter.
+    /// Ends the session (RFC 5321 §4.1.1.10). Only silence is a failure.
     async fn quit(&mut self) -> Result<(), CheckFailure> {
-        let _ = self.say("QUIT").await;
-        Ok(())
+        match self.say("QUIT").await {
+            Err(CheckFailure::Silent) => Err(CheckFailure::Silent),
+            _ => Ok(()),
+        }
     }
 
     async fn say(&mut self, line: &str) -> Result<String, CheckFailure> {
-        self.stream.write_all(format!("{line}\r\n").as_bytes()).await.map_err(|_| CheckFailure::Closed)?;
-        self.reply().await
+        let line = format!("{line}\r\n");
+        within(self.limit, self.stream.write_all(line.as_bytes())).await?.map_err(|_| CheckFailure::Closed)?;
+        within(self.limit, self.reply()).await?
     }
 
     /// The last line of the next reply, without its line end (RFC 5321 §4.2.1).

@@ -13,7 +13,7 @@ use crate::fake::{acceptor, config, key};
 use crate::proxy_protocol::{Command, Parsed, parse, verify};
 use crate::shutdown::Scope;
 
-const LIMITS: Limits = Limits { connect: Duration::from_secs(5), walk: Duration::from_secs(10) };
+const LIMITS: Limits = Limits { connect: Duration::from_secs(5), step: Duration::from_secs(10) };
 
 /// The commands that the server received.
 #[derive(Default)]
