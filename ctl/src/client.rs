@@ -10,6 +10,7 @@ use hyper_util::rt::TokioIo;
 use posthouse_proto::v1::admin_client::AdminClient;
 use posthouse_proto::v1::local_client::LocalClient;
 use posthouse_proto::v1::{ClusterStatusReply, ClusterStatusRequest, RenewCertificateRequest};
+use posthouse_runtime::hosts::{HostError, Hosts, host_and_port};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -342,6 +343,22 @@ impl Client {
         self.at = (self.at + 1) % self.targets.len().max(1);
     }
 
+    /// Waits for the name in `address`, outside the time limit of a connection. All targets are looked up at once, so
+    /// that a silent name server costs its time once.
+    async fn look_up(&self, address: &str) -> Result<(), ConnectError> {
+        for target in &self.targets {
+            if let Target::Tcp(other) = target
+                && let Some((host, _)) = host_and_port(other)
+            {
+                Hosts::system().prefetch(host);
+            }
+        }
+        let Some((host, _)) = host_and_port(address) else { return Ok(()) };
+        let found = timeout(self.timeout, Hosts::system().addresses(host)).await;
+        let found = found.unwrap_or_else(|_| Err(HostError::timed_out()));
+        found.map(drop).map_err(|error| ConnectError::Other(error.to_string()))
+    }
+
     async fn connect(&self, target: &Target) -> Result<Channel, ConnectError> {
         let limit = if self.targets.len() > 1 { self.timeout.min(CONNECT_TIMEOUT_MAX) } else { self.timeout };
         // The URI is only the authority of requests; the connectors below have the address.
@@ -355,6 +372,7 @@ impl Client {
             Target::Tcp(address) => {
                 let config =
                     self.tls.clone().ok_or_else(|| ConnectError::Other("no certificate; use a context".to_owned()))?;
+                self.look_up(address).await?;
                 let (address, name) = (address.clone(), self.server_name.clone());
                 let connector =
                     tower::service_fn(move |_| connect_tls(address.clone(), name.clone(), Arc::clone(&config)));
@@ -410,7 +428,7 @@ async fn connect_tls(
     name: String,
     config: Arc<ClientConfig>,
 ) -> io::Result<TokioIo<tokio_rustls::client::TlsStream<TcpStream>>> {
-    let tcp = TcpStream::connect(&address).await?;
+    let tcp = Hosts::system().connect(&address, TcpStream::connect).await?;
     tcp.set_nodelay(true)?;
     let name = ServerName::try_from(name).map_err(io::Error::other)?;
     let mut stream = TlsConnector::from(config).connect(name, tcp).await?;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use posthouse_runtime::hosts::Hosts;
 use posthouse_runtime::system::bind_source;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::{TcpSocket, TcpStream};
@@ -104,7 +105,7 @@ impl Outward {
         self.connect_timeout
     }
 
-    /// Connects within a deadline, name lookup included.
+    /// Connects within a deadline. The look-up of a name goes on after it.
     ///
     /// # Cancel safety
     /// Cancel safe: the connection is dropped.
@@ -112,7 +113,10 @@ impl Outward {
         match timeout(deadline, self.connect_patiently(address)).await {
             Ok(Ok(stream)) => Ok(stream),
             Ok(Err(error)) => Err(CheckFailure::Refused(error.to_string())),
-            Err(_) => Err(CheckFailure::ConnectTimeout),
+            Err(_) => match Hosts::system().failure(address) {
+                Some(failure) if !failure.has_address => Err(CheckFailure::Refused(failure.to_string())),
+                _ => Err(CheckFailure::ConnectTimeout),
+            },
         }
     }
 
@@ -121,18 +125,7 @@ impl Outward {
     /// # Cancel safety
     /// Cancel safe: the connection is dropped.
     pub(super) async fn connect_patiently(&self, address: &str) -> std::io::Result<TcpStream> {
-        // Most backends have an IP address and need no name lookup.
-        if let Ok(address) = address.parse() {
-            return self.connect_to(address).await;
-        }
-        let mut last = std::io::Error::from(std::io::ErrorKind::AddrNotAvailable);
-        for address in tokio::net::lookup_host(address).await? {
-            match self.connect_to(address).await {
-                Ok(stream) => return Ok(stream),
-                Err(error) => last = error,
-            }
-        }
-        Err(last)
+        Hosts::system().connect(address, |address| self.connect_to(address)).await
     }
 
     async fn connect_to(&self, address: SocketAddr) -> std::io::Result<TcpStream> {

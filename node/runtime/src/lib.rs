@@ -8,6 +8,7 @@ pub mod clock;
 pub mod config_file;
 pub mod csv_cell;
 pub mod durable_file;
+pub mod hosts;
 pub mod join_section;
 pub mod log_output;
 pub mod shared_secret;

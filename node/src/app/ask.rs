@@ -11,10 +11,10 @@ use posthouse_core::pki::Identity;
 use posthouse_core::tls::any_name;
 use posthouse_policy::state::MachineKind;
 use posthouse_proto::v1::{self, formation_client::FormationClient};
+use posthouse_runtime::hosts::{self, Hosts, host_and_port};
 use posthouse_runtime::join_section::{JOIN_ADDRESSES_MAX, JoinSection};
 use posthouse_runtime::shared_secret::{Secret, Side, binding, client_config, no_cluster_port};
 use posthouse_runtime::shutdown::run_blocking;
-use posthouse_runtime::system::TcpStream;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
@@ -81,7 +81,7 @@ impl<'a> Asker<'a> {
         let connector = tower::service_fn(move |_| {
             let (address, export) = (address.clone(), Arc::clone(&export));
             async move {
-                let tcp = TcpStream::connect(&address).await?;
+                let tcp = hosts::connect(&address).await?;
                 tcp.set_nodelay(true)?;
                 let connector = TlsConnector::from(client_config().map_err(std::io::Error::other)?);
                 let tls = connector.connect(any_name(), tcp).await.map_err(no_cluster_port)?;
@@ -123,8 +123,14 @@ pub(super) async fn addresses_of(name: &str) -> Result<Vec<String>, String> {
     if name.parse::<SocketAddr>().is_ok() {
         return Ok(vec![name.to_owned()]);
     }
-    let found = timeout(ASK_TIMEOUT, tokio::net::lookup_host(name)).await.map_err(|_| "DNS does not answer")?;
-    let mut addresses: Vec<String> = found.map_err(|error| error.to_string())?.map(|one| one.to_string()).collect();
+    let (host, port) = host_and_port(name).ok_or("it is not HOST:PORT")?;
+    let found = timeout(ASK_TIMEOUT, Hosts::system().addresses(host)).await.map_err(|_| "DNS does not answer")?;
+    let found = found.map_err(|error| error.to_string())?;
+    // An old list may lack a member, beside which no new cluster must form.
+    if let Some(failure) = Hosts::system().failure(name) {
+        return Err(failure.error.to_string());
+    }
+    let mut addresses: Vec<String> = found.into_iter().map(|ip| SocketAddr::new(ip, port).to_string()).collect();
     addresses.sort();
     addresses.dedup();
     if addresses.len() > JOIN_ADDRESSES_MAX {

@@ -13,11 +13,12 @@ use posthouse_core::raft::RaftHandle;
 use posthouse_core::shadow::Shadows;
 use posthouse_core::tls::{self, DeviceTls, TlsError};
 use posthouse_outbound::{
-    ClusterAddresses, Deadlines, Dns, DnsSettings, FindCertificate, FindProxy, LOOKUP_DEADLINE, Learned, MxRules,
-    NextHopHealth, Outbound, PolicySettings, Proxy, TlsConfigs, TlsPolicies, Tokens,
+    ClusterAddresses, Deadlines, Dns, DnsSettings, FindCertificate, FindProxy, Learned, MxRules, NextHopHealth,
+    Outbound, PolicySettings, Proxy, TlsConfigs, TlsPolicies, Tokens,
 };
 use posthouse_policy::route::{HttpProxy, SendConnector};
 use posthouse_policy::state::{ClusterState, SealedSecret, SecretName, StateView};
+use posthouse_runtime::hosts::{self, Hosts};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{RetentionLimits, Spool};
@@ -252,8 +253,8 @@ async fn find_own_hosts(mut views: watch::Receiver<Arc<StateView>>, found: watch
         let hosts: BTreeSet<String> =
             own_hosts(&views.borrow_and_update().state).into_iter().map(|own| own.0).collect();
         for host in hosts.into_iter().filter(|host| host.parse::<IpAddr>().is_err()) {
-            // If a lookup fails, the previous addresses stay.
-            if let Some(addresses) = look_up(&host).await {
+            // By the machine's resolver, as connections between members. After a failure the previous addresses stay.
+            if let Ok(addresses) = Hosts::system().addresses(&host).await {
                 found.send_modify(|found| drop(found.insert(host, addresses)));
             }
         }
@@ -261,12 +262,6 @@ async fn find_own_hosts(mut views: watch::Receiver<Arc<StateView>>, found: watch
             return;
         }
     }
-}
-
-/// Uses the machine's resolver, as connections between members do, and not the name servers of the node file.
-async fn look_up(host: &str) -> Option<Vec<IpAddr>> {
-    let found = tokio::time::timeout(LOOKUP_DEADLINE, tokio::net::lookup_host((host, SMTP_PORT))).await.ok()?.ok()?;
-    Some(found.map(|address| address.ip()).collect())
 }
 
 /// Hosts of nodes with their ports. Hosts of fronts and virtual addresses have no port, because they accept mail on the
@@ -311,8 +306,7 @@ fn cluster_addresses(state: &ClusterState, found: &OwnHosts) -> ClusterAddresses
 }
 
 fn host_and_port(address: &str) -> Option<(String, u16)> {
-    let (host, port) = address.rsplit_once(':')?;
-    Some((host.trim_start_matches('[').trim_end_matches(']').to_ascii_lowercase(), port.parse().ok()?))
+    hosts::host_and_port(address).map(|(host, port)| (host.to_ascii_lowercase(), port))
 }
 
 #[cfg(test)]

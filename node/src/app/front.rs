@@ -18,6 +18,7 @@ use posthouse_front::{
 use posthouse_policy::state::MachineKind;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_proto::v1::{self, local_server::LocalServer};
+use posthouse_runtime::hosts::Hosts;
 use posthouse_runtime::join_section::JoinSection;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_smtp::proxy_protocol::FrontKey;
@@ -204,6 +205,7 @@ impl Front {
         let Succession { inherited, predecessor, mut handover, hangup } = succession;
         let (dir, key_id) = (self.config.front.data_dir.clone(), identity.front_key_id.clone());
         let key = run_blocking(move || Identity::load_front_key(&dir, &key_id)).await?;
+        Hosts::system().keep_in(self.config.front.data_dir.join(Hosts::SYSTEM_FILE), answering).await;
         let dialer = Dialer::new(&identity)?;
         let (dir, owner) = (self.config.front.data_dir.clone(), Arc::clone(&identity));
         let seeds = identity.endpoints.iter().chain(&self.config.front.seed_addresses);

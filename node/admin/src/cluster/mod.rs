@@ -216,6 +216,7 @@ async fn survey(
             ..v1::Member::default()
         });
     }
+    warnings.extend(super::status::names::warnings(&context.node_name, &members));
     copies::describe(&view.state, &mut out, &answers);
     let divided = divergence::warning(&out);
     let digests_differ = divided.is_some();
@@ -248,13 +249,18 @@ async fn survey(
     if !is_served {
         warnings.push(Warning::new(WarningKind::NoNodeReady, "no node is ready for new connections"));
     }
+    if raft.is_joint {
+        let cause = "until that ends, a quorum also needs a majority of the former voters";
+        warnings.push(Warning::new(WarningKind::Node, "the voters are being changed").because(cause));
+    }
     let leader = raft.leader.filter(|_| alive >= quorum);
     let leader = leader.and_then(|id| members.iter().find(|member| member.id == id)).map(|m| m.name.clone());
     let is_well = |(member, told): (&Member, &v1::Member)| {
         let votes = told.voter || member.role == MemberRole::Learner;
         told.reachable && votes && (told.ready || member.state == MemberState::Draining)
     };
-    let healthy = leader.is_some() && is_served && !digests_differ && members.iter().zip(&out).all(is_well);
+    let is_settled = leader.is_some() && !raft.is_joint && !digests_differ;
+    let healthy = is_settled && is_served && members.iter().zip(&out).all(is_well);
     let facts = view.state.facts.as_deref();
     let status = v1::ClusterStatusReply {
         cluster: facts.map(|facts| facts.name.clone()).unwrap_or_default(),

@@ -11,6 +11,7 @@ mod large_clients;
 pub(super) mod latency;
 pub(super) mod losses;
 pub(super) mod machines;
+pub(super) mod names;
 pub(super) mod obstacles;
 mod pickup;
 pub(super) mod quorum;

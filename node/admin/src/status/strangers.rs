@@ -10,6 +10,7 @@ use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::state::Member;
 use posthouse_proto::v1;
 
+use super::names::has_no_address;
 use super::quorum::{deliver_alone, recover};
 use super::risks::{Survey, mail_risk, start_node};
 use crate::cluster::call_member;
@@ -94,12 +95,15 @@ fn other_cluster(status: &v1::ClusterStatusReply) -> Option<Warning> {
     Some(risk)
 }
 
-/// Removes the remedies that take a stranger for a node that is off. Beside another cluster, the ways out of a lost
-/// quorum would also keep both clusters going.
+/// Removes the remedies that take a stranger, or a member whose name is not found, for a node that is off. Beside nodes
+/// that run, the ways out of a lost quorum would keep two clusters going.
 pub(super) fn correct_remedies(members: &[v1::Member], risks: &mut [Warning]) {
     let is_of_other_cluster = |member: &v1::Member| !member.other_cluster_id.is_empty();
     let silent: Vec<&v1::Member> = members.iter().filter(|member| !member.reachable).collect();
     let mut wrong = Vec::new();
+    if !silent.is_empty() && silent.iter().all(|member| has_no_address(&member.address)) {
+        wrong.extend([start_node(), deliver_alone(), recover()]);
+    }
     if !silent.is_empty() && silent.iter().all(|member| is_of_other_cluster(member) || member.has_other_disk) {
         wrong.push(start_node());
     }

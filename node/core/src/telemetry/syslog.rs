@@ -2,11 +2,12 @@
 //! rsyslog and journald expect no other on that socket. The text of each is the line as JSON.
 
 use std::io::{self, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use posthouse_runtime::hosts::{Hosts, host_and_port};
 use rustix::net::{RecvFlags, recv};
 use serde::Deserialize;
 
@@ -146,9 +147,14 @@ impl Connection {
 
 /// Tries the addresses of a server in order.
 fn first_of(server: &str, open: impl Fn(SocketAddr) -> io::Result<Connection>) -> io::Result<Connection> {
+    let (host, port) = host_and_port(server).ok_or(io::ErrorKind::AddrNotAvailable)?;
+    // The thread that sends log lines has no runtime.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+    let addresses = runtime.block_on(Hosts::system().addresses(host)).map_err(io::Error::other)?;
+
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for address in server.to_socket_addrs()? {
-        match open(address) {
+    for ip in addresses {
+        match open(SocketAddr::new(ip, port)) {
             Ok(connection) => return Ok(connection),
             Err(error) => last = error,
         }

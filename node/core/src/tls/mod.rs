@@ -21,7 +21,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use posthouse_runtime::certificate_rule::{CertificateRule, ServerChain, client_config, provider};
 use posthouse_runtime::client_tls::certificate_probe_config;
-use posthouse_runtime::system::TcpStream;
+use posthouse_runtime::hosts;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
@@ -128,6 +128,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// before it delays an election.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(1000);
+/// The same on a channel for large streams. Its ping can wait behind a window of 1 MiB, which takes eight round trips in
+/// TCP's slow start: 1.2 s to a node at 150 ms.
+const STREAM_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes of one write to a member: a chunk of a message with its framing.
 const WRITE_BYTES_MAX: usize = 272 << 10;
 
@@ -212,21 +215,25 @@ impl Dialer {
             channels.clear();
         }
         let key = (address.to_owned(), node.to_owned());
-        channels.entry(key).or_insert_with(|| self.own_channel(address, node)).clone()
+        channels.entry(key).or_insert_with(|| self.new_channel(address, node, KEEP_ALIVE_TIMEOUT)).clone()
     }
 
     /// A channel that nothing else uses, for large streams that may be read slowly: streams of one connection share its
     /// window (RFC 9113 §5.2), and traffic between members must not wait for a reader.
     #[must_use]
     pub fn own_channel(&self, address: &str, node: &str) -> Channel {
+        self.new_channel(address, node, STREAM_KEEP_ALIVE_TIMEOUT)
+    }
+
+    fn new_channel(&self, address: &str, node: &str, ping_timeout: Duration) -> Channel {
         let current = Arc::clone(&self.current);
         let config = move || Arc::clone(&current.read().unwrap_or_else(PoisonError::into_inner).config);
         if node.is_empty() {
-            return channel(config, address.to_owned(), MEMBER_DNS_NAME.to_owned(), |_| Ok(()));
+            return channel(config, address.to_owned(), MEMBER_DNS_NAME.to_owned(), ping_timeout, |_| Ok(()));
         }
         let (check_key, node) = (Arc::clone(&self.check_key), node.to_owned());
         let name = member_dns_name(&node);
-        channel(config, address.to_owned(), name, move |certificate| match check_key.get() {
+        channel(config, address.to_owned(), name, ping_timeout, move |certificate| match check_key.get() {
             Some(check) if !check(&node, &public_key_sha256(certificate)) => Err(std::io::Error::other(format!(
                 "another machine answers as {node}, with a key that {node} does not have"
             ))),
@@ -253,18 +260,19 @@ fn channel(
     config: impl Fn() -> Arc<ClientConfig> + Send + Sync + 'static,
     address: String,
     name: String,
+    ping_timeout: Duration,
     check: impl Fn(&[u8]) -> std::io::Result<()> + Clone + Send + Sync + 'static,
 ) -> Channel {
     // The URI only sets the `:authority` of requests; the connector below has the real address.
     Endpoint::from_static("http://node.posthouse.internal")
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_timeout(ping_timeout)
         .keep_alive_while_idle(true)
         .connect_with_connector_lazy(tower::service_fn(move |_| {
             let (config, address, name, check) = (config(), address.clone(), name.clone(), check.clone());
             async move {
-                let tcp = TcpStream::connect(&address).await?;
+                let tcp = hosts::connect(&address).await?;
                 tcp.set_nodelay(true)?;
                 let name = ServerName::try_from(name).map_err(std::io::Error::other)?;
                 let mut tls = TlsConnector::from(config).connect(name, tcp).await?;
@@ -280,7 +288,7 @@ fn channel(
 /// caller sets the time limit.
 pub async fn shown_certificate(address: &str) -> Option<CertificateDer<'static>> {
     let connector = TlsConnector::from(certificate_probe_config().ok()?);
-    let tls = connector.connect(any_name(), TcpStream::connect(address).await.ok()?).await.ok()?;
+    let tls = connector.connect(any_name(), hosts::connect(address).await.ok()?).await.ok()?;
     tls.get_ref().1.peer_certificates()?.first().map(|der| der.clone().into_owned())
 }
 
@@ -294,7 +302,13 @@ pub fn join_channel(address: &str, ca_sha256: &str) -> Result<Channel, TlsError>
     let mut config = client_config(Arc::new(rule), rustls::DEFAULT_VERSIONS)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     let config = Arc::new(config);
-    Ok(channel(move || Arc::clone(&config), address.to_owned(), MEMBER_DNS_NAME.to_owned(), |_| Ok(())))
+    Ok(channel(
+        move || Arc::clone(&config),
+        address.to_owned(),
+        MEMBER_DNS_NAME.to_owned(),
+        KEEP_ALIVE_TIMEOUT,
+        |_| Ok(()),
+    ))
 }
 
 /// Accepts a server if its chain contains the authority with the known hash and is valid under it.
