@@ -3,14 +3,14 @@
 //! reach through them what only this node can reach.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 /// Addresses of cloud services that give out credentials, beside the link-local ones.
 const METADATA: [IpAddr; 3] = [
     // Alibaba Cloud.
-    IpAddr::V4(std::net::Ipv4Addr::new(100, 100, 100, 200)),
+    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
     // Azure's wire server.
-    IpAddr::V4(std::net::Ipv4Addr::new(168, 63, 129, 16)),
+    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
     // Amazon EC2: fd00:ec2::254.
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
 ];
@@ -83,6 +83,14 @@ pub(super) fn forbidden(ip: IpAddr) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+/// The address from which this machine connects to `addr`. No packet is sent.
+pub(crate) fn own_ip(addr: SocketAddr) -> Option<IpAddr> {
+    let any = if addr.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(addr).ok()?;
+    socket.local_addr().ok().map(|addr| addr.ip())
 }
 
 #[cfg(test)]

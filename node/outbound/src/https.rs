@@ -15,6 +15,7 @@ use hyper::header::{ACCEPT, CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use posthouse_policy::route::HttpsUrl;
+use posthouse_runtime::hosts::first_connection;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -27,7 +28,7 @@ use crate::proxy::Proxy;
 
 /// Tokens are at most some kilobytes long. RFC 8461 §3.3 suggests this limit for a policy.
 const BODY_BYTES_MAX: usize = 64 * 1024;
-/// For each address of the endpoint or proxy, so that one dead address leaves time for the others.
+/// For each address of the endpoint or proxy.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Web application firewalls refuse requests without `User-Agent`.
 pub(crate) const PRODUCT: &str = concat!("Posthouse/", env!("CARGO_PKG_VERSION"));
@@ -91,16 +92,16 @@ pub(crate) async fn request(
 }
 
 /// Connects to the first usable of `addresses`.
-async fn connect(addresses: &[SocketAddr]) -> Result<TcpStream, String> {
-    let mut last = "it has no address".to_owned();
-    for address in addresses {
-        last = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+async fn connect(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    let dial = |address: SocketAddr| async move {
+        let why = match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
-            Ok(Err(error)) => format!("{address}: {}", describe(&error)),
-            Err(_) => format!("{address}: connection timed out"),
+            Ok(Err(error)) => describe(&error),
+            Err(_) => "connection timed out".to_owned(),
         };
-    }
-    Err(last)
+        Err(io::Error::other(format!("{address}: {why}")))
+    };
+    first_connection(addresses, dial).await
 }
 
 async fn exchange(

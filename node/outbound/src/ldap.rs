@@ -13,6 +13,7 @@ use ldap3::{
     Ldap, LdapConnAsync, LdapConnSettings, LdapResult, Scope, SearchEntry, SearchOptions, SearchResult, StdStream,
 };
 use posthouse_policy::credential::LdapUrl;
+use posthouse_runtime::hosts::{HostError, first_connection};
 use tokio::time::timeout;
 
 use crate::Outbound;
@@ -20,8 +21,8 @@ use crate::connections::handshake::{HandshakeFault, handshake_fault};
 
 /// Time limit of the connection with its TLS, and of each request.
 const LDAP_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same of one address, so that a dead one leaves time for the next.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time limit for the name of a server without a known address. A resolver leaves a silent name server after 5 s.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(6);
 /// RFC 4511 §4.1.9.
 const SIZE_LIMIT_EXCEEDED: u32 = 4;
 const NO_SUCH_OBJECT: u32 = 32;
@@ -101,8 +102,12 @@ impl Outbound {
     /// Why there is no connection.
     pub async fn connect_ldap(&self, server: &LdapUrl, tls_ca: &str) -> Result<LdapConnection, LdapError> {
         let tls = self.tls.directory(tls_ca).map_err(LdapError::Failed)?;
+        let found = timeout(LOOKUP_TIMEOUT, self.dns.configured_host(&server.host, server.port)).await;
+        let found = found.unwrap_or_else(|_| Err(HostError::timed_out()));
+        let addresses = found.map_err(|error| LdapError::Failed(format!("its name is not found: {error}")))?;
         guarded(async {
-            let stream = self.dial(server).await.map_err(LdapError::Failed)?;
+            let stream = dial(&addresses).await;
+            let stream = stream.map_err(|error| LdapError::Failed(format!("no connection: {}", error.kind())))?;
             let settings = LdapConnSettings::new().set_config(tls).set_starttls(server.is_start_tls);
             let settings = settings.set_std_stream(StdStream::Tcp(stream));
             let (driver, ldap) =
@@ -111,22 +116,12 @@ impl Outbound {
         })
         .await
     }
+}
 
-    async fn dial(&self, server: &LdapUrl) -> Result<std::net::TcpStream, String> {
-        let found = self.dns.smart_host(&server.host, server.port).await;
-        let (addresses, mut last) = (found.map_err(|error| format!("its name is not found: {error}"))?, String::new());
-        for (index, address) in addresses.iter().enumerate() {
-            let limit = if index + 1 < addresses.len() { CONNECT_TIMEOUT } else { LDAP_TIMEOUT };
-            let connected =
-                timeout(limit, tokio::net::TcpStream::connect(SocketAddr::new(*address, server.port))).await;
-            let stream = connected.unwrap_or_else(|elapsed| Err(elapsed.into()));
-            match stream.and_then(|stream| stream.set_nodelay(true).and_then(|()| stream.into_std())) {
-                Ok(stream) => return Ok(stream),
-                Err(error) => last = format!("no connection: {}", error.kind()),
-            }
-        }
-        Err(last)
-    }
+async fn dial(addresses: &[SocketAddr]) -> std::io::Result<std::net::TcpStream> {
+    let stream = first_connection(addresses, tokio::net::TcpStream::connect).await?;
+    stream.set_nodelay(true)?;
+    stream.into_std()
 }
 
 impl LdapConnection {

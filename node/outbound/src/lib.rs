@@ -29,13 +29,13 @@ use std::sync::{Arc, OnceLock};
 use posthouse_policy::route::SendConnector;
 use rustls::sign::CertifiedKey;
 
-pub use connections::connect::{ConnectStage, NoConnection, Probe};
+pub use connections::connect::{ConnectStage, NoConnection, NoOtherFamily, Probe};
 pub use connections::connection::{BodySource, Connection, NextTransaction, Sent, TlsFindings};
 pub use connections::deadlines::Deadlines;
 pub use connections::health::NextHopHealth;
 pub use connections::send_log::{LoggedSession, SendEvent, WriteSendLog};
 pub use connections::tls::TlsConfigs;
-pub use dns::{Dns, DnsFailure, DnsSettings, LOOKUP_DEADLINE, MailServers};
+pub use dns::{Dns, DnsFailure, DnsSettings, MailServers};
 pub use forbidden::ClusterAddresses;
 pub use ldap::{Depth, LdapConnection, LdapEntry, LdapError, ldap_escape};
 pub use learned::{Learned, LearnedRefusal};

@@ -48,8 +48,7 @@ impl Outbound {
 impl Proxy {
     pub(crate) async fn addresses(&self, dns: &Dns) -> Result<Vec<SocketAddr>, String> {
         let SmartHost { host, port, .. } = &self.address;
-        let found = dns.smart_host(host, *port).await.map_err(|error| format!("the proxy {host}: {error}"))?;
-        Ok(found.into_iter().map(|ip| SocketAddr::new(ip, *port)).collect())
+        dns.configured_host(host, *port).await.map_err(|error| format!("the proxy {host}: {error}"))
     }
 
     /// Asks for a connection to the host of `url`, on `stream`, a connection to this proxy.

@@ -9,10 +9,11 @@ use posthouse_smtp::mail::{Domain, EnhancedCode, HopName, Reply};
 use posthouse_smtp::smtp::client::{Cause, FailedAttempt};
 use rand::Rng;
 use rand::seq::SliceRandom;
+use tokio::time::Instant;
 
 use super::Outbound;
 use super::dns::{DnsFailure, MailServers};
-use super::forbidden::{forbidden, is_own};
+use super::forbidden::{forbidden, is_own, own_ip};
 
 /// One address of a smart host or mail server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +24,11 @@ pub struct NextHop {
 }
 
 impl NextHop {
+    /// Whether this is the host of `other` over the other of IPv4 and IPv6, and this machine has a network route to it.
+    pub(crate) fn is_other_family_of(&self, other: &Self) -> bool {
+        self.host == other.host && self.addr.is_ipv4() != other.addr.is_ipv4() && own_ip(self.addr).is_some()
+    }
+
     /// The name for tracking and reports: `host:port [address]`, or the address alone if there is no name.
     #[must_use]
     pub fn label(&self) -> String {
@@ -136,28 +142,15 @@ impl Outbound {
         join_all(group.hosts.iter().map(|(host, port)| self.addresses_of(route, host, *port))).await
     }
 
-    async fn addresses_of(&self, route: &SendConnector, host: &str, port: u16) -> HostAddresses {
+    pub(super) async fn addresses_of(&self, route: &SendConnector, host: &str, port: u16) -> HostAddresses {
         let label = format!("{host}:{port}");
         let cluster = (self.cluster)();
         if route.mx && (self.fqdn.eq_ignore_ascii_case(host) || cluster.has_name(host)) {
             return Err(lasting(&label, 554, (4, 6), "the mail server is this cluster itself: a loop".to_owned()));
         }
-        let found = match (host.parse::<IpAddr>(), route.mx) {
-            (Ok(ip), _) => Ok(vec![ip]),
-            (Err(_), true) => self.dns.addresses(host).await,
-            (Err(_), false) => self.dns.smart_host(host, port).await,
-        };
-        let found = match found {
+        let found = match self.look_up(route, host, port).await {
             Ok(found) => found,
-            Err(failure) => {
-                let text = format!("no address for {host}: {failure}");
-                // The name of a smart host comes from an administrator, who can correct it: messages wait for that.
-                let unusable = match failure {
-                    DnsFailure::NoSuchName | DnsFailure::NoData if route.mx => lasting(&label, 550, (4, 4), text),
-                    _ => passing(&label, (4, 3), text),
-                };
-                return Ok((Vec::new(), vec![unusable]));
-            }
+            Err(unusable) => return Ok((Vec::new(), vec![unusable])),
         };
         let (mut hops, mut unusable) = (Vec::new(), Vec::new());
         for ip in found {
@@ -195,18 +188,30 @@ impl Outbound {
         if hops.iter().any(has_source) {
             hops.retain(has_source);
         }
-        if knows_us_by_address(route, host) {
-            hops.sort_by_key(|hop| hop.addr.is_ipv6());
-        }
+        self.health.families.order(&route.name, &mut hops, Instant::now());
         Ok((hops, unusable))
     }
-}
 
-/// Whether `host` is a smart host of a provider that relays by the client's address. The administrator has listed the
-/// IPv4 address there. Over IPv6 such a host accepts the connection, and refuses each message.
-fn knows_us_by_address(route: &SendConnector, host: &str) -> bool {
-    let mut named = route.smart_hosts.iter().filter(|one| one.host == host);
-    route.auth.is_none() && named.any(|one| one.is_microsoft_connector() || one.is_google_relay())
+    async fn look_up(&self, route: &SendConnector, host: &str, port: u16) -> Result<Vec<IpAddr>, Unreachable> {
+        if let Ok(ip) = host.parse() {
+            return Ok(vec![ip]);
+        }
+        let label = format!("{host}:{port}");
+        if !route.mx {
+            // The name of a smart host comes from an administrator, who can correct it: messages wait for that.
+            return match self.dns.configured_host(host, port).await {
+                Ok(found) => Ok(found.iter().map(SocketAddr::ip).collect()),
+                Err(error) => Err(passing(&label, (4, 3), format!("no address for {host}: {error}"))),
+            };
+        }
+        self.dns.addresses(host).await.map_err(|failure| {
+            let text = format!("no address for {host}: {failure}");
+            match failure {
+                DnsFailure::NoSuchName | DnsFailure::NoData => lasting(&label, 550, (4, 4), text),
+                DnsFailure::Passing(_) => passing(&label, (4, 3), text),
+            }
+        })
+    }
 }
 
 fn literal(domain: &Domain) -> Option<IpAddr> {

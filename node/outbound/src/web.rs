@@ -78,7 +78,6 @@ pub(crate) async fn addresses(url: &HttpsUrl, proxy: Option<&Proxy>, dns: &Dns) 
     if let Some(proxy) = proxy {
         return proxy.addresses(dns).await.map_err(HttpsError::Connect);
     }
-    let found = dns.smart_host(&url.host, url.port).await;
-    let found = found.map_err(|error| HttpsError::Connect(format!("{}: {error}", url.host)))?;
-    Ok(found.into_iter().map(|ip| SocketAddr::new(ip, url.port)).collect())
+    let found = dns.configured_host(&url.host, url.port).await;
+    found.map_err(|error| HttpsError::Connect(format!("{}: {error}", url.host)))
 }

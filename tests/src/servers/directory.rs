@@ -160,16 +160,21 @@ pub struct Slapd {
 impl Slapd {
     /// Starts it in the new folder `dir`, with the entries of `ldif` below its suffix.
     pub fn start(dir: &Path, ldif: &str) -> Self {
+        Self::start_at(dir, ldif, "127.0.0.1", &[])
+    }
+
+    /// As [`Slapd::start`], with the address to listen on and further names for its certificate.
+    pub fn start_at(dir: &Path, ldif: &str, listen: &str, names: &[&str]) -> Self {
         fs::create_dir_all(dir.join("data")).unwrap();
         let authority = TestAuthority::new(dir);
-        TlsServer::named(dir, &["localhost"], Some(&authority));
+        TlsServer::named(dir, &[&["localhost"], names].concat(), Some(&authority));
         let [settings, entries] = ["slapd.conf", "entries.ldif"].map(|name| dir.join(name).display().to_string());
         fs::write(&settings, SLAPD_CONF.replace("DIR", dir.to_str().unwrap())).unwrap();
         let suffix = "dn: dc=corp,dc=example\nobjectClass: domain\ndc: corp\n";
         fs::write(&entries, format!("{suffix}\n{ldif}")).unwrap();
         run("/usr/sbin/slapadd", &["-f", &settings, "-l", &entries]);
         let port = free_port();
-        let args = ["-d", "0", "-f", &settings, "-h", &format!("ldaps://127.0.0.1:{port}")].map(str::to_owned);
+        let args = ["-d", "0", "-f", &settings, "-h", &format!("ldaps://{listen}:{port}")].map(str::to_owned);
         let process = Proc::start("slapd", dir, Path::new("/usr/sbin/slapd"), &args);
         until(START, "slapd listens", || TcpStream::connect(("127.0.0.1", port)).ok());
         Self { process, url: format!("ldaps://localhost:{port}"), authority: authority.certificate }

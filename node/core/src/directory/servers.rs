@@ -143,6 +143,8 @@ impl Directories {
         let password =
             self.0.data_key.open(&SecretName::DirectoryPassword { directory: &directory.name }.context(), &sealed);
         let password = password.map_err(|error| LdapError::Failed(error.to_string()))?;
+        // If this server fails, the address of the next one is ready.
+        directory.servers.iter().for_each(|server| self.0.outbound.dns.prefetch(&server.host));
         let mut connection = self.0.outbound.connect_ldap(server, &directory.tls_ca).await?;
         let mut refusal = refusal.lock().await;
         refusal.clone().map_or(Ok(()), Err)?;

@@ -2,6 +2,7 @@
 //! failed lately. Collects every error for the reply to the sender.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use base64::Engine;
 use posthouse_policy::route::{RouteAuth, SendConnector, SendTls};
@@ -22,6 +23,8 @@ use crate::{CONNECTIONS_TOTAL, Deadlines, Outbound};
 /// Addresses tried in one attempt at most (RFC 5321 §5.1: at least two should be). The last try is kept for an address
 /// that has not failed, or failed the longest ago: so every address gets its turn in a later attempt.
 pub(crate) const CONNECTS_MAX: usize = 5;
+/// Time limit for the TCP connection to a host that has both IPv4 and IPv6. It allows for one lost packet.
+const FAMILY_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// No next hop of a route could be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +72,10 @@ impl ConnectStage {
             | OpenError::ClearGreeting(_)
             | OpenError::Policy(_)
             | OpenError::Other(Reply { fault: Some(_), .. }) => Self::Tls,
-            OpenError::NoNetworkRoute(_) | OpenError::NoGreeting(_) | OpenError::Other(_) => Self::Connection,
+            OpenError::NoNetworkRoute(_)
+            | OpenError::ConnectTimeout(_)
+            | OpenError::NoGreeting(_)
+            | OpenError::Other(_) => Self::Connection,
         }
     }
 }
@@ -85,6 +91,24 @@ pub struct Probe {
     pub unusable: Vec<Unreachable>,
 }
 
+/// What is left if a next hop fails. It decides how much time the next hop gets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Alternative {
+    Nothing,
+    /// Less time to greet.
+    OtherAddress,
+    /// The same host over the other of IPv4 and IPv6: also less time to connect.
+    OtherFamily,
+}
+
+/// Why there is no connection over the other of IPv4 and IPv6.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoOtherFamily {
+    /// The host, the route or this machine has only one family.
+    Absent,
+    Unreachable,
+}
+
 /// The state of a search for a next hop.
 #[derive(Default)]
 struct Search {
@@ -92,7 +116,7 @@ struct Search {
     stage: ConnectStage,
     errors: Vec<Unreachable>,
     busy: bool,
-    /// The first next hop that did not greet within the shorter timeout.
+    /// The first next hop that did not connect or greet within the shorter timeout.
     slow: Option<NextHop>,
     tls: TlsContext,
 }
@@ -161,9 +185,11 @@ impl Outbound {
                     postponed.push((failed_at, hop.clone()));
                     continue;
                 }
-                let is_usable = |other: &NextHop| !self.health.is_skipped(&route.name, other.addr, Instant::now());
-                let has_alternative = groups.peek().is_some() || hops[index + 1..].iter().any(is_usable);
-                if let Some(connection) = self.try_hop(route, hop, has_alternative, &mut search).await {
+                let alternative = self.alternative(route, hop, &hops[index + 1..], groups.peek().is_some());
+                if let Some(connection) = self.try_hop(route, hop, alternative, &mut search).await {
+                    if search.slow.as_ref().is_some_and(|slow| hop.is_other_family_of(slow)) {
+                        self.prefer_family(route, hop);
+                    }
                     return Ok(connection);
                 }
             }
@@ -173,8 +199,8 @@ impl Outbound {
             if search.tried == CONNECTS_MAX {
                 break;
             }
-            let has_alternative = index + 1 < postponed.len();
-            if let Some(connection) = self.try_hop(route, hop, has_alternative, &mut search).await {
+            let alternative = self.alternative(route, hop, &[], index + 1 < postponed.len());
+            if let Some(connection) = self.try_hop(route, hop, alternative, &mut search).await {
                 return Ok(connection);
             }
         }
@@ -182,7 +208,7 @@ impl Outbound {
         if let Some(hop) = search.slow.take().filter(|_| !search.busy && deferred_by.is_empty())
             && !self.health.is_connecting(&route.name, hop.addr)
             && self.refused_login(route, &hop).is_none()
-            && let Ok(connection) = self.open_hop(route, &hop, false, &mut search).await
+            && let Ok(connection) = self.open_hop(route, &hop, Alternative::Nothing, &mut search).await
         {
             return Ok(connection);
         }
@@ -197,6 +223,53 @@ impl Outbound {
         }
         let is_untrusted = errors.iter().any(|one| one.reply.fault == Some(ConnectFault::UntrustedCertificate));
         Err(NoConnection { next_hop, reply: resolve::none_usable(route, &errors), cause, busy, is_untrusted, stage })
+    }
+
+    /// `later` follow `hop` in its group. `has_more`: other next hops follow these.
+    fn alternative(&self, route: &SendConnector, hop: &NextHop, later: &[NextHop], has_more: bool) -> Alternative {
+        let usable = || later.iter().filter(|other| !self.health.is_skipped(&route.name, other.addr, Instant::now()));
+        if usable().any(|other| other.is_other_family_of(hop)) {
+            Alternative::OtherFamily
+        } else if has_more || usable().next().is_some() {
+            Alternative::OtherAddress
+        } else {
+            Alternative::Nothing
+        }
+    }
+
+    /// Connects to the host of `refused_by` over the other of IPv4 and IPv6, where it sees another address of ours.
+    ///
+    /// # Errors
+    /// When there is no such connection.
+    ///
+    /// # Cancel safety
+    /// As [`Outbound::connect`].
+    pub async fn connect_other_family(
+        &self,
+        route: &SendConnector,
+        mx_domain: Option<&Domain>,
+        refused_by: &NextHop,
+        demand: Option<TlsDemand>,
+    ) -> Result<Connection, NoOtherFamily> {
+        let (mut hops, _) =
+            self.addresses_of(route, &refused_by.host, refused_by.addr.port()).await.unwrap_or_default();
+        hops.retain(|hop| hop.is_other_family_of(refused_by));
+        if hops.is_empty() {
+            return Err(NoOtherFamily::Absent);
+        }
+        let mut search = Search { tls: self.tls_context(route, mx_domain, demand, false).await, ..Search::default() };
+        for hop in &hops {
+            let connection = self.try_hop(route, hop, Alternative::OtherFamily, &mut search).await;
+            if let Some(open) = connection.filter(Connection::is_open) {
+                return Ok(open);
+            }
+        }
+        Err(NoOtherFamily::Unreachable)
+    }
+
+    /// Lets the next connections to the host of `hop` begin with its family, because the other family has failed.
+    pub fn prefer_family(&self, route: &SendConnector, hop: &NextHop) {
+        self.health.families.prefer(&route.name, hop, Instant::now());
     }
 
     /// As [`Outbound::connect`], whatever failed before: an administrator may have corrected it.
@@ -288,12 +361,12 @@ impl Outbound {
         Some(hops)
     }
 
-    /// Connects to a next hop unless it is skipped because it failed. With an alternative it has less time to greet.
+    /// Connects to a next hop unless it is skipped because it failed.
     async fn try_hop(
         &self,
         route: &SendConnector,
         hop: &NextHop,
-        has_alternative: bool,
+        alternative: Alternative,
         search: &mut Search,
     ) -> Option<Connection> {
         let _turn = match self.health.logins.of(route, hop) {
@@ -306,7 +379,7 @@ impl Outbound {
         };
         let reply = match verdict {
             HopVerdict::Skip(reply) => reply,
-            HopVerdict::Try => match self.open_hop(route, hop, has_alternative, search).await {
+            HopVerdict::Try => match self.open_hop(route, hop, alternative, search).await {
                 Ok(connection) => return Some(connection),
                 Err(reply) => reply,
             },
@@ -322,12 +395,12 @@ impl Outbound {
         &self,
         route: &SendConnector,
         hop: &NextHop,
-        has_alternative: bool,
+        alternative: Alternative,
         search: &mut Search,
     ) -> Result<Connection, Reply> {
         let mut ticket = self.health.begin_connection(&route.name, hop.addr, Instant::now());
         let login = self.health.logins.of(route, hop);
-        let error = match self.open(route, hop, has_alternative, &search.tls).await {
+        let error = match self.open(route, hop, alternative, &search.tls).await {
             Ok(mut connection) => {
                 if let Some(login) = &login {
                     login.accepted();
@@ -342,8 +415,12 @@ impl Outbound {
         search.stage = search.stage.max(ConnectStage::of(&error));
         // An address without a network route costs no time: a machine without IPv6 knows at once.
         search.tried += usize::from(!matches!(error, OpenError::NoNetworkRoute(_)));
-        let had_less_time = has_alternative && self.deadlines.greeting_with_alternative < self.deadlines.greeting;
-        if had_less_time && search.slow.is_none() && matches!(error, OpenError::NoGreeting(_)) {
+        let had_less_time = match error {
+            OpenError::ConnectTimeout(_) => self.deadlines_with(alternative).connect < self.deadlines.connect,
+            OpenError::NoGreeting(_) => self.deadlines_with(alternative).greeting < self.deadlines.greeting,
+            _ => false,
+        };
+        if had_less_time && search.slow.is_none() {
             search.slow = Some(hop.clone());
         }
         // Other domains may use the same server.
@@ -367,17 +444,25 @@ impl Outbound {
         Err(reply)
     }
 
+    fn deadlines_with(&self, alternative: Alternative) -> Deadlines {
+        let mut deadlines = self.deadlines;
+        if alternative != Alternative::Nothing {
+            deadlines.greeting = deadlines.greeting.min(deadlines.greeting_with_alternative);
+        }
+        if alternative == Alternative::OtherFamily {
+            deadlines.connect = deadlines.connect.min(FAMILY_CONNECT_TIMEOUT);
+        }
+        deadlines
+    }
+
     async fn open(
         &self,
         route: &SendConnector,
         hop: &NextHop,
-        has_alternative: bool,
+        alternative: Alternative,
         context: &TlsContext,
     ) -> Result<Connection, OpenError> {
-        let mut deadlines = self.deadlines;
-        if has_alternative {
-            deadlines.greeting = deadlines.greeting.min(deadlines.greeting_with_alternative);
-        }
+        let deadlines = self.deadlines_with(alternative);
         let plan = self.tls_plan(route, hop, context).await?;
         if route.is_tls_on_connect(hop.addr.port()) {
             match self.log_in(route, hop, TlsUse::OnConnect, deadlines, &plan).await {

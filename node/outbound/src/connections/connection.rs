@@ -63,7 +63,7 @@ pub struct Connection {
     pub(crate) client: Client,
     pub(crate) deadlines: Deadlines,
     next_hop: String,
-    addr: SocketAddr,
+    hop: NextHop,
     messages: u32,
     closed: bool,
     /// Recipients of the transaction that was announced behind the last message.
@@ -114,7 +114,7 @@ impl Connection {
             client,
             deadlines,
             next_hop: hop.label(),
-            addr: hop.addr,
+            hop: hop.clone(),
             messages: 0,
             closed: false,
             announced: None,
@@ -176,7 +176,12 @@ impl Connection {
 
     #[must_use]
     pub fn addr(&self) -> SocketAddr {
-        self.addr
+        self.hop.addr
+    }
+
+    #[must_use]
+    pub fn hop(&self) -> &NextHop {
+        &self.hop
     }
 
     /// Whether it uses TLS.

@@ -10,6 +10,7 @@ use posthouse_smtp::mail::Reply;
 use tokio::time::Instant;
 
 use super::counts::{ConnectionCounts, ConnectionTicket, HopKey};
+use super::families::Families;
 use super::logins::Logins;
 
 /// How long a next hop is skipped after its first failure. Doubled with each further one.
@@ -25,6 +26,7 @@ pub struct NextHopHealth {
     failures: Mutex<HashMap<HopKey, Failure>>,
     connections: ConnectionCounts,
     pub(super) logins: Logins,
+    pub(crate) families: Families,
     skip_first: Duration,
     skip_max: Duration,
 }
@@ -59,6 +61,7 @@ impl NextHopHealth {
             failures: Mutex::default(),
             connections: ConnectionCounts::default(),
             logins: Logins::default(),
+            families: Families::default(),
             skip_first,
             skip_max,
         }

@@ -4,6 +4,7 @@ pub(super) mod connect;
 pub(super) mod connection;
 mod counts;
 pub(super) mod deadlines;
+mod families;
 pub(super) mod handshake;
 pub(super) mod health;
 mod logins;

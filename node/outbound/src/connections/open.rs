@@ -43,6 +43,8 @@ pub(crate) enum OpenError {
     Handshake(Reply),
     /// This machine has no route to the address.
     NoNetworkRoute(Reply),
+    /// The address did not answer in time.
+    ConnectTimeout(Reply),
     /// The next hop accepted the connection and did not send its greeting in time.
     NoGreeting(Reply),
     /// The next hop greeted in clear text where TLS was to begin.
@@ -63,6 +65,7 @@ impl OpenError {
         match self {
             Self::Handshake(reply)
             | Self::NoNetworkRoute(reply)
+            | Self::ConnectTimeout(reply)
             | Self::NoGreeting(reply)
             | Self::ClearGreeting(reply)
             | Self::Login { reply, .. }
@@ -195,7 +198,11 @@ async fn connect(addr: SocketAddr, source: Option<IpAddr>, deadlines: &Deadlines
             };
             Err(if is_unroutable { OpenError::NoNetworkRoute(reply) } else { OpenError::Other(reply) })
         }
-        Err(_) => Err(OpenError::Other(network_error(1, "connection timed out".to_owned()))),
+        Err(_) => {
+            // Most clouds and many firewalls drop it.
+            let hint = if addr.port() == 25 { ", outgoing port 25 may be blocked" } else { "" };
+            Err(OpenError::ConnectTimeout(network_error(1, format!("connection timed out{hint}"))))
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 pub(super) mod name_server;
 mod records;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +14,13 @@ use hickory_resolver::config::ResolverOpts;
 use hickory_resolver::lookup::Lookup;
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
 use hickory_resolver::system_conf::parse_resolv_conf;
-use posthouse_runtime::shutdown::run_blocking;
+use posthouse_runtime::hosts::{HostError, Hosts, LOOKUP_DEADLINE};
+use posthouse_runtime::shutdown::Scope;
 use posthouse_smtp::mail::Domain;
-use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use name_server::NameServer;
 
-/// The time for a look-up on all name servers. After that it is repeated with the next delivery attempt.
-pub const LOOKUP_DEADLINE: Duration = Duration::from_secs(20);
 /// Lists the name servers of the machine.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// How often it is read.
@@ -32,8 +30,8 @@ const DNS_PORT: u16 = 53;
 pub(super) const MX_RECORDS_MAX: usize = 20;
 /// Addresses of one host that are tried in one attempt at most.
 const ADDRESSES_PER_HOST_MAX: usize = 4;
-/// Threads that may wait for the machine's own resolver: half of tokio's. The disk needs the others.
-const SYSTEM_LOOKUPS_MAX: usize = 256;
+/// The last answers of the node file's name servers, in the data directory.
+const HOSTS_FILE: &str = "hosts-by-dns-servers";
 
 /// Which name servers are asked, and for how long.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,9 +81,9 @@ pub struct Dns {
     /// In the order of asking.
     servers: Arc<ArcSwap<Vec<NameServer>>>,
     settings: DnsSettings,
-    /// Smart hosts are looked up by the system resolver, with the hosts file and search list.
+    /// Configured hosts are looked up by the system resolver, with the hosts file and search list.
     uses_system: bool,
-    system_lookups: Arc<Semaphore>,
+    hosts: Hosts,
 }
 
 impl std::fmt::Debug for Dns {
@@ -110,12 +108,32 @@ impl Dns {
         } else {
             name_servers(&settings.servers, ResolverOpts::default(), settings)?
         };
-        Ok(Self {
-            servers: Arc::new(ArcSwap::from_pointee(servers)),
-            settings: settings.clone(),
-            uses_system,
-            system_lookups: Arc::new(Semaphore::new(SYSTEM_LOOKUPS_MAX)),
+        let servers = Arc::new(ArcSwap::from_pointee(servers));
+        let dns = Self { servers, settings: settings.clone(), uses_system, hosts: Hosts::system().clone() };
+        Ok(if uses_system { dns } else { Self { hosts: dns.clone().into_hosts(), ..dns } })
+    }
+
+    /// Look-ups of configured hosts on these name servers. Each task ends within [`LOOKUP_DEADLINE`].
+    fn into_hosts(self) -> Hosts {
+        let lookups = Scope::new();
+        Hosts::new(move |lookup| {
+            let dns = self.clone();
+            lookups.spawn(async move {
+                let found = dns.addresses(lookup.host()).await;
+                lookup.finish(found.map_err(|failure| match failure {
+                    DnsFailure::NoSuchName => HostError::NoSuchName,
+                    DnsFailure::NoData => HostError::NoAddress,
+                    DnsFailure::Passing(why) => HostError::NoAnswer(why),
+                }));
+            });
         })
+    }
+
+    /// Keeps the addresses of configured hosts over a restart, if they are not those of [`Hosts::system`].
+    pub async fn keep_hosts_in(&self, data_dir: &Path, scope: &Scope) {
+        if !self.uses_system {
+            self.hosts.keep_in(data_dir.join(HOSTS_FILE), scope).await;
+        }
     }
 
     pub(super) fn servers(&self) -> Arc<Vec<NameServer>> {
@@ -230,8 +248,7 @@ impl Dns {
             };
             answer.answers().iter().filter_map(|record| address(&record.data)).collect()
         };
-        let v6_first = v6.as_ref().map(addresses).unwrap_or_default().into_iter();
-        let found = alternate_families(v6_first.chain(v4.as_ref().map(addresses).unwrap_or_default()).collect());
+        let found = alternate_families(v4.iter().chain(&v6).flat_map(addresses).collect());
         if !found.is_empty() {
             return Ok(found);
         }
@@ -242,56 +259,32 @@ impl Dns {
         }
     }
 
-    /// Looks up the addresses of a smart host.
+    /// The addresses of a host that an administrator has named: a smart host, directory, proxy or web service.
     ///
     /// # Errors
-    /// When it has none, or no name server answered.
-    pub async fn smart_host(&self, host: &str, port: u16) -> Result<Vec<IpAddr>, DnsFailure> {
-        if let Ok(ip) = host.parse() {
-            return Ok(vec![ip]);
-        }
-        if !self.uses_system {
-            return self.addresses(host).await;
-        }
-        let host = host.to_owned();
-        let lookup = move || (host.as_str(), port).to_socket_addrs();
-        match timeout(LOOKUP_DEADLINE, run_limited(Arc::clone(&self.system_lookups), lookup)).await {
-            Err(_) => Err(DnsFailure::Passing("no answer in time".to_owned())),
-            Ok(Err(error)) => Err(DnsFailure::Passing(error.to_string())),
-            Ok(Ok(found)) => {
-                let found = alternate_families(found.map(|addr| addr.ip()).collect());
-                if found.is_empty() { Err(DnsFailure::NoData) } else { Ok(found) }
-            }
-        }
+    /// As [`Hosts::addresses`].
+    pub(crate) async fn configured_host(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, HostError> {
+        let found = alternate_families(self.hosts.addresses(host).await?);
+        Ok(found.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+    }
+
+    /// Starts to look up a configured host that may be needed soon.
+    pub fn prefetch(&self, host: &str) {
+        self.hosts.prefetch(host);
     }
 }
 
 /// The first [`ADDRESSES_PER_HOST_MAX`] addresses, IPv4 and IPv6 in turn (RFC 8305 §4). So a broken network for one
-/// family does not use up the attempt, and a route with a source address finds its family.
+/// family does not use up the attempt, and a route with a source address finds its family. IPv4 comes first, because
+/// many machines have an IPv6 address that is in no PTR record, SPF record or allowlist.
 pub(super) fn alternate_families(found: Vec<IpAddr>) -> Vec<IpAddr> {
-    let begins_with_v4 = found.first().is_some_and(IpAddr::is_ipv4);
-    let (first, second): (Vec<_>, Vec<_>) = found.into_iter().partition(|ip| ip.is_ipv4() == begins_with_v4);
+    let (first, second): (Vec<_>, Vec<_>) = found.into_iter().partition(IpAddr::is_ipv4);
     let mut alternating = Vec::new();
     for index in 0..first.len().max(second.len()) {
         alternating.extend(first.get(index).into_iter().chain(second.get(index)).copied());
     }
     alternating.truncate(ADDRESSES_PER_HOST_MAX);
     alternating
-}
-
-/// Runs `lookup` on a thread once `permits` has a permit. The look-up cannot be cancelled: it keeps its permit until it
-/// ends, also if the caller is dropped.
-pub(super) async fn run_limited<T: Send + 'static>(
-    permits: Arc<Semaphore>,
-    lookup: impl FnOnce() -> T + Send + 'static,
-) -> T {
-    let permit = permits.acquire_owned().await;
-    run_blocking(move || {
-        let answer = lookup();
-        drop(permit);
-        answer
-    })
-    .await
 }
 
 /// The name servers in the text of a resolv.conf(5).

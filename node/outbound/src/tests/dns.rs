@@ -11,7 +11,6 @@ use std::time::Duration;
 use posthouse_policy::route::{AddressSpace, SendTls};
 use posthouse_runtime::shutdown::Scope;
 use posthouse_smtp::mail::{Domain, Reply};
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::dns_stub::{
@@ -20,7 +19,7 @@ use super::dns_stub::{
 };
 use crate::connections::connect::CONNECTS_MAX;
 use crate::dns::name_server::Silence;
-use crate::dns::{MX_RECORDS_MAX, alternate_families, run_limited};
+use crate::dns::{MX_RECORDS_MAX, alternate_families};
 use crate::fake::{FakeNextHop, FakeReplies, outbound};
 use crate::*;
 
@@ -456,7 +455,7 @@ async fn mx_pointing_to_self_is_skipped() {
 }
 
 #[tokio::test]
-async fn ipv4_is_tried_after_ipv6_fails() {
+async fn ipv6_is_tried_after_ipv4_fails() {
     let scope = Scope::new();
     let TestSetup { outbound, good, .. } = test_setup(&scope).await;
     let (found, words) = outcome(&outbound, "six").await;
@@ -467,11 +466,12 @@ async fn ipv4_is_tried_after_ipv6_fails() {
         hop
     };
     let port = good.addr.port();
-    assert_eq!(hop_of("both").await, format!("both.hosts.example:{port} [127.0.0.1]"));
     let six = FakeNextHop::start_on(&scope, format!("[::1]:{port}").parse().unwrap(), FakeReplies::default()).await;
-    for label in ["six", "both"] {
-        assert_eq!(hop_of(label).await, format!("{label}.hosts.example:{port} [::1]"));
-    }
+    assert_eq!(hop_of("both").await, format!("both.hosts.example:{port} [127.0.0.1]"));
+    assert_eq!(hop_of("six").await, format!("six.hosts.example:{port} [::1]"));
+    outbound.health.failed(&by_mx().name, good.addr, &Reply::new(451, None, "no"), Instant::now());
+    outbound.connect(&by_mx(), Some(&Domain::parse("both.example").unwrap())).await.unwrap().quit().await;
+    outbound.health.forget();
     assert_eq!((six.connections.load(Ordering::SeqCst), good.connections.load(Ordering::SeqCst)), (2, 1));
     // A route with a source address uses only that family, even while the host is skipped there.
     let (mut route, both) = (by_mx(), Domain::parse("both.example").unwrap());
@@ -487,7 +487,7 @@ async fn ipv4_is_tried_after_ipv6_fails() {
 fn addresses_alternate_between_families() {
     let addresses = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect::<Vec<IpAddr>>();
     let many = addresses(&["::1", "::2", "::3", "::4", "::5", "192.0.2.1", "192.0.2.2", "192.0.2.3"]);
-    assert_eq!(alternate_families(many), addresses(&["::1", "192.0.2.1", "::2", "192.0.2.2"]));
+    assert_eq!(alternate_families(many), addresses(&["192.0.2.1", "::1", "192.0.2.2", "::2"]));
     assert_eq!(
         alternate_families(addresses(&["192.0.2.1", "192.0.2.2", "::1"])),
         addresses(&["192.0.2.1", "::1", "192.0.2.2"])
@@ -527,15 +527,4 @@ async fn skipped_servers_are_reported_with_their_replies() {
     assert_eq!(labels(&second)[..CONNECTS_MAX], labels(&first)[..], "skipped, but still reported");
     assert_eq!(labels(&second).len(), 2 * CONNECTS_MAX);
     scope.end();
-}
-
-#[tokio::test]
-async fn abandoned_lookup_keeps_its_thread_until_answered() {
-    let places = Arc::new(Semaphore::new(1));
-    let (answer, silence) = std::sync::mpsc::sync_channel::<()>(1);
-    let question = run_limited(Arc::clone(&places), move || silence.recv());
-    assert!(tokio::time::timeout(Duration::from_millis(50), question).await.is_err());
-    assert_eq!(places.available_permits(), 0);
-    answer.send(()).unwrap();
-    assert_eq!(run_limited(places, || 7).await, 7);
 }

@@ -13,7 +13,6 @@ mod sts_policy;
 mod tally;
 mod tlsa;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -38,6 +37,7 @@ use self::tally::{CountedPolicy, FailedSession, Failure, PolicyKind, Tally};
 use super::connections::connection::{Connection, TlsFindings};
 use super::connections::open::OpenError;
 use super::dns::absolute;
+use super::forbidden::own_ip;
 use super::resolve::NextHop;
 use super::{Outbound, POLICY_SESSIONS_TOTAL};
 
@@ -405,12 +405,4 @@ fn counted_policy(context: &TlsContext, requirement: Option<&Requirement>) -> Co
         (None, Some(_)) => CountedPolicy { kind: PolicyKind::Sts, lines: Vec::new(), mx: Vec::new() },
         (None, None) => CountedPolicy { kind: PolicyKind::NoPolicyFound, lines: Vec::new(), mx: Vec::new() },
     }
-}
-
-/// The address from which this machine connects to `addr`. No packet is sent.
-fn own_ip(addr: SocketAddr) -> Option<IpAddr> {
-    let any = if addr.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(addr).ok()?;
-    socket.local_addr().ok().map(|addr| addr.ip())
 }

@@ -26,6 +26,7 @@ use posthouse_policy::state::Command;
 use posthouse_proto::v1::formation_server::FormationServer;
 use posthouse_proto::v1::{front_link_server::FrontLinkServer, join_server::JoinServer};
 use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::hosts::Hosts;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_runtime::system::{TcpListener, small_in_simulation};
 use posthouse_smtp::mail::Domain;
@@ -85,6 +86,7 @@ impl Node {
         let dir = self.config.node.data_dir.clone();
         let key_dir = dir.clone();
         let data_key = run_blocking(move || Identity::load_data_key(&key_dir)).await?;
+        Hosts::system().keep_in(dir.join(Hosts::SYSTEM_FILE), &self.scope).await;
         let dialer = Dialer::new(&identity)?;
         // A cloned machine may still advertise the original's address. Once the port is bound, a call to it would hang.
         let probe = CloneProbe { dialer: &dialer, node_id: identity.node_id, node_name: &identity.name };
@@ -215,6 +217,7 @@ impl Node {
             fqdn: Domain::parse(&fqdn).map_err(|error| AppError::Fqdn { fqdn: fqdn.clone(), source: error })?,
         });
         let outbound = delivery::outbound(&self.config, identity, fqdn, own, raft, data_key.clone(), scope)?;
+        outbound.dns.keep_hosts_in(&self.config.node.data_dir, scope).await;
         posthouse_storage::spool::describe_metrics();
         posthouse_core::queue::describe_metrics();
         posthouse_outbound::describe_metrics();

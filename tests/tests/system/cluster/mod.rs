@@ -3,6 +3,7 @@
 mod clones;
 mod drills;
 mod failover;
+mod host_names;
 mod lost_raft_data;
 mod members;
 mod moved_members;
