@@ -63,7 +63,10 @@ impl Encoder {
             _ => {
                 let mut used = 0;
                 while used + if is_complete { 0 } else { 2 } < held.len() {
-                    used += self.put_quoted(&held[used..], out);
+                    used += match self.put_literal(&held[used..], out) {
+                        0 => self.put_quoted(&held[used..], out),
+                        length => length,
+                    };
                 }
                 used
             }
@@ -81,6 +84,22 @@ impl Encoder {
             out.extend_from_slice(line);
             (encoded, self.width) = (rest, self.width + line.len());
         }
+    }
+
+    /// The fast path of quoted-printable: copies the beginning of `rest` that needs neither an escape nor a line break,
+    /// and returns its length. The beginning and the end of a line are left to [`Self::put_quoted`].
+    fn put_literal(&mut self, rest: &[u8], out: &mut Vec<u8>) -> usize {
+        if self.width == 0 {
+            return 0;
+        }
+        let room = (WIDTH - 1).saturating_sub(self.width).min(rest.len().saturating_sub(2));
+        let mut length = 0;
+        while length < room && matches!(rest[length], b' '..=b'<' | b'>'..=b'~') {
+            length += 1;
+        }
+        out.extend_from_slice(&rest[..length]);
+        self.width += length;
+        length
     }
 
     /// Writes the first character of `rest` as quoted-printable, and returns its length. `rest` has three octets or

@@ -4,7 +4,7 @@
 use aws_lc_rs::digest::{Context, SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use memchr::{memchr, memchr2, memmem};
+use memchr::{memchr, memchr3, memmem};
 
 use super::Domain;
 use super::dkim_key::SigningKey;
@@ -211,8 +211,7 @@ impl RelaxedBody {
                     if std::mem::take(&mut self.has_space) {
                         self.relaxed.push(b' ');
                     }
-                    let line = memchr(b'\r', rest).unwrap_or(rest.len());
-                    let word = memchr2(b' ', b'\t', &rest[..line]).unwrap_or(line);
+                    let word = memchr3(b' ', b'\t', b'\r', rest).unwrap_or(rest.len());
                     self.relaxed.extend_from_slice(&rest[..word]);
                     self.is_empty = false;
                     rest = &rest[word..];
