@@ -75,6 +75,8 @@ def relay(mail: Mail, line_end: bytes = b"\r\n", in_chunks: bool = False) -> lis
     arrived = [hop.arrived.get(timeout=60) for hop in HOPS]
     expected = decoded(mail.data)
     for hop, got in zip(HOPS, arrived):
+        assert got.data not in hop.seen, f"{hop.offers}: an earlier message has arrived twice"
+        hop.seen.add(got.data)
         hop.check(got)
         for sent, read in zip(expected, decoded(got.data), strict=True):
             assert sent == read, f"{hop.offers}: {sent!r:.600} became {read!r:.600}"

@@ -22,6 +22,7 @@ class Hop(socketserver.ThreadingTCPServer):
     def __init__(self, offers: list[str]) -> None:
         super().__init__(("127.0.0.1", 0), Session)
         self.offers = offers
+        self.seen: set[bytes] = set()
         self.arrived: queue.Queue[Mail] = queue.Queue()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
@@ -54,7 +55,9 @@ class Session(socketserver.StreamRequestHandler):
                 mail = Mail(b"", words[1:])
             elif verb == "DATA":
                 self.wfile.write(b"354 go on\r\n")
-                mail.data = self.mail_data()
+                if (data := self.mail_data()) is None:
+                    return
+                mail.data = data
             elif verb == "BDAT":
                 mail.data += self.rfile.read(int(words[0]))
                 if "PIPELINING" not in self.server.offers and self.has_input():
@@ -63,13 +66,14 @@ class Session(socketserver.StreamRequestHandler):
                 self.server.arrived.put(mail)
             self.wfile.write(b"250 ok\r\n")
 
-    def mail_data(self) -> bytes:
+    def mail_data(self) -> bytes | None:
+        """None without the end of mail data: a node that has lost its lease sends the message again."""
         lines = []
         for line in self.rfile:
             if line == b".\r\n":
-                break
+                return b"".join(lines)
             lines.append(line.removeprefix(b"."))
-        return b"".join(lines)
+        return None
 
     def has_input(self) -> bool:
         assert isinstance(self.rfile, io.BufferedReader)
