@@ -17,5 +17,6 @@ pub mod system;
 pub mod text_file;
 pub mod text_lines;
 pub mod tick;
+pub mod turns;
 mod variables;
 pub mod wake;

@@ -31,6 +31,7 @@ use posthouse_policy::state::{StateAge, StateView};
 use posthouse_runtime::clock::uptime_ms;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::system::TcpListener;
+use posthouse_runtime::turns::Turns;
 use posthouse_smtp::mail::{Mailbox, Reply};
 use posthouse_smtp::proxy_protocol::ReplayWindow;
 use posthouse_storage::spool::Spool;
@@ -146,6 +147,8 @@ struct Shared {
     front_clocks: Arc<FrontClocks>,
     replay: Mutex<ReplayWindow>,
     permits: Arc<Semaphore>,
+    /// For sessions that receive large messages or expand long lists.
+    turns: Turns,
     log_throttle: LogThrottle,
     unknown_key: header::UnknownKey,
     other_time: header::OtherTime,
@@ -240,6 +243,7 @@ impl Inbound {
             replay: Mutex::default(),
             front_clocks: Arc::clone(&front_clocks),
             permits: Arc::new(Semaphore::new(SESSIONS_MAX)),
+            turns: Turns::default(),
             log_throttle: LogThrottle::default(),
             unknown_key: header::UnknownKey::default(),
             other_time: header::OtherTime::default(),

@@ -25,6 +25,7 @@ use posthouse_policy::limits::QuotaAccount;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::Scope;
 use posthouse_runtime::system::TcpStream;
+use posthouse_runtime::turns::{STEP, copy_cost};
 use posthouse_runtime::wake::when_woken;
 use posthouse_smtp::mail::{Envelope, ReversePath, reply};
 use posthouse_smtp::smtp::Mechanism;
@@ -105,6 +106,7 @@ pub(super) async fn session(shared: &Arc<Shared>, tcp: TcpStream, rest: Vec<u8>,
         heard: None,
         keeps_routing: false,
         refusals: 0,
+        work: 0,
         context: RefusalContext::default(),
         // Fronts and balancers have sent their header already. One from a device would be forged.
         watch_for_header: opened.front.is_none().then_some(opened.peer),
@@ -157,6 +159,7 @@ pub(super) async fn probe(shared: &Arc<Shared>, tcp: TcpStream, by: PeerInfo, im
         heard: None,
         keeps_routing: false,
         refusals: 0,
+        work: 0,
         context: RefusalContext::default(),
         watch_for_header: None,
         is_check: by.signed,
@@ -209,6 +212,8 @@ pub(super) struct Driver<'a> {
     /// Whether the sender's rights keep `Received` and `Resent-*` fields of other hosts.
     keeps_routing: bool,
     refusals: u32,
+    /// The cost of what the session has done since its last turn or message.
+    work: usize,
     /// What explains the next refusal.
     context: RefusalContext,
     watch_for_header: Option<SocketAddr>,
@@ -320,8 +325,10 @@ impl Driver<'_> {
                         let is_message = matches!(other, Action::Commit { .. });
                         self.act(session, other).await;
                         if !is_message {
+                            self.wait_for_turn().await;
                             continue;
                         }
+                        self.work = 0;
                     }
                 }
                 // Commands sent ahead must not delay a shutdown.
@@ -335,6 +342,7 @@ impl Driver<'_> {
                 continue;
             }
             self.list_state(session);
+            self.wait_for_turn().await;
             // `None` while the session waits for the driver, whose waits have their own deadlines.
             let deadline = session.poll_timeout();
             // Reads have priority below. A client that never pauses must not suppress timeouts and shutdown.
@@ -359,7 +367,8 @@ impl Driver<'_> {
                 biased;
                 read = stream.read_buf(session.room(read_bytes)), if session.wants_input() => match read {
                     Ok(0) | Err(_) => session.handle_disconnect(now()),
-                    Ok(_) => {
+                    Ok(count) => {
+                        self.work += copy_cost(count);
                         if let Some(peer) = self.watch_for_header.take()
                             && header::is_header(session.unread())
                         {
@@ -381,6 +390,14 @@ impl Driver<'_> {
                 // No reply is outstanding here, so a message that arrived whole has its `250`.
                 () = &mut killed, if session.wants_input() => session.handle_killed(now()),
             }
+        }
+    }
+
+    /// Lets other tasks go first after much work. A small message never waits.
+    async fn wait_for_turn(&mut self) {
+        if self.work >= STEP / 2 {
+            // Boxed, because few sessions need it.
+            Box::pin(self.shared.turns.wait(std::mem::take(&mut self.work))).await;
         }
     }
 

@@ -11,6 +11,9 @@ use posthouse_smtp::smtp::session::{Session, Verdict};
 use super::{Driver, closing};
 use crate::inbound::policy::{self, Recheck, SessionAuth};
 
+/// The cost of deciding about one address, in the unit of [`posthouse_runtime::turns`].
+const ADDRESS_COST: usize = 256;
+
 /// What aliases have done in the current transaction.
 #[derive(Default)]
 pub(super) struct Aliased {
@@ -41,9 +44,10 @@ impl Driver<'_> {
         }
         let recipient = local.as_ref().unwrap_or(written);
         let addressed = policy::rcpt(&view, &auth, &connector, standing, &self.reverse_path, recipient);
-        if addressed.decision.is_permitted()
-            && let Some((refusal, cause)) = self.later_refusal(&view, &auth, &connector, &addressed)
-        {
+        let is_permitted = addressed.decision.is_permitted();
+        let refusal = if is_permitted { self.later_refusal(&view, &auth, &connector, &addressed) } else { None };
+        self.work += ADDRESS_COST * addressed.results().count();
+        if let Some((refusal, cause)) = refusal {
             self.context.cause = cause;
             return Verdict::Deny(refusal);
         }
