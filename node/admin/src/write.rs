@@ -11,6 +11,7 @@ use posthouse_policy::state::{Applied, Change, Command, Outcome, StateView, Task
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::turns::in_place;
 use tonic::Status;
 
 use super::context::Context;
@@ -135,8 +136,9 @@ pub(super) async fn write(
     } else if options.dry_run {
         let view = context.view();
         let mut state = view.state.clone();
-        let Applied { outcome, touched } = apply(&mut state, &command, view.revision + 1);
-        (differences, has_more_differences) = super::config::history::differences(&view.state, &state, &touched);
+        let Applied { outcome, touched } = in_place(|| apply(&mut state, &command, view.revision + 1));
+        (differences, has_more_differences) =
+            in_place(|| super::config::history::differences(&view.state, &state, &touched));
         if let Change::AddAllowlistEntries { connector, entries } = &command.change {
             guard = super::config::allowlist::guard_count(&state, connector, entries);
         }

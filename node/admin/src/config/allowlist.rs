@@ -9,6 +9,7 @@ use posthouse_policy::state::{AllowlistEntry, Change, ClusterState, NEVER_MS, St
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
 use posthouse_runtime::clock::now_ms;
+use posthouse_runtime::turns::in_place;
 use posthouse_smtp::mail::is_internal;
 use posthouse_storage::journal::Kind;
 use tonic::Status;
@@ -264,7 +265,7 @@ pub(crate) async fn lint(
     let only = (!request.connector.is_empty()).then_some(request.connector.as_str());
     let (mut shared, unreachable) = shared_addresses(context).await;
     shared.retain(|found| only.is_none_or(|only| only == found.connector));
-    let found = lint::allowlist(&view.state, only, now_ms());
+    let found = in_place(|| lint::allowlist(&view.state, only, now_ms()));
     let count = (shared.len() + found.len()) as u64;
     let shared = shared.into_iter().map(|found| shared_finding(&view, found));
     let findings = shared.chain(found.into_iter().map(|finding| v1::LintFinding {
@@ -296,7 +297,7 @@ fn shared_finding(view: &StateView, found: v1::SharedAddress) -> v1::LintFinding
 
 /// Lists ranges that lie inside ranges of another connector.
 pub(crate) fn overlaps(view: &StateView, skip: u32) -> v1::ConnectorOverlapsReply {
-    let found = lint::overlaps(&view.state);
+    let found = in_place(|| lint::overlaps(&view.state));
     let count = found.len() as u64;
     let is_cut = found.len() > skip as usize + lint::SHOWN_MAX;
     let overlaps = found.into_iter().skip(skip as usize).take(lint::SHOWN_MAX).map(|overlap| v1::Overlap {
