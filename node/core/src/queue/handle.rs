@@ -125,6 +125,7 @@ impl QueueHandle {
         let mut index = self.index();
         let (active, mut free): (Vec<_>, Vec<_>) = ids.into_iter().partition(|id| index.is_active(*id));
         self.shared.final_steps.give_up(active.iter().copied());
+        active.iter().for_each(|id| index.siblings.give_up(*id));
         if at_once || !self.awaits_replies() {
             free.extend(active);
         }

@@ -46,6 +46,7 @@ struct Dispatcher {
     shared: Arc<QueueShared>,
     view: Arc<StateView>,
     retry_wait_max_ms: i64,
+    rules_until_ms: Option<i64>,
     clock: WallClock,
 }
 
@@ -54,6 +55,7 @@ async fn dispatch(shared: Arc<QueueShared>) {
     let view = Arc::clone(&views.borrow_and_update());
     let mut dispatcher = Dispatcher {
         retry_wait_max_ms: retry_wait_max_ms(&shared.deps.settings, &view),
+        rules_until_ms: None,
         clock: WallClock::new(now_ms(), uptime_ms()),
         shared: Arc::clone(&shared),
         view,
@@ -64,8 +66,10 @@ async fn dispatch(shared: Arc<QueueShared>) {
             tracing::error!(%error, "queued messages could not be read, retrying");
             Vec::new()
         });
-        let sleep = {
-            let mut index = shared.index();
+        // New routes or rules, and the end of a rule, concern each message.
+        let is_reconfigured = !Arc::ptr_eq(&newest, &dispatcher.view)
+            || dispatcher.rules_until_ms.is_some_and(|until_ms| until_ms <= now_ms());
+        let pass = |index: &mut QueueIndex| {
             // A message may have been deferred while the clock was ahead, and the clock set back while the node was
             // down.
             let latest_ms = now_ms().saturating_add(dispatcher.retry_wait_max_ms);
@@ -76,11 +80,12 @@ async fn dispatch(shared: Arc<QueueShared>) {
             let known_before = shared.spool.backlog_next().unwrap_or(MessageId(u64::MAX));
             shared.known_before.store(known_before.0, Ordering::Release);
             let now = now_ms();
-            dispatcher.apply_changes(&mut index, newest, now);
-            dispatcher.start_jobs(&mut index, now);
+            dispatcher.apply_changes(index, newest, now);
+            dispatcher.start_jobs(index, now);
             let due_in = index.next_due_ms().map(|due| u64::try_from(due.saturating_sub(now)).unwrap_or(0));
             due_in.map_or(SLEEP_MAX, |ms| Duration::from_millis(ms.max(1)).min(SLEEP_MAX))
         };
+        let sleep = if is_reconfigured { shared.pass_over_index(pass) } else { pass(&mut shared.index()) };
         tokio::select! {
             () = shared.spool.arrived() => {}
             () = shared.wake.notified() => {}
@@ -108,6 +113,7 @@ impl Dispatcher {
         }
         self.view = newest;
         let rules = ActiveRules::in_force(&self.view.state, now);
+        self.rules_until_ms = rules.until_ms();
         if rules != *index.rules() {
             index.change_rules(rules, now);
         }

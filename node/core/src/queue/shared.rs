@@ -1,6 +1,6 @@
 //! What the parts of a running queue share.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use metrics::{Counter, counter};
@@ -8,20 +8,27 @@ use posthouse_outbound::ATTEMPTS_TOTAL;
 use posthouse_policy::route::SendConnector;
 use posthouse_runtime::clock::{now_ms, uptime_ms};
 use posthouse_runtime::shutdown::Scope;
+use posthouse_runtime::turns::in_place;
 use posthouse_storage::spool::{CopyMark, MessageRecord, Spool};
 use tokio::sync::Notify;
 
 use super::attempt::fence::FinalSteps;
 use super::attempt::idle_connections::IdleConnections;
+use super::attempt::workload::Workload;
 use super::index::{Job, QueueIndex};
 use super::results::delivery_times::DeliveryTimes;
 use super::results::dsn::is_own_report;
 use super::{FINISHED_TOTAL, OtherClocks, QueueDeps, QueueSettings, RouteTrouble};
 
+/// A pass over fewer messages takes milliseconds.
+const LONG_PASS_MESSAGES: usize = 1_000;
+
 pub(super) struct QueueShared {
     pub(super) spool: Spool,
     pub(super) deps: QueueDeps,
     index: Mutex<QueueIndex>,
+    /// Passes that lock the index for long. An async worker must not wait for them.
+    long_passes: AtomicUsize,
     /// Wakes the dispatcher: a message may be due or a destination free.
     pub(super) wake: Notify,
     /// Set once routes and rules are known well enough to deliver.
@@ -34,6 +41,7 @@ pub(super) struct QueueShared {
     pub(super) idle: IdleConnections,
     pub(super) final_steps: Arc<FinalSteps>,
     pub(super) workers: Scope,
+    pub(super) workload: Workload,
     pub(super) delivered: DeliveredCounters,
     pub(super) times: DeliveryTimes,
     pub(super) other_clocks: Mutex<OtherClocks>,
@@ -52,6 +60,7 @@ impl QueueShared {
             spool,
             deps,
             index,
+            long_passes: AtomicUsize::new(0),
             wake: Notify::new(),
             begun: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
@@ -60,6 +69,7 @@ impl QueueShared {
             idle: IdleConnections::default(),
             final_steps: Arc::default(),
             workers: Scope::new(),
+            workload: Workload::new(),
             delivered: DeliveredCounters {
                 recipients: counter!(ATTEMPTS_TOTAL, "outcome" => "delivered"),
                 messages: counter!(FINISHED_TOTAL, "result" => "delivered"),
@@ -70,7 +80,20 @@ impl QueueShared {
     }
 
     pub(super) fn index(&self) -> MutexGuard<'_, QueueIndex> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        let lock = || self.index.lock().unwrap_or_else(PoisonError::into_inner);
+        if self.long_passes.load(Ordering::Relaxed) > 0 { in_place(lock) } else { lock() }
+    }
+
+    /// Runs a `pass` that may look at each message, with the async workers free for Raft and sessions.
+    pub(super) fn pass_over_index<T>(&self, pass: impl FnOnce(&mut QueueIndex) -> T) -> T {
+        if self.index().len() < LONG_PASS_MESSAGES {
+            return pass(&mut self.index());
+        }
+        // Before the lock, which other workers would otherwise begin to wait for.
+        self.long_passes.fetch_add(1, Ordering::Relaxed);
+        let result = in_place(|| pass(&mut self.index()));
+        self.long_passes.fetch_sub(1, Ordering::Relaxed);
+        result
     }
 
     /// The settings by which messages expire, if the clock has just shown `now_ms`.

@@ -796,7 +796,7 @@ async fn a_new_message_of_some_megabytes_is_read_from_memory() {
         let cached = spool.open_recent(id);
         assert_eq!(cached.is_some(), is_cached, "{chunks} chunks");
         assert_eq!(used(dir.path()) < CHUNK_BYTES as u64, is_cached, "only the largest has a file: {chunks} chunks");
-        for mut reader in cached.into_iter().flat_map(|message| [message.body.share().unwrap(), message.body]) {
+        for mut reader in cached.into_iter().flat_map(|message| [message.body.share(), message.body]) {
             let mut found = Vec::new();
             while let Some(chunk) = reader.next_chunk().await.unwrap() {
                 found.extend(chunk);

@@ -4,6 +4,8 @@ mod bad_mail;
 mod content;
 mod dkim;
 mod failed_messages;
+mod ip_versions;
+mod mailing;
 mod name_servers;
 mod next_hops;
 mod oauth;

@@ -14,7 +14,7 @@ use super::message_body::MessageBody;
 use super::next_message::{ConnectionTarget, NextInQueue};
 use super::outgoing::prepare;
 use super::transaction::{mx_domain, no_route_reply, transaction};
-use crate::queue::index::Job;
+use crate::queue::index::{Job, QueueIndex};
 use crate::queue::results::outcomes::{AttemptResult, RecipientIndexes};
 use crate::queue::shared::QueueShared;
 
@@ -52,10 +52,17 @@ pub(in crate::queue) async fn deliver(
             *connection = None;
             let mx_domain = mx_domain(shared, job);
             // In a box, because it is large and rarely needed: otherwise each message would move its memory.
-            match Box::pin(shared.deps.outbound.connect_except(route, mx_domain.as_ref(), &[], demand)).await {
+            let connect = Box::pin(shared.deps.outbound.connect_except(route, mx_domain.as_ref(), &[], demand));
+            match shared.workload.connect(record, connect).await {
                 Ok(new) => {
                     shared.deps.outbound.learned.note_offers(route, new.next_hop(), new.offers(), Instant::now());
-                    shared.index().destination_reached(job.destination, now_ms());
+                    let reached = |index: &mut QueueIndex| index.destination_reached(job.destination, now_ms());
+                    let has_backlog = shared.index().unreached_on(job.destination) > 0;
+                    if has_backlog {
+                        shared.pass_over_index(reached)
+                    } else {
+                        reached(&mut shared.index())
+                    }
                     shared.wake.notify_one();
                     *connection = Some(new);
                 }
@@ -111,7 +118,7 @@ pub(in crate::queue) async fn deliver(
 }
 
 /// The demand that a connection must meet. Reports are not lost because a next hop lacks `REQUIRETLS` (RFC 8689 §5).
-fn connection_demand(record: &MessageRecord) -> Option<TlsDemand> {
+pub(super) fn connection_demand(record: &MessageRecord) -> Option<TlsDemand> {
     record.tls_demand.filter(|demand| *demand == TlsDemand::Waived || !record.reverse_path.is_null())
 }
 

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use posthouse_storage::spool::{CopyMark, MessageId};
 
+use super::siblings::Siblings;
 use crate::queue::DeliveryLease;
 
 /// All final steps of this node.
@@ -59,6 +60,7 @@ pub(in crate::queue) struct FinalStep {
     id: MessageId,
     copy: CopyMark,
     has_lease: DeliveryLease,
+    siblings: Option<Arc<Siblings>>,
     has_begun: bool,
 }
 
@@ -69,7 +71,13 @@ impl FinalStep {
         copy: CopyMark,
         has_lease: &DeliveryLease,
     ) -> Self {
-        Self { all: Arc::clone(all), id, copy, has_lease: Arc::clone(has_lease), has_begun: false }
+        Self { all: Arc::clone(all), id, copy, has_lease: Arc::clone(has_lease), siblings: None, has_begun: false }
+    }
+
+    /// For a message with several attempts, because [`FinalSteps`] forgets a takeover when the first of them ends.
+    pub(super) fn among(mut self, siblings: Option<Arc<Siblings>>) -> Self {
+        self.siblings = siblings;
+        self
     }
 
     /// Whether the end of mail data may be sent. Not if another node may deliver the message by now.
@@ -80,6 +88,7 @@ impl FinalStep {
             self.all.running.fetch_add(1, Ordering::SeqCst);
         }
         let may_end = !self.all.has_given_up(self.id) && (self.copy == CopyMark::NEVER || (self.has_lease)(self.copy));
+        let may_end = may_end && !self.siblings.as_deref().is_some_and(Siblings::is_given_up);
         if !may_end {
             self.end();
         }

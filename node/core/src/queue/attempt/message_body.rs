@@ -1,22 +1,32 @@
 //! The bytes of a message on their way to a next hop.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use memchr::memmem;
 use posthouse_outbound::BodySource;
-use posthouse_smtp::mail::convert::{ConvertError, Converter, HEADER_BYTES_MAX, Plan};
-use posthouse_storage::spool::{BodyReader, MessageId, Spool, SpoolError};
+use posthouse_smtp::mail::convert::{ConvertError, Converter, HEADER_BYTES_MAX, Plan, Transport};
+use posthouse_storage::spool::{BodyReader, MessageId, SpoolError};
 
 use super::fence::FinalStep;
+use super::forms::Form;
+use super::workload::AttemptWork;
+
+/// Bytes that are converted in one step. They can become three times as many, and wait in memory for the next hop.
+const CONVERTED_BYTES_MAX: usize = 64 * 1024;
 
 /// Reads a message from the spool with the changes for its next hop.
 pub(in crate::queue) struct MessageBody {
     reader: BodyReader,
+    pub(super) work: AttemptWork,
     /// Why it could not be read.
     pub(in crate::queue) error: Option<SpoolError>,
     plan: Option<Arc<Plan>>,
     /// Follows the plan, until the last piece.
     converter: Option<Box<Converter>>,
+    /// The rest of a chunk.
+    unconverted: VecDeque<Vec<u8>>,
     pub(in crate::queue) header: HeaderChange,
     /// Asked before the end of mail data.
     pub(in crate::queue) final_step: Option<FinalStep>,
@@ -39,6 +49,8 @@ pub(in crate::queue) struct HeaderChange {
     /// Length of the stored header that is still to be left out.
     pub(in crate::queue) replaced: usize,
     pub(in crate::queue) header: Vec<u8>,
+    /// SHA-256 of the new header.
+    digest: Vec<u8>,
     /// Fields that the route would change if the client had not signed them.
     pub(super) spared: Vec<String>,
     /// DKIM signatures. They stand first and are not converted.
@@ -46,6 +58,11 @@ pub(in crate::queue) struct HeaderChange {
 }
 
 impl HeaderChange {
+    pub(super) fn new(replaced: usize, header: Vec<u8>, spared: Vec<String>) -> Self {
+        let digest = digest(&SHA256, &header).as_ref().to_vec();
+        Self { replaced, header, digest, spared, signatures: String::new() }
+    }
+
     fn replace(&mut self, piece: Vec<u8>) -> Vec<u8> {
         if self.replaced == 0 && self.header.is_empty() {
             return piece;
@@ -68,9 +85,19 @@ impl HeaderChange {
 }
 
 impl MessageBody {
-    pub(in crate::queue) fn new(reader: BodyReader) -> Self {
+    pub(super) fn new(reader: BodyReader, work: AttemptWork) -> Self {
         let header = HeaderChange::default();
-        Self { reader, error: None, plan: None, converter: None, header, final_step: None, was_fenced: false }
+        Self {
+            reader,
+            work,
+            error: None,
+            plan: None,
+            converter: None,
+            unconverted: VecDeque::new(),
+            header,
+            final_step: None,
+            was_fenced: false,
+        }
     }
 
     /// Sets the conversion, before the first piece.
@@ -92,15 +119,16 @@ impl MessageBody {
         all.collect::<Vec<_>>().join("; ")
     }
 
-    /// Another reader of message `id` with the same changes. This reader must not have begun.
-    pub(super) async fn again(&self, spool: &Spool, id: MessageId) -> Result<Self, SpoolError> {
-        let reader = match self.reader.share() {
-            Some(reader) => reader,
-            None => spool.open_message(id).await?.ok_or(SpoolError::Gone { id })?.body,
-        };
-        let mut again = Self { header: self.header.clone(), ..Self::new(reader) };
+    /// Another reader with the same changes. This reader must not have begun.
+    pub(super) fn again(&self) -> Self {
+        let mut again = Self { header: self.header.clone(), ..Self::new(self.reader.share(), self.work.clone()) };
         again.convert(self.plan.clone());
-        Ok(again)
+        again
+    }
+
+    /// The form that message `id` has with this header, converted for `transport`.
+    pub(super) fn form(&self, id: MessageId, transport: Option<Transport>) -> Form {
+        Form { id, header_digest: self.header.digest.clone(), transport }
     }
 
     /// Whether any bytes were read. The reader cannot start again after that.
@@ -115,43 +143,61 @@ impl MessageBody {
     pub(super) async fn into_header(mut self) -> Result<Vec<u8>, SpoolError> {
         let mut header = Vec::new();
         while header.len() < HEADER_BYTES_MAX {
-            let Some(piece) = self.reader.next_chunk().await? else { break };
+            let Some(piece) = self.work.next_chunk(&mut self.reader).await? else { break };
             // The end may lie across two pieces.
             let searched = header.len().saturating_sub(3);
             header.extend_from_slice(&piece);
             if let Some(at) = memmem::find(&header[searched..], b"\r\n\r\n") {
                 header.truncate(searched + at + 2);
+                header.shrink_to_fit();
                 break;
             }
         }
         Ok(header)
     }
 
-    /// Passes each piece to `take`.
-    pub(super) async fn read_all(mut self, mut take: impl FnMut(&[u8])) -> Result<(), BodyError> {
+    /// Adds each piece to `state`, in turns with other messages.
+    pub(super) async fn fold<S: Send + 'static>(
+        mut self,
+        mut state: S,
+        add: fn(&mut S, &[u8]),
+    ) -> Result<S, BodyError> {
         while let Some(piece) = self.read().await? {
-            take(&piece);
-            // A large message in memory must not keep a thread from the sessions.
-            if piece.len() > YIELD_BYTES {
-                tokio::task::yield_now().await;
-            }
+            let cost = piece.len();
+            let step = move || {
+                add(&mut state, &piece);
+                state
+            };
+            state = self.work.run(cost, step).await;
         }
-        Ok(())
+        Ok(state)
     }
 
     async fn read(&mut self) -> Result<Option<Vec<u8>>, BodyError> {
-        let piece = self.reader.next_chunk().await?.map(|piece| self.header.replace(piece));
-        let piece = match (piece, &mut self.converter) {
-            (Some(piece), Some(converter)) => Some(converter.add(&piece)?),
-            (None, converter) => converter.take().map(|converter| converter.finish()),
-            (piece, None) => piece,
+        let piece = match self.converter.take() {
+            // In a box, because plain messages do not need it.
+            Some(converter) => Some(Box::pin(self.read_converted(converter)).await?),
+            None => self.read_stored().await?,
         };
         Ok(piece.map(|piece| self.header.sign(piece)))
     }
-}
 
-/// Other tasks get a turn after a piece of this size.
-const YIELD_BYTES: usize = 64 * 1024;
+    async fn read_stored(&mut self) -> Result<Option<Vec<u8>>, SpoolError> {
+        Ok(self.work.next_chunk(&mut self.reader).await?.map(|piece| self.header.replace(piece)))
+    }
+
+    /// Puts `converter` back unless the message has ended.
+    async fn read_converted(&mut self, mut converter: Box<Converter>) -> Result<Vec<u8>, BodyError> {
+        if self.unconverted.is_empty() {
+            let Some(chunk) = self.read_stored().await? else { return Ok(converter.finish()) };
+            self.unconverted.extend(chunk.chunks(CONVERTED_BYTES_MAX).map(<[u8]>::to_vec));
+        }
+        let piece = self.unconverted.pop_front().unwrap_or_default();
+        let (converted, converter) = self.work.run(piece.len(), move || (converter.add(&piece), converter)).await;
+        self.converter = Some(converter);
+        Ok(converted?)
+    }
+}
 
 impl BodySource for MessageBody {
     async fn next_piece(&mut self) -> Result<Option<Vec<u8>>, String> {

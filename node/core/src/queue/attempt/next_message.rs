@@ -53,8 +53,9 @@ impl OpenedMessage {
             let recipients_max = if indexes.iter().any(was_lost) { RECIPIENTS_AFTER_LOSS } else { RECIPIENTS_MAX };
             indexes.truncate(recipients_max.min(recipients_allowed(shared, job)) as usize);
         }
-        let mut body = MessageBody::new(body);
-        body.final_step = Some(FinalStep::new(&shared.final_steps, job.id, job.copy, &shared.deps.has_lease));
+        let mut body = MessageBody::new(body, shared.workload.of(job, &record));
+        let final_step = FinalStep::new(&shared.final_steps, job.id, job.copy, &shared.deps.has_lease);
+        body.final_step = Some(final_step.among(job.siblings.clone()));
         (!indexes.is_empty()).then(|| Self { record, indexes, body })
     }
 }

@@ -9,16 +9,17 @@ use futures_util::future::join_all;
 use posthouse_outbound::{Extensions, Transaction};
 use posthouse_policy::route::{SendConnector, SmartHost};
 use posthouse_runtime::clock::now_ms;
-use posthouse_smtp::mail::convert::with_short_lines;
+use posthouse_smtp::mail::convert::{Plan, with_short_lines};
 use posthouse_smtp::mail::dkim::Signer;
 use posthouse_smtp::mail::dkim_key::SigningKey;
 use posthouse_smtp::mail::header_fields::values_of;
 use posthouse_smtp::mail::rewrite::{author_addresses, rewrite_from};
 use posthouse_smtp::mail::{BodyType, Domain, EnhancedCode, Mailbox, Reply};
-use posthouse_storage::spool::MessageRecord;
+use posthouse_storage::spool::{MessageId, MessageRecord};
 use tokio::time::timeout;
 
 use super::body_conversion::{find_conversion, needs_no_conversion};
+use super::forms::{Measured, SigningKeys};
 use super::message_body::{BodyError, HeaderChange, MessageBody};
 use crate::queue::results::dsn::is_own_report;
 use crate::queue::shared::QueueShared;
@@ -80,7 +81,8 @@ async fn change(
 ) -> Result<(), BodyError> {
     let (may_sign, mut header) = (may_sign(shared, record), Vec::new());
     if may_sign || changes_header(route) {
-        header = body.again(&shared.spool, record.id).await?.into_header().await?;
+        header = body.again().into_header().await?;
+        body.work.wait(header.len()).await;
     }
     let replaced = header.len();
     if let Some(address) = &route.rewrite_from {
@@ -95,37 +97,51 @@ async fn change(
         let view = Arc::clone(&shared.deps.view.borrow());
         let (edited, spared) = route.header_edits().apply(&header, |name| view.state.is_own_name(name));
         header = edited;
-        body.header = HeaderChange {
-            replaced,
-            header: header.clone(),
-            spared: spared.into_iter().collect(),
-            signatures: String::new(),
-        };
+        body.header = HeaderChange::new(replaced, header.clone(), spared.into_iter().collect());
         transaction.size = (transaction.size + header.len() as u64).saturating_sub(replaced as u64);
     }
-    let (plan, binary) = find_conversion(shared, record, offers, body).await?;
+    let mut keys = if may_sign { signing_keys(shared, route, &header) } else { Vec::new() };
+    let (plan, binary) = find_conversion(record, offers, body).await?;
     let was_binary = record.body == BodyType::BinaryMime;
     (transaction.binary, transaction.eight_bit) = (binary, transaction.eight_bit || was_binary);
-    body.convert(plan.map(Arc::new));
+    body.convert(plan);
 
     // Binary content has no lines, which signatures need.
-    let keys = if may_sign && !(binary && was_binary) { signing_keys(shared, route, &header) } else { Vec::new() };
+    if binary && was_binary {
+        keys.clear();
+    }
     if keys.is_empty() && body.plan().is_none() {
         return Ok(());
     }
-    let (mut size, mut signer) = (0, (!keys.is_empty()).then(Signer::default));
-    let measure = |piece: &[u8]| {
-        size += piece.len() as u64;
+    let form = (body.form(record.id, body.plan().map(Plan::transport)), SigningKeys(keys.clone()));
+    let read = Box::pin(measure(record.id, body, keys, header.len()));
+    let Measured { size, signatures } = body.work.forms().measured.find_or_make(form, read).await?;
+    transaction.size = size;
+    body.header.signatures = signatures;
+    Ok(())
+}
+
+/// Reads the message as its next hop gets it, and signs it with `keys`.
+async fn measure(
+    id: MessageId,
+    body: &MessageBody,
+    keys: Vec<Arc<SigningKey>>,
+    header_bytes: usize,
+) -> Result<Measured, BodyError> {
+    let add = |(size, signer): &mut (u64, Option<Signer>), piece: &[u8]| {
+        *size += piece.len() as u64;
         signer.iter_mut().for_each(|signer| signer.add(piece));
     };
-    body.again(&shared.spool, record.id).await?.read_all(measure).await?;
-    match signer.map(|signer| signer.sign(keys.iter().map(AsRef::as_ref), now_ms() / 1000)) {
-        Some(Ok(signatures)) => body.header.signatures = signatures,
-        Some(Err(error)) => tracing::error!(message.id = %record.id, %error, "a message leaves unsigned"),
-        None => {}
-    }
-    transaction.size = size + body.header.signatures.len() as u64;
-    Ok(())
+    let (size, signer) = body.again().fold((0, (!keys.is_empty()).then(Signer::default)), add).await?;
+    let Some(signer) = signer else { return Ok(Measured { size, signatures: String::new() }) };
+
+    let at_secs = now_ms() / 1000;
+    let signed = body.work.run(header_bytes, move || signer.sign(keys.iter().map(AsRef::as_ref), at_secs)).await;
+    let signatures = signed.unwrap_or_else(|error| {
+        tracing::error!(message.id = %id, %error, "a message leaves unsigned");
+        String::new()
+    });
+    Ok(Measured { size: size + signatures.len() as u64, signatures })
 }
 
 /// The keys for the domain of the author.

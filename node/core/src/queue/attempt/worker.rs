@@ -10,6 +10,7 @@ use posthouse_storage::spool::SpoolError;
 use super::delivery::{deliver, try_other_next_hops};
 use super::idle_connections::IdleSlot;
 use super::next_message::{ConnectionTarget, NextInQueue, OpenedMessage};
+use super::other_family::{may_refuse_our_address, try_other_family};
 use crate::queue::index::Job;
 use crate::queue::results::failures::{catch_crash, handle_unreadable};
 use crate::queue::results::outcomes::{PendingWrites, finish_job, record_outcomes, retry_at};
@@ -115,7 +116,7 @@ async fn attempt(
     }
     let opened = match opened {
         Some(opened) => opened,
-        None => match shared.spool.open_message(job.id).await {
+        None => match shared.workload.open(&shared.spool, job).await {
             Ok(Some(message)) => match OpenedMessage::new(shared, job, message) {
                 Some(opened) => opened,
                 None => return finish_job(shared, job, job.domains.iter().map(|domain| (domain.clone(), None))),
@@ -136,10 +137,15 @@ async fn attempt(
     let Some(mut result) = deliver(shared, job, &record, &indexes, &mut body, connection, following).await else {
         return;
     };
+    let mut second_body = None;
+    if result.outcomes.iter().any(|outcome| may_refuse_our_address(job, &result.next_hop, outcome)) {
+        second_body = Box::pin(try_other_family(shared, job, &record, &indexes, connection, &mut result)).await;
+    }
     // Another address of a provider that refuses us would refuse us too. Another host may not.
     let refused_by =
         keep_refused(shared, job, &record, &indexes, &mut result).then(|| host_of(&result.next_hop).to_owned());
     if result.outcomes.iter().all(|outcome| matches!(outcome, Outcome::Deferred { .. }))
+        && !second_body.as_ref().is_some_and(|body| body.has_begun())
         && let Some(first) = connection.as_ref().map(Connection::addr)
         && let Some(other) =
             Box::pin(try_other_next_hops(shared, job, &record, &indexes, &mut body, first, refused_by.as_deref())).await

@@ -61,6 +61,13 @@ impl IndexEntry {
     }
 }
 
+impl DomainPart {
+    /// Its destination, while it is queued there or being delivered.
+    pub(super) fn destination_in_use(&self) -> Option<DestinationId> {
+        matches!(self.state, MessageState::Ready | MessageState::Active).then_some(self.destination)
+    }
+}
+
 impl Origin {
     /// What queue rules are matched against.
     pub(super) fn ruled<'a>(&'a self, domain: &'a Domain) -> RuledMessage<'a> {

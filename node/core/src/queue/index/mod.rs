@@ -12,7 +12,7 @@ mod routes;
 mod search;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
 use posthouse_policy::route::{MessageFacts, QueueAction, QueueRule, SendConnector};
@@ -21,6 +21,7 @@ use posthouse_storage::spool::{Arrival, CopyMark, MessageId, PendingDomain};
 
 use self::entry::{DomainPart, IndexEntry, Origin};
 use super::MessageState;
+use super::attempt::siblings::{RunningSiblings, Siblings};
 use super::scheduling::destinations::{Began, DestinationId, DestinationKey, Destinations};
 use super::scheduling::rules::ActiveRules;
 use interner::Interner;
@@ -34,6 +35,14 @@ const DOMAINS_MAX: usize = 1000;
 /// Messages of refused senders that one search for a job puts aside at most, for the same reason.
 const KEPT_BACK_MAX: usize = 1000;
 
+/// Due messages that are queued in one call at most, for the same reason.
+const MADE_READY_MAX: usize = 10_000;
+
+/// Destinations at which one message is ready or active at a time. A longer list would take all attempts of the node.
+const DESTINATIONS_MAX: usize = 200;
+/// How often the rest of such a list is looked at.
+const LIST_INTERVAL_MS: i64 = 250;
+
 /// Finds the route of a message.
 pub(super) type FindRoute<'a> = &'a dyn Fn(MessageFacts<'_>) -> Option<Arc<SendConnector>>;
 
@@ -44,6 +53,7 @@ pub(super) struct QueueIndex {
     domains: Interner<Domain>,
     origins: Interner<Origin>,
     destinations: Destinations,
+    pub(super) siblings: RunningSiblings,
     /// When to look at a message again. May hold times that no longer apply.
     due: BinaryHeap<Reverse<(i64, MessageId)>>,
     /// Messages whose next hops were unreachable when the node stopped, until [`QueueIndex::resume_unreached`].
@@ -76,6 +86,8 @@ pub(super) struct Job {
     pub(super) began: Began,
     /// Whether another node may have a copy, so that a delivery needs the lease.
     pub(super) copy: CopyMark,
+    /// `None` if the message has no other destination.
+    pub(super) siblings: Option<Arc<Siblings>>,
 }
 
 impl Job {
@@ -87,7 +99,7 @@ impl Job {
     /// A job without a delivery attempt: a report to the sender, for one.
     fn without_attempt(id: MessageId, route: Option<Arc<SendConnector>>, domains: Vec<Domain>, copy: CopyMark) -> Self {
         let (destination, began) = (NO_DESTINATION, Began::default());
-        Self { id, destination, route, mx_domain: None, domains, began, copy }
+        Self { id, destination, route, mx_domain: None, domains, began, copy, siblings: None }
     }
 }
 
@@ -112,6 +124,7 @@ impl QueueIndex {
             domains: Interner::default(),
             origins: Interner::default(),
             destinations: Destinations::default(),
+            siblings: RunningSiblings::default(),
             due: BinaryHeap::new(),
             unreached_before_start: Vec::new(),
             last_probe_ms: 0,
@@ -175,18 +188,37 @@ impl QueueIndex {
     /// Queues what is due at `now_ms` on its destination, and applies the queue rules.
     pub(super) fn make_ready(&mut self, now_ms: i64, find: FindRoute<'_>) {
         self.probe_refused(now_ms);
-        while let Some(&Reverse((due_ms, id))) = self.due.peek() {
+        for _ in 0..MADE_READY_MAX {
+            let Some(&Reverse((due_ms, id))) = self.due.peek() else { return };
             if due_ms > now_ms {
                 return;
             }
-            self.due.pop();
+            while self.due.peek() == Some(&Reverse((due_ms, id))) {
+                self.due.pop();
+            }
             let Some(entry) = self.messages.get(&id) else { continue };
             let Some(origin) = self.origins.get(entry.origin).cloned() else { continue };
             let is_due = |(_, part): &(usize, DomainPart)| part.state == MessageState::Retry && part.due_ms <= now_ms;
-            let due: Vec<(usize, DomainPart)> = entry.parts.iter().copied().enumerate().filter(is_due).collect();
+            let mut due: Vec<(usize, DomainPart)> = entry.parts.iter().copied().enumerate().filter(is_due).collect();
             let before = entry.state();
+            let mut in_use = BTreeSet::new();
+            let is_long = entry.parts.len() > DESTINATIONS_MAX;
+            if is_long {
+                in_use.extend(entry.parts.iter().filter_map(DomainPart::destination_in_use));
+                due.sort_by_key(|(_, part)| part.due_ms);
+            }
             for (position, part) in due {
+                if in_use.len() >= DESTINATIONS_MAX {
+                    // Rounded, so that several entries of one message become one.
+                    self.due.push(Reverse(((now_ms / LIST_INTERVAL_MS + 1).saturating_mul(LIST_INTERVAL_MS), id)));
+                    break;
+                }
                 self.make_part_ready(id, position, part, &origin, find);
+                if is_long {
+                    in_use.extend(
+                        self.messages.get(&id).and_then(|entry| entry.parts.get(position)?.destination_in_use()),
+                    );
+                }
             }
             if let Some(entry) = self.messages.get(&id) {
                 self.counts[before as usize] -= 1;
@@ -269,9 +301,9 @@ impl QueueIndex {
     fn take_job(&mut self, destination: DestinationId, now_ms: i64) -> Option<Job> {
         let mut kept_back = 0;
         while let Some(id) = self.destinations.pop(destination, now_ms) {
-            let Some(entry) = self.messages.get(&id) else { continue };
-            let is_ready = |part: &&DomainPart| part.state == MessageState::Ready && part.destination == destination;
-            let domains = entry.parts.iter().filter(is_ready).map(|part| part.domain);
+            let Some(entry) = self.messages.get_mut(&id) else { continue };
+            let is_ready = |part: &DomainPart| part.state == MessageState::Ready && part.destination == destination;
+            let domains = entry.parts.iter().filter(|part| is_ready(part)).map(|part| part.domain);
             let mut domains: Vec<u32> = domains.take(DOMAINS_MAX + 1).collect();
             let copy = entry.copy;
             if domains.is_empty() {
@@ -291,17 +323,19 @@ impl QueueIndex {
                     self.destinations.push(destination, origin.source, id);
                 }
             }
-            for domain in &domains {
-                let active = (MessageState::Active, false, false);
-                self.update_part(id, *domain, |part| (part.state, part.seen_waiting, part.rerouted) = active);
+            let siblings = if domains.len() < entry.parts.len() { Some(self.siblings.join(id)) } else { None };
+            self.counts[entry.state() as usize] -= 1;
+            for part in entry.parts.iter_mut().filter(|part| is_ready(part)).take(domains.len()) {
+                (part.state, part.seen_waiting, part.rerouted) = (MessageState::Active, false, false);
             }
+            self.counts[MessageState::Active as usize] += 1;
             self.destinations.message_begins(destination, now_ms);
             let began = Began { at_ms: now_ms, active: self.destinations.active_on(destination) };
             let domains = domains.iter().filter_map(|domain| self.domains.get(*domain).map(|name| (**name).clone()));
             let domains = domains.collect();
             let chosen = self.destinations.get(destination)?;
             let (route, mx_domain) = (chosen.route.clone(), chosen.mx_domain.clone());
-            return Some(Job { id, destination, route, mx_domain, domains, began, copy });
+            return Some(Job { id, destination, route, mx_domain, domains, began, copy, siblings });
         }
         None
     }

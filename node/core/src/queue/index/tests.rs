@@ -49,7 +49,16 @@ fn arrival(id: u64, domains: &[&str]) -> Arrival {
 /// A job for that message on the first destination.
 fn job(id: u64) -> Job {
     let (id, began) = (MessageId(id), Began::default());
-    Job { id, destination: 0, route: None, mx_domain: None, domains: vec![], began, copy: CopyMark::NEVER }
+    Job {
+        id,
+        destination: 0,
+        route: None,
+        mx_domain: None,
+        domains: vec![],
+        began,
+        copy: CopyMark::NEVER,
+        siblings: None,
+    }
 }
 
 fn index(attempts_max: usize) -> QueueIndex {
@@ -211,6 +220,29 @@ fn new_route_makes_only_its_messages_due() {
         index.make_ready(100, &only_a);
         assert_eq!(jobs(&mut index), [(1, vec!["a.example".to_owned()])], "{is_active}");
     }
+}
+
+#[test]
+fn a_long_list_leaves_attempts_to_others() {
+    let names: Vec<String> = (0..450).map(|number| format!("d{number}.example")).collect();
+    let mut index = index(300);
+    index.add(arrival(1, &names.iter().map(String::as_str).collect::<Vec<_>>()));
+    index.add(arrival(2, &["printer.example"]));
+    let mut now_ms = NOW;
+    for expected in [201, 200, 50] {
+        index.make_ready(now_ms, &route_per_domain);
+        let running = all_jobs(&mut index, now_ms);
+        assert_eq!(running.len(), expected);
+        now_ms += LIST_INTERVAL_MS;
+        index.make_ready(now_ms, &route_per_domain);
+        assert!(index.next_job(now_ms).is_none());
+        for job in running {
+            index.finish_job(&job, [(job.domains[0].clone(), None)]);
+            index.end_attempt(job.destination);
+        }
+        now_ms += LIST_INTERVAL_MS;
+    }
+    assert_eq!(index.len(), 0);
 }
 
 #[test]

@@ -65,7 +65,7 @@ async fn report_delay(shared: &QueueShared, job: &Job) {
     if !shared.may_report(job) {
         return retry_at(shared, job, now_ms());
     }
-    let record = match shared.spool.open_message(job.id).await {
+    let record = match shared.workload.open(&shared.spool, job).await {
         Ok(Some(message)) => message.record,
         Ok(None) => {
             shared.index().remove(job.id);

@@ -59,6 +59,7 @@ pub(super) async fn build_reports(
         && record.ret == Some(Ret::Full)
         && record.length <= DSN_MESSAGE_BYTES_MAX
         && record.body != BodyType::BinaryMime;
+    let _turn = shared.workload.report(record).await;
     // A report without the message's header is better than none.
     let returned_bytes = match shared.spool.open_message(record.id).await {
         Ok(Some(message)) if whole => read_whole(message.body).await,

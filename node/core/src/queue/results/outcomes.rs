@@ -82,6 +82,7 @@ pub(in crate::queue) async fn record_outcomes(
 ) -> Result<(), SpoolError> {
     let AttemptResult { next_hop, outcomes, unreached, cause, dsn_offered, is_tls, still_ready, is_repeated, changes } =
         result;
+    let _turn = shared.workload.rewrite(record, indexes.len()).await;
     let now_ms = now_ms();
     let backlog = if unreached { shared.index().unreached_on(job.destination) } else { 0 };
     let facts = JobFacts {
@@ -177,11 +178,18 @@ async fn record_delivered(shared: &QueueShared, update: MessageUpdate, pending_w
 
 /// The pending recipients that `job` is about.
 pub(in crate::queue) fn pending_recipients(job: &Job, record: &MessageRecord) -> RecipientIndexes {
-    let is_in_job = |recipient: &Recipient| job.domains.contains(recipient.path.filed_under());
+    let has_domain = has_domain(job);
+    let is_in_job = |recipient: &Recipient| has_domain(recipient.path.filed_under());
     record.pending().filter(|(_, recipient)| is_in_job(recipient)).map(|(index, _)| index).collect()
 }
 
-/// The next attempt for each domain that still has pending recipients: the earliest that any of them needs.
+/// Tests whether `job` is about a domain. A job can have a thousand domains; one domain needs no allocation.
+fn has_domain(job: &Job) -> impl Fn(&Domain) -> bool {
+    let others: BTreeSet<&Domain> = job.domains.iter().skip(1).collect();
+    move |domain| job.domains.first() == Some(domain) || others.contains(domain)
+}
+
+/// The next attempt for each domain of `job` that still has pending recipients: the earliest that any of them needs.
 fn next_attempts(
     job: &Job,
     record: &MessageRecord,
@@ -194,7 +202,8 @@ fn next_attempts(
     let tried = outcomes.keys().filter_map(|&index| record.recipients.get(index));
     let fewest_attempts = tried.clone().map(|recipient| recipient.attempts).min();
     let tried_domains: BTreeSet<&Domain> = tried.map(|recipient| recipient.path.filed_under()).collect();
-    for (index, recipient) in record.pending() {
+    for index in pending_recipients(job, record) {
+        let recipient = &record.recipients[index];
         let domain = recipient.path.filed_under();
         let at_ms = match outcomes.get(&index) {
             Some(outcome) if outcome.state == RecipientState::Pending => outcome.next_attempt_ms,

@@ -83,6 +83,41 @@ async fn what_the_next_hop_gets_is_signed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_form_of_a_message_is_signed_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let scope = Scope::new();
+    // The last next hop needs the form of the first, when a new signature would have another time.
+    let ways = [
+        (WITHOUT_8BITMIME, None, 0),
+        (WITH_8BITMIME, None, 0),
+        (WITHOUT_8BITMIME, Some("one@corp.example"), 0),
+        (WITHOUT_8BITMIME, Some("two@corp.example"), 0),
+        (WITHOUT_8BITMIME, None, 2),
+    ];
+    let (mut hops, mut routes, mut to) = (Vec::new(), Vec::new(), Vec::new());
+    for (number, (ehlo, author, secs)) in ways.into_iter().enumerate() {
+        let replies = FakeReplies { ehlo, greeting_delay: Duration::from_secs(secs), ..FakeReplies::default() };
+        let hop = FakeNextHop::start(&scope, replies).await;
+        let rewrite_from = author.map(|author| author.parse().unwrap());
+        routes.push(SendConnector { rewrite_from, ..only_for(&format!("d{number}.example"), &hop) });
+        to.push(ForwardPath::try_from(format!("x@d{number}.example")).unwrap());
+        hops.push(hop);
+    }
+    let test = TestQueue::start(dir.path(), routes, outbound(None)).await;
+    let key = add_key(&test);
+    let message = format!("From: scan@corp.example\r\n\r\n{}", "Gr\u{fc}\u{df}e from the office\r\n".repeat(12_000));
+    let envelope = Envelope::new("scan@corp.example".to_owned().try_into().unwrap(), to);
+    test.put_new(message.as_bytes(), NewMessage { user: Some("scan".to_owned()), ..new_message(envelope) }).await;
+    test.emptied().await;
+
+    let (found, expected): (Vec<_>, Vec<_>) = hops.iter().map(|hop| signatures(&hop.taken()[0].data, &key)).unzip();
+    assert_eq!(found, expected);
+    assert_eq!(found[0], found[4]);
+    test.stop().await;
+    scope.end();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn messages_of_strangers_are_not_signed() {
     let dir = tempfile::tempdir().unwrap();
     let scope = Scope::new();

@@ -39,6 +39,23 @@ async fn message_that_crashes_twice_is_quarantined() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_takeover_stops_each_attempt_of_a_message() {
+    let dir = tempfile::tempdir().unwrap();
+    let scope = Scope::new();
+    let late = |secs| FakeReplies { greeting_delay: Duration::from_secs(secs), ..FakeReplies::default() };
+    let (first, second) = (FakeNextHop::start(&scope, late(2)).await, FakeNextHop::start(&scope, late(3)).await);
+    let routes = vec![only_for("a.example", &first), only_for("b.example", &second)];
+    let test = TestQueue::start(dir.path(), routes, outbound(None)).await;
+    let id = test.put("a@corp.example", &["x@a.example", "x@b.example"], MESSAGE).await;
+    wait("both attempts run", || test.queue.index().active() == 2).await;
+    assert_eq!(test.queue.give_up(vec![id], true), [id]);
+    wait("both attempts end", || test.queue.index().active() == 0).await;
+    assert_eq!((first.taken().len(), second.taken().len()), (0, 0));
+    test.stop().await;
+    scope.end();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn deferred_message_is_offered_to_a_standby() {
     let dir = tempfile::tempdir().unwrap();
     let scope = Scope::new();

@@ -87,6 +87,18 @@ impl SectionChange {
 }
 
 impl Plan {
+    /// The transport for which it was made.
+    #[must_use]
+    pub fn transport(&self) -> Transport {
+        self.transport
+    }
+
+    /// About how much memory it takes. The nodes of the tree are half full.
+    #[must_use]
+    pub fn heap_bytes(&self) -> usize {
+        2 * self.changes.len() * size_of::<(usize, SectionChange)>()
+    }
+
     /// Whether it changes something that the client has signed: by DKIM, ARC, S/MIME or PGP.
     #[must_use]
     pub fn touches_signed(&self) -> bool {

@@ -84,18 +84,24 @@ impl BodyReader {
         self.next > 0
     }
 
-    /// A second reader, if this one has not begun and has the whole content in memory.
+    /// Whether all chunks were returned.
     #[must_use]
-    pub fn share(&self) -> Option<Self> {
-        let Self { store, checksum, cached, .. } = self;
+    pub fn has_ended(&self) -> bool {
+        self.next >= self.chunks
+    }
+
+    /// A second reader from the beginning. It shares the chunks in memory if this reader has not begun.
+    #[must_use]
+    pub fn share(&self) -> Self {
         let is_recent = self.sum.is_none() && !self.has_begun();
-        is_recent.then(|| Self {
-            store: Arc::clone(store),
-            checksum: checksum.clone(),
-            cached: cached.clone(),
-            sum: None,
+        Self {
+            store: Arc::clone(&self.store),
+            checksum: self.checksum.clone(),
+            next: 0,
+            cached: if self.has_begun() { CachedBody::default() } else { self.cached.clone() },
+            sum: (!is_recent).then(|| BodyHasher::like(&self.checksum)),
             ..*self
-        })
+        }
     }
 
     /// Reads the next chunk; `None` after the last. The last one is returned only if length and checksum of the whole
@@ -108,7 +114,7 @@ impl BodyReader {
     /// # Cancel safety
     /// Not cancel safe: a cancelled read may have skipped a chunk.
     pub async fn next_chunk(&mut self) -> Result<Option<Vec<u8>>, SpoolError> {
-        if self.next >= self.chunks {
+        if self.has_ended() {
             return Ok(None);
         }
         let chunk = self.next;
