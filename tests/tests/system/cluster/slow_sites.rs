@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use posthouse_tests::clients::dialog::Dialog;
+use posthouse_tests::cluster::START;
 use posthouse_tests::faults::slow_site::{DEVICE, SlowSite};
 use posthouse_tests::needs::Ability;
-use posthouse_tests::{binary, needs};
+use posthouse_tests::{binary, needs, until};
 
 #[test]
 #[ignore = "extended: a long run under load"]
@@ -32,11 +33,25 @@ fn assert_works(mut site: SlowSite) {
     let seen = site.work(Duration::from_secs(7));
     assert!(seen.messages >= 4 && seen.refusals.is_empty() && seen.failed_changes.is_empty(), "{seen:?}");
     assert_eq!(seen.elections, 0);
+    send_large_scan(&site);
 
     site.fail_over().expect("another node leads");
     let seen = site.work(Duration::from_secs(2));
     assert!(seen.messages >= 3 && seen.refusals.is_empty() && seen.failed_changes.is_empty(), "{seen:?}");
     assert_eq!(site.false_takeovers(), 0);
+}
+
+/// It gets files of its own on both nodes, which cost several syncs.
+fn send_large_scan(site: &SlowSite) {
+    let target = site.cluster.nodes[2].smtp;
+    let mut dialog = site.cluster.at_devices(|| Dialog::connect(DEVICE.parse().unwrap(), target)).unwrap();
+    dialog.reply().unwrap();
+    for line in ["EHLO scanner.example", "MAIL FROM:<scan@corp.example>", "RCPT TO:<x@partner.example>", "DATA"] {
+        dialog.command(line).unwrap();
+    }
+    let body = format!("{:078}\r\n", 0).repeat(100_000);
+    let reply = dialog.command(&format!("Subject: Scan\r\n\r\n{body}.")).unwrap();
+    assert!(reply.starts_with("250"), "{reply}");
 }
 
 #[test]
@@ -59,6 +74,28 @@ fn status_names_a_slow_disk_or_link() {
         assert!(status.contains("syncs take"), "{status}");
         assert!(!status.contains("--replaces") && !status.contains("recover"), "{status}");
     }
+}
+
+#[test]
+#[ignore = "extended: a quick test covers its subject"]
+fn a_healthy_cluster_has_finished_its_promotion() {
+    needs!(Ability::Networks);
+    let mut site = SlowSite::start(&binary("posthouse"));
+    let ctl = site.cluster.own_ctl(0);
+    let is_healthy_with = |voters: u64| {
+        let status = ctl.try_json(&["cluster", "status"])?;
+        (status["healthy"] == true && status["voters"] == voters).then_some(())
+    };
+    ctl.ok(&["node", "set", "n3", "--role", "learner"]);
+    until(START, "n3 has no vote", || is_healthy_with(2));
+
+    // The change of the voters then takes seconds, in which n2 is still needed.
+    site.delay_syncs(240);
+    ctl.ok(&["node", "set", "n3", "--role", "voter", "--no-wait"]);
+    until(START, "n3 votes", || is_healthy_with(3));
+    site.cluster.kill_node(1);
+    site.delay_syncs(0);
+    ctl.ok(&["domain", "add", "later.example", "--no-wait"]);
 }
 
 #[test]
