@@ -21,8 +21,9 @@ use crate::raft::handle::RaftHandle;
 
 /// Time for the other process to answer.
 const PROBE_DEADLINE: Duration = Duration::from_secs(1);
-/// Time for a member to tell where it calls this one. Members that start together do not answer each other yet.
-const MEMBER_DEADLINE: Duration = Duration::from_millis(500);
+/// Time for a member to tell where it calls this one: three round trips to a far site. Members that start together do
+/// not answer each other yet.
+const MEMBER_DEADLINE: Duration = Duration::from_millis(800);
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Without a leader for this long, the leader may be calling another process.
 const LEADER_PATIENCE: Duration = Duration::from_secs(2);
