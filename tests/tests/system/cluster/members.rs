@@ -150,11 +150,12 @@ fn remove_leader(cluster: &TestCluster) {
 
 /// The methods of `Peer`, with requests of the member `id` that only lack what a member is asked for afterwards, and
 /// the answer to a member.
-fn peer_calls(id: u64, cluster_id: &str) -> [(&'static str, Vec<u8>, &'static str); 9] {
+fn peer_calls(id: u64, cluster_id: &str) -> [(&'static str, Vec<u8>, &'static str); 10] {
     let (from, cluster) = (number(1, id), |field| bytes(field, cluster_id.as_bytes()));
     let no_port = number(1, 70_000);
     [
         ("Peer/AppendEntries", [from.clone(), cluster(6)].concat(), INVALID_ARGUMENT),
+        ("Peer/PreVote", [from.clone(), cluster(4)].concat(), OK),
         ("Peer/Vote", [from.clone(), cluster(4)].concat(), INVALID_ARGUMENT),
         ("Peer/InstallSnapshot", bytes(1, &[from.clone(), cluster(7)].concat()), INVALID_ARGUMENT),
         ("Peer/Propose", cluster(2), INVALID_ARGUMENT),

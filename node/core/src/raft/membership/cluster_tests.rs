@@ -74,7 +74,7 @@ fn a_dead_learner_gets_no_vote() {
     wait_for_revision(std::slice::from_ref(&n2), last);
     wait_until("n2 is a learner", || n1.handle.status().learners == [2]);
     n2.kill();
-    std::thread::sleep(super::CONTACT_MAX + super::TICK);
+    std::thread::sleep(n1.handle.silence() + super::TICK);
     applied(&n1, set_role(MemberRole::Voter));
     std::thread::sleep(super::TICK * 3);
     assert_eq!(n1.handle.status().voters, [1]);
