@@ -81,7 +81,7 @@ by_hand=(a_month_of_mail with_a_long_queue for_five_minutes for_ten_minutes of_s
 # Tests that --full runs with POSTHOUSE_TEST_FULL=1.
 larger=(kill_ledger:: power_cut:: durable_order:: disk_errors:: fail_points:: crash_points:: a_damaged_spool sick_starts::
     a_destroyed_node thousands_of_aliases thousands_of_entries large_messages_do_not by_an_unreliable_next_hop
-    take_the_same_time slow_links:: disks_fill_and_empty upgrade_from_0_4_0 from_packages_to_a_printer)
+    take_the_same_time slow_links:: disks_fill_and_empty upgrade_from_0_4_0 from_packages_to_a_printer a_large_mailing)
 
 # The tests that only --full runs are the first column of a table in the manual.
 read_full_only() {
