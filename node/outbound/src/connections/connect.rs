@@ -251,9 +251,7 @@ impl Outbound {
         refused_by: &NextHop,
         demand: Option<TlsDemand>,
     ) -> Result<Connection, NoOtherFamily> {
-        let (mut hops, _) =
-            self.addresses_of(route, &refused_by.host, refused_by.addr.port()).await.unwrap_or_default();
-        hops.retain(|hop| hop.is_other_family_of(refused_by));
+        let hops = self.other_family(route, refused_by).await;
         if hops.is_empty() {
             return Err(NoOtherFamily::Absent);
         }
@@ -265,6 +263,13 @@ impl Outbound {
             }
         }
         Err(NoOtherFamily::Unreachable)
+    }
+
+    /// The addresses that the host of `hop` has in the other of IPv4 and IPv6.
+    pub async fn other_family(&self, route: &SendConnector, hop: &NextHop) -> Vec<NextHop> {
+        let (mut hops, _) = self.addresses_of(route, &hop.host, hop.addr.port()).await.unwrap_or_default();
+        hops.retain(|other| other.is_other_family_of(hop));
+        hops
     }
 
     /// Lets the next connections to the host of `hop` begin with its family, because the other family has failed.

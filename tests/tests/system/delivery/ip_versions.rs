@@ -138,7 +138,12 @@ fn only_refused_recipients_are_sent_again(site: &mut Site<'_>) {
         _ => None,
     });
     let second = site.serve(six(3), ACCEPTS);
-    site.send(3, &["inside", "gone", "outside"], "partial");
+    site.send(3, &["inside", "gone", "outside"], "deferred");
+    assert_eq!(second.count("EHLO"), 0, "the first delivery must be recorded without a wait");
+    until(PROMPTLY, "the retry uses the other version", || {
+        site.cluster.ctl.run(&["queue", "retry", "--domain", "host3.example"]);
+        (second.count(".") == 1).then_some(())
+    });
     assert_eq!([second.count("RCPT"), second.count("RCPT TO:<outside")], [1, 1]);
 }
 

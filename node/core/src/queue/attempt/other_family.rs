@@ -45,12 +45,20 @@ pub(super) async fn try_other_family(
     result: &mut AttemptResult,
 ) -> Option<Box<MessageBody>> {
     let (route, first) = (job.route.as_deref()?, connection.as_ref()?.hop().clone());
+    let has_delivered = result.outcomes.iter().any(|outcome| matches!(outcome, Outcome::Delivered { .. }));
     let is_refused = |(outcome, _): &(&mut Outcome, usize)| may_refuse_our_address(job, &result.next_hop, outcome);
     let (mut refused, again): (Vec<&mut Outcome>, RecipientIndexes) =
         result.outcomes.iter_mut().zip(indexes.iter().copied()).filter(is_refused).unzip();
-    let may_wait = again.iter().all(|&index| record.recipients[index].attempts < WAITING_RETRIES_MAX);
+    let may_wait = again.iter().any(|&index| record.recipients[index].attempts < WAITING_RETRIES_MAX);
 
     let outbound = &shared.deps.outbound;
+    if has_delivered || shared.is_stopping() {
+        // A delivery is recorded at once, or a crash would repeat it. The next attempt has only the refused recipients.
+        if !outbound.other_family(route, &first).await.is_empty() {
+            defer(&mut refused);
+        }
+        return None;
+    }
     let target = ConnectionTarget::of(shared, job);
     let other = match outbound.connect_other_family(route, target.mx_domain(), &first, connection_demand(record)).await
     {
