@@ -27,9 +27,8 @@ pub(crate) fn short_times(config: &NodeConfig) -> Option<String> {
     let times = config.cluster.times;
     times.are_short().then(|| {
         format!(
-            "the Raft times ({:?}, {:?}, {:?}) are shorter than the defaults, which bear a busy disk or link: remove \
-             heartbeat, election_timeout_min and election_timeout_max from [cluster]",
-            times.heartbeat, times.election_timeout_min, times.election_timeout_max
+            "this file results in {times}, and a time below its default may fail on a busy disk or link: remove \
+             heartbeat, election_timeout_min and election_timeout_max from [cluster]"
         )
     })
 }

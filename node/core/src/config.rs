@@ -488,7 +488,11 @@ impl NodeConfig {
             return bad(key, &cause);
         }
         if let Err(error) = self.cluster.times.check() {
-            return bad("cluster.heartbeat", &error.to_string());
+            let times = self.cluster.times;
+            return bad(
+                "cluster",
+                &format!("{error}. This file results in {times}; remove these keys to get the defaults"),
+            );
         }
         if self.cluster.snapshot_count == 0 {
             return bad("cluster.snapshot_count", "must be 1 or more");

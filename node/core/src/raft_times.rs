@@ -19,7 +19,7 @@ pub enum RaftTimesError {
     #[error("must hold: 0 < heartbeat < election_timeout_min < election_timeout_max")]
     Order,
     #[error(
-        "is too long: a new leader must be found within five seconds (two election_timeout_max and five heartbeats)"
+        "the times are too long: a new leader must be found within five seconds (two election_timeout_max and five heartbeats)"
     )]
     TooLong,
 }
@@ -69,6 +69,13 @@ impl RaftTimes {
         self.heartbeat < Self::DEFAULT.heartbeat
             || self.election_timeout_min < Self::DEFAULT.election_timeout_min
             || self.election_timeout_max < Self::DEFAULT.election_timeout_max
+    }
+}
+
+impl std::fmt::Display for RaftTimes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { heartbeat, election_timeout_min: min, election_timeout_max: max } = self;
+        write!(f, "heartbeat {heartbeat:?}, election_timeout_min {min:?}, election_timeout_max {max:?}")
     }
 }
 
