@@ -68,7 +68,7 @@ class Session(socketserver.StreamRequestHandler):
 
     def mail_data(self) -> bytes | None:
         """None without the end of mail data: a node that has lost its lease sends the message again."""
-        lines = []
+        lines: list[bytes] = []
         for line in self.rfile:
             if line == b".\r\n":
                 return b"".join(lines)
