@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use metrics::gauge;
 use posthouse_core::health::{DiskProbe, Level, Pressure, PressureFlip, PressureSettings, Resource};
-use posthouse_policy::health::Room;
+use posthouse_policy::health::{Room, Thresholds};
 use posthouse_runtime::shutdown::{Scope, run_blocking};
 use posthouse_runtime::tick::tick;
 use posthouse_storage::spool::{SpaceNeeds, Spool};
@@ -26,6 +26,8 @@ const MIB: u64 = 1 << 20;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest wait for a test write before the next one.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time without a slow write after which a disk counts as steady.
+const STEADY_AFTER: Duration = Duration::from_secs(10);
 /// Limits the space used for percentages to this many times the free space at which the disk counts as full, because a
 /// tenth of a large disk is a lot. On such disks the levels are fixed amounts of free space, each with its own way
 /// back, and the last one coincides with a full disk.
@@ -65,6 +67,8 @@ pub(super) struct PressureWatch {
     pub(super) large_clients: Arc<LargeClients>,
     /// Since when fronts have been informed of it.
     told_at: Mutex<Option<Instant>>,
+    /// When the commit latency was last high enough to begin back pressure.
+    slow_at: Mutex<Option<Instant>>,
 }
 
 impl PressureWatch {
@@ -113,6 +117,10 @@ impl PressureWatch {
                 tell(flip, settings.of(resource).medium_to_low, needed_mib);
             }
         }
+        let flip = self.release_steady_disk(&mut pressure, settings.commit_latency, Instant::now());
+        if let Some(flip) = flip {
+            tell(flip, settings.commit_latency.medium_to_low, needed_mib);
+        }
         // Zero: not measured yet.
         if disk.size_max > 0 {
             let (left, reserve) = (disk.needs.room_for_copies(disk.free), disk.needs.reserve);
@@ -124,6 +132,26 @@ impl PressureWatch {
             Some((Resource::DiskSpace, _)) => format!("{trouble} and {needed_mib} MiB free"),
             _ => trouble,
         })
+    }
+
+    /// Ends back pressure on a disk that stays between the two lowest default thresholds. A shared datastore does not
+    /// become faster when fronts avoid its nodes, so one slow write would leave them unready for hours. The thresholds
+    /// are replicated state, and cannot get other defaults. Thresholds of an administrator apply exactly.
+    fn release_steady_disk(
+        &self,
+        pressure: &mut Pressure,
+        thresholds: Thresholds,
+        now: Instant,
+    ) -> Option<PressureFlip> {
+        let mut slow_at = self.slow_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let (_, latency_ms) = pressure.of(Resource::CommitLatency);
+        if latency_ms >= thresholds.low_to_medium {
+            *slow_at = Some(now);
+        }
+        if thresholds != Thresholds::COMMIT || now.saturating_duration_since((*slow_at)?) < STEADY_AFTER {
+            return None;
+        }
+        pressure.release(Resource::CommitLatency)
     }
 
     /// Publishes levels and values as metrics.
@@ -367,6 +395,30 @@ mod tests {
             assert_eq!(found, (expected, needed_mib), "{free_mib} MiB free");
         }
         assert_eq!(DiskReading::default().used_percent(), 0, "before the first measurement");
+    }
+
+    #[test]
+    fn a_steady_disk_returns_to_rotation() {
+        let own = "500/10000/1000/100".parse().unwrap();
+        for (commit_latency, when_steady) in [(Thresholds::COMMIT, Level::Low), (own, Level::Medium)] {
+            let settings = PressureSettings { commit_latency, ..PressureSettings::default() };
+            let watch = PressureWatch::default();
+            let mut pressure = Pressure::default();
+            let began = Instant::now();
+            for (secs, latency_ms, level) in [
+                (0, 600, Level::Medium),
+                (9, 500, Level::Medium),
+                (18, 300, Level::Medium),
+                (19, 300, when_steady),
+                (20, 499, when_steady),
+                (21, 10_000, Level::High),
+                (60, 2_000, Level::High),
+            ] {
+                pressure.observe(&settings, Resource::CommitLatency, latency_ms);
+                watch.release_steady_disk(&mut pressure, commit_latency, began + Duration::from_secs(secs));
+                assert_eq!(pressure.worst().0, level, "{commit_latency} after {secs} s");
+            }
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -245,6 +245,13 @@ impl Pressure {
         (from != to).then_some(PressureFlip { resource, from, to, value })
     }
 
+    /// Makes the level of `resource` low, although its value has not fallen that far. Returns the change, if any.
+    pub fn release(&mut self, resource: Resource) -> Option<PressureFlip> {
+        let (level, value) = &mut self.seen[resource as usize];
+        let from = std::mem::replace(level, Level::Low);
+        (from != Level::Low).then_some(PressureFlip { resource, from, to: Level::Low, value: *value })
+    }
+
     /// The highest level and, unless it is low, the first resource at that level with its value.
     #[must_use]
     pub fn worst(&self) -> (Level, Option<(Resource, u64)>) {

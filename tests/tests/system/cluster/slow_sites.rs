@@ -7,13 +7,20 @@ use posthouse_tests::clients::dialog::Dialog;
 use posthouse_tests::cluster::START;
 use posthouse_tests::faults::slow_site::{DEVICE, SlowSite};
 use posthouse_tests::needs::Ability;
-use posthouse_tests::{binary, needs, until};
+use posthouse_tests::{Device, binary, needs, until};
 
 #[test]
 #[ignore = "extended: a long run under load"]
 fn the_defaults_bear_a_busy_datastore() {
     needs!(Ability::Networks);
     let site = SlowSite::start(&binary("posthouse"));
+    // A peak begins back pressure, which must end although the datastore stays busy.
+    site.delay_syncs(550);
+    until(START, "n1 is under back pressure", || {
+        let device = Device::new(DEVICE, site.cluster.nodes[0].smtp);
+        let _ = site.cluster.at_devices(|| device.send("peak", "x@partner.example"));
+        site.cluster.node_page(0, "/readyz").1.contains("commit_latency").then_some(())
+    });
     site.delay_syncs(300);
     assert_works(site);
 }
@@ -33,6 +40,7 @@ fn assert_works(mut site: SlowSite) {
     let seen = site.work(Duration::from_secs(7));
     assert!(seen.messages >= 4 && seen.refusals.is_empty() && seen.failed_changes.is_empty(), "{seen:?}");
     assert_eq!(seen.elections, 0);
+    until(START, "n1 is ready", || (site.cluster.node_page(0, "/readyz").0 == 200).then_some(()));
     send_large_scan(&site);
 
     site.fail_over().expect("another node leads");
