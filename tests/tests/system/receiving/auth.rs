@@ -8,6 +8,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use posthouse_tests::clients::tls_dialog::{Talk, Waiting};
 use posthouse_tests::{TestCluster, Wire, needs, repository, until};
+use rustix::process::Signal;
 use serde_json::json;
 
 const OK: &str = "235 2.7.0 Authentication successful";
@@ -241,12 +242,14 @@ fn scram_and_client_certificates_work_if_offered() {
         assert!(heard.last().starts_with("530 5.7.57"), "{heard:?}");
     }
     // A session authenticated by a certificate ends when the certificate or its authority is removed.
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    let hold = cluster.path().join("go-on");
     let held = |change: &dyn Fn()| {
-        let hold = cluster.path().join("go-on");
         let _ = std::fs::remove_file(&hold);
         let wait = format!("@wait {}", hold.display());
         let cert = Some((file("printer7.crt"), file("printer7.key")));
-        let talk = Talk { cert, ..Talk::starttls(cluster.submission) };
+        let talk = Talk { cert, ..Talk::starttls(cluster.nodes[follower].submission) };
         let waiting = Waiting::start(&talk, &[mail[0], mail[1], "RSET", &wait, mail[1]]);
         change();
         std::fs::write(&hold, "").unwrap();
@@ -258,7 +261,17 @@ fn scram_and_client_certificates_work_if_offered() {
     let heard = held(&|| certificate("dns:another.corp.example"));
     assert!(heard.replies[4].starts_with("250") && heard.last().starts_with("530 5.7.57"), "{heard:?}");
     certificate("dns:printer7.corp.example");
-    let heard = held(&|| _ = ctl.ok(&["tls", "client-ca", "clear"]));
+    // The node gets this change only while `MAIL` waits for a confirmation of its state, which is over 5 s old.
+    let heard = held(&|| {
+        let process = cluster.procs[follower].as_ref().unwrap();
+        process.signal(Signal::STOP);
+        std::thread::sleep(Duration::from_secs(5));
+        cluster.own_ctl(leader).ok(&["tls", "client-ca", "clear", "--no-wait"]);
+        std::fs::write(&hold, "").unwrap();
+        std::thread::sleep(Duration::from_millis(500));
+        process.signal(Signal::CONT);
+    });
+    cluster.wait_healthy();
     assert!(heard.replies[4].starts_with("250") && heard.last().starts_with("530 5.7.57"), "{heard:?}");
     ctl.ok(&["tls", "client-ca", "set", "--cert", &file("ca.crt")]);
     // It also ends when the connector stops accepting certificates for login.

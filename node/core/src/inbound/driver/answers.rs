@@ -31,11 +31,12 @@ impl Driver<'_> {
                 self.declared_size = size;
                 self.aliased = Default::default();
                 self.context.is_checked = true;
-                self.recheck_certificate();
                 self.follow_logging_level();
-                let (verdict, rights) = match self.is_too_old().await
-                    || (self.account.is_some() && !Box::pin(self.recheck_account()).await)
-                {
+                let must_close =
+                    self.is_too_old().await || (self.account.is_some() && !Box::pin(self.recheck_account()).await);
+                // After these waits, in which a newer state can arrive.
+                self.recheck_certificate();
+                let (verdict, rights) = match must_close {
                     true => (closing(), posthouse_policy::connector::Rights::default()),
                     false => self.check_mail(session.is_tls(), &reverse_path),
                 };
