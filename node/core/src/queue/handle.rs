@@ -17,7 +17,7 @@ use super::{MESSAGES, MessageState, OLDEST_AGE_SECONDS, OtherClocks, RouteTroubl
 /// Access to a running queue. Clones refer to the same queue.
 #[derive(Clone)]
 pub struct QueueHandle {
-    shared: Arc<QueueShared>,
+    pub(super) shared: Arc<QueueShared>,
 }
 
 /// Access to a queue that does not keep it running, for what the queue itself refers to.
@@ -150,6 +150,7 @@ impl QueueHandle {
     pub async fn stop_new_attempts(&self, deadline: Duration) -> bool {
         self.shared.stopping.store(true, Ordering::Relaxed);
         self.shared.idle.end();
+        self.shared.workload.release_rewrites();
         let began = Instant::now();
         let ended = self.shared.workers.join(deadline).await;
         if !ended {

@@ -73,6 +73,12 @@ impl Workload {
         self.rewrites.acquire_many(all.min(REWRITTEN_RECIPIENTS_MAX)).await.ok()
     }
 
+    /// Lets all results be stored at once from now on. On a slow disk their turns could outlast a stop of the node, and
+    /// the next start would repeat these deliveries.
+    pub(in crate::queue) fn release_rewrites(&self) {
+        self.rewrites.close();
+    }
+
     /// Waits for the turn to read a message and build reports about it.
     pub(in crate::queue) async fn report(&self, record: &MessageRecord) -> Turn<'_> {
         self.reports.take(usize::try_from(record.length).unwrap_or(STEP)).await

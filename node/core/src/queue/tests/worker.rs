@@ -56,6 +56,29 @@ async fn a_takeover_stops_each_attempt_of_a_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stop_stores_the_results_of_a_mailing() {
+    let dir = tempfile::tempdir().unwrap();
+    let scope = Scope::new();
+    let hop = FakeNextHop::start(&scope, FakeReplies::default()).await;
+    let routes = vec![only_for("a.example", &hop), only_for("b.example", &hop)];
+    let test = TestQueue::start(dir.path(), routes, outbound(None)).await;
+    // The result of a very long list takes all turns.
+    let unrouted = test.put("a@corp.example", &["x@unrouted.example"], MESSAGE).await;
+    let mut list = test.spool.records(vec![unrouted]).await.unwrap().remove(0);
+    list.recipients = vec![list.recipients[0].clone(); 10_000];
+    let turns = test.queue.shared.workload.rewrite(&list, 1).await.unwrap();
+
+    let to = Vec::from_iter((0..20).map(|number| format!("r{number}@{}.example", ["a", "b"][number % 2])));
+    let id = test.put("a@corp.example", &Vec::from_iter(to.iter().map(String::as_str)), MESSAGE).await;
+    wait("both domains have the mailing", || hop.taken().len() == 2).await;
+    assert!(test.queue.stop_new_attempts(Duration::from_secs(10)).await);
+    assert!(test.spool.records(vec![id]).await.unwrap().is_empty());
+    drop(turns);
+    test.stop().await;
+    scope.end();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn deferred_message_is_offered_to_a_standby() {
     let dir = tempfile::tempdir().unwrap();
     let scope = Scope::new();
