@@ -33,6 +33,9 @@ const EX_USAGE: u8 = 64;
 const EX_SOFTWARE: u8 = 70;
 /// What a container's health check returns for a container that does not work.
 const NOT_HEALTHY: u8 = 1;
+/// Tokio's 512, and a thread for each of the 1,000 delivery attempts that can wait for a long pass over the queue's index.
+/// Without a free thread, Raft would wait for that pass too.
+const BLOCKING_THREADS_MAX: usize = 1536;
 
 /// Messages are allocated and freed on different threads. Contention in glibc's malloc takes a fifth of the processor
 /// time.
@@ -263,7 +266,8 @@ where
     E: ToString,
 {
     let failed = |error: &dyn ToString| (EX_SOFTWARE, error.to_string());
-    let runtime = runtime.enable_all().build().map_err(|error| failed(&error))?;
+    let runtime =
+        runtime.enable_all().max_blocking_threads(BLOCKING_THREADS_MAX).build().map_err(|error| failed(&error))?;
     let result = runtime.block_on(async {
         let scope = Scope::new();
         let mut terminate = signal(SignalKind::terminate()).map_err(|error| failed(&error))?;
