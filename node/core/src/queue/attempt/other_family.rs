@@ -23,7 +23,10 @@ pub(super) fn may_refuse_our_address(job: &Job, next_hop: &str, outcome: &Outcom
         Outcome::Deferred { reply } => reply.is_received && reply.enhanced.is_some_and(|code| code.subject == 7),
         Outcome::Failed { .. } => may_be_block(outcome) && !is_sending_limit(outcome),
     };
-    let (true, Some(route)) = (is_refusal, job.route.as_deref()) else { return false };
+    if !is_refusal {
+        return false;
+    }
+    let Some(route) = job.route.as_deref() else { return false };
     match reply_meaning(route, next_hop, outcome.reply()).map(|meaning| meaning.class) {
         None => true,
         Some(ReplyClass::SlowDown | ReplyClass::Quota) => false,
@@ -44,7 +47,8 @@ pub(super) async fn try_other_family(
     connection: &mut Option<Connection>,
     result: &mut AttemptResult,
 ) -> Option<Box<MessageBody>> {
-    let (route, first) = (job.route.as_deref()?, connection.as_ref()?.hop().clone());
+    let route = job.route.as_deref()?;
+    let first = connection.as_ref()?.hop().clone();
     let has_delivered = result.outcomes.iter().any(|outcome| matches!(outcome, Outcome::Delivered { .. }));
     let is_refused = |(outcome, _): &(&mut Outcome, usize)| may_refuse_our_address(job, &result.next_hop, outcome);
     let (mut refused, again): (Vec<&mut Outcome>, RecipientIndexes) =

@@ -196,7 +196,8 @@ impl QueueHandle {
             return Ok((ids, Vec::new()));
         }
         let conditions = filter.conditions();
-        let (mut meant, mut spared) = (Vec::new(), Vec::new());
+        let mut meant = Vec::new();
+        let mut spared = Vec::new();
         for record in self.spool().records(ids).await? {
             let matching = record.open_recipients().filter(|recipient| conditions.means(recipient));
             let domains: BTreeSet<_> = matching.map(|recipient| recipient.path.domain()).collect();
