@@ -136,6 +136,14 @@ build() {
     fi
 }
 
+at_most() {
+    echo $(($2 < $1 ? $2 : $1))
+}
+
+# The clusters of all tests share one disk. A test group of nextest cannot be their limit: with more threads than the group
+# has, nextest may never start a test that requires two threads, nor the tests after it.
+long_tests_at_once=$(at_most 4 $((($(nproc) * 3 + 1) / 2)))
+
 # run_tests THREADS [ARGUMENTS]: runs the tests that these arguments of libtest select, so many at a time.
 run_tests() {
     local threads=$1
@@ -174,8 +182,8 @@ quick() {
     "$tools/node_modules/.bin/tsc" --noEmit --allowJs --checkJs --strict --target es2022 \
         node/console/assets/console.js
     build
-    # These tests wait half of their time.
-    run_tests_without "${full_only[*]}" $(($(nproc) * 2))
+    # These tests wait for more than half of their time.
+    run_tests_without "${full_only[*]}" "$(at_most 6 $(($(nproc) * 3)))"
 }
 
 check_licences() {
@@ -225,7 +233,7 @@ extended() {
     prepare_as_root --extended
     # Many tests wait, or run alone.
     in_background check_the_rest >"$work/rest.log" 2>&1
-    run_tests_without "${by_hand[*]} ${full_only[*]}" $((($(nproc) * 3 + 1) / 2)) --ignored
+    run_tests_without "${by_hand[*]} ${full_only[*]}" "$long_tests_at_once" --ignored
 
     step "the README's first command"
     # With the compiler of the tests it finds everything built.
@@ -240,7 +248,7 @@ extended() {
 full() {
     prepare_as_root --full
     RUSTDOCFLAGS="-D warnings" in_background cargo doc --locked --workspace --no-deps --quiet --profile first-look
-    run_tests_without "${by_hand[*]}" $((($(nproc) * 3 + 1) / 2)) --include-ignored "${full_only[@]}"
+    run_tests_without "${by_hand[*]}" "$long_tests_at_once" --include-ignored "${full_only[@]}"
     step "the rest of the code's documentation"
     wait_for_background
     # These demand a rate of messages, so nothing runs beside them.
