@@ -142,7 +142,8 @@ fn a_node_that_stops_completes_its_copies() {
     let (mut farm, next_hop) = (Farm::formed(3), Farm::at(60, free_port()));
     farm.relay_to(next_hop);
     let promised = farm.fill(3, 20);
-    assert_eq!(farm.page(2, "/ok-to-stop"), (200, "ok\n".to_owned()));
+    // The copies of a new cluster can still move.
+    until(START, "n2 may stop", || (farm.page(2, "/ok-to-stop") == (200, "ok\n".to_owned())).then_some(()));
     let (shadow, ctl) = (farm.shadow_of(1), farm.ctl(2));
     farm.destroy(1);
     ctl.says("node ok-to-stop", 1, &["n2 is NOT ok to stop", "n1 does not answer"]);
