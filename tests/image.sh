@@ -19,8 +19,8 @@ clean_up() {
 }
 trap clean_up EXIT
 
-# Without Debian's package server, the index of manual pages, and large directories that the image does not use.
-tar -C "$machine" --exclude=./{etc/apt/sources.list,var/lib/man-db/auto-update} \
+# Without Debian's packages, and large directories that the image does not use.
+tar -C "$machine" --exclude=./{etc/apt/sources.list,srv/debian} \
     --exclude=./usr/{share/{doc,man,locale,groff,zoneinfo},lib/{python3\*,udev,\*/gconv}} -cf "$work/base.tar" .
 in_own_store import "$work/base.tar" localhost/debian
 in_own_store build --layers=false --isolation chroot --format docker --build-arg BASE=localhost/debian --tag posthouse \

@@ -8,7 +8,7 @@ posthouse:
     ansible_user: admin
     # The address of each machine in the cluster.
     posthouse_address: "{{ ansible_host }}"
-    posthouse_interface: eth0
+    posthouse_interface: ens192
     posthouse_shared_address: 10.20.0.25
     posthouse_shared_prefix: 24
     posthouse_domain: corp.example

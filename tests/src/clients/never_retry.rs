@@ -36,6 +36,10 @@ impl Failed {
 /// The results of all messages.
 #[derive(Default)]
 pub struct Tally {
+    /// Addresses of the devices, in place of those that [`Self::storm`] names.
+    pub sources: Vec<IpAddr>,
+    /// Keeps the messages of several tallies apart.
+    pub id_prefix: String,
     pub tried: AtomicUsize,
     pub ledger: Mutex<Ledger>,
     pub failed: Mutex<Vec<Failed>>,
@@ -69,9 +73,12 @@ impl Tally {
 
     fn send(&self, target: SocketAddr, from: Instant) {
         let number = self.tried.fetch_add(1, Ordering::SeqCst);
-        let id = format!("storm-{number}");
+        let id = format!("{}storm-{number}", self.id_prefix);
         let (first, second) = if target.ip().is_loopback() { (127, 0) } else { (10, 98) };
-        let source: IpAddr = [first, second, 31, 1 + (number % 250) as u8].into();
+        let source = match self.sources.len() {
+            0 => [first, second, 31, 1 + (number % 250) as u8].into(),
+            count => self.sources[number % count],
+        };
         let Visit { outcome, greeted } = Device { source, target }.visit(&id, "x@partner.example");
         let mut node = String::new();
         if let Some((banner, waited)) = greeted {

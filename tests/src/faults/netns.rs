@@ -17,8 +17,8 @@ use crate::wait::until;
 const NAMES: &str = "/run/netns";
 /// Test namespaces are named `phtest-PID-NUMBER-NAME`.
 const PREFIX: &str = "phtest-";
-/// The only interface of each machine besides loopback.
-pub const INTERFACE: &str = "eth0";
+/// The only interface of each machine besides loopback. Not `eth0`, which a program might assume.
+pub const INTERFACE: &str = "ens192";
 
 /// A command that runs in a network namespace, or in the current one for `None`. The program replaces the helper, so it
 /// keeps the process id and appears in the process list as if started directly.

@@ -5,6 +5,7 @@ mod console;
 mod delivery;
 mod durability;
 mod front;
+mod installed;
 mod moving_in;
 mod operations;
 mod receiving;

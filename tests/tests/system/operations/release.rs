@@ -5,11 +5,9 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use posthouse_tests::cluster::START;
-use posthouse_tests::faults::netns::inside;
-use posthouse_tests::machine::{MAIL_SERVER, Machine};
-use posthouse_tests::packages::{environment, with_version};
-use posthouse_tests::{Proc, binary, repository, until};
+use posthouse_tests::site::packages::{environment, with_version};
+use posthouse_tests::site::{MAIL_SERVER, Machine, OFFICE, Site};
+use posthouse_tests::{Proc, binary, repository};
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The release after it, with the same programs.
@@ -125,8 +123,8 @@ impl Releases {
         }
     }
 
-    /// Serves the repository at the address in docs/install.md, with a certificate that the machines trust.
-    pub(super) fn serve(&self, netns: &str, machines: &[Machine]) -> Proc {
+    /// Serves the repository at the address in docs/packages.md, with a certificate that the machines trust.
+    pub(super) fn serve(&self, site: &Site) -> Proc {
         self.run(
             "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout web.key -out web.crt \
                  -subj /CN=packages.corp.example -addext subjectAltName=DNS:packages.corp.example",
@@ -140,14 +138,13 @@ impl Releases {
         );
         std::fs::write(self.dir.join("nginx.conf"), config).unwrap();
         let args = ["-e", "stderr", "-p", self.dir.to_str().unwrap(), "-c", "nginx.conf"].map(str::to_owned);
-        let server = Proc::start_in(Some(netns), "web-server", &self.dir, Path::new("/usr/sbin/nginx"), &args);
-        for machine in machines {
+        let server =
+            Proc::start_in(Some(&site.lab.netns(OFFICE)), "web-server", &self.dir, Path::new("/usr/sbin/nginx"), &args);
+        for machine in site.machines() {
             machine.bring(&self.dir.join("web.crt"));
             machine.run("sudo tee --append /etc/ssl/certs/ca-certificates.crt <web.crt");
         }
-        until(START, "the web server listens", || {
-            inside(Some(netns), || std::net::TcpStream::connect((MAIL_SERVER, 443)).ok()).map(drop)
-        });
+        site.wait_for_port(MAIL_SERVER, 443);
         server
     }
 

@@ -1,38 +1,35 @@
 //! Runs the playbook of `deploy/ansible` over SSH, on three booted Debian machines.
 
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Instant;
 
-use posthouse_tests::cluster::START;
 use posthouse_tests::faults::netns::{in_namespace, run};
-use posthouse_tests::machine::{DIRECTORY, MAIL_SERVER, Machine, boot_site};
-use posthouse_tests::needs::skip;
-use posthouse_tests::packages::{build, with_version};
-use posthouse_tests::{Ability, Device, Outcome, needs, repository, until};
+use posthouse_tests::site::packages::{built, packages_in, with_version};
+use posthouse_tests::site::{Machine, OFFICE, SOON, Site};
+use posthouse_tests::{Outcome, needs, repository, until};
 
-use super::{arrived, start_mail_server, succeeds};
+use super::succeeds;
 use crate::console::site::blocks;
 
 #[test]
 #[ignore = "extended: boots machines"]
 fn the_playbook_installs_and_upgrades_a_cluster() {
-    needs!(Ability::Networks, "ansible-playbook", "ssh", "ssh-keygen");
-    let Some(directory) = std::env::var_os(DIRECTORY).filter(|directory| !directory.is_empty()) else {
-        return skip(&format!("needs a machine to boot: {DIRECTORY}=$(tests/machine.sh)"));
-    };
+    needs!("ansible-playbook", "ssh", "ssh-keygen");
+    let Some(mut site) = Site::start() else { return };
+    site.use_packages(Vec::new());
+    site.add_three_machines();
     let began = Instant::now();
-    let dir = tempfile::tempdir().unwrap();
-    let (root, example) = (dir.path(), dir.path().join("ansible"));
+    let (root, example) = (site.path(), site.path().join("ansible"));
     let text = |path: &Path| path.display().to_string();
     run("cp", &["-r", &text(&repository().join("deploy/ansible")), &text(&example)]);
     let offered = example.join("packages");
-    let packages = build(&offered);
-    let (lab, machines) = boot_site(Path::new(&directory), root);
-    let (office, key) = (lab.netns("office"), root.join("key"));
-    let _mail_server = start_mail_server(Some(&office), root, SocketAddr::new(MAIL_SERVER.parse().unwrap(), 25));
+    for package in built() {
+        run("install", &["-D", "-t", &text(&offered), &text(&package)]);
+    }
+    let (office, key) = (site.lab.netns(OFFICE), root.join("key"));
     run("ssh-keygen", &["-q", "-t", "ed25519", "-N", "", "-f", &text(&key)]);
-    for machine in &machines {
+    for machine in site.machines() {
         machine.bring(&root.join("key.pub"));
         machine.run("mkdir -m 700 .ssh; cp key.pub .ssh/authorized_keys; sudo systemctl start ssh");
     }
@@ -48,10 +45,8 @@ fn the_playbook_installs_and_upgrades_a_cluster() {
         said
     };
     let relays = |id: &str| {
-        let printer = Device::new("10.20.31.7", "10.20.0.25:25".parse().unwrap());
-        let is_accepted = || matches!(lab.at("office", || printer.send(id, "a@partner.example")), Outcome::Promised(_));
-        until(START, "the shared address accepts mail", || is_accepted().then_some(()));
-        until(START, "the message arrives", || arrived(&root.join("maildir")).contains(id).then_some(()));
+        until(SOON, "the virtual IP accepts mail", || matches!(site.scan(id), Outcome::Promised(_)).then_some(()));
+        site.all_arrive(&BTreeSet::from([id.to_owned()]));
     };
 
     play("");
@@ -60,15 +55,15 @@ fn the_playbook_installs_and_upgrades_a_cluster() {
     let again = play("--limit n1");
     assert!(again.contains(" changed=0 "), "{again}");
 
-    for package in &packages {
+    for package in &packages_in(&offered) {
         with_version(package, "99.0.0-1", &offered);
         std::fs::remove_file(package).unwrap();
     }
     play("");
     relays("second");
-    let times: Vec<[u64; 2]> = machines.iter().map(stop_and_start).collect();
+    let times: Vec<[u64; 2]> = site.machines().map(stop_and_start).collect();
     assert!(times.windows(2).all(|pair| pair[0][1] < pair[1][0]), "not one at a time: {times:?}");
-    for machine in &machines {
+    for machine in site.machines() {
         assert_eq!(machine.run("dpkg-query --show --showformat '${Version}' posthouse"), "99.0.0-1");
         let program = machine.run("sudo readlink /proc/$(systemctl show -P MainPID posthouse-node)/exe");
         assert_eq!(program.trim(), "/usr/bin/posthouse");

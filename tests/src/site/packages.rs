@@ -1,9 +1,11 @@
 //! Debian packages with the programs of this build.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::faults::netns::run;
+use crate::tools::cache;
 use crate::{binary, repository};
 
 /// Variables for `deploy/packages.sh`. With programs that are not optimised, compressing would take minutes, and so
@@ -20,14 +22,35 @@ pub fn environment() -> [(&'static str, &'static str); 6] {
     ]
 }
 
-/// Builds both packages into a directory.
-pub fn build(into: &Path) -> Vec<PathBuf> {
+/// Both packages. Tests share them until a program or a file of `deploy` changes.
+pub fn built() -> Vec<PathBuf> {
+    let store = cache().join("posthouse-test-packages");
+    std::fs::create_dir_all(&store).unwrap();
+    let lock = File::open(&store).unwrap();
+    lock.lock().unwrap();
+
+    let inputs = [binary("posthouse"), binary("posthousectl"), repository().join("deploy")];
+    let [node, ctl, deploy] = inputs.each_ref().map(|path| path.to_str().unwrap());
+    let digest = run("sh", &["-c", "find \"$@\" -type f -printf '%f %s %T@' | sha256sum", "sh", node, ctl, deploy]);
+    let dir = store.join(&digest[..12]);
+    if !dir.exists() {
+        // Another run may still use the packages of the last hour.
+        let prune = "find \"$0\" -mindepth 1 -maxdepth 1 -mmin +60 -exec rm -r {} +";
+        run("sh", &["-c", prune, store.to_str().unwrap()]);
+        let new = tempfile::tempdir_in(&store).unwrap();
+        build(new.path());
+        std::fs::rename(new.path(), &dir).unwrap();
+    }
+    run("touch", &[dir.to_str().unwrap()]);
+    packages_in(&dir)
+}
+
+fn build(into: &Path) {
     let mut command = Command::new("eatmydata");
     command.arg(repository().join("deploy/packages.sh")).arg("--out").arg(into);
     command.arg("--programs").arg(binary("posthouse").parent().unwrap());
     let output = command.envs(environment()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    packages_in(into)
 }
 
 /// Both packages in a directory.
