@@ -9,6 +9,7 @@ pub mod connector;
 pub mod devices;
 pub mod history;
 mod input_error;
+pub mod keepalived;
 pub mod messages;
 pub mod parse;
 pub mod preset;

@@ -9,6 +9,7 @@ pub mod config_file;
 pub mod csv_cell;
 pub mod durable_file;
 pub mod hosts;
+pub mod interfaces;
 pub mod join_section;
 pub mod log_output;
 pub mod shared_secret;

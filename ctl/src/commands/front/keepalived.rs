@@ -1,13 +1,13 @@
-//! `front render keepalived`: the keepalived configuration of one front, which moves the virtual address (VRRP). The
-//! text names all events that take the address away from a front; the others only lower its priority.
+//! `front render keepalived`: checks the flags for the files of keepalived, and finds the values that they leave out.
 
-use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
+use posthouse_client::keepalived::{Keepalived, configuration, drop_in, is_container, unicast};
 use posthouse_policy::advice::command;
 use posthouse_proto::v1::{Front, Setting};
+use posthouse_runtime::interfaces::{LocalAddress, has_interface};
 
 use super::word::check_word;
 use crate::error::{Exit, Failure, nearest};
@@ -15,19 +15,20 @@ use crate::error::{Exit, Failure, nearest};
 /// Flags of `front render keepalived`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
-  posthousectl front render keepalived --front front1 --vip 10.20.0.25/24 --interface eth0
-  posthousectl front render keepalived --front front1 --vip 10.20.0.25/24 --interface eth0 --unit
+  posthousectl front render keepalived
+  posthousectl front render keepalived --unit
+  posthousectl front render keepalived --front front1 --vip 10.20.0.25/24 --interface ens192
 
 Save the second one as /etc/systemd/system/keepalived.service.d/posthouse.conf")]
 pub(crate) struct KeepalivedArgs {
-    /// Name of the front; each has its own file
-    #[arg(long, value_name = "NAME")]
+    /// Name of the front; each has its own file [default: the front of this machine]
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     front: String,
-    /// Virtual address with its prefix length; repeat it for more
-    #[arg(long, value_name = "IP/LEN", required = true)]
+    /// Virtual IP; repeat it for more. On the front's machine it needs no prefix length [default: the setting virtual_addresses]
+    #[arg(long, value_name = "IP/LEN")]
     vip: Vec<String>,
-    /// Network interface for the virtual address
-    #[arg(long, value_name = "IF")]
+    /// Network interface for the virtual IP [default: the interface of the front's address]
+    #[arg(long, value_name = "IF", default_value = "", hide_default_value = true)]
     interface: String,
     /// Address of a front on this interface [default: the one from which it connects to nodes]
     #[arg(long, value_name = "NAME=IP")]
@@ -59,26 +60,74 @@ fn installed_program() -> PathBuf {
     PathBuf::from(if is_packaged { "/usr/bin/posthouse" } else { "/usr/local/bin/posthouse" })
 }
 
-/// systemd writes this file in containers: <https://systemd.io/CONTAINER_INTERFACE>.
-fn is_container() -> bool {
-    Path::new("/run/systemd/container").exists()
-}
-
 /// What an administrator must do when the number of fronts changes.
-pub(super) const ALL_FILES: &str = "! with keepalived, the file of each front names all others: after front add or front \
-                                    remove, write it again on all of them\n    posthousectl front render keepalived";
+pub(super) const ALL_FILES: &str = "! without posthouse setup, keepalived's file of each front names all others: after front add \
+                                    or front remove, write it again on all of them\n    posthousectl front render keepalived";
 
 impl KeepalivedArgs {
     /// Whether the systemd drop-in is wanted.
     pub(super) fn is_unit(&self) -> bool {
         self.unit
     }
-}
 
-/// The same for all fronts, so that a front that comes back does not take the address from another one.
-const PRIORITY: u8 = 100;
-/// How much a front that is not ready loses. It can still hold the address if no front is ready.
-const NOT_READY_WEIGHT: i16 = -50;
+    /// Adds what the flags leave out, from the cluster and from the addresses of this machine.
+    pub(super) fn completed(
+        mut self,
+        fronts: &[Front],
+        settings: &[Setting],
+        local: &[LocalAddress],
+    ) -> Result<Self, Failure> {
+        let named = fronts.iter().filter(|front| self.front.is_empty() || front.name == self.front);
+        let here = named.filter_map(|front| {
+            let address = address_of(front, &self).ok()?;
+            Some((front, local.iter().find(|local| local.network.addr() == address)?))
+        });
+        let here: Vec<_> = here.collect();
+
+        if self.vip.is_empty() {
+            self.vip = virtual_addresses(settings).unwrap_or_default().into_iter().map(str::to_owned).collect();
+        }
+        if self.vip.is_empty() {
+            let fix = "posthousectl settings set virtual_addresses=10.20.0.25";
+            return Err(Failure::usage("there is no virtual IP", "the setting is empty, and --vip is missing", fix));
+        }
+        let [(front, own)] = here[..] else {
+            if self.front.is_empty() || self.interface.is_empty() {
+                return Err(Failure::usage(
+                    "--front or --interface is missing",
+                    "this is not the machine of the front, or it has several fronts",
+                    "run the command on the front's machine, or add --front, --interface and --vip IP/LEN",
+                ));
+            }
+            return Ok(self);
+        };
+
+        self.front.clone_from(&front.name);
+        if self.interface.is_empty() {
+            self.interface.clone_from(&own.interface);
+        } else if !has_interface(&self.interface) {
+            return Err(Failure::usage(
+                format!("this machine has no interface {:?}", self.interface),
+                format!("keepalived would not start; the front's address is on {}", own.interface),
+                "leave --interface out",
+            ));
+        }
+        for vip in &mut self.vip {
+            let Ok(address) = vip.parse::<IpAddr>() else { continue };
+            let found =
+                local.iter().find(|local| local.interface == self.interface && local.network.contains(&address));
+            let Some(found) = found else {
+                return Err(Failure::usage(
+                    format!("{address} is in no network of {}", self.interface),
+                    format!("the front has {}", own.network),
+                    "choose an address of that network; or, if your routers send the address here, add --vip IP/LEN",
+                ));
+            };
+            *vip = format!("{address}/{}", found.network.prefix_len());
+        }
+        Ok(self)
+    }
+}
 
 /// The configuration, or the drop-in.
 ///
@@ -95,7 +144,7 @@ pub(crate) fn render(args: &KeepalivedArgs, fronts: &[Front]) -> Result<String, 
         check_word(flag, value)?;
     }
     if args.unit {
-        return Ok(drop_in(&args.interface, &vips));
+        return Ok(drop_in("posthousectl front render keepalived --unit", &args.interface, &vips));
     }
     let Some(own) = fronts.iter().find(|front| front.name == args.front) else {
         let near = nearest(&args.front, fronts.iter().map(|front| front.name.as_str()));
@@ -112,7 +161,7 @@ pub(crate) fn render(args: &KeepalivedArgs, fronts: &[Front]) -> Result<String, 
     let own_address = address_of(own, args)?;
     let mut peers = Vec::new();
     for front in fronts.iter().filter(|front| front.name != own.name) {
-        peers.push((front.name.as_str(), address_of(front, args)?));
+        peers.push(format!("{}    # {}", address_of(front, args)?, front.name));
     }
     if vips.iter().all(|vip| vip.contains(':') != own_address.is_ipv6()) {
         return Err(Failure::usage(
@@ -125,145 +174,25 @@ pub(crate) fn render(args: &KeepalivedArgs, fronts: &[Front]) -> Result<String, 
         ));
     }
     let http = own.http_address.parse().unwrap_or_else(|_| SocketAddr::from(([127, 0, 0, 1], 9190)));
-    Ok(configuration(args, own, own_address, &peers, http, &vips))
-}
-
-fn configuration(
-    args: &KeepalivedArgs,
-    own: &Front,
-    own_address: IpAddr,
-    peers: &[(&str, IpAddr)],
-    http: SocketAddr,
-    vips: &[String],
-) -> String {
-    let KeepalivedArgs { interface, virtual_router_id, posthouse, front_file, script_user, .. } = args;
-    let (posthouse, front_file) = (posthouse.display(), front_file.display());
-    let curl = format!("/usr/bin/curl --fail --silent --output /dev/null --max-time 1 http://{http}");
-    // The kernel reports processes to the first network namespace alone (connector.c).
-    let process = if args.container {
-        "# In a container, keepalived is not told when the process ends: the next check finds that out, within a second."
-            .to_owned()
-    } else {
-        format!(
-            "# If the process ends, the front gives up the address at once. The command line must start like this, also \
-             after an
-# upgrade (--takeover comes last).
-vrrp_track_process posthouse_front {{
-    process \"{posthouse}\" front --config {front_file}
-    param_match partial
-    quorum 1
-}}"
-        )
-    };
-    let mut text = format!(
-        "# keepalived for front {name}, written by: posthousectl front render keepalived. One file for each front.
-# Check it: keepalived -t -f THIS. Read its output; the exit code is not reliable.
-
-global_defs {{
-    router_id {name}
-    # Version 2 counts in whole seconds.
-    vrrp_version 3
-    enable_script_security
-    script_user {script_user}
-    # Repeat the announcement every 10 seconds, for switches that have forgotten it.
-    vrrp_garp_master_refresh 10
-    # Another front takes over after 0.3 seconds without advertisements, so keepalived needs a high priority.
-    vrrp_priority -20
-}}
-
-{process}
-
-# If the process hangs, the front gives up the address. keepalived runs scripts at most once a second.
-vrrp_script posthouse_livez {{
-    script \"{curl}/livez\"
-    interval 1
-    timeout 2
-    fall 1
-    rise 2
-}}
-
-# If the front is drained or has no healthy node, another front takes the address. This only lowers the priority: if no
-# front is ready, one of them still keeps the address.
-vrrp_script posthouse_readyz {{
-    script \"{curl}/readyz\"
-    interval 1
-    timeout 2
-    fall 1
-    rise 2
-    weight {NOT_READY_WEIGHT}
-}}
-
-vrrp_instance posthouse {{
-    state BACKUP
-    interface {interface}
-    virtual_router_id {virtual_router_id}
-    # The same on every front, so a front that comes back does not take the address from another one. nopreempt would
-    # also leave the address with a front that is not ready.
-    priority {PRIORITY}
-    advert_int 0.1
-    garp_master_delay 1
-",
-        name = own.name,
-    );
-    // With an empty list of peers keepalived would use multicast, which it does without these lines as well.
-    if !peers.is_empty() {
-        let _ = writeln!(text, "    unicast_src_ip {own_address}\n    unicast_peer {{");
-        for (name, address) in peers {
-            let _ = writeln!(text, "        {address}    # {name}");
-        }
-        text.push_str("    }\n");
-    }
-    // In the first list, keepalived ignores addresses of another family than unicast_src_ip.
-    let is_spoken = |vip: &&String| vip.contains(':') == own_address.is_ipv6();
-    let (spoken, others): (Vec<_>, Vec<_>) = vips.iter().partition(is_spoken);
-    for (block, vips) in [("virtual_ipaddress", spoken), ("virtual_ipaddress_excluded", others)] {
-        if vips.is_empty() {
-            continue;
-        }
-        let _ = writeln!(text, "    {block} {{");
-        for vip in vips {
-            let _ = writeln!(text, "        {vip} dev {interface}");
-        }
-        text.push_str("    }\n");
-    }
-    if !args.container {
-        text.push_str("    track_process {\n        posthouse_front\n    }\n");
-    }
-    text.push_str(
-        "    track_script {
-        posthouse_livez
-        posthouse_readyz
-    }
-}
-",
-    );
-    text
-}
-
-/// When keepalived is killed, its address stays on the machine although another front takes it over
-/// (acassen/keepalived issue 2361). systemd removes the address and restarts keepalived.
-fn drop_in(interface: &str, vips: &[String]) -> String {
-    let mut text = "# A drop-in for keepalived.service, written by: posthousectl front render keepalived --unit.
-# When keepalived is killed, its address stays on this machine although another front takes it over. This removes it.
-[Unit]
-StartLimitIntervalSec=0
-
-[Service]
-Restart=always
-RestartSec=1
-KillMode=control-group
-"
-    .to_owned();
-    for vip in vips {
-        let _ = writeln!(text, "ExecStopPost=-/sbin/ip address del {vip} dev {interface}");
-    }
-    text
+    Ok(configuration(&Keepalived {
+        writer: "posthousectl front render keepalived",
+        front: &own.name,
+        own_address,
+        http,
+        peers: &unicast(own_address, &peers),
+        vips: &vips,
+        interface: &args.interface,
+        virtual_router_id: args.virtual_router_id,
+        posthouse: &args.posthouse,
+        front_file: &args.front_file,
+        script_user: &args.script_user,
+        container: args.container,
+    }))
 }
 
 /// The command that adds missing virtual addresses to the cluster's settings, for `status` and the open-relay guard.
 pub(crate) fn unknown_addresses(args: &KeepalivedArgs, settings: &[Setting]) -> Option<String> {
-    let known = settings.iter().find(|setting| setting.key == "virtual_addresses")?;
-    let known: Vec<&str> = known.value.split(',').filter(|word| !word.is_empty()).collect();
+    let known = virtual_addresses(settings)?;
     let asked: Vec<&str> = args.vip.iter().filter_map(|text| Some(text.split_once('/')?.0)).collect();
     let missing = asked.iter().filter(|address| !known.contains(address)).count();
     (missing > 0).then(|| {
@@ -274,6 +203,11 @@ pub(crate) fn unknown_addresses(args: &KeepalivedArgs, settings: &[Setting]) -> 
             command!("posthousectl settings set", format!("virtual_addresses={}", all.join(",")))
         )
     })
+}
+
+fn virtual_addresses(settings: &[Setting]) -> Option<Vec<&str>> {
+    let setting = settings.iter().find(|setting| setting.key == "virtual_addresses")?;
+    Some(setting.value.split(',').filter(|word| !word.is_empty()).collect())
 }
 
 fn vip(text: &str) -> Result<String, Failure> {
@@ -337,6 +271,25 @@ mod tests {
         assert!(text.contains("unicast_src_ip 10.20.0.22\n"), "{text}");
         assert!(text.contains("        10.20.0.21    # f1\n") && !text.contains("10.20.0.22    # f2"), "{text}");
         assert!(text.contains("http://127.0.0.1:9190/livez"), "{text}");
+    }
+
+    #[test]
+    fn the_machine_gives_front_interface_and_prefix() {
+        let fronts = [front("f1", "10.20.0.21"), front("f2", "10.20.0.22")];
+        let settings = [Setting { key: "virtual_addresses".into(), value: "10.20.1.25".into(), ..Setting::default() }];
+        let local = [LocalAddress { interface: "ens192".into(), network: "10.20.0.22/23".parse().unwrap() }];
+        let completed = |line: &str| Asked::parse_from(line.split(' ')).args.completed(&fronts, &settings, &local);
+        let text = render(&completed("keepalived").unwrap(), &fronts).unwrap();
+        assert!(text.contains("router_id f2\n") && text.contains("10.20.1.25/23 dev ens192\n"), "{text}");
+        for (line, cause) in [
+            ("keepalived --interface absent0", "is on ens192"),
+            ("keepalived --vip 10.20.2.25", "in no network of ens192"),
+            ("keepalived --front f1", "--interface is missing"),
+        ] {
+            let said = completed(line).unwrap_err().render(crate::output::Format::Table);
+            assert!(said.contains(cause), "{said}");
+        }
+        assert!(completed("keepalived --front f1 --interface absent0 --vip 10.20.0.25/24").is_ok());
     }
 
     #[test]

@@ -158,11 +158,13 @@ pub(crate) async fn run(command: FrontCommand, console: &Console) -> Result<Exit
             let fronts = fronts(&mut client).await?.fronts;
             let text = match command {
                 RenderCommand::Keepalived(args) => {
+                    let settings = super::settings::settings(&mut client).await?;
+                    let local = posthouse_runtime::interfaces::local_addresses().unwrap_or_default();
+                    let args = args.completed(&fronts, &settings.settings, &local)?;
                     let text = keepalived::render(&args, &fronts)?;
                     if !args.is_unit() {
                         output::note(keepalived::ALL_FILES);
                     }
-                    let settings = super::settings::settings(&mut client).await?;
                     if let Some(note) = keepalived::unknown_addresses(&args, &settings.settings) {
                         output::note(&note);
                     }
