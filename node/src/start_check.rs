@@ -54,7 +54,7 @@ pub(crate) fn trust_anchors(config: &NodeConfig) -> Result<(), String> {
 /// # Errors
 /// When one cannot be used.
 pub(crate) fn secrets(join: Option<&JoinSection>) -> Result<(), String> {
-    join.map_or(Ok(()), JoinSection::check_secrets).map_err(|(key, cause)| format!("{key}: {cause}"))
+    join.map_or(Ok(()), JoinSection::check_files).map_err(|(key, cause)| format!("{key}: {cause}"))
 }
 
 /// As [`secrets`], but a member starts all the same: it needs no secret for mail.

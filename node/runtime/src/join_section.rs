@@ -6,9 +6,11 @@ use serde::Deserialize;
 
 use crate::config_file::{is_host_and_port, is_name};
 use crate::shared_secret::Secret;
+use crate::text_file::{self, Foreign};
 
 /// Most addresses that a machine asks.
 pub const JOIN_ADDRESSES_MAX: usize = 64;
+const DISCOVER_FILE_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -22,6 +24,9 @@ pub struct JoinSection {
     /// Cluster ports of further nodes. A name stands for all of its addresses.
     #[serde(default)]
     pub discover: Vec<String>,
+    /// A file with further entries for `discover`, a line each. Read at each use.
+    #[serde(default)]
+    pub discover_file: Option<PathBuf>,
     /// Nodes only: the secret that admits fronts.
     #[serde(default)]
     pub front_secret_file: Option<PathBuf>,
@@ -72,11 +77,38 @@ impl JoinSection {
         }
     }
 
-    /// Reads all secrets.
+    /// `discover`, and the entries of `discover_file` that the section does not have.
     ///
     /// # Errors
-    /// When one is weak, cannot be read, or would give a front or script the rights of a node.
-    pub fn check_secrets(&self) -> Result<(), Mistake> {
+    /// When the file cannot be used. It may name a member, so no decision is made without it.
+    pub fn further_addresses(&self) -> Result<Vec<String>, String> {
+        let mut addresses = self.discover.clone();
+        let Some(path) = &self.discover_file else { return Ok(addresses) };
+        let file = path.display();
+        let text = text_file::read(path, DISCOVER_FILE_BYTES_MAX, Foreign::Refused);
+        let text = text.map_err(|error| format!("{file} cannot be read: {error}"))?;
+
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+            let is_known = self.founders.iter().chain(&addresses).any(|known| known == line);
+            if line.is_empty() || line.starts_with('#') || is_known {
+                continue;
+            }
+            if !is_host_and_port(line) {
+                return Err(format!("{file}:{number}: the line is not HOST:PORT, such as 10.20.0.11:7180"));
+            }
+            if addresses.len() == JOIN_ADDRESSES_MAX {
+                return Err(format!("{file} and join.discover have more than {JOIN_ADDRESSES_MAX} addresses"));
+            }
+            addresses.push(line.to_owned());
+        }
+        Ok(addresses)
+    }
+
+    /// Reads all secrets, and `discover_file`.
+    ///
+    /// # Errors
+    /// When a file cannot be read, or a secret is weak or would give a front or script the rights of a node.
+    pub fn check_files(&self) -> Result<(), Mistake> {
         let mut seen: Vec<(&str, Secret)> = Vec::new();
         for (key, file) in self.files() {
             let secrets = Secret::read(file).map_err(|cause| (key, cause))?;
@@ -85,7 +117,7 @@ impl JoinSection {
             }
             seen.extend(secrets.into_iter().map(|secret| (key, secret)));
         }
-        Ok(())
+        self.further_addresses().map(drop).map_err(|cause| ("join.discover_file", cause))
     }
 
     fn files(&self) -> impl Iterator<Item = (&'static str, &PathBuf)> {

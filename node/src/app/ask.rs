@@ -39,12 +39,16 @@ pub(super) struct Asker<'a> {
     /// Its id as a member; 0 if it is none.
     node_id: u64,
     secrets: Vec<Secret>,
+    /// What is asked besides the founders.
+    pub(super) further: Vec<String>,
 }
 
 impl<'a> Asker<'a> {
     pub(super) async fn new(join: &'a JoinSection, kind: MachineKind, name: &'a str) -> Result<Self, String> {
-        let file = join.secret_file.clone();
-        Ok(Self { join, kind, name, node_id: 0, secrets: run_blocking(move || Secret::read(&file)).await? })
+        let section = join.clone();
+        let (secrets, further) =
+            run_blocking(move || (Secret::read(&section.secret_file), section.further_addresses())).await;
+        Ok(Self { join, kind, name, node_id: 0, secrets: secrets?, further: further? })
     }
 
     /// Also asks whether the member with this id was removed.
@@ -194,6 +198,7 @@ mod tests {
             name: "n1",
             node_id: 0,
             secrets: vec![Secret::of_hash("secret")],
+            further: Vec::new(),
         };
         assert_eq!(asker.ask(&address).await.unwrap_err(), "its answer does not prove the secret");
     }

@@ -370,7 +370,7 @@ impl Front {
     async fn try_to_join(&self, join: &JoinSection) -> Result<(), (String, Duration)> {
         let asker = Asker::new(join, MachineKind::Front, &self.config.front.name).await;
         let asker = asker.map_err(|reason| (reason, ASK_INTERVAL))?;
-        let addresses = || join.founders.iter().chain(&join.discover);
+        let addresses = || join.founders.iter().chain(&asker.further);
         let answers = join_all(addresses().map(|address| asker.ask(address))).await;
         let mut reasons = Vec::new();
         for (address, answer) in addresses().zip(answers) {

@@ -216,7 +216,7 @@ impl Node {
 async fn survey(asker: &Asker<'_>, join: &JoinSection) -> Vec<Asked> {
     let ask = async |address: String, source| Asked { answer: asker.ask(&address).await.map(answer), address, source };
     let founders = join_all(join.founders.iter().map(|address| ask(address.clone(), Source::Founder)));
-    let further = join_all(join.discover.iter().map(|name| async {
+    let further = join_all(asker.further.iter().map(|name| async {
         match addresses_of(name).await {
             Ok(addresses) => join_all(addresses.into_iter().map(|address| ask(address, Source::Discover))).await,
             Err(cause) => vec![Asked { address: name.clone(), source: Source::Discover, answer: Err(cause) }],
