@@ -29,6 +29,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "posthouse/v1/console.proto",
         "posthouse/v1/raft.proto",
         "posthouse/v1/front.proto",
+        "posthouse/v1/machine.proto",
         "posthouse/v1/peer.proto",
         "posthouse/v1/shadow.proto",
     ];

@@ -27,3 +27,6 @@ pub const SUDO_METADATA: &str = "posthouse-sudo-user";
 
 /// Begins a token, so that it is recognised in a file that was published by mistake.
 pub const TOKEN_PREFIX: &str = "PHT1-";
+
+/// Metadata of the error with which a node that has a quorum refuses a removed front.
+pub const FRONT_IS_REMOVED: &str = "posthouse-front-is-removed";

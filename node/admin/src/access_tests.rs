@@ -131,10 +131,12 @@ async fn answers(channel: Channel, name: &str) -> [Answer; 7] {
     ]
 }
 
-/// The answer of the two services that admit the same callers.
+/// The answer of the services that admit the same callers.
 async fn for_members(channel: Channel) -> Answer {
     let pulled =
         answer(v1::journals_client::JournalsClient::new(channel.clone()).pull(v1::PullRequest::default()).await);
+    let mut new_machine = v1::new_machine_client::NewMachineClient::new(channel.clone());
+    assert_eq!(answer(new_machine.join_secrets(v1::JoinSecretsRequest {}).await), pulled);
     assert_eq!(answer(CountsClient::new(channel).tell(v1::CountsReport::default()).await), pulled);
     pulled
 }
@@ -293,6 +295,7 @@ impl Member {
             .add_service(CountsService::server(&Counts::new(), context.raft.view()))
             .add_service(JournalService::server(&context.journal))
             .add_service(AdminServer::new(service.clone()))
+            .add_service(crate::NewMachineService::server(Arc::clone(&slot), None))
             .add_service(JoinServer::new(JoinService::new(Arc::clone(&slot))))
             .add_service(FrontLinkServer::new(FrontLinkService::new(slot, readiness, scope.clone())));
         let identities = Arc::clone(&context.identities);

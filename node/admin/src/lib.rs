@@ -37,7 +37,8 @@ pub use cluster::front_link::{FrontLinkService, PushedReadiness, ReadinessWatch}
 pub use cluster::fronts::FrontReports;
 pub use cluster::handed_over::note_handed_over;
 pub use cluster::join::JoinService;
-pub use cluster::local::{Lifecycle, LocalService};
+pub use cluster::local::{ExchangePeers, Lifecycle, LocalService};
+pub use cluster::new_machine::NewMachineService;
 pub use cluster::safety::Restoration;
 pub use context::{Context, ContextSlot};
 pub use problem::carried;

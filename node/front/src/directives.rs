@@ -10,6 +10,7 @@ use tracing::{error, info};
 
 use super::dial::Outward;
 use crate::lifecycle::idle::is_here;
+use crate::peers::Peers;
 use crate::proxy_protocol::FrontKey;
 use crate::shutdown::run_blocking;
 
@@ -23,6 +24,7 @@ pub(super) struct ClusterDirectives {
     keep_key: KeepKey,
     newest: Mutex<Newest>,
     draining: watch::Sender<bool>,
+    pub(super) peers: Peers,
 }
 
 #[derive(Default)]
@@ -36,7 +38,14 @@ struct Newest {
 
 impl ClusterDirectives {
     pub(super) fn new(front: String, outward: Arc<Outward>, keep_key: KeepKey) -> Self {
-        Self { front, outward, keep_key, newest: Mutex::default(), draining: watch::Sender::new(false) }
+        Self {
+            front,
+            outward,
+            keep_key,
+            newest: Mutex::default(),
+            draining: watch::Sender::new(false),
+            peers: Peers::default(),
+        }
     }
 
     fn newest(&self) -> std::sync::MutexGuard<'_, Newest> {
@@ -66,6 +75,7 @@ impl ClusterDirectives {
 
     /// Applies a view that a node sent.
     pub(super) async fn take(&self, view: &FrontView) {
+        self.peers.handle_view(view);
         let Some(key) = self.sift(view) else { return };
         let (kept, keep_key) = (key.clone(), Arc::clone(&self.keep_key));
         // Stored before use, because after a crash the nodes may have retired the old key.

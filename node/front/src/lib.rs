@@ -10,6 +10,7 @@ mod dial;
 mod directives;
 mod lifecycle;
 pub mod metrics_names;
+mod peers;
 mod proxy;
 mod status;
 mod tasks;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use posthouse_proto::v1::{FrontReport, WatchRequest};
+use posthouse_proto::v1::{FrontReport, PeersReply, PeersRequest, WatchRequest};
 use posthouse_runtime::tick::tick;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -192,6 +193,12 @@ impl FrontHandle {
         backends::watch::node_addresses(&self.shared.pool.known().borrow())
     }
 
+    /// Notes which peers keepalived has, and returns which it should have.
+    #[must_use]
+    pub fn exchange_peers(&self, request: PeersRequest) -> PeersReply {
+        self.shared.directives.peers.exchange(request)
+    }
+
     /// Bound addresses with their service ports.
     #[must_use]
     pub fn listeners(&self) -> Vec<(SocketAddr, u16)> {
@@ -260,7 +267,15 @@ impl Front {
         let handle = FrontHandle { shared: Arc::new(shared) };
         let reporting = handle.clone();
         let trusting = Arc::clone(&dial);
-        let report = Arc::new(move || FrontReport { trust: trusting.trust(), ..reporting.status().report() });
+        let report = Arc::new(move || {
+            let listed = reporting.shared.directives.peers.listed();
+            FrontReport {
+                trust: trusting.trust(),
+                follows_peers: listed.is_some(),
+                vrrp_peers: listed.unwrap_or_default(),
+                ..reporting.status().report()
+            }
+        });
         let silence = backends::watch::SILENCE;
         let watching = Arc::new(Watching { pool, dial, seeds, request, silence, directives, report, is_succeeded });
         Ok(Self { config, watching, outward, sockets, workers, sessions, handle })

@@ -125,7 +125,7 @@ impl FrontStatus {
             listeners: listeners.collect(),
             backends: backends.collect(),
             virtual_addresses: self.virtual_addresses.clone(),
-            trust: String::new(),
+            ..v1::FrontReport::default()
         }
     }
 

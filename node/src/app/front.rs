@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use metrics_exporter_prometheus::PrometheusHandle;
-use posthouse_admin::{Lifecycle, LocalService, failure, http::Pages};
+use posthouse_admin::{ExchangePeers, Lifecycle, LocalService, failure, http::Pages};
 use posthouse_core::pki::{Identity, IdentityRole};
 use posthouse_core::rpc::{bind_local, serve_local};
 use posthouse_core::tls::Dialer;
@@ -17,7 +17,7 @@ use posthouse_front::{
 };
 use posthouse_policy::state::MachineKind;
 use posthouse_proto::problem::{Exit, code};
-use posthouse_proto::v1::{self, local_server::LocalServer};
+use posthouse_proto::v1::{self, front_peers_server::FrontPeersServer, local_server::LocalServer};
 use posthouse_runtime::hosts::Hosts;
 use posthouse_runtime::join_section::JoinSection;
 use posthouse_runtime::shutdown::{Scope, run_blocking};
@@ -115,7 +115,9 @@ pub async fn run_front(
     // Ends when a successor serves, because then that one answers for the front.
     let answering = edges.child();
     let own_uid = rustix::process::geteuid().as_raw();
-    let router = Server::builder().add_service(LocalServer::new(LocalService::new(Arc::clone(&front), own_uid)));
+    let service = Arc::new(LocalService::new(Arc::clone(&front), own_uid, edges.clone()));
+    let router = Server::builder().add_service(LocalServer::from_arc(Arc::clone(&service)));
+    let router = router.add_service(FrontPeersServer::from_arc(service));
     let pages = pages(&front, metrics);
     let (accepting, connections) = (answering.clone(), edges.clone());
     let answer: Answering = Box::new(move || {
@@ -349,6 +351,12 @@ impl Lifecycle for Front {
             ));
         }
         self.keep_identity(bootstrap::ask_to_join(&request.token, &["front"], self.join_request()).await?).await
+    }
+}
+
+impl ExchangePeers for Front {
+    fn exchange_peers(&self, request: v1::PeersRequest) -> v1::PeersReply {
+        self.running.get().map(|handle| handle.exchange_peers(request)).unwrap_or_default()
     }
 }
 

@@ -11,6 +11,7 @@ use posthouse_core::rpc::{host_of, peer};
 use posthouse_policy::state::{
     Change, ClusterState, Command, FrontMember, KeyHolder, MemberState, Outcome, Refusal, SecretName, StateView,
 };
+use posthouse_proto::FRONT_IS_REMOVED;
 use posthouse_proto::problem::Exit;
 use posthouse_proto::v1::{self, front_link_server::FrontLink};
 use posthouse_runtime::clock::now_ms;
@@ -19,6 +20,7 @@ use posthouse_runtime::tick::tick;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use crate::context::{Context, ContextSlot};
@@ -79,13 +81,18 @@ impl FrontLink for FrontLinkService {
         let view = context.view();
         let front = view.state.fronts.get(name).filter(|found| found.value.has_key(&info.key));
         let Some(front) = front.map(|found| found.value.clone()) else {
-            return Err(status(problem(
+            let mut refusal = status(problem(
                 Exit::NotPermitted,
                 "PH-FRONT-001",
                 format!("front \"{name}\" is not a member"),
                 "it was removed from the cluster",
                 "to join it again: posthousectl cluster join-token create --role front",
-            )));
+            ));
+            // Without a quorum, this node may only have missed that the front has joined.
+            if self.readiness.borrow().has_leader {
+                refusal.metadata_mut().insert(FRONT_IS_REMOVED, MetadataValue::from_static("true"));
+            }
+            return Err(refusal);
         };
         let (sender, receiver) = mpsc::channel(VIEWS_MAX);
         let said = request.into_inner();
@@ -300,7 +307,9 @@ fn front_view(view: &StateView, node: &str, said: PushedReadiness) -> v1::FrontV
             weight: member.weight,
         }
     });
+    let front_addresses = view.state.fronts.values().filter_map(|found| found.value.source_addresses.first());
     v1::FrontView {
+        front_addresses: front_addresses.map(ToString::to_string).collect(),
         cluster_id: view.state.facts.as_ref().map(|facts| facts.id.clone()).unwrap_or_default(),
         revision: view.revision,
         backends: backends.collect(),

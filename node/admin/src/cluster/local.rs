@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use posthouse_core::pki::{PeerIdentity, PeerInfo};
 use posthouse_core::rpc::peer;
-use posthouse_proto::v1::{self, local_server::Local};
+use posthouse_proto::v1::{self, front_peers_server::FrontPeers, local_server::Local};
+use posthouse_runtime::shutdown::Scope;
+use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
 use crate::problem::reject;
@@ -23,16 +25,34 @@ pub trait Lifecycle: Send + Sync + 'static {
     fn deliver_alone(&self) -> Result<(), Status>;
 }
 
+/// What a front answers the service that keeps keepalived's peers current.
+pub trait ExchangePeers {
+    fn exchange_peers(&self, request: v1::PeersRequest) -> v1::PeersReply;
+}
+
 pub struct LocalService<L> {
     lifecycle: Arc<L>,
     own_uid: u32,
+    scope: Scope,
 }
 
 impl<L: Lifecycle> LocalService<L> {
     /// Only root and `own_uid` may use the service.
     #[must_use]
-    pub fn new(lifecycle: Arc<L>, own_uid: u32) -> Self {
-        Self { lifecycle, own_uid }
+    pub fn new(lifecycle: Arc<L>, own_uid: u32, scope: Scope) -> Self {
+        Self { lifecycle, own_uid, scope }
+    }
+
+    /// Finishes `work` also if the caller is killed. Half of a join leaves a voter that never answers.
+    async fn finish<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, Status>> + Send + 'static,
+    ) -> Result<Response<T>, Status> {
+        let (sender, receiver) = oneshot::channel();
+        self.scope.spawn_until_ended(async move {
+            let _ = sender.send(work.await);
+        });
+        receiver.await.map_err(|_| Status::unavailable("the process is stopping"))?.map(Response::new)
     }
 
     fn open<T>(&self, request: &Request<T>) -> Result<(), Status> {
@@ -63,7 +83,8 @@ impl<L: Lifecycle> Local for LocalService<L> {
         request: Request<v1::InitClusterRequest>,
     ) -> Result<Response<v1::InitClusterReply>, Status> {
         self.open(&request)?;
-        self.lifecycle.init(request.into_inner()).await.map(Response::new)
+        let lifecycle = Arc::clone(&self.lifecycle);
+        self.finish(async move { lifecycle.init(request.into_inner()).await }).await
     }
 
     async fn join_cluster(
@@ -71,7 +92,8 @@ impl<L: Lifecycle> Local for LocalService<L> {
         request: Request<v1::JoinClusterRequest>,
     ) -> Result<Response<v1::JoinClusterReply>, Status> {
         self.open(&request)?;
-        self.lifecycle.join(request.into_inner()).await.map(Response::new)
+        let lifecycle = Arc::clone(&self.lifecycle);
+        self.finish(async move { lifecycle.join(request.into_inner()).await }).await
     }
 
     async fn leave_cluster(
@@ -98,5 +120,13 @@ impl<L: Lifecycle> Local for LocalService<L> {
         self.open(&request)?;
         self.lifecycle.deliver_alone()?;
         Ok(Response::new(self.lifecycle.local_status()))
+    }
+}
+
+#[tonic::async_trait]
+impl<L: Lifecycle + ExchangePeers> FrontPeers for LocalService<L> {
+    async fn exchange(&self, request: Request<v1::PeersRequest>) -> Result<Response<v1::PeersReply>, Status> {
+        self.open(&request)?;
+        Ok(Response::new(self.lifecycle.exchange_peers(request.into_inner())))
     }
 }

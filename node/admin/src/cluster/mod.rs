@@ -11,6 +11,7 @@ pub(super) mod handed_over;
 pub(super) mod join;
 pub(super) mod local;
 pub(super) mod members;
+pub(super) mod new_machine;
 pub(super) mod safety;
 pub(super) mod upgrade;
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use posthouse_admin::{AdminService, Context, FrontLinkService, FrontReports, JoinService, console};
+use posthouse_admin::{AdminService, Context, FrontLinkService, FrontReports, JoinService, NewMachineService, console};
 use posthouse_core::config::{ConsoleSection, NodeConfig, ProtocolLogFormat};
 use posthouse_core::counts::{Counts, CountsService, Quotas};
 use posthouse_core::directory::Directories;
@@ -371,6 +371,7 @@ impl Node {
             .add_service(JournalService::server(&context.journal))
             .add_service(delivery.shadows.server())
             .add_service(JoinServer::new(JoinService::new(Arc::clone(&self.slot))))
+            .add_service(NewMachineService::server(Arc::clone(&self.slot), self.config.join.clone()))
             .add_service(FormationServer::new(self.formation.clone()))
             .add_service(FrontLinkServer::new(FrontLinkService::new(
                 Arc::clone(&self.slot),

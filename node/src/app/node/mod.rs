@@ -180,7 +180,8 @@ async fn run_once(
         facts: Arc::default(),
         own_uid: rustix::process::geteuid().as_raw(),
     });
-    let router = Server::builder().add_service(LocalServer::new(LocalService::new(Arc::clone(&node), node.own_uid)));
+    let service = LocalService::new(Arc::clone(&node), node.own_uid, edges.clone());
+    let router = Server::builder().add_service(LocalServer::new(service));
     let joining = Arc::downgrade(&node);
     let waits = move || joining.upgrade()?.facts.lock().unwrap_or_else(PoisonError::into_inner).waits_to_join.clone();
     serve_local(local, AdminService::new(Arc::clone(&node.slot)).joining(waits).add_to(router), &edges);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use posthouse_proto::FRONT_IS_REMOVED;
 use posthouse_proto::v1::front_link_client::FrontLinkClient;
 use posthouse_proto::v1::{FrontReport, FrontView, WatchRequest};
 use posthouse_runtime::durable_file::{self, Access};
@@ -198,7 +199,12 @@ async fn watch_once(watching: &Watching, node: &str, address: &str) -> (bool, St
     let open = client.watch(request);
     let mut stream = match timeout(FIRST_VIEW_TIMEOUT, open).await {
         Ok(Ok(response)) => response.into_inner(),
-        Ok(Err(status)) => return (false, status.to_string()),
+        Ok(Err(status)) => {
+            if status.metadata().contains_key(FRONT_IS_REMOVED) {
+                watching.directives.peers.handle_refusal();
+            }
+            return (false, status.to_string());
+        }
         Err(_) => return (false, "no answer".to_owned()),
     };
     let mut had_view = false;

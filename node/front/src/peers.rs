@@ -1,0 +1,117 @@
+//! Passes the addresses of all fronts and nodes to the service `posthouse-peers`, and what keepalived lists back to the
+//! cluster. Only nodes with a quorum count, so without a quorum the service keeps its last lists.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use posthouse_proto::v1::{FrontView, PeersReply, PeersRequest};
+use tokio::time::Instant;
+
+/// Eight heartbeats of a node.
+const VIEW_VALID: Duration = Duration::from_secs(2);
+/// The service asks once a second.
+const LISTED_VALID: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(crate) struct Peers(Mutex<Inner>);
+
+#[derive(Default)]
+struct Inner {
+    revision: u64,
+    /// The lists of the newest view.
+    lists: PeersReply,
+    viewed_at: Option<Instant>,
+    /// Whether a refusal came after that view.
+    is_refused: bool,
+    listed: Option<(Vec<String>, Instant)>,
+}
+
+impl Peers {
+    pub(crate) fn handle_view(&self, view: &FrontView) {
+        let mut inner = self.inner();
+        // A cluster that was recovered may go on from a lower revision, so an old view does not count against it.
+        if !view.has_leader || view.revision < inner.revision && inner.is_fresh() {
+            return;
+        }
+        inner.revision = view.revision;
+        inner.viewed_at = Some(Instant::now());
+        inner.is_refused = false;
+        // Nodes before 0.5.0 send no fronts.
+        if !view.front_addresses.is_empty() {
+            inner.lists.front_addresses.clone_from(&view.front_addresses);
+            inner.lists.node_addresses = view.backends.iter().map(|node| node.rpc_address.clone()).collect();
+        }
+    }
+
+    /// A node with a quorum does not have this front. A node that is catching up says so too, while others send views.
+    pub(crate) fn handle_refusal(&self) {
+        self.inner().is_refused = true;
+    }
+
+    pub(crate) fn exchange(&self, request: PeersRequest) -> PeersReply {
+        let mut inner = self.inner();
+        inner.listed = request.is_in_use.then(|| (request.listed, Instant::now()));
+        if inner.is_fresh() {
+            inner.lists.clone()
+        } else {
+            PeersReply { is_removed: inner.is_refused, ..PeersReply::default() }
+        }
+    }
+
+    /// The peers of keepalived; `None` if no service keeps them current.
+    pub(crate) fn listed(&self) -> Option<Vec<String>> {
+        let (listed, at) = self.inner().listed.clone()?;
+        (at.elapsed() < LISTED_VALID).then_some(listed)
+    }
+
+    fn inner(&self) -> MutexGuard<'_, Inner> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Inner {
+    fn is_fresh(&self) -> bool {
+        self.viewed_at.is_some_and(|at| at.elapsed() < VIEW_VALID)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn view(revision: u64, has_leader: bool, front: &str) -> FrontView {
+        FrontView { revision, has_leader, front_addresses: vec![front.to_owned()], ..FrontView::default() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_newest_view_with_a_quorum_counts() {
+        let peers = Peers::default();
+        let fronts = || peers.exchange(PeersRequest::default()).front_addresses;
+        peers.handle_view(&view(5, true, "10.0.0.5"));
+        peers.handle_view(&view(4, true, "10.0.0.4"));
+        peers.handle_view(&view(6, false, "10.0.0.6"));
+        peers.handle_view(&FrontView { front_addresses: Vec::new(), ..view(5, true, "") });
+        assert_eq!(fronts(), ["10.0.0.5"]);
+
+        tokio::time::advance(VIEW_VALID).await;
+        assert_eq!(peers.exchange(PeersRequest::default()), PeersReply::default());
+        peers.handle_view(&view(3, true, "10.0.0.3"));
+        assert_eq!(fronts(), ["10.0.0.3"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_counts_when_no_view_follows() {
+        let peers = Peers::default();
+        let is_removed = || peers.exchange(PeersRequest::default()).is_removed;
+        peers.handle_view(&view(5, true, "10.0.0.5"));
+        peers.handle_refusal();
+        assert!(!is_removed());
+
+        tokio::time::advance(VIEW_VALID).await;
+        peers.handle_view(&view(5, false, "10.0.0.5"));
+        assert!(is_removed());
+        peers.handle_view(&view(6, true, "10.0.0.5"));
+        tokio::time::advance(VIEW_VALID).await;
+        assert!(!is_removed());
+    }
+}
