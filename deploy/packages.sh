@@ -77,6 +77,8 @@ for name in posthouse posthousectl; do
 done
 for name in node front; do
     install -D -m 644 "$root/deploy/$name.example.toml" "$tree/usr/share/doc/posthouse/examples/$name.toml"
+done
+for name in node front peers; do
     # Packages have their programs in /usr/bin.
     mkdir -p "$tree/usr/lib/systemd/system"
     sed 's,/usr/local/bin/,/usr/bin/,' "$root/deploy/posthouse-$name.service" \
@@ -87,7 +89,7 @@ install -D -m 644 -t "$tree/usr/share/doc/posthouse/examples/monitoring" "$root"
 # ---- .deb ---------------------------------------------------------------------------------------------------------
 cp -r "$root/deploy/debian" "$root/CHANGELOG.md" "$source/"
 MAINTAINER=$maintainer perl -pi -e 's/\@MAINTAINER\@/$ENV{MAINTAINER}/' "$source/debian/control"
-for name in node front; do
+for name in node front peers; do
     mv "$tree/usr/lib/systemd/system/posthouse-$name.service" "$source/debian/posthouse.posthouse-$name.service"
 done
 cat >"$source/debian/changelog" <<END
@@ -105,7 +107,7 @@ mv "$work"/*.deb "$work"/*.changes "$work"/*.buildinfo "$out/"
 
 # ---- .rpm ---------------------------------------------------------------------------------------------------------
 if $rpm; then
-    for name in node front; do
+    for name in node front peers; do
         cp "$source/debian/posthouse.posthouse-$name.service" "$tree/usr/lib/systemd/system/posthouse-$name.service"
     done
     mv "$tree/usr/share/zsh/vendor-completions" "$tree/usr/share/zsh/site-functions"

@@ -9,13 +9,12 @@ Summary:    Highly available SMTP relay for printers, scanners and applications
 License:    Apache-2.0
 Requires(pre): shadow-utils
 Requires:   ca-certificates
-Recommends: posthousectl
-Suggests:   keepalived
+Recommends: curl, iproute, keepalived, posthousectl
 
 %description
 All devices send to one address. One of several nodes accepts each message,
-writes it to disk, answers 250 and delivers it. No service is started until it
-has a configuration file.
+writes it to disk, answers 250 and delivers it. No service is started until you
+run "posthouse setup".
 
 %package -n posthousectl
 Summary:    Command line for administrators of Posthouse
@@ -38,6 +37,7 @@ if [ -d /run/systemd/system ]; then
     # A running front changes to the new program without refusing a connection. Nodes are restarted one by one, by hand.
     if [ "$1" -gt 1 ]; then
         systemctl try-reload-or-restart posthouse-front.service || :
+        systemctl --no-block try-restart posthouse-peers.service || :
         ! systemctl --quiet is-active posthouse-node.service ||
             echo "posthouse: the node still runs its earlier version. On one machine at a time: systemctl restart posthouse-node"
     fi
@@ -45,7 +45,7 @@ fi
 
 %preun
 if [ "$1" -eq 0 ] && [ -d /run/systemd/system ]; then
-    systemctl disable --now posthouse-front.service posthouse-node.service || :
+    systemctl disable --now posthouse-peers.service posthouse-front.service posthouse-node.service || :
 fi
 
 %postun

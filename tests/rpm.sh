@@ -39,7 +39,8 @@ expect 'owners and modes' 'root:posthouse 750 /etc/posthouse
 root:root 755 /usr/bin/posthouse
 root:root 755 /usr/bin/posthousectl
 root:root 644 /usr/lib/systemd/system/posthouse-front.service
-root:root 644 /usr/lib/systemd/system/posthouse-node.service' \
+root:root 644 /usr/lib/systemd/system/posthouse-node.service
+root:root 644 /usr/lib/systemd/system/posthouse-peers.service' \
     "$(in_root sh -c "stat -c '%U:%G %a %n' /etc/posthouse /usr/bin/posthouse* /usr/lib/systemd/system/posthouse-*")"
 for program in posthouse posthousectl; do in_root "$program" --version; done
 
@@ -59,6 +60,7 @@ mapfile -t files < <(find "$work/newer" -name '*.rpm')
 run_rpm --nodeps --upgrade "${files[@]}"
 expect_asked 'daemon-reload
 try-reload-or-restart posthouse-front.service
+--no-block try-restart posthouse-peers.service
 --quiet is-active posthouse-node.service
 daemon-reload'
 expect 'the user after an upgrade' "$user" "$(in_root id posthouse)"
@@ -66,7 +68,7 @@ expect 'the packages after an upgrade' "posthouse $version-99
 posthousectl $version-99" "$(run_rpm --query --all --queryformat '%{NAME} %{VERSION}-%{RELEASE}\n' | sort)"
 
 run_rpm --nodeps --erase posthouse posthousectl
-expect_asked 'disable --now posthouse-front.service posthouse-node.service
+expect_asked 'disable --now posthouse-peers.service posthouse-front.service posthouse-node.service
 daemon-reload'
 expect 'what is left' '/etc/posthouse
 /var/lib/posthouse' "$(in_root find /etc /usr /var -xdev -name '*posthouse*' | sort)"

@@ -7,6 +7,7 @@ compile_error!("the feature `simulation` is for tests/simulation only: this prog
 mod health_check;
 #[cfg(test)]
 mod manual_tests;
+mod setup;
 mod start_check;
 
 use std::io::Write;
@@ -23,6 +24,7 @@ use posthouse_front::FrontConfig;
 use posthouse_import::upload;
 use posthouse_node::app;
 use posthouse_node::sink::{SinkConfig, run as run_sink};
+use posthouse_policy::advice::command;
 use posthouse_runtime::shutdown::Scope;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
@@ -58,6 +60,11 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
+    /// Make this machine a node and front: check it, write the files, and start the services
+    Setup(setup::SetupArgs),
+    /// Keep the lists of peers current; the service posthouse-peers runs this
+    #[command(hide = true)]
+    FollowPeers,
     /// Run a relay node: receive, spool, deliver
     Node {
         /// The node file (see deploy/node.example.toml)
@@ -118,6 +125,12 @@ enum Command {
         /// File with its passphrase
         #[arg(long, value_name = "FILE")]
         passphrase_file: PathBuf,
+        /// Without a node file: the name of the node [default: the host name]
+        #[arg(long, value_parser = setup::parse_name)]
+        name: Option<String>,
+        /// Without a node file: this machine's address in the cluster [default: its only address]
+        #[arg(long, value_name = "IP")]
+        address: Option<std::net::IpAddr>,
     },
     /// Read a node or front file, say what is wrong with it, and start nothing
     CheckConfig {
@@ -155,7 +168,9 @@ fn main() -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err((code, message)) => {
-            eprintln!("error  {message}");
+            if !message.is_empty() {
+                eprintln!("error  {message}");
+            }
             ExitCode::from(code)
         }
     }
@@ -165,8 +180,20 @@ fn usage(error: impl ToString) -> (u8, String) {
     (EX_USAGE, error.to_string())
 }
 
+/// The error has the exit code, and what is left to print.
 fn run(command: Command) -> Result<(), (u8, String)> {
     match command {
+        Command::Setup(args) => {
+            let runtime = Builder::new_current_thread().enable_all().build();
+            match runtime.map_err(|error| (EX_SOFTWARE, error.to_string()))?.block_on(setup::run(args)) {
+                0 => Ok(()),
+                code => Err((code, String::new())),
+            }
+        }
+        Command::FollowPeers => {
+            telemetry::start_logging(&LogSection::default()).map_err(usage)?;
+            serve(Builder::new_current_thread(), setup::peers::follow)
+        }
         Command::CheckConfig { config, front: false } => {
             let node = NodeConfig::load(&config).map_err(usage)?;
             start_check::trust_anchors(&node).map_err(usage)?;
@@ -210,10 +237,24 @@ fn run(command: Command) -> Result<(), (u8, String)> {
             print!("{}", text.map_err(|error| (EX_SOFTWARE, error.to_string()))?);
             Ok(())
         }
-        Command::Restore { config, backup, passphrase_file } => {
-            let config = NodeConfig::load(&config).map_err(usage)?;
+        Command::Restore { config, backup, passphrase_file, name, address } => {
+            let (config, next) = if setup::restore::is_missing(&config) {
+                let next = match &name {
+                    Some(name) => command!("sudo posthouse setup --name", name),
+                    None => command!("sudo posthouse setup"),
+                };
+                let config = setup::restore::future_config(name, address).map_err(|error| {
+                    eprintln!("{error}");
+                    usage("")
+                })?;
+                (config, Some(next))
+            } else if name.is_some() || address.is_some() {
+                return Err(usage("--name and --address are only for a machine without a node file"));
+            } else {
+                (NodeConfig::load(&config).map_err(usage)?, None)
+            };
             let text = app::read_passphrase(&passphrase_file)
-                .and_then(|passphrase| app::restore(&config, &backup, &passphrase));
+                .and_then(|passphrase| app::restore(&config, &backup, &passphrase, next));
             print!("{}", text.map_err(|error| (EX_SOFTWARE, error.to_string()))?);
             Ok(())
         }

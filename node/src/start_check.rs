@@ -86,19 +86,20 @@ fn sockets(config: &NodeConfig) -> Vec<(&'static str, SocketAddr)> {
     sockets
 }
 
-/// Binds the sockets and closes them again. They never listen, so that no client is connected.
+/// Binds a socket and closes it again. It never listens, so that no client is connected.
+pub(crate) fn try_bind(address: SocketAddr) -> io::Result<()> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    // Old connections in TIME_WAIT do not matter, and a listening program does.
+    socket.set_reuse_address(true)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
+    socket.bind(&address.into())
+}
+
 fn bind(sockets: &[(&'static str, SocketAddr)]) -> Result<(), AppError> {
-    let bind = |address: SocketAddr| -> io::Result<()> {
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
-        // Old connections in TIME_WAIT do not matter, and a listening program does.
-        socket.set_reuse_address(true)?;
-        if address.is_ipv6() {
-            socket.set_only_v6(true)?;
-        }
-        socket.bind(&address.into())
-    };
     sockets.iter().try_for_each(|&(what, address)| {
-        bind(address).map_err(|source| AppError::Bind { what, address: address.to_string(), source })
+        try_bind(address).map_err(|source| AppError::Bind { what, address: address.to_string(), source })
     })
 }
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use posthouse_core::config::NodeConfig;
 use posthouse_core::pki::{Authority, CA_KEY_CONTEXT, DataKey, Identity, IdentityRole, Redacted, chain_public_key};
 use posthouse_core::raft::{LogPosition, Salvaged, decode_backup, salvage, write_rebuilt};
-use posthouse_policy::advice::command;
+use posthouse_policy::advice::{CommandLine, command};
 use posthouse_policy::backup::{BackupHeader, open};
 use posthouse_policy::state::{AuditRecord, ClusterState, Member, MemberRole, MemberState};
 use posthouse_runtime::clock::{now_ms, rfc3339};
@@ -212,10 +212,16 @@ fn finish_interrupted(dir: &Path) -> Result<(), AppError> {
 }
 
 /// Starts a new cluster from a backup, with this machine as its first node. Returns the text for the administrator.
+/// `setup` is the next command on a machine that has no node file yet.
 ///
 /// # Errors
 /// When the machine belongs to a cluster, its node is running, or the backup cannot be opened.
-pub fn restore(config: &NodeConfig, backup: &Path, passphrase: &str) -> Result<String, AppError> {
+pub fn restore(
+    config: &NodeConfig,
+    backup: &Path,
+    passphrase: &str,
+    setup: Option<CommandLine>,
+) -> Result<String, AppError> {
     let dir = &config.node.data_dir;
     super::node::make_data_dir(dir)?;
     if Identity::load(dir)?.is_some() {
@@ -271,14 +277,15 @@ pub fn restore(config: &NodeConfig, backup: &Path, passphrase: &str) -> Result<S
     replace_raft(dir, identity.node_id, &rebuilt, position)?;
     identity.save(dir)?;
     give_back(dir)?;
-    Ok(restored(&identity, &header, &rebuilt))
+    Ok(restored(&identity, &header, &rebuilt, setup))
 }
 
-fn restored(identity: &Identity, header: &BackupHeader, state: &ClusterState) -> String {
+fn restored(identity: &Identity, header: &BackupHeader, state: &ClusterState, setup: Option<CommandLine>) -> String {
+    let next = setup.unwrap_or_else(|| command!("sudo systemctl start posthouse-node"));
     format!(
         "{} is now the only node of cluster \"{}\", with the configuration of {} (revision {})\n\
          {}\
-         Next   sudo systemctl start posthouse-node\n\
+         Next   {next}\n\
          Contexts of administrators work again with: {} …\n\
          Join more machines with: posthousectl cluster join-token create. Fronts look for the nodes where they were: if\n\
          this one has a new address, join them again, too.\n",

@@ -307,6 +307,16 @@ async fn create_token(args: CreateArgs, console: &Console) -> Result<Exit, Failu
         short_time(&reply.expires_at),
         reply.command
     );
+    if !matches!(args.role, JoinRole::Front) {
+        let setup = command!("sudo posthouse setup --join", reply.token).to_string();
+        deed.more = format!(
+            "for {who}, until {}; shown once. On a new machine with the packages:\n\n  {setup}\n\n\
+             On a machine whose node file you have written yourself:\n\n  {}\n",
+            short_time(&reply.expires_at),
+            reply.command
+        );
+        deed.extra.insert("setup_command".to_owned(), Value::String(setup));
+    }
     deed.instead = args.print_command.then(|| format!("{}\n", reply.command));
     let written = WriteReply { revision: reply.revision, changed: true, ..WriteReply::default() };
     finish(console, &mut client, &args.write, written, deed).await

@@ -1,4 +1,6 @@
 //! Posthouse as it is shipped, on the booted machines of [`posthouse_tests::site`].
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-pub(crate) mod by_hand;
+mod by_hand;
+mod growing;
+mod setup;

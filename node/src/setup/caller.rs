@@ -1,0 +1,107 @@
+//! The end of the setup: a context for the person who called it, and what to do next.
+
+use posthouse_policy::advice::{CommandLine, command};
+use posthouse_proto::v1;
+
+use super::error::{Obstacle, Result};
+use super::local::{Process, options};
+use super::machine::Machine;
+use super::system;
+use super::terminal::{Report, print};
+
+/// The administrator that a new cluster has.
+const FIRST_ADMINISTRATOR: &str = "admin";
+/// With the first machine they are three, of which one may fail.
+const FURTHER_MACHINES: u32 = 2;
+
+pub(super) async fn finish(machine: &mut Machine, node: &mut Process, report: &Report) -> Result<()> {
+    // Root has the local socket.
+    let login = std::env::var("SUDO_USER").ok().filter(|login| !login.is_empty() && login != "root");
+    if let Some(login) = &login {
+        give_context(login, machine, node, report).await?;
+    }
+    machine.is_founding = false;
+    machine.save()?;
+
+    let status = node.status().await?;
+    if status.members.len() > 1 {
+        let answering = status.members.iter().filter(|member| member.reachable).count();
+        report.verified(format!("{answering} of {} nodes answer; {} may fail", status.members.len(), status.may_lose));
+        if status.voters == 2 {
+            print("\nAdd the third machine: with two, the cluster needs both for any change.");
+        }
+        return Ok(());
+    }
+
+    let request = v1::CreateJoinTokenRequest { uses: FURTHER_MACHINES, options: options(), ..Default::default() };
+    let token = node.admin.create_join_token(request).await?.into_inner().token;
+    let join = command!("sudo posthouse setup --join", token);
+    print(format!(
+        "\nThis machine works alone. So that one may fail, run this on two more, within an hour:\n\n  {join}"
+    ));
+
+    let request =
+        v1::CreateConsoleLinkRequest { user: FIRST_ADMINISTRATOR.to_owned(), options: options(), ..Default::default() };
+    match node.admin.create_console_link(request).await {
+        Ok(link) => print(format!(
+            "\nFinish in the browser. The link works once, within 5 minutes:\n\n  {}\n\nFor a new link: {}",
+            link.into_inner().url,
+            command!("sudo posthousectl console --user", FIRST_ADMINISTRATOR)
+        )),
+        // That administrator may have been removed since.
+        Err(_) => print("\nFor a link to the console: sudo posthousectl console --user NAME"),
+    }
+    Ok(())
+}
+
+/// `posthousectl` writes the context as that user, so root writes nothing into a home directory.
+async fn give_context(login: &str, machine: &Machine, node: &mut Process, report: &Report) -> Result<()> {
+    let ctl = |words: CommandLine| command!("runuser --user", login, "-- posthousectl").typed(words.arguments());
+    let context = &machine.cluster;
+    let mut problem = None;
+    if system::output(&ctl(command!("context show", context))).await.is_err() {
+        let text = new_context(login, machine, node).await?;
+        match system::output_for(&ctl(command!("context add", context, "--from-file -")), &text).await {
+            Ok(_) => report.changed(format!("gave {login} the context {context}: posthousectl needs no sudo")),
+            Err(cause) => problem = Some(format!("{login} has no context, and needs sudo for posthousectl\n{cause}")),
+        }
+    } else if let Err(cause) = system::output(&ctl(command!("--context", context, "front list"))).await {
+        let remove = command!("posthousectl context remove", context);
+        problem = Some(format!(
+            "the context {context} of {login} does not work. For a new context: {remove}, and repeat the setup\n{cause}"
+        ));
+    }
+    problem.iter().for_each(|problem| report.warn(problem));
+    Ok(())
+}
+
+/// Issues a certificate, and returns a file as `user add` writes it.
+async fn new_context(login: &str, machine: &Machine, node: &mut Process) -> Result<String> {
+    // A person has one certificate, so each machine's account is a person of its own.
+    let plain: String =
+        login.chars().map(|c| if c.is_ascii_alphanumeric() || "._".contains(c) { c } else { '-' }).collect();
+    let name = if machine.is_founding { FIRST_ADMINISTRATOR.to_owned() } else { format!("{plain}@{}", machine.name) };
+    let people = node.admin.list_administrators(v1::ListRequest::default()).await?.into_inner().administrators;
+    let create = people.iter().all(|person| person.name != name);
+    let role = if create { "admin".to_owned() } else { String::new() };
+    let request = v1::PutAdministratorRequest {
+        name,
+        create,
+        role,
+        new_certificate: true,
+        options: options(),
+        ..Default::default()
+    };
+    let issued = node.admin.put_administrator(request).await?.into_inner();
+
+    let context = serde_json::json!({
+        "cluster": issued.cluster,
+        "endpoints": [machine.cluster_socket()],
+        "members": issued.endpoints,
+        "ca": issued.ca_pem,
+        "cert": issued.cert_pem,
+        "key": issued.key_pem,
+    });
+    let file = toml::to_string(&serde_json::json!({ "contexts": { "new": context } }));
+    Ok(file.map_err(|error| Obstacle::new("no context can be made", error, "use sudo posthousectl"))?)
+}

@@ -1,0 +1,195 @@
+//! What setup has decided about this machine and how far it got, and the node and front files that follow from that. The
+//! record lies outside the data directory, so a member without its volume is still known as a member.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use ipnet::IpNet;
+use posthouse_core::config::NodeConfig;
+use posthouse_front::FrontConfig;
+use serde::{Deserialize, Serialize};
+
+use super::args::FRONT_PREFIX;
+use super::error::{Obstacle, Result};
+use super::files::{self, FRONT_FILE, FRONT_SECRET, NODE_FILE, NODE_LIST, NODE_SECRET, RECORD};
+
+pub(super) const NODE_DATA: &str = "/var/lib/posthouse";
+pub(super) const FRONT_DATA: &str = "/var/lib/posthouse-front";
+pub(super) const CLUSTER_PORT: u16 = 7180;
+pub(super) const CONSOLE_PORT: u16 = 8443;
+/// The front's port of each service, and the node's.
+pub(super) const SMTP_PORTS: [(u16, u16); 3] = [(25, 2525), (587, 2587), (465, 2465)];
+
+/// The content of `setup.json`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Machine {
+    pub name: String,
+    pub fqdn: String,
+    pub address: IpAddr,
+    pub cluster: String,
+    /// Empty until the first machine has created the cluster.
+    pub cluster_id: String,
+    pub smtp_name: Option<String>,
+    /// `None`: those of the cluster, which only the running node can name.
+    pub virtual_ips: Option<VirtualIps>,
+    /// The node and front files are not setup's, so it only looks after keepalived.
+    pub is_by_hand: bool,
+    /// It creates the cluster, and has not yet given the caller the first administrator.
+    pub is_founding: bool,
+    pub is_member: bool,
+    /// Its secrets are those of the cluster, and no longer the random secrets with which the node first starts.
+    pub has_secrets: bool,
+    /// The node whose place it takes, until that node's front is removed too.
+    pub replaces: Option<Replaced>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct VirtualIps {
+    pub interface: String,
+    /// Empty: the machine runs no keepalived.
+    pub networks: Vec<IpNet>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Replaced {
+    pub name: String,
+    pub address: Option<IpAddr>,
+}
+
+impl Machine {
+    pub(super) fn new(name: String, fqdn: String, address: IpAddr) -> Self {
+        Self {
+            name,
+            fqdn,
+            address,
+            cluster: String::new(),
+            cluster_id: String::new(),
+            smtp_name: None,
+            virtual_ips: None,
+            is_by_hand: false,
+            is_founding: false,
+            is_member: false,
+            has_secrets: false,
+            replaces: None,
+        }
+    }
+
+    pub(super) fn load() -> Result<Option<Self>> {
+        let parsed = files::read(RECORD)?.map(|text| serde_json::from_str(&text)).transpose();
+        Ok(parsed.map_err(|error| Obstacle::of_file(Path::new(RECORD), error))?)
+    }
+
+    pub(super) fn save(&self) -> Result<()> {
+        let text = serde_json::to_string_pretty(self).map_err(|error| Obstacle::of_file(Path::new(RECORD), error))?;
+        files::write(RECORD, &(text + "\n")).map(drop)
+    }
+
+    pub(super) fn vips(&self) -> Vec<IpAddr> {
+        self.virtual_ips.iter().flat_map(|vips| &vips.networks).map(IpNet::addr).collect()
+    }
+
+    /// Where devices and browsers connect.
+    pub(super) fn public_address(&self) -> IpAddr {
+        let vip = self.vips().into_iter().find(|vip| vip.is_ipv4() == self.address.is_ipv4());
+        vip.unwrap_or(self.address)
+    }
+
+    pub(super) fn cluster_socket(&self) -> SocketAddr {
+        SocketAddr::new(self.address, CLUSTER_PORT)
+    }
+
+    pub(super) fn console_socket(&self) -> SocketAddr {
+        SocketAddr::new(any_address(self.address), CONSOLE_PORT)
+    }
+
+    /// The sockets that other machines of the cluster connect to.
+    pub(super) fn node_sockets(&self) -> Vec<SocketAddr> {
+        let smtp = SMTP_PORTS.map(|(_, port)| SocketAddr::new(self.address, port));
+        [self.cluster_socket()].into_iter().chain(smtp).collect()
+    }
+
+    pub(super) fn front_sockets(&self) -> Vec<SocketAddr> {
+        let mut addresses: Vec<IpAddr> = self.vips().into_iter().chain([self.address]).map(any_address).collect();
+        addresses.sort();
+        addresses.dedup();
+        addresses.into_iter().flat_map(|address| SMTP_PORTS.map(|(port, _)| SocketAddr::new(address, port))).collect()
+    }
+
+    pub(super) fn node_file(&self) -> String {
+        let Self { name, fqdn, cluster, .. } = self;
+        let own = self.cluster_socket();
+        let console = self.console_socket();
+        let smtp = SMTP_PORTS.map(|(service, port)| {
+            format!("\n[[smtp]]\nlisten = \"{}\"\nservice_port = {service}\n", SocketAddr::new(self.address, port))
+        });
+        format!(
+            r#"# You may edit this file: docs/node-file.md. Setup keeps your changes.
+
+[node]
+name = "{name}"
+fqdn = "{fqdn}"
+data_dir = "{NODE_DATA}"
+socket = "/run/posthouse/node.sock"
+
+[cluster]
+listen = "{own}"
+
+[console]
+listen = "{console}"
+
+[join]
+cluster = "{cluster}"
+secret_file = "{NODE_SECRET}"
+front_secret_file = "{FRONT_SECRET}"
+founders = ["{own}"]
+discover_file = "{NODE_LIST}"
+# Without its data, this node joins the others or waits. It never creates a second cluster.
+cluster_exists = true
+{}"#,
+            smtp.concat()
+        )
+    }
+
+    pub(super) fn front_file(&self) -> String {
+        let Self { name, address, cluster, .. } = self;
+        let own = self.cluster_socket();
+        let sockets = self.front_sockets().into_iter();
+        let listen: String = sockets.map(|socket| format!("\n[[listen]]\naddress = \"{socket}\"\n")).collect();
+        format!(
+            r#"# You may edit this file: docs/front-file.md. Setup keeps your changes.
+
+[front]
+name = "{FRONT_PREFIX}{name}"
+data_dir = "{FRONT_DATA}"
+socket = "/run/posthouse/front.sock"
+dial_from = "{address}"
+
+[join]
+cluster = "{cluster}"
+secret_file = "{FRONT_SECRET}"
+founders = ["{own}"]
+discover_file = "{NODE_LIST}"
+{listen}"#
+        )
+    }
+}
+
+/// The node file as it is on disk, with what an administrator has changed.
+pub(super) fn node_config() -> Result<NodeConfig> {
+    let config = NodeConfig::load(Path::new(NODE_FILE));
+    Ok(config.map_err(|error| Obstacle::new("the node file is not valid", error, "correct it: docs/node-file.md"))?)
+}
+
+pub(super) fn front_config() -> Result<FrontConfig> {
+    let config = FrontConfig::load(Path::new(FRONT_FILE));
+    Ok(config.map_err(|error| Obstacle::new("the front file is not valid", error, "correct it: docs/front-file.md"))?)
+}
+
+pub(super) fn data_directory() -> Result<PathBuf> {
+    if Path::new(NODE_FILE).exists() { Ok(node_config()?.node.data_dir) } else { Ok(NODE_DATA.into()) }
+}
+
+/// The address that stands for all addresses of the same IP version.
+pub(super) fn any_address(like: IpAddr) -> IpAddr {
+    if like.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
+}

@@ -1,0 +1,238 @@
+//! The service `posthouse-peers`: keeps keepalived's peers and the addresses of `[join]` like the cluster's, and stops
+//! keepalived on a machine whose front was removed. It runs as root and asks only the front of its machine. Of the answer
+//! it writes nothing but addresses that it has parsed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use posthouse_client::keepalived::unicast;
+use posthouse_front::tell_serving;
+use posthouse_proto::v1::{PeersReply, PeersRequest, front_peers_client::FrontPeersClient};
+use posthouse_runtime::interfaces::is_machine_address;
+use posthouse_runtime::join_section::JOIN_ADDRESSES_MAX;
+use posthouse_runtime::shutdown::Scope;
+use tokio::time::{Instant, sleep};
+
+use super::error::{Obstacle, Result, SetupError};
+use super::files::{self, KEEPALIVED_FILE, NODE_LIST, PEER_LIST};
+use super::machine::{Machine, front_config};
+use super::system::{self, KEEPALIVED_UNIT};
+use super::{args, local};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long keepalived waits at a boot for the cluster's list. Then it starts with the last list.
+const START_WAIT: Duration = Duration::from_secs(10);
+/// A removed front stays a peer this long. Without advertisements it would take the virtual IP before it stops.
+const REMOVED_STAYS: Duration = Duration::from_secs(60);
+const HEADER: &str = "# The service posthouse-peers replaces this file when the cluster changes.\n";
+/// These files note what is left to do, also for the next process of this service.
+const MUST_RELOAD: &str = "/run/posthouse-peers/must-reload";
+const HAS_STOPPED: &str = "/run/posthouse-peers/has-stopped";
+
+/// Runs until `scope` ends.
+pub(crate) async fn follow(scope: Scope) -> std::result::Result<(), SetupError> {
+    let mut follower =
+        Follower { own: own_address()?, socket: front_config()?.front.socket(), absent_since: BTreeMap::new() };
+    let began = Instant::now();
+    let mut is_starting = true;
+    let mut last_error = None;
+    loop {
+        let mut round = follower.round().await;
+        if is_starting && (matches!(round, Ok(true)) || began.elapsed() > START_WAIT) {
+            is_starting = false;
+            tell_serving();
+        }
+        // systemd makes a job of keepalived wait until this service has started.
+        if !is_starting {
+            round = reload().await.and(round);
+        }
+        let error = round.err().map(|error| error.to_string());
+        if let Some(error) = error.as_ref().filter(|error| Some(*error) != last_error.as_ref()) {
+            tracing::warn!(error, "the lists of peers stay as they are");
+        }
+        last_error = error;
+        tokio::select! {
+            () = scope.ended() => return Ok(()),
+            () = sleep(INTERVAL) => {}
+        }
+    }
+}
+
+struct Follower {
+    own: IpAddr,
+    socket: PathBuf,
+    /// Peers that the cluster no longer has.
+    absent_since: BTreeMap<IpAddr, Instant>,
+}
+
+impl Follower {
+    /// Returns whether a node with a quorum has answered.
+    async fn round(&mut self) -> Result<bool> {
+        let before = files::read(PEER_LIST)?.unwrap_or_default();
+        let listed = listed_fronts(&before);
+        let reply = self.exchange(&listed).await?;
+        if reply.is_removed {
+            return stop_keepalived().await.map(|()| true);
+        }
+        if reply.front_addresses.is_empty() {
+            return Ok(false);
+        }
+        // The machine may have got another address.
+        if !reply.front_addresses.contains(&self.own.to_string()) {
+            self.own = own_address()?;
+        }
+
+        let peers = self.with_removed(checked_fronts(&reply.front_addresses, self.own), &listed, Instant::now());
+        let peers: Vec<String> = peers.iter().map(ToString::to_string).collect();
+        let text = format!("{HEADER}{}", unicast(self.own, &peers));
+        if text != before {
+            files::write(MUST_RELOAD, "")?;
+            files::write(PEER_LIST, &text)?;
+            tracing::info!(peers = peers.join(" "), "wrote the peers of keepalived");
+        }
+        files::write(NODE_LIST, &node_list(&reply.node_addresses))?;
+        resume_keepalived().await.map(|()| true)
+    }
+
+    async fn exchange(&self, listed: &BTreeSet<IpAddr>) -> Result<PeersReply> {
+        let is_in_use = files::read(KEEPALIVED_FILE)?.is_none_or(|text| files::includes_peer_list(&text));
+        let listed =
+            if Path::new(MUST_RELOAD).exists() { Vec::new() } else { listed.iter().map(ToString::to_string).collect() };
+        // A new connection each time: after a reload of the front, an open connection would stay with its old process.
+        let mut front = FrontPeersClient::new(local::channel(self.socket.clone(), CALL_TIMEOUT));
+        let reply = front.exchange(PeersRequest { is_in_use, listed }).await;
+        let silent =
+            |cause: &str| Obstacle::new("the front does not answer", cause, "sudo systemctl status posthouse-front");
+        Ok(reply.map_err(|status| silent(status.message()))?.into_inner())
+    }
+
+    /// Adds the listed peers that have left the cluster a short time ago.
+    fn with_removed(
+        &mut self,
+        mut fronts: BTreeSet<IpAddr>,
+        listed: &BTreeSet<IpAddr>,
+        now: Instant,
+    ) -> BTreeSet<IpAddr> {
+        let absent = listed.difference(&fronts).filter(|peer| **peer != self.own).take(JOIN_ADDRESSES_MAX);
+        self.absent_since = absent.map(|peer| (*peer, self.absent_since.get(peer).copied().unwrap_or(now))).collect();
+        fronts
+            .extend(self.absent_since.iter().filter(|(_, since)| now - **since < REMOVED_STAYS).map(|(peer, _)| *peer));
+        fronts
+    }
+}
+
+/// The peers in the text of [`PEER_LIST`].
+pub(super) fn listed_fronts(text: &str) -> BTreeSet<IpAddr> {
+    files::words(text).filter_map(|words| words[0].parse().ok()).collect()
+}
+
+/// The addresses that can be peers of `own`.
+pub(super) fn checked_fronts(addresses: &[String], own: IpAddr) -> BTreeSet<IpAddr> {
+    let parsed = addresses.iter().filter_map(|text| text.parse::<IpAddr>().ok());
+    parsed
+        .filter(|peer| *peer != own && peer.is_ipv4() == own.is_ipv4() && is_machine_address(*peer))
+        .take(JOIN_ADDRESSES_MAX)
+        .collect()
+}
+
+fn node_list(addresses: &[String]) -> String {
+    let checked = addresses.iter().filter_map(|text| match text.parse::<SocketAddr>() {
+        Ok(socket) => is_machine_address(socket.ip()).then(|| format!("{socket}\n")),
+        Err(_) => {
+            let (host, port) = text.split_once(':')?;
+            Some(format!("{}:{}\n", args::host_name(host).ok()?, port.parse::<u16>().ok()?))
+        }
+    });
+    format!("{HEADER}{}", checked.take(JOIN_ADDRESSES_MAX).collect::<String>())
+}
+
+fn own_address() -> Result<IpAddr> {
+    let machine = Machine::load()?
+        .ok_or_else(|| Obstacle::new("this machine is not set up", "it has no setup.json", "sudo posthouse setup"))?;
+    Ok(front_config()?.front.dial_from.unwrap_or(machine.address))
+}
+
+/// A keepalived with another file may serve something else.
+fn is_keepalived_ours() -> Result<bool> {
+    Ok(files::read(KEEPALIVED_FILE)?.is_some_and(|text| files::includes_peer_list(&text)))
+}
+
+async fn reload() -> Result<()> {
+    if !Path::new(MUST_RELOAD).exists() {
+        return Ok(());
+    }
+    if is_keepalived_ours()? {
+        system::systemctl("try-reload-or-restart", KEEPALIVED_UNIT).await?;
+    }
+    remove(MUST_RELOAD)
+}
+
+async fn stop_keepalived() -> Result<()> {
+    // The first time also without a running keepalived, whose start may be waiting for this service.
+    let is_stopped = Path::new(HAS_STOPPED).exists() && !system::is_active(KEEPALIVED_UNIT).await;
+    if is_stopped || !is_keepalived_ours()? {
+        return Ok(());
+    }
+    tracing::warn!("the cluster has removed this front: keepalived is stopped");
+    files::write(HAS_STOPPED, "")?;
+    system::systemctl("stop --no-block", KEEPALIVED_UNIT).await
+}
+
+async fn resume_keepalived() -> Result<()> {
+    if !Path::new(HAS_STOPPED).exists() {
+        return Ok(());
+    }
+    if system::is_enabled(KEEPALIVED_UNIT).await {
+        // Until the other fronts list this machine again.
+        sleep(INTERVAL * 3).await;
+        tracing::info!("the cluster has this front again: keepalived is started");
+        system::systemctl("start --no-block", KEEPALIVED_UNIT).await?;
+    }
+    remove(HAS_STOPPED)
+}
+
+fn remove(path: &str) -> Result<()> {
+    Ok(std::fs::remove_file(path).map_err(|error| Obstacle::of_file(Path::new(path), error))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_addresses_are_written() {
+        let own = "10.0.0.1".parse().unwrap();
+        let hosts = [
+            "10.0.0.2",
+            "10.0.0.3\n}\nnotify /tmp/x",
+            "10.0.0.4 # x",
+            "127.0.0.1",
+            "224.0.0.18",
+            "0.0.0.0",
+            "fd00::1",
+            "${X}",
+            "",
+        ];
+        let fronts = checked_fronts(&hosts.map(str::to_owned), own);
+        assert_eq!(fronts, listed_fronts(&unicast(own, &["10.0.0.2".to_owned()])));
+        assert_eq!(fronts.len(), 1);
+        assert_eq!(node_list(&hosts.map(|host| format!("{host}:7180"))), format!("{HEADER}10.0.0.2:7180\n"));
+        let nodes = ["[fd00::1]:7180", "n1.example:7180", "n2.example:7180\nx"].map(str::to_owned);
+        assert_eq!(node_list(&nodes), format!("{HEADER}[fd00::1]:7180\nn1.example:7180\n"));
+    }
+
+    #[test]
+    fn a_removed_front_stays_a_peer_for_a_minute() {
+        let mut follower =
+            Follower { own: "10.0.0.1".parse().unwrap(), socket: PathBuf::new(), absent_since: BTreeMap::new() };
+        let listed = listed_fronts("10.0.0.2\n10.0.0.3\n");
+        let left = listed_fronts("10.0.0.2\n");
+        let start = Instant::now();
+        let counts = [0, 59, 60]
+            .map(|secs| follower.with_removed(left.clone(), &listed, start + Duration::from_secs(secs)).len());
+        assert_eq!(counts, [2, 2, 1]);
+    }
+}

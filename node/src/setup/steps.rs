@@ -1,0 +1,210 @@
+//! Writes the files of node and front, starts both, and brings them into the cluster. Each step looks first whether it is
+//! done.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use posthouse_core::pki::{Identity, random, sha256_hex};
+use posthouse_proto::v1;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use super::checks::firewall_rules;
+use super::cluster;
+use super::error::{Obstacle, Result};
+use super::files::{self, DIRECTORY, FRONT_FILE, FRONT_SECRET, NODE_FILE, NODE_LIST, NODE_SECRET};
+use super::local::{JOIN_TIMEOUT, Process, options};
+use super::machine::{Machine, front_config, node_config};
+use super::plan::Plan;
+use super::system::{self, FRONT_UNIT, NODE_UNIT, PEERS_UNIT, wait_for};
+use super::terminal::Report;
+
+const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Ends when the node is a member with a quorum, and has the cluster's secrets.
+pub(super) async fn start_node(plan: &mut Plan, report: &Report) -> Result<Process> {
+    // First, so that the next run knows the files as setup's.
+    plan.machine.save()?;
+    if !plan.machine.is_by_hand {
+        write_missing_files(&mut plan.machine, report)?;
+    }
+    system::start(NODE_UNIT, report).await?;
+
+    let config = node_config()?;
+    let data_dir = &config.node.data_dir;
+    let mut node = Process::at(config.socket());
+    if !Identity::exists(data_dir) {
+        let entered = enter_cluster(plan, &mut node, report).await;
+        // The node may have finished the request of an interrupted run meanwhile.
+        if !Identity::exists(data_dir) {
+            entered?;
+        }
+    }
+    node.wait_until_member().await?;
+    let identity = Identity::load(data_dir).map_err(|error| Obstacle::of_file(data_dir, error))?;
+    let identity = identity.ok_or_else(|| Obstacle::of_file(data_dir, "the running node's data are gone"))?;
+    let machine = &mut plan.machine;
+    machine.is_member = true;
+    machine.cluster_id.clone_from(&identity.cluster_id);
+    machine.save()?;
+
+    let status = wait_for(JOIN_TIMEOUT, async || {
+        let status = node.status().await?;
+        if status.leader.is_some() && status.members.iter().any(|member| member.id == identity.node_id) {
+            return Ok(status);
+        }
+        Err(Obstacle::new("the node has no leader", "it does not reach most of the nodes", "sudo posthousectl status")
+            .into())
+    })
+    .await?;
+    if !machine.has_secrets {
+        fetch_secrets(&identity, &status, report).await?;
+        machine.has_secrets = true;
+        machine.save()?;
+    }
+    Ok(node)
+}
+
+fn write_missing_files(machine: &mut Machine, report: &Report) -> Result<()> {
+    let is_missing = |path: &str| !Path::new(path).exists();
+    if machine.is_member && (is_missing(NODE_SECRET) || is_missing(FRONT_SECRET)) {
+        machine.has_secrets = false;
+        machine.save()?;
+    }
+    let secret = || format!("{}\n", sha256_hex(&random::<32>()));
+    let mut has_written = false;
+    for (path, text) in [(NODE_SECRET, secret()), (FRONT_SECRET, secret()), (NODE_LIST, String::new())] {
+        if is_missing(path) {
+            has_written |= files::write(path, &text)?;
+        }
+    }
+    for (path, text) in [(NODE_FILE, machine.node_file()), (FRONT_FILE, machine.front_file())] {
+        if is_missing(path) {
+            has_written |= files::write_own(path, &text)?;
+        }
+    }
+    if has_written {
+        report.changed(format!("wrote the files in {DIRECTORY}"));
+    }
+    Ok(())
+}
+
+/// A member that has lost its data, and has no token, replaces itself by `[join]`.
+async fn enter_cluster(plan: &Plan, node: &mut Process, report: &Report) -> Result<()> {
+    let machine = &plan.machine;
+    if let Some(token) = plan.token.clone() {
+        let replaced =
+            if machine.is_member { Some(&machine.name) } else { machine.replaces.as_ref().map(|node| &node.name) };
+        let request =
+            v1::JoinClusterRequest { token, replaces: replaced.cloned().unwrap_or_default(), ..Default::default() };
+        let joined = node.local.join_cluster(request).await?.into_inner();
+        report.changed(format!("joined cluster {} as a {}", joined.cluster, joined.role));
+        joined.warnings.iter().for_each(|warning| report.warn(warning));
+    } else if machine.is_founding && !machine.is_member {
+        let smtp_names =
+            machine.smtp_name.iter().cloned().chain(machine.vips().iter().map(ToString::to_string)).collect();
+        node.local
+            .init_cluster(v1::InitClusterRequest { cluster: machine.cluster.clone(), smtp_names, ..Default::default() })
+            .await?;
+        report.changed(format!("created cluster {}", machine.cluster));
+    }
+    Ok(())
+}
+
+async fn fetch_secrets(identity: &Identity, status: &v1::ClusterStatusReply, report: &Report) -> Result<()> {
+    // The oldest member first: a machine that is joining at the same time still has its random secrets.
+    let mut others: Vec<_> = status.members.iter().filter(|member| member.id != identity.node_id).collect();
+    others.sort_by_key(|member| member.id);
+    if others.is_empty() {
+        return Ok(());
+    }
+    let Some(secrets) = wait_for(JOIN_TIMEOUT, async || cluster::secrets(identity, &others).await).await? else {
+        report.warn("the other nodes have no [join], so this machine needs a new token after a lost disk");
+        return Ok(());
+    };
+    for (path, lines) in [(NODE_SECRET, secrets.node_secrets), (FRONT_SECRET, secrets.front_secrets)] {
+        if !lines.is_empty() {
+            files::write(path, &(lines.join("\n") + "\n"))?;
+        }
+    }
+    Ok(())
+}
+
+/// Ends when the front reaches a node, and its lists follow the cluster.
+pub(super) async fn start_front(plan: &mut Plan, node: &mut Process, report: &Report) -> Result<()> {
+    let config = front_config()?.front;
+    if let Some(replaced) = plan.machine.replaces.take() {
+        let address = replaced.address.map(|address| address.to_string()).unwrap_or_default();
+        for front in node.fronts().await?.into_iter().filter(|front| front.source_addresses.contains(&address)) {
+            node.admin.remove_front(v1::NameRequest { name: front.name.clone(), options: options() }).await?;
+            report.changed(format!("removed the front {} of the lost machine", front.name));
+        }
+        node.admin
+            .allow_again(v1::AllowAgainRequest { name: config.name.clone(), is_front: true, options: options() })
+            .await?;
+        plan.machine.save()?;
+    } else if plan.token.is_some() && !Identity::exists(&config.data_dir) {
+        node.admin
+            .allow_again(v1::AllowAgainRequest { name: config.name.clone(), is_front: true, options: options() })
+            .await?;
+    }
+    system::start(FRONT_UNIT, report).await?;
+    Process::at(config.socket()).wait_until_member().await?;
+    system::start(PEERS_UNIT, report).await?;
+
+    wait_for(JOIN_TIMEOUT, async || {
+        let own = node
+            .fronts()
+            .await?
+            .into_iter()
+            .find(|front| front.source_addresses.contains(&plan.machine.address.to_string()));
+        let cause = match own.map(|front| front.report) {
+            Some(Some(said)) if said.ready || said.draining => return Ok(()),
+            Some(Some(said)) => said.reasons.join("\n"),
+            Some(None) => "it does not report to the node".to_owned(),
+            None => "the cluster has no front at this address".to_owned(),
+        };
+        Err(Obstacle::new(format!("{} is not ready", config.name), cause, "sudo journalctl -e -u posthouse-front")
+            .into())
+    })
+    .await
+}
+
+/// Connects as a device does.
+pub(super) async fn verify(plan: &Plan, report: &Report) -> Result<()> {
+    let Some(listen) = front_config()?.listen.into_iter().find(|listen| !listen.is_implicit_tls()) else {
+        return Ok(());
+    };
+    let mut socket = listen.address;
+    if socket.ip().is_unspecified() {
+        socket.set_ip(plan.machine.public_address());
+    }
+    wait_for(GREETING_TIMEOUT, async || {
+        let cause = match tokio::time::timeout(GREETING_TIMEOUT, greeting(socket)).await {
+            // A connector may refuse this machine as a client, and that is an answer too.
+            Ok(Ok([b'2' | b'5', ..])) => return Ok(()),
+            Ok(Ok(code)) => format!("it answers {}", code.escape_ascii()),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "no answer".to_owned(),
+        };
+        let fix = format!(
+            "see sudo posthousectl status, and allow on each machine:\n{}",
+            firewall_rules(plan.machine.address)
+        );
+        Err(Obstacle::new(format!("{socket} does not greet"), cause, fix).into())
+    })
+    .await?;
+    report.verified(format!("a node answers at {socket}"));
+    Ok(())
+}
+
+async fn greeting(socket: SocketAddr) -> std::io::Result<[u8; 3]> {
+    let mut stream = TcpStream::connect(socket).await?;
+    let mut code = [0; 3];
+    stream.read_exact(&mut code).await?;
+    // Ends the session in order, so that no log shows a broken connection.
+    let _ = stream.write_all(b"QUIT\r\n").await;
+    let _ = stream.take(4096).read_to_end(&mut Vec::new()).await;
+    Ok(code)
+}

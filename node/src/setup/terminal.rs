@@ -1,0 +1,68 @@
+//! Questions to the administrator, and the lines about what was checked and done.
+
+use std::cell::Cell;
+use std::fmt::Display;
+use std::io::{BufRead, Read, Write};
+
+use super::error::{Obstacle, Result};
+
+const ANSWER_BYTES_MAX: u64 = 16 << 10;
+const ANSWERS_MAX: usize = 5;
+
+/// Prints the progress, and notes whether anything was changed.
+#[derive(Default)]
+pub(super) struct Report {
+    has_changed: Cell<bool>,
+}
+
+impl Report {
+    pub(super) fn verified(&self, text: impl Display) {
+        print(format!("ok       {text}"));
+    }
+
+    pub(super) fn changed(&self, text: impl Display) {
+        self.has_changed.set(true);
+        print(format!("done     {text}"));
+    }
+
+    pub(super) fn warn(&self, text: impl Display) {
+        print(format!("warning  {text}"));
+    }
+
+    pub(super) fn has_changed(&self) -> bool {
+        self.has_changed.get()
+    }
+}
+
+/// Prints a line. A closed terminal or pipe does not stop the work.
+pub(super) fn print(line: impl Display) {
+    let _ = writeln!(std::io::stdout(), "{line}");
+}
+
+/// Asks until `parse` accepts the answer. `None` for an empty answer.
+pub(super) fn ask<T, E: Display>(
+    question: &str,
+    parse: impl Fn(&str) -> std::result::Result<T, E>,
+) -> Result<Option<T>> {
+    for _ in 0..ANSWERS_MAX {
+        eprint!("{question} ");
+        let mut answer = String::new();
+        if !matches!(std::io::stdin().lock().take(ANSWER_BYTES_MAX).read_line(&mut answer), Ok(1..)) {
+            break;
+        }
+        match Some(answer.trim()).filter(|answer| !answer.is_empty()).map(&parse).transpose() {
+            Ok(value) => return Ok(value),
+            Err(cause) => eprintln!("  {cause}"),
+        }
+    }
+    Err(Obstacle::new("no valid answer", question, "each question has a flag: posthouse setup --help").into())
+}
+
+pub(super) fn confirm(question: &str) -> Result<bool> {
+    let answer = ask(&format!("{question} [y/N]"), |answer| match answer.to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(true),
+        "n" | "no" => Ok(false),
+        _ => Err("answer y or n"),
+    });
+    Ok(answer?.unwrap_or(false))
+}
