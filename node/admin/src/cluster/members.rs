@@ -15,6 +15,7 @@ use super::safety::inquire;
 use super::{can_vote, member_status};
 use crate::context::Context;
 use crate::problem::{not_found, problem, reject, status};
+use crate::status::obstacles::Findings;
 use crate::write::{Actor, write};
 
 /// After a change of copies, the members need a moment to compare and check their records.
@@ -71,7 +72,7 @@ pub(crate) async fn remove(
 ) -> Result<v1::WriteReply, Status> {
     let v1::RemoveNodeRequest { node, force, options, when_empty } = request;
     let member = find(context, &node)?;
-    let (others, mut answer) = (others(context, member.id).await, member_status(context, &member).await);
+    let (others, answer) = (others(context, member.id).await, member_status(context, &member).await);
     if !others.have_quorum() {
         return Err(status(problem(
             Exit::No,
@@ -81,12 +82,10 @@ pub(crate) async fn remove(
             "start the others first; if they are lost for good, see posthouse recover --help",
         )));
     }
-    if let Some(answer) = answer.as_mut().filter(|_| when_empty && actor.is_dry_run(options.as_ref())) {
-        (answer.queued, answer.sessions, answer.mail) = (0, 0, None);
-    }
-    let answers = answer.is_some();
-    match answer {
-        _ if force => {}
+    let will_empty = when_empty && actor.is_dry_run(options.as_ref());
+    let complete_to_ms = match answer {
+        None if force => None,
+        Some(_) if force => fetch_records(context, &node).await,
         // The removal is a change, and needs a quorum of the voters so far.
         None if member.role == MemberRole::Voter && others.answering.len() <= others.voters.div_ceil(2) => {
             return Err(status(problem(
@@ -97,42 +96,11 @@ pub(crate) async fn remove(
                 "start it; if it is lost for good, stop a survivor and run there: sudo posthouse recover",
             )));
         }
-        None => {
-            return Err(reject(
-                "PH-NODE-016",
-                format!("{node} does not answer, and messages that only {node} has are lost with it"),
-                format!("only {node} can tell which of its messages have no second copy"),
-            ));
+        None => return Err(silent(&node)),
+        Some(answer) => {
+            check_empty(&answer, will_empty)?;
+            settle(context, &member, will_empty).await?
         }
-        Some(answer) if answer.queued + answer.quarantined + answer.sessions > 0 => {
-            return Err(reject(
-                "PH-NODE-017",
-                format!("{node} still has messages or sessions"),
-                format!(
-                    "queued: {}, quarantined: {}, open sessions: {}",
-                    answer.queued, answer.quarantined, answer.sessions
-                ),
-            ));
-        }
-        Some(v1::MemberStatusReply { mail: Some(mail), .. }) if mail.kept > 0 => {
-            return Err(status(problem(
-                Exit::No,
-                "PH-NODE-017",
-                format!("{node} still keeps failed messages"),
-                format!("kept: {}", mail.kept),
-                &format!("let another node take them: {}", command!("posthousectl node remove", node, "--move-queue")),
-            )));
-        }
-        Some(_) => check_copies(context, &member).await?,
-    }
-    // A removed node answers no pull.
-    let complete_to_ms = match (node == context.node_name, answers) {
-        (_, false) => None,
-        (true, true) => {
-            context.journal.replicate().await;
-            None
-        }
-        (false, true) => context.journal.catch_up(SETTLING_MAX).await.complete_to_ms(&node),
     };
     let written = write(context, actor, options, Change::RemoveMember { name: node.clone() }, vec![]).await?;
     if let Some(at_ms) = complete_to_ms.filter(|_| !force && !written.dry_run && member.state == MemberState::Draining)
@@ -142,33 +110,99 @@ pub(crate) async fn remove(
     Ok(written)
 }
 
-/// Refuses while the disk of a node may have the last record of a message.
-async fn check_copies(context: &Context, member: &Member) -> Result<(), Status> {
+/// Waits a moment until the disk of a node has the last place of no message, and returns as [`fetch_records`] does.
+/// Messages can arrive during each wait, so a round of questions comes last.
+async fn settle(context: &Context, member: &Member, will_empty: bool) -> Result<Option<i64>, Status> {
     let began = Instant::now();
+    let check = || inquire(context, |findings| check_disk(findings, member.id, &member.name, will_empty));
     loop {
-        let found = inquire(context, |findings| {
-            let mut obstacles = findings.inquiry.obstacles();
-            obstacles.retain(|obstacle| findings.inquiry.endangers(*obstacle, member.id));
-            let is_brief = |obstacle: &Obstacle| matches!(obstacle, Obstacle::Unproved(_) | Obstacle::Incomplete(_));
-            let first = obstacles.iter().min_by_key(|obstacle| is_brief(obstacle));
-            first.map(|obstacle| (is_brief(obstacle), findings.explain(*obstacle)))
-        });
-        match found.await {
-            None => return Ok(()),
-            Some((true, _)) if began.elapsed() < SETTLING_MAX => tokio::time::sleep(SETTLING_PAUSE).await,
-            Some((_, why)) => {
-                let name = &member.name;
-                let wait = command!("posthousectl node safe-to-destroy", name, "--wait 5m");
-                return Err(status(problem(
-                    Exit::No,
-                    "PH-NODE-017",
-                    format!("{name} may have the last copy of a message"),
-                    why.text(),
-                    &format!("repeat the command when that has ended, or add --force; to wait for it: {wait}"),
-                )));
-            }
+        let attempt = async {
+            check().await?;
+            let complete_to_ms = fetch_records(context, &member.name).await;
+            check().await.map(|()| complete_to_ms)
+        };
+        match attempt.await {
+            Ok(complete_to_ms) => return Ok(complete_to_ms),
+            Err(Objection::Brief(_)) if began.elapsed() < SETTLING_MAX => tokio::time::sleep(SETTLING_PAUSE).await,
+            Err(Objection::Brief(refusal) | Objection::Lasting(refusal)) => return Err(refusal),
         }
     }
+}
+
+/// A removed node answers no pull. Returns the time up to which this node has the records of another node.
+async fn fetch_records(context: &Context, node: &str) -> Option<i64> {
+    if node == context.node_name {
+        context.journal.replicate().await;
+        return None;
+    }
+    context.journal.catch_up(SETTLING_MAX).await.complete_to_ms(node)
+}
+
+/// Why a node cannot be removed now.
+enum Objection {
+    /// It may end within [`SETTLING_MAX`].
+    Brief(Status),
+    Lasting(Status),
+}
+
+/// Judges copies, queue and quarantine by the same answer, because a copy stops being an obstacle when it moves into
+/// the queue or into quarantine.
+fn check_disk(findings: &Findings<'_>, id: u64, name: &str, will_empty: bool) -> Result<(), Objection> {
+    let inquiry = &findings.inquiry;
+    // By id, because another disk may have joined under the same name.
+    let answer = findings.answer(id).ok_or_else(|| Objection::Lasting(silent(name)))?;
+    check_empty(answer, will_empty).map_err(Objection::Brief)?;
+
+    let mut obstacles = inquiry.obstacles();
+    obstacles.retain(|obstacle| inquiry.endangers(*obstacle, id));
+    // After a start or a takeover, the spool has a message before the queue counts it.
+    if !will_empty && inquiry.answers.get(&id).is_some_and(|own| own.messages > 0) {
+        obstacles.push(Obstacle::Unproved(id));
+    }
+    let is_brief = |obstacle: &Obstacle| matches!(obstacle, Obstacle::Unproved(_) | Obstacle::Incomplete(_));
+    let Some(first) = obstacles.into_iter().min_by_key(is_brief) else { return Ok(()) };
+
+    let wait = command!("posthousectl node safe-to-destroy", name, "--wait 5m");
+    let refusal = status(problem(
+        Exit::No,
+        "PH-NODE-017",
+        format!("{name} may have the last copy of a message"),
+        findings.explain(first).text(),
+        &format!("repeat the command when that has ended, or add --force; to wait for it: {wait}"),
+    ));
+    Err(if is_brief(&first) { Objection::Brief(refusal) } else { Objection::Lasting(refusal) })
+}
+
+/// Refuses a node with messages or sessions. If it `will_empty` its queue first, only its quarantine counts.
+fn check_empty(answer: &v1::MemberStatusReply, will_empty: bool) -> Result<(), Status> {
+    let v1::MemberStatusReply { name, quarantined, .. } = answer;
+    let kept = answer.mail.as_ref().map_or(0, |mail| mail.kept);
+    let [queued, sessions, kept] = if will_empty { [0; 3] } else { [answer.queued, answer.sessions, kept] };
+    if queued + quarantined + sessions > 0 {
+        return Err(reject(
+            "PH-NODE-017",
+            format!("{name} still has messages or sessions"),
+            format!("queued: {queued}, quarantined: {quarantined}, open sessions: {sessions}"),
+        ));
+    }
+    if kept > 0 {
+        return Err(status(problem(
+            Exit::No,
+            "PH-NODE-017",
+            format!("{name} still keeps failed messages"),
+            format!("kept: {kept}"),
+            &format!("let another node take them: {}", command!("posthousectl node remove", name, "--move-queue")),
+        )));
+    }
+    Ok(())
+}
+
+fn silent(node: &str) -> Status {
+    reject(
+        "PH-NODE-016",
+        format!("{node} does not answer, and messages that only {node} has are lost with it"),
+        format!("only {node} can tell which of its messages have no second copy"),
+    )
 }
 
 /// Changes role and labels of a node.
@@ -248,5 +282,35 @@ impl Context {
             ),
             "remove the node first, on any member: posthousectl node remove NAME; to give up the cluster, add --force",
         )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use posthouse_policy::state::ClusterState;
+
+    use super::*;
+
+    /// Whether node 3 may go after a round in which no copy is an obstacle: at once, and once its queue has moved.
+    fn may_go(change: fn(&mut v1::MemberStatusReply)) -> [bool; 2] {
+        let mut answer = v1::MemberStatusReply { id: 3, ..Default::default() };
+        change(&mut answer);
+        let state = ClusterState::default();
+        let answers = [Some(answer)];
+        let findings = Findings::of(&state, &answers, Vec::new(), true);
+        [false, true].map(|will_empty| check_disk(&findings, 3, "n3", will_empty).is_ok())
+    }
+
+    #[test]
+    fn each_round_of_a_removal_counts_all_messages() {
+        assert_eq!(may_go(|_| {}), [true, true]);
+        assert_eq!(may_go(|answer| answer.quarantined = 1), [false, false]);
+        assert_eq!(may_go(|answer| answer.id = 4), [false, false]);
+        assert_eq!(may_go(|answer| answer.queued = 1), [false, true]);
+        assert_eq!(may_go(|answer| answer.sessions = 1), [false, true]);
+        assert_eq!(may_go(|answer| answer.mail.get_or_insert_default().kept = 1), [false, true]);
+        let in_spool =
+            may_go(|answer| answer.copies.get_or_insert_default().evidence.get_or_insert_default().messages = 1);
+        assert_eq!(in_spool, [false, true]);
     }
 }

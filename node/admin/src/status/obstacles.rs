@@ -28,7 +28,7 @@ impl<'a> Findings<'a> {
         Self::of(state, answers, raft.voters, is_member && raft.has_leader && !raft.is_joint)
     }
 
-    fn of(
+    pub(crate) fn of(
         state: &'a ClusterState,
         answers: &'a [Option<v1::MemberStatusReply>],
         voters: Vec<u64>,
@@ -179,7 +179,7 @@ impl<'a> Findings<'a> {
         mail_risk(WarningKind::OneCopy, summary, why).about("node", name).messages(messages).remedy(condition, command)
     }
 
-    fn answer(&self, id: u64) -> Option<&v1::MemberStatusReply> {
+    pub(crate) fn answer(&self, id: u64) -> Option<&v1::MemberStatusReply> {
         self.answers.iter().flatten().find(|answer| answer.id == id)
     }
 }

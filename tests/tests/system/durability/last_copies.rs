@@ -3,9 +3,11 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::process::Command;
+use std::time::Duration;
 
+use posthouse_tests::clients::visitor::CONSOLE;
 use posthouse_tests::cluster::{START, binary, stop};
-use posthouse_tests::{Book, TestCluster, free_port, until};
+use posthouse_tests::{Book, Device, TestCluster, free_port, needs, until};
 use rustix::process::Signal;
 
 use super::shadow::{QUIET, cluster, load, shadow_of, until_queues_are_empty};
@@ -135,4 +137,34 @@ fn a_successor_asks_the_lost_node_what_has_ended() {
     until(START, "no takeover is left", || cluster.has_no_takeover().then_some(()));
     until_queues_are_empty(&cluster);
     assert_eq!(book.account(&hop).most, 1);
+}
+
+#[test]
+#[ignore = "extended: a quick test covers its subject"]
+fn a_message_that_arrives_during_a_removal_stops_it() {
+    needs!("curl");
+    let mut cluster = TestCluster::start_with(CONSOLE);
+    cluster.sink.kill();
+    let file = cluster.path().join("token.toml");
+    cluster.ctl.ok(&["api-token", "create", "script", "--role", "admin", "--out", file.to_str().unwrap()]);
+    let text = std::fs::read_to_string(file).unwrap();
+    let bearer = format!("Authorization: Bearer {}", text.split('"').find(|part| part.starts_with("PHT1-")).unwrap());
+    for connector in cluster.ctl.ok(&["connector", "list", "-o", "name"]).lines() {
+        cluster.ctl.ok(&["connector", "set", connector, "--shadow", "off"]);
+    }
+    cluster.ctl.ok(&["node", "set", "n3", "--role", "learner"]);
+    until(START, "no node has a shadow", || (0..3).all(|index| shadow_of(&cluster, index).is_none()).then_some(()));
+    cluster.wait_healthy();
+    let (script, device) = (cluster.stranger(0), Device::new("127.0.31.7", cluster.nodes[1].smtp));
+
+    // The removal finds n2 empty, and then waits for n3 for almost four seconds. `posthousectl` would drain n2 first.
+    cluster.procs[2].as_ref().unwrap().signal(Signal::STOP);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            std::thread::sleep(Duration::from_millis(500));
+            device.send("late", "anna@corp.example");
+        });
+        let answer = script.request("/api/v1/RemoveNode", &["-H", &bearer, "--data-binary", r#"{"node": "n2"}"#]);
+        assert!(answer.body.contains("n2 still has messages"), "{}", answer.body);
+    });
 }
