@@ -60,6 +60,9 @@ def main() -> None:
 
 def components() -> Iterator[Component]:
     yield Component("Rust standard library", output("rustc", "--version").split()[1], "MIT OR Apache-2.0", [APACHE])
+    # The exception lets a compiled program be passed on under its own terms, without a text of this licence.
+    gcc = output("g++", "-dumpfullversion").strip()
+    yield Component("libstdc++", gcc, "GPL-3.0-or-later WITH GCC-exception-3.1", [])
     crates = linked_crates()
     for crate in crates:
         name, version, directory = crate["name"], crate["version"], Path(crate["manifest_path"]).parent

@@ -11,7 +11,7 @@ Builds posthouse_VERSION-N_ARCH.deb, posthousectl_VERSION-N_ARCH.deb, and packag
   --programs DIR   take both programs from DIR; without it they are built, which takes about 55 minutes on two cores
   --revision N     number of these packages among those of the same version (default 1): a higher one is an upgrade
   --out DIR        where the packages go (default target/packages)
-  --rpm            build .rpm packages too, for distributions with glibc and libstdc++ as new as this machine's
+  --rpm            build .rpm packages too; those from Debian 12 have programs for RHEL 9 and newer
   -h, --help       print this help
 
 DEBFULLNAME and DEBEMAIL name the maintainer in the packages. DPKG_DEB_COMPRESSOR_TYPE=none turns compression off.
@@ -48,6 +48,8 @@ if [ -z "$programs" ]; then
     programs=${CARGO_TARGET_DIR:-$root/target}/release
 fi
 programs=$(cd "$programs" && pwd)
+"$root/deploy/symbols.sh" "$programs"/posthouse{,ctl} ||
+    echo 'warning  these programs may not run on RHEL 9. For that, build them on Debian 12' >&2
 mkdir -p "$out"
 out=$(cd "$out" && pwd)
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' "$root/Cargo.toml")

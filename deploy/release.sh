@@ -58,6 +58,7 @@ build() {
     "$root/deploy/packages.sh" --rpm --out "$made" ${programs:+--programs "$programs"} >/dev/null
     # The archive has the very programs of the packages.
     for program in posthouse posthousectl; do dpkg-deb --extract "$made/$program"_*.deb "$unpacked"; done
+    "$root/deploy/symbols.sh" "$unpacked"/usr/bin/* || fail "a release must run on RHEL 9: build it on Debian 12"
     mkdir "$work/$name"
     mv "$unpacked"/usr/bin/* "$unpacked/usr/share/licenses/posthouse/components.txt" "$work/$name"
     cp "$root"/{LICENSE,CHANGELOG.md} "$root"/deploy/{*.service,*.example.toml} "$work/$name"

@@ -43,6 +43,11 @@ root:root 644 /usr/lib/systemd/system/posthouse-node.service
 root:root 644 /usr/lib/systemd/system/posthouse-peers.service' \
     "$(in_root sh -c "stat -c '%U:%G %a %n' /etc/posthouse /usr/bin/posthouse* /usr/lib/systemd/system/posthouse-*")"
 for program in posthouse posthousectl; do in_root "$program" --version; done
+symbols=$(dirname "$spec")/symbols.sh
+"$symbols" "$root"/usr/bin/posthouse*
+expect 'dependencies on libstdc++' '' "$(rpm --query --package --requires "${files[@]}" | grep -F stdc++)"
+refusals=$(POSTHOUSE_GLIBC_MAX=2.33 "$symbols" "$root/usr/bin/apt" 2>&1) && refusals=
+expect 'refusals of a program that needs more' 2 "$(grep -cE 'needs (GLIBC_2.34|libstdc)' <<<"$refusals")"
 
 # The same files as a newer version, with small programs.
 version=$(run_rpm --query --queryformat '%{VERSION}' posthouse)

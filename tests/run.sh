@@ -219,6 +219,11 @@ prepare_as_root() {
         echo "SKIPPED the check of the workflows: actionlint comes from conda-forge, by micromamba" >>"$POSTHOUSE_GATE"
     fi
 
+    # Programs that are built on a newer distribution than Debian 12 need its glibc.
+    local glibc
+    glibc=$(getconf GNU_LIBC_VERSION | cut -d' ' -f2)
+    dpkg --compare-versions "$glibc" le 2.36 || export POSTHOUSE_GLIBC_MAX=$glibc
+
     step "a machine for the packages"
     POSTHOUSE_MACHINE=$(tests/machine.sh)
     export POSTHOUSE_MACHINE
