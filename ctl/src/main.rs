@@ -9,6 +9,7 @@ mod console;
 mod context;
 mod error;
 mod exchange_words;
+mod guesses;
 mod help;
 pub(crate) mod import;
 mod invalid_setting;

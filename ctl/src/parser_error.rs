@@ -8,7 +8,7 @@ use clap::{Command, ValueEnum};
 
 use crate::error::Failure;
 use crate::output::Format;
-use crate::{exchange_words, help};
+use crate::{exchange_words, guesses, help};
 
 /// The parser's error as a [`Failure`]. `args` are the words that were typed, the program's name first. `command`
 /// is a tree that has not parsed them: parsing adds the global options to each command, and so to its usage line.
@@ -25,14 +25,16 @@ pub(crate) fn refused(error: &clap::Error, command: &Command, args: &[OsString])
     });
     let typed = [value.clone(), text(ContextKind::InvalidSubcommand), arg.clone()];
     let typed = typed.iter().find(|word| !word.is_empty()).map_or("", String::as_str);
-    let fix = match near.filter(|name| is_related(typed, name)) {
+    let mut fix = match near.filter(|name| is_related(typed, name)) {
         Some(name) => format!("did you mean {name}? See {help}"),
         None => help.clone(),
     };
-    if matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand)
-        && let Some(failure) = exchange_words::explain(command, &path, args)
-    {
-        return failure;
+    if matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand) {
+        if let Some(failure) = exchange_words::explain(command, &path, args) {
+            return failure;
+        }
+        let next = args.iter().skip_while(|word| *word != typed).nth(1).and_then(|word| word.to_str());
+        fix = guesses::fix(command, &path, typed, next.unwrap_or_default()).unwrap_or(fix);
     }
     match error.kind() {
         ErrorKind::UnknownArgument if arg.starts_with('-') => {
@@ -188,6 +190,29 @@ mod tests {
             let text = refusal(line);
             assert!(text.starts_with("error  PH-CTL-001  "), "{line}: {text}");
             assert!(parts.iter().all(|part| text.contains(part)), "{line}: {text}");
+        }
+    }
+
+    #[test]
+    fn a_guess_gets_the_command_that_is_meant() {
+        for (guess, meant) in [
+            ("login create erp", "credential create"),
+            ("login reset-password erp", "credential rotate"),
+            ("certificate list", "tls list"),
+            ("--context prod Certs", "tls --help"),
+            ("undo", "history undo"),
+            ("credential reset-password erp", "credential rotate"),
+            ("audit list", "audit"),
+            ("message send", "message test"),
+            ("route suspend default", "queue rules add hold --domain DOMAIN --for 2h"),
+            ("smarthost new", "route add"),
+            ("connector edit printers", "connector set"),
+            ("list aliases", "alias list"),
+            ("Get-ReceiveConnector", "connector list"),
+            ("route frobnicate", "route --help"),
+        ] {
+            let text = refusal(&format!("posthousectl {guess}"));
+            assert!(text.ends_with(&format!("Fix    posthousectl {meant}\n")), "{guess}: {text}");
         }
     }
 

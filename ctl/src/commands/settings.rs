@@ -11,6 +11,7 @@ use super::shared::noun::Noun;
 use crate::client::Client;
 use crate::console::Console;
 use crate::error::{Exit, Failure, code, nearest};
+use crate::guesses;
 use crate::mutation::{Deed, WriteFlags, finish};
 use crate::output::{Rows, or_dash};
 use crate::secret_files::password_file::password_in;
@@ -82,7 +83,8 @@ pub(crate) async fn run(command: SettingsCommand, console: &Console) -> Result<E
     match command {
         SettingsCommand::List => list(console, &settings(&mut client).await?),
         SettingsCommand::Show { key } => {
-            let found = SETTING.find(settings(&mut client).await?.settings, &key, |setting| &setting.key)?;
+            let found = SETTING.find(settings(&mut client).await?.settings, &key, |setting| &setting.key);
+            let found = found.map_err(|failure| with_node_file(failure, &key))?;
             console.out.show("settings-show", &found, "key")?;
             Ok(Exit::Done)
         }
@@ -146,6 +148,14 @@ fn list(console: &Console, reply: &ListSettingsReply) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
+/// Names the section of the node file, if the unknown `key` is about one.
+fn with_node_file(failure: Failure, key: &str) -> Failure {
+    match guesses::node_file_section(key) {
+        Some(section) => failure.with_cause(format!("{} {}", section.what, section.why)).with_fix(&section.fix),
+        None => failure,
+    }
+}
+
 async fn put(
     console: &Console,
     client: &mut Client,
@@ -162,8 +172,9 @@ async fn put(
         Err(failure) if failure.code() == SETTING.missing => {
             let Ok(known) = settings(client).await else { return Err(failure) };
             let known: Vec<&str> = known.settings.iter().map(|setting| setting.key.as_str()).collect();
-            let unknown = keys.iter().find(|key| !known.contains(&key.as_str()));
-            Err(failure.with_suggestion(unknown.and_then(|key| nearest(key, known.iter().copied()))))
+            let unknown = keys.iter().find(|key| !known.contains(&key.replace('-', "_").as_str()));
+            let Some(key) = unknown else { return Err(failure) };
+            Err(with_node_file(failure.with_suggestion(nearest(key, known.iter().copied())), key))
         }
         Err(failure) => Err(failure),
     }

@@ -6,10 +6,11 @@ use serde_json::json;
 
 use crate::console::Console;
 use crate::error::{Exit, Failure};
+use crate::guesses;
 
-/// Explains a reply, or a setting with its help in the command `tree`.
+/// Explains a reply, a setting with its help in the command `tree`, or a section of the node file.
 pub(crate) fn find(wanted: &str, tree: &clap::Command) -> Option<Explanation> {
-    reply(wanted).or_else(|| setting(wanted, tree))
+    reply(wanted).or_else(|| setting(wanted, tree)).or_else(|| guesses::node_file_section(wanted))
 }
 
 /// `connector.NAME`: the help of its flag, in any spelling of the name.
@@ -58,7 +59,7 @@ mod tests {
         for wanted in ["550 5.7.54", "5.7.54", "550 5.7.54 SMTP; Unable to relay recipient in non-accepted domain"] {
             assert!(find(wanted).unwrap().what.contains("may not relay"), "{wanted}");
         }
-        for wanted in ["", "550", "550 5.7.99", "PH-CONN-001", "5.7"] {
+        for wanted in ["", "550", "550 5.7.99", "PH-CONN-001", "PH-LOG-001", "451 retry later", "5.7"] {
             assert_eq!(find(wanted), None, "{wanted}");
         }
     }

@@ -23,6 +23,7 @@ fn daily_questions_have_a_command() {
         logins_come_from_a_spreadsheet_all_or_none,
         every_list_is_csv_without_formulas,
         one_device_is_blocked_as_advised,
+        a_guessed_setting_leads_to_the_node_file,
     }
 }
 
@@ -275,5 +276,13 @@ fn eighty_columns_keep_what_was_asked_for(cluster: &TestCluster) {
         let fits = |line: &str| line.chars().count() <= 80 || line.trim_start().starts_with("posthousectl ");
         let words = screen.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(words.contains(part) && screen.lines().all(fits), "{line}:\n{screen}");
+    }
+}
+
+fn a_guessed_setting_leads_to_the_node_file(cluster: &TestCluster) {
+    for (guess, exit) in
+        [("settings set tracking_retention=180d", 3), ("settings show tracking", 3), ("explain tracking", 0)]
+    {
+        cluster.ctl.says(guess, exit, &["[tracking] in /etc/posthouse/node.toml", "max_age"]);
     }
 }
