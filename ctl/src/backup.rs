@@ -1,8 +1,6 @@
 //! `backup`: saves the configuration and the cluster's keys, encrypted.
 
-use std::fs::OpenOptions;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -71,7 +69,7 @@ pub(crate) async fn run(command: BackupCommand, console: &Console) -> Result<Exi
 
 /// Reads a backup and checks every byte of it.
 fn opened(file: &Path, passphrase_file: Option<&Path>) -> Result<(BackupHeader, BackupContents), Failure> {
-    let bytes = std::fs::read(file).map_err(|error| unusable(file, &error.to_string()))?;
+    let bytes = std::fs::read(file).map_err(|error| Failure::unreadable(file, &error))?;
     // Another kind of file is refused before anyone types a passphrase.
     header(&bytes).map_err(|error| unusable(file, &error.to_string()))?;
     open(&passphrase(passphrase_file, false)?, &bytes).map_err(|error| unusable(file, &error.to_string()))
@@ -85,7 +83,7 @@ fn unusable(file: &Path, cause: &str) -> Failure {
 /// The passphrase from a file, or typed; a new one is typed twice.
 fn passphrase(file: Option<&Path>, is_new: bool) -> Result<String, Failure> {
     if let Some(file) = file {
-        return text_file::read_passphrase(file).map_err(|error| unusable(file, &error.to_string()));
+        return text_file::read_passphrase(file).map_err(|error| Failure::unreadable(file, &error));
     }
     let ask = |prompt: &str| {
         rpassword::prompt_password(prompt).map_err(|error| {
@@ -103,7 +101,7 @@ fn passphrase(file: Option<&Path>, is_new: bool) -> Result<String, Failure> {
 async fn create(args: CreateArgs, console: &Console) -> Result<Exit, Failure> {
     let CreateArgs { file: path, passphrase_file } = args;
     let passphrase = passphrase(passphrase_file.as_deref(), true)?;
-    let output = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
+    let output = output::file::create_secret(&path);
     let mut output = output.map_err(|error| unusable(&path, &error.to_string()))?;
     let mut client = console.client().await?;
     let request = CreateBackupRequest { passphrase: passphrase.clone() };

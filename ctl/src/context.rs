@@ -2,17 +2,18 @@
 //! `contexts.toml`, which is refused when other users may read it.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use posthouse_policy::advice::command;
-use posthouse_runtime::durable_file::{self, Access};
+use posthouse_runtime::durable_file::Access;
 use posthouse_runtime::text_file;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Exit, Failure, code, nearest};
+use crate::output;
 
 const FILE_NAME: &str = "contexts.toml";
 const LOCK_NAME: &str = "contexts.lock";
@@ -166,7 +167,7 @@ impl ContextStore {
         let answer = change(&mut contexts)?;
         if contexts != before {
             let text = toml::to_string_pretty(&contexts).map_err(|error| unwritable(&path, &error))?;
-            durable_file::replace(&self.path(), Access::Owner, text.as_bytes())
+            output::file::replace(&self.path(), Access::Owner, text.as_bytes())
                 .map_err(|error| unwritable(&path, &error))?;
         }
         drop(lock);
@@ -174,9 +175,8 @@ impl ContextStore {
     }
 
     fn lock(&self) -> io::Result<File> {
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
-        let lock =
-            OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(self.dir.join(LOCK_NAME))?;
+        output::file::create_dir_all(&self.dir, Access::Owner)?;
+        let lock = output::file::open(&self.dir.join(LOCK_NAME), File::options().write(true).mode(0o600))?;
         lock.lock()?;
         Ok(lock)
     }
@@ -221,6 +221,8 @@ fn unwritable(path: &Path, error: &dyn std::error::Error) -> Failure {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use std::fs;
+
     use super::*;
 
     fn store(dir: &Path) -> ContextStore {
@@ -273,7 +275,7 @@ mod tests {
         add(&store, "production");
         let failure = store.load().unwrap().choose(Some("prodction")).map(|_| ()).unwrap_err();
         assert_eq!(failure.exit_code(), Exit::NotFound as u8);
-        assert!(failure.render(crate::output::Format::Table).contains("did you mean \"production\"?"));
+        assert!(failure.render(output::Format::Table).contains("did you mean \"production\"?"));
     }
 
     #[test]
@@ -298,7 +300,7 @@ mod tests {
         fs::write(store.path(), "current = \"x\"\n[contexts.x]\nkey = 7 # s3cret\n").unwrap();
         let failure = store.load().unwrap_err();
         assert_eq!(failure.exit_code(), Exit::Invalid as u8);
-        let text = failure.render(crate::output::Format::Table);
+        let text = failure.render(output::Format::Table);
         assert!(text.contains("line 3") && !text.contains("s3cret"), "{text}");
     }
 }

@@ -90,6 +90,15 @@ impl Failure {
         &self.0.cause
     }
 
+    /// The error of a file whose content was never seen.
+    pub(crate) fn unreadable(path: &std::path::Path, error: &std::io::Error) -> Self {
+        let fix = match error.kind() {
+            std::io::ErrorKind::PermissionDenied => "check the owner and the mode of the file and its directory",
+            _ => "check the name of the file",
+        };
+        Self::new(Exit::Invalid, code::FILE, format!("{} cannot be read", path.display()), error.to_string(), fix)
+    }
+
     /// Replaces the cause.
     #[must_use]
     pub(crate) fn with_cause(mut self, cause: String) -> Self {

@@ -106,7 +106,10 @@ fn from_file(path: &Path) -> Result<Context, Failure> {
         let message = format!("{} is not a context", path.display());
         Failure::new(Exit::Invalid, code::FILE, message, cause, "use the file that posthousectl user add wrote")
     };
-    let text = text_file::read_toml(path, FILE_BYTES_MAX).map_err(|error| refused(error.to_string()))?;
+    let text = text_file::read_toml(path, FILE_BYTES_MAX).map_err(|error| match error.raw_os_error() {
+        Some(_) => Failure::unreadable(path, &error),
+        None => refused(error.to_string()),
+    })?;
     let contexts: Contexts = toml::from_str(&text).map_err(|error| refused(error.message().to_owned()))?;
     let count = contexts.contexts.len();
     match contexts.contexts.into_values().next() {

@@ -1,11 +1,12 @@
 //! `export`: the configuration of the cluster as files.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use posthouse_proto::v1::ListRequest;
+use posthouse_runtime::durable_file::Access;
 use serde_json::json;
 
 use super::{cluster, read, write};
@@ -103,9 +104,9 @@ pub(super) struct Earlier {
 /// # Errors
 /// When the operating system refuses it.
 pub(super) fn replace(directory: &Path, files: &BTreeMap<PathBuf, String>, mark: &str) -> io::Result<Earlier> {
-    std::fs::create_dir_all(directory.join("connectors"))?;
+    output::file::create_dir_all(&directory.join("connectors"), Access::Umask)?;
     for (file, text) in files {
-        std::fs::write(directory.join(file), text)?;
+        output::file::create(&directory.join(file))?.write_all(text.as_bytes())?;
     }
     let mut earlier = Earlier { deleted: Vec::new(), others: Vec::new() };
     let present = read::toml_files(directory).unwrap_or_default();

@@ -16,16 +16,18 @@ const MARK: &str = "# Written by posthousectl import.";
 /// # Errors
 /// When the directory has other configuration files, or cannot be written; or when `apply` could not read a file.
 pub(crate) fn write_files(directory: &Path, objects: &Objects, report: String) -> Result<Vec<PathBuf>, Failure> {
-    let is_foreign = |path: &PathBuf| !std::fs::read(path).is_ok_and(|text| text.starts_with(MARK.as_bytes()));
     let present = if directory.is_dir() { read::toml_files(directory)? } else { Vec::new() };
-    if let Some(foreign) = present.iter().find(|path| is_foreign(path)) {
-        return Err(Failure::new(
-            Exit::Invalid,
-            code::FILE,
-            format!("{} has other configuration files", directory.display()),
-            format!("{} is not from an import, and would be mixed with it", foreign.display()),
-            "choose an empty directory",
-        ));
+    for path in &present {
+        let text = std::fs::read(path).map_err(|error| Failure::unreadable(path, &error))?;
+        if !text.starts_with(MARK.as_bytes()) {
+            return Err(Failure::new(
+                Exit::Invalid,
+                code::FILE,
+                format!("{} has other configuration files", directory.display()),
+                format!("{} is not from an import, and would be mixed with it", path.display()),
+                "choose an empty directory",
+            ));
+        }
     }
     let mut files = BTreeMap::from([(PathBuf::from("IMPORT.md"), report)]);
     for (file, kind, about) in [

@@ -2,6 +2,7 @@
 //! remote server's reply or a header field, is made printable before it reaches a terminal.
 
 pub(crate) mod csv;
+pub(crate) mod file;
 mod table;
 mod terminal;
 pub(crate) mod wrap;

@@ -1,11 +1,11 @@
 //! The file of `--out` for a secret that the cluster tells only once.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::error::{Exit, Failure, code};
+use crate::output;
 
 /// Made before the change, for its owner alone, and never in place of another file. It is removed if it stays empty.
 pub(crate) struct NewFile {
@@ -18,7 +18,7 @@ impl NewFile {
         if path == Path::new("-") {
             return Err(unwritable(path, &io::Error::other("--out needs the name of a file")));
         }
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+        let file = output::file::create_secret(path);
         Ok(Self { file: file.map_err(|error| unwritable(path, &error))?, path: path.to_owned() })
     }
 

@@ -2,7 +2,6 @@
 //! memory does not depend on its length.
 
 use std::fmt::Write as _;
-use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 
@@ -174,7 +173,7 @@ impl Sink {
         let (out, name): (Box<dyn Write>, _) = match file {
             None => (Box::new(io::stdout()), "standard output".to_owned()),
             Some(path) => {
-                let made = File::create(path);
+                let made = output::file::create(path);
                 (
                     Box::new(made.map_err(|error| cannot(&path.display().to_string(), &error))?),
                     path.display().to_string(),

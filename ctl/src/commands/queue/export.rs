@@ -1,15 +1,14 @@
 //! `queue export`: saves queued or kept messages as files. They stay where they are.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
 use posthouse_client::parse::grouped;
 use posthouse_proto::v1::{LetterPart, QueueReadRequest, QueueRequest, QueuedMessage};
+use posthouse_runtime::durable_file::Access;
 use serde_json::json;
-use tempfile::NamedTempFile;
 use tokio::time::timeout;
 use tonic::Streaming;
 
@@ -108,7 +107,7 @@ pub(crate) async fn run(args: ExportArgs, console: &Console) -> Result<Exit, Fai
         }
     }
     if let Some(dir) = dir.filter(|_| !dry_run) {
-        let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        let made = output::file::create_dir_all(dir, Access::Owner);
         made.map_err(|error| cannot_write(dir, &error))?;
     }
     // Messages of an earlier export do not count towards the limit.
@@ -307,8 +306,7 @@ async fn take(
 /// Writes a message under a temporary name, syncs it and renames it, so that an `.eml` file is always complete. Returns
 /// whether it was written; otherwise the file exists by now.
 async fn to_file(parts: Streaming<LetterPart>, dir: &Path, file: &Path) -> Result<bool, Failure> {
-    // Mode 0600; removed on drop unless it is persisted.
-    let mut made = NamedTempFile::new_in(dir).map_err(|error| cannot_write(dir, &error))?;
+    let mut made = output::file::temporary_in(dir).map_err(|error| cannot_write(dir, &error))?;
     copy(parts, &mut made, file).await?;
     made.as_file().sync_all().map_err(|error| cannot_write(file, &error))?;
     match made.persist_noclobber(file) {

@@ -129,7 +129,7 @@ impl Report {
     pub(super) fn write_csv(&self, path: &Path) -> Result<(), Failure> {
         let items: Vec<Value> = self.clients.iter().map(output::flattened).collect();
         let text = output::csv::for_file(output::csv::of_items("import-clients", &items, "address", true)?);
-        durable_file::replace(path, durable_file::Access::Umask, text.as_bytes()).map_err(|error| {
+        output::file::replace(path, durable_file::Access::Umask, text.as_bytes()).map_err(|error| {
             let message = format!("\"{}\" cannot be written", path.display());
             Failure::new(
                 Exit::Other,

@@ -22,4 +22,5 @@ mod scripts;
 mod service_manager;
 mod sessions;
 mod status;
+mod sudo;
 mod usage;
