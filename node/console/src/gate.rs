@@ -45,7 +45,8 @@ async fn answer(console: &Console, request: Request<Incoming>, arrival: Arrival)
         Some(_) if is_api => api::answer(console, caller, &head, body).await,
         Some(origin) => match assets::find(head.uri.path()) {
             Some(asset) => Ok(asset),
-            None => page(console, caller, origin, &head, body).await,
+            // Unoptimised builds keep several copies of a future on the stack of each caller.
+            None => Box::pin(page(console, caller, origin, &head, body)).await,
         },
     };
     let mut response = answered.unwrap_or_else(|failure| match is_api {
