@@ -2,6 +2,7 @@
 //! Also the changes that make a cluster like such a configuration. It makes no call and prints nothing.
 #![forbid(unsafe_code)]
 
+pub mod certificate_files;
 pub mod configuration;
 pub mod exports;
 #[cfg(test)]

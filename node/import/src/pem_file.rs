@@ -1,15 +1,18 @@
-//! Certificates and private keys in files. The cluster gets the PEM blocks that it needs and nothing else. Other kinds
-//! of files are refused with the command that converts them, and so is every block that would be skipped: a missing CA
-//! is noticed only when its devices are refused.
+//! Certificates and private keys in files: PEM, DER and PKCS#7. The cluster gets the PEM blocks that it needs and nothing
+//! else. Other kinds of files are refused with the command that converts them, and so is every block that would be
+//! skipped: a missing CA is noticed only when its devices are refused.
 
 use std::path::{Path, PathBuf};
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use posthouse_client::InputError;
 use posthouse_policy::advice::command;
 use posthouse_proto::problem::{Exit, code};
 use posthouse_runtime::text_file::{self, Foreign};
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use x509_parser::asn1_rs::{Any, Class, FromBer, Tag};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// The cluster has the same limit.
@@ -36,7 +39,17 @@ struct Block {
     text: String,
 }
 
-/// The certificates of a PEM file, all of them.
+impl Block {
+    fn new(label: &str, line: usize, der: &[u8]) -> Self {
+        Self { label: label.to_owned(), line, text: pem(label, der) }
+    }
+
+    fn der(&self) -> Option<Vec<u8>> {
+        STANDARD.decode(self.text.lines().filter(|line| !line.starts_with("-----")).collect::<String>()).ok()
+    }
+}
+
+/// The certificates of a file, all of them.
 ///
 /// # Errors
 /// When the file has another kind, no certificate, or a block that is not understood.
@@ -46,8 +59,13 @@ pub fn certificates(path: &Path) -> Result<String, InputError> {
 
 /// As [`certificates`], for a file that was read. It may be a pipe, which cannot be read twice.
 pub fn certificates_in(path: &Path, bytes: &[u8]) -> Result<String, InputError> {
+    Ok(each_certificate(path, bytes)?.concat())
+}
+
+/// The PEM block of each certificate in a file.
+pub(crate) fn each_certificate(path: &Path, bytes: &[u8]) -> Result<Vec<String>, InputError> {
     let blocks = blocks(path, bytes)?;
-    let mut pem = String::new();
+    let mut pem = Vec::new();
     for Block { label, line, text } in &blocks {
         match label.as_str() {
             "CERTIFICATE" | "X509 CERTIFICATE" => {
@@ -57,7 +75,7 @@ pub fn certificates_in(path: &Path, bytes: &[u8]) -> Result<String, InputError> 
                     let cause = format!("the certificate that begins in line {line} is damaged");
                     return Err(refused(path, cause, "copy the file again"));
                 }
-                pem.push_str(&text);
+                pem.push(text);
             }
             // Many programs keep the key with its certificate.
             label if label.ends_with("PRIVATE KEY") || label.ends_with("PARAMETERS") => {}
@@ -65,10 +83,6 @@ pub fn certificates_in(path: &Path, bytes: &[u8]) -> Result<String, InputError> 
                 let cause = format!("line {line} begins a certificate in OpenSSL's own format");
                 let convert = command!("openssl storeutl -certs -out", target(path).display(), path.display());
                 return Err(refused(path, cause, convert.to_string()));
-            }
-            "PKCS7" | "CMS" => {
-                let cause = "it is a PKCS#7 file (.p7b)";
-                return Err(refused(path, cause, converted(path, "pkcs7 -print_certs -in")));
             }
             "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => {
                 let cause = format!("line {line} begins a certificate request, not a certificate");
@@ -138,7 +152,7 @@ pub fn is_pkcs12(bytes: &[u8]) -> bool {
 }
 
 /// The error for a PKCS#12 file beside another file with a key.
-pub fn has_own_key(path: &Path) -> InputError {
+pub(crate) fn has_own_key(path: &Path) -> InputError {
     let fix = format!("leave out --key, or take only the certificate: {}", converted(path, "pkcs12 -nokeys -in"));
     refused(path, "it is a PKCS#12 file (.pfx, .p12), which has its own private key", fix)
 }
@@ -171,16 +185,38 @@ fn target(path: &Path) -> PathBuf {
     target
 }
 
-/// The blocks of a PEM file.
+/// RFC 7468 §2: lines of 64 characters.
+pub(crate) fn pem(label: &str, der: &[u8]) -> String {
+    let text = STANDARD.encode(der);
+    let mut pem = format!("-----BEGIN {label}-----\n");
+    for line in text.as_bytes().chunks(64) {
+        pem.extend(line.iter().copied().map(char::from));
+        pem.push('\n');
+    }
+    pem.push_str(&format!("-----END {label}-----\n"));
+    pem
+}
+
+/// The blocks of a PEM file, or what a binary file has as such blocks.
 fn blocks(path: &Path, bytes: &[u8]) -> Result<Vec<Block>, InputError> {
     if let Some(kind) = binary(bytes) {
         let (cause, fix) = match kind {
-            Binary::Certificate => ("it is a certificate in DER (.cer, .der)", converted(path, "x509 -inform der -in")),
-            Binary::PrivateKey => ("it is a private key in DER", converted(path, "pkey -inform der -in")),
+            Binary::Certificate => match X509Certificate::from_der(bytes) {
+                Ok((rest, _)) if rest.trim_ascii().is_empty() => {
+                    return Ok(vec![Block::new("CERTIFICATE", 1, &bytes[..bytes.len() - rest.len()])]);
+                }
+                _ => ("it has more data after its certificate in DER", "use one file for each certificate".to_owned()),
+            },
+            Binary::PrivateKey => match PrivateKeyDer::try_from(bytes) {
+                Ok(PrivateKeyDer::Pkcs1(_)) => return Ok(vec![Block::new("RSA PRIVATE KEY", 1, bytes)]),
+                Ok(PrivateKeyDer::Sec1(_)) => return Ok(vec![Block::new("EC PRIVATE KEY", 1, bytes)]),
+                Ok(PrivateKeyDer::Pkcs8(_)) => return Ok(vec![Block::new("PRIVATE KEY", 1, bytes)]),
+                _ => ("it is an unknown kind of private key in DER", converted(path, "pkey -inform der -in")),
+            },
             Binary::EncryptedKey => {
                 ("it is a private key in DER with a password", converted(path, "pkcs8 -inform der -in"))
             }
-            Binary::Pkcs7 => ("it is a PKCS#7 file (.p7b)", converted(path, "pkcs7 -inform der -print_certs -in")),
+            Binary::Pkcs7 => return pkcs7_blocks(path, 1, bytes),
             Binary::Pkcs12 => {
                 let command = converted(path, "pkcs12 -nodes -in");
                 ("it is a PKCS#12 file (.pfx, .p12)", format!("{command}; tls import --cert reads such a file itself"))
@@ -194,7 +230,47 @@ fn blocks(path: &Path, bytes: &[u8]) -> Result<Vec<Block>, InputError> {
     }
     let text = text_file::decode(bytes, Foreign::Replaced)
         .map_err(|cause| refused(path, cause, "use a PEM file with a line -----BEGIN CERTIFICATE-----"))?;
-    split(&text).map_err(|cause| refused(path, cause, "copy the file again"))
+    let mut blocks = Vec::new();
+    for block in split(&text).map_err(|cause| refused(path, cause, "copy the file again"))? {
+        // The content decides, because PKCS#7 has several labels, among them CERTIFICATE.
+        match block.der().filter(|der| binary(der) == Some(Binary::Pkcs7)) {
+            Some(der) => blocks.extend(pkcs7_blocks(path, block.line, &der)?),
+            None => blocks.push(block),
+        }
+    }
+    Ok(blocks)
+}
+
+fn pkcs7_blocks(path: &Path, line: usize, ber: &[u8]) -> Result<Vec<Block>, InputError> {
+    let cause = "it is a PKCS#7 file (.p7b) that is damaged or has no certificate";
+    let all = pkcs7_certificates(ber).ok_or_else(|| refused(path, cause, "copy the file again"))?;
+    Ok(all.into_iter().map(|der| Block::new("CERTIFICATE", line, der)).collect())
+}
+
+/// RFC 2315 §7 and §9.1: `SignedData` is the field `[0]` of `ContentInfo`, and has the certificates in its own field `[0]`.
+fn pkcs7_certificates(ber: &[u8]) -> Option<Vec<&[u8]>> {
+    let mut rest = field_zero(field_zero(ber)?)?;
+    let mut all = Vec::new();
+    loop {
+        let (after, _) = X509Certificate::from_der(rest).ok()?;
+        all.push(&rest[..rest.len() - after.len()]);
+        if after.is_empty() {
+            return Some(all);
+        }
+        rest = after;
+    }
+}
+
+/// The content of the field `[0]` of a SEQUENCE.
+fn field_zero(sequence: &[u8]) -> Option<&[u8]> {
+    let mut rest = Any::from_ber(sequence).ok()?.1.data;
+    loop {
+        let (after, field) = Any::from_ber(rest).ok()?;
+        if field.class() == Class::ContextSpecific && field.tag() == Tag(0) {
+            return Some(field.data);
+        }
+        rest = after;
+    }
 }
 
 /// The blocks of a PEM text. Lines between them are comments (RFC 7468 §2).
@@ -371,17 +447,9 @@ mod tests {
             target
         };
         let (pem, key_path) = (pem.display(), key_file.display());
-        for (file, certificates_in_it) in [
-            (openssl(&format!("x509 -in {pem} -outform der"), "server.cer"), 1),
-            (openssl(&format!("crl2pkcs7 -nocrl -certfile {pem}"), "text.p7b"), 2),
-            (openssl(&format!("crl2pkcs7 -nocrl -certfile {pem} -outform der"), "binary.p7b"), 2),
-            (openssl(&format!("x509 -in {pem} -trustout -addtrust clientAuth"), "trusted.crt"), 1),
-        ] {
-            let made = folder.repair(&certificates(&file).unwrap_err());
-            assert_eq!(count(&certificates(&made).unwrap()), certificates_in_it, "{file:?}");
-        }
-        let binary_key = openssl(&format!("pkey -in {key_path} -outform der"), "server.key");
-        assert!(private_key(&folder.repair(&private_key(&binary_key).unwrap_err())).is_ok());
+        let trusted = openssl(&format!("x509 -in {pem} -trustout -addtrust clientAuth"), "trusted.crt");
+        let made = folder.repair(&certificates(&trusted).unwrap_err());
+        assert_eq!(count(&certificates(&made).unwrap()), 1);
         let encrypted = openssl(&format!("pkcs8 -topk8 -in {key_path} -outform der -passout pass:x"), "encrypted.key");
         let refusal = private_key(&encrypted).unwrap_err().to_string();
         assert!(refusal.contains("in DER with a password") && refusal.contains("openssl pkcs8"), "{refusal}");

@@ -2,13 +2,11 @@
 
 use std::path::Path;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use p12_keystore::error::Error;
 use p12_keystore::{Certificate, CertificateBag, Pkcs12Archive, PrivateKeyBag};
 use posthouse_client::InputError;
 
-use crate::pem_file::refused;
+use crate::pem_file::{pem, refused};
 
 /// The chain and the private key as PEM.
 ///
@@ -62,22 +60,13 @@ fn chain<'a>(own: &'a Certificate, all: &'a [CertificateBag]) -> Vec<&'a Certifi
     chain
 }
 
-/// RFC 7468 §2: lines of 64 characters.
-fn pem(label: &str, der: &[u8]) -> String {
-    let text = STANDARD.encode(der);
-    let mut pem = format!("-----BEGIN {label}-----\n");
-    for line in text.as_bytes().chunks(64) {
-        pem.extend(line.iter().copied().map(char::from));
-        pem.push('\n');
-    }
-    pem.push_str(&format!("-----END {label}-----\n"));
-    pem
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use std::process::Command;
+
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
 
     use super::*;
 

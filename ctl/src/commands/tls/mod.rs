@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use posthouse_client::parse;
+use posthouse_import::certificate_files::{self, ServerCertificate};
 use posthouse_import::pem_file;
 use posthouse_policy::advice::command;
 use posthouse_proto::v1::{
@@ -70,6 +71,7 @@ pub(crate) enum ClientCaCommand {
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl tls import smtp-2026 --cert fullchain.pem --key privkey.pem
+  posthousectl tls import smtp-2026 --cert smtp.cer --cert chain.p7b --key smtp.key
   posthousectl tls import smtp-2026.pfx
   posthousectl connector set submission --tls-certificate-name smtp-2026
 
@@ -77,10 +79,10 @@ Open sessions keep the old certificate.")]
 pub(crate) struct ImportArgs {
     /// Name of the certificate; without --cert its file, after which it is named
     name: String,
-    /// PEM file with the server's certificate first, then its CAs; or a .pfx file, which has the key, too
+    /// File with the certificate or its CAs: PEM, DER, .p7b, or .pfx with the key; repeat it for more, in any order
     #[arg(long, value_name = "FILE")]
-    cert: Option<PathBuf>,
-    /// PEM file with the private key, without a password; the cluster stores it encrypted [default: the file of --cert]
+    cert: Vec<PathBuf>,
+    /// File with the private key, without a password; the cluster stores it encrypted [default: a file of --cert]
     #[arg(long, value_name = "FILE")]
     key: Option<PathBuf>,
     /// Read the password of a .pfx file from the first line of a file [default: ask]
@@ -215,34 +217,30 @@ async fn names(client: &mut Client) -> Result<Vec<String>, Failure> {
     Ok(certificates(client).await?.certificates.into_iter().map(|certificate| certificate.name).collect())
 }
 
-/// The chain and the private key of the files, as PEM.
-fn chain_and_key(cert: &PathBuf, args: &ImportArgs) -> Result<(String, String), Failure> {
-    let ImportArgs { key, password_file, .. } = args;
-    let bytes = pem_file::read(cert)?;
-    match key.as_ref().filter(|key| *key != cert) {
-        None if pem_file::is_pkcs12(&bytes) => {
-            crate::secret_files::pfx_file::unpack(cert, &bytes, password_file.as_deref())
-        }
-        Some(_) if pem_file::is_pkcs12(&bytes) => Err(pem_file::has_own_key(cert).into()),
-        Some(key) => Ok((pem_file::certificates_in(cert, &bytes)?, pem_file::private_key(key)?)),
-        None => Ok((pem_file::certificates_in(cert, &bytes)?, pem_file::private_key_in(cert, &bytes)?)),
-    }
+fn read_files(paths: &[PathBuf], args: &ImportArgs) -> Result<ServerCertificate, Failure> {
+    let contents = paths.iter().map(|path| pem_file::read(path)).collect::<Result<Vec<_>, _>>()?;
+    // A pipe cannot be read twice.
+    let key = args.key.as_ref().filter(|key| !paths.contains(key)).map(|key| pem_file::private_key(key)).transpose()?;
+    let files = paths.iter().zip(&contents).map(|(path, bytes)| (path.as_path(), bytes.as_slice()));
+    certificate_files::read(files, key, |path, bytes| {
+        crate::secret_files::pfx_file::unpack(path, bytes, args.password_file.as_deref())
+    })
 }
 
 async fn import(args: ImportArgs, console: &Console) -> Result<Exit, Failure> {
-    let (name, cert) = match (&args.cert, PathBuf::from(&args.name)) {
-        (Some(cert), _) => (args.name.clone(), cert.clone()),
+    let (name, paths) = match (args.cert.first(), PathBuf::from(&args.name)) {
+        (Some(_), _) => (args.name.clone(), args.cert.clone()),
         // The name of a certificate has no dot.
         (None, file) if file.extension().is_some() => {
             let stem = file.file_stem().unwrap_or_default().to_string_lossy();
-            (stem.replace(|c: char| !c.is_ascii_alphanumeric(), "-").trim_matches('-').to_owned(), file)
+            (stem.replace(|c: char| !c.is_ascii_alphanumeric(), "-").trim_matches('-').to_owned(), vec![file])
         }
         (None, _) => {
             let fix = command!("posthousectl tls import", args.name, "--cert FILE").to_string();
             return Err(Failure::usage("missing: --cert", "no file was named", fix));
         }
     };
-    let (chain_pem, key_pem) = chain_and_key(&cert, &args)?;
+    let ServerCertificate { chain_pem, key_pem, .. } = read_files(&paths, &args)?;
     let write = args.write;
     let mut client = console.client().await?;
     let request =

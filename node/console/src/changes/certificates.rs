@@ -27,7 +27,7 @@ pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
     let hint = "may stay empty: the first import becomes the certificate of all connectors, and a renewed certificate \
                 replaces the certificate with the same host names";
     let fields = html! { (certificate_fields()) (Field::new("name", "Name", hint).show(visit)) };
-    let lead = "Choose one PFX file, or the PEM files of the whole chain and of its key.".to_owned();
+    let lead = "Choose one PFX file, or all files from your CA together with the file of the key.".to_owned();
     Ok(Form { button: "Import…", has_files: true, lead, ..Form::new("Import a certificate", fields) })
 }
 
@@ -63,9 +63,12 @@ pub(super) async fn import(visit: &Visit) -> Result<Plan, Failure> {
     };
     let first_command =
         for_console.as_ref().map(|issue| Command::new("tls issue").argument(&issue.name).option("smtp-name", &host));
-    let command = Command::new("tls import")
-        .argument(&name)
-        .option("cert", &new.chain_file.to_string_lossy())
+    let command = new
+        .chain_files
+        .iter()
+        .fold(Command::new("tls import").argument(&name), |command, file| {
+            command.option("cert", &file.to_string_lossy())
+        })
         .option("key", &new.key_file.unwrap_or_default().to_string_lossy());
     let (title, done) = (format!("Import certificate {name}"), format!("Certificate {name} is imported"));
     let request =

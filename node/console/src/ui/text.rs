@@ -51,7 +51,8 @@ pub(crate) fn sentence(phrase: &str) -> String {
 pub(crate) fn capital(phrase: &str) -> String {
     let first = phrase.split(' ').next().unwrap_or_default().trim_end_matches([':', ',']);
     let mut phrase = phrase.to_owned();
-    if !first.is_empty() && first.bytes().all(|byte| byte.is_ascii_lowercase()) && first != "posthousectl" {
+    let is_program = matches!(first, "posthousectl" | "openssl" | "keytool" | "sudo");
+    if !first.is_empty() && first.bytes().all(|byte| byte.is_ascii_lowercase()) && !is_program {
         phrase[..1].make_ascii_uppercase();
     }
     phrase

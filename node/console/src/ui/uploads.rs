@@ -38,7 +38,7 @@ pub(crate) fn export_fields(product: &str) -> Markup {
 pub(crate) fn certificate_fields() -> Markup {
     html! {
         div.fields {
-            label { "Certificate and key (PFX or PEM)" input type="file" name="files" multiple required; }
+            label { "Certificate, CAs and key (PFX, PEM, CER, P7B)" input type="file" name="files" multiple required; }
             label { "Password of the file" input type="password" name="password" autocomplete="new-password"; }
         }
     }

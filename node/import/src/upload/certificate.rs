@@ -1,4 +1,4 @@
-//! An uploaded certificate. Its files show which of them has the key.
+//! An uploaded certificate, with the facts that its review shows.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -10,15 +10,16 @@ use serde::{Deserialize, Serialize};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::process::Files;
-use crate::pem_file::{self, FILE_BYTES_MAX, refused};
+use crate::certificate_files::{self, CHOOSE, ServerCertificate};
+use crate::pem_file::{FILE_BYTES_MAX, refused};
 use crate::pfx_file;
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub struct UploadedCertificate {
     pub chain_pem: String,
     pub key_pem: String,
     /// The arguments of `--cert` and `--key`.
-    pub chain_file: PathBuf,
+    pub chain_files: Vec<PathBuf>,
     pub key_file: Option<PathBuf>,
     /// Host names in lower case, and addresses.
     pub names: Vec<String>,
@@ -28,52 +29,24 @@ pub struct UploadedCertificate {
 }
 
 pub(super) fn read(files: &Files, password: &str) -> Result<UploadedCertificate, InputError> {
-    let (mut chains, mut keys) = (Vec::new(), Vec::new());
-    for (path, bytes) in files {
-        if bytes.len() as u64 > FILE_BYTES_MAX {
-            return Err(refused(path, format!("it is larger than {} KB", FILE_BYTES_MAX >> 10), CHOOSE));
-        }
-        if pem_file::is_pkcs12(bytes) {
-            if password.is_empty() && pfx_file::has_password(bytes) {
-                return Err(refused(
-                    path,
-                    "it has a password, or is damaged",
-                    "choose it again, and type its password",
-                ));
-            }
-            let (chain, key) = pfx_file::unpack(path, bytes, password)?;
-            chains.push((path, chain));
-            keys.push((path, key));
-            continue;
-        }
-        let (has_key, has_more) = pem_file::has_key_and_more(path, bytes)?;
-        if has_key {
-            keys.push((path, pem_file::private_key_in(path, bytes)?));
-        }
-        if has_more || !has_key {
-            chains.push((path, pem_file::certificates_in(path, bytes)?));
-        }
+    if let Some((path, _)) = files.iter().find(|(_, bytes)| bytes.len() as u64 > FILE_BYTES_MAX) {
+        return Err(refused(path, format!("it is larger than {} KB", FILE_BYTES_MAX >> 10), CHOOSE));
     }
-    let cause = match (chains.as_slice(), keys.as_slice()) {
-        ([(chain_file, chain)], [(key_file, key)]) => {
-            let found = described(chain_file, chain)
-                .ok_or_else(|| refused(chain_file, "its certificate is damaged", CHOOSE))?;
-            let key_file = (key_file != chain_file).then(|| PathBuf::from(key_file));
-            return Ok(UploadedCertificate { key_pem: key.clone(), key_file, ..found });
+    let unpack = |path: &Path, bytes: &[u8]| {
+        if password.is_empty() && pfx_file::has_password(bytes) {
+            return Err(refused(path, "it has a password, or is damaged", "choose it again, and type its password"));
         }
-        ([], _) => "no file has a certificate",
-        (_, []) => "no file has a private key",
-        (_, [_]) => "several files have certificates",
-        _ => "several files have a private key",
+        pfx_file::unpack(path, bytes, password)
     };
-    Err(InputError::usage("these files cannot be used", cause, CHOOSE))
+    let files = files.iter().map(|(path, bytes)| (path.as_path(), bytes.as_slice()));
+    described(certificate_files::read(files, None, unpack)?)
+        .ok_or_else(|| InputError::usage("these files cannot be used", "the server's certificate is damaged", CHOOSE))
 }
 
-const CHOOSE: &str = "choose one PFX file, or the PEM file with the whole chain and the file of its key";
-
 /// A chain with the facts of its first certificate.
-fn described(file: &Path, chain: &str) -> Option<UploadedCertificate> {
-    let der = CertificateDer::from_pem_slice(chain.as_bytes()).ok()?;
+fn described(found: ServerCertificate) -> Option<UploadedCertificate> {
+    let ServerCertificate { chain_pem, key_pem, chain_files, key_file } = found;
+    let der = CertificateDer::from_pem_slice(chain_pem.as_bytes()).ok()?;
     let (_, first) = X509Certificate::from_der(&der).ok()?;
     let name = |name: &GeneralName<'_>| match *name {
         GeneralName::DNSName(host) => Some(host.to_ascii_lowercase()),
@@ -86,11 +59,12 @@ fn described(file: &Path, chain: &str) -> Option<UploadedCertificate> {
     };
     let names = first.subject_alternative_name().ok()?;
     Some(UploadedCertificate {
-        chain_pem: chain.to_owned(),
-        chain_file: file.to_owned(),
+        chain_pem,
+        key_pem,
+        chain_files,
+        key_file,
         names: names.iter().flat_map(|names| &names.value.general_names).filter_map(name).collect(),
         issuer: first.issuer().to_string(),
         not_after: jiff::Timestamp::from_second(first.validity().not_after.timestamp()).ok()?.to_string(),
-        ..UploadedCertificate::default()
     })
 }

@@ -23,7 +23,7 @@ pub async fn export(files: &[(&str, &[u8])], prefer: Vec<String>) -> Result<Uplo
     process::run(Job::Export { prefer }, files).await
 }
 
-/// Reads a certificate with its key: one PFX file, or PEM files.
+/// Reads a certificate with its CAs and its key.
 ///
 /// # Errors
 /// As [`export()`].

@@ -200,7 +200,9 @@ fn bad_certificates_are_refused(site: &Site) {
     pfx[end - salt - 1] -= 2;
     pfx[end - 2..].copy_from_slice(&[2, 4, 0x7f, 0xff, 0xff, 0xff]);
     site.file("endless.pfx", pfx);
+    site.openssl("pkey -in one.key -aes128 -passout pass:secret -out closed.key");
     for (names, password, words) in [
+        ("one.pem closed.key", "", "password. openssl pkey"),
         ("one.pfx", "", "has a password"),
         ("one.pfx", "wrong", "password is wrong"),
         ("cut.pfx", "Größe12", "cannot be used"),
