@@ -112,6 +112,9 @@ fn an_import_is_one_change_with_one_undo(site: &Site) {
     assert!(!review.body.contains("<img") && !site.printer_relays());
     let result = site.confirm(IMPORT, &review, &[]);
     result.has(200, &["is imported", "Left to do"]);
+    let pages = result.all("href=\"([^\"]*)\" target=");
+    assert!(!pages.is_empty() && pages.iter().all(|page| site.admin.get(page).status == 200), "{pages:?}");
+    assert_eq!(pages.len(), result.all("<code>(?:<bdi>)?(posthousectl) ").len(), "each task has its page");
     assert!(site.printer_relays());
     site.cluster.message_with("Moved");
     let imported = ctl.ok(&["export"]);

@@ -5,9 +5,10 @@ use posthouse_client::words::{Tone, or_dash, plain, printable};
 use posthouse_import::configuration::kinds::{Kind, Objects, called};
 use posthouse_import::configuration::plan::{Difference, Effect, Planned};
 use posthouse_import::configuration::{Fields, field};
-use posthouse_import::exports::{ALL, Relay, listed};
+use posthouse_import::exports::{ALL, Relay, Task, listed};
 use posthouse_import::upload::UploadedExport;
 
+use crate::sitemap::Section;
 use crate::ui::parts::{Table, answer, badge};
 use crate::ui::text::{capital, count, sentence, short, text};
 
@@ -113,15 +114,42 @@ impl Review<'_> {
         let lost = summary.not_carried.iter().map(|lost| html! {
             th scope="row" { (short(&lost.what)) } td { (short(&listed(&lost.of))) } td { (text(&sentence(&lost.why))) }
         });
-        let tasks = summary
-            .to_do
-            .iter()
-            .map(|task| html! { td { (text(&sentence(&task.what))) } td { code { (text(&task.command)) } } });
+        let tasks = summary.to_do.iter().map(task);
         html! {
             (table("Not taken over", &["What", "Of", "Why"], routes.chain(lost).collect()))
-            (table("Left to do", &["What is needed", "On the command line"], tasks.collect()))
+            (table("Left to do", &["What is needed", "Where"], tasks.collect()))
         }
     }
+}
+
+/// The link opens another tab, because this list cannot be opened again without the files.
+fn task(task: &Task) -> Markup {
+    let command = html! { code { (text(&task.command)) } };
+    html! {
+        td { (text(&sentence(&task.what))) }
+        td { div {
+            @if let Some((path, title)) = page_of(&task.command).map(Section::entry) {
+                a href=(path) target="_blank" { (title) span.unseen { " (new tab)" } }
+                details.shell.small { summary { "The same as a command" } (command) }
+            } @else { (command) }
+        } }
+    }
+}
+
+/// The page that does the work of a command. No value of the export decides.
+fn page_of(command: &str) -> Option<Section> {
+    let words: Vec<&str> = command.split(' ').collect();
+    let ["posthousectl", arguments @ ..] = words.as_slice() else { return None };
+    Some(match arguments {
+        ["directory", ..] | ["credential", "create", _, "--directory", ..] => Section::Directories,
+        ["credential", "create", ..] => Section::Logins,
+        ["connector", ..] => Section::Connectors,
+        ["tls", ..] => Section::Certificates,
+        ["route", ..] => Section::Routes,
+        ["domain", ..] => Section::Domains,
+        ["settings", ..] => Section::Settings,
+        _ => return None,
+    })
 }
 
 fn change(planned: &Planned) -> Markup {
