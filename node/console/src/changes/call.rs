@@ -149,7 +149,7 @@ impl Call {
             }
             Self::Invite(request) => {
                 let reply = send!(create_console_link, request);
-                return Ok(Outcome::Written(reply.written.unwrap_or_default(), reply.url));
+                return Ok(Outcome::Written(reply.written.unwrap_or_default(), at_origin(&visit.origin, reply.url)));
             }
             // The call has no dry run.
             Self::ResetQuota(v1::ResetQuotaRequest { client_ip, credential, .. }) if is_review => {
@@ -229,6 +229,18 @@ impl Call {
                 return Ok(sum);
             }
         }
+    }
+}
+
+/// A link with the origin that the visitor uses. A loopback origin, as of an SSH tunnel, works for no other person.
+fn at_origin(origin: &str, link: String) -> String {
+    let uri = origin.parse::<http::Uri>().unwrap_or_default();
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    let is_loopback =
+        host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback());
+    match link.rsplit_once('/') {
+        Some((_, page)) if !is_loopback => format!("{origin}/{page}"),
+        _ => link,
     }
 }
 
