@@ -4,7 +4,7 @@
 const assert = require("node:assert/strict");
 const fs = require("node:fs");
 const path = require("node:path");
-const { arrival, check, ctl, invited, launch, send, site, until } = require("./site.cjs");
+const { arrival, check, ctl, invited, launch, link, send, site, tab, until } = require("./site.cjs");
 const { Person } = require("./person.cjs");
 
 const way = process.argv[2];
@@ -205,8 +205,33 @@ const TASKS = [
   }],
 ];
 
+/** From the link of `posthousectl console` to the first administrator. Returns that person's tab. */
+async function firstStep(browser) {
+  const hasScript = way !== "no-script";
+  // The tasks type times in UTC, which Iceland has all year.
+  const zone = "Atlantic/Reykjavik";
+  const opened = await tab(browser, { javaScriptEnabled: hasScript, timezoneId: zone });
+  const person = new Person(opened.page, way);
+  const address = link("console", "--user", "admin");
+  await person.page.goto(address);
+  if (!hasScript) {
+    await person.unfold(person.page.locator("details"));
+    await person.type("The link that posthousectl console printed", address);
+  }
+  await person.press("button", "Open the console");
+  await person.type("Your name", "a-admin");
+  for (const label of ["New password", "The same again"]) await person.type(label, "a long enough password");
+  if (!hasScript) await person.control("combobox", "Time zone").selectOption(zone);
+  await person.type("Postmaster", "it@corp.example");
+  await person.press("button", "Save and sign in");
+  await person.sees("Next, name your domain", `times are in ${zone}`);
+  assert.equal(ctl("user", "show", "a-admin").has_password, true);
+  return opened;
+}
+
 async function main() {
   const [browser, tabs] = [await launch(), {}];
+  await check(`${way}: the first administrator`, async () => (tabs.admin = await firstStep(browser)));
   for (const [name, role, clicks, steps] of TASKS) {
     await check(`${way}: ${name}`, async () => {
       const { page, faults } = (tabs[role] ??= await invited(browser, `a-${role}`, role, { javaScriptEnabled: way !== "no-script" }));

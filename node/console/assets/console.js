@@ -43,6 +43,14 @@ function takeLink() {
   if (first instanceof HTMLElement) first.focus();
 }
 
+/** Proposes the browser's time zone in a form that has none yet. */
+function proposeZone() {
+  const list = document.querySelector("[data-own-zone] select");
+  if (!(list instanceof HTMLSelectElement)) return;
+  const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
+  if (Array.from(list.options).some((option) => option.value === zone)) list.value = zone;
+}
+
 /**
  * Replaces each live region that has changed, unless the reader works in it.
  * @param {string} source the address of a page with the same regions
@@ -103,4 +111,5 @@ if (document.body.dataset.address) history.replaceState(null, "", document.body.
 addEventListener("hashchange", takeLink);
 showControls();
 takeLink();
+proposeZone();
 keepFresh();

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod api;
+mod basics;
 mod caller;
 mod changes;
 mod failure;

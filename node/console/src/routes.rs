@@ -37,7 +37,7 @@ const fn view(path: &'static str, title: &'static str, section: Section, get: Ha
     Route { path, title, section: Some(section), role: Some(Task::View.role()), get: Some(get), post: None }
 }
 
-/// A POST, because it connects somewhere.
+/// A POST, because it connects somewhere or has a password.
 const fn test(path: &'static str, title: &'static str, section: Section, task: Task, post: Handler<Answer>) -> Route {
     Route { path, title, section: Some(section), role: Some(task.role()), get: None, post: Some(post) }
 }
@@ -59,6 +59,7 @@ const PAGES: &[Route] = &[
     open("/sign-out", "Sign out", None, Some(handler!(sign_in::sign_out))),
     view("/", "Overview", Section::Overview, page!(overview::page)),
     view("/setup", "Setup", Section::Setup, page!(setup::page)),
+    test("/setup/basics", "Save the first step", Section::Setup, Task::Administer, handler!(setup::save_basics)),
     test("/setup/test-message", "Send a test message", Section::Setup, Task::Test, handler!(setup::send)),
     view("/search", "Search", Section::Messages, handler!(search::page)),
     view("/messages", "Messages", Section::Messages, page!(messages::page)),

@@ -159,6 +159,13 @@ async fn open_session(visit: &Visit, request: v1::SignInRequest, next: &str) -> 
     }
 }
 
+/// Accepts an invitation for the visitor. Returns the cookie of the new session.
+pub(crate) async fn accept(visit: &Visit, invitation: &str, password: String) -> Result<String, Failure> {
+    let link = invitation.rsplit('#').next().unwrap_or_default().to_owned();
+    let request = visit.request(v1::SignInRequest { link, password, ..Default::default() }, false);
+    Ok(set_cookie(visit, SESSION, &visitors(visit).sign_in(request).await?.get_ref().secret))
+}
+
 /// Whether the cluster has no route yet. `secret` is that of the new session.
 async fn is_new_cluster(visit: &Visit, secret: &str) -> bool {
     let request = crate::visit::request(v1::ListRequest::default(), secret, visit.caller);

@@ -8,6 +8,7 @@ use maud::Markup;
 use posthouse_policy::state::{AdministratorRole, Task};
 use posthouse_proto::v1::{self, admin_client::AdminClient};
 
+use crate::basics::Basics;
 use crate::caller::{Caller, Transport};
 use crate::failure::Failure;
 use crate::params::Params;
@@ -130,6 +131,10 @@ impl Visit {
         self.addresses.iter().find(|address| address.path == path)?.role
     }
 
+    pub(crate) fn has_tls(&self) -> bool {
+        self.origin.starts_with("https://")
+    }
+
     /// A secret as it was typed. It is never taken from an address, which browsers and proxies keep.
     pub(crate) fn typed_secret(&self, name: &str) -> Option<String> {
         self.params.exact(name).filter(|secret| self.is_post && !secret.is_empty()).map(str::to_owned)
@@ -174,13 +179,26 @@ impl Visit {
 
     /// The steps of the setup as they are now.
     pub(crate) async fn setup(&self) -> Result<v1::SetupStatusReply, Failure> {
-        let reply = self.scan(call!(self, setup_status, v1::SetupStatusRequest {})).await?;
+        let reply = self.scan(Box::pin(self.setup_steps())).await?;
         self.console.shared.setup.set(self.visitor.revision, Progress::of(&reply)).await;
         Ok(reply)
     }
 
     pub(crate) async fn progress(&self) -> Progress {
-        self.console.shared.setup.get(self.visitor.revision, call!(self, setup_status, v1::SetupStatusRequest {})).await
+        self.console.shared.setup.get(self.visitor.revision, Box::pin(self.setup_steps())).await
+    }
+
+    async fn setup_steps(&self) -> Result<v1::SetupStatusReply, Failure> {
+        let (mut reply, basics) =
+            tokio::try_join!(call!(self, setup_status, v1::SetupStatusRequest {}), self.basics())?;
+        reply.steps.insert(0, basics.step());
+        Ok(reply)
+    }
+
+    pub(crate) async fn basics(&self) -> Result<Basics, Failure> {
+        let people = call!(self, list_administrators, v1::ListRequest::default()).await?.administrators;
+        let settings = call!(self, list_settings, v1::ListRequest::default()).await?;
+        Ok(Basics::of(&self.visitor, &people, &settings))
     }
 
     pub(crate) async fn connectors(&self) -> Result<Vec<v1::Connector>, Failure> {

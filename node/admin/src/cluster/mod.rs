@@ -193,6 +193,7 @@ async fn survey(
             digest: answered.digest,
             version: if answer.is_some() { answered.version } else { member.version.clone() },
             address: member.rpc_address.clone(),
+            fqdn: member.fqdn.clone(),
             ready: answered.ready,
             reason: if answer.is_some() { answered.reason } else { "does not answer".to_owned() },
             sessions: answered.sessions,

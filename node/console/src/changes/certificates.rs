@@ -11,6 +11,7 @@ use posthouse_proto::v1::{self, Certificate};
 use super::call::Call;
 use super::plan::{Form, Plan, Undo, uploads};
 use crate::failure::Failure;
+use crate::pages::clients::server::{console_host, covers};
 use crate::pages::receiving::certificates::{DEFAULT, all, day};
 use crate::ui::command::Command;
 use crate::ui::forms::Field;
@@ -133,18 +134,6 @@ pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {
     Ok(Plan { checks, undo: FOR_GOOD, ..Plan::new(title, done, command, Call::DeleteCertificate(name), BACK) })
 }
 
-/// The name or address at which the visitor uses the console.
-fn console_host(visit: &Visit) -> String {
-    let origin = visit.origin.parse::<http::Uri>().unwrap_or_default();
-    origin.host().unwrap_or_default().trim_matches(['[', ']']).to_owned()
-}
-
 fn is_only_one_for(host: &str, name: &str, all: &[Certificate]) -> bool {
     all.iter().filter(|one| covers(&one.names, host)).map(|one| one.name.as_str()).eq([name])
-}
-
-/// RFC 6125 §6.4.3: a wildcard stands for one label.
-fn covers(names: &[String], host: &str) -> bool {
-    let wildcard = host.split_once('.').map(|(_, parent)| format!("*.{parent}")).unwrap_or_default();
-    names.iter().any(|name| name.eq_ignore_ascii_case(host) || name.eq_ignore_ascii_case(&wildcard))
 }

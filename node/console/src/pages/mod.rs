@@ -6,6 +6,7 @@ pub(crate) mod audit;
 pub(crate) mod backup;
 pub(crate) mod clients;
 pub(crate) mod exports;
+mod first_step;
 pub(crate) mod history;
 mod message;
 mod message_search;

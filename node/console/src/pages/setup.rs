@@ -5,22 +5,24 @@ use posthouse_client::words::Tone;
 use posthouse_policy::state::Task;
 use posthouse_proto::v1::{self, SetupStep};
 
-use super::clients::card;
+use super::clients::server::{Server, console_host};
 use super::receiving::directories;
 use super::sending::{domains, routes};
-use super::{alerts, backup, test_message};
+use super::{alerts, backup, first_step, test_message};
+use crate::basics::{self, Basics};
 use crate::failure::Failure;
 use crate::params::url;
 use crate::progress::Progress;
 use crate::ui::command::Command;
 use crate::ui::next_hop::{PROVIDERS, provider, stages};
-use crate::ui::parts::{gap, icon, mark};
+use crate::ui::parts::{gap, icon, mark, problem};
 use crate::ui::text::{moment, text};
 use crate::ui::uploads;
-use crate::visit::{Answer, Page, Visit};
+use crate::visit::{Answer, Page, Visit, call};
 
 /// The name of each step, its title, what it asks for, and the words that decline it.
-const STEPS: [[&str; 4]; 8] = [
+const STEPS: [[&str; 4]; 9] = [
+    [basics::STEP, "Administrator, time zone and postmaster", "name the administrator and the postmaster", ""],
     ["domains", "Your domains", "name your domain", NOT_NEEDED],
     ["route", "Where mail goes", "choose and test where mail goes", ""],
     ["certificate", "Certificate", "import your certificate", "The cluster’s own certificate is enough"],
@@ -41,16 +43,30 @@ pub(crate) async fn send(visit: &Visit) -> Result<Answer, Failure> {
     let Err(failure) = test_message::send(visit).await else {
         return Ok(Answer::Redirect("/setup#test".to_owned(), None));
     };
-    let page = show(visit, Some(&failure)).await?;
+    refused(visit, "test_message", &failure).await
+}
+
+pub(crate) async fn save_basics(visit: &Visit) -> Result<Answer, Failure> {
+    match first_step::save(visit).await {
+        Ok(cookie) => Ok(Answer::Redirect("/setup".to_owned(), cookie)),
+        Err(failure) => refused(visit, basics::STEP, &failure).await,
+    }
+}
+
+async fn refused(visit: &Visit, step: &str, failure: &Failure) -> Result<Answer, Failure> {
+    let page = show(visit, Some((step, failure))).await?;
     Ok(Answer::Page(Page { status: failure.status, address: Some("/setup".to_owned()), ..page }))
 }
 
-async fn show(visit: &Visit, failure: Option<&Failure>) -> Result<Page, Failure> {
-    let (setup, status) = tokio::try_join!(visit.setup(), visit.status())?;
+async fn show(visit: &Visit, failed: Option<(&str, &Failure)>) -> Result<Page, Failure> {
+    let failure_of = |name| failed.filter(|(step, _)| *step == name).map(|(_, failure)| failure);
+    let (setup, status, basics) = tokio::try_join!(visit.setup(), visit.status(), visit.basics())?;
+    let certificates = call!(visit, list_certificates, v1::ListRequest::default()).await?.certificates;
     let (route, Progress { done, needed, .. }) = (visit.route(&setup.route).await.ok(), Progress::of(&setup));
     let next = setup.steps.iter().find(|step| step.state == "open").map(|step| step.name.as_str());
     // The links between the kinds of exports come back to their step.
     let unfolded = if visit.params.text("product").is_empty() { next } else { Some("devices") };
+    let unfolded = if failure_of(basics::STEP).is_some() { Some(basics::STEP) } else { unfolded };
     let is_delivered = setup.test_message.as_ref().is_some_and(|message| message.status == "delivered");
     let content = html! {
         div.row {
@@ -70,14 +86,15 @@ async fn show(visit: &Visit, failure: Option<&Failure>) -> Result<Page, Failure>
             }
         }
         (gap(&setup.unreachable, "Its tests and backups may be missing."))
+        @if let Some(failure) = failure_of(basics::STEP) { (problem(failure)) }
         div.beside {
             ol.card.steps { @for (index, step) in setup.steps.iter().enumerate() { li {
                 details id={ "step-" (step.name) } open[unfolded == Some(&step.name)] {
                     (summary(index + 1, step, next == Some(&step.name)))
-                    div.pad { (controls(visit, step, route.as_ref())) @if visit.may(Task::Administer) { (decline(step)) } }
+                    div.pad { (controls(visit, step, &basics, route.as_ref())) @if visit.may(Task::Administer) { (decline(step)) } }
                 }
             } } }
-            aside.stack aria-label="Test" { (test_message::card(visit, setup.test_message.as_ref(), failure)) (needs(&status)) }
+            aside.stack aria-label="Test" { (test_message::card(visit, setup.test_message.as_ref(), failure_of("test_message"))) (needs(visit, &status, &certificates)) }
         }
         (Command::new("status").switch("setup", true))
     };
@@ -111,7 +128,7 @@ fn summary(number: usize, step: &SetupStep, is_next: bool) -> Markup {
     } }
 }
 
-fn controls(visit: &Visit, step: &SetupStep, route: Option<&v1::Route>) -> Markup {
+fn controls(visit: &Visit, step: &SetupStep, basics: &Basics, route: Option<&v1::Route>) -> Markup {
     let form = |action: &str, fields: Markup, button: &str, [list, label]: [&str; 2]| {
         html! { form.stack method="post" action=(action) enctype=[(step.name == "certificate").then_some("multipart/form-data")] {
             (fields) (to_review())
@@ -122,6 +139,7 @@ fn controls(visit: &Visit, step: &SetupStep, route: Option<&v1::Route>) -> Marku
         "test_message" => html! { p.small { a href="#test" { "Send one, and see its way" } } },
         "route" => next_hop(visit, step, route),
         _ if !visit.may(Task::Administer) => needs_admin(),
+        basics::STEP => first_step::form(visit, basics),
         "domains" => form("/change/add-domain", domains::fields(visit), "Add…", ["/domains", "All domains"]),
         "certificate" => form(
             "/change/import-certificate",
@@ -205,15 +223,17 @@ fn devices(visit: &Visit) -> Markup {
     }
 }
 
-fn needs(status: &v1::ClusterStatusReply) -> Markup {
-    let [(server, port), (_, with_login)] = [25, 587].map(|service| card::server(status, service));
-    html! { @if port > 0 { section.card {
+fn needs(visit: &Visit, status: &v1::ClusterStatusReply, certificates: &[v1::Certificate]) -> Markup {
+    let server = Server::of(status, 25).named(status, certificates, "default", &console_host(visit));
+    let with_login = Server::of(status, 587).port;
+    html! { @if server.port > 0 { section.card {
         header { h2 { "What devices need" } }
         div.pad {
             dl.needs.small {
-                dt { "Server" } dd { (text(&server)) }
-                dt { "Port" } dd { (port) @if with_login > 0 { ", or " (with_login) " with a login" } }
+                dt { "Server" } dd { (server) }
+                dt { "Port" } dd { (server.port) @if with_login > 0 { ", or " (with_login) " with a login" } }
             }
+            (server.warning())
             p.muted.small { "Each device that you allow gets a card to print, with its encryption and limits." }
         }
     } } }

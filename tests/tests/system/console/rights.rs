@@ -52,6 +52,7 @@ fn fields(site: &Site, path: &str, revision: u64) -> String {
                 "/devices/card" => "user=scanner@corp.example",
                 "/reports/list" => "of=devices",
                 "/alerts/test" | "/directories/test" => "name=site",
+                "/setup/basics" => "time_zone=Nowhere&postmaster=it@corp.example",
                 "/dkim/check" => "name=corp.example",
                 "/backup/download" => "password=four words at least&again=four words at least",
                 "/routes/test" | "/setup/test-message" => "recipient=a@partner.example",
@@ -164,7 +165,7 @@ fn every_route_with_every_role(site: &Site) {
                     _ if rank < lowest => 403,
                     "/search" | "/setup/test-message" => 303,
                     "/change/new-directory" if method == "POST" => 422,
-                    "/change/import" | "/change/import-certificate" => 400,
+                    "/setup/basics" | "/change/import" | "/change/import-certificate" => 400,
                     "/change/cancel-rule" => 404,
                     _ => 200,
                 };

@@ -92,8 +92,10 @@ fn a_cluster_without_a_route_leads_to_the_setup(site: &Site) {
     assert_eq!(site.sign_in(site.cluster.stranger(0)).1, "/");
     site.admin.post("/change/delete-route", &[("name", "default"), ("step", "apply")]).has(200, &["is deleted"]);
     assert_eq!(site.sign_in(site.cluster.stranger(0)).1, "/setup");
-    site.admin.get("/setup").has(200, &["Next, choose and test where mail goes", "2 of 8 steps"]);
-    site.admin.get("/").has(200, &["Set up this cluster", "Setup2 of 8"]);
+    site.admin.get("/setup").has(200, &["No postmaster is set", "2 of 9 steps"]);
+    site.admin.post("/setup/basics", &[("time_zone", "UTC"), ("postmaster", "it@corp.example")]).has(303, &[]);
+    site.admin.get("/setup").has(200, &["Next, choose and test where mail goes", "3 of 9 steps"]);
+    site.admin.get("/").has(200, &["Set up this cluster", "Setup3 of 9"]);
     ctl.says("message test a@partner.example", 1, &["no route is for partner.example"]);
 
     ctl.says(&format!("route add '*' --to {}", site.cluster.sink_addr), 0, &[]);
@@ -216,7 +218,7 @@ fn declined_steps_end_the_setup(site: &Site) {
         decline(name).has(200, &["is left out"]);
     }
     site.cluster.ctl.says("status --setup", 0, &["declined"]);
-    site.admin.get("/setup").has(200, &["The setup is finished", "6 of 6"]);
+    site.admin.get("/setup").has(200, &["The setup is finished", "7 of 7"]);
     assert!(!site.admin.get("/").body.contains("href=\"/setup\""));
 }
 

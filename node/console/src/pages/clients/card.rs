@@ -1,12 +1,11 @@
 //! The settings card: what to type into a device, to be printed. A password is on it only in the answer that made it.
 
-use std::net::SocketAddr;
-
 use maud::{Markup, html};
 use posthouse_client::connector::{auth_word, tls_word, values};
 use posthouse_client::words::{Tone, size};
-use posthouse_proto::v1::{self, ClusterStatusReply, Connector};
+use posthouse_proto::v1::{self, Connector};
 
+use super::server::{Server, console_host};
 use crate::failure::Failure;
 use crate::ui::command::Command;
 use crate::ui::parts::{answer, problem};
@@ -102,7 +101,8 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
     };
     let connector = connector.ok_or_else(no_connector)?;
     let service = if login.is_some() { port(connector).unwrap_or(25) } else { 25 };
-    let (server, port) = server(&status, service);
+    let server =
+        Server::of(&status, service).named(&status, &certificates.certificates, &connector.name, &console_host(visit));
     let is_implicit = certificates.endpoints.iter().any(|endpoint| endpoint.port == service && endpoint.implicit_tls);
     let encryption = match tls_word(connector) {
         _ if is_implicit => "SSL/TLS",
@@ -110,11 +110,6 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
         "opportunistic" if login.is_none() => "STARTTLS, or none",
         _ => "STARTTLS",
     };
-    let wanted = connector.tls_certificate_name.as_deref().filter(|name| !name.is_empty()).unwrap_or("default");
-    let certificate = certificates
-        .certificates
-        .iter()
-        .find(|found| found.name == wanted || found.connectors.contains(&connector.name));
     let senders = login.as_ref().map(|login| values(&login.senders).join(", ")).filter(|senders| senders != "*");
     let sent = seen
         .devices
@@ -126,9 +121,10 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
         article.card.detail {
             div {
                 div.row { h2 { "Type this into " (text(if user.is_empty() { address } else { "the device" })) } button.end type="button" data-print hidden { "Print" } }
+                (server.warning())
                 dl.sheet {
-                    dt { "SMTP server" } dd { strong #server { (server) } }
-                    dt { "Port" } dd { strong #port { (port) } }
+                    dt { "SMTP server" } dd { (server) }
+                    dt { "Port" } dd { strong #port { (server.port) } }
                     dt { "Encryption" } dd { strong { (encryption) } }
                     @if let Some(login) = &login {
                         dt { "User name" } dd { strong { (text(&login.user)) } }
@@ -143,7 +139,7 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
                     dt { "Sender address" } dd { (text(senders.as_deref().unwrap_or("Any"))) }
                     @if login.is_none() { dt { "Recipients" } dd { @if connector.relay == "external" { "Any" } @else { "Only in the accepted domains" } } }
                     dt { "Largest message" } dd { (size(connector.max_message_size.unwrap_or_default())) ", of which attachments can be about 70 %" }
-                    @if let Some(certificate) = certificate.filter(|_| encryption != "None") {
+                    @if let Some(certificate) = server.certificate.filter(|_| encryption != "None") {
                         dt { "Certificate" }
                         dd {
                             "For " (text(&certificate.names.join(", ")))
@@ -160,21 +156,4 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
             }
         }
     })
-}
-
-/// The host and port at which devices reach a service: the virtual address, or else a front, or else a node.
-pub(crate) fn server(status: &ClusterStatusReply, service: u32) -> (String, u16) {
-    let of_front = status.fronts.iter().find_map(|front| {
-        let listener = front.report.as_ref()?.listeners.iter().find(|listener| listener.service_port == service)?;
-        let address: SocketAddr = listener.address.parse().ok()?;
-        let own = front.source_addresses.first().filter(|_| address.ip().is_unspecified());
-        Some((own.cloned().unwrap_or_else(|| address.ip().to_string()), address.port()))
-    });
-    let of_node = || {
-        let found = status.members.iter().flat_map(|member| &member.services).find(|found| found.port == service)?;
-        let (host, port) = found.address.rsplit_once(':')?;
-        Some((host.to_owned(), port.parse().ok()?))
-    };
-    let (host, port) = of_front.or_else(of_node).unwrap_or_default();
-    (status.virtual_addresses.first().map_or(host, |held| held.address.clone()), port)
 }

@@ -4,3 +4,4 @@ pub(crate) mod allow;
 pub(crate) mod card;
 pub(crate) mod device;
 pub(crate) mod devices;
+pub(crate) mod server;
