@@ -324,8 +324,8 @@ pub const ALL: &[ProblemCode] = &[
     row(
         "PH-AUTH-012",
         Exit::NotPermitted,
-        "The sign-in is too old for a backup.",
-        "A backup has all keys, so a browser gets it only within ten minutes after the sign-in.",
+        "The sign-in is too old for a backup or a join token.",
+        "Both give all keys, so a browser gets them only within ten minutes after the sign-in.",
         "Sign out, and sign in again.",
     ),
     row(

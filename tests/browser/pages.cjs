@@ -12,7 +12,7 @@ const WIDE = { width: 1440, height: 900 };
 const NARROW = { width: 320, height: 640 };
 
 /** Files, and changes without a form: they all have the review of `/change/queue`. */
-const LEFT_OUT = /\.csv$|^\/change\/(remove-|delete-|retry-|rotate-|cancel-|reset-|(resend|quarantine|node|front|user|undo|setup-step)$)/;
+const LEFT_OUT = /\.csv$|^\/change\/(remove-|delete-|retry-|rotate-|cancel-|reset-|(add-machine|resend|quarantine|node|front|user|undo|setup-step)$)/;
 /** The rules of axe whose results depend on colours or on the width. */
 const OF_LAYOUT = ["color-contrast", "link-in-text-block", "scrollable-region-focusable"];
 

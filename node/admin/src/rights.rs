@@ -21,6 +21,8 @@ use super::write::Actor;
 
 const HELPDESK: &str = "the helpdesk retries one message, and adds one address with a note to the connectors in the \
                         setting helpdesk_connectors";
+/// A browser that was left open must not yield the keys of the cluster.
+const SIGN_IN_AGE_MAX_MS: i64 = 10 * 60_000;
 
 /// What a caller has and a call needs. Each right includes the rights before it. [`Task`] says what a role is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -132,6 +134,15 @@ pub(super) fn signed_in<'a>(state: &'a ClusterState, secret: &str) -> Option<&'a
 /// When the caller signed in, if it is a browser.
 pub(super) fn signed_in_at_ms<T>(context: &Context, request: &Request<T>) -> Option<i64> {
     Some(context.view().state.sign_ins.get(&sha256_hex(bearer(request)?.as_bytes()))?.value.created_at_ms)
+}
+
+/// Refuses `what` to a browser that signed in long ago.
+pub(super) fn needs_fresh_sign_in(signed_in_at_ms: Option<i64>, what: &str) -> Result<(), Status> {
+    if signed_in_at_ms.is_some_and(|at_ms| now_ms() - at_ms > SIGN_IN_AGE_MAX_MS) {
+        let cause = "you signed in more than ten minutes ago";
+        return Err(reject("PH-AUTH-012", format!("{what} needs a new sign-in"), cause));
+    }
+    Ok(())
 }
 
 /// The caller's name in the history, and its right. `None` for strangers.

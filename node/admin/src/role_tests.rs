@@ -54,9 +54,11 @@ const CALLS: [(Role, &str); 4] = [
 ];
 
 /// Forms that need HTTPS, files or other servers. The system test `each_role_has_its_rights` sends them with each role.
-const IN_SYSTEM_TEST: [(&str, Role); 7] = [
+const IN_SYSTEM_TEST: [(&str, Role); 9] = [
+    ("/setup/basics", Admin),
     ("/backup/download", Admin),
     ("/setup/test-message", Operator),
+    ("/change/add-machine", Admin),
     ("/change/import", Admin),
     ("/change/import-certificate", Admin),
     ("/change/delete-certificate", Admin),

@@ -19,7 +19,7 @@ use super::convert;
 use super::messages::queue::Verb;
 use super::problem::{problem, reject, status};
 use super::records::audit::Audit;
-use super::rights::{Right, authorize, bearer, signed_in_at_ms};
+use super::rights::{Right, authorize, bearer, needs_fresh_sign_in, signed_in_at_ms};
 use super::setup::evidence;
 use super::write::{Actor, write};
 
@@ -139,7 +139,15 @@ impl Admin for AdminService {
         request: Request<v1::CreateJoinTokenRequest>,
     ) -> Result<Response<v1::CreateJoinTokenReply>, Status> {
         let (context, actor) = self.open(&request, Call::CreateJoinToken)?;
-        super::cluster::create_join_token(&context, &actor, request.into_inner()).await.map(Response::new)
+        let signed_in_at_ms = signed_in_at_ms(&context, &request);
+        needs_fresh_sign_in(signed_in_at_ms, "a join token")?;
+        let is_dry_run = actor.is_dry_run(request.get_ref().options.as_ref());
+        let made = super::cluster::create_join_token(&context, &actor, request.into_inner()).await?;
+        if signed_in_at_ms.is_some() && !is_dry_run {
+            let text = format!("{} made join token {} in the console, from {}", actor.who, made.id, actor.from);
+            Box::pin(super::alerts::notify(&context, "join_token_created", &text)).await;
+        }
+        Ok(Response::new(made))
     }
 
     async fn list_join_tokens(

@@ -42,6 +42,10 @@ impl Failure {
         Self::new(StatusCode::NOT_FOUND, format!("there is no {noun} \"{name}\""), "it may have been removed")
     }
 
+    pub(crate) fn needs_new_sign_in(&self) -> bool {
+        self.problem.code == "PH-AUTH-012"
+    }
+
     pub(crate) fn of(problem: Box<Problem>) -> Self {
         let status = match Exit::of_failure(problem.exit_code) {
             _ if problem.code == code::TOO_MANY_SIGN_INS => StatusCode::TOO_MANY_REQUESTS,

@@ -13,11 +13,10 @@ use tonic::Status;
 
 use crate::context::Context;
 use crate::problem::{internal, reject};
+use crate::rights::needs_fresh_sign_in;
 
 /// Largest backup in one answer.
 const BACKUP_BYTES_MAX: usize = 200 << 20;
-/// A browser that was left open must not yield the keys of the cluster.
-const SIGN_IN_AGE_MAX_MS: i64 = 10 * 60_000;
 
 /// A sealed backup.
 pub struct Backup {
@@ -57,9 +56,7 @@ pub(crate) async fn create(
     signed_in_at_ms: Option<i64>,
     request: v1::CreateBackupRequest,
 ) -> Result<v1::CreateBackupReply, Status> {
-    if signed_in_at_ms.is_some_and(|at_ms| now_ms() - at_ms > SIGN_IN_AGE_MAX_MS) {
-        return Err(reject("PH-AUTH-012", "a backup needs a new sign-in", "you signed in more than ten minutes ago"));
-    }
+    needs_fresh_sign_in(signed_in_at_ms, "a backup")?;
     if request.passphrase.chars().count() < posthouse_policy::backup::PASSPHRASE_LENGTH_MIN {
         return Err(reject("PH-BACKUP-001", "the passphrase is not valid", BackupError::WeakPassphrase));
     }

@@ -44,6 +44,7 @@ pub(super) enum Call {
     AddressRules(v1::PutAddressRulesRequest),
     NodeState(v1::SetNodeStateRequest),
     FrontState(v1::SetFrontStateRequest),
+    JoinToken(v1::CreateJoinTokenRequest),
     Undo(u64),
     Settings(v1::SetSettingsRequest),
     Invite(v1::CreateConsoleLinkRequest),
@@ -136,6 +137,10 @@ impl Call {
             Self::InOrder(changes) => in_order(visit, changes, options).await?,
             Self::NodeState(request) => send!(set_node_state, request),
             Self::FrontState(request) => send!(set_front_state, request),
+            Self::JoinToken(request) => {
+                let v1::CreateJoinTokenReply { revision, token, .. } = send!(create_join_token, request);
+                return Ok(Outcome::Written(v1::WriteReply { revision, changed: true, ..Default::default() }, token));
+            }
             Self::Undo(revision) => send!(undo, v1::UndoRequest { revision, options: None }),
             Self::Settings(request) => send!(set_settings, request),
             Self::PutUser(request) => {

@@ -1,5 +1,6 @@
 //! Changes of the cluster itself: nodes, fronts and settings, and the undo of a change.
 
+use http::StatusCode;
 use maud::html;
 use posthouse_client::history::change;
 use posthouse_client::words::Tone;
@@ -56,6 +57,37 @@ pub(super) async fn node(visit: &Visit) -> Result<Plan, Failure> {
 
 pub(super) async fn front(visit: &Visit) -> Result<Plan, Failure> {
     machine(visit, "front", |front, state| Call::FrontState(v1::SetFrontStateRequest { front, state, options: None }))
+}
+
+/// Makes the join token for a further machine, or for one in place of the node `replaces`.
+pub(super) async fn add_machine(visit: &Visit) -> Result<Plan, Failure> {
+    if !visit.has_tls() {
+        let cause = "this console has no TLS, so use posthousectl cluster join-token create";
+        return Err(Failure::new(StatusCode::FORBIDDEN, "a join token is shown only over HTTPS", cause));
+    }
+    let replaced = Some(visit.params.owned("replaces")).filter(|name| !name.is_empty());
+    if let Some(name) = &replaced {
+        let status = visit.status().await?;
+        let member = status.members.iter().find(|member| member.name == *name);
+        if member.ok_or_else(|| Failure::not_found("node", name))?.reachable {
+            let cause = "only a node that is down can be replaced";
+            return Err(Failure::new(StatusCode::CONFLICT, format!("node {name} answers"), cause));
+        }
+    }
+
+    let checks = html! {
+        (check(Tone::Good, "You get one line to run on the new machine. The nodes stay as they are until then."))
+        (check(Tone::Warning, "A machine that runs the line gets all keys and rights of the cluster. Making the line causes an alert."))
+        @if let Some(name) = &replaced {
+            (check(Tone::Warning, &format!("That removes {name} for good. Messages without a copy on another node stay on its disk. If {name} can run again, start it instead.")))
+        }
+    };
+    let title = replaced.as_ref().map_or_else(|| "Add a machine".to_owned(), |name| format!("Replace {name}"));
+    let done = "Run this line on the new machine".to_owned();
+    let request = v1::CreateJoinTokenRequest { role: "voter".to_owned(), ttl_secs: 3600, uses: 1, options: None };
+    let plan = Plan::new(title, done, Command::new("cluster join-token create"), Call::JoinToken(request), "/nodes");
+    let undo = Undo::Impossible("The line works once, within an hour.");
+    Ok(Plan { checks, undo, sequel: Sequel::Join(replaced), ..plan })
 }
 
 pub(super) async fn undo(visit: &Visit) -> Result<Plan, Failure> {

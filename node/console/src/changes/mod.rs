@@ -95,6 +95,7 @@ pub(crate) const ACTIONS: &[Action] = &[
     linked!("/change/remove-directory", "Remove a directory", Directories, Administer, directories::remove),
     linked!("/change/node", "Drain or resume a node", Nodes, Drain, cluster::node),
     linked!("/change/front", "Drain or resume a front", Nodes, Drain, cluster::front),
+    linked!("/change/add-machine", "Add or replace a machine", Nodes, Administer, cluster::add_machine),
     linked!("/change/undo", "Undo a change that the role could make", History, AllowDevice, cluster::undo),
     asked!("/change/settings", "Edit the settings", Settings, Administer, cluster::settings_form, cluster::settings),
     asked!("/change/invite", "Invite a person", People, Administer, people::invite_form, people::invite),

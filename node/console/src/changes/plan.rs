@@ -94,6 +94,8 @@ pub(super) enum Sequel {
     /// The record of a new DKIM key.
     DnsRecord,
     Token,
+    /// The line for a new machine, with the node that it replaces.
+    Join(Option<String>),
     /// The link of an invitation.
     Link,
 }

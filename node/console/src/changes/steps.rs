@@ -81,6 +81,14 @@ async fn step(visit: &Visit, action: &Action) -> Result<Page, Failure> {
         Err(failure) if visit.may(Task::OverrideGuard) && is_of_guard(&failure.problem.code) => {
             Ok(Page { status: failure.status, ..review(visit, action, &plan, &command, (&options, Err(&failure))) })
         }
+        Err(failure) if failure.needs_new_sign_in() => {
+            let sign_in = url("/sign-in", &[("next", &address_for_history(visit, action))]);
+            let content = html! {
+                h1 { (text(&plan.title)) }
+                div.stack.narrow { (problem(&failure)) div.row { a.button.primary href=(sign_in) { "Sign in again" } } }
+            };
+            Ok(Page { status: failure.status, ..Page::new(plan.title, content) })
+        }
         Err(failure) => form(visit, action, Some(failure)).await,
     }
 }
@@ -284,6 +292,7 @@ async fn result(visit: &Visit, plan: Plan, command: &Command, outcome: &Outcome)
             (card::of_address(visit, address).await, Some(url("/devices/card", &[("address", address)])))
         }
         Sequel::Drained(node) => (nodes::drained(visit, node).await, Some(url("/nodes", &[("node", node)]))),
+        Sequel::Join(replaced) => (nodes::join_line(secret, replaced.as_deref()), None),
         Sequel::DnsRecord => (dkim::to_publish(visit, secret).await, None),
         Sequel::Link => {
             (shown_once("link", secret, "Send this link to the person. It works once, within 24 hours."), None)

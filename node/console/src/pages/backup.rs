@@ -13,8 +13,6 @@ use crate::ui::parts::{answer, gap, problem};
 use crate::ui::text::moment;
 use crate::visit::{Answer, Page, Visit};
 
-const SIGN_IN_TOO_OLD: &str = "PH-AUTH-012";
-
 pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     show(visit, None).await
 }
@@ -30,7 +28,7 @@ async fn show(visit: &Visit, failure: Option<&Failure>) -> Result<Page, Failure>
         div.stack.narrow {
             (gap(&setup.unreachable, "Its backups may be missing."))
             @if let Some(failure) = failure { (problem(failure)) }
-            @if failure.is_some_and(|failure| failure.problem.code == SIGN_IN_TOO_OLD) {
+            @if failure.is_some_and(Failure::needs_new_sign_in) {
                 div.row { a.button.primary href="/sign-in?next=/backup" { "Sign in again" } }
             } @else {
                 div.card { div.pad { (form(visit)) } }
@@ -45,7 +43,7 @@ pub(super) fn form(visit: &Visit) -> Markup {
     html! {
         @if !visit.may(Task::Administer) {
             p.muted.small { "A backup needs the role " (Task::Administer.role().as_str()) "." }
-        } @else if !has_tls(visit) {
+        } @else if !visit.has_tls() {
             (answer(Tone::Warning, "A backup is downloaded only over HTTPS.", "This console has no TLS, so make the backup with posthousectl."))
         } @else {
             form.stack method="post" action="/backup/download" {
@@ -73,7 +71,7 @@ pub(crate) async fn download(visit: &Visit) -> Result<Answer, Failure> {
 }
 
 async fn create(visit: &Visit) -> Result<Vec<u8>, Failure> {
-    if !has_tls(visit) {
+    if !visit.has_tls() {
         return Err(Failure::new(StatusCode::FORBIDDEN, "no backup was made", "the connection has no TLS"));
     }
     let passphrase = visit.typed_secret("password");
@@ -82,8 +80,4 @@ async fn create(visit: &Visit) -> Result<Vec<u8>, Failure> {
     }
     let request = v1::CreateBackupRequest { passphrase: passphrase.unwrap_or_default() };
     Ok(visit.admin().create_backup(visit.request(request, false)).await?.into_inner().file)
-}
-
-fn has_tls(visit: &Visit) -> bool {
-    visit.origin.starts_with("https://")
 }

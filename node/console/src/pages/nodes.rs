@@ -4,6 +4,7 @@ use maud::{Markup, html};
 use posthouse_client::parse::grouped;
 use posthouse_client::status::{Left, copies, front_state, front_trouble, node_state, taking_over};
 use posthouse_client::words::Tone;
+use posthouse_policy::advice::command;
 use posthouse_policy::state::Member as StoredMember;
 use posthouse_proto::v1::{self, ClusterStatusReply, Front, Member};
 
@@ -11,7 +12,7 @@ use super::overview::verdict;
 use crate::failure::Failure;
 use crate::params::url;
 use crate::ui::command::Command;
-use crate::ui::parts::{Table, answer, badge, begin, changes, problem};
+use crate::ui::parts::{Table, answer, badge, begin, changes, problem, script};
 use crate::ui::text::{capital, count, local, sentence, text};
 use crate::visit::{Page, Visit, call};
 
@@ -29,7 +30,7 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
     };
     let watched = visit.params.text("node");
     let content = html! {
-        h1 { "Nodes and fronts" }
+        div.row { h1 { "Nodes and fronts" } div.row.end { (changes(visit, "", &[begin("Add a machine", "/change/add-machine", &[])])) } }
         @if !watched.is_empty() { (region(switch_off(&status, watched))) }
         div.stack #nodes data-live {
             (answer(tone, &sentence(&first), &more))
@@ -50,6 +51,16 @@ pub(crate) async fn drained(visit: &Visit, name: &str) -> Markup {
     html! {
         (region(status.map_or_else(|failure| problem(&failure), |status| switch_off(&status, name))))
         p.muted.small { a href=(url("/nodes", &[("node", name)])) { "Look again" } }
+    }
+}
+
+/// For the result of "Add a machine" and "Replace".
+pub(crate) fn join_line(token: &str, replaced: Option<&str>) -> Markup {
+    let line = command!("sudo posthouse setup --join", token).option("--replaces", replaced);
+    html! {
+        (script("Install the package on the new machine, then run", &line.to_string()))
+        p { "The line works once, within an hour. It is not shown again." }
+        p.muted.small { "In a shell, this command makes such a token:" }
     }
 }
 
@@ -91,7 +102,7 @@ fn switch_off(status: &ClusterStatusReply, name: &str) -> Markup {
 
 fn drain_or_resume(visit: &Visit, path: &str, name: &str, state: &str) -> Markup {
     let (label, verb) = if state == "active" { ("Drain", "drain") } else { ("Resume", "resume") };
-    html! { td { div.row { (changes(visit, name, &[begin(label, path, &[("name", name), ("verb", verb)])])) } } }
+    changes(visit, name, &[begin(label, path, &[("name", name), ("verb", verb)])])
 }
 
 fn node(visit: &Visit, member: &Member) -> Markup {
@@ -101,7 +112,10 @@ fn node(visit: &Visit, member: &Member) -> Markup {
         th scope="row" { (member.name) p.muted.plain { (member.address) } }
         td { (badge(tone, state)) @if !member.ready && member.state == "active" { p.muted { (text(&member.reason)) } } }
         td { (known(member.sessions)) } td { (known(member.queued)) } td { (copies(member).0) } td { (member.role) } td { (text(&member.version)) }
-        (drain_or_resume(visit, "/change/node", &member.name, &member.state))
+        td { div.row {
+            (drain_or_resume(visit, "/change/node", &member.name, &member.state))
+            @if !member.reachable { (changes(visit, &member.name, &[begin("Replace", "/change/add-machine", &[("replaces", &member.name)])])) }
+        } }
     }
 }
 
@@ -111,6 +125,6 @@ fn front(visit: &Visit, front: &Front) -> Markup {
         th scope="row" { (front.name) }
         td { (badge(tone, state)) @if let Some(trouble) = front_trouble(front) { p.muted { (text(&trouble)) } } }
         td { (grouped(report.sessions)) } td { (report.virtual_addresses.join(", ")) } td { (text(&report.version)) }
-        (drain_or_resume(visit, "/change/front", &front.name, &front.state))
+        td { div.row { (drain_or_resume(visit, "/change/front", &front.name, &front.state)) } }
     }
 }

@@ -7,6 +7,7 @@ mod devices;
 mod json_api;
 mod month;
 mod objects;
+mod one_machine;
 mod openid;
 mod printed_commands;
 mod proxies;

@@ -71,7 +71,7 @@ fn fields(site: &Site, path: &str, revision: u64) -> String {
         Some("new-connector") => "name=labels&template=anonymous-relay&ranges=127.0.47.1",
         Some("edit-connector") => "name=printers&set.max_message_size=5MB",
         Some("delete-connector") => "name=printers",
-        Some("import" | "import-certificate") => "",
+        Some("add-machine" | "import" | "import-certificate") => "",
         Some("delete-certificate") => "name=default",
         Some("new-login") => "user=new@corp.example&set.senders=new@corp.example",
         Some("edit-login") => "user=scanner@corp.example&set.enabled=false",

@@ -14,6 +14,7 @@ use posthouse_tests::{TestCluster, claims, needs, until};
 
 use super::site::{MARKUP, refusing_route, send};
 
+const ADD_MACHINE: &str = "/change/add-machine";
 const SECRET: &str = "8Q~the-client-secret";
 const PASSPHRASE: [(&str, &str); 2] = [("password", "four words at least"), ("again", "four words at least")];
 
@@ -83,7 +84,8 @@ fn the_first_day_needs_no_shell() {
         a_backup_causes_an_alert,
         declined_steps_end_the_setup,
         a_new_next_hop_gets_nothing_of_the_old,
-        a_backup_needs_https_and_a_fresh_sign_in,
+        a_dead_node_is_replaced_by_the_line,
+        keys_need_https_and_a_fresh_sign_in,
     }
 }
 
@@ -231,7 +233,30 @@ fn a_new_next_hop_gets_nothing_of_the_old(site: &Site) {
     ctl.says(&command, 0, &[]);
 }
 
-fn a_backup_needs_https_and_a_fresh_sign_in(site: &mut Site) {
+fn a_dead_node_is_replaced_by_the_line(site: &mut Site) {
+    let replace = |who: &Visitor, step| who.post(ADD_MACHINE, &[("replaces", "n3"), ("step", step)]);
+    let offered = |admin: &Visitor| admin.get("/nodes").all("add-machine.replaces=(\\w+)");
+    assert!(offered(&site.admin).is_empty());
+    replace(&site.admin, "apply").has(409, &["n3 answers"]);
+    site.cluster.kill_node(2);
+    until(START, "the button", || (offered(&site.admin) == ["n3"]).then_some(()));
+    site.cluster.own_ctl(0).ok(&["settings", "set", "time_zone=Europe/Berlin"]);
+    replace(&site.operator, "apply").has(403, &[]);
+    assert!(!replace(&site.admin, "review").has(200, &["removes n3 for good"]).body.contains("PHJ1"));
+    let result = replace(&site.admin, "apply");
+    let rest = result.has(200, &[" --replaces n3"]).all("data-copy=\"sudo posthouse setup --join ([^\"]*)").remove(0);
+    assert_eq!(site.chat.alerts("join_token_created", "notice").len(), 1);
+
+    let dir = site.cluster.nodes[2].dir.clone();
+    std::fs::remove_dir_all(dir.join("data")).unwrap();
+    std::fs::remove_file(dir.join("node.sock")).unwrap();
+    site.cluster.restart_node(2);
+    until(START, "its socket", || dir.join("node.sock").exists().then_some(()));
+    site.cluster.own_ctl(2).says(&format!("node add --token {rest}"), 0, &[]);
+    site.cluster.wait_healthy();
+}
+
+fn keys_need_https_and_a_fresh_sign_in(site: &mut Site) {
     let restart = |cluster: &mut TestCluster, node: usize| {
         cluster.kill_node(node);
         cluster.restart_node(node);
@@ -244,11 +269,13 @@ fn a_backup_needs_https_and_a_fresh_sign_in(site: &mut Site) {
     restart(&mut site.cluster, 1);
     let mut plain = site.cluster.stranger(1);
     plain.origin = plain.origin.replace("https", "http");
+    site.sign_in(plain.clone()).0.post(ADD_MACHINE, &[("step", "apply")]).has(403, &["only over HTTPS"]);
     site.sign_in(plain).0.post("/backup/download", &PASSPHRASE).has(403, &["only over HTTPS"]);
 
     site.cluster.nodes[2].under =
         at_time(site.cluster.path(), jiff::Timestamp::now() + jiff::SignedDuration::from_mins(11));
     restart(&mut site.cluster, 2);
     site.admin.at(&site.cluster, 2).post("/backup/download", &PASSPHRASE).has(403, &["PH-AUTH-012", "Sign in again"]);
+    site.admin.at(&site.cluster, 2).post(ADD_MACHINE, &[("step", "apply")]).has(403, &["PH-AUTH-012", "Sign in again"]);
     assert_eq!(site.sign_in(site.cluster.stranger(2)).0.post("/backup/download", &PASSPHRASE).status, 200);
 }
