@@ -183,7 +183,7 @@ impl Strike {
             Kind::Recover => administrator::recover(host),
             Kind::Restore => {
                 let restore =
-                    |config: &_| app::restore(config, administrator::BACKUP.as_ref(), administrator::PASSPHRASE);
+                    |config: &_| app::restore(config, administrator::BACKUP.as_ref(), administrator::PASSPHRASE, None);
                 host.offline("restore", restore);
                 host.start();
             }
