@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::control_group::ControlGroup;
 use super::{MAIL_SERVER, NAME_SERVERS, SOON, add_address};
 use crate::cluster::Proc;
 use crate::faults::netns::{INTERFACE, run};
@@ -20,6 +21,7 @@ pub struct Machine {
     /// Its first process, by the number that it has outside.
     init: Option<Pid>,
     container: Option<Proc>,
+    group: Option<ControlGroup>,
     /// A process in whose namespace the disk is mounted, so that no mount outlasts a test.
     disk: Proc,
     dir: PathBuf,
@@ -108,6 +110,7 @@ impl Machine {
             address: address.into(),
             init: None,
             container: None,
+            group: None,
             disk,
             dir,
             netns: netns.into(),
@@ -136,15 +139,15 @@ impl Machine {
 
     /// Returns the first process, when logins work. Services may still be starting.
     pub(super) fn boot(&mut self) -> Pid {
-        let command = format!(
-            "--target {} --mount systemd-nspawn --quiet --register=no --keep-unit --console=pipe --resolv-conf=off \
-             --capability=CAP_NET_ADMIN --network-namespace-path=/run/netns/{netns} --machine={netns} --boot",
-            self.disk.child.id(),
-            netns = self.netns
+        let enter = self.group.insert(ControlGroup::create(&self.netns)).enter();
+        let script = format!(
+            "{enter}exec nsenter --target {} --mount systemd-nspawn --quiet --register=no --keep-unit --console=pipe \
+             --resolv-conf=off --capability=CAP_NET_ADMIN --network-namespace-path=/run/netns/$0 --machine=$0 \
+             --directory=\"$1/memory/root\" --boot",
+            self.disk.child.id()
         );
-        let mut args: Vec<_> = command.split(' ').map(str::to_owned).collect();
-        args.push(format!("--directory={}/memory/root", self.dir.display()));
-        let pid = self.container.insert(Proc::start(&self.name, &self.dir, Path::new("nsenter"), &args)).child.id();
+        let args = ["-ec", &script, &self.netns, self.dir.to_str().unwrap()].map(str::to_owned);
+        let pid = self.container.insert(Proc::start(&self.name, &self.dir, Path::new("sh"), &args)).child.id();
         let init = until(SOON, "systemd runs", || {
             let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
             let child = children.split(' ').next()?.parse().ok()?;
@@ -170,6 +173,7 @@ impl Machine {
             _ = kill_process(init, Signal::KILL);
             _ = container.child.wait();
         }
+        self.group = None;
     }
 }
 

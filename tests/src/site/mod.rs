@@ -1,6 +1,7 @@
 //! The site of the manual: booted Debian machines, the two name servers and the mailbox server of `corp.example`, and
 //! devices. Posthouse gets there only as packages, with its shipped units and defaults. No packet leaves the site.
 
+mod control_group;
 mod load;
 mod machine;
 pub mod packages;
