@@ -669,7 +669,7 @@ pub(in crate::state) fn remove_allowlist_entries(
             "PH-CONN-004",
             format!("connector \"{name}\" would have no remote IP range left"),
             "without one it could never accept a connection",
-            "disable or delete the connector instead",
+            &format!("add another range first, or: {}", command!("posthousectl connector delete", name)),
         ));
     }
     Arc::make_mut(&mut state.allowlist).insert(name.to_owned(), entries);
