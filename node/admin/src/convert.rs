@@ -201,7 +201,7 @@ pub(super) fn check_settings(view: &StateView, values: &[v1::SettingValue]) -> R
     }
     if let Some(url) = named("console_url").find(|url| !url.is_empty() && !is_console_url(url)) {
         let cause = format!("\"{url}\" is not https://HOST or https://HOST:PORT, without a path and without :443");
-        let fix = "posthousectl settings set console_url=https://relay.corp.example:8443";
+        let fix = "posthousectl settings set console_url=https://smtp.corp.example:8443";
         return Err(invalid(code::SETTING_INVALID, "setting \"console_url\" is not valid", cause, fix));
     }
     let is_host = |entry: &str| {

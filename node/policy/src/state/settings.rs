@@ -93,7 +93,7 @@ settings! {
         helpdesk_connectors: Vec<String> = Vec::new() => row(40, List, Administrators).bounds(0, 100).level(3);
         /// the lowest role that sees subjects and headers, and searches by subject: viewer or operator
         subjects_for: SubjectsFor = SubjectsFor::Viewer => row(41, Kind::Word, Administrators).level(3);
-        /// the address that people open the console at, such as `https://relay.corp.example:8443`; if empty, that of each node
+        /// the address that people open the console at, such as `https://smtp.corp.example:8443`; if empty, that of each node
         console_url: String = String::new() => row(42, Text, Administrators).bounds(0, 300).level(3);
         /// on or off: whether people may sign in to the console with a password
         console_passwords: bool = true => row(43, Switch, Administrators).level(3);
@@ -427,7 +427,7 @@ mod tests {
                 "dane" | "console_passwords" => "off",
                 "subjects_for" => "operator",
                 "plus_addressing" => "on",
-                "console_url" => "https://relay.corp.example:8443",
+                "console_url" => "https://smtp.corp.example:8443",
                 "https_proxy" => "relay@proxy.corp.example:3128",
                 "tls_report_sender" => "tls@corp.example",
                 "setup_declined" => "directory,alerts",

@@ -38,7 +38,7 @@ fn examples(cluster: &TestCluster, language: &str, shell: &mut Command) {
     assert!(cluster.ctl.command(&words).current_dir(cluster.path()).status().unwrap().success(), "{create}");
     let others: Vec<String> = blocks("docs/api.md", language).into_iter().filter(|block| *block != create).collect();
     std::fs::write(cluster.path().join("posthouse-ca.pem"), cluster.stranger(0).get("/ca.pem").body).unwrap();
-    let script = others.join("\n").replace("https://relay.corp.example:8443", &cluster.stranger(0).origin);
+    let script = others.join("\n").replace("https://smtp.corp.example:8443", &cluster.stranger(0).origin);
     let output = shell.arg(script).current_dir(cluster.path()).env("no_proxy", "localhost").output().unwrap();
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success() && said.contains("127.0.44.18") && said.contains("delivered"), "{said}");

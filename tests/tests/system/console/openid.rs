@@ -52,7 +52,7 @@ fn the_provider_names_person_and_role() {
     let command = blocks("docs/entra-id.md", "sh").into_iter().find(|block| block.contains("oidc_issuer")).unwrap();
     let command = command
         .replace("https://login.microsoftonline.com/TENANT_ID/v2.0", &provider.issuer)
-        .replace("https://relay.corp.example:8443", &cluster.stranger(0).origin)
+        .replace("https://smtp.corp.example:8443", &cluster.stranger(0).origin)
         .replace("CLIENT_ID", CLIENT_ID)
         .replace("secret.txt", secret.to_str().unwrap());
     cluster.ctl.says(command.strip_prefix("posthousectl ").unwrap(), 0, &[]);

@@ -276,7 +276,7 @@ impl Guide<'_> {
     }
 
     fn greeting(&self, name: &str) -> Markup {
-        html! { div.fields { (self.field(name, "Name in EHLO", "such as relay.corp.example; not needed if the nodes have such names")) } }
+        html! { div.fields { (self.field(name, "Name in EHLO", "such as smtp.corp.example; not needed if the nodes have such names")) } }
     }
 }
 
