@@ -16,7 +16,7 @@ pub const PASSWORD: &str = "First-pw-1";
 pub const DOMAIN_DN: &str = "DC=corp,DC=example";
 
 /// The domain `CORP`, `corp.example`. It listens on ports 389 and 636 of `localhost`, so the thread that starts it must
-/// be in a network namespace of the test.
+/// be in a network namespace of the test. In the office of a [site](crate::site) it is also `dc1.corp.example`.
 pub struct DomainController {
     samba: Option<Proc>,
     dir: PathBuf,
@@ -29,7 +29,7 @@ impl DomainController {
     pub fn start(dir: &Path) -> Self {
         fs::create_dir_all(dir.join("run")).unwrap();
         let authority = TestAuthority::new(dir);
-        let tls = TlsServer::named(dir, &["localhost"], Some(&authority));
+        let tls = TlsServer::named(dir, &["localhost", "dc1.corp.example"], Some(&authority));
         fs::set_permissions(&tls.key, Permissions::from_mode(0o600)).unwrap();
         fs::write(dir.join("empty.conf"), "").unwrap();
         let own = |text: &str| text.replace("DIR", dir.to_str().unwrap());
@@ -139,7 +139,7 @@ const PROVISION: &str = "samba-tool domain provision -s DIR/empty.conf --targetd
                          --host-name=dc1 --host-ip=127.0.0.1 --server-role=dc --dns-backend=NONE --adminpass=Adm1n-test-pw";
 
 const OPTIONS: &str = "\
-interfaces=lo
+interfaces=lo 10.20.0.5
 bind interfaces only=yes
 server services=ldap
 pid directory=DIR/run

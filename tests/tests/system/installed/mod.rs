@@ -3,4 +3,5 @@
 
 mod by_hand;
 mod growing;
+mod pages;
 mod setup;

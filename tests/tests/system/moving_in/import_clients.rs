@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 const PASSWORD: &str = "the password of the old server";
 
 /// Runs the printed commands in a shell, and checks again until there are none. Returns all that were run.
-pub(super) fn follow_advice(cluster: &TestCluster, arguments: &str) -> String {
+fn follow_advice(cluster: &TestCluster, arguments: &str) -> String {
     let mut followed = String::new();
     for _ in 0..5 {
         let (_, text) = cluster.ctl.line(&format!("import clients {arguments} --check"));
@@ -39,7 +39,7 @@ pub(super) fn follow_advice(cluster: &TestCluster, arguments: &str) -> String {
 }
 
 /// Runs commands in the cluster's folder until one fails. Returns its exit code, and all output.
-pub(super) fn in_shell(cluster: &TestCluster, commands: &str) -> (i32, String) {
+fn in_shell(cluster: &TestCluster, commands: &str) -> (i32, String) {
     let ctl = cluster.ctl.command(&[]);
     let program = std::iter::once(ctl.get_program()).chain(ctl.get_args());
     let program: Vec<_> = program.map(|word| format!("'{}'", word.display())).collect();
@@ -49,7 +49,7 @@ pub(super) fn in_shell(cluster: &TestCluster, commands: &str) -> (i32, String) {
 }
 
 /// The clients with this verdict.
-pub(super) fn with_verdict(cluster: &TestCluster, arguments: &str, verdict: &str) -> String {
+fn with_verdict(cluster: &TestCluster, arguments: &str, verdict: &str) -> String {
     let (_, text) = cluster.ctl.line(&format!("import clients {arguments} --check -o json"));
     let report: Value = serde_json::from_str(&text).expect(&text);
     let clients = report["clients"].as_array().unwrap().iter().filter(|client| client["verdict"] == verdict);

@@ -7,7 +7,6 @@ mod aliases;
 mod directory;
 mod import_clients;
 mod lockout;
-mod manual;
 mod narrow;
 mod postfix_tables;
 mod quotas;
@@ -19,7 +18,7 @@ use posthouse_tests::cluster::START;
 use posthouse_tests::{Filed, TestCluster, Wire, until};
 
 /// Sends one message in an open session. Returns the last reply, which may be a refusal.
-fn submit(wire: &mut Wire, [from, to]: [&str; 2], header: &str) -> String {
+pub(crate) fn submit(wire: &mut Wire, [from, to]: [&str; 2], header: &str) -> String {
     let recipients = to.split(' ').map(|to| format!("RCPT TO:<{to}>"));
     for line in [format!("MAIL FROM:<{from}>")].into_iter().chain(recipients).chain(["DATA".to_owned()]) {
         let reply = wire.command(&line).unwrap();

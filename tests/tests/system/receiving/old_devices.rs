@@ -1,32 +1,13 @@
 //! Every sound device gets through, or its record says what to change; and the advice works as it is printed.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
+use std::net::SocketAddr;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
-use posthouse_tests::{Device, Outcome, Proc, TestCluster, Wire, claims, free_port, needs, repository, until};
+use posthouse_tests::{Device, Outcome, TestCluster, Wire, claims, needs};
 
 const RSA_ONLY: [&str; 3] = ["-tls1_2", "-cipher", "ECDHE-RSA-AES128-GCM-SHA256"];
 const TLS_1_0: [&str; 3] = ["-tls1", "-cipher", "AES128-SHA:@SECLEVEL=0"];
-const NGINX_MAIL: &str = "/usr/lib/nginx/modules/ngx_mail_module.so";
-
-/// Sends a message with Python's smtplib and TLS 1.0, and prints how it ended.
-const OLD_DEVICE: &str = "
-import smtplib, ssl, sys
-source, port, mode = sys.argv[1:]
-tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
-tls.minimum_version = tls.maximum_version = ssl.TLSVersion.TLSv1
-tls.set_ciphers('AES128-SHA:@SECLEVEL=0')
-if mode == 'implicit':
-    smtp = smtplib.SMTP_SSL('127.0.7.2', int(port), context=tls, source_address=(source, 0))
-else:
-    smtp = smtplib.SMTP('127.0.7.2', int(port), source_address=(source, 0))
-    smtp.starttls(context=tls)
-print(smtp.sock.version(), smtp.sendmail('scan@corp.example', 'a@partner.example', 'Subject: ' + mode + '\\r\\n\\r\\nhi'), 'sent')
-";
 
 #[test]
 #[ignore = "extended: a quick test covers its subject"]
@@ -161,59 +142,5 @@ fn malformed_commands_have_a_cause(cluster: &TestCluster) {
         ("127.0.31.62", "c2VjcmV0\r\n", "a line that is no SMTP command"),
     ] {
         demand_cause(cluster, source, 25, |wire| drop(wire.send(bytes).and_then(|()| wire.reply())), cause);
-    }
-}
-
-#[test]
-#[ignore = "extended: a quick test covers its subject"]
-fn the_recipes_for_old_tls_keep_the_address_of_a_device() {
-    needs!("stunnel4", "/usr/sbin/nginx", NGINX_MAIL, "openssl", "python3");
-    // nginx cannot choose the address that it connects from.
-    let cluster = TestCluster::start_with("[proxy_protocol]\ntrusted = [\"127.0.7.2\", \"127.0.0.1\"]\n");
-    let (dir, [implicit, starttls, auth]) = (cluster.path(), [free_port(), free_port(), free_port()]);
-    let pem = dir.join("old.pem").display().to_string();
-    let mut request = Command::new("openssl");
-    request.args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=old", "-keyout", "-", "-out", "-"]);
-    std::fs::write(&pem, request.output().unwrap().stdout).unwrap();
-    let page = std::fs::read_to_string(repository().join("docs/logins-and-tls.md")).unwrap();
-    let [first, second] = [0, 1].map(|index| cluster.nodes[index].smtp);
-    let recipe = |language: &str, before: String| {
-        let text = page.split_once(&format!("```{language}\n")).unwrap().1.split_once("```").unwrap().0;
-        let here = [
-            ("10.20.0.30:465", format!("127.0.7.2:{implicit}")),
-            ("10.20.0.30:25", format!("127.0.7.2:{starttls}")),
-            ("10.20.0.30", "127.0.7.2".to_owned()),
-            ("10.20.0.11:25", first.to_string()),
-            ("10.20.0.12:25", second.to_string()),
-            ("10.20.0.11", first.ip().to_string()),
-            ("Auth-Port 25", format!("Auth-Port {}", first.port())),
-            (":9025", format!(":{auth}")),
-            ("/etc/ssl/private/old-devices.pem", pem.clone()),
-            // Without root, nginx cannot write to its usual directories.
-            ("http {", format!("http {{ access_log off; {}", posthouse_tests::tools::nginx_paths(dir))),
-        ];
-        let path = dir.join(language);
-        std::fs::write(&path, before + &here.iter().fold(text.to_owned(), |text, (old, new)| text.replace(old, new)))
-            .unwrap();
-        path.display().to_string()
-    };
-    let _stunnel =
-        Proc::start("stunnel", dir, Path::new("stunnel4"), &[recipe("ini", "foreground = yes\n".to_owned())]);
-    let pid = dir.join("nginx.pid");
-    let before =
-        format!("load_module {NGINX_MAIL};\ndaemon off;\nmaster_process off;\npid {};\nevents {{}}\n", pid.display());
-    let args = ["-e", "stderr", "-c", &recipe("nginx", before)].map(str::to_owned);
-    let _nginx = Proc::start("nginx", dir, Path::new("/usr/sbin/nginx"), &args);
-    for (port, mode) in [(implicit, "implicit"), (starttls, "starttls")] {
-        until(Duration::from_secs(30), "it listens", || TcpStream::connect(("127.0.7.2", port)).ok());
-        let send = |source: &str| {
-            let output =
-                Command::new("python3").args(["-c", OLD_DEVICE, source, &port.to_string(), mode]).output().unwrap();
-            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
-        };
-        let (listed, stranger) = (send("127.0.31.7"), send("127.0.99.7"));
-        assert!(listed.contains("TLSv1 {} sent"), "{mode}: {listed}");
-        assert!(stranger.contains("5.7.54"), "{mode}: {stranger}");
-        assert!(cluster.message_with(&format!("Subject: {mode}")).contains("[127.0.31.7]"));
     }
 }

@@ -1,0 +1,60 @@
+//! Follows `docs/backup.md`.
+
+use posthouse_tests::site::{Page, Site, join_line};
+
+use super::{has, in_terminal, write};
+
+const PASSPHRASE: &str = "seven words that only the admins know";
+
+pub(super) fn backups_restore_objects(site: &Site) {
+    let page = Page::read("backup.md");
+    let n1 = site.machine("n1");
+    n1.run(page.block("[backup]"));
+    n1.until("sudo sh -c 'ls /var/backups/posthouse/*.backup'");
+    n1.run(
+        "sudo sh -c 'posthousectl backup verify /var/backups/posthouse/* --passphrase-file /etc/posthouse/backup-*'",
+    );
+
+    n1.run("posthousectl credential create erp --sender erp@corp.example --generate");
+    in_terminal(n1, page.block("backup create"), PASSPHRASE);
+    n1.run("posthousectl connector delete printers --yes; posthousectl credential delete erp --yes");
+    in_terminal(n1, page.block("backup restore"), PASSPHRASE);
+    n1.run("posthousectl credential show erp; posthousectl credential delete erp --yes");
+    site.relays("restored-connector");
+
+    let revisions = [1, 2, 3]
+        .map(|last| n1.run(&format!("posthousectl allowlist add printers 10.30.9.{last} -o json | jq -ej .revision")));
+    let undo = page.block("history undo").replace("undo 41", &format!("undo {}", revisions[2]));
+    in_terminal(n1, &undo.replace("rollback 36", &format!("rollback {}", revisions[0])), "");
+    assert_eq!(n1.run("posthousectl allowlist list printers | grep -o '10.30.9..'"), "10.30.9.1\n");
+}
+
+pub(super) fn empty_machines_are_restored(site: &mut Site) {
+    let page = Page::read("backup.md");
+    let backup = site.path().join("mail.backup");
+    in_terminal(site.machine("n1"), "posthousectl backup create last.backup", PASSPHRASE);
+    std::fs::copy(site.machine("n1").path("/home/admin/last.backup"), &backup).unwrap();
+    site.add_three_machines();
+    for machine in site.machines() {
+        machine.run(Page::read("install.md").block("apt install"));
+    }
+
+    let n1 = site.machine("n1");
+    n1.bring(&backup);
+    write(n1, "passphrase", "a wrong passphrase");
+    has(&n1.fails(page.block("posthouse restore")), &["passphrase"]);
+    write(n1, "passphrase", PASSPHRASE);
+    let elsewhere = "sudo posthouse restore mail.backup --passphrase-file passphrase --address 10.20.0.12";
+    has(&n1.fails(elsewhere), &["no address of this machine"]);
+    let said = n1.run(page.block("posthouse restore"));
+    has(&said, &["Next   sudo posthouse setup\n"]);
+    has(&n1.fails(elsewhere), &["only for a machine without a node file"]);
+    site.relays("restored-cluster");
+
+    for name in ["n2", "n3"] {
+        site.machine(name).run(join_line(&said));
+    }
+    in_terminal(n1, page.block("accept-loss"), "");
+    has(&n1.until("posthousectl status --strict"), &["3/3"]);
+    site.relays("three-again");
+}
