@@ -150,6 +150,8 @@ impl Node {
             let fix = command!("posthousectl cluster init --name", join.cluster).to_string();
             return Err(refuse(format!("the other nodes look for cluster \"{}\"", join.cluster), &fix));
         }
+        // Just after its start, this node would not answer its own question. If it cannot, the survey reports that.
+        let _ = self.open_for_questions().await;
         let asker = Asker::new(join, MachineKind::Node, &self.config.node.name).await;
         let asker = asker.map_err(|cause| refuse(cause, "sudo posthouse check-config"))?;
         let cause = survey(&asker, join).await.into_iter().find_map(|Asked { address, answer, .. }| {
