@@ -30,17 +30,14 @@ impl Peers {
     pub(crate) fn handle_view(&self, view: &FrontView) {
         let mut inner = self.inner();
         // A cluster that was recovered may go on from a lower revision, so an old view does not count against it.
-        if !view.has_leader || view.revision < inner.revision && inner.is_fresh() {
+        if view.front_addresses.is_empty() || view.revision < inner.revision && inner.is_fresh() {
             return;
         }
         inner.revision = view.revision;
         inner.viewed_at = Some(Instant::now());
         inner.is_refused = false;
-        // Nodes before 0.5.0 send no fronts.
-        if !view.front_addresses.is_empty() {
-            inner.lists.front_addresses.clone_from(&view.front_addresses);
-            inner.lists.node_addresses = view.backends.iter().map(|node| node.rpc_address.clone()).collect();
-        }
+        inner.lists.front_addresses.clone_from(&view.front_addresses);
+        inner.lists.node_addresses = view.backends.iter().map(|node| node.rpc_address.clone()).collect();
     }
 
     /// A node with a quorum does not have this front. A node that is catching up says so too, while others send views.
@@ -79,8 +76,9 @@ impl Inner {
 mod tests {
     use super::*;
 
-    fn view(revision: u64, has_leader: bool, front: &str) -> FrontView {
-        FrontView { revision, has_leader, front_addresses: vec![front.to_owned()], ..FrontView::default() }
+    fn view(revision: u64, has_quorum: bool, front: &str) -> FrontView {
+        let front_addresses = if has_quorum { vec![front.to_owned()] } else { Vec::new() };
+        FrontView { revision, has_leader: true, front_addresses, ..FrontView::default() }
     }
 
     #[tokio::test(start_paused = true)]
@@ -90,7 +88,6 @@ mod tests {
         peers.handle_view(&view(5, true, "10.0.0.5"));
         peers.handle_view(&view(4, true, "10.0.0.4"));
         peers.handle_view(&view(6, false, "10.0.0.6"));
-        peers.handle_view(&FrontView { front_addresses: Vec::new(), ..view(5, true, "") });
         assert_eq!(fronts(), ["10.0.0.5"]);
 
         tokio::time::advance(VIEW_VALID).await;

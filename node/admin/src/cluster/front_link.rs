@@ -89,7 +89,7 @@ impl FrontLink for FrontLinkService {
                 "to join it again: posthousectl cluster join-token create --role front",
             ));
             // Without a quorum, this node may only have missed that the front has joined.
-            if self.readiness.borrow().has_leader {
+            if has_quorum(&context) {
                 refusal.metadata_mut().insert(FRONT_IS_REMOVED, MetadataValue::from_static("true"));
             }
             return Err(refusal);
@@ -129,6 +129,10 @@ impl FrontLink for FrontLinkService {
                     return;
                 };
                 let mut told = front_view(&view, &node, said);
+                if has_quorum(&context) {
+                    let first = view.state.fronts.values().filter_map(|found| found.value.source_addresses.first());
+                    told.front_addresses = first.map(ToString::to_string).collect();
+                }
                 told.front_draining = front.state == MemberState::Draining;
                 front.signing_key_id().clone_into(&mut told.signing_key_id);
                 let signs_with = context.fronts.signs_with(&name).unwrap_or_else(|| said_to_sign_with.clone());
@@ -280,6 +284,12 @@ impl Announced {
     }
 }
 
+/// Not `has_leader`: a removed node keeps its last leader, and its last state.
+fn has_quorum(context: &Context) -> bool {
+    let raft = context.raft.status();
+    raft.has_quorum_recently && !raft.is_removed
+}
+
 /// Decrypts the key that a front must sign with, for that front only.
 fn signing_key(data_key: &DataKey, front: &FrontMember) -> Option<Vec<u8>> {
     let key = front.keys.iter().find(|key| key.id == front.signing_key_id())?;
@@ -307,9 +317,8 @@ fn front_view(view: &StateView, node: &str, said: PushedReadiness) -> v1::FrontV
             weight: member.weight,
         }
     });
-    let front_addresses = view.state.fronts.values().filter_map(|found| found.value.source_addresses.first());
     v1::FrontView {
-        front_addresses: front_addresses.map(ToString::to_string).collect(),
+        front_addresses: Vec::new(),
         cluster_id: view.state.facts.as_ref().map(|facts| facts.id.clone()).unwrap_or_default(),
         revision: view.revision,
         backends: backends.collect(),
