@@ -19,11 +19,9 @@ pub struct Keepalived<'a> {
     pub vips: &'a [String],
     pub interface: &'a str,
     pub virtual_router_id: u8,
-    /// The front's program and file, as in the process list.
-    pub posthouse: &'a Path,
-    pub front_file: &'a Path,
+    /// The front's program and file, as in the process list, if keepalived is to notice the end of the process at once.
+    pub process: Option<(&'a Path, &'a Path)>,
     pub script_user: &'a str,
-    pub container: bool,
 }
 
 /// The same for all fronts, so that a front that comes back does not take the address from another one.
@@ -34,25 +32,10 @@ const NOT_READY_WEIGHT: i16 = -50;
 /// The text of `keepalived.conf`.
 #[must_use]
 pub fn configuration(args: &Keepalived<'_>) -> String {
-    let Keepalived {
-        writer,
-        own_address,
-        http,
-        vips,
-        interface,
-        virtual_router_id,
-        posthouse,
-        front_file,
-        script_user,
-        ..
-    } = args;
-    let (posthouse, front_file) = (posthouse.display(), front_file.display());
+    let Keepalived { writer, own_address, http, vips, interface, virtual_router_id, script_user, .. } = args;
     let curl = format!("/usr/bin/curl --fail --silent --output /dev/null --max-time 1 http://{http}");
-    // The kernel reports processes to the first network namespace alone (connector.c).
-    let process = if args.container {
-        "# In a container, keepalived is not told when the process ends: the next check finds that out, within a second."
-            .to_owned()
-    } else {
+    let process = if let Some((posthouse, front_file)) = args.process {
+        let [posthouse, front_file] = [posthouse, front_file].map(Path::display);
         format!(
             "# If the process ends, the front gives up the address at once. The command line must start like this, also \
              after an
@@ -63,6 +46,8 @@ vrrp_track_process posthouse_front {{
     quorum 1
 }}"
         )
+    } else {
+        "# If the process ends, the next check finds that out, within a second.".to_owned()
     };
     let mut text = format!(
         "# keepalived for front {name}, written by: {writer}. One file for each front.
@@ -128,7 +113,7 @@ vrrp_instance posthouse {{
         }
         text.push_str("    }\n");
     }
-    if !args.container {
+    if args.process.is_some() {
         text.push_str("    track_process {\n        posthouse_front\n    }\n");
     }
     text.push_str(
@@ -172,10 +157,4 @@ pub fn unicast(own_address: IpAddr, peers: &[String]) -> String {
     }
     let peers: String = peers.iter().map(|peer| format!("        {peer}\n")).collect();
     format!("    unicast_src_ip {own_address}\n    unicast_peer {{\n{peers}    }}\n")
-}
-
-/// systemd writes this file in containers: <https://systemd.io/CONTAINER_INTERFACE>.
-#[must_use]
-pub fn is_container() -> bool {
-    Path::new("/run/systemd/container").exists()
 }

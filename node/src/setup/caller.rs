@@ -36,9 +36,7 @@ pub(super) async fn finish(machine: &mut Machine, node: &mut Process, report: &R
     let request = v1::CreateJoinTokenRequest { uses: FURTHER_MACHINES, options: options(), ..Default::default() };
     let token = node.admin.create_join_token(request).await?.into_inner().token;
     let join = command!("sudo posthouse setup --join", token);
-    print(format!(
-        "\nThis machine works alone. So that one may fail, run this on two more, within an hour:\n\n  {join}"
-    ));
+    print(format!("\nFor failover, run this line on two more machines within an hour. Keep it secret:\n\n  {join}"));
 
     let request =
         v1::CreateConsoleLinkRequest { user: FIRST_ADMINISTRATOR.to_owned(), options: options(), ..Default::default() };

@@ -119,7 +119,7 @@ pub(super) async fn virtual_ips(
     for Vip { address, network } in wanted {
         let near = local.iter().find(|local| local.interface == interface && local.network.contains(address));
         let near = near.and_then(|local| IpNet::new(*address, local.network.prefix_len()).ok());
-        let network = if args.interface.is_some() { network.or(near) } else { near };
+        let network = if args.interface.is_some() || near.is_some() { network.or(near) } else { None };
         let Some(network) = network else {
             let cause = format!(
                 "this machine has {} on {interface}, and a virtual IP moves only within one network",
@@ -168,7 +168,7 @@ pub(super) async fn virtual_ips(
 }
 
 /// The MAC address of the machine that has `address`. ARP and neighbour discovery also find a machine that ignores ping.
-async fn neighbour(address: IpAddr, interface: &str) -> Option<String> {
+pub(super) async fn neighbour(address: IpAddr, interface: &str) -> Option<String> {
     // The kernel would trust an old entry of its cache for some seconds.
     let _ = system::output(&command!("ip neighbour flush to", address, "dev", interface)).await;
     UdpSocket::bind((any_address(address), 0)).ok()?.send_to(&[], (address, DISCARD_PORT)).ok()?;

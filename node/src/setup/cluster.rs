@@ -155,7 +155,10 @@ fn explain(endpoint: &str, status: Status) -> SetupError {
         ),
         None => Obstacle::new(
             format!("this machine cannot connect to {endpoint}"),
-            causes(&status).last().map_or_else(|| status.message().to_owned(), ToString::to_string),
+            causes(&status)
+                .filter_map(|cause| cause.downcast_ref::<io::Error>())
+                .last()
+                .map_or_else(|| status.message().to_owned(), |error| error.kind().to_string()),
             "check that the node runs, and allow this port in its firewall. There, sudo posthouse setup --dry-run prints the rules",
         ),
     };

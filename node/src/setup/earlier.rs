@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::time::Duration;
 
 use posthouse_core::pki::Identity;
 use posthouse_proto::v1::SurveyReply;
@@ -12,17 +13,24 @@ use super::cluster::NEW_LINE;
 use super::error::{Obstacle, Result};
 use super::files::{self, FRONT_FILE, FRONT_SECRET, NODE_FILE, NODE_LIST, NODE_SECRET};
 use super::machine::{self, FRONT_DATA, Machine, NODE_DATA};
+use super::system::{self, NODE_UNIT};
 use super::values::{fqdn, node_name};
+
+/// For the node to finish the request of a run that was killed a moment ago.
+const UNFINISHED_WAIT: Duration = Duration::from_secs(2);
 
 /// What an earlier run, an installation by hand, or a purged package has left. `None` for an empty machine.
 pub(super) async fn find_earlier(args: &SetupArgs) -> Result<Option<Machine>> {
     let data_dir = machine::data_directory()?;
+    if Machine::load()?.is_some_and(|machine| !machine.is_member) && system::is_active(NODE_UNIT).await {
+        tokio::time::sleep(UNFINISHED_WAIT).await;
+    }
     let identity = Identity::load(&data_dir).map_err(|error| Obstacle::of_file(&data_dir, error))?;
     let local = checks::addresses()?;
     let is_here = |address: &IpAddr| local.iter().any(|local| local.network.addr() == *address);
     let of_another = |name: &str, cause: String| {
         let fix = format!(
-            "if this is {name}, give it its host name and address back.\n\
+            "if this is {name}, give it its name and address back, or see \"Move or rename a node\" in docs/operations.md.\n\
              If it is a copy, as from a template, delete the copied keys and mail:\n{}",
             checks::reset(&data_dir)
         );
@@ -77,6 +85,7 @@ pub(super) async fn find_earlier(args: &SetupArgs) -> Result<Option<Machine>> {
         machine.cluster_id = identity.cluster_id;
         machine.is_member = true;
     } else if machine.is_member
+        && args.join.is_none()
         && !machine.is_by_hand
         && files::words(&files::read(NODE_LIST)?.unwrap_or_default()).count() == 1
         && is_here(&machine.address)
@@ -106,7 +115,7 @@ fn configured_address() -> Result<Option<IpAddr>> {
 }
 
 /// Refuses flags that ask for another machine than the earlier run has made.
-pub(super) fn must_fit(earlier: Machine, args: &SetupArgs, survey: Option<&SurveyReply>) -> Result<Machine> {
+pub(super) fn must_fit(mut earlier: Machine, args: &SetupArgs, survey: Option<&SurveyReply>) -> Result<Machine> {
     let reset = checks::reset(&machine::data_directory()?);
     let again = format!(
         "To begin again, which deletes this machine's configuration and its mail (see sudo posthousectl queue list):\n{reset}"
@@ -148,6 +157,12 @@ pub(super) fn must_fit(earlier: Machine, args: &SetupArgs, survey: Option<&Surve
             let fix = format!("leave {flag} out. {other}");
             return Err(Obstacle::new(what, format!("{flag} was {value:?}"), fix).into());
         }
+    }
+    // A node that has left the cluster, or lost its data, joins with the token as a new node does.
+    if survey.is_some() && !Identity::exists(&machine::data_directory()?) {
+        earlier.is_member = false;
+        earlier.is_founding = false;
+        earlier.has_secrets = earlier.is_by_hand;
     }
     Ok(earlier)
 }

@@ -82,6 +82,11 @@ pub(super) fn includes_peer_list(keepalived_file: &str) -> bool {
     words(keepalived_file).any(|words| words == ["include", PEER_LIST])
 }
 
+/// A keepalived with another file may serve something else.
+pub(super) fn is_keepalived_ours() -> Result<bool> {
+    Ok(read(KEEPALIVED_FILE)?.is_some_and(|text| includes_peer_list(&text)))
+}
+
 fn marked(body: &str) -> String {
     format!("{MARK}{}\n{body}", sha256_hex(body.as_bytes()))
 }

@@ -9,7 +9,6 @@ use posthouse_core::config::NodeConfig;
 use posthouse_front::FrontConfig;
 use serde::{Deserialize, Serialize};
 
-use super::args::FRONT_PREFIX;
 use super::error::{Obstacle, Result};
 use super::files::{self, FRONT_FILE, FRONT_SECRET, NODE_FILE, NODE_LIST, NODE_SECRET, RECORD};
 
@@ -29,6 +28,8 @@ pub(super) struct Machine {
     pub cluster: String,
     /// Empty until the first machine has created the cluster.
     pub cluster_id: String,
+    /// The public part of the last join token, by which a repeated run is recognised.
+    pub token_id: String,
     pub smtp_name: Option<String>,
     /// `None`: those of the cluster, which only the running node can name.
     pub virtual_ips: Option<VirtualIps>,
@@ -64,6 +65,7 @@ impl Machine {
             address,
             cluster: String::new(),
             cluster_id: String::new(),
+            token_id: String::new(),
             smtp_name: None,
             virtual_ips: None,
             is_by_hand: false,
@@ -150,8 +152,8 @@ cluster_exists = true
         )
     }
 
-    pub(super) fn front_file(&self) -> String {
-        let Self { name, address, cluster, .. } = self;
+    pub(super) fn front_file(&self, name: &str) -> String {
+        let Self { address, cluster, .. } = self;
         let own = self.cluster_socket();
         let sockets = self.front_sockets().into_iter();
         let listen: String = sockets.map(|socket| format!("\n[[listen]]\naddress = \"{socket}\"\n")).collect();
@@ -159,7 +161,7 @@ cluster_exists = true
             r#"# You may edit this file: docs/front-file.md. Setup keeps your changes.
 
 [front]
-name = "{FRONT_PREFIX}{name}"
+name = "{name}"
 data_dir = "{FRONT_DATA}"
 socket = "/run/posthouse/front.sock"
 dial_from = "{address}"

@@ -45,11 +45,19 @@ async fn set_up(mut args: SetupArgs, report: &Report) -> Result<()> {
     let _lock = system::prepare()?;
     let mut plan = Plan::make(&mut args, report).await?;
     plan.print();
+    let dropped = virtual_ip::dropped(&plan.machine)?;
+    if !dropped.is_empty() {
+        report.warn(format!(
+            "devices will no longer reach {}; to keep an address, name it with a further --vip",
+            checks::listed(&dropped)
+        ));
+    }
     if args.dry_run {
         plan.print_actions()?;
         return Ok(());
     }
-    if !plan.machine.is_member && args.may_ask() && !terminal::confirm("Go on?")? {
+    let needs_consent = !plan.machine.is_member || !dropped.is_empty();
+    if needs_consent && args.may_ask() && !terminal::confirm("Go on?")? {
         return Err(Obstacle::new(
             "not confirmed",
             "the answer was not yes",

@@ -16,7 +16,7 @@ use posthouse_runtime::shutdown::Scope;
 use tokio::time::{Instant, sleep};
 
 use super::error::{Obstacle, Result, SetupError};
-use super::files::{self, KEEPALIVED_FILE, NODE_LIST, PEER_LIST};
+use super::files::{self, KEEPALIVED_FILE, NODE_LIST, PEER_LIST, is_keepalived_ours};
 use super::machine::{Machine, front_config};
 use super::system::{self, KEEPALIVED_UNIT};
 use super::{args, local};
@@ -98,7 +98,9 @@ impl Follower {
     }
 
     async fn exchange(&self, listed: &BTreeSet<IpAddr>) -> Result<PeersReply> {
-        let is_in_use = files::read(KEEPALIVED_FILE)?.is_none_or(|text| files::includes_peer_list(&text));
+        let is_in_use = is_keepalived_ours()?
+            || !Path::new(KEEPALIVED_FILE).exists()
+            || Machine::load()?.is_some_and(|machine| !machine.is_by_hand && machine.vips().is_empty());
         let listed =
             if Path::new(MUST_RELOAD).exists() { Vec::new() } else { listed.iter().map(ToString::to_string).collect() };
         // A new connection each time: after a reload of the front, an open connection would stay with its old process.
@@ -153,11 +155,6 @@ fn own_address() -> Result<IpAddr> {
     let machine = Machine::load()?
         .ok_or_else(|| Obstacle::new("this machine is not set up", "it has no setup.json", "sudo posthouse setup"))?;
     Ok(front_config()?.front.dial_from.unwrap_or(machine.address))
-}
-
-/// A keepalived with another file may serve something else.
-fn is_keepalived_ours() -> Result<bool> {
-    Ok(files::read(KEEPALIVED_FILE)?.is_some_and(|text| files::includes_peer_list(&text)))
 }
 
 async fn reload() -> Result<()> {

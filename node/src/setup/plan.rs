@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use posthouse_core::pki::JoinTokenText;
 use posthouse_policy::advice::command;
 use posthouse_proto::v1::SurveyReply;
-use posthouse_runtime::interfaces::LocalAddress;
+use posthouse_runtime::interfaces::{LocalAddress, has_interface};
 
 use super::args::{SetupArgs, Vip};
 use super::checks::{self, listed};
@@ -41,19 +41,27 @@ impl Plan {
             Obstacle::new("the join token is damaged", error, "copy the whole line, without line breaks")
         })?;
         let survey = match &token {
-            // An earlier run may have used the token up. If the token is still needed, the node reports its refusal.
-            Some(token) if earlier.as_ref().is_some_and(|earlier| !earlier.is_founding) => {
-                cluster::survey(token).await.ok()
-            }
-            Some(token) => Some(cluster::survey(token).await?),
+            Some(token) => match cluster::survey(token).await {
+                Ok(survey) => Some(survey),
+                // An earlier run may have used the token up. If the token is still needed, the node reports its refusal.
+                Err(_) if earlier.as_ref().is_some_and(|earlier| earlier.token_id == token.id) => None,
+                Err(error) => return Err(error),
+            },
             None => None,
         };
 
-        let machine = match earlier {
+        let mut machine = match earlier {
             Some(earlier) => must_fit(earlier, args, survey.as_ref())?,
             None => new_machine(args, survey.as_ref()).await?,
         };
+        if let Some(token) = &token {
+            machine.token_id.clone_from(&token.id);
+        }
         let own = local_address(machine.address)?;
+        if args.interface.is_none() && !args.vip.is_empty() {
+            let earlier = machine.virtual_ips.as_ref().map(|vips| vips.interface.clone());
+            args.interface = earlier.filter(|earlier| *earlier != own.interface && has_interface(earlier));
+        }
         let mut plan = Self { machine, own, token: args.join.clone() };
 
         let mut found = SetupError::default();
@@ -90,8 +98,11 @@ impl Plan {
     /// only when the node runs.
     pub(super) async fn choose_virtual_ips(&mut self, args: &SetupArgs, survey: Option<&SurveyReply>) -> Result<()> {
         let earlier = self.machine.vips();
-        if args.no_vip && !earlier.is_empty() && system::is_active(KEEPALIVED_UNIT).await {
-            let cause = format!("keepalived runs here for {}", listed(&earlier));
+        if args.no_vip
+            && files::is_keepalived_ours()?
+            && (system::is_active(KEEPALIVED_UNIT).await || system::is_enabled(KEEPALIVED_UNIT).await)
+        {
+            let cause = "keepalived is set up here for a virtual IP";
             return Err(Obstacle::new(
                 "--no-vip does not fit this machine",
                 cause,
@@ -124,10 +135,7 @@ impl Plan {
             && let Some(other) = wanted.iter().find(|vip| !of_cluster.contains(&vip.address))
         {
             let what = format!("{} is no virtual IP of the cluster", other.address);
-            let fix = format!(
-                "leave --vip out; or first, on the running machines: {}",
-                command!("sudo posthouse setup --vip", other.address)
-            );
+            let fix = "leave --vip out: a further machine gets the virtual IPs of the cluster";
             return Err(Obstacle::new(what, "only this machine would hold it", fix).into());
         }
         let vips = checks::virtual_ips(&wanted, &[of_cluster, earlier].concat(), &self.own, args).await?;

@@ -1,15 +1,17 @@
 //! Writes the files of node and front, starts both, and brings them into the cluster. Each step looks first whether it is
 //! done.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
 use posthouse_core::pki::{Identity, random, sha256_hex};
+use posthouse_policy::advice::command;
 use posthouse_proto::v1;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::args::FRONT_PREFIX;
 use super::checks::firewall_rules;
 use super::cluster;
 use super::error::{Obstacle, Result};
@@ -79,7 +81,9 @@ fn write_missing_files(machine: &mut Machine, report: &Report) -> Result<()> {
             has_written |= files::write(path, &text)?;
         }
     }
-    for (path, text) in [(NODE_FILE, machine.node_file()), (FRONT_FILE, machine.front_file())] {
+    for (path, text) in
+        [(NODE_FILE, machine.node_file()), (FRONT_FILE, machine.front_file(&format!("{FRONT_PREFIX}{}", machine.name)))]
+    {
         if is_missing(path) {
             has_written |= files::write_own(path, &text)?;
         }
@@ -90,12 +94,13 @@ fn write_missing_files(machine: &mut Machine, report: &Report) -> Result<()> {
     Ok(())
 }
 
-/// A member that has lost its data, and has no token, replaces itself by `[join]`.
+/// A member that has lost its data, and has no valid token, replaces itself by `[join]`.
 async fn enter_cluster(plan: &Plan, node: &mut Process, report: &Report) -> Result<()> {
     let machine = &plan.machine;
-    if let Some(token) = plan.token.clone() {
-        let replaced =
-            if machine.is_member { Some(&machine.name) } else { machine.replaces.as_ref().map(|node| &node.name) };
+    if let Some(token) = plan.token.clone()
+        && !machine.is_member
+    {
+        let replaced = machine.replaces.as_ref().map(|node| &node.name);
         let request =
             v1::JoinClusterRequest { token, replaces: replaced.cloned().unwrap_or_default(), ..Default::default() };
         let joined = node.local.join_cluster(request).await?.into_inner();
@@ -113,9 +118,12 @@ async fn enter_cluster(plan: &Plan, node: &mut Process, report: &Report) -> Resu
 }
 
 async fn fetch_secrets(identity: &Identity, status: &v1::ClusterStatusReply, report: &Report) -> Result<()> {
-    // The oldest member first: a machine that is joining at the same time still has its random secrets.
+    // Older members first: a machine that is joining at the same time still has its random secrets.
     let mut others: Vec<_> = status.members.iter().filter(|member| member.id != identity.node_id).collect();
     others.sort_by_key(|member| member.id);
+    if others.iter().any(|member| member.id < identity.node_id && member.reachable) {
+        others.retain(|member| member.id < identity.node_id);
+    }
     if others.is_empty() {
         return Ok(());
     }
@@ -134,21 +142,11 @@ async fn fetch_secrets(identity: &Identity, status: &v1::ClusterStatusReply, rep
 /// Ends when the front reaches a node, and its lists follow the cluster.
 pub(super) async fn start_front(plan: &mut Plan, node: &mut Process, report: &Report) -> Result<()> {
     let config = front_config()?.front;
-    if let Some(replaced) = plan.machine.replaces.take() {
-        let address = replaced.address.map(|address| address.to_string()).unwrap_or_default();
-        for front in node.fronts().await?.into_iter().filter(|front| front.source_addresses.contains(&address)) {
-            node.admin.remove_front(v1::NameRequest { name: front.name.clone(), options: options() }).await?;
-            report.changed(format!("removed the front {} of the lost machine", front.name));
-        }
-        node.admin
-            .allow_again(v1::AllowAgainRequest { name: config.name.clone(), is_front: true, options: options() })
-            .await?;
-        plan.machine.save()?;
-    } else if plan.token.is_some() && !Identity::exists(&config.data_dir) {
-        node.admin
-            .allow_again(v1::AllowAgainRequest { name: config.name.clone(), is_front: true, options: options() })
-            .await?;
+    if !Identity::exists(&config.data_dir) {
+        make_room_for_front(plan, &config.name, node, report).await?;
     }
+    plan.machine.replaces = None;
+    plan.machine.save()?;
     system::start(FRONT_UNIT, report).await?;
     Process::at(config.socket()).wait_until_member().await?;
     system::start(PEERS_UNIT, report).await?;
@@ -163,12 +161,43 @@ pub(super) async fn start_front(plan: &mut Plan, node: &mut Process, report: &Re
             Some(Some(said)) if said.ready || said.draining => return Ok(()),
             Some(Some(said)) => said.reasons.join("\n"),
             Some(None) => "it does not report to the node".to_owned(),
-            None => "the cluster has no front at this address".to_owned(),
+            None => {
+                let empty = command!("sudo find", config.data_dir.display(), "-mindepth 1 -delete");
+                let allow = command!("sudo posthousectl front allow", config.name);
+                let fix = format!("to let it join again:\nsudo systemctl stop posthouse-front\n{empty}\n{allow}");
+                return Err(Obstacle::new(
+                    format!("{} was removed", config.name),
+                    "the cluster has no front at this address",
+                    fix,
+                )
+                .into());
+            }
         };
         Err(Obstacle::new(format!("{} is not ready", config.name), cause, "sudo journalctl -e -u posthouse-front")
             .into())
     })
     .await
+}
+
+/// Removes the front of the replaced machine, and a silent front with this name at another address, as after a restore.
+async fn make_room_for_front(plan: &Plan, name: &str, node: &mut Process, report: &Report) -> Result<()> {
+    let replaced = plan.machine.replaces.as_ref().and_then(|node| node.address);
+    let mut must_allow = plan.token.is_some();
+    for front in node.fronts().await? {
+        let is_at = |address: IpAddr| front.source_addresses.contains(&address.to_string());
+        let has_moved = front.name == name && front.report.is_none() && !is_at(plan.machine.address);
+        if has_moved || replaced.is_some_and(is_at) {
+            node.admin.remove_front(v1::NameRequest { name: front.name.clone(), options: options() }).await?;
+            report.changed(format!("removed the front {} of the lost machine", front.name));
+            must_allow = true;
+        }
+    }
+    if must_allow {
+        node.admin
+            .allow_again(v1::AllowAgainRequest { name: name.to_owned(), is_front: true, options: options() })
+            .await?;
+    }
+    Ok(())
 }
 
 /// Connects as a device does.

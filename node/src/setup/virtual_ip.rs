@@ -2,10 +2,10 @@
 //! the running fronts list this machine, and an advertisement of the holder has arrived.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
 use std::time::Duration;
 
-use posthouse_client::keepalived::{Keepalived, configuration, drop_in, is_container};
+use ipnet::IpNet;
+use posthouse_client::keepalived::{Keepalived, configuration, drop_in};
 use posthouse_policy::advice::command;
 use posthouse_proto::v1;
 use posthouse_runtime::shutdown::run_blocking;
@@ -17,10 +17,12 @@ use super::error::{Obstacle, Result};
 use super::files::{self, Author, FRONT_FILE, KEEPALIVED_DROP_IN, KEEPALIVED_FILE, PEER_LIST};
 use super::local::Process;
 use super::machine::{CONSOLE_PORT, Machine, VirtualIps, front_config};
+use super::peers;
 use super::plan::Plan;
 use super::system::{self, FRONT_UNIT, KEEPALIVED_UNIT, wait_for};
 use super::terminal::Report;
-use super::{peers, vrrp};
+use super::vrrp::{self, Group};
+use crate::start_check::try_bind;
 
 const WRITER: &str = "posthouse setup";
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -40,33 +42,24 @@ pub(super) async fn set_up(plan: &mut Plan, args: &SetupArgs, node: &mut Process
     }
     let machine = &plan.machine;
     let Some(vips) = machine.virtual_ips.as_ref().filter(|vips| !vips.networks.is_empty()) else { return Ok(()) };
-    let before = files::read(KEEPALIVED_FILE)?.unwrap_or_default();
-    tell_cluster(machine, node, report).await?;
-    // A virtual IP of the other IP version needs further sockets.
-    if !machine.is_by_hand {
-        let has_changed = files::write_own(FRONT_FILE, &machine.front_file())?;
-        if has_changed {
-            system::systemctl("reload", FRONT_UNIT).await?;
-        }
-    }
-
+    let before = Group::of_file(&files::read(KEEPALIVED_FILE)?.unwrap_or_default());
     let was_active = system::is_active(KEEPALIVED_UNIT).await;
-    let fronts = wait_until_listed(machine, node).await?;
-    let received = receive_from_holder(machine, &fronts, report).await?;
-    let written = files::words(&before)
-        .find(|words| words[0] == "virtual_router_id")
-        .and_then(|words| words.get(1)?.parse().ok());
-    let id =
-        args.virtual_router_id.or(received).or(written).unwrap_or_else(|| vrrp::default_id(machine.public_address()));
-    let may_write = matches!(files::author(KEEPALIVED_FILE)?, Author::None | Author::Setup);
-    if let Some(received) = received.filter(|received| *received != id) {
-        let cause = format!("the running fronts use {received}, so this machine would take the virtual IP too");
-        return Err(
-            Obstacle::new(format!("the VRRP id {id} does not fit"), cause, "leave --virtual-router-id out").into()
-        );
+
+    let fronts = wait_until_listed(machine, node, was_active).await?;
+    let received = receive_from_holder(machine, vips, &fronts, report).await?;
+    if received.is_none() && !was_active && !machine.is_founding {
+        must_be_free(vips).await?;
     }
-    let has_id = files::words(&before).any(|words| words == ["virtual_router_id", &id.to_string()]);
-    if !may_write && !has_id {
+    let known_id = received.as_ref().or(before.as_ref()).map(|group| group.id);
+    let id = args.virtual_router_id.or(known_id).unwrap_or_else(|| vrrp::default_id(machine.public_address()));
+    let wanted = Group { id, addresses: machine.vips().into_iter().collect() };
+    // A holder receives nothing, and the other fronts have what its own file has.
+    let has_company = fronts.len() > 1;
+    let of_others = if received.is_none() && was_active && has_company { before.as_ref() } else { received.as_ref() };
+    must_agree(&wanted, of_others, machine.address)?;
+    if matches!(files::author(KEEPALIVED_FILE)?, Author::Edited | Author::Other)
+        && before.as_ref().is_none_or(|before| before.id != id)
+    {
         let fix = format!("set virtual_router_id {id} in it");
         return Err(Obstacle::new(
             format!("{KEEPALIVED_FILE} has another VRRP id"),
@@ -76,7 +69,9 @@ pub(super) async fn set_up(plan: &mut Plan, args: &SetupArgs, node: &mut Process
         .into());
     }
 
-    write_files(machine, vips, id, report)?;
+    tell_cluster(machine, &dropped(machine)?, node, report).await?;
+    listen_on_all_versions(machine).await?;
+    let has_written = write_files(machine, vips, id, report)?;
     // Also without a change: an interrupted run may have written the files.
     system::output(&command!("systemctl daemon-reload"))
         .await
@@ -85,40 +80,95 @@ pub(super) async fn set_up(plan: &mut Plan, args: &SetupArgs, node: &mut Process
         system::systemctl("reload", KEEPALIVED_UNIT).await?;
     }
     system::start(KEEPALIVED_UNIT, report).await?;
-    if !was_active && fronts.len() > 1 {
+    if has_company && (has_written || !was_active) {
         tokio::time::sleep(ELECTION_WAIT).await;
     }
-    verify_holder(machine, node, report).await
+    for vip in machine.vips() {
+        verify_holder(machine, vip, node, report).await?;
+    }
+    Ok(())
 }
 
-/// Adds the virtual IPs to the cluster's settings, for `status`, the open-relay guard and the links to the console.
-async fn tell_cluster(machine: &Machine, node: &mut Process, report: &Report) -> Result<()> {
-    let known = node.virtual_addresses().await?;
+/// The virtual IPs in setup's own file that this run takes away from the machine.
+pub(super) fn dropped(machine: &Machine) -> Result<Vec<IpAddr>> {
     let vips = machine.vips();
-    if vips.iter().all(|vip| known.contains(vip)) {
+    if vips.is_empty() || !machine.is_member || files::author(KEEPALIVED_FILE)? != Author::Setup {
+        return Ok(Vec::new());
+    }
+    let before = Group::of_file(&files::read(KEEPALIVED_FILE)?.unwrap_or_default());
+    Ok(before.into_iter().flat_map(|group| group.addresses).filter(|old| !vips.contains(old)).collect())
+}
+
+/// No front of this cluster holds the virtual IPs. A restored cluster has the addresses of its original, which may run.
+async fn must_be_free(vips: &VirtualIps) -> Result<()> {
+    for vip in vips.networks.iter().map(IpNet::addr) {
+        if let Some(mac) = checks::neighbour(vip, &vips.interface).await {
+            let cause = format!(
+                "the machine with the MAC address {mac} answers for it, and is no running front of this cluster"
+            );
+            return Err(Obstacle::new(
+                format!("the virtual IP {vip} is in use"),
+                cause,
+                "switch that machine off; or add --no-vip",
+            )
+            .into());
+        }
+    }
+    Ok(())
+}
+
+/// keepalived ignores an advertisement with another id or other addresses, and then takes the shared addresses too.
+fn must_agree(wanted: &Group, of_others: Option<&Group>, own: IpAddr) -> Result<()> {
+    let wanted = wanted.advertised_from(own);
+    let Some(others) = of_others.map(|group| group.advertised_from(own)) else { return Ok(()) };
+    if wanted == others || wanted.addresses.is_disjoint(&others.addresses) {
         return Ok(());
     }
-    if !machine.is_by_hand && node.setting("console_url").await?.is_empty() {
-        node.set("console_url", format!("https://{}", SocketAddr::new(machine.public_address(), CONSOLE_PORT))).await?;
+    let fix = format!(
+        "keep their values: {}\nTo change the values, first run sudo systemctl stop keepalived on all machines, then setup on each",
+        command!("--virtual-router-id", others.id).option("--vip", &others.addresses)
+    );
+    Err(Obstacle::new(
+        "the other fronts have another VRRP id or other addresses",
+        "two machines would hold a virtual IP at once",
+        fix,
+    )
+    .into())
+}
+
+/// Puts the virtual IPs into the cluster's settings, for `status`, the open-relay guard and the links to the console.
+async fn tell_cluster(machine: &Machine, dropped: &[IpAddr], node: &mut Process, report: &Report) -> Result<()> {
+    let known = node.virtual_addresses().await?;
+    let mut wanted: Vec<IpAddr> = known.iter().copied().filter(|known| !dropped.contains(known)).collect();
+    wanted.extend(machine.vips().into_iter().filter(|vip| !known.contains(vip)));
+    if wanted == known {
+        return Ok(());
     }
-    let others: Vec<IpAddr> = known.into_iter().filter(|known| !vips.contains(known)).collect();
-    let setting = |addresses: &[IpAddr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
-    node.set("virtual_addresses", setting(&[others.as_slice(), &vips].concat())).await?;
+
+    let url_of = |address: IpAddr| format!("https://{}", SocketAddr::new(address, CONSOLE_PORT));
+    let url = node.setting("console_url").await?;
+    if !machine.is_by_hand && (url.is_empty() || dropped.iter().any(|old| url == url_of(*old))) {
+        node.set("console_url", url_of(machine.public_address())).await?;
+    }
+    node.set("virtual_addresses", wanted.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")).await?;
     if !machine.is_founding {
-        report.changed("added the virtual IP to the cluster's settings; run the same command on the other machines");
+        report.changed(format!("the cluster has {}: run the same command on its other machines", listed(&wanted)));
     }
-    if !others.is_empty() {
-        let drop = command!("posthousectl settings set", format!("virtual_addresses={}", setting(&vips)));
-        report.warn(format!(
-            "the settings also have {}. When no machine has it, check console_url, and run: {drop}",
-            listed(&others)
-        ));
+    Ok(())
+}
+
+/// A virtual IP of the other IP version needs further sockets of the front.
+async fn listen_on_all_versions(machine: &Machine) -> Result<()> {
+    let is_free = |socket: SocketAddr| try_bind(socket).is_ok();
+    if files::author(FRONT_FILE)? == Author::Setup && machine.front_sockets().into_iter().any(is_free) {
+        files::write_own(FRONT_FILE, &machine.front_file(&front_config()?.front.name))?;
+        system::systemctl("reload", FRONT_UNIT).await?;
     }
     Ok(())
 }
 
 /// Waits until this machine and the running fronts list each other. Returns all fronts.
-async fn wait_until_listed(machine: &Machine, node: &mut Process) -> Result<Vec<v1::Front>> {
+async fn wait_until_listed(machine: &Machine, node: &mut Process, was_active: bool) -> Result<Vec<v1::Front>> {
     let own = machine.address.to_string();
     let began = Instant::now();
     wait_for(LIST_TIMEOUT, async || {
@@ -135,13 +185,17 @@ async fn wait_until_listed(machine: &Machine, node: &mut Process) -> Result<Vec<
             )
             .into());
         }
+        // Members that were installed by hand begin to follow one after the other. Either their keepalived runs with the
+        // whole list, or they have no keepalived yet, and then only a follower can hold the address.
+        let follows = |front: &&v1::Front| front.report.as_ref().is_some_and(|said| said.follows_peers);
+        let may_go_first =
+            machine.is_by_hand && (was_active || holders(&fronts, machine.public_address()).iter().all(follows));
         for front in fronts.iter().filter(|front| !front.source_addresses.contains(&own)) {
             let fix = match &front.report {
                 // It gets the list when it starts again, before its keepalived does.
                 None if began.elapsed() > REPORT_WAIT => continue,
                 Some(said) if said.vrrp_peers.contains(&own) => continue,
-                // The files that were written by hand for this front's cluster list it already.
-                Some(said) if !said.follows_peers && machine.is_by_hand => continue,
+                Some(said) if !said.follows_peers && may_go_first => continue,
                 Some(said) if !said.follows_peers => {
                     "make its peers follow the cluster. On its machine: sudo posthouse setup"
                 }
@@ -156,16 +210,23 @@ async fn wait_until_listed(machine: &Machine, node: &mut Process) -> Result<Vec<
     .await
 }
 
-/// The VRRP id of the other front that holds the virtual IP, if there is such a front.
-async fn receive_from_holder(machine: &Machine, fronts: &[v1::Front], report: &Report) -> Result<Option<u8>> {
-    let vip = machine.public_address();
-    let others =
-        holders(fronts, vip).into_iter().find(|front| !front.source_addresses.contains(&machine.address.to_string()));
-    let Some(holder) = others else { return Ok(None) };
-    let cause = match run_blocking(move || vrrp::receive_id(vip, ADVERTISEMENT_TIMEOUT)).await {
-        Ok(Some(id)) => {
+/// What the other front that holds a virtual IP advertises, if there is such a front.
+async fn receive_from_holder(
+    machine: &Machine,
+    vips: &VirtualIps,
+    fronts: &[v1::Front],
+    report: &Report,
+) -> Result<Option<Group>> {
+    let is_other = |front: &&v1::Front| !front.source_addresses.contains(&machine.address.to_string());
+    let mut advertised = machine.vips().into_iter().filter(|vip| vip.is_ipv4() == machine.address.is_ipv4());
+    let held = advertised.find_map(|vip| Some((vip, holders(fronts, vip).into_iter().find(is_other)?)));
+    let Some((vip, holder)) = held else { return Ok(None) };
+
+    let interface = vips.interface.clone();
+    let cause = match run_blocking(move || vrrp::receive(vip, &interface, ADVERTISEMENT_TIMEOUT)).await {
+        Ok(Some(group)) => {
             report.verified(format!("VRRP from {} arrives here", holder.name));
-            return Ok(Some(id));
+            return Ok(Some(group));
         }
         Ok(None) => {
             format!("VRRP (IP protocol 112) from {} does not arrive, so this machine would take {vip} too", holder.name)
@@ -180,10 +241,10 @@ async fn receive_from_holder(machine: &Machine, fronts: &[v1::Front], report: &R
     .into())
 }
 
-fn write_files(machine: &Machine, vips: &VirtualIps, virtual_router_id: u8, report: &Report) -> Result<()> {
+/// Returns whether a file has changed.
+fn write_files(machine: &Machine, vips: &VirtualIps, virtual_router_id: u8, report: &Report) -> Result<bool> {
     let front = front_config()?.front;
     let networks: Vec<String> = vips.networks.iter().map(ToString::to_string).collect();
-    let is_packaged = std::env::current_exe().is_ok_and(|program| program.starts_with("/usr/bin"));
     let text = configuration(&Keepalived {
         writer: WRITER,
         front: &front.name,
@@ -193,21 +254,19 @@ fn write_files(machine: &Machine, vips: &VirtualIps, virtual_router_id: u8, repo
         vips: &networks,
         interface: &vips.interface,
         virtual_router_id,
-        posthouse: Path::new(if is_packaged { "/usr/bin/posthouse" } else { "/usr/local/bin/posthouse" }),
-        front_file: Path::new(FRONT_FILE),
+        // One file for containers and virtual machines, so that each reload is the reload that the tests make.
+        process: None,
         script_user: "nobody",
-        container: is_container(),
     });
     let mut has_written = files::write_own(KEEPALIVED_DROP_IN, &drop_in(WRITER, &vips.interface, &networks))?;
     has_written |= files::write_own(KEEPALIVED_FILE, &text)?;
     if has_written {
         report.changed("wrote the files of keepalived");
     }
-    Ok(())
+    Ok(has_written)
 }
 
-async fn verify_holder(machine: &Machine, node: &mut Process, report: &Report) -> Result<()> {
-    let vip = machine.public_address();
+async fn verify_holder(machine: &Machine, vip: IpAddr, node: &mut Process, report: &Report) -> Result<()> {
     let holder = wait_for(HOLDER_TIMEOUT, async || {
         let log = "sudo journalctl -e -u keepalived";
         if !system::is_active(KEEPALIVED_UNIT).await {
@@ -219,7 +278,10 @@ async fn verify_holder(machine: &Machine, node: &mut Process, report: &Report) -
             [name] => Ok(name.clone()),
             [] => Err(Obstacle::new(format!("no machine holds {vip}"), "keepalived has not taken it", log).into()),
             _ => {
-                let fix = format!("allow on each machine:\n{}", firewall_rules(machine.address));
+                let fix = format!(
+                    "sudo systemctl stop keepalived\nThen allow on each machine:\n{}",
+                    firewall_rules(machine.address)
+                );
                 Err(Obstacle::new(
                     format!("{} hold {vip} at once", listed(&names)),
                     "VRRP does not pass between them",

@@ -1,10 +1,10 @@
 //! `front render keepalived`: checks the flags for the files of keepalived, and finds the values that they leave out.
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
-use posthouse_client::keepalived::{Keepalived, configuration, drop_in, is_container, unicast};
+use posthouse_client::keepalived::{Keepalived, configuration, drop_in, unicast};
 use posthouse_policy::advice::command;
 use posthouse_proto::v1::{Front, Setting};
 use posthouse_runtime::interfaces::{LocalAddress, has_interface};
@@ -58,6 +58,11 @@ fn installed_program() -> PathBuf {
     let own = std::env::current_exe().unwrap_or_default();
     let is_packaged = own.parent().is_some_and(|directory| directory.ends_with("usr/bin"));
     PathBuf::from(if is_packaged { "/usr/bin/posthouse" } else { "/usr/local/bin/posthouse" })
+}
+
+/// systemd writes this file in containers: <https://systemd.io/CONTAINER_INTERFACE>.
+fn is_container() -> bool {
+    Path::new("/run/systemd/container").exists()
 }
 
 /// What an administrator must do when the number of fronts changes.
@@ -183,10 +188,9 @@ pub(crate) fn render(args: &KeepalivedArgs, fronts: &[Front]) -> Result<String, 
         vips: &vips,
         interface: &args.interface,
         virtual_router_id: args.virtual_router_id,
-        posthouse: &args.posthouse,
-        front_file: &args.front_file,
+        // The kernel reports processes to the first network namespace alone (connector.c).
+        process: if args.container { None } else { Some((&args.posthouse, &args.front_file)) },
         script_user: &args.script_user,
-        container: args.container,
     }))
 }
 

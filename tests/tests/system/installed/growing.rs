@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use posthouse_tests::site::{SOON, Sent, Site, join_line};
+use posthouse_tests::site::{Page, SOON, Sent, Site, join_line};
 use posthouse_tests::until;
 
 use super::setup::{FIRST, INSTALL, configure, follow_fix, refuses};
@@ -27,7 +27,8 @@ fn machines_join_and_are_replaced_under_load() {
     refuses(site.machine("n4"), join_line(&printed), &["used up"]);
     a_front_that_does_not_list_it(&site);
     let sent = report("one machine has grown to four", &site, load.finish(&site));
-    assert!(sent.failed.is_empty() && sent.holders.len() == 1, "{:?}", sent.holders);
+    // It pauses once, when keepalived changes to unicast.
+    assert!(sent.failed.is_empty() && sent.holders.len() <= 3, "{:?}", sent.holders);
 
     let load = site.start_load(3);
     replace_the_first_machine(&mut site);
@@ -121,8 +122,9 @@ fn a_lost_disk(site: &Site) {
     n5.until("sudo posthousectl status");
 }
 
+/// Without the drain that the manual has first.
 fn the_holder_is_removed(site: &mut Site) {
-    site.machine("n2").run("posthousectl front drain front-n4; posthousectl node remove n4 --move-queue --yes; posthousectl front remove front-n4");
+    site.machine("n2").run("posthousectl node remove n4 --move-queue --yes; posthousectl front remove front-n4 --yes");
     site.machine("n4").until("! systemctl is-active keepalived");
     site.machine("n2").until(&format!("! {LISTS} | grep 10.20.0.14"));
     assert_ne!(site.holder(), "n4");
@@ -160,7 +162,7 @@ fn a_virtual_ip_is_added_later_over_ipv6() {
     n2.run("sudo posthouse setup --no-vip");
     follow_fix(n2, &refuses(n2, join_line(&printed), &["the token is for another cluster"]));
     assert!(n2.run(join_line(&printed)).contains("posthousectl context remove mail"));
-    n2.run("posthousectl context remove mail");
+    n2.run("posthousectl context remove mail --yes");
 
     refuses(n1, "sudo posthouse setup --vip fd00::12", &["is in use"]);
     let with_vips = "sudo posthouse setup --vip fd00::25 --vip 10.20.0.25";
@@ -168,4 +170,28 @@ fn a_virtual_ip_is_added_later_over_ipv6() {
     let said = n2.run(with_vips);
     assert!(said.contains("VRRP from front-n1 arrives") && said.contains("answers at [fd00::25]:25"), "{said}");
     move_to(&site, "n2");
+
+    for (machine, flags) in
+        [(n2, "--virtual-router-id 8"), (n1, "--virtual-router-id 8"), (n2, "--vip fd00::26"), (n1, "--vip fd00::26")]
+    {
+        assert!(machine.fails(&format!("{with_vips} {flags}")).contains("--virtual-router-id 7 --vip fd00::25\n"));
+    }
+    for command in ["sudo systemctl stop keepalived", "sudo posthouse setup --vip fd00::26 --vip 10.20.0.25"] {
+        n1.run(command);
+        n2.run(command);
+    }
+    let settings = n2.run("posthousectl settings list -o json");
+    assert!(settings.contains("https://[fd00::26]:8443") && !settings.contains("fd00::25"), "{settings}");
+    site.relays("changed");
+
+    // A drill with a backup, beside the running cluster.
+    n1.run("openssl rand -hex 20 >passphrase; posthousectl backup create mail.backup --passphrase-file passphrase");
+    let files = ["passphrase", "mail.backup"].map(|file| n1.path(&format!("/home/admin/{file}")));
+    let n3 = site.add_machine("n3", "10.20.0.13");
+    files.iter().for_each(|file| n3.bring(file));
+    n3.run(&format!("{INSTALL}; sudo ip address add fd00::13/64 dev ens192 nodad"));
+    let said = n3.fails(Page::read("backup.md").block("posthouse restore"));
+    assert!(said.contains("is no running front of this cluster"), "{said}");
+    n3.run("sudo posthouse setup --no-vip");
+    assert_eq!(site.holders(), ["n1"]);
 }
