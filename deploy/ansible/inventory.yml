@@ -8,7 +8,6 @@ posthouse:
     ansible_user: admin
     # The address of each machine in the cluster.
     posthouse_address: "{{ ansible_host }}"
-    posthouse_interface: ens192
+    # The virtual IP. Outside the network of posthouse_address, also set posthouse_interface and posthouse_shared_prefix.
     posthouse_shared_address: 10.20.0.25
-    posthouse_shared_prefix: 24
     posthouse_domain: corp.example

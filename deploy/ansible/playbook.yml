@@ -114,15 +114,11 @@
       delay: 1
       when: newer.stdout != ""
 
-- name: Configure the cluster and the shared address
+- name: Configure the cluster and the virtual IP
   hosts: posthouse
   become: true
   gather_facts: false
   any_errors_fatal: true
-  vars:
-    render: >-
-      posthousectl front render keepalived --front front-{{ inventory_hostname_short }}
-      --vip {{ posthouse_shared_address }}/{{ posthouse_shared_prefix }} --interface {{ posthouse_interface }}
   tasks:
     - name: Wait for a healthy cluster with all fronts
       ansible.builtin.command: posthousectl status -o json
@@ -139,35 +135,26 @@
       changed_when: applied.rc == 10
       failed_when: applied.rc not in [0, 10]
       run_once: true
-    - name: Render the files of keepalived
-      ansible.builtin.command: "{{ render }} {{ item.option }}"
-      loop:
-        - { option: "", file: /etc/keepalived/keepalived.conf }
-        - { option: --unit, file: /etc/systemd/system/keepalived.service.d/posthouse.conf }
-      register: rendered
-      changed_when: false
-    - name: Make the directory for its unit
-      ansible.builtin.file:
-        path: /etc/systemd/system/keepalived.service.d
-        state: directory
-        mode: "0755"
-    - name: Write the files of keepalived
-      ansible.builtin.copy:
-        content: "{{ item.stdout }}\n"
-        dest: "{{ item.item.file }}"
-        mode: "0644"
-      loop: "{{ rendered.results }}"
-      loop_control:
-        label: "{{ item.item.file }}"
-      notify: Reload keepalived
-    - name: Reload a keepalived that runs
-      ansible.builtin.meta: flush_handlers
-    - name: Start keepalived
-      ansible.builtin.systemd:
-        name: keepalived
-        enabled: true
-        state: started
-  handlers:
-    - name: Reload keepalived
-      ansible.builtin.shell: systemctl daemon-reload && systemctl try-reload-or-restart keepalived
-      changed_when: true
+    - name: Leave keepalived to posthouse setup
+      block:
+        - name: Set aside the files that this playbook wrote before version 0.5.0
+          ansible.builtin.command: >-
+            find /etc/keepalived /etc/systemd/system ( -name keepalived.conf -o -name posthouse.conf )
+            -exec grep -q 'posthousectl front render' {} ; -exec mv {} {}.old ; -print
+          register: moved
+          changed_when: moved.stdout != ""
+        # It keeps the node and front files, and makes the peers of keepalived follow the cluster.
+        - name: Set up keepalived
+          ansible.builtin.command: >-
+            posthouse setup --yes --changed-exit-code 10 --virtual-router-id 25 --vip {{ posthouse_shared_address }}
+            {%- if posthouse_interface is defined %}/{{ posthouse_shared_prefix }} --interface {{ posthouse_interface }}{% endif %}
+          register: set_up
+          changed_when: set_up.rc == 10
+          failed_when: set_up.rc not in [0, 10]
+          throttle: 1
+      always:
+        - name: Put a file back if setup has not replaced it
+          ansible.builtin.command:
+            cmd: mv {{ item }}.old {{ item }}
+            creates: "{{ item }}"
+          loop: "{{ moved.stdout_lines | default([]) }}"

@@ -59,7 +59,20 @@ fn the_playbook_installs_and_upgrades_a_cluster() {
         with_version(package, "99.0.0-1", &offered);
         std::fs::remove_file(package).unwrap();
     }
-    play("");
+    // As the playbook of 0.4.0 has left the machines, with its variables.
+    for machine in site.machines() {
+        machine.run(
+            "sudo systemctl disable --now posthouse-peers
+             sudo rm /etc/posthouse/{setup.json,nodes} /etc/keepalived/posthouse-peers.conf
+             render='sudo posthousectl front render keepalived'
+             $render | sudo tee /etc/keepalived/keepalived.conf
+             $render --unit | sudo tee /etc/systemd/system/keepalived.service.d/posthouse.conf
+             sudo systemctl daemon-reload; sudo systemctl reload keepalived",
+        );
+    }
+    let holder = site.holder();
+    play("-e posthouse_interface=ens192 -e posthouse_shared_prefix=24");
+    assert_eq!(site.holders(), [holder]);
     relays("second");
     let times: Vec<[u64; 2]> = site.machines().map(stop_and_start).collect();
     assert!(times.windows(2).all(|pair| pair[0][1] < pair[1][0]), "not one at a time: {times:?}");
