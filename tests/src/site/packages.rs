@@ -24,6 +24,19 @@ pub fn environment() -> [(&'static str, &'static str); 6] {
 
 /// Both packages. Tests share them until a program or a file of `deploy` changes.
 pub fn built() -> Vec<PathBuf> {
+    stored(build)
+}
+
+/// Saves later tests the build. These packages must have the same programs and files.
+pub fn share(packages: &[PathBuf]) {
+    stored(|into| {
+        for package in packages {
+            std::fs::copy(package, into.join(package.file_name().unwrap())).unwrap();
+        }
+    });
+}
+
+fn stored(make: impl FnOnce(&Path)) -> Vec<PathBuf> {
     let store = cache().join("posthouse-test-packages");
     std::fs::create_dir_all(&store).unwrap();
     let lock = File::open(&store).unwrap();
@@ -38,7 +51,7 @@ pub fn built() -> Vec<PathBuf> {
         let prune = "find \"$0\" -mindepth 1 -maxdepth 1 -mmin +60 -exec rm -r {} +";
         run("sh", &["-c", prune, store.to_str().unwrap()]);
         let new = tempfile::tempdir_in(&store).unwrap();
-        build(new.path());
+        make(new.path());
         std::fs::rename(new.path(), &dir).unwrap();
     }
     run("touch", &[dir.to_str().unwrap()]);

@@ -19,7 +19,7 @@ fn a_cluster_made_by_hand_relays() {
     site.machine(&holder).until("sudo posthousectl status --strict; systemctl is-active keepalived");
 }
 
-pub(crate) fn install(site: &Site) {
+fn install(site: &Site) {
     let page = Page::read("install-by-hand.md");
     run("env", &["-C", site.path().to_str().unwrap(), "sh", "-c", page.block("openssl rand")]);
     for (machines, block) in page.steps() {
@@ -31,7 +31,7 @@ pub(crate) fn install(site: &Site) {
 }
 
 /// Also does what the text before a block asks for.
-pub(crate) fn type_in(site: &Site, name: &str, block: &str) {
+fn type_in(site: &Site, name: &str, block: &str) {
     let machine = site.machine(name);
     if block.contains("node.secret") {
         machine.bring(&site.path().join("node.secret"));

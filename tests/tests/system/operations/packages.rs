@@ -1,5 +1,5 @@
-//! Installs and upgrades Posthouse as the manual says, on Debian machines that have nothing but the apt repository
-//! of a release: the test runs the commands of docs/install.md and docs/upgrading.md.
+//! Makes a release, and installs, upgrades and removes it on booted machines, with the commands of docs/install.md,
+//! docs/packages.md and docs/upgrading.md.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::BTreeSet;
@@ -9,13 +9,12 @@ use std::time::Instant;
 
 use posthouse_tests::clients::never_retry::Failed;
 use posthouse_tests::faults::netns::run;
-use posthouse_tests::site::packages::{packages_in, repack};
+use posthouse_tests::site::packages::{packages_in, repack, share};
 use posthouse_tests::site::{PRINTER, Page, SOON, Site, VIRTUAL_IP};
 use posthouse_tests::{Outcome, needs, repository, until};
 use regex::Regex;
 
 use super::release::{NEWER, Releases, VERSION, assert_installed};
-use crate::installed::by_hand;
 
 #[path = "../../../../deploy/commit.rs"]
 #[allow(dead_code)]
@@ -32,6 +31,7 @@ fn the_manual_leads_from_packages_to_a_printer_that_relays() {
     let release = releases.make();
     let packages = packages_in(&release);
     site.step("the release is made");
+    share(&packages);
     site.use_packages(packages.clone());
     site.add_three_machines();
     let _web_server = releases.serve(&site);
@@ -45,14 +45,16 @@ fn the_manual_leads_from_packages_to_a_printer_that_relays() {
     };
     // These checks end before the load begins.
     std::thread::scope(|scope| {
-        scope.spawn(|| check("image.sh"));
+        if posthouse_tests::dice::is_full() {
+            scope.spawn(|| check("image.sh"));
+        }
         scope.spawn(|| {
             releases.files_are_complete(Page::read("packages.md").block("SHA256SUMS"));
             lintian_is_content(&packages);
             site.step("files and packages are checked");
             check("rpm.sh");
         });
-        by_hand::install(&site);
+        site.follow("install.md", &["n1", "n2", "n3"]);
         site.follow("packages.md", &["n1", "n2", "n3"]);
         releases.make_newer(&packages);
         releases.signed_releases_cannot_change();
@@ -97,7 +99,7 @@ fn a_printer_relays(site: &Site) {
 
 fn the_console_shows_the_printer(site: &Site) {
     let page = site.machine("n1").run(&format!(
-        r#"link=$(sudo posthousectl console --user anna)
+        r#"link=$(sudo posthousectl console --user admin)
            sudo curl -fsSL --cacert /var/lib/posthouse/ca.crt --cookie '' -H 'Origin: https://{VIRTUAL_IP}:8443' \
                --data-urlencode "link=$link" --data-urlencode 'next=/devices?state=all' "${{link%#*}}""#
     ));
@@ -158,6 +160,7 @@ fn an_upgrade_refuses_no_client(site: &Site) {
 
     let load = site.start_load(6);
     site.follow("upgrading.md", &order);
+    site.machine(&site.holder()).run(Page::read("upgrading.md").inline("posthouse setup"));
     let sent = load.finish(site);
 
     for (name, before) in order.into_iter().zip(before) {
@@ -206,11 +209,11 @@ fn purged_packages_leave_accepted_mail(site: &mut Site) {
     let left = site
         .machine(name)
         .run("sudo find /etc /lib /run /usr /var -xdev -name apt -prune -o -name '*posthouse*' -print | sort");
-    let keepalived = "/etc/systemd/system/keepalived.service.d/posthouse.conf";
-    assert_eq!(left.lines().collect::<Vec<_>>(), [keepalived, "/var/lib/posthouse"]);
+    let left: Vec<_> = left.lines().collect();
+    assert_eq!(left, ["/var/lib/posthouse"]);
 
     site.follow("packages.md", &[name]);
-    by_hand::type_in(site, name, Page::read("install-by-hand.md").block("node.toml"));
+    site.machine(name).run("sudo posthouse setup");
     site.start_mail_server();
     site.all_arrive(&promised);
 }
