@@ -57,7 +57,7 @@ pub(crate) struct SetupArgs {
     /// Check, and show what would be done
     #[arg(long)]
     pub dry_run: bool,
-    /// Ask nothing
+    /// Ask nothing, and replace the virtual IP also while keepalived runs
     #[arg(long, short)]
     pub yes: bool,
     /// Exit with this code if something was changed, for Ansible and scripts

@@ -35,6 +35,12 @@ const ELECTION_WAIT: Duration = Duration::from_secs(3);
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn set_up(plan: &mut Plan, args: &SetupArgs, node: &mut Process, report: &Report) -> Result<()> {
+    // The virtual IPs may have been changed on another machine, and only a flag changes them back.
+    let of_cluster = node.virtual_addresses().await?;
+    if args.vip.is_empty() && !of_cluster.is_empty() && plan.machine.vips().iter().any(|vip| !of_cluster.contains(vip))
+    {
+        plan.machine.virtual_ips = None;
+    }
     if plan.machine.virtual_ips.is_none() {
         plan.choose_virtual_ips(args, None).await?;
         checks::programs(!plan.machine.vips().is_empty())?;
@@ -56,7 +62,7 @@ pub(super) async fn set_up(plan: &mut Plan, args: &SetupArgs, node: &mut Process
     // A holder receives nothing, and the other fronts have what its own file has.
     let has_company = fronts.len() > 1;
     let of_others = if received.is_none() && was_active && has_company { before.as_ref() } else { received.as_ref() };
-    must_agree(&wanted, of_others, machine.address)?;
+    must_agree(&wanted, of_others, machine.address, args.yes)?;
     if matches!(files::author(KEEPALIVED_FILE)?, Author::Edited | Author::Other)
         && before.as_ref().is_none_or(|before| before.id != id)
     {
@@ -118,10 +124,11 @@ async fn must_be_free(vips: &VirtualIps) -> Result<()> {
 }
 
 /// keepalived ignores an advertisement with another id or other addresses, and then takes the shared addresses too.
-fn must_agree(wanted: &Group, of_others: Option<&Group>, own: IpAddr) -> Result<()> {
+fn must_agree(wanted: &Group, of_others: Option<&Group>, own: IpAddr, is_unattended: bool) -> Result<()> {
     let wanted = wanted.advertised_from(own);
     let Some(others) = of_others.map(|group| group.advertised_from(own)) else { return Ok(()) };
-    if wanted == others || wanted.addresses.is_disjoint(&others.addresses) {
+    // A playbook gives all machines a wholly new address within seconds, and no address is held twice meanwhile.
+    if wanted == others || is_unattended && wanted.addresses.is_disjoint(&others.addresses) {
         return Ok(());
     }
     let fix = format!(
