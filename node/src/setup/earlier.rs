@@ -30,8 +30,9 @@ pub(super) async fn find_earlier(args: &SetupArgs) -> Result<Option<Machine>> {
     let is_here = |address: &IpAddr| local.iter().any(|local| local.network.addr() == *address);
     let of_another = |name: &str, cause: String| {
         let fix = format!(
-            "if this is {name}, give it its name and address back, or see \"Move or rename a node\" in docs/operations.md.\n\
-             If it is a copy, as from a template, delete the copied keys and mail:\n{}",
+            "if this is {name} with a new address, stop keepalived, posthouse-front and posthouse-node,\n\
+             and write the new address into {NODE_FILE} and {FRONT_FILE}.\n\
+             Only if it is a copy, as from a template, delete the copied keys and mail:\n{}",
             checks::reset(&data_dir)
         );
         Obstacle::new(format!("this machine has the data of {name}"), cause, fix)

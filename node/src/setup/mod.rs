@@ -57,7 +57,7 @@ async fn set_up(mut args: SetupArgs, report: &Report) -> Result<()> {
         return Ok(());
     }
     let needs_consent = !plan.machine.is_member || !dropped.is_empty();
-    if needs_consent && args.may_ask() && !terminal::confirm("Go on?")? {
+    if needs_consent && args.may_ask() && !terminal::confirm("Go on?", dropped.is_empty())? {
         return Err(Obstacle::new(
             "not confirmed",
             "the answer was not yes",

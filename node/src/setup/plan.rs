@@ -161,9 +161,10 @@ impl Plan {
                 );
             }
             if replaces.is_none() && args.may_ask() {
-                let is_lost = terminal::confirm(&format!(
-                    "Node {name} does not answer. Is it lost, and does this machine replace it?"
-                ))?;
+                let is_lost = terminal::confirm(
+                    &format!("Node {name} does not answer. Is it lost, and does this machine replace it?"),
+                    false,
+                )?;
                 replaces = is_lost.then(|| name.clone());
             }
             if replaces.as_ref() != Some(name) {
@@ -199,7 +200,7 @@ impl Plan {
     pub(super) fn print(&self) {
         let Machine { name, fqdn, cluster, address, .. } = &self.machine;
         let role = match &self.machine.replaces {
-            _ if self.machine.is_member => "this machine is a member".to_owned(),
+            _ if self.machine.is_member => "this machine has joined before".to_owned(),
             _ if self.machine.is_founding => "new".to_owned(),
             Some(replaced) => format!("this machine replaces {}", replaced.name),
             None => "this machine joins".to_owned(),
@@ -210,10 +211,8 @@ impl Plan {
             Some(vips) => format!("{} on {}", listed(&vips.networks), vips.interface),
         };
         print(format!("\nMachine     {name} ({fqdn}), {address}\nCluster     {cluster}: {role}\nVirtual IP  {vips}"));
-        if !self.machine.is_by_hand {
-            let rules = checks::firewall_rules(*address).replace('\n', "\n  ");
-            print(format!("Firewall    not changed. If the machine has a firewall, allow:\n  {rules}"));
-        }
+        let rules = checks::firewall_rules(*address).replace('\n', "\n  ");
+        print(format!("Firewall    not changed. If the machine has a firewall, allow:\n  {rules}"));
         print("");
     }
 

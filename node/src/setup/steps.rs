@@ -22,6 +22,10 @@ use super::plan::Plan;
 use super::system::{self, FRONT_UNIT, NODE_UNIT, PEERS_UNIT, wait_for};
 use super::terminal::Report;
 
+/// For a change that was made a moment ago to reach this machine.
+const NEWS_TIMEOUT: Duration = Duration::from_secs(5);
+/// For a removed node that was allowed again to end its former membership.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(15);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Ends when the node is a member with a quorum, and has the cluster's secrets.
@@ -43,6 +47,7 @@ pub(super) async fn start_node(plan: &mut Plan, report: &Report) -> Result<Proce
             entered?;
         }
     }
+    node_must_not_be_removed(&mut node).await?;
     node.wait_until_member().await?;
     let identity = Identity::load(data_dir).map_err(|error| Obstacle::of_file(data_dir, error))?;
     let identity = identity.ok_or_else(|| Obstacle::of_file(data_dir, "the running node's data are gone"))?;
@@ -142,8 +147,9 @@ async fn fetch_secrets(identity: &Identity, status: &v1::ClusterStatusReply, rep
 /// Ends when the front reaches a node, and its lists follow the cluster.
 pub(super) async fn start_front(plan: &mut Plan, node: &mut Process, report: &Report) -> Result<()> {
     let config = front_config()?.front;
-    if !Identity::exists(&config.data_dir) {
-        make_room_for_front(plan, &config.name, node, report).await?;
+    match Identity::load(&config.data_dir).map_err(|error| Obstacle::of_file(&config.data_dir, error))? {
+        Some(identity) => front_must_be_member(&identity.name, &config.data_dir, node).await?,
+        None => make_room_for_front(plan, &config.name, node, report).await?,
     }
     plan.machine.replaces = None;
     plan.machine.save()?;
@@ -161,20 +167,42 @@ pub(super) async fn start_front(plan: &mut Plan, node: &mut Process, report: &Re
             Some(Some(said)) if said.ready || said.draining => return Ok(()),
             Some(Some(said)) => said.reasons.join("\n"),
             Some(None) => "it does not report to the node".to_owned(),
-            None => {
-                let empty = command!("sudo find", config.data_dir.display(), "-mindepth 1 -delete");
-                let allow = command!("sudo posthousectl front allow", config.name);
-                let fix = format!("to let it join again:\nsudo systemctl stop posthouse-front\n{empty}\n{allow}");
-                return Err(Obstacle::new(
-                    format!("{} was removed", config.name),
-                    "the cluster has no front at this address",
-                    fix,
-                )
-                .into());
-            }
+            None => "the cluster has no front at this address".to_owned(),
         };
         Err(Obstacle::new(format!("{} is not ready", config.name), cause, "sudo journalctl -e -u posthouse-front")
             .into())
+    })
+    .await
+}
+
+async fn node_must_not_be_removed(node: &mut Process) -> Result<()> {
+    wait_for(LEAVE_TIMEOUT, async || match node.local_status().await {
+        Ok(status) if status.state == "removed" => {
+            let fix = format!(
+                "to let it join again, on another machine: {}",
+                command!("posthousectl node allow", status.name)
+            );
+            Err(Obstacle::new(
+                format!("node {} was removed", status.name),
+                format!("{}; for more: sudo posthousectl status", status.reason),
+                fix,
+            )
+            .into())
+        }
+        Ok(_) | Err(_) => Ok(()),
+    })
+    .await
+}
+
+async fn front_must_be_member(name: &str, data_dir: &Path, node: &mut Process) -> Result<()> {
+    wait_for(NEWS_TIMEOUT, async || {
+        if node.fronts().await?.iter().any(|front| front.name == name) {
+            return Ok(());
+        }
+        let empty = command!("sudo find", data_dir.display(), "-mindepth 1 -delete");
+        let allow = command!("sudo posthousectl front allow", name);
+        let fix = format!("to let it join again:\nsudo systemctl stop posthouse-front\n{empty}\n{allow}");
+        Err(Obstacle::new(format!("{name} was removed"), "the cluster has no front of this name", fix).into())
     })
     .await
 }

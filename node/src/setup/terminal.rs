@@ -58,11 +58,13 @@ pub(super) fn ask<T, E: Display>(
     Err(Obstacle::new("no valid answer", question, "each question has a flag: posthouse setup --help").into())
 }
 
-pub(super) fn confirm(question: &str) -> Result<bool> {
-    let answer = ask(&format!("{question} [y/N]"), |answer| match answer.to_ascii_lowercase().as_str() {
+/// An empty answer means `default`.
+pub(super) fn confirm(question: &str, default: bool) -> Result<bool> {
+    let choices = if default { "[Y/n]" } else { "[y/N]" };
+    let answer = ask(&format!("{question} {choices}"), |answer| match answer.to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(true),
         "n" | "no" => Ok(false),
         _ => Err("answer y or n"),
     });
-    Ok(answer?.unwrap_or(false))
+    Ok(answer?.unwrap_or(default))
 }

@@ -38,7 +38,8 @@ fn machines_join_and_are_replaced_under_load() {
     let load = site.start_load(3);
     each_holds_the_virtual_ip(&site);
     a_lost_disk(&site);
-    the_holder_is_removed(&mut site);
+    the_holder_is_removed_and_returns(&site);
+    a_new_address(&site);
     report("each has held the virtual IP", &site, load.finish(&site));
 
     the_lists_stay_without_a_quorum(&mut site);
@@ -104,7 +105,7 @@ fn move_to(site: &Site, name: &str) {
     until(SOON, &format!("{name} has the virtual IP"), || (site.holders() == [name]).then_some(()));
     std::thread::sleep(Duration::from_secs(2));
     all("resume");
-    site.relays(&format!("through-{name}"));
+    site.relays(&format!("through-{name}-{}", site.arrived().len()));
     assert_eq!(site.holders(), [name]);
 }
 
@@ -123,18 +124,36 @@ fn a_lost_disk(site: &Site) {
 }
 
 /// Without the drain that the manual has first.
-fn the_holder_is_removed(site: &mut Site) {
+fn the_holder_is_removed_and_returns(site: &Site) {
     site.machine("n2").run("posthousectl node remove n4 --move-queue --yes; posthousectl front remove front-n4 --yes");
     site.machine("n4").until("! systemctl is-active keepalived");
     site.machine("n2").until(&format!("! {LISTS} | grep 10.20.0.14"));
     assert_ne!(site.holder(), "n4");
-    site.power_off("n4");
+
+    let [n2, n4] = ["n2", "n4"].map(|name| site.machine(name));
+    assert!(n4.fails("sudo posthouse setup").contains("on another machine: posthousectl node allow n4"));
+    n2.run("posthousectl node allow n4");
+    follow_fix(n4, &n4.fails("sudo posthouse setup"));
+    n4.run("sudo posthouse setup");
+}
+
+/// As in docs/operations.md.
+fn a_new_address(site: &Site) {
+    let n4 = site.machine("n4");
+    n4.run(Page::read("operations.md").inline("stop keepalived"));
+    n4.run(
+        "sudo ip address del 10.20.0.14/24 dev ens192; sudo ip address add 10.20.0.16/24 dev ens192
+         sudo ip route add default via 10.20.0.5",
+    );
+    refuses(n4, "sudo posthouse setup", &["n4 with a new address"]);
+    n4.run("sudo sed -i s/10.20.0.14/10.20.0.16/ /etc/posthouse/{node,front}.toml; sudo posthouse setup");
+    move_to(site, "n4");
 }
 
 fn the_lists_stay_without_a_quorum(site: &mut Site) {
     let before = site.machine("n2").run(LISTS);
     assert!(before.contains("10.20.0.15:7180") && !before.contains("10.20.0.13"), "{before}");
-    for name in ["n1", "n5", "n2"] {
+    for name in ["n1", "n4", "n5", "n2"] {
         site.power_off(name);
     }
     site.boot("n2");
@@ -176,10 +195,11 @@ fn a_virtual_ip_is_added_later_over_ipv6() {
     {
         assert!(machine.fails(&format!("{with_vips} {flags}")).contains("--virtual-router-id 7 --vip fd00::25\n"));
     }
-    for command in ["sudo systemctl stop keepalived", "sudo posthouse setup --vip fd00::26 --vip 10.20.0.25"] {
-        n1.run(command);
-        n2.run(command);
-    }
+    let change = "sudo posthouse setup --vip fd00::26 --vip 10.20.0.25";
+    assert!(n1.fails(change).contains("stop keepalived on all machines"));
+    n2.run("sudo systemctl stop keepalived");
+    n1.run(&format!("sudo systemctl stop keepalived; {change}"));
+    assert!(n2.run("sudo posthouse setup").contains("front-n1 holds fd00::26"));
     let settings = n2.run("posthousectl settings list -o json");
     assert!(settings.contains("https://[fd00::26]:8443") && !settings.contains("fd00::25"), "{settings}");
     site.relays("changed");
