@@ -277,7 +277,7 @@ pub const ALL: &[ProblemCode] = &[
         Exit::NotPermitted,
         "The sign-in failed.",
         "The name or password is wrong, the link was used or has expired, or the person is disabled. The log of the node has the cause.",
-        "Ask an administrator for a new link: posthousectl user invite NAME.",
+        "Ask an administrator for a new link: posthousectl user invite NAME. On a new cluster: sudo posthousectl console --user admin.",
     ),
     row(
         "PH-AUTH-006",

@@ -58,7 +58,7 @@ pub(crate) async fn drained(visit: &Visit, name: &str) -> Markup {
 pub(crate) fn join_line(token: &str, replaced: Option<&str>) -> Markup {
     let line = command!("sudo posthouse setup --join", token).option("--replaces", replaced);
     html! {
-        (script("Install the package on the new machine, then run", &line.to_string()))
+        (script("Install the packages on the new machine, then run", &line.to_string()))
         p { "The line works once, within an hour. It is not shown again." }
         p.muted.small { "In a shell, this command makes such a token:" }
     }

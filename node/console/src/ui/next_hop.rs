@@ -8,7 +8,7 @@ use posthouse_proto::v1::Route;
 pub(crate) const PROVIDERS: [[&str; 3]; 4] = [
     ["microsoft", "Microsoft 365", "Mailbox, connector or High Volume Email"],
     ["google", "Google Workspace", "SMTP relay service or Gmail"],
-    ["other", "Other smart host", "Your gateway, or a sending service"],
+    ["other", "Other smart host", "Your Exchange server or gateway, or a sending service"],
     ["direct", "Direct", "To each recipient’s mail server"],
 ];
 
