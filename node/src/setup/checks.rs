@@ -17,6 +17,7 @@ use super::error::{Obstacle, Result, SetupError};
 use super::files::{self, Author, DIRECTORY, KEEPALIVED_FILE, PEER_LIST};
 use super::machine::{CLUSTER_PORT, CONSOLE_PORT, FRONT_DATA, Machine, SMTP_PORTS, VirtualIps, any_address};
 use super::system::{self, FRONT_UNIT, KEEPALIVED_UNIT, NODE_UNIT, PEERS_UNIT};
+use super::terminal::print;
 use crate::start_check::try_bind;
 
 /// The default ports of the health pages of node and front.
@@ -169,13 +170,22 @@ pub(super) async fn virtual_ips(
 
 /// The MAC address of the machine that has `address`. ARP and neighbour discovery also find a machine that ignores ping.
 pub(super) async fn neighbour(address: IpAddr, interface: &str) -> Option<String> {
+    ask_neighbour(address, interface).await.unwrap_or_else(|cause| {
+        print(format!("warning  not checked whether another machine has {address}: {cause}"));
+        None
+    })
+}
+
+async fn ask_neighbour(address: IpAddr, interface: &str) -> std::result::Result<Option<String>, String> {
     // The kernel would trust an old entry of its cache for some seconds.
     let _ = system::output(&command!("ip neighbour flush to", address, "dev", interface)).await;
-    UdpSocket::bind((any_address(address), 0)).ok()?.send_to(&[], (address, DISCARD_PORT)).ok()?;
+    let sent =
+        UdpSocket::bind((any_address(address), 0)).and_then(|socket| socket.send_to(&[], (address, DISCARD_PORT)));
+    sent.map_err(|error| format!("no packet can be sent there: {error}"))?;
     tokio::time::sleep(NEIGHBOUR_WAIT).await;
-    let entries = system::output(&command!("ip -json neighbour show to", address, "dev", interface)).await.ok()?;
-    let entries: serde_json::Value = serde_json::from_str(&entries).ok()?;
-    entries[0]["lladdr"].as_str().map(str::to_owned)
+    let entries = system::output(&command!("ip -json neighbour show to", address, "dev", interface)).await?;
+    let entries: serde_json::Value = serde_json::from_str(&entries).map_err(|error| error.to_string())?;
+    Ok(entries[0]["lladdr"].as_str().map(str::to_owned))
 }
 
 /// Whether the address is a lease, as from DHCP.

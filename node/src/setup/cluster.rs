@@ -19,6 +19,7 @@ use tonic::{Code, Status};
 use super::checks::{firewall_rules, listed};
 use super::error::{Obstacle, Result, SetupError};
 use super::machine::Machine;
+use super::terminal::print;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -84,8 +85,12 @@ async fn check_link(token: &JoinTokenText, node: &v1::SurveyedNode, machine: &Ma
     let request = v1::SurveyRequest { address: machine.address.to_string(), ports, ..Default::default() };
     let asked_ms = now_ms();
     let reply = match ask(token, &node.address, request).await {
-        // A member before 0.5.0, during an upgrade.
-        Err(status) if status.code() == Code::Unimplemented => None,
+        Err(status) if status.code() == Code::Unimplemented => {
+            print(format!(
+                "warning  not checked: the clock of {name}, and its connections to this machine. It is older than 0.5.0"
+            ));
+            None
+        }
         answer => found.note(answer.map_err(|status| explain(&node.address, status))),
     };
     let Some(reply) = reply else { return found.into_result() };

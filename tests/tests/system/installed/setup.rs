@@ -104,8 +104,13 @@ fn slips_of_the_first_machine(n1: &Machine) {
         follow_fix(n1, &refuses(n1, FIRST, &["port 25 is in use", &format!("sudo systemctl disable {unit}\n")]));
     }
 
+    n1.run("sudo ip route add prohibit 10.20.0.26");
+    let said = n1.run("sudo posthouse setup --vip 10.20.0.26 --dry-run; sudo ip route del prohibit 10.20.0.26");
+    assert!(said.contains("not checked whether another machine has 10.20.0.26"), "{said}");
+
     let before = n1.run(STATE);
     let said = n1.run(&format!("{FIRST} --dry-run"));
+    assert!(!said.contains("not checked"), "{said}");
     assert!(
         said.contains("10.20.0.25/24 on ens192") && said.contains("would write   /etc/posthouse/node.toml"),
         "{said}"
