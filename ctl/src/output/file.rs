@@ -56,7 +56,8 @@ pub(crate) fn create_dir_all(path: &Path, access: Access) -> io::Result<()> {
         }
         // A link may have taken its place meanwhile.
         let opened = File::open(dir)?;
-        let (found, named) = (opened.metadata()?, dir.symlink_metadata()?);
+        let found = opened.metadata()?;
+        let named = dir.symlink_metadata()?;
         if named.is_dir() && (found.dev(), found.ino()) == (named.dev(), named.ino()) {
             give_to_caller(&opened);
         }

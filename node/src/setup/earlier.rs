@@ -66,8 +66,8 @@ pub(super) async fn find_earlier(args: &SetupArgs) -> Result<Option<Machine>> {
             let name = node_name(args)?;
             let mut known =
                 identity.endpoints.iter().filter_map(|text| text.parse::<SocketAddr>().ok()).map(|socket| socket.ip());
-            let address = args.address.or_else(|| known.find(is_here));
-            let Some(address) = address.filter(|_| name == identity.name) else {
+            let address = if name == identity.name { args.address.or_else(|| known.find(is_here)) } else { None };
+            let Some(address) = address else {
                 let cause = format!(
                     "{} belongs to that node, and this machine has another name or address",
                     data_dir.display()

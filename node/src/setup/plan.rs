@@ -73,7 +73,7 @@ impl Plan {
         {
             found.note(checks::ports(&plan.machine).await);
         }
-        let joins = token.as_ref().zip(survey.as_ref()).filter(|_| !plan.machine.is_member);
+        let joins = if plan.machine.is_member { None } else { token.as_ref().zip(survey.as_ref()) };
         if let Some((token, survey)) = joins {
             found.note(plan.choose_place(args, survey));
             found.note(cluster::check_links(token, survey, &plan.machine).await);

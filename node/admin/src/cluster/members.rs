@@ -72,7 +72,8 @@ pub(crate) async fn remove(
 ) -> Result<v1::WriteReply, Status> {
     let v1::RemoveNodeRequest { node, force, options, when_empty } = request;
     let member = find(context, &node)?;
-    let (others, answer) = (others(context, member.id).await, member_status(context, &member).await);
+    let others = others(context, member.id).await;
+    let answer = member_status(context, &member).await;
     if !others.have_quorum() {
         return Err(status(problem(
             Exit::No,

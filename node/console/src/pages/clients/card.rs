@@ -139,7 +139,7 @@ async fn card(visit: &Visit, address: &str, user: &str, password: &str) -> Resul
                     dt { "Sender address" } dd { (text(senders.as_deref().unwrap_or("Any"))) }
                     @if login.is_none() { dt { "Recipients" } dd { @if connector.relay == "external" { "Any" } @else { "Only in the accepted domains" } } }
                     dt { "Largest message" } dd { (size(connector.max_message_size.unwrap_or_default())) ", of which attachments can be about 70 %" }
-                    @if let Some(certificate) = server.certificate.filter(|_| encryption != "None") {
+                    @if encryption != "None" && let Some(certificate) = server.certificate {
                         dt { "Certificate" }
                         dd {
                             "For " (text(&certificate.names.join(", ")))

@@ -31,7 +31,7 @@ impl<'a> Server<'a> {
         let of_front = status.fronts.iter().find_map(|front| {
             let listener = front.report.as_ref()?.listeners.iter().find(|listener| listener.service_port == service)?;
             let address: SocketAddr = listener.address.parse().ok()?;
-            let own = front.source_addresses.first().filter(|_| address.ip().is_unspecified());
+            let own = if address.ip().is_unspecified() { front.source_addresses.first() } else { None };
             Some((own.cloned().unwrap_or_else(|| address.ip().to_string()), address.port(), &front.name))
         });
         let virtual_ip = status.virtual_addresses.first();
