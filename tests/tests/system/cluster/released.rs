@@ -209,6 +209,11 @@ impl Released {
             let waits = listed["messages"].as_array()?.iter().any(|message| message["awaits_quorum"] == true);
             (!waits && !listed["mail_risks"].to_string().contains("waits_for_quorum")).then_some(())
         });
+        until(START, "all nodes have sent their records", || {
+            let devices = self.ctl.try_json(&["device", "list"])?;
+            let is_fetching = devices["gaps"].as_array()?.iter().any(|gap| gap["cause"] == "fetching");
+            (devices["unreachable"] == json!([]) && !is_fetching).then_some(())
+        });
         let files: Vec<_> =
             std::fs::read_dir(self.path("expected")).unwrap().map(|file| file.unwrap().path()).collect();
         assert!(files.len() >= 18, "{files:?}");

@@ -1,6 +1,7 @@
 //! The answers stay the same when nodes stop, disks are lost, damaged or full, and versions change.
 
 use std::fs;
+use std::time::Duration;
 
 use posthouse_tests::clients::visitor::CONSOLE;
 use posthouse_tests::cluster::{START, Stage};
@@ -116,6 +117,28 @@ fn lost_messages_and_silent_nodes_are_named() {
     assert!(!ctl.says("report", 0, &["(disk replaced)"]).contains("(removed)"), "it has left in order");
 }
 
+/// After a crash a node asks the members for their records, and waits less than a person's question does.
+#[test]
+#[ignore = "extended: pauses a node"]
+fn a_start_shortens_no_wait_for_records() {
+    let mut cluster = TestCluster::start();
+    cluster.procs[2].as_ref().unwrap().signal(Signal::STOP);
+    cluster.kill_node(0);
+    cluster.restart_node(0);
+    let ctl = cluster.own_ctl(0);
+    ctl.until_it_says("status", "n3 does not answer");
+    std::thread::sleep(Duration::from_secs(2));
+
+    let paused = cluster.procs[2].as_ref().unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            std::thread::sleep(Duration::from_millis(700));
+            paused.signal(Signal::CONT);
+        });
+        assert_eq!(ctl.json(&["device", "list"])["unreachable"], serde_json::json!([]));
+    });
+}
+
 #[test]
 #[ignore = "extended: restarts a node three times"]
 fn damaged_records_are_fetched_again() {
@@ -158,7 +181,7 @@ fn records_give_way_to_mail_and_come_back() {
         assert_eq!(cluster.node_page(NODE, "/readyz").0, 200, "mail is refused first");
         taken += 10 << 20;
         rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, taken).unwrap();
-        std::thread::sleep(std::time::Duration::from_secs(1));
+        std::thread::sleep(Duration::from_secs(1));
     }
     ledger.send(&cluster, 80..81);
     file.set_len(0).unwrap();

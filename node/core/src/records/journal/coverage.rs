@@ -13,7 +13,7 @@ use super::Journal;
 use super::pull::{Link, LinkState};
 use super::writer::Writer;
 
-/// How long a question waits for a member that has kept the question before it waiting.
+/// How long a question waits for a member that has already exceeded the same or a longer time limit.
 const SLOW_PATIENCE: Duration = Duration::from_millis(100);
 
 /// What this node had of all journals when a question was asked.
@@ -32,12 +32,16 @@ impl Journal {
         let (question, mut links) = (self.ask_links(), self.links.subscribe());
         let is_done = move |link: &Link| link.answered >= question && link.fetching.is_empty();
         let pulled = async {
-            if timeout(SLOW_PATIENCE, links.wait_for(|links| links.values().all(is_done))).await.is_err() {
-                let _ =
-                    timeout(patience, links.wait_for(|links| links.values().all(|link| link.is_slow || is_done(link))))
-                        .await;
-                self.links.send_modify(|links| links.values_mut().for_each(|link| link.is_slow |= !is_done(link)));
+            if timeout(SLOW_PATIENCE, links.wait_for(|links| links.values().all(is_done))).await.is_ok() {
+                return;
             }
+            let is_awaited = |link: &Link| !is_done(link) && link.overdue < patience;
+            if timeout(patience, links.wait_for(|links| !links.values().any(is_awaited))).await.is_ok() {
+                return;
+            }
+            self.links.send_modify(|links| {
+                links.values_mut().filter(|link| is_awaited(link)).for_each(|link| link.overdue = patience);
+            });
         };
         let ((), written) = tokio::join!(pulled, timeout(patience, self.change(Writer::write)));
         self.coverage(question, matches!(written, Ok(Ok(()))))

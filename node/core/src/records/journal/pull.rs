@@ -31,8 +31,8 @@ pub(super) struct Link {
     pub(super) state: LinkState,
     /// The last question after which it was asked.
     pub(super) answered: u64,
-    /// It has kept a question waiting, and has not caught up since.
-    pub(super) is_slow: bool,
+    /// The longest time that a question has waited for it in vain. Zero when it has caught up.
+    pub(super) overdue: Duration,
     /// Its journals, as it has last told.
     pub(super) offers: BTreeMap<JournalId, Replica>,
     /// The journals of which it is sending more.
@@ -53,6 +53,10 @@ pub(super) enum LinkState {
 }
 
 impl Link {
+    fn is_slow(&self) -> bool {
+        !self.overdue.is_zero()
+    }
+
     /// Whether the member answers, and has all entries of a journal up to a number.
     fn can_send(&self, id: JournalId, number: u64) -> bool {
         matches!(self.state, LinkState::Current(_) | LinkState::Behind(GapCause::Fetching))
@@ -61,7 +65,7 @@ impl Link {
 
     /// Returns when the member has pulled from this node.
     pub(super) fn ask_to_pull(&self) -> impl Future<Output = Result<(), Status>> + use<> {
-        let (mut client, is_slow) = (self.client.clone(), self.is_slow);
+        let (mut client, is_slow) = (self.client.clone(), self.is_slow());
         async move {
             if is_slow {
                 Err(Status::unavailable("it is slow"))
@@ -123,8 +127,14 @@ impl Puller {
         let client = JournalsClient::new(journal.deps.dialer.own_channel(address, name))
             .max_decoding_message_size(REPLY_BYTES_MAX);
         let (offers, fetching, pulls, requested) = Default::default();
-        let link =
-            Link { client: client.clone(), state: LinkState::Silent, answered: 0, is_slow: false, offers, fetching };
+        let link = Link {
+            client: client.clone(),
+            state: LinkState::Silent,
+            answered: 0,
+            overdue: Duration::ZERO,
+            offers,
+            fetching,
+        };
         journal.links.send_modify(|links| drop(links.insert(name.to_owned(), link)));
         let (journal, name) = (Arc::clone(journal), name.to_owned());
         let puller = Self { journal, name, client, source: 0, own: 0, seen: 0, pulls, requested };
@@ -158,7 +168,9 @@ impl Puller {
             self.change_link(|link| {
                 (link.state, link.answered) = (state, question);
                 link.fetching = self.pulls.keys().copied().filter(|_| has_more).collect();
-                link.is_slow &= has_more || began.elapsed() >= INTERVAL / 2;
+                if !has_more && began.elapsed() < INTERVAL / 2 {
+                    link.overdue = Duration::ZERO;
+                }
             });
             if has_more {
                 // A node that fetches everything leaves half of the time to mail.
@@ -262,7 +274,7 @@ impl Puller {
             let is_wanted = if *id == self.source {
                 with_running
             } else {
-                let is_running = others().any(|link| link.state == LinkState::Current(*id) && !link.is_slow);
+                let is_running = others().any(|link| link.state == LinkState::Current(*id) && !link.is_slow());
                 // What is left of half a pull moves no position. It is fetched once, unless a member has all of it.
                 let has_remnant = offer.highest > before.head.position
                     && self.requested.get(id) < Some(&offer.highest)
