@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use jiff::Timestamp;
 use maud::{Markup, Render, html};
 use posthouse_client::words::Tone;
 use posthouse_proto::v1::{Certificate, ClusterStatusReply};
@@ -61,7 +62,7 @@ impl<'a> Server<'a> {
         if offered.is_empty() {
             // A device gets the other certificates by asking for their names (SNI).
             offered.extend(all.iter().find(|one| one.name == "default"));
-            offered.extend(all.iter().filter(|one| !one.own_ca && one.routes.is_empty()));
+            offered.extend(all.iter().filter(|one| is_for_any_device(one)));
         }
         let node_named = |name: &str| {
             let mut nodes = status.members.iter().filter(|member| {
@@ -100,6 +101,12 @@ impl Render for Server<'_> {
             @if lacks_address { p.hint { "A device that checks the certificate needs a name of the certificate, not this address." } }
         }
     }
+}
+
+/// Whether a certificate was imported, is still valid, and is not meant for a route or a connector.
+fn is_for_any_device(certificate: &Certificate) -> bool {
+    let has_expired = certificate.not_after.parse().is_ok_and(|end: Timestamp| end < Timestamp::now());
+    !certificate.own_ca && !has_expired && certificate.routes.is_empty() && certificate.connectors.is_empty()
 }
 
 /// The names of a certificate that can be a relay's. A wildcard does not show which host that is, but the console's may.
@@ -166,6 +173,28 @@ mod tests {
             let all = [Certificate { name: "default".to_owned(), names, own_ca, ..Default::default() }];
             let server = Server::of(&status, 25).named(&status, &all, "printers", console);
             assert_eq!((server.name.as_deref(), server.single.is_some()), (expected, warns), "{all:?}");
+        }
+    }
+
+    #[test]
+    fn expired_and_reserved_certificates_give_no_name() {
+        let status = without_fronts();
+        let certificate = |name: &str, host: &str, not_after: &str| Certificate {
+            name: name.to_owned(),
+            names: vec![host.to_owned()],
+            not_after: not_after.to_owned(),
+            ..Default::default()
+        };
+        let valid = certificate("other", "smtp.old.example", "9000-01-01T00:00:00Z");
+        for (other, expected) in [
+            (valid.clone(), "smtp.old.example"),
+            (certificate("other", "smtp.old.example", "2020-01-01T00:00:00Z"), "relay.corp.example"),
+            (Certificate { connectors: vec!["erp".to_owned()], ..valid.clone() }, "relay.corp.example"),
+            (Certificate { routes: vec!["partner".to_owned()], ..valid }, "relay.corp.example"),
+        ] {
+            let all = [certificate("default", "relay.corp.example", "9000-01-01T00:00:00Z"), other];
+            let server = Server::of(&status, 25).named(&status, &all, "printers", "");
+            assert_eq!(server.name.as_deref(), Some(expected), "{all:?}");
         }
     }
 }
