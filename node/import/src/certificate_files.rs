@@ -66,7 +66,7 @@ pub fn read<'a, E: From<InputError>>(
     let chain_pem = chain(&links)?.into_iter().map(|link| link.pem.as_str()).collect();
     match <[String; 1]>::try_from(keys) {
         Ok([key_pem]) => Ok(ServerCertificate { chain_pem, key_pem, chain_files, key_file }),
-        Err(keys) if keys.is_empty() => Err(unusable("no file has a private key").into()),
+        Err(keys) if keys.is_empty() => Err(lacks_key().into()),
         Err(_) => Err(unusable("several files have a private key").into()),
     }
 }
@@ -159,6 +159,11 @@ fn chain<'a>(all: &'a [Link<'a>]) -> Result<Vec<&'a Link<'a>>, InputError> {
 
 fn unusable(cause: impl Into<String>) -> InputError {
     InputError::new(Exit::Invalid, code::FILE, "these files cannot be used", cause, CHOOSE)
+}
+
+fn lacks_key() -> InputError {
+    let fix = "add the file of the key that was made with the request (in a command: --key FILE), or use a PFX file";
+    InputError::new(Exit::Invalid, code::FILE, "these files cannot be used", "no file has a private key", fix)
 }
 
 pub(crate) const CHOOSE: &str =
@@ -262,6 +267,8 @@ mod tests {
             let refusal = read_named(&dir, names).err().expect(names).to_string();
             assert!(refusal.contains(words), "{names}: {refusal}");
         }
+        let without_key = read_named(&dir, "smtp.pem").err().unwrap();
+        assert!(without_key.0.fix.contains("--key FILE"), "{without_key}");
         for name in ["der.p7b", "ber.p7b"] {
             let bytes = fs::read(dir.path().join(name)).unwrap();
             for at in (0..70).chain((70..bytes.len()).step_by(41)) {
