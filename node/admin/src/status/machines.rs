@@ -54,6 +54,10 @@ fn disk(name: &str, answer: &v1::MemberStatusReply) -> Option<Warning> {
         .remedy(format!("when the disk works again, on {name}"), command!("sudo systemctl restart posthouse-node"))
         .remedy(
             "if it is lost, stop the node and run on a new machine",
+            command!("sudo posthouse setup --join TOKEN --replaces", name),
+        )
+        .remedy(
+            "or, with a node file of your own",
             command!("sudo posthousectl node add --token TOKEN --replaces", name),
         );
     Some(risk)
