@@ -4,8 +4,11 @@ mod backup;
 mod migration;
 mod proxies;
 
-use posthouse_tests::site::{Machine, OFFICE, Page, Site, VIRTUAL_IP};
-use posthouse_tests::{Device, Outcome, claims, needs};
+use std::path::Path;
+
+use posthouse_tests::faults::netns::in_namespace;
+use posthouse_tests::site::{Machine, OFFICE, Page, SOON, Site, VIRTUAL_IP};
+use posthouse_tests::{Device, Outcome, claims, needs, shells, until};
 
 use self::backup::{backups_restore_objects, empty_machines_are_restored};
 use self::migration::exchange_is_switched_off;
@@ -19,6 +22,7 @@ fn the_manual_runs_on_the_installed_site() {
     site.install();
     claims! {
         site;
+        powershell_sends_a_message,
         scripts_use_the_api,
         planned_work_loses_nothing,
         proxies_keep_the_address_of_a_device,
@@ -26,6 +30,23 @@ fn the_manual_runs_on_the_installed_site() {
         empty_machines_are_restored,
         exchange_is_switched_off,
     }
+}
+
+/// The only block of `docs/install.md` that a device runs. It finds the virtual IP by the site's name servers.
+fn powershell_sends_a_message(site: &Site) {
+    let Some(powershell) = shells::powershell() else {
+        return needs::skip("Send-MailMessage needs pwsh, or micromamba to install it");
+    };
+    let mut office = in_namespace(Some(&site.lab.netns(OFFICE)), Path::new("unshare"));
+    office.args(["--mount", "sh", "-c", r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#]);
+    let name_servers = site.path().join("resolv.conf");
+    std::fs::copy(site.machine("n1").path("/etc/resolv.conf"), &name_servers).unwrap();
+    office.arg(name_servers).arg(powershell.get_program()).args(powershell.get_args());
+    office.envs(powershell.get_envs().filter_map(|(name, value)| Some((name, value?))));
+
+    let output = office.arg(Page::read("install.md").block("Send-MailMessage")).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    until(SOON, "the message arrives", || site.mailbox().into_iter().find(|message| message.contains("Subject: Test")));
 }
 
 fn scripts_use_the_api(site: &Site) {
