@@ -28,8 +28,8 @@ pub(crate) enum BackupCommand {
 /// Options of `backup create`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
-  posthousectl backup create prod.backup
-  posthousectl backup create prod.backup --passphrase-file /root/backup-passphrase
+  posthousectl backup create mail.backup
+  posthousectl backup create mail.backup --passphrase-file /root/backup-passphrase
 
 It has connectors, ranges, logins, domains, routes, certificates and settings, and no messages: a restored queue would be
 sent again. For a backup each day, see [backup] in the node file. To restore a lost cluster: posthouse restore --help. To \
@@ -45,7 +45,7 @@ pub(crate) struct CreateArgs {
 /// Options of `backup verify`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
-  posthousectl backup verify prod.backup")]
+  posthousectl backup verify mail.backup")]
 pub(crate) struct VerifyArgs {
     file: PathBuf,
     /// File with the passphrase [default: ask]

@@ -11,4 +11,4 @@ scrape_configs:
       - { targets: ["10.20.0.11:9180"], labels: { instance: n1 } }
       - { targets: ["10.20.0.12:9180"], labels: { instance: n2 } }
       - { targets: ["10.20.0.13:9180"], labels: { instance: n3 } }
-      - { targets: ["10.20.0.21:9190"], labels: { instance: front1 } }
+      - { targets: ["10.20.0.11:9190"], labels: { instance: front-n1 } }

@@ -37,9 +37,9 @@ pub(crate) enum ContextCommand {
 /// Options of `context add`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
-  posthousectl context add prod --from-file anna.toml
-  posthousectl context add prod --endpoint n1.corp.example:7180 --token-file admin.token
-  posthousectl context add prod --endpoint n1.corp.example:7180 --endpoint n2.corp.example:7180 --ca-file ca.pem --cert-file admin.pem --key-file admin.key
+  posthousectl context add mail --from-file anna.toml
+  posthousectl context add mail --endpoint n1.corp.example:7180 --token-file admin.token
+  posthousectl context add mail --endpoint n1.corp.example:7180 --endpoint n2.corp.example:7180 --ca-file ca.pem --cert-file admin.pem --key-file admin.key
 
 The file for --from-file is what an administrator got from: posthousectl user add")]
 pub(crate) struct AddArgs {

@@ -74,7 +74,7 @@ enum Role {
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl user add anna --role operator
-  posthousectl context add prod --from-file anna.toml
+  posthousectl context add mail --from-file anna.toml
 
 The second command is for anna, on her machine. The file has her private key; the cluster keeps no copy.")]
 pub(crate) struct AddArgs {
@@ -128,7 +128,7 @@ pub(crate) struct ConsoleArgs {
 #[command(before_help = "Examples:
   posthousectl api-token create monitoring --expires 365d
   posthousectl api-token create acme --certificate public --expires never
-  posthousectl context add prod --from-file monitoring.toml
+  posthousectl context add mail --from-file monitoring.toml
 
 For the JSON API and gRPC, the token in the file belongs into the header \"authorization: Bearer TOKEN\". To revoke it:
 posthousectl user remove NAME")]

@@ -27,8 +27,8 @@ use crate::mutation::{Deed, WriteFlags, finish, finish_unchanged};
 /// Options of `backup restore`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
-  posthousectl backup restore prod.backup --only connector/printers --dry-run
-  posthousectl backup restore prod.backup --only credential/erp --only route/default --reason 'deleted by mistake'
+  posthousectl backup restore mail.backup --only connector/printers --dry-run
+  posthousectl backup restore mail.backup --only credential/erp --only route/default --reason 'deleted by mistake'
 
 Everything else stays as it is. To undo a change of the last weeks without a backup: posthousectl history rollback. To start \
 a lost cluster again: posthouse restore --help")]

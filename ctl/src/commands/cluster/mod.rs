@@ -42,7 +42,7 @@ pub(crate) enum ClusterCommand {
 /// Flags of `cluster init`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
-  sudo posthousectl cluster init --name mail-prod --smtp-name smtp.corp.example --postmaster admin@corp.example")]
+  sudo posthousectl cluster init --name mail --smtp-name smtp.corp.example --postmaster admin@corp.example")]
 pub(crate) struct InitArgs {
     /// Name of the cluster
     #[arg(long, default_value = "posthouse")]

@@ -17,7 +17,7 @@ use crate::error::{Exit, Failure, nearest};
 #[command(before_help = "Examples:
   posthousectl front render keepalived
   posthousectl front render keepalived --unit
-  posthousectl front render keepalived --front front1 --vip 10.20.0.25/24 --interface ens192
+  posthousectl front render keepalived --front front-n1 --vip 10.20.0.25/24 --interface ens192
 
 Save the second one as /etc/systemd/system/keepalived.service.d/posthouse.conf")]
 pub(crate) struct KeepalivedArgs {

@@ -80,8 +80,8 @@ pub(crate) struct BackendsArgs {
 #[derive(Debug, Args)]
 #[command(
     before_help = "Examples:
-  posthousectl front drain front1
-  posthousectl front resume front1",
+  posthousectl front drain front-n1
+  posthousectl front resume front-n1",
     after_help = "A drained front waits until its sessions have ended or been idle for 5 seconds, at most its \
                   drain_timeout. Then /readyz answers 503, and keepalived moves the virtual address to another front. \
                   Sessions that are still open end then. The front still serves new connections."
@@ -96,7 +96,7 @@ pub(crate) struct StateArgs {
 /// Flags of `front rotate-key`.
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
-  posthousectl front rotate-key front1")]
+  posthousectl front rotate-key front-n1")]
 #[command(after_help = "If a rotation fails half-way, repeat the command: it continues there.")]
 pub(crate) struct RotateArgs {
     /// Name of the front

@@ -65,7 +65,7 @@ impl Prometheus {
         std::fs::write(directory.join("alerts.yml"), file("alerts.yml")).unwrap();
         let mut settings = file("prometheus.yml").replace("scrape_interval: 15s", "scrape_interval: 1s");
         let nodes = cluster.nodes.iter().map(|node| node.http);
-        let shown = ["10.20.0.11:9180", "10.20.0.12:9180", "10.20.0.13:9180", "10.20.0.21:9190"];
+        let shown = ["10.20.0.11:9180", "10.20.0.12:9180", "10.20.0.13:9180", "10.20.0.11:9190"];
         for (shown, real) in shown.iter().zip(nodes.chain([cluster.front_http])) {
             assert!(settings.contains(shown), "{shown}");
             settings = settings.replace(shown, &real.to_string());
