@@ -587,8 +587,8 @@ pub(crate) fn nowhere_to_go(socket: &Path) -> Failure {
         code::UNREACHABLE,
         "no cluster is chosen",
         format!("there is no current context, and no node on this machine ({} does not exist)", socket.display()),
-        "--context NAME; to see the contexts: posthousectl context list. For a first one: posthousectl context add NAME \
-         --from-file FILE, with the file that posthousectl user add writes on a node",
+        "to make this machine a node: sudo posthouse setup. For a cluster elsewhere: --context NAME, or for a first context \
+         posthousectl context add NAME --from-file FILE, with the file that posthousectl user add writes on a node",
     )
 }
 

@@ -10,6 +10,9 @@ pub(crate) fn fix(tree: &Command, path: &str, word: &str, next: &str) -> Option<
     if !path.is_empty() {
         return below(tree, path.trim(), &word);
     }
+    if has("setup install init join", &word) {
+        return Some(command!("sudo posthouse setup").to_string());
+    }
     if let Some(noun) = noun(tree, &word) {
         return below(tree, noun, &next).or_else(|| Some(line(noun, "--help")));
     }

@@ -179,6 +179,7 @@ mod tests {
             ("posthousectl connector lst", ["unknown command: posthousectl connector lst", "did you mean list?"]),
             ("posthousectl domain list --colour", ["unknown option --colour", "posthousectl domain list --help"]),
             ("posthousectl connector set x --max-message-size 50 MB", ["unexpected argument 'MB'", "write 50MB"]),
+            ("posthousectl setup", ["unknown command: posthousectl setup", "sudo posthouse setup"]),
             ("posthousectl domain show", ["missing: DOMAIN", "usage: posthousectl domain show DOMAIN"]),
             ("posthousectl queue list --state lost", ["'lost' is not valid for --state", "ready, retry, active, held"]),
             ("posthousectl queue list --older-than 5", ["'5' is not valid for --older-than", "5s, 5m, 5h or 5d"]),

@@ -83,6 +83,9 @@ fn each_slip_gets_its_cause_and_its_fix() {
 }
 
 fn slips_of_the_first_machine(n1: &Machine) {
+    for command in ["posthousectl status", "sudo posthousectl status"] {
+        assert!(n1.fails(command).contains("sudo posthouse setup"), "{command}");
+    }
     refuses(n1, "posthouse setup", &["needs root"]);
     refuses(n1, "sudo posthouse setup", &["add --vip IP"]);
     for (vip, words) in [
