@@ -256,7 +256,7 @@ async fn issue(args: IssueArgs, console: &Console) -> Result<Exit, Failure> {
     if let Some(foreign) = before.filter(|certificate| !certificate.own_ca && !write.dry_run) {
         console.confirm(
             &format!("replacing certificate \"{name}\" of \"{}\"", foreign.issuer),
-            "clients that do not trust the cluster's CA refuse the new one",
+            "this cannot be undone, and clients that do not trust the cluster's CA refuse the new certificate",
         )?;
     }
     let request = IssueCertificateRequest {
