@@ -249,7 +249,7 @@ pub const ALL: &[ProblemCode] = &[
         Exit::NotPermitted,
         "You are not an administrator of this cluster.",
         "The cluster port accepts administrators' certificates from the cluster's own CA. The local socket accepts root and the node's user.",
-        "Use the context that cluster init created (posthousectl context list), or sudo on a node.",
+        "Use a context of this cluster (posthousectl context list), or sudo on a node.",
     ),
     row(
         "PH-AUTH-002",
