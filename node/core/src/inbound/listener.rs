@@ -102,6 +102,7 @@ async fn refuse_unready(
     policy: ProxyHeaderPolicy,
     reason: &str,
 ) {
+    let is_catching_up = shared.options.admission.borrow().is_catching_up;
     if policy == ProxyHeaderPolicy::Signed && header::is_check(shared, view, &mut tcp).await {
         tracing::trace!(%peer, %reason, "check by a front refused");
         return;
@@ -121,8 +122,9 @@ async fn refuse_unready(
         }
     };
     let tls = door.implicit_tls.then(Wanted::default);
-    // Without a cluster it does not know its fronts, which check it all the time.
-    let from = view.state.facts.is_some().then_some((source, door.service_port));
+    // Fronts check it all the time. Without the newest state it cannot tell a new front from a device.
+    let may_be_front = view.state.facts.is_none() || policy == ProxyHeaderPolicy::Forbidden && is_catching_up;
+    let from = if may_be_front { None } else { Some((source, door.service_port)) };
     let refused = Refused { tcp, rest, tls, session_id, connector: "", from };
     refused.tell(shared, reply::service_not_active(), reason.to_owned(), None).await;
 }

@@ -122,6 +122,8 @@ pub struct Admission {
     pub refusing: Option<String>,
     /// True if draining or stopping is the only reason.
     pub draining_only: bool,
+    /// The node has just started or joined, and its state may lack the newest fronts.
+    pub is_catching_up: bool,
     /// The resource that is short. Messages are refused with `452 4.3.1`.
     pub shortage: Option<String>,
     /// The clients that get this reply before all others, named as in [`QuotaAccount::client`], each with the cause.

@@ -167,7 +167,11 @@ async fn run_once(
             refuses: true,
             ..Default::default()
         }),
-        admission: watch::Sender::new(Admission { refusing: Some("starting".to_owned()), ..Admission::default() }),
+        admission: watch::Sender::new(Admission {
+            refusing: Some("starting".to_owned()),
+            is_catching_up: true,
+            ..Admission::default()
+        }),
         mail_facts: watch::Sender::new(v1::MailFacts::default()),
         disk: DiskProbe::start(data_dir, disk_limits, &edges),
         pressure: PressureWatch::default(),

@@ -115,7 +115,9 @@ impl Node {
         let (refusing, draining_only) = (readiness.refuses(), readiness.draining_only());
         let (shortage, large_clients) =
             (self.pressure.shortage(Instant::now()), self.pressure.large_clients.deferred());
-        let admission = Admission { refusing, draining_only, shortage, deferred: self.defer(&large_clients) };
+        let is_catching_up = !readiness.is_well("member") || !readiness.is_well("catching-up");
+        let admission =
+            Admission { refusing, draining_only, is_catching_up, shortage, deferred: self.defer(&large_clients) };
         let is_restoring = !readiness.is_well("restoring");
         self.mail_facts.send_replace(MailFacts { large_clients, is_restoring, ..self.collect_mail_facts(&admission) });
         self.admission.send_if_modified(|before| {

@@ -1,6 +1,8 @@
 //! The answers stay the same when nodes stop, disks are lost, damaged or full, and versions change.
 
 use std::fs;
+use std::io::Read;
+use std::net::TcpStream;
 use std::time::Duration;
 
 use posthouse_tests::clients::visitor::CONSOLE;
@@ -137,6 +139,27 @@ fn a_start_shortens_no_wait_for_records() {
         });
         assert_eq!(ctl.json(&["device", "list"])["unreachable"], serde_json::json!([]));
     });
+}
+
+/// Such a node cannot tell a device from a front that has joined meanwhile.
+#[test]
+#[ignore = "extended: restarts all nodes"]
+fn a_node_that_catches_up_lists_no_refused_device() {
+    let mut cluster = TestCluster::start();
+    (0..3).for_each(|index| cluster.kill_node(index));
+    cluster.restart_node(0);
+    let mut refusals = 0;
+    until(START, "n1 refuses connections", || {
+        let mut code = [0; 3];
+        TcpStream::connect(cluster.nodes[0].smtp).ok()?.read_exact(&mut code).ok()?;
+        refusals += usize::from(&code == b"421");
+        (refusals > 5).then_some(())
+    });
+
+    (1..3).for_each(|index| cluster.restart_node(index));
+    cluster.wait_healthy();
+    let listed = cluster.own_ctl(0).json(&["session", "refused"]);
+    assert_eq!(listed["refusals"], serde_json::json!([]));
 }
 
 #[test]
