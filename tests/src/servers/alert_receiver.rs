@@ -20,7 +20,11 @@ const PATH: &str = "/hooks/s3cret-path";
 
 impl AlertReceiver {
     pub fn start(tls: &TlsServer) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        Self::start_at("127.0.0.1:0", tls)
+    }
+
+    pub fn start_at(addr: &str, tls: &TlsServer) -> Self {
+        let listener = TcpListener::bind(addr).unwrap();
         let receiver = Self { addr: listener.local_addr().unwrap(), alerts: Arc::default() };
         let (alerts, tls) = (Arc::clone(&receiver.alerts), tls.clone());
         std::thread::spawn(move || {
@@ -36,6 +40,16 @@ impl AlertReceiver {
 
     pub fn url(&self) -> String {
         format!("https://{}{PATH}", self.addr)
+    }
+
+    /// The alerts that have begun and not ended.
+    pub fn open(&self) -> Vec<Value> {
+        let mut open: Vec<Value> = Vec::new();
+        for alert in self.alerts.lock().unwrap().iter() {
+            open.retain(|earlier| earlier["key"] != alert["key"]);
+            open.extend((alert["state"] == "began").then(|| alert.clone()));
+        }
+        open
     }
 
     /// The alerts so far in this state whose key begins with `key`.

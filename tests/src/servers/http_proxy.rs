@@ -30,7 +30,11 @@ struct Shared {
 
 impl HttpProxy {
     pub fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        Self::start_at("127.0.0.1:0".parse().unwrap())
+    }
+
+    pub fn start_at(addr: SocketAddr) -> Self {
+        let listener = TcpListener::bind(addr).unwrap();
         let proxy = Self { addr: listener.local_addr().unwrap(), shared: Arc::default() };
         let running = proxy.clone();
         std::thread::spawn(move || {

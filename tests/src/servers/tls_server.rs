@@ -31,14 +31,18 @@ impl TestAuthority {
     /// Makes it in `dir`.
     pub fn new(dir: &Path) -> Self {
         let [certificate, key] = ["ca.crt", "ca.key"].map(|name| dir.join(name));
-        make(&["-subj", "/CN=Test authority"], [&certificate, &key]);
+        make(&["-subj", "/CN=Test authority"], [&certificate, &key], None);
         Self { certificate, key }
     }
 }
 
-/// Makes a certificate with a new key.
-fn make(args: &[&str], [certificate, key]: [&Path; 2]) {
-    let made = Command::new("openssl")
+/// Makes a certificate for 30 days with a new key. They begin now, unless the seconds until their end are given.
+fn make(args: &[&str], [certificate, key]: [&Path; 2], ends_in_secs: Option<i64>) {
+    let mut openssl = Command::new(if ends_in_secs.is_some() { "faketime" } else { "openssl" });
+    if let Some(secs) = ends_in_secs {
+        openssl.args(["-f", &format!("{:+}", secs - 30 * 86_400), "openssl"]);
+    }
+    let made = openssl
         .args(["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "30"])
         .args(args)
         .arg("-keyout")
@@ -53,23 +57,27 @@ fn make(args: &[&str], [certificate, key]: [&Path; 2]) {
 impl TlsServer {
     /// Makes a self-signed certificate for 127.0.0.1 and localhost in `dir`.
     pub fn new(dir: &Path) -> Self {
-        Self::made(dir, "server", "IP:127.0.0.1,DNS:localhost", None)
+        Self::made(dir, "server", "IP:127.0.0.1,DNS:localhost", None, None)
     }
 
     /// Makes a certificate for `names` in `dir`, self-signed or by an authority. The first name is that of its files.
     pub fn named(dir: &Path, names: &[&str], authority: Option<&TestAuthority>) -> Self {
-        let all: Vec<String> = names.iter().map(|name| format!("DNS:{name}")).collect();
-        Self::made(dir, names[0], &all.join(","), authority)
+        Self::made(dir, names[0], &dns_names(names), authority, None)
     }
 
-    fn made(dir: &Path, file: &str, names: &str, authority: Option<&TestAuthority>) -> Self {
+    /// As [`Self::named`], for a certificate that ends in so many seconds. It needs faketime.
+    pub fn ending_in(secs: i64, dir: &Path, names: &[&str], authority: &TestAuthority) -> Self {
+        Self::made(dir, names[0], &dns_names(names), Some(authority), Some(secs))
+    }
+
+    fn made(dir: &Path, file: &str, names: &str, authority: Option<&TestAuthority>, ends_in_secs: Option<i64>) -> Self {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let [certificate, key] = ["crt", "key"].map(|end| dir.join(format!("{file}.{end}")));
         let names = format!("subjectAltName={names}");
         let own = ["-subj", "/CN=provider.example", "-addext", &names, "-addext", "basicConstraints=critical,CA:FALSE"];
         let signer = authority.map(|one| [&one.certificate, &one.key].map(|file| file.to_str().unwrap()));
         let signed = signer.map(|[certificate, key]| ["-CA", certificate, "-CAkey", key]);
-        make(&[&own[..], signed.as_ref().map_or(&[], |args| &args[..])].concat(), [&certificate, &key]);
+        make(&[&own[..], signed.as_ref().map_or(&[], |args| &args[..])].concat(), [&certificate, &key], ends_in_secs);
         let chain = vec![CertificateDer::from_pem_file(&certificate).unwrap()];
         let private_key = PrivateKeyDer::from_pem_file(&key).unwrap();
         let config = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, private_key).unwrap();
@@ -87,6 +95,10 @@ impl TlsServer {
     pub fn accept(&self, stream: TcpStream) -> StreamOwned<ServerConnection, TcpStream> {
         StreamOwned::new(ServerConnection::new(Arc::clone(&self.config)).unwrap(), stream)
     }
+}
+
+fn dns_names(names: &[&str]) -> String {
+    names.iter().map(|name| format!("DNS:{name}")).collect::<Vec<_>>().join(",")
 }
 
 /// A connection in clear text or with TLS.

@@ -138,12 +138,13 @@ impl Machine {
     }
 
     /// Returns the first process, when logins work. Services may still be starting.
-    pub(super) fn boot(&mut self) -> Pid {
+    pub(super) fn boot(&mut self, data_disk: Option<&PathBuf>) -> Pid {
+        let data = data_disk.map(|mount| format!("--bind={}:/var/lib/posthouse", mount.display())).unwrap_or_default();
         let enter = self.group.insert(ControlGroup::create(&self.netns)).enter();
         let script = format!(
             "{enter}exec nsenter --target {} --mount systemd-nspawn --quiet --register=no --keep-unit --console=pipe \
              --resolv-conf=off --capability=CAP_NET_ADMIN --network-namespace-path=/run/netns/$0 --machine=$0 \
-             --directory=\"$1/memory/root\" --boot",
+             --directory=\"$1/memory/root\" {data} --boot",
             self.disk.child.id()
         );
         let args = ["-ec", &script, &self.netns, self.dir.to_str().unwrap()].map(str::to_owned);

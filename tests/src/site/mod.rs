@@ -4,6 +4,7 @@
 mod control_group;
 mod load;
 mod machine;
+pub mod observer;
 pub mod packages;
 mod page;
 
@@ -49,6 +50,7 @@ pub struct Site {
     /// The directory of `tests/machine.sh`.
     pub image: PathBuf,
     packages: Option<Vec<PathBuf>>,
+    data_disks: BTreeMap<String, PathBuf>,
     began: Instant,
     dir: TempDir,
 }
@@ -78,6 +80,7 @@ impl Site {
             lab,
             image: image.into(),
             packages: None,
+            data_disks: BTreeMap::new(),
             began: Instant::now(),
             dir,
         };
@@ -91,6 +94,11 @@ impl Site {
     /// Gives later machines these files instead of [`packages::built`].
     pub fn use_packages(&mut self, files: Vec<PathBuf>) {
         self.packages = Some(files);
+    }
+
+    /// Gives a later machine this mounted file system as `/var/lib/posthouse`.
+    pub fn use_data_disk(&mut self, name: &str, mount: PathBuf) {
+        self.data_disks.insert(name.to_owned(), mount);
     }
 
     /// Boots the empty machines n1, n2 and n3, at 10.20.0.11 to 10.20.0.13.
@@ -136,7 +144,7 @@ impl Site {
         let machine = self.machines.get_mut(name).unwrap();
         machine.reset_network();
         self.lab.cable(name, true);
-        self.running.insert(name, machine.boot());
+        self.running.insert(name, machine.boot(self.data_disks.get(name)));
     }
 
     #[track_caller]
@@ -255,6 +263,11 @@ impl Drop for Site {
     }
 }
 
+/// The address in the office of `rNUMBER.hops.example`, which is also the MX of all domains in `rNUMBER.example`.
+pub fn hop_address(number: u64) -> Ipv4Addr {
+    Ipv4Addr::new(10, 30, 9, u8::try_from(number).unwrap())
+}
+
 fn add_address(netns: &str, address: &str) {
     run("ip", &["-n", netns, "addr", "add", &format!("{address}/24"), "dev", INTERFACE]);
 }
@@ -270,7 +283,12 @@ fn start_name_server(lab: &mut Lab, dir: &Path, name: &str, address: &str) -> Bi
     }
     let dir = dir.join(name);
     std::fs::create_dir(&dir).unwrap();
-    std::fs::write(dir.join("0.zone"), &zone).unwrap();
+    let mut root = zone.clone();
+    for number in 1..=250 {
+        let hop = format!("r{number}.hops.example.");
+        _ = writeln!(root, "{hop} A {}\n*.r{number}.example. MX 10 {hop}", hop_address(number));
+    }
+    std::fs::write(dir.join("0.zone"), root).unwrap();
 
     _ = writeln!(zone, "@ MX 10 mail\nsmtp A {VIRTUAL_IP}");
     for name in ["mail", "packages", "dc1"] {

@@ -1,0 +1,55 @@
+//! The table of faults: if mail does not flow, the cluster says so, whatever the cause.
+//! [`posthouse_tests::site::observer`] has the cells and the rules.
+
+use posthouse_tests::site::observer::{Failure, Fault, Observer, Part, Reach, table};
+
+/// No node is left that could tell. `docs/monitoring.md` asks for a probe from outside.
+const UNSEEN: [Fault; 2] =
+    [Fault(Part::Node, Failure::Stopped, Reach::All), Fault(Part::Node, Failure::Hung, Reach::All)];
+
+#[test]
+#[ignore = "extended: boots machines"]
+fn faults_of_processes_are_told() {
+    let Some(observer) = Observer::start() else { return };
+    are_told(&observer, &table(&[Part::Node, Part::Front, Part::Keepalived]));
+}
+
+#[test]
+#[ignore = "extended: boots machines"]
+fn faults_on_the_way_in_are_told() {
+    let Some(observer) = Observer::start() else { return };
+    are_told(&observer, &table(&[Part::FrontToNode, Part::OwnCertificate, Part::Directory]));
+}
+
+#[test]
+#[ignore = "extended: boots machines"]
+fn faults_between_nodes_are_told() {
+    let Some(observer) = Observer::start() else { return };
+    are_told(&observer, &table(&[Part::NodeToNode]));
+}
+
+#[test]
+#[ignore = "extended: boots machines"]
+fn faults_of_disks_and_name_servers_are_told() {
+    let Some(observer) = Observer::start_with_disks() else { return };
+    are_told(&observer, &table(&[Part::Disk, Part::NameServer]));
+}
+
+#[test]
+#[ignore = "extended: boots machines"]
+fn faults_of_routes_are_told() {
+    let Some(observer) = Observer::start() else { return };
+    let parts = [Part::SmartHost, Part::Mx, Part::TokenEndpoint, Part::HttpProxy, Part::Password, Part::OauthSecret];
+    are_told(&observer, &table(&parts));
+}
+
+/// `POSTHOUSE_CELLS` may have a regular expression for the cells to run, such as `Mx .* All`.
+fn are_told(observer: &Observer, cells: &[Fault]) {
+    let chosen = regex::Regex::new(&std::env::var("POSTHOUSE_CELLS").unwrap_or_default()).unwrap();
+    let cells: Vec<Fault> = cells.iter().copied().filter(|fault| chosen.is_match(&fault.to_string())).collect();
+    let findings = observer.run(&cells);
+
+    let wrong = findings.iter().filter(|finding| !finding.mistakes.is_empty() && !UNSEEN.contains(&finding.fault));
+    let wrong: Vec<String> = wrong.map(ToString::to_string).collect();
+    assert!(wrong.is_empty(), "{} of {} cells are wrong:\n{}", wrong.len(), cells.len(), wrong.join("\n"));
+}
