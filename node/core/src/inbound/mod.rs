@@ -7,6 +7,7 @@ mod driver;
 mod front_clocks;
 mod front_keys;
 mod header;
+mod intake;
 mod leniencies;
 mod listener;
 mod mechanisms;
@@ -38,6 +39,7 @@ use posthouse_storage::spool::Spool;
 use tokio::sync::{Semaphore, watch};
 
 pub use front_keys::is_front_address;
+pub use intake::Intake;
 pub use metrics_names::describe;
 pub use opening::configure;
 
@@ -102,6 +104,8 @@ pub struct InboundOptions {
     pub protocol_log: ProtocolLog,
     /// Keeps why clients were refused.
     pub refusals: Refusals,
+    /// Counts the refusals for a reason of ours.
+    pub intake: Intake,
     /// The record of each client address.
     pub devices: Devices,
     pub find_next_hop_refusal: FindNextHopRefusal,

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::index::QueueIndex;
 use super::shared::QueueShared;
-use super::{MESSAGES, MessageState, OLDEST_AGE_SECONDS, OtherClocks, RouteTrouble};
+use super::{MESSAGES, MessageState, OLDEST_AGE_SECONDS, OtherClocks};
 
 /// Access to a running queue. Clones refer to the same queue.
 #[derive(Clone)]
@@ -158,12 +158,6 @@ impl QueueHandle {
         }
         self.shared.deps.outbound.tokens.finish().await;
         ended
-    }
-
-    /// The routes whose smart hosts are blocked, or have lately refused messages for good.
-    #[must_use]
-    pub fn troubles(&self) -> Vec<RouteTrouble> {
-        self.shared.troubles()
     }
 
     /// The queue rule that applies to a message.

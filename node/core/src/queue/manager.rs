@@ -12,13 +12,14 @@ use posthouse_smtp::mail::BARE_POSTMASTER;
 use posthouse_storage::spool::{MessageId, Spool};
 
 use super::attempt::worker;
+use super::flow::census;
 use super::handle::QueueHandle;
 use super::index::QueueIndex;
 use super::results::bounce::bounce_by_rule;
 use super::results::{delays, kept, tls_reports};
 use super::scheduling::rules::ActiveRules;
 use super::shared::QueueShared;
-use super::{QueueDeps, QueueSettings, route_metrics};
+use super::{QueueDeps, QueueSettings};
 
 /// The dispatcher's longest sleep. Bounds the delay if a wake-up is missed.
 const SLEEP_MAX: Duration = Duration::from_secs(5);
@@ -36,7 +37,7 @@ impl QueueManager {
         scope.spawn_until_ended(delays::run(Arc::clone(&shared)));
         scope.spawn_until_ended(kept::run(Arc::clone(&shared)));
         scope.spawn_until_ended(tls_reports::run(Arc::clone(&shared)));
-        scope.spawn_until_ended(route_metrics::run(Arc::clone(&shared)));
+        scope.spawn_until_ended(census::run(Arc::clone(&shared)));
         QueueHandle::new(shared)
     }
 }

@@ -3,12 +3,12 @@
 //! start.
 
 mod attempt;
+mod flow;
 mod handle;
 mod index;
 mod manager;
 mod operator;
 mod results;
-mod route_metrics;
 mod scheduling;
 mod shared;
 #[cfg(test)]
@@ -32,8 +32,6 @@ pub use operator::listing::{QueueList, QueueSummary, QueuedMessage, ShownMessage
 pub use operator::search::QueueSpan;
 pub use operator::shape::{SHAPE_MINUTES, SHAPE_ROWS_MAX, ShapeBy, ShapeRow};
 pub use operator::test_route::RouteTest;
-pub use scheduling::destinations::RouteTrouble;
-pub use scheduling::failure_watch::{MailScope, RefusedMail};
 pub use scheduling::other_clocks::OtherClocks;
 pub use scheduling::schedule::QueueSettings;
 
@@ -71,7 +69,7 @@ pub fn describe_metrics() {
     metrics::counter!(TLS_REPORTS_TOTAL).absolute(0);
     results::delivery_times::describe();
     results::kept::describe();
-    route_metrics::describe();
+    flow::census::describe();
 }
 
 /// This node's identity.

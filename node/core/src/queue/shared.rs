@@ -15,10 +15,12 @@ use tokio::sync::Notify;
 use super::attempt::fence::FinalSteps;
 use super::attempt::idle_connections::IdleConnections;
 use super::attempt::workload::Workload;
+use super::flow::Flows;
 use super::index::{Job, QueueIndex};
 use super::results::delivery_times::DeliveryTimes;
 use super::results::dsn::is_own_report;
-use super::{FINISHED_TOTAL, OtherClocks, QueueDeps, QueueSettings, RouteTrouble};
+use super::scheduling::destinations::RouteBlock;
+use super::{FINISHED_TOTAL, OtherClocks, QueueDeps, QueueSettings};
 
 /// A pass over fewer messages takes milliseconds.
 const LONG_PASS_MESSAGES: usize = 1_000;
@@ -44,6 +46,7 @@ pub(super) struct QueueShared {
     pub(super) workload: Workload,
     pub(super) delivered: DeliveredCounters,
     pub(super) times: DeliveryTimes,
+    pub(super) flows: Flows,
     pub(super) other_clocks: Mutex<OtherClocks>,
 }
 
@@ -75,6 +78,7 @@ impl QueueShared {
                 messages: counter!(FINISHED_TOTAL, "result" => "delivered"),
             },
             times: DeliveryTimes::new(),
+            flows: Flows::new(),
             other_clocks: Mutex::new(OtherClocks::Known(Vec::new())),
         }
     }
@@ -115,16 +119,16 @@ impl QueueShared {
     }
 
     /// Without routes that were deleted or disabled since.
-    pub(super) fn troubles(&self) -> Vec<RouteTrouble> {
-        let mut troubles = self.index().troubles(now_ms());
+    pub(super) fn blocks(&self) -> Vec<RouteBlock> {
+        let mut blocks = self.index().blocks(now_ms());
         let routes = Arc::clone(&self.deps.view.borrow().state.routes);
         let has_host = |route: &SendConnector, next_hop: &str| {
             route.enabled && route.smart_hosts.iter().any(|host| host.address() == next_hop)
         };
-        troubles.retain(|one| {
+        blocks.retain(|one| {
             routes.values().any(|route| route.value.name == one.route && has_host(&route.value, &one.next_hop))
         });
-        troubles
+        blocks
     }
 
     /// Whether the client of a message may relay, or it is our own report or test message.

@@ -7,14 +7,15 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use posthouse_admin::AlertResults;
 use posthouse_admin::{CopyReport, FrontReports, LastBackup, PushedReadiness};
 use posthouse_core::directory::ServerHealth;
+use posthouse_core::inbound::Intake;
 use posthouse_core::pickup::PickupReport;
-use posthouse_core::queue::{QueueHandle, RouteTrouble, WeakQueueHandle};
+use posthouse_core::queue::{QueueHandle, WeakQueueHandle};
 use posthouse_core::raft::LocalFacts;
 use posthouse_core::records::journal::JournalTrouble;
 use posthouse_core::records::usage::UsageTracker;
 use posthouse_core::shadow::EvidenceReader;
 use posthouse_core::tls::Dialer;
-use posthouse_proto::v1::{self, MailFacts, SeenAddress, SharedAddress};
+use posthouse_proto::v1::{MailFacts, SeenAddress, SharedAddress};
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use tokio::sync::watch;
@@ -30,6 +31,7 @@ pub(super) struct FactSources {
     pub(super) copies: CopyReport,
     pub(super) evidence: OnceLock<EvidenceReader>,
     pub(super) pickup: PickupReport,
+    pub(super) intake: Intake,
     pub(super) directories: ServerHealth,
     pub(super) alerts: AlertResults,
     pub(super) records: Arc<Mutex<JournalTrouble>>,
@@ -57,6 +59,7 @@ impl FactSources {
             copies: CopyReport::default(),
             evidence: OnceLock::new(),
             pickup: PickupReport::default(),
+            intake: Intake::default(),
             directories: ServerHealth::default(),
             alerts: AlertResults::default(),
             records: Arc::default(),
@@ -98,6 +101,7 @@ impl FactSources {
         let mut mail = MailFacts { pickup: self.pickup.folders(), ..self.mail.borrow().clone() };
         mail.directories = self.directories.troubles();
         mail.alerts = self.alerts.all();
+        self.intake.tell(&mut mail);
         let records = self.records.lock().unwrap_or_else(PoisonError::into_inner).clone();
         (mail.records_error, mail.records_set_aside) = (records.error, records.set_aside);
         if let Some(fronts) = self.fronts.get() {
@@ -107,7 +111,7 @@ impl FactSources {
         if let Some(queue) = queue {
             let kept = queue.kept();
             (mail.kept, mail.kept_newest_ms, mail.evicted) = (kept.messages, kept.newest_ms, queue.evicted().messages);
-            mail.routes = queue.troubles().into_iter().map(route_trouble).collect();
+            queue.tell_flow(&mut mail);
             mail.held = queue.held();
             let outbound = queue.outbound();
             mail.without_dnssec = outbound.without_dnssec().unwrap_or_default();
@@ -115,29 +119,6 @@ impl FactSources {
             mail.lacks_authorities = outbound.tls.lacks_authorities;
         }
         mail
-    }
-}
-
-fn route_trouble(trouble: RouteTrouble) -> v1::RouteTrouble {
-    let RouteTrouble { route, next_hop, reply, block, ready, failed, recent, refused } = trouble;
-    let refused = refused.into_iter().map(|one| v1::RefusedMail {
-        next_hop: one.next_hop,
-        reply: one.reply,
-        client: one.scope.client.map(|client| client.to_string()).unwrap_or_default(),
-        sender: one.scope.sender.map(|sender| sender.text()).unwrap_or_default(),
-        domain: one.scope.domain.map(|domain| domain.to_string()).unwrap_or_default(),
-        messages: one.messages,
-        may_be_block: one.may_be_block,
-    });
-    v1::RouteTrouble {
-        route,
-        next_hop,
-        reply,
-        block: block.unwrap_or_default().to_owned(),
-        ready,
-        failed,
-        recent,
-        refused: refused.collect(),
     }
 }
 

@@ -438,6 +438,7 @@ impl Node {
                 quotas: context.quotas.clone(),
                 protocol_log,
                 refusals: context.journal.refusals.clone(),
+                intake: facts.intake.clone(),
                 devices: context.journal.devices.clone(),
                 find_size_refusal: {
                     let outbound = Arc::clone(&outbound);

@@ -7,6 +7,7 @@ use posthouse_smtp::smtp::session::AuthOutcome;
 
 use super::Driver;
 use crate::directory::{AccountRefusal, Attempt};
+use crate::inbound::intake::Gate;
 use crate::inbound::metrics_names::AUTH;
 
 const BUSY: &str = "too many logins wait for the directory";
@@ -23,7 +24,17 @@ impl Driver<'_> {
         };
         let checked =
             shared.authenticator.ask_directory(self.source, shared.options.directories.log_in(&view, attempt)).await;
-        let cause = match checked.unwrap_or_else(|| Err(AccountRefusal::Unavailable(BUSY.to_owned()))) {
+        let checked = checked.unwrap_or_else(|| Err(AccountRefusal::Unavailable(BUSY.to_owned())));
+        if let Ok((directory, _)) = view.state.directory_of(&user) {
+            let gate = Gate::Directory(&directory.value.name);
+            match &checked {
+                Ok(_) => shared.options.intake.passed(gate),
+                Err(AccountRefusal::Unavailable(cause)) => shared.options.intake.refused(gate, cause),
+                Err(_) => {}
+            }
+        }
+
+        let cause = match checked {
             Ok(login) => {
                 return match self.log_in(tls, login.account.user.clone(), None, Some(login)) {
                     Ok(_) => AuthOutcome::Accepted,

@@ -34,6 +34,7 @@ impl Driver<'_> {
                 self.follow_logging_level();
                 let must_close =
                     self.is_too_old().await || (self.account.is_some() && !Box::pin(self.recheck_account()).await);
+                self.context.is_unchecked = must_close;
                 // After these waits, in which a newer state can arrive.
                 self.recheck_certificate();
                 let (verdict, rights) = match must_close {

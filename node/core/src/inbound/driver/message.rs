@@ -221,6 +221,7 @@ impl Driver<'_> {
             connector: opened.connector.name.clone(),
             user: self.user.clone().unwrap_or_default(),
         };
+        self.shared.options.intake.accepted(&opened.connector.name, last.at_ms);
         self.shared.options.devices.count_message(self.source, last, is_outside);
         tracing::info!(
             message.id = %id,

@@ -7,6 +7,7 @@ use posthouse_smtp::mail::{Reply, reply};
 use posthouse_smtp::smtp::session::{CloseReason, Session, Stalled};
 
 use super::Driver;
+use crate::inbound::intake::Gate;
 use crate::inbound::metrics_names::{count_limit, count_refusals, refused_lines};
 use crate::inbound::opening::{introduce, logging_level};
 use crate::records::refusals::{Refusal, RefusalKind};
@@ -22,6 +23,8 @@ pub(super) struct RefusalContext {
     pub(super) cause: String,
     /// The client that a refused `XCLIENT` named.
     pub(super) client: Option<IpAddr>,
+    /// The reply closes the session, because this node cannot check the client's rights now.
+    pub(super) is_unchecked: bool,
 }
 
 impl Driver<'_> {
@@ -36,7 +39,8 @@ impl Driver<'_> {
         if replies.starts_with(b"334") {
             return;
         }
-        let RefusalContext { user, is_checked, mut recipient, mut cause, client } = std::mem::take(&mut self.context);
+        let RefusalContext { user, is_checked, mut recipient, mut cause, client, is_unchecked } =
+            std::mem::take(&mut self.context);
         if !is_refused {
             return;
         }
@@ -78,6 +82,10 @@ impl Driver<'_> {
                 cause: if cause.is_empty() { self.fault_cause(text, fault) } else { cause },
                 ..self.refusal(kind)
             };
+            if is_unchecked || is(text, reply::insufficient_system_resources()) || is(text, reply::not_made_redundant())
+            {
+                self.shared.options.intake.refused(Gate::Connector(&refusal.connector), &refusal.cause);
+            }
             self.shared.options.refusals.record(refusal);
         }
     }

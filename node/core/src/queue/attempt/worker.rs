@@ -11,6 +11,7 @@ use super::delivery::{deliver, try_other_next_hops};
 use super::idle_connections::IdleSlot;
 use super::next_message::{ConnectionTarget, NextInQueue, OpenedMessage};
 use super::other_family::{may_refuse_our_address, try_other_family};
+use crate::queue::flow::note_attempt;
 use crate::queue::index::Job;
 use crate::queue::results::failures::{catch_crash, handle_unreadable};
 use crate::queue::results::outcomes::{PendingWrites, finish_job, record_outcomes, retry_at};
@@ -173,6 +174,7 @@ async fn attempt(
     if let Some(error @ SpoolError::Damaged { .. }) = body.error {
         return handle_unreadable(shared, job, error).await;
     }
+    note_attempt(shared, job, &record, &indexes, &result);
     if note_replies(shared, job, &record, &indexes, &result) {
         return;
     }

@@ -9,9 +9,10 @@ use posthouse_smtp::mail::ReversePath;
 use posthouse_storage::spool::MessageId;
 
 use super::{Job, NextAttempt, QueueIndex};
+use crate::queue::scheduling::destinations::RouteBlock;
 use crate::queue::scheduling::failure_watch::FailureWatch;
 use crate::queue::scheduling::refusal::Refusal;
-use crate::queue::{MessageState, RouteTrouble, ShareTotals};
+use crate::queue::{MessageState, ShareTotals};
 
 impl QueueIndex {
     /// The next hop refused the message of `job` for a reason of ours. Returns whether an administrator should know.
@@ -43,8 +44,8 @@ impl QueueIndex {
         self.destinations.watch(job.destination).filter(|_| is_current)
     }
 
-    pub(in crate::queue) fn troubles(&self, now_ms: i64) -> Vec<RouteTrouble> {
-        self.destinations.troubles(now_ms)
+    pub(in crate::queue) fn blocks(&self, now_ms: i64) -> Vec<RouteBlock> {
+        self.destinations.blocks(now_ms)
     }
 
     pub(in crate::queue) fn count_recipients(&mut self, job: &Job, recipients: usize) {

@@ -1,67 +1,115 @@
 //! Counts the messages that wait for each route.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
 use posthouse_policy::route::SendConnector;
+use posthouse_smtp::mail::BARE_POSTMASTER;
 use posthouse_storage::spool::MessageId;
 
-use super::entry::DomainPart;
+use super::entry::{DomainPart, Origin};
 use super::{FindRoute, NO_DESTINATION, QueueIndex};
 use crate::queue::MessageState;
-use crate::queue::route_metrics::{Waiting, WaitingByRoute};
+use crate::queue::flow::census::{Census, Due, Waiting};
+
+/// The age from which a message is late. Most delays end sooner.
+const LATE_MS: i64 = 60_000;
+/// Domains with due mail that are named for each route.
+const DUE_MAX: usize = 8;
 
 impl QueueIndex {
-    /// Adds the messages from `from` on to `waiting`, and returns where to continue after `scan_max` of them. A message
-    /// with recipients on several routes counts for each. Held ones count for none.
-    pub(in crate::queue) fn add_waiting(
+    /// Adds the messages from `from` on to `census`, and returns where to continue after `scan_max` of them. A message
+    /// with recipients on several routes counts for each.
+    pub(in crate::queue) fn count_waiting(
         &self,
         from: MessageId,
         scan_max: usize,
         find: FindRoute<'_>,
-        waiting: &mut WaitingByRoute,
+        census: &mut Census,
     ) -> Option<MessageId> {
         let mut messages = self.messages.range(from..);
         for (id, entry) in messages.by_ref().take(scan_max) {
-            let parts = entry.parts.iter().filter(|part| part.state != MessageState::Held);
-            let name_of = |part: &DomainPart| self.name_of_route(part, entry.origin, find);
-            if let [only] = entry.parts.as_slice() {
-                parts.for_each(|_| count(waiting, &name_of(only), *id));
-            } else {
-                let names: BTreeSet<String> = parts.map(name_of).collect();
-                names.iter().for_each(|name| count(waiting, name, *id));
+            let Some(origin) = self.origins.get(entry.origin) else { continue };
+            for part in entry.parts.iter().filter(|part| part.state != MessageState::Held) {
+                let route = self.route_of(part, origin, find);
+                let name = route.as_ref().map_or("", |route| &route.name);
+                if !census.waiting.contains_key(name) {
+                    let waiting = Waiting { route: route.clone(), oldest: Some(*id), ..Waiting::default() };
+                    census.waiting.insert(name.to_owned(), waiting);
+                }
+                let Some(waiting) = census.waiting.get_mut(name) else { continue };
+
+                self.count_part(waiting, (*id, part, origin), census.now_ms);
+                if waiting.due.len() < DUE_MAX {
+                    let fresh_from_ms = census.fresh_from_ms.get(name).copied().unwrap_or(census.started_ms);
+                    self.note_due(waiting, (*id, part, origin), id.made_at_ms() >= fresh_from_ms);
+                }
             }
         }
         messages.next().map(|(id, _)| *id)
     }
 
-    /// The names of the routes that a message waits for. An empty name stands for no route.
+    fn count_part(&self, waiting: &mut Waiting, (id, part, origin): (MessageId, &DomainPart, &Origin), now_ms: i64) {
+        // Ids are read in order.
+        if waiting.newest.replace(id) == Some(id) {
+            return;
+        }
+        waiting.messages += 1;
+        if now_ms.saturating_sub(id.made_at_ms()) < LATE_MS {
+            return;
+        }
+
+        if part.state == MessageState::Retry {
+            waiting.late += 1;
+        } else if part.state == MessageState::Ready
+            && let Some(destination) = self.destinations.get(part.destination)
+        {
+            let is_refused = destination.refuses(&origin.sender);
+            waiting.refused_sender += u64::from(is_refused);
+            if waiting.obstacle.is_none() && (is_refused || destination.is_held_up(now_ms)) {
+                waiting.obstacle = self.obstacle(id, now_ms);
+            }
+        }
+    }
+
+    /// Names the domain of a part, if the part should have left. It need not if it waits on purpose, or for a reason of
+    /// its own while the route works.
+    fn note_due(&self, waiting: &mut Waiting, (id, part, origin): (MessageId, &DomainPart, &Origin), is_fresh: bool) {
+        let Some(domain) = self.domains.get(part.domain) else { return };
+        let is_paced = || self.destinations.get(part.destination).is_some_and(|destination| destination.is_paced());
+        let is_due = match &waiting.route {
+            // Any client may write to the postmaster, and `status` has a warning for a missing address.
+            None => **domain != BARE_POSTMASTER,
+            Some(_) if part.state == MessageState::Ready && is_paced() => false,
+            // Reports go to whatever domain a device has made up.
+            Some(route) if route.mx => is_fresh && !origin.sender.is_null(),
+            Some(_) => is_fresh || part.unreached || part.state != MessageState::Retry,
+        };
+        if is_due && waiting.due.iter().all(|known| known.domain != *domain) {
+            waiting.due.push(Due {
+                domain: Arc::clone(domain),
+                is_deferred: part.state == MessageState::Retry && !part.unreached,
+                unreached_since_ms: part.unreached.then(|| id.made_at_ms()),
+                waited: Duration::ZERO,
+            });
+        }
+    }
+
+    /// The configured names of the routes that a message waits for. An empty name stands for no route.
     pub(in crate::queue) fn routes_of(&self, id: MessageId, find: FindRoute<'_>) -> BTreeSet<String> {
         let Some(entry) = self.messages.get(&id) else { return BTreeSet::new() };
-        entry.parts.iter().map(|part| self.name_of_route(part, entry.origin, find)).collect()
+        let Some(origin) = self.origins.get(entry.origin) else { return BTreeSet::new() };
+        let routes = entry.parts.iter().map(|part| self.route_of(part, origin, find));
+        routes.map(|route| route.as_deref().map_or("", SendConnector::configured_name).to_owned()).collect()
     }
 
-    /// The name of a part's route. After a start, a route is chosen only when the message is due.
-    fn name_of_route(&self, part: &DomainPart, origin: u32, find: FindRoute<'_>) -> String {
-        if part.destination != NO_DESTINATION {
-            let route = self.destinations.get(part.destination).and_then(|chosen| chosen.route.as_deref());
-            return route_name(route).to_owned();
+    /// The route of a part. A deferred part does not keep its destination, whose number may be another's by now.
+    fn route_of(&self, part: &DomainPart, origin: &Origin, find: FindRoute<'_>) -> Option<Arc<SendConnector>> {
+        if part.destination != NO_DESTINATION && (part.unreached || part.destination_in_use().is_some()) {
+            return self.destinations.get(part.destination)?.route.clone();
         }
-        let route = self.domains.get(part.domain).zip(self.origins.get(origin));
-        route_name(route.and_then(|(domain, origin)| origin.route(domain, find)).as_deref()).to_owned()
-    }
-}
-
-/// The configured name. That of a redirected message also has its next hop, which must not become a label.
-fn route_name(route: Option<&SendConnector>) -> &str {
-    route.map_or("", SendConnector::configured_name)
-}
-
-fn count(waiting: &mut WaitingByRoute, name: &str, id: MessageId) {
-    match waiting.get_mut(name) {
-        // Ids are read in order: the first one is the oldest.
-        Some(known) => known.messages += 1,
-        None => {
-            waiting.insert(name.to_owned(), Waiting { messages: 1, oldest: id });
-        }
+        let domain = self.domains.get(part.domain)?;
+        origin.route_under(self.rules.find(&origin.ruled(domain)).map(|rule| &rule.action), domain, find)
     }
 }

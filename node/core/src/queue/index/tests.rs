@@ -10,7 +10,7 @@ use posthouse_storage::spool::{CopyMark, Redirect};
 use super::reachability::PROBE_INTERVAL_MS;
 use super::*;
 use crate::queue::QueueSettings;
-use crate::queue::route_metrics::WaitingByRoute;
+use crate::queue::flow::census::Census;
 
 const NOW: i64 = 1_000_000;
 
@@ -775,18 +775,40 @@ fn waiting_messages_are_counted_by_route() {
     // Not due yet: its route is the one that it would take now. Held messages wait for a person, not for a route.
     index.add(Arrival { domains: vec![pending("b.example", NOW, false)], ..arrival(5, &[]) });
     index.add(Arrival { held: true, ..arrival(6, &["b.example"]) });
-    let (mut waiting, mut next) = (WaitingByRoute::new(), Some(MessageId(0)));
+    let (mut census, mut next) = (Census::default(), Some(MessageId(0)));
     while let Some(from) = next {
-        next = index.add_waiting(from, 2, &route_per_domain, &mut waiting);
+        next = index.count_waiting(from, 2, &route_per_domain, &mut census);
     }
-    let found: Vec<_> = waiting.iter().map(|(name, found)| (name.as_str(), found.messages, found.oldest.0)).collect();
-    assert_eq!(found, [("a.example", 4, 1), ("b.example", 2, 4), ("c.example", 1, 4)]);
+    let found = census.waiting.iter().map(|(name, found)| (name.as_str(), found.messages, found.oldest.unwrap().0));
+    assert_eq!(found.collect::<Vec<_>>(), [("a.example", 4, 1), ("b.example", 2, 4), ("c.example", 1, 4)]);
 
     let redirect = |_: MessageFacts<'_>| {
         let host = "10.0.0.9:25".parse().unwrap();
         Some(Arc::new(SendConnector::redirected(Some(&SendConnector::new("partner")), host)))
     };
-    let mut waiting = WaitingByRoute::new();
-    assert_eq!(index.add_waiting(MessageId(5), 1, &redirect, &mut waiting), Some(MessageId(6)));
-    assert_eq!(waiting.into_keys().collect::<Vec<_>>(), ["partner"], "an address is never a label");
+    assert_eq!(Vec::from_iter(index.routes_of(MessageId(5), &redirect)), ["partner"], "an address is never a label");
+}
+
+#[test]
+fn mail_that_waits_on_purpose_is_not_due() {
+    let due_domains = |route: SendConnector, is_tried: bool, started_ms| {
+        let (mut index, route) = (index(100), Arc::new(route));
+        let find = |_: MessageFacts<'_>| Some(Arc::clone(&route));
+        index.add(arrival(1, &["a.example"]));
+        index.add(arrival(2, &["b.example"]));
+        index.add(Arrival { held: true, ..arrival(3, &["c.example"]) });
+        index.make_ready(1, &find);
+        if is_tried {
+            let job = index.next_job(1).unwrap();
+            index.finish_job(&job, job.domains.iter().map(|domain| (domain.clone(), Some(NextAttempt::at(NOW)))));
+        }
+        let mut census = Census { started_ms, ..Census::default() };
+        index.count_waiting(MessageId(0), 10, &find, &mut census);
+        census.waiting["out"].due.iter().map(|due| due.domain.to_string()).collect::<Vec<_>>()
+    };
+    let route = || SendConnector::new("out");
+    assert_eq!(due_domains(route(), true, 0), ["a.example", "b.example"]);
+    assert_eq!(due_domains(route(), true, i64::MAX), ["b.example"], "the route has worked since a.example came");
+    assert_eq!(due_domains(SendConnector { rate_per_minute: 1, ..route() }, true, 0), ["a.example"]);
+    assert_eq!(due_domains(SendConnector { mx: true, ..route() }, false, i64::MAX), [""; 0]);
 }

@@ -98,30 +98,23 @@ fn answered<'a>(job: &Job, record: &MessageRecord, next_hop: &'a str) -> Answere
     Answered { id: job.id, next_hop: HopName::parse(next_hop).host_and_port, scope, began_ms: job.began.at_ms }
 }
 
-/// Counts a message that the next hop has accepted, or refused for a reason of its own.
+/// Lets messages go on after the next hop has accepted a message, or refused it for a reason of its own.
 fn note_answer(shared: &QueueShared, job: &Job, record: &MessageRecord, result: &AttemptResult, now_ms: i64) {
     let AttemptResult { next_hop, outcomes, .. } = result;
-    let Some(answer) = outcomes.iter().find(|outcome| is_about_message(outcome)) else { return };
+    if !outcomes.iter().any(is_about_message) {
+        return;
+    }
     let is_delivered = outcomes.iter().any(|outcome| matches!(outcome, Outcome::Delivered { .. }));
     if !is_delivered && job.mx_domain.is_none() {
         shared.has_refusals.store(true, Ordering::Relaxed);
     } else if !shared.has_refusals.load(Ordering::Relaxed) {
         return;
     }
-    // Reports to a printer's address, and spam to unknown recipients, fail all day.
-    let counts = !is_delivered && !is_own_report(record) && shared.is_from_trusted_client(record);
     let mut index = shared.index();
     let mut has_released = index.note_accepted(job, &record.reverse_path, now_ms);
-    match index.watch(job) {
-        Some(watch) if is_delivered => {
-            watch.delivered(&answered(job, record, next_hop));
-            has_released |= watch.holds_any();
-        }
-        Some(watch) if counts => {
-            watch.failed();
-            watch.quote(next_hop, answer.reply(), now_ms);
-        }
-        _ => {}
+    if is_delivered && let Some(watch) = index.watch(job) {
+        watch.delivered(&answered(job, record, next_hop));
+        has_released |= watch.holds_any();
     }
     if has_released {
         shared.wake.notify_one();
@@ -167,7 +160,7 @@ pub(in crate::queue) fn note_replies(
         let mut index = shared.index();
         if let (Some(watch), Some(reply)) = (index.watch(job), reply.filter(|_| gravest.class != ReplyClass::SlowDown))
         {
-            watch.quote(next_hop, reply, now_ms);
+            watch.quote(next_hop, reply);
         }
         let is_news = index.note_refusal(job, sender, next_hop, gravest, now_ms);
         if is_early {

@@ -202,6 +202,23 @@ impl Destination {
         self.held.obstacle(sender).or_else(|| self.pace.obstacle(now_ms))
     }
 
+    /// Whether the next hop refuses the messages of this sender.
+    pub(in crate::queue) fn refuses(&self, sender: &ReversePath) -> bool {
+        self.held.obstacle(sender).is_some()
+    }
+
+    /// Whether all ready messages wait for a refusal of the next hop, or for the total of a day.
+    pub(in crate::queue) fn is_held_up(&self, now_ms: i64) -> bool {
+        self.share.is_day_used_up || self.pace.obstacle(now_ms).is_some()
+    }
+
+    /// Whether ready messages wait for a rate or a total that an administrator has set. The total of a day is no pace:
+    /// it stops all mail for hours.
+    pub(in crate::queue) fn is_paced(&self) -> bool {
+        let lacks_share = self.share.messages == 0 || self.share.connections == 0;
+        self.has_rate() && self.tokens < 1.0 || self.has_totals() && lacks_share && !self.share.is_day_used_up
+    }
+
     /// Why messages wait, if the route has reached its recipients of a day.
     pub(in crate::queue) fn daily_limit(&self) -> Option<String> {
         let route = self.route.as_deref().filter(|_| self.share.is_day_used_up)?;

@@ -15,7 +15,7 @@ use posthouse_smtp::mail::Domain;
 use posthouse_storage::spool::MessageId;
 
 pub(in crate::queue) use limits::Began;
-pub use trouble::RouteTrouble;
+pub(in crate::queue) use trouble::RouteBlock;
 
 use super::failure_watch::FailureWatch;
 use super::fair_queue::FairQueue;

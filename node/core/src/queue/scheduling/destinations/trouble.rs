@@ -5,21 +5,18 @@ use posthouse_storage::spool::MessageId;
 use super::{DestinationId, Destinations};
 use crate::queue::scheduling::failure_watch::{FailureWatch, RefusedMail};
 
-/// What one node has seen of the smart hosts of a route.
+/// The smart hosts of a route refuse messages, which therefore wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RouteTrouble {
-    pub route: String,
+pub(in crate::queue) struct RouteBlock {
+    pub(in crate::queue) route: String,
     /// `host:port` of the last refusal.
-    pub next_hop: String,
-    pub reply: String,
+    pub(in crate::queue) next_hop: String,
+    pub(in crate::queue) reply: String,
     /// Why only probes are sent; `None` if messages are sent as usual.
-    pub block: Option<&'static str>,
+    pub(in crate::queue) block: Option<&'static str>,
     /// Messages that are due.
-    pub ready: u64,
-    /// How many of the `recent` messages have failed.
-    pub failed: u32,
-    pub recent: u32,
-    pub refused: Vec<RefusedMail>,
+    pub(in crate::queue) ready: u64,
+    pub(in crate::queue) refused: Vec<RefusedMail>,
 }
 
 impl Destinations {
@@ -50,27 +47,22 @@ impl Destinations {
         }
     }
 
-    /// The routes with smart hosts that are blocked, or whose messages have lately failed.
-    pub(in crate::queue) fn troubles(&self, now_ms: i64) -> Vec<RouteTrouble> {
+    /// The routes whose smart hosts refuse all messages, or some.
+    pub(in crate::queue) fn blocks(&self, now_ms: i64) -> Vec<RouteBlock> {
         let with_smart_hosts = self.by_key.iter().filter(|((_, mx_domain), _)| mx_domain.is_none());
-        let troubles = with_smart_hosts.filter_map(|((route, _), id)| {
+        let blocks = with_smart_hosts.filter_map(|((route, _), id)| {
             let destination = self.get(*id)?;
-            let ((next_hop, reply), (failed, recent)) = (destination.watch.last()?, destination.watch.recent(now_ms));
-            let block = destination.pace.block_cause().map(|cause| cause.meaning().reason);
-            let (route, next_hop, reply) = (route.clone()?, next_hop.to_owned(), reply.to_owned());
-            let ready = destination.ready.len() as u64;
-            let refused = destination.watch.refused(now_ms);
-            (block.is_some() || failed > 0 || !refused.is_empty()).then_some(RouteTrouble {
-                refused,
-                route,
-                next_hop,
-                reply,
-                block,
-                ready,
-                failed,
-                recent,
-            })
+            let (next_hop, reply) = destination.watch.last()?;
+            let found = RouteBlock {
+                route: route.clone()?,
+                next_hop: next_hop.to_owned(),
+                reply: reply.to_owned(),
+                block: destination.pace.block_cause().map(|cause| cause.meaning().reason),
+                ready: destination.ready.len() as u64,
+                refused: destination.watch.refused(now_ms),
+            };
+            (found.block.is_some() || !found.refused.is_empty()).then_some(found)
         });
-        troubles.collect()
+        blocks.collect()
     }
 }

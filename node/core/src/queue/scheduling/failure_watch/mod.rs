@@ -1,5 +1,5 @@
 //! Finds a block that no table knows by its pattern: a smart host gives the same permanent reply, which is not about a
-//! recipient, to several messages in a row. Also counts how many of the recent messages have failed. Pure.
+//! recipient, to several messages in a row. Pure.
 //!
 //! No reply tells a block from a series of bad messages. So only messages that were refused themselves wait, and every
 //! other message is sent as usual. The waiting messages take turns as probes. An accepted probe sends two more, so they
@@ -18,7 +18,7 @@ use posthouse_storage::spool::MessageId;
 pub(in crate::queue) use replies::{is_sending_limit, may_be_block};
 pub(in crate::queue) use run::PROBE_MS;
 use run::Run;
-pub use scope::MailScope;
+pub(in crate::queue) use scope::MailScope;
 
 /// What the pattern means.
 pub(in crate::queue) const REPEATED: ReplyMeaning =
@@ -30,10 +30,8 @@ pub(in crate::queue) const REPEATED_RETRY_MS: i64 = 3_600_000;
 const IN_A_ROW: usize = 3;
 /// Different refusals that are told apart on one route.
 const RUNS_MAX: usize = 16;
-/// Messages that count as recent.
-const RECENT: u32 = 20;
-/// How long failures are reported after the last of them.
-const REPORTED_MS: i64 = 3_600_000;
+/// How long a refusal without a waiting message is remembered.
+const REMEMBERED_MS: i64 = 3_600_000;
 
 /// A message that a smart host has answered.
 pub(in crate::queue) struct Answered<'a> {
@@ -59,13 +57,13 @@ pub(in crate::queue) struct Refused<'a> {
 
 /// Messages that wait because of one refusal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RefusedMail {
-    pub next_hop: String,
-    pub reply: String,
-    pub scope: MailScope,
-    pub messages: u64,
+pub(in crate::queue) struct RefusedMail {
+    pub(in crate::queue) next_hop: String,
+    pub(in crate::queue) reply: String,
+    pub(in crate::queue) scope: MailScope,
+    pub(in crate::queue) messages: u64,
     /// Nothing shows that the next hop accepts other mail.
-    pub may_be_block: bool,
+    pub(in crate::queue) may_be_block: bool,
 }
 
 /// What the replies of the smart hosts of one route show.
@@ -75,11 +73,8 @@ pub(in crate::queue) struct FailureWatch {
     /// The last refusal that turned out to be about its message, and when a message was last accepted.
     words_about_content: String,
     accepted_ms: i64,
-    /// One bit for each recent message, the newest lowest: whether it failed.
-    failed: u32,
-    messages: u32,
-    /// The last refusal: when, by which next hop, and the reply.
-    last: Option<(i64, String, String)>,
+    /// The last refusal: by which next hop, and the reply.
+    last: Option<(String, String)>,
 }
 
 impl FailureWatch {
@@ -100,7 +95,7 @@ impl FailureWatch {
         }
         // Where other mail is accepted, old refusals are no sign of a block.
         self.runs.retain(|run| {
-            run.waiting() > 0 || run.other_accepted.is_none() || now_ms.saturating_sub(run.refused_ms) < REPORTED_MS
+            run.waiting() > 0 || run.other_accepted.is_none() || now_ms.saturating_sub(run.refused_ms) < REMEMBERED_MS
         });
         let may_cover = |run: &Run| {
             run.next_hop == message.next_hop
@@ -163,7 +158,6 @@ impl FailureWatch {
         }
         self.runs.retain(|run| run.in_a_row + run.waiting() > 0);
         self.accepted_ms = message.began_ms;
-        self.count(false);
     }
 
     /// A message has left the route. If it has waited, it may have been the probe, so another probe follows.
@@ -201,34 +195,18 @@ impl FailureWatch {
         self.runs.iter().filter(|run| run.waiting() > 0 && run.in_a_row > 0).map(described).collect()
     }
 
-    /// A message has failed for all recipients.
-    pub(in crate::queue) fn failed(&mut self) {
-        self.count(true);
-    }
-
     /// Remembers a refusal for `status`.
-    pub(in crate::queue) fn quote(&mut self, next_hop: &str, reply: &Reply, now_ms: i64) {
-        self.last = Some((now_ms, HopName::parse(next_hop).host_and_port.to_owned(), reply.reason()));
-    }
-
-    fn count(&mut self, has_failed: bool) {
-        self.failed = (self.failed << 1 | u32::from(has_failed)) & ((1 << RECENT) - 1);
-        self.messages = (self.messages + 1).min(RECENT);
-    }
-
-    /// How many of how many recent messages have failed; none if the last failure is long ago.
-    pub(in crate::queue) fn recent(&self, now_ms: i64) -> (u32, u32) {
-        let is_recent = self.last.as_ref().is_some_and(|(at_ms, ..)| now_ms.saturating_sub(*at_ms) < REPORTED_MS);
-        if is_recent { (self.failed.count_ones(), self.messages) } else { (0, 0) }
+    pub(in crate::queue) fn quote(&mut self, next_hop: &str, reply: &Reply) {
+        self.last = Some((HopName::parse(next_hop).host_and_port.to_owned(), reply.reason()));
     }
 
     /// The next hop of the last refusal, and its reply.
     pub(in crate::queue) fn last(&self) -> Option<(&str, &str)> {
-        self.last.as_ref().map(|(_, next_hop, reply)| (next_hop.as_str(), reply.as_str()))
+        self.last.as_ref().map(|(next_hop, reply)| (next_hop.as_str(), reply.as_str()))
     }
 
     /// Whether there is anything to remember.
     pub(in crate::queue) fn is_active(&self) -> bool {
-        self.failed != 0 || !self.runs.is_empty()
+        !self.runs.is_empty() || !self.words_about_content.is_empty()
     }
 }

@@ -6,10 +6,10 @@ use posthouse_smtp::mail::{Domain, ReversePath};
 
 /// The client, sender and recipient domain of one or more messages; `None` where they differ.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MailScope {
-    pub client: Option<IpAddr>,
-    pub sender: Option<ReversePath>,
-    pub domain: Option<Domain>,
+pub(in crate::queue) struct MailScope {
+    pub(in crate::queue) client: Option<IpAddr>,
+    pub(in crate::queue) sender: Option<ReversePath>,
+    pub(in crate::queue) domain: Option<Domain>,
 }
 
 impl MailScope {
