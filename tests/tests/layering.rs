@@ -100,6 +100,15 @@ fn modules_import_what_the_table_lists() {
 }
 
 #[test]
+fn no_subject_imports_the_verdict() {
+    let imports = imports(&sources("node/admin/src"));
+    let is_verdict = |module: &Module| module.first().is_some_and(|top| top == "verdict");
+    let users = imports.iter().filter(|(module, imported)| !is_verdict(module) && imported.iter().any(is_verdict));
+    let users: Vec<String> = users.map(|(module, _)| module.join("::")).filter(|name| !name.is_empty()).collect();
+    assert_eq!(users, ["service"]);
+}
+
+#[test]
 fn libraries_stay_in_the_module_that_names_them() {
     for (module, code) in sources("node/core/src") {
         for (library, owner) in OWNS {

@@ -1,10 +1,10 @@
 //! `status`: the cluster on one screen, or the next step on a machine that belongs to no cluster yet.
 
 use clap::Args;
-use posthouse_client::advice::{of_status, warning_out};
+use posthouse_client::advice::of_status;
 use posthouse_client::parse::grouped;
-use posthouse_client::status::{copies, front_trouble, node_state, taking_over};
-use posthouse_policy::advice::{Warning, command};
+use posthouse_client::status::{copies, node_state, taking_over};
+use posthouse_client::words::ago;
 use posthouse_proto::v1::{CertificateExpiry, ClusterStatusReply, LocalStatusRequest, Member};
 
 use super::front;
@@ -84,6 +84,7 @@ fn print(out: Out, reply: &ClusterStatusReply) -> Result<(), Failure> {
                 let fronts = if held.fronts.is_empty() { "no front".to_owned() } else { held.fronts.join(" and ") };
                 page.line(&format!("{} is on {fronts}", held.address));
             }
+            evidence(reply).iter().for_each(|line| page.line(line));
             page.line("");
             page.table(&nodes(&reply.members), "");
             reply.takeovers.iter().for_each(|takeover| page.line(&taking_over(takeover)));
@@ -128,22 +129,23 @@ pub(super) fn headline(page: &mut Page, reply: &ClusterStatusReply) {
     risks::add(page, &reply.mail_risks);
 }
 
-/// The cluster's warnings, and why nodes and fronts are not ready.
+/// `last message accepted 3s ago, last delivery 2s ago`; nothing from a version that does not tell.
+fn evidence(reply: &ClusterStatusReply) -> Option<String> {
+    let last = |what: &str, time: &str| match time {
+        "" => format!("no {what} since the start"),
+        time => format!("last {what} {}", ago(time)),
+    };
+    let accepted = last("message accepted", &reply.last_accepted_at);
+    (!reply.verdict.is_empty()).then(|| format!("{accepted}, {}", last("delivery", &reply.last_delivered_at)))
+}
+
 pub(super) fn warnings(page: &mut Page, reply: &ClusterStatusReply) {
-    let nodes = reply.members.iter().filter(|member| member.reachable && !member.ready && !member.reason.is_empty());
-    let fronts = reply.fronts.iter().filter_map(front_trouble).map(Warning::remark);
-    let own = nodes.map(not_ready).chain(fronts).map(|warning| warning_out(&warning));
-    for (index, warning) in own.chain(of_status(reply)).enumerate() {
+    for (index, warning) in of_status(reply).into_iter().enumerate() {
         if index == 0 {
             page.line("");
         }
         page.warning_with_remedies(&warning);
     }
-}
-
-fn not_ready(Member { name, reason, state, .. }: &Member) -> Warning {
-    let warning = Warning::remark(format!("{name} is not ready")).because(reason);
-    if state == "draining" { warning.remedy("", command!("posthousectl node resume", name)) } else { warning }
 }
 
 /// When certificates end: the first one of each kind, or with `-o wide` all of them.

@@ -25,12 +25,12 @@ mod role_tests;
 mod service;
 mod setup;
 mod status;
+mod verdict;
 mod write;
 
 use posthouse_proto::problem::Exit;
 
 pub use alerts::results::AlertResults;
-pub use alerts::watch as watch_alerts;
 pub use cluster::backup::{Backup, LastBackup};
 pub use cluster::formation::{FormationService, Phase};
 pub use cluster::front_link::{FrontLinkService, PushedReadiness, ReadinessWatch};
@@ -45,9 +45,10 @@ pub use problem::carried;
 pub use service::AdminService;
 pub use status::clocks::watch as watch_clocks;
 pub use status::copies::{CopyReport, watch_copies};
-pub use status::divergence::{STATE_DIFFERS, watch as watch_divergence};
+pub use status::divergence::STATE_DIFFERS;
 pub use status::expiry::publish_certificate_expiry;
 pub use status::losses::watch_losses;
+pub use verdict::{watch_alerts, watch_warnings};
 
 /// Makes the status of a failed call from exit code, stable code, and what failed, why, and how to fix it.
 #[must_use]

@@ -105,7 +105,7 @@ impl Admin for AdminService {
         request: Request<v1::ClusterStatusRequest>,
     ) -> Result<Response<v1::ClusterStatusReply>, Status> {
         let (context, _) = self.open(&request, Call::ClusterStatus)?;
-        Ok(Response::new(super::cluster::status_and_warnings(&context).await.0))
+        Ok(Response::new(super::verdict::status_and_warnings(&context).await.0))
     }
 
     async fn setup_status(

@@ -38,13 +38,19 @@ pub(super) struct Event {
     pub(super) state: EventState,
     pub(super) text: String,
     pub(super) fix: String,
-    /// It is sent without waiting whether it lasts.
-    is_urgent: bool,
+    /// How long it must be seen before it is sent.
+    sent_after: Duration,
 }
 
 impl Event {
     pub(super) fn began(key: String, text: &str, fix: String) -> Self {
-        Self { key, state: EventState::Began, text: text.chars().take(TEXT_CHARS_MAX).collect(), fix, is_urgent: false }
+        Self {
+            key,
+            state: EventState::Began,
+            text: text.chars().take(TEXT_CHARS_MAX).collect(),
+            fix,
+            sent_after: ALERT_AFTER,
+        }
     }
 
     /// An event that begins no warning.
@@ -52,13 +58,19 @@ impl Event {
         Self { state, ..Self::began(key.to_owned(), text, String::new()) }
     }
 
-    pub(super) fn of_warning(warning: &Warning) -> Self {
+    /// `None` if an administrator has brought it about.
+    pub(super) fn of_warning(warning: &Warning) -> Option<Self> {
+        let sent_after = match warning.kind {
+            WarningKind::NodeDrained | WarningKind::FrontDrained => return None,
+            WarningKind::Quota | WarningKind::NoFrontReports => Duration::ZERO,
+            _ => ALERT_AFTER.saturating_sub(Duration::from_secs(warning.lasted_secs)),
+        };
         let fix = match warning.kind.severity().is_mail_risk() {
             true => warning.remedies.first().and_then(|remedy| remedy.command.as_ref()).map(ToString::to_string),
             false => Some(warning.remedies_in_words()),
         };
         let event = Self::began(warning.key(), &warning.text(), fix.unwrap_or_default());
-        Self { is_urgent: matches!(warning.kind, WarningKind::Quota | WarningKind::NoFrontReports), ..event }
+        Some(Self { sent_after, ..event })
     }
 
     /// By the key, because only key and text of an open warning are stored.
@@ -96,7 +108,7 @@ impl Seen {
     /// The next thing that a receiver must be told, which knows of the warnings `open`.
     pub(super) fn next(&self, open: &OpenWarnings, only_risks: bool, now: Instant) -> Option<Event> {
         let is_due = |(event, first, last): &&(Event, Instant, Instant)| {
-            let has_lasted = *last - *first >= ALERT_AFTER || event.is_urgent;
+            let has_lasted = *last - *first >= event.sent_after;
             (!only_risks || event.severity().is_mail_risk())
                 && has_lasted
                 && !open.contains_key(&event.key)
@@ -138,10 +150,11 @@ impl Pace {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
     use super::*;
 
     fn warning(kind: WarningKind, text: &str) -> Event {
-        Event::of_warning(&Warning::new(kind, text))
+        Event::of_warning(&Warning::new(kind, text)).unwrap()
     }
 
     /// What a receiver is told at which second, if the cluster is looked at every five seconds.
@@ -170,6 +183,12 @@ mod tests {
         assert_eq!(told(OpenWarnings::new(), with_gap), [(70, EventState::Began), (175, EventState::Ended)]);
         assert_eq!(told(OpenWarnings::new(), |second| (second < 60).then(|| counting(second))), []);
         assert_eq!(told(OpenWarnings::new(), |_| Some(warning(WarningKind::Quota, "used"))), [(0, EventState::Began)]);
+    }
+
+    #[test]
+    fn the_minute_of_a_counted_outcome_is_not_waited_twice() {
+        let stalled = Warning::new(WarningKind::WaitsForNextHop, "x").lasted(60);
+        assert_eq!(told(OpenWarnings::new(), |_| Event::of_warning(&stalled)), [(0, EventState::Began)]);
     }
 
     #[test]

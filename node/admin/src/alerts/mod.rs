@@ -15,7 +15,7 @@ use posthouse_policy::state::{Change, SealedSecret, SecretName};
 use posthouse_proto::v1;
 use posthouse_runtime::clock::{now_ms, rfc3339};
 use tonic::Status;
-pub use watch::watch;
+pub(crate) use watch::watch;
 
 use self::events::{Event, EventState};
 use self::formats::Target;

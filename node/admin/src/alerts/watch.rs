@@ -1,26 +1,25 @@
 //! Looks at the cluster and tells the receivers. The leader does it; without a leader, each node tells only that.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use metrics::{counter, describe_counter};
+use posthouse_policy::advice::Warning;
 use posthouse_policy::route::{Alert, AlertFormat};
 use posthouse_policy::state::{Change, OpenWarnings};
 use tokio::time::{Instant, sleep};
 
 use super::events::{Event, EventState, NO_LEADER, Pace, Seen};
 use crate::Context;
-use crate::cluster::status_and_warnings;
 use crate::status::quotas;
 
 /// Requests to receivers of alerts, by result.
 const ALERTS: &str = "posthouse_alerts_total";
 /// Pause between two looks at the quotas, and between two requests to a receiver.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Time between two looks at the whole cluster, which search the queues of all nodes.
-const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
+/// Time between two looks at the whole cluster.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Alertmanager ends an alert that is not repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
@@ -37,7 +36,7 @@ struct Receiver {
 }
 
 /// Runs until the node stops.
-pub async fn watch(context: Arc<Context>) {
+pub(crate) async fn watch<F: Future<Output = Vec<Warning>>>(context: &Context, all_warnings: impl Fn() -> F) {
     describe_counter!(ALERTS, "Requests to receivers of alerts, by result.");
     for result in ["sent", "failed"] {
         counter!(ALERTS, "result" => result).absolute(0);
@@ -59,7 +58,8 @@ pub async fn watch(context: Arc<Context>) {
         }
         if let Some((_, seen, survey_at)) = &mut led {
             let is_due = Instant::now() >= *survey_at;
-            seen.note(look(&context, is_due).await, Instant::now());
+            let warnings = if is_due { all_warnings().await } else { quotas::warnings(context) };
+            seen.note(warnings.iter().filter_map(Event::of_warning), Instant::now());
             if is_due {
                 *survey_at = Instant::now() + SURVEY_INTERVAL;
             }
@@ -69,19 +69,13 @@ pub async fn watch(context: Arc<Context>) {
         view.state.alerts.keys().for_each(|name| _ = receivers.entry(name.clone()).or_default());
         let (seen, now) = (led.as_ref().map(|(_, seen, _)| seen), Instant::now());
         let each = receivers.values_mut().zip(view.state.alerts.values());
-        join_all(each.map(|(receiver, alert)| serve(&context, &alert.value, receiver, (&own, seen), now))).await;
+        join_all(each.map(|(receiver, alert)| serve(context, &alert.value, receiver, (&own, seen), now))).await;
     }
 }
 
 fn without_leader(node: &str) -> Event {
     let text = format!("{node} has no leader: it cannot reach a majority of the voters");
     Event::began(format!("{NO_LEADER}:{node}"), &text, "posthousectl status".to_owned())
-}
-
-/// The present warnings: all, or only those of quotas.
-async fn look(context: &Arc<Context>, at_all: bool) -> Vec<Event> {
-    let warnings = if at_all { status_and_warnings(context).await.1 } else { quotas::warnings(context) };
-    warnings.iter().map(Event::of_warning).collect()
 }
 
 /// Sends a receiver at most one event. `seen` has the warnings of the cluster if this node leads.

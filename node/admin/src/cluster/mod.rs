@@ -16,7 +16,6 @@ pub(super) mod safety;
 pub(super) mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use posthouse_core::pki::{JoinTokenText, sha256_hex};
@@ -30,12 +29,9 @@ use tonic::Status;
 
 use super::context::Context;
 use super::problem::{internal, reject};
-use super::status::obstacles::Findings;
 use super::status::strangers::{self, Stranger};
 use super::status::warnings::add_to;
-use super::status::{
-    copies, divergence, expiry, failures, latency, losses, machines, quotas, risks, seen_disks, waiting,
-};
+use super::status::{copies, divergence, expiry, latency, machines, seen_disks};
 use super::write::{Actor, write};
 
 /// Time limit for a member's answer in `cluster status`.
@@ -125,25 +121,8 @@ pub(super) async fn status(context: &Context) -> v1::ClusterStatusReply {
     status
 }
 
-/// Collects the status, and looks at the queues for mail risks. Also returns the risks and warnings that it has.
-pub(super) async fn status_and_warnings(context: &Arc<Context>) -> (v1::ClusterStatusReply, Vec<Warning>) {
-    let view = context.view();
-    let ((mut status, answers, mut warnings), mut waiting) =
-        tokio::join!(survey(context, &view), waiting::count(context));
-    waiting.risks.extend(Findings::new(context, &context.view().state, &answers).risks(status.healthy));
-    waiting.risks.extend(losses::risks(context, &context.view().state, &answers));
-    warnings.extend(risks::all(&view.state, &answers, waiting.risks, &status));
-    warnings.extend(waiting.warnings);
-    warnings.extend(failures::warnings(&view.state, &answers));
-    warnings.extend(quotas::warnings(context));
-    warnings.extend(quotas::held_warning(&view.state, &answers));
-    add_to(&mut status, &warnings);
-    status.has_checked_mail = true;
-    (status, warnings)
-}
-
 /// The status, the answers of the members that it is made of, and the warnings about them and the configuration.
-async fn survey(
+pub(super) async fn survey(
     context: &Context,
     view: &StateView,
 ) -> (v1::ClusterStatusReply, Vec<Option<v1::MemberStatusReply>>, Vec<Warning>) {

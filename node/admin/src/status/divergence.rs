@@ -2,14 +2,12 @@
 //! up to the commit index as equal, so nothing repairs this by itself.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use metrics::{describe_gauge, gauge};
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_proto::v1;
 
-use crate::cluster;
 use crate::context::Context;
 
 /// 1 while members have different states at the same revision.
@@ -19,7 +17,7 @@ const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Compares the states of all members while this node leads, and counts the warnings for the metrics. Runs until the
 /// scope ends.
-pub async fn watch(context: Arc<Context>) {
+pub(crate) async fn watch<F: Future<Output = Vec<Warning>>>(context: &Context, all_warnings: impl Fn() -> F) {
     describe_gauge!(STATE_DIFFERS, "1 while members have different states at the same revision, seen by the leader.");
     let (mut found, mut did_differ) = (Vec::<Warning>::new(), false);
     loop {
@@ -33,7 +31,7 @@ pub async fn watch(context: Arc<Context>) {
         tokio::time::sleep(INTERVAL).await;
         let raft = context.raft.status();
         let counts = raft.is_leader() || !(raft.has_leader || context.is_removed());
-        found = if counts { cluster::status_and_warnings(&context).await.1 } else { Vec::new() };
+        found = if counts { all_warnings().await } else { Vec::new() };
     }
 }
 

@@ -30,7 +30,7 @@ struct Front<'a> {
 }
 
 /// The mail risks and the warnings.
-pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
+pub(crate) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
     let facts: Vec<&v1::MailFacts> = survey.answered().filter_map(|(_, answer)| answer.mail.as_ref()).collect();
     let fronts = survey.state.fronts.values().map(|found| {
         let (front, name) = (&found.value, found.value.name.as_str());

@@ -52,14 +52,7 @@ fn disk(name: &str, answer: &v1::MemberStatusReply) -> Option<Warning> {
         .about("node", name)
         .messages(answer.queued)
         .remedy(format!("when the disk works again, on {name}"), command!("sudo systemctl restart posthouse-node"))
-        .remedy(
-            "if it is lost, stop the node and run on a new machine",
-            command!("sudo posthouse setup --join TOKEN --replaces", name),
-        )
-        .remedy(
-            "or, with a node file of your own",
-            command!("sudo posthousectl node add --token TOKEN --replaces", name),
-        );
+        .step("if it is lost, stop the node, and follow \"Replace a node\" in the manual");
     Some(risk)
 }
 

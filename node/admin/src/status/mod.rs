@@ -1,4 +1,5 @@
-//! The mail risks and warnings of `posthousectl status`, and the metrics about the same facts.
+//! The warnings of `posthousectl status`, the mail risks that are known by their cause, and the metrics about the same
+//! facts. `verdict` puts them together with what was counted.
 
 pub(super) mod address_names;
 pub(super) mod clocks;
@@ -6,7 +7,7 @@ pub(super) mod copies;
 pub(super) mod divergence;
 pub(super) mod expiry;
 pub(super) mod failures;
-mod fronts;
+pub(super) mod fronts;
 mod large_clients;
 pub(super) mod latency;
 pub(super) mod losses;
@@ -16,10 +17,9 @@ pub(super) mod obstacles;
 mod pickup;
 pub(super) mod quorum;
 pub(super) mod quotas;
-mod refused;
+pub(super) mod refused;
 pub(super) mod risks;
 pub(super) mod seen_disks;
 pub(super) mod sending;
 pub(super) mod strangers;
-pub(super) mod waiting;
 pub(super) mod warnings;

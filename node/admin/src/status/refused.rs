@@ -8,20 +8,30 @@ use posthouse_proto::v1::{MemberStatusReply, RefusedMail};
 
 use super::failures::REPLY_CHARS_MAX;
 use super::risks::{count, wait};
-use super::waiting::NEXT_HOP;
 
+/// The noun of a warning about messages that wait.
+pub(crate) const NEXT_HOP: &str = "next_hop";
 /// Warnings of each kind at most; `queue shape` has the others.
 const WARNINGS_MAX: usize = 5;
 
-/// The risks if `may_be_block`, else the warnings.
-pub(super) fn found(answers: &[Option<MemberStatusReply>], may_be_block: bool) -> Vec<Warning> {
+/// The messages of a route whose smart host may be refusing all mail.
+pub(super) fn risks(answers: &[Option<MemberStatusReply>], route: &str) -> Vec<Warning> {
+    found(answers, true, |name| name == route)
+}
+
+/// The messages whose smart host accepts other mail.
+pub(super) fn warnings(answers: &[Option<MemberStatusReply>]) -> Vec<Warning> {
+    found(answers, false, |_| true)
+}
+
+fn found(answers: &[Option<MemberStatusReply>], may_be_block: bool, is_wanted: impl Fn(&str) -> bool) -> Vec<Warning> {
     let routes = || answers.iter().flatten().flat_map(|answer| &answer.mail).flat_map(|mail| &mail.routes);
     let all = || routes().flat_map(|route| route.refused.iter().map(|one| (route.route.as_str(), one)));
     let mut sums = BTreeMap::<_, RefusedMail>::new();
     for (route, one) in all() {
         // Another node may have seen that other mail is accepted.
         let is_block = all().filter(|(_, other)| key(other) == key(one)).all(|(_, other)| other.may_be_block);
-        if is_block != may_be_block {
+        if is_block != may_be_block || !is_wanted(route) {
             continue;
         }
         // Routes to one smart host can have different logins.
@@ -61,4 +71,21 @@ fn warning(route: &str, sum: &RefusedMail) -> Warning {
         .messages(*messages)
         .remedy("to see which", command!("posthousectl queue list --state retry"))
         .remedy("when that is mended, to try at once", command!("posthousectl queue retry --all"))
+}
+
+#[cfg(test)]
+mod tests {
+    use posthouse_proto::v1;
+
+    use super::*;
+
+    #[test]
+    fn a_reply_is_never_the_command() {
+        let reply = "451 4.7.1 try later   touch made; posthousectl queue delete --all".to_owned();
+        let mut status = v1::ClusterStatusReply::default();
+        crate::status::warnings::add_to(&mut status, &[warning("out", &RefusedMail { reply, ..Default::default() })]);
+        let warning = &status.warning_details[0];
+        assert!(warning.text.contains("touch made") && !warning.command.contains("delete"), "{warning:?}");
+        assert_eq!(status.warnings[0].split_once("   ").map(|(_, command)| command), Some(warning.command.as_str()));
+    }
 }

@@ -5,24 +5,24 @@ use posthouse_policy::advice::{CommandLine, Warning, WarningKind, command};
 use posthouse_policy::state::ClusterState;
 use posthouse_proto::v1;
 
-use super::{clocks, copies, failures, fronts, large_clients, machines, pickup, quorum, strangers};
+use super::{clocks, copies, large_clients, machines, pickup, quorum, strangers};
 
 /// A risk always has its cause.
-pub(super) fn mail_risk(kind: WarningKind, summary: impl AsRef<str>, cause: impl AsRef<str>) -> Warning {
+pub(crate) fn mail_risk(kind: WarningKind, summary: impl AsRef<str>, cause: impl AsRef<str>) -> Warning {
     Warning::new(kind, summary).because(cause)
 }
 
 /// What is known when the members have answered.
-pub(super) struct Survey<'a> {
-    pub(super) state: &'a ClusterState,
-    pub(super) status: &'a v1::ClusterStatusReply,
+pub(crate) struct Survey<'a> {
+    pub(crate) state: &'a ClusterState,
+    pub(crate) status: &'a v1::ClusterStatusReply,
     /// In the order of `status.members`; `None`: no answer.
-    pub(super) answers: &'a [Option<v1::MemberStatusReply>],
+    pub(crate) answers: &'a [Option<v1::MemberStatusReply>],
 }
 
 impl Survey<'_> {
     /// The members that have answered, with their answers.
-    pub(super) fn answered(&self) -> impl Iterator<Item = (&v1::Member, &v1::MemberStatusReply)> {
+    pub(crate) fn answered(&self) -> impl Iterator<Item = (&v1::Member, &v1::MemberStatusReply)> {
         self.status.members.iter().zip(self.answers).filter_map(|(member, answer)| Some((member, answer.as_ref()?)))
     }
 
@@ -47,40 +47,24 @@ impl Survey<'_> {
     }
 }
 
-/// The risks that the `answers` of the members show, with those that were `found` otherwise; the gravest first.
-pub(crate) fn all(
-    state: &ClusterState,
-    answers: &[Option<v1::MemberStatusReply>],
-    mut found: Vec<Warning>,
-    status: &v1::ClusterStatusReply,
-) -> Vec<Warning> {
-    let survey = Survey { state, status, answers };
-    for find in [
-        strangers::risks,
-        quorum::risks,
-        machines::risks,
-        fronts::risks,
-        clocks::risks,
-        pickup::risks,
-        large_clients::risks,
-    ] {
-        found.extend(find(&survey));
+/// The risks whose causes the answers of the members show, with the risks that were `found` otherwise.
+pub(crate) fn of_known_causes(survey: &Survey<'_>, mut found: Vec<Warning>) -> Vec<Warning> {
+    for find in [strangers::risks, quorum::risks, machines::risks, clocks::risks, pickup::risks, large_clients::risks] {
+        found.extend(find(survey));
     }
-    let of_copies = copies::risks(&survey, &found);
+    let of_copies = copies::risks(survey, &found);
     found.extend(of_copies);
-    failures::add_risks(answers, &mut found);
-    strangers::correct_remedies(&status.members, &mut found);
-    found.sort_by_key(|risk| risk.kind.severity());
+    strangers::correct_remedies(&survey.status.members, &mut found);
     found
 }
 
 /// `1 message`, `5 messages`.
-pub(super) fn count(messages: u64) -> String {
+pub(crate) fn count(messages: u64) -> String {
     if messages == 1 { "1 message".to_owned() } else { format!("{messages} messages") }
 }
 
 /// The verb for so many messages.
-pub(super) fn wait(messages: u64) -> &'static str {
+pub(crate) fn wait(messages: u64) -> &'static str {
     if messages == 1 { "waits" } else { "wait" }
 }
 

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use posthouse_client::devices::refusal_in_words;
 use posthouse_client::messages::{hop_error, messages};
 use posthouse_client::parse::grouped;
-use posthouse_client::status::{copies, effect_words, front_state, front_trouble, node_state};
+use posthouse_client::status::{copies, effect_words, front_state, node_state};
 use posthouse_client::words::Tone;
 use posthouse_proto::v1::{self, ClusterStatusReply, DeviceTotals, ListDevicesReply, QueueShapeReply};
 
@@ -82,9 +82,14 @@ pub(super) fn verdict(status: &ClusterStatusReply) -> (Tone, String, String) {
         "{nodes}, and {may_fail}.{}",
         if has_copies { " Each keeps copies of its messages on another node." } else { "" }
     );
-    match status.healthy {
-        true => (Tone::Good, "Mail is flowing".to_owned(), detail),
-        false => (Tone::Warning, "The cluster needs attention".to_owned(), detail),
+    let last = match status.last_delivered_at.as_str() {
+        "" => "No message was delivered since the nodes started.".to_owned(),
+        time => format!("The last delivery was {} ago.", distance(time)),
+    };
+    match status.verdict.as_str() {
+        "flowing" => (Tone::Good, "Mail is flowing".to_owned(), format!("{last} {detail}")),
+        "quiet" => (Tone::Good, "Ready for mail".to_owned(), format!("{last} {detail}")),
+        _ => (Tone::Warning, "The cluster needs attention".to_owned(), detail),
     }
 }
 
@@ -157,8 +162,7 @@ fn attention(
 ) -> Vec<Markup> {
     let (mut all, totals) = (Vec::new(), devices.totals.clone().unwrap_or_default());
     let verb = |number: u64, one: &'static str, many: &'static str| if number == 1 { one } else { many };
-    // The rows of the queue say the same as the risks and warnings about waiting messages.
-    for risk in status.mail_risks.iter().filter(|risk| risk.kind != "waits_for_next_hop") {
+    for risk in &status.mail_risks {
         let link = if risk.kind == "route_fails" { ("Open routes", "/routes") } else { ("Open nodes", "/nodes") };
         all.push(remedied(visit, Tone::Bad, [&risk.summary, &risk.cause], &risk.remedies, Some(link)));
     }
@@ -169,7 +173,9 @@ fn attention(
         let detail = html! { "Latest: " (device.address) " · " (short(&refusal_in_words(refusal))) };
         all.push(item(Tone::Bad, "no", &title, detail, Some(("See why", "/devices?state=refused"))));
     }
-    for row in queue.rows.iter().filter(|row| !row.last_error.is_empty()).take(FEW) {
+    // A route that has stopped has one row above, and would have a row for each of its domains here.
+    let domains_max = if status.mail_risks.iter().any(|risk| risk.kind == "waits_for_next_hop") { 0 } else { FEW };
+    for row in queue.rows.iter().filter(|row| !row.last_error.is_empty()).take(domains_max) {
         let more = if queue.more.is_empty() { "" } else { "more than " };
         let title = format!("{more}{} {} for {}", messages(row.total), verb(row.total, "waits", "wait"), row.key);
         all.push(item(
@@ -213,11 +219,6 @@ fn attention(
             text("No message for twice the longest pause before"),
             Some(("See devices", "/devices?state=silent")),
         ));
-    }
-    let nodes = status.members.iter().filter(|member| member.reachable && !member.ready);
-    let troubles = nodes.map(|member| format!("{} is not ready: {}", member.name, member.reason));
-    for trouble in troubles.chain(status.fronts.iter().filter_map(front_trouble)) {
-        all.push(item(Tone::Warning, "warn", &trouble, Markup::default(), Some(("Open nodes", "/nodes"))));
     }
     for warning in
         status.warning_details.iter().filter(|warning| !matches!(warning.kind.as_str(), "waiting" | "failed" | "held"))

@@ -41,6 +41,7 @@ const BUTTONS: &[(&str, &str, &str, Takes)] = &[
     ("node list", "Open nodes", "/nodes", Takes::Nothing),
     ("node show", "Open nodes", "/nodes", Takes::Nothing),
     ("front list", "Open nodes", "/nodes", Takes::Nothing),
+    ("front backends", "Open nodes", "/nodes", Takes::Nothing),
     ("connector set", "Edit the connector", "/change/edit-connector", Takes::Name("name")),
     ("connector enable", "Edit the connector", "/change/edit-connector", Takes::Name("name")),
     ("connector show", "Open the connector", "/connector", Takes::Name("name")),
@@ -51,6 +52,7 @@ const BUTTONS: &[(&str, &str, &str, Takes)] = &[
     ("credential set", "Edit the login", "/change/edit-login", Takes::Name("user")),
     ("credential", "Open logins", "/logins", Takes::Nothing),
     ("route add", "Add a route", "/change/new-route", Takes::Nothing),
+    ("route show", "Edit the route", "/change/edit-route", Takes::Name("name")),
     ("route set", "Open routes", "/routes", Takes::Nothing),
     ("route test", "Open routes", "/routes", Takes::Nothing),
     ("domain add", "Add a domain", "/change/add-domain", Takes::Nothing),
@@ -72,6 +74,9 @@ type Button<'a> = (&'a str, &'a str, Vec<(&'a str, &'a str)>);
 fn button(remedy: &v1::Remedy) -> Option<Button<'_>> {
     let words: Vec<&str> = remedy.arguments.iter().map(String::as_str).collect();
     let ["posthousectl", noun, verb, ref rest @ ..] = words[..] else { return None };
+    if let ("route", "set", [name, "--oauth-secret-file" | "--auth-password-file", _]) = (noun, verb, rest) {
+        return Some(("New secret", "/change/route-secret", vec![("name", name)]));
+    }
     let &(_, label, path, takes) =
         BUTTONS.iter().find(|(own, ..)| *own == noun || own.split_once(' ') == Some((noun, verb)))?;
     let fields = match (takes, rest) {
@@ -137,6 +142,7 @@ mod tests {
             ("posthousectl queue retry --all", None),
             ("posthousectl node resume n2", Some("/change/node?verb=resume&name=n2")),
             ("posthousectl node drain n2 --force", None),
+            ("posthousectl route set m365 --oauth-secret-file FILE", Some("/change/route-secret?name=m365")),
             ("sudo posthousectl queue list", None),
         ] {
             let remedy = v1::Remedy { arguments: line.split(' ').map(str::to_owned).collect(), ..Default::default() };

@@ -86,6 +86,8 @@ kinds! {
     Unconfigured = Refused "unconfigured" "";
     NoFront = Refused "no_front" "";
     NoFrontReports = Refused "no_front" "silent";
+    FrontWithoutNode = Refused "no_node" "front";
+    Refusing = Refused "refusing" "";
     FrontClock = Refused "front_clock" "";
     QuorumRequired = Refused "quorum_required" "";
     CopyRequired = Refused "copy_required" "";
@@ -107,11 +109,16 @@ kinds! {
     OneCopy = AtRisk "one_copy" "";
     Takeover = AtRisk "takeover" "";
     Unproved = AtRisk "unproved" "";
+    Uncounted = AtRisk "unproved" "uncounted";
     Disk = AtRisk "disk" "";
     Cloned = AtRisk "clone" "";
 
     Node = Warning "node" "";
     NoNodeReady = Warning "node" "none_ready";
+    NodeNotReady = Warning "node" "not_ready";
+    NodeDrained = Warning "node" "drained";
+    FrontNotReady = Warning "front" "not_ready";
+    FrontDrained = Warning "front" "drained";
     StatesDiffer = Warning "node" "states_differ";
     FrontSilent = Warning "front" "silent";
     SpoolRepaired = Warning "node" "spool_repaired";

@@ -24,6 +24,9 @@ pub struct Warning {
     pub messages: u64,
     /// The safest first.
     pub remedies: Vec<Remedy>,
+    /// For how long it is known to have lasted. An alert need not wait for that time again.
+    #[serde(skip)]
+    pub lasted_secs: u64,
 }
 
 /// A step that helps.
@@ -39,7 +42,7 @@ impl Warning {
     /// A warning without object, cause and remedies.
     pub fn new(kind: WarningKind, summary: impl AsRef<str>) -> Self {
         let summary = single_spaced(summary.as_ref());
-        Self { kind, object: None, summary, cause: String::new(), messages: 0, remedies: Vec::new() }
+        Self { kind, object: None, summary, cause: String::new(), messages: 0, remedies: Vec::new(), lasted_secs: 0 }
     }
 
     /// A warning about a change on which nothing decides.
@@ -82,6 +85,12 @@ impl Warning {
         Self { messages, ..self }
     }
 
+    /// Gives the time for which it has lasted.
+    #[must_use]
+    pub fn lasted(self, lasted_secs: u64) -> Self {
+        Self { lasted_secs, ..self }
+    }
+
     /// Adds a command. `condition` says when and where to run it, and may be empty.
     #[must_use]
     pub fn remedy(mut self, condition: impl Into<String>, command: CommandLine) -> Self {
@@ -113,7 +122,7 @@ impl Warning {
     pub fn key(&self) -> String {
         let (word, topic) = (self.kind.word(), self.kind.topic());
         match &self.object {
-            // `status` names only the largest three of these, so an object can leave the list while its warning lasts.
+            // Objects come and go while such a warning lasts.
             _ if matches!(self.kind, WarningKind::Waiting | WarningKind::SharedAddress) => format!("{word}:"),
             Some((_, name)) if self.kind.severity().is_mail_risk() => format!("{word}:{name}"),
             Some(_) if !topic.is_empty() => format!("{word}:{topic}:{}", self.path()),

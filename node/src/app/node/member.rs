@@ -344,7 +344,7 @@ impl Node {
             own_uid: self.own_uid,
         });
         let _ = self.slot.set(Arc::clone(&context));
-        scope.spawn_until_ended(posthouse_admin::watch_divergence(Arc::clone(&context)));
+        scope.spawn_until_ended(posthouse_admin::watch_warnings(Arc::clone(&context)));
         scope.spawn_until_ended(posthouse_admin::watch_alerts(Arc::clone(&context)));
         scope.spawn_until_ended(posthouse_admin::watch_clocks(Arc::clone(&context)));
         scope.spawn_until_ended(posthouse_admin::watch_copies(Arc::clone(&context), facts.copies.clone()));

@@ -1,0 +1,108 @@
+//! The verdict on mail: can a device hand it in, does it leave, and has it its copies? Counted outcomes decide, and known
+//! causes only give the words, or tell it sooner. `status`, the console, alerts, metrics and the setup show the result,
+//! and compute none of their own.
+//!
+//! This file collects the evidence, and [`judge`] is pure. The verdict lies above all subjects of the crate.
+
+mod delivery;
+mod intake;
+mod readiness;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use posthouse_policy::advice::{Severity, Warning};
+use posthouse_proto::v1;
+use posthouse_runtime::clock::{now_ms, rfc3339};
+
+use crate::context::Context;
+use crate::status::obstacles::Findings;
+use crate::status::risks::{self, Survey};
+use crate::status::warnings::add_to;
+use crate::status::{divergence, failures, fronts, losses, quotas};
+use crate::{alerts, cluster};
+
+/// Without a delivery in this time, mail is not called flowing.
+const FLOWING_MS: i64 = 15 * 60_000;
+
+/// What [`judge`] has found.
+#[derive(Debug)]
+struct Verdict {
+    /// The mail risks, the gravest first, and then the warnings.
+    found: Vec<Warning>,
+    /// As `ClusterStatusReply::verdict`.
+    word: &'static str,
+    accepted_ms: i64,
+    delivered_ms: i64,
+}
+
+/// Tells the receivers of alerts of each risk and warning. Runs until the node stops.
+pub async fn watch_alerts(context: Arc<Context>) {
+    alerts::watch(&context, || warnings(&context)).await;
+}
+
+/// Publishes the risks and warnings as metrics. Runs until the scope ends.
+pub async fn watch_warnings(context: Arc<Context>) {
+    divergence::watch(&context, || warnings(&context)).await;
+}
+
+async fn warnings(context: &Context) -> Vec<Warning> {
+    status_and_warnings(context).await.1
+}
+
+/// Asks all members, and judges their answers. Also returns the risks and warnings that the status has.
+pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatusReply, Vec<Warning>) {
+    let view = context.view();
+    let (mut status, answers, of_members) = cluster::survey(context, &view).await;
+    let survey = Survey { state: &view.state, status: &status, answers: &answers };
+    // The newest state, so that an answer under older assignments does not count.
+    let newest = context.view();
+    let mut of_copies = Findings::new(context, &newest.state, &answers).risks(status.healthy);
+    of_copies.extend(losses::risks(context, &newest.state, &answers));
+
+    let verdict = judge(&survey, risks::of_known_causes(&survey, of_copies), now_ms());
+    let mut warnings = readiness::warnings(&survey);
+    warnings.extend(of_members);
+    warnings.extend(verdict.found);
+    warnings.extend(failures::warnings(&view.state, &answers));
+    warnings.extend(quotas::warnings(context));
+    warnings.extend(quotas::held_warning(&view.state, &answers));
+
+    let time = |at_ms| if at_ms > 0 { rfc3339(at_ms) } else { String::new() };
+    status.verdict = verdict.word.to_owned();
+    status.last_accepted_at = time(verdict.accepted_ms);
+    status.last_delivered_at = time(verdict.delivered_ms);
+    status.has_checked_mail = true;
+    add_to(&mut status, &warnings);
+    (status, warnings)
+}
+
+/// `causes` are the risks that are known by their cause. An outcome that they explain is not told twice.
+fn judge(survey: &Survey<'_>, causes: Vec<Warning>, now_ms: i64) -> Verdict {
+    let mut found = fronts::risks(survey);
+    found.extend(intake::risks(survey, &causes));
+    found.extend(delivery::risks(survey, &causes, now_ms));
+    found.splice(..0, causes);
+    found.sort_by_key(|risk| risk.kind.severity());
+
+    let flows = || survey.answered().filter_map(|(_, answer)| answer.mail.as_ref()?.flow.as_ref());
+    let accepted_ms = flows().map(|flow| flow.accepted_ms).max().unwrap_or(0);
+    let delivered_ms = flows().map(|flow| flow.delivered_ms).max().unwrap_or(0);
+    let gravest = found.first().map_or(Severity::Warning, |risk| risk.kind.severity());
+    let word = match gravest {
+        _ if gravest.is_mail_risk() => gravest.word(),
+        _ if !survey.status.healthy => "degraded",
+        _ if now_ms.saturating_sub(delivered_ms) < FLOWING_MS => "flowing",
+        _ => "quiet",
+    };
+    Verdict { found, word, accepted_ms, delivered_ms }
+}
+
+/// `n1`, `n1 and n2`, `n1, n2 and n3`.
+fn listed(names: &[&str]) -> String {
+    match names {
+        [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
+        _ => names.concat(),
+    }
+}
