@@ -35,6 +35,8 @@ pub struct Pages {
     pub readiness: Arc<dyn Fn(bool) -> (bool, String) + Send + Sync>,
     /// The member that answers whether it may stop. `None` on a front.
     pub member: Option<ContextSlot>,
+    /// Is told of each request for `/livez`.
+    pub on_liveness_check: Arc<dyn Fn() + Send + Sync>,
     /// Updates gauges before they are rendered.
     pub before_metrics: Arc<dyn Fn() + Send + Sync>,
     /// The addresses whose connections are not counted together.
@@ -84,8 +86,10 @@ async fn answer(pages: &Pages, request: Request<Incoming>) -> Response<Full<Byte
     let has = |flag| uri.query().is_some_and(|query| query.split('&').any(|word| word.starts_with(flag)));
     let verbose = has("verbose");
     match uri.path() {
-        "/livez" if verbose => page(StatusCode::OK, "[+]process ok\nlivez check passed\n".to_owned()),
-        "/livez" => page(StatusCode::OK, "ok\n".to_owned()),
+        "/livez" => {
+            (pages.on_liveness_check)();
+            page(StatusCode::OK, if verbose { "[+]process ok\nlivez check passed\n" } else { "ok\n" }.to_owned())
+        }
         "/readyz" => {
             let (ready, text) = (pages.readiness)(has("serving"));
             let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

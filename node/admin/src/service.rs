@@ -183,7 +183,7 @@ impl Admin for AdminService {
 
     async fn check_node(&self, request: Request<v1::CheckNodeRequest>) -> Result<Response<v1::CheckNodeReply>, Status> {
         let (context, _) = self.open(&request, Call::CheckNode)?;
-        super::cluster::safety::check(&context, request.into_inner()).await.map(Response::new)
+        super::verdict::failover::check(&context, request.into_inner()).await.map(Response::new)
     }
 
     async fn remove_node(&self, request: Request<v1::RemoveNodeRequest>) -> Result<Response<v1::WriteReply>, Status> {

@@ -1,10 +1,11 @@
 //! What the cluster tells this front to do: drain, and sign with a new key. The newest revision wins, whichever node
 //! sends it.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use posthouse_proto::v1::FrontView;
+use posthouse_runtime::interfaces::{LocalAddress, local_addresses};
 use tokio::sync::watch;
 use tracing::{error, info};
 
@@ -71,6 +72,14 @@ impl ClusterDirectives {
     pub(super) fn held_addresses(&self) -> Vec<IpAddr> {
         let known = self.newest().virtual_addresses.clone();
         known.into_iter().filter(|address| is_here(*address)).collect()
+    }
+
+    /// Whether this machine is in the network of a virtual address that one of `listeners` would serve.
+    pub(super) fn is_for_virtual_address(&self, listeners: &[(SocketAddr, u16)]) -> bool {
+        let mut known = self.newest().virtual_addresses.clone();
+        known.retain(|address| listeners.iter().any(|(own, _)| own.ip().is_unspecified() || own.ip() == *address));
+        let is_near = |local: &LocalAddress| known.iter().any(|address| local.network.contains(address));
+        !known.is_empty() && local_addresses().unwrap_or_default().iter().any(is_near)
     }
 
     /// Applies a view that a node sent.

@@ -199,6 +199,11 @@ impl FrontHandle {
         self.shared.directives.peers.exchange(request)
     }
 
+    /// Notes a request for `/livez`, which shows that keepalived runs.
+    pub fn note_liveness_check(&self) {
+        self.shared.directives.peers.handle_liveness_check();
+    }
+
     /// Bound addresses with their service ports.
     #[must_use]
     pub fn listeners(&self) -> Vec<(SocketAddr, u16)> {
@@ -268,11 +273,14 @@ impl Front {
         let reporting = handle.clone();
         let trusting = Arc::clone(&dial);
         let report = Arc::new(move || {
-            let listed = reporting.shared.directives.peers.listed();
+            let Shared { directives, listeners, .. } = &*reporting.shared;
+            let listed = directives.peers.listed();
             FrontReport {
                 trust: trusting.trust(),
                 follows_peers: listed.is_some(),
                 vrrp_peers: listed.unwrap_or_default(),
+                has_keepalived: Some(directives.peers.has_keepalived()),
+                is_for_virtual_ip: directives.is_for_virtual_address(listeners),
                 ..reporting.status().report()
             }
         });

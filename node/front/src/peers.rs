@@ -1,5 +1,6 @@
 //! Passes the addresses of all fronts and nodes to the service `posthouse-peers`, and what keepalived lists back to the
 //! cluster. Only nodes with a quorum count, so without a quorum the service keeps its last lists.
+//! Also notices whether keepalived runs.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,6 +12,8 @@ use tokio::time::Instant;
 const VIEW_VALID: Duration = Duration::from_secs(2);
 /// The service asks once a second.
 const LISTED_VALID: Duration = Duration::from_secs(10);
+/// keepalived asks `/livez` once a second. Monitoring does not ask twice within this time.
+const ASKED_TWICE_WITHIN: Duration = Duration::from_secs(4);
 
 #[derive(Default)]
 pub(crate) struct Peers(Mutex<Inner>);
@@ -24,6 +27,8 @@ struct Inner {
     /// Whether a refusal came after that view.
     is_refused: bool,
     listed: Option<(Vec<String>, Instant)>,
+    /// The last two requests for `/livez`, the older first.
+    asked_at: [Option<Instant>; 2],
 }
 
 impl Peers {
@@ -59,6 +64,15 @@ impl Peers {
     pub(crate) fn listed(&self) -> Option<Vec<String>> {
         let (listed, at) = self.inner().listed.clone()?;
         (at.elapsed() < LISTED_VALID).then_some(listed)
+    }
+
+    pub(crate) fn handle_liveness_check(&self) {
+        let mut inner = self.inner();
+        inner.asked_at = [inner.asked_at[1], Some(Instant::now())];
+    }
+
+    pub(crate) fn has_keepalived(&self) -> bool {
+        self.inner().asked_at[0].is_some_and(|at| at.elapsed() < ASKED_TWICE_WITHIN)
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {

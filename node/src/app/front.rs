@@ -174,10 +174,14 @@ pub async fn run_front(
 }
 
 fn pages(front: &Arc<Front>, metrics: PrometheusHandle) -> Pages {
+    let checked = Arc::clone(front);
     let front = Arc::clone(front);
     Pages {
         metrics,
         member: None,
+        on_liveness_check: Arc::new(move || {
+            checked.running.get().into_iter().for_each(FrontHandle::note_liveness_check)
+        }),
         readiness: Arc::new(move |_| match front.running.get() {
             Some(handle) => {
                 let status = handle.status();

@@ -23,12 +23,13 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug, Args)]
 #[command(before_help = "Examples:
   posthousectl node ok-to-stop n2
-  sudo posthousectl node ok-to-stop --wait 5m
+  sudo posthousectl node ok-to-stop --node-only --wait 5m
   posthousectl node safe-to-destroy n2 --wait 30m
 
 A node may stop if all members answer, no takeover is open, every message has its copies, and the other nodes keep the
-quorum and accept mail. Its disk may go if, besides, it has no message that is meant to have one copy. The answer holds
-for one node at a time.")]
+quorum and accept mail. Its machine may stop if, besides, another front can take the virtual IP, and the other nodes have
+room for copies. Its disk may go if it also has no message that is meant to have one copy. The answer holds for one node
+at a time.")]
 #[command(after_help = "Exits 0 for yes, and 1 for no.")]
 pub(crate) struct CheckArgs {
     /// Name of the node [default: the node on this machine]
@@ -37,6 +38,9 @@ pub(crate) struct CheckArgs {
     /// Ask again until the answer is yes, for at most this time
     #[arg(long, value_name = "TIME", value_parser = parse::duration)]
     wait: Option<Duration>,
+    /// Only the node stops, for a moment; its front and keepalived go on
+    #[arg(long)]
+    node_only: bool,
 }
 
 pub(super) async fn run(args: CheckArgs, destroy: bool, console: &Console) -> Result<Exit, Failure> {
@@ -45,7 +49,7 @@ pub(super) async fn run(args: CheckArgs, destroy: bool, console: &Console) -> Re
         let cause = "a context reaches any node of the cluster";
         return Err(Failure::usage("name the node", cause, "posthousectl node list shows the names"));
     }
-    let request = CheckNodeRequest { node: args.name.unwrap_or_default(), destroy };
+    let request = CheckNodeRequest { node: args.name.unwrap_or_default(), destroy, whole_machine: !args.node_only };
     let (began, patience, mut noted) = (Instant::now(), args.wait.unwrap_or_default(), None::<Instant>);
     loop {
         let answer = client.read(async |mut admin| admin.check_node(request.clone()).await).await;

@@ -1,10 +1,11 @@
-//! The verdict on mail: can a device hand it in, does it leave, and has it its copies? Counted outcomes decide, and known
-//! causes only give the words, or tell it sooner. `status`, the console, alerts, metrics and the setup show the result,
-//! and compute none of their own.
+//! The verdict on mail: can a device hand it in, does it leave, has it its copies, and may one machine fail? Counted
+//! outcomes decide, and known causes only give the words, or tell it sooner. `status`, the console, alerts, metrics,
+//! `ok-to-stop` and the setup show the result, and compute none of their own.
 //!
 //! This file collects the evidence, and [`judge`] is pure. The verdict lies above all subjects of the crate.
 
 mod delivery;
+pub(crate) mod failover;
 mod intake;
 mod readiness;
 #[cfg(test)]
@@ -64,6 +65,7 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     let verdict = judge(&survey, risks::of_known_causes(&survey, of_copies), now_ms());
     let mut warnings = readiness::warnings(&survey);
     warnings.extend(of_members);
+    warnings.extend(failover::warnings(&status));
     warnings.extend(verdict.found);
     warnings.extend(failures::warnings(&view.state, &answers));
     warnings.extend(quotas::warnings(context));
@@ -74,6 +76,9 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     status.last_accepted_at = time(verdict.accepted_ms);
     status.last_delivered_at = time(verdict.delivered_ms);
     status.has_checked_mail = true;
+    if failover::hangs_on_one_machine(&status) {
+        status.may_lose = 0;
+    }
     add_to(&mut status, &warnings);
     (status, warnings)
 }

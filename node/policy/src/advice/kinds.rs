@@ -119,6 +119,7 @@ kinds! {
     NodeDrained = Warning "node" "drained";
     FrontNotReady = Warning "front" "not_ready";
     FrontDrained = Warning "front" "drained";
+    NoKeepalived = Warning "front" "keepalived";
     StatesDiffer = Warning "node" "states_differ";
     FrontSilent = Warning "front" "silent";
     SpoolRepaired = Warning "node" "spool_repaired";

@@ -264,6 +264,7 @@ fn pages(node: &Arc<Node>, metrics: PrometheusHandle) -> Pages {
     Pages {
         metrics,
         member: Some(Arc::clone(&node.slot)),
+        on_liveness_check: Arc::new(|| {}),
         readiness: Arc::new(move |is_for_serving| {
             // Publishes as well, so that the page matches what devices get from now on.
             let readiness = ready.publish_readiness();
