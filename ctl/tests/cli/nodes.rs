@@ -43,6 +43,7 @@ fn a_queue_moves_until_the_machine_can_be_switched_off() {
     let bench = Bench::new();
     bench.writes(&[]);
     bench.fake.says("set_node_state", Ok(written())).says("cluster_status", Ok(two_nodes(12)));
+    bench.fake.says("check_node", Ok(posthouse_proto::v1::CheckNodeReply { is_safe: true, ..Default::default() }));
     let ran = std::thread::scope(|scope| {
         let ran = scope.spawn(|| bench.run("node drain n2 --move-queue"));
         bench.fake.until_asked("cluster_status", 2);
@@ -61,6 +62,7 @@ fn a_queue_moves_until_the_machine_can_be_switched_off() {
         "n2 has no messages left and can be switched off\n",
     ];
     assert!(ran.err.ends_with(&lines.concat()), "{}", ran.err);
+    assert_eq!(bench.fake.asked("check_node")[0]["whole_machine"], json!(true));
     let asked = &bench.fake.asked("set_node_state")[0];
     assert_eq!((&asked["state"], &asked["move_queue"]), (&json!("draining"), &json!(true)));
 

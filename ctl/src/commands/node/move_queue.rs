@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use posthouse_client::advice::sentence;
 use posthouse_client::parse::grouped;
 use posthouse_client::status::Left;
 use posthouse_policy::state::Member as StoredMember;
-use posthouse_proto::v1::Member;
+use posthouse_proto::v1::{CheckNodeRequest, Member};
 use tokio::time::Instant;
 
 use super::state::NODE;
@@ -17,8 +18,10 @@ use crate::output;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long an empty node may take to note that in the state. Versions before 0.3.0 never do.
 const NOTED_WITHIN: Duration = Duration::from_secs(3);
+/// How long the cluster may take to prove the copies of the messages that have just moved.
+const PROVED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Prints what is left, a line for each change, until the machine can be switched off.
+/// Prints what is left, a line for each change, until the node has no messages.
 ///
 /// # Errors
 /// When no other node can take the messages, or nothing has changed for `patience`.
@@ -44,7 +47,6 @@ pub(super) async fn until_moved(client: &mut Client, name: &str, patience: Durat
                     "{name} keeps what is in quarantine: {count}; posthousectl queue quarantine list"
                 ));
             }
-            output::note(&format!("{name} has no messages left and can be switched off"));
             return Ok(());
         }
         empty_since = None;
@@ -76,4 +78,30 @@ pub(super) async fn until_moved(client: &mut Client, name: &str, patience: Durat
         }
         tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// Says whether the machine of an empty node can be switched off. The cluster decides that.
+///
+/// # Errors
+/// When the cluster does not answer.
+pub(super) async fn tell_whether_it_may_stop(client: &mut Client, name: &str) -> Result<(), Failure> {
+    let request = CheckNodeRequest { node: name.to_owned(), destroy: false, whole_machine: true };
+    let began = Instant::now();
+    let obstacles = loop {
+        match client.read(async |mut admin| admin.check_node(request.clone()).await).await {
+            Ok(reply) if reply.is_safe || began.elapsed() >= PROVED_WITHIN => break reply.obstacles,
+            Ok(_) => tokio::time::sleep(INTERVAL).await,
+            // Nodes before 0.4.0 know of no obstacle.
+            Err(failure) if failure.is_unknown_call() => break Vec::new(),
+            Err(failure) => return Err(failure),
+        }
+    };
+
+    if obstacles.is_empty() {
+        output::note(&format!("{name} has no messages left and can be switched off"));
+    } else {
+        output::note(&format!("{name} has no messages left, but is NOT ok to stop"));
+        obstacles.iter().for_each(|obstacle| output::note(&format!("! {}", sentence(obstacle))));
+    }
+    Ok(())
 }

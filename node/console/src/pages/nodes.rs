@@ -29,12 +29,17 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
         html! { th scope="row" { (text(&one.name)) } td { (capital(of)) } td { time datetime=(one.expires_at) { (local(&one.expires_at, "%F")) } } }
     };
     let watched = visit.params.text("node");
+    let of_watched = switch_off(visit, &status, watched).await;
+    let mut of_others = Vec::new();
+    for member in status.members.iter().filter(|member| member.state == "draining" && member.name != watched) {
+        of_others.push(switch_off(visit, &status, &member.name).await);
+    }
     let content = html! {
         div.row { h1 { "Nodes and fronts" } div.row.end { (changes(visit, "", &[begin("Add a machine", "/change/add-machine", &[])])) } }
-        @if !watched.is_empty() { (region(switch_off(&status, watched))) }
+        @if !watched.is_empty() { (region(of_watched)) }
         div.stack #nodes data-live {
             (answer(tone, &sentence(&first), &more))
-            @for member in status.members.iter().filter(|member| member.state == "draining" && member.name != watched) { (switch_off(&status, &member.name)) }
+            @for answer in of_others { (answer) }
             @for takeover in &status.takeovers { (answer(Tone::Warning, &sentence(&taking_over(takeover)), "")) }
             (Table::new("Nodes", &["Node", "State", "Sessions", "Queue", "Copies on", "Role", "Version", "_Changes"], status.members.iter().map(|member| node(visit, member))))
             (Table { empty: "There is no front: devices connect to the nodes.", ..Table::new("Fronts", &["Front", "State", "Sessions", "Has the address", "Version", "_Changes"], status.fronts.iter().map(|one| front(visit, one))) })
@@ -47,9 +52,12 @@ pub(crate) async fn page(visit: &Visit) -> Result<Page, Failure> {
 
 /// For the result of a drain.
 pub(crate) async fn drained(visit: &Visit, name: &str) -> Markup {
-    let status = call!(visit, cluster_status, v1::ClusterStatusRequest::default()).await;
+    let content = match call!(visit, cluster_status, v1::ClusterStatusRequest::default()).await {
+        Ok(status) => switch_off(visit, &status, name).await,
+        Err(failure) => problem(&failure),
+    };
     html! {
-        (region(status.map_or_else(|failure| problem(&failure), |status| switch_off(&status, name))))
+        (region(content))
         p.muted.small { a href=(url("/nodes", &[("node", name)])) { "Look again" } }
     }
 }
@@ -68,7 +76,8 @@ fn region(content: Markup) -> Markup {
     html! { div #switch-off data-live role="status" { (content) } }
 }
 
-fn switch_off(status: &ClusterStatusReply, name: &str) -> Markup {
+/// How far a drain has come. When the node is empty, the service says whether its machine may stop.
+async fn switch_off(visit: &Visit, status: &ClusterStatusReply, name: &str) -> Markup {
     let Some(member) = status.members.iter().find(|member| member.name == name) else { return Markup::default() };
     let not_yet = |why: &str| answer(Tone::Warning, &format!("Do not switch {name} off yet."), why);
     let (left, label) = (Left::of(member, status), member.labels.get(StoredMember::MOVE_QUEUE).map(String::as_str));
@@ -86,18 +95,27 @@ fn switch_off(status: &ClusterStatusReply, name: &str) -> Markup {
             answer(Tone::Bad, &format!("{name} does not answer."), "It is not known whether it still has messages.")
         }
         _ if !is_empty => not_yet(&sentence(&left.words(name))),
-        _ if member.voter && status.may_lose == 0 => answer(
-            Tone::Warning,
-            &format!("{name} has no messages left, but the cluster needs its vote."),
-            "Without it, no change can be made until it is back.",
-        ),
-        _ if member.quarantined > 0 => answer(
-            Tone::Good,
-            &format!("{name} can be switched off."),
-            &format!("It keeps {} in quarantine.", count(member.quarantined, "message")),
-        ),
-        _ => answer(Tone::Good, &format!("{name} can be switched off."), "It has no sessions and no messages left."),
+        _ => {
+            let request = v1::CheckNodeRequest { node: name.to_owned(), destroy: false, whole_machine: true };
+            call!(visit, check_node, request)
+                .await
+                .map_or_else(|failure| problem(&failure), |reply| checked(member, &reply))
+        }
     }
+}
+
+fn checked(Member { name, quarantined, .. }: &Member, reply: &v1::CheckNodeReply) -> Markup {
+    let sentences = |all: &[v1::Warning]| all.iter().map(|one| sentence(&one.text)).collect::<Vec<_>>().join(" ");
+    if !reply.is_safe {
+        let title = format!("{name} has no messages left, but do not switch it off yet.");
+        return answer(Tone::Warning, &title, &sentences(&reply.obstacles));
+    }
+    let left = match quarantined {
+        0 => "It has no sessions and no messages left.".to_owned(),
+        messages => format!("It keeps {} in quarantine.", count(*messages, "message")),
+    };
+    let tone = if reply.warnings.is_empty() { Tone::Good } else { Tone::Warning };
+    answer(tone, &format!("{name} can be switched off."), format!("{left} {}", sentences(&reply.warnings)).trim_end())
 }
 
 fn drain_or_resume(visit: &Visit, path: &str, name: &str, state: &str) -> Markup {
