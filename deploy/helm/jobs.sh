@@ -2,6 +2,7 @@
 # The jobs of the chart. Each can be repeated.
 #
 #   resize RELEASE REPLICAS BEFORE    removes the nodes that go away, and allows the nodes that come; BEFORE is 0 if unknown
+#   upgrade RELEASE REPLICAS BEFORE   the same, and then fails unless the cluster can spare a node
 #   apply [OPTIONS]                   applies $FILES/relay.toml
 #   import NAME                       imports the certificate in $FILES
 set -eu
@@ -27,12 +28,28 @@ resize() {
     done
 }
 
+# Kubernetes replaces the highest pod first, also while another pod is down, and preStop can only delay that.
+may_stop() {
+    last=$(posthousectl node list -o name | sed -n "s/^$1-\([0-9]*\)\$/\1/p" | sort -rn | head -n 1)
+    answer=0
+    posthousectl node ok-to-stop "$1-$last" --wait 20s || answer=$?
+    # Nodes before 0.4.0 cannot answer, which is another exit code.
+    [ "$answer" = 1 ] || return 0
+    echo "The upgrade would stop $1-$last now. If this upgrade repairs the cluster, add --no-hooks." >&2
+    return 1
+}
+
 job=$1
 shift
 case $job in
     resize)
         connect
         resize "$@"
+        ;;
+    upgrade)
+        connect
+        resize "$@"
+        may_stop "$1"
         ;;
     apply)
         connect

@@ -10,7 +10,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
   {{- $before := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "replicas" 0 }}
-  {{- $args := list "resize" .Release.Name (toString .Values.replicas) (toString $before) }}
+  {{- $args := list "upgrade" .Release.Name (toString .Values.replicas) (toString $before) }}
   {{- include "posthouse.job" (dict "root" . "args" $args "files" (list $token)) | nindent 2 }}
 ---
 apiVersion: batch/v1

@@ -44,6 +44,7 @@ fn the_chart_forms_grows_and_shrinks_a_cluster() {
     site.run_pods(3);
     site.run_job("posthouse-apply");
     site.is_healthy(3);
+    site.an_upgrade_waits_for_a_pod_that_is_down();
 
     let first_file = site.get("statefulset/posthouse")["spec"]["template"].clone();
     site.resize(5);
@@ -250,18 +251,36 @@ impl Kubernetes {
 
     /// Creates a hook of the chart with the present values, and runs its pod to the end.
     fn run_job(&self, name: &str) -> String {
-        let render =
-            "helm template posthouse deploy/helm -f values.yaml -s templates/jobs.yaml --is-upgrade --dry-run=server";
-        self.shell(&format!("{render} | kubectl replace --force --cascade=background --warnings-as-errors -f -"));
+        self.create_jobs();
         self.run_pod_of(name)
     }
 
+    fn create_jobs(&self) {
+        let render =
+            "helm template posthouse deploy/helm -f values.yaml -s templates/jobs.yaml --is-upgrade --dry-run=server";
+        self.shell(&format!("{render} | kubectl replace --force --cascade=background --warnings-as-errors -f -"));
+    }
+
     fn run_pod_of(&self, job: &str) -> String {
+        self.try_pod_of(job).unwrap()
+    }
+
+    /// Returns its log.
+    fn try_pod_of(&self, job: &str) -> Result<String, String> {
         let pods = format!("pods -l controller-uid={}", text(&self.get(&format!("job/{job}"))["metadata"]["uid"]));
         let pod = until(START, "the job has a pod", || self.get(&pods)["items"].get(0).cloned());
         let mut process = self.run(&pod, "office");
-        assert!(until(3 * START, job, || process.child.try_wait().unwrap()).success());
-        process.log_text()
+        let is_success = until(3 * START, job, || process.child.try_wait().unwrap()).success();
+        if is_success { Ok(process.log_text()) } else { Err(process.log_text()) }
+    }
+
+    fn an_upgrade_waits_for_a_pod_that_is_down(&mut self) {
+        assert_eq!(self.pods.remove(&1).unwrap().terminate(), Some(0));
+        self.create_jobs();
+        let said = self.try_pod_of("posthouse-resize").unwrap_err();
+        assert!(said.contains("would stop posthouse-2") && !said.contains("systemctl"), "{said}");
+        self.run_pods(3);
+        self.is_healthy(3);
     }
 
     fn resize(&mut self, replicas: u8) {
