@@ -279,6 +279,7 @@ impl Member {
             quotas: Default::default(),
             silent: Default::default(),
             seen_disks: Default::default(),
+            has_stopped_whole: Default::default(),
             alert_results: Default::default(),
             test_messages: Default::default(),
             last_backup: LastBackup::load(dir.join("last-backup")),

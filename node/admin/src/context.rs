@@ -1,6 +1,7 @@
 //! What the gRPC services of a member share: state, spool, queue, and connections to other members.
 
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use posthouse_core::counts::Quotas;
@@ -69,6 +70,8 @@ pub struct Context {
     pub test_messages: super::setup::test_message::RecentTests,
     /// What the disks of all members had when they last answered.
     pub seen_disks: super::status::seen_disks::SeenDisks,
+    /// This node takes and sends no more mail, and other disks have all its messages.
+    pub has_stopped_whole: AtomicBool,
     /// The user that this process runs as. It may use the local socket, as root may.
     pub own_uid: u32,
 }

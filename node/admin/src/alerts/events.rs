@@ -8,6 +8,8 @@ use posthouse_policy::state::{OPEN_WARNINGS_MAX, OpenWarnings};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::status::seen_disks::STOP_MAX;
+
 /// How long a warning must last before it is sent. Restarts and elections end sooner.
 const ALERT_AFTER: Duration = Duration::from_secs(60);
 /// How long a warning must be absent before its end is sent: one look at the cluster may miss it.
@@ -62,6 +64,7 @@ impl Event {
     pub(super) fn of_warning(warning: &Warning) -> Option<Self> {
         let sent_after = match warning.kind {
             WarningKind::NodeDrained | WarningKind::FrontDrained => return None,
+            WarningKind::NodeStopped => STOP_MAX,
             WarningKind::Quota | WarningKind::NoFrontReports => Duration::ZERO,
             _ => ALERT_AFTER.saturating_sub(Duration::from_secs(warning.lasted_secs)),
         };

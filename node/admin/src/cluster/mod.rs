@@ -16,6 +16,7 @@ pub(super) mod safety;
 pub(super) mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use posthouse_core::pki::{JoinTokenText, sha256_hex};
@@ -53,7 +54,10 @@ pub(super) async fn call_member(context: &Context, member: &Member) -> Option<Re
         Ok(context.raft.member_status())
     } else {
         let mut client = PeerClient::new(context.dialer.channel(&member.rpc_address, &member.name));
-        let disk = Some(seen_disks::told(context.node_id, &context.node_name, &context.shadows.evidence(), now_ms()));
+        let disk = Some(v1::SeenDisk {
+            has_stopped_whole: context.has_stopped_whole.load(Ordering::Relaxed),
+            ..seen_disks::told(context.node_id, &context.node_name, &context.shadows.evidence(), now_ms())
+        });
         let call = client.member_status(v1::MemberStatusRequest { from: context.node_id, disk, ..Default::default() });
         context.silent.call(member, MEMBER_TIMEOUT, call).await?.map(tonic::Response::into_inner)
     };
@@ -136,6 +140,7 @@ pub(super) async fn survey(
         .flatten()
         .find(|answer| Some(answer.id) == raft.leader)
         .map_or(raft.last_log, |answer| answer.last_log);
+    let stopped = context.stopped_members(&view.state, &answers);
     let mut warnings = Vec::new();
     let mut out = Vec::new();
     for ((member, answer), stranger) in members.iter().zip(&answers).zip(strangers) {
@@ -148,7 +153,9 @@ pub(super) async fn survey(
         };
         let answered = answer.clone().unwrap_or_default();
         let warning = |text| Warning::new(WarningKind::Node, text).about("node", &member.name);
-        if answer.is_none() {
+        if let Some(at_ms) = stopped.get(&member.id).filter(|_| stranger.is_none()) {
+            warnings.push(machines::stopped(member, *at_ms));
+        } else if answer.is_none() {
             let silent = warning(format!("{} does not answer at {}", member.name, member.rpc_address));
             warnings.push(strangers::explain(silent, &member.name, stranger.as_ref(), raft.has_quorum_recently));
         }
@@ -225,7 +232,7 @@ pub(super) async fn survey(
     let voters = raft.voters.len();
     let quorum = voters / 2 + 1;
     let alive = out.iter().filter(|member| member.voter && member.reachable).count();
-    let stopped = out.iter().filter(|member| member.voter && member.raft_has_stopped).count();
+    let without_raft = out.iter().filter(|member| member.voter && member.raft_has_stopped).count();
     let is_served = out.iter().any(|member| member.reachable && member.ready);
     if !is_served {
         warnings.push(Warning::new(WarningKind::NoNodeReady, "no node is ready for new connections"));
@@ -247,12 +254,12 @@ pub(super) async fn survey(
         cluster: facts.map(|facts| facts.name.clone()).unwrap_or_default(),
         cluster_id: facts.map(|facts| facts.id.clone()).unwrap_or_default(),
         leader,
-        takeovers: copies::takeovers(&view.state, &out),
+        takeovers: copies::takeovers(&view.state, &out, &stopped),
         term: raft.term,
         revision: view.revision,
         voters: u32::try_from(voters).unwrap_or(u32::MAX),
         quorum: u32::try_from(quorum).unwrap_or(u32::MAX),
-        may_lose: u32::try_from(alive.saturating_sub(stopped + quorum)).unwrap_or(0),
+        may_lose: u32::try_from(alive.saturating_sub(without_raft + quorum)).unwrap_or(0),
         healthy,
         answered_by: context.node_name.clone(),
         members: out,

@@ -1,5 +1,6 @@
 //! May a node stop, and may its disk go? Each answer comes from a new round of questions to all members.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use posthouse_client::advice::warning_out;
@@ -8,11 +9,13 @@ use posthouse_policy::shadow::Obstacle;
 use posthouse_policy::state::{ClusterState, Member};
 use posthouse_proto::problem::code;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::now_ms;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::member_statuses;
 use crate::context::Context;
+use crate::peers::others;
 use crate::problem::{not_found, reject};
 use crate::status::obstacles::Findings;
 
@@ -95,6 +98,23 @@ impl Context {
         };
         let copies = copies.into_iter().filter(|(owner, _)| orphaned.contains(&(owner.node_id, owner.epoch)));
         own + copies.map(|(_, (messages, _))| messages).sum::<u64>()
+    }
+
+    /// For a node that stops: lets the other members see [`Self::has_stopped_whole`], before they miss this node.
+    pub async fn announce_stop(&self) {
+        member_statuses(self, &others(self)).await;
+    }
+
+    /// The members without an answer that have announced a stop with all copies made, and when.
+    pub(crate) fn stopped_members(
+        &self,
+        state: &ClusterState,
+        answers: &[Option<v1::MemberStatusReply>],
+    ) -> BTreeMap<u64, i64> {
+        self.seen_disks.note_told(self.raft.take_told_disks());
+        let mut stopped = self.seen_disks.stopped(state, now_ms());
+        stopped.retain(|id, _| answers.iter().flatten().all(|answer| answer.id != *id));
+        stopped
     }
 
     /// For a node with a new disk: why it is not proved that all messages have their copies again. The state does not

@@ -1,6 +1,7 @@
 //! Second copies of messages, for administrators: which messages have one copy and why, what waits for a lost node,
 //! takeovers, and the queue of a drained node that moves to another one.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -172,10 +173,16 @@ fn copies_to_move(
     members.iter().zip(answers).filter(moves).map(|(primary, _)| primary.name.clone()).collect()
 }
 
-/// The takeovers that are not finished, except those of a node that had no messages left when it fell silent.
-pub(crate) fn takeovers(state: &ClusterState, members: &[v1::Member]) -> Vec<v1::Takeover> {
+/// The takeovers that are not finished, except those of a node that had no messages of its own left when it fell silent,
+/// or has `stopped` with all copies made.
+pub(crate) fn takeovers(
+    state: &ClusterState,
+    members: &[v1::Member],
+    stopped: &BTreeMap<u64, i64>,
+) -> Vec<v1::Takeover> {
     let is_silent = |id: &u64| members.iter().any(|member| member.id == *id && !member.reachable);
-    let is_empty = |id: &u64| is_silent(id) && has_handed_over(state, &state.node_name(*id));
+    let is_empty =
+        |id: &u64| stopped.contains_key(id) || is_silent(id) && has_handed_over(state, &state.node_name(*id));
     let out = state.takeovers().filter(|(primary, _)| !is_empty(primary)).map(|(primary, takeover)| {
         let others = || takeover.other_holders.iter().copied().filter(|holder| *holder != takeover.successor);
         let needed = std::iter::once(takeover.successor).chain(others());

@@ -1,9 +1,11 @@
 //! Mail risks of single machines: disks, clones, messages in quarantine, and nodes that take no clients.
 
 use posthouse_policy::advice::{Warning, WarningKind, command};
+use posthouse_policy::state::Member;
 use posthouse_proto::v1;
+use posthouse_runtime::clock::rfc3339;
 
-use super::risks::{Survey, count, mail_risk};
+use super::risks::{Survey, count, mail_risk, start_node};
 
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
     let mut risks: Vec<Warning> = no_node(survey).into_iter().collect();
@@ -54,6 +56,14 @@ fn disk(name: &str, answer: &v1::MemberStatusReply) -> Option<Warning> {
         .remedy(format!("when the disk works again, on {name}"), command!("sudo systemctl restart posthouse-node"))
         .step("if it is lost, stop the node, and follow \"Replace a node\" in the manual");
     Some(risk)
+}
+
+/// A warning, not a risk: the node has said that other nodes have all its messages.
+pub(crate) fn stopped(Member { name, rpc_address, .. }: &Member, at_ms: i64) -> Warning {
+    Warning::new(WarningKind::NodeStopped, format!("{name} does not answer at {rpc_address}"))
+        .because(format!("it was stopped at {}, and other nodes have all its messages", rfc3339(at_ms)))
+        .about("node", name)
+        .remedy(format!("on {name}"), start_node())
 }
 
 /// A warning, not a risk: the node works again.

@@ -1,5 +1,7 @@
 //! Makes the evidence of `posthouse_policy::shadow::Inquiry` from the answers of the members, and words its obstacles.
 
+use std::collections::BTreeMap;
+
 use posthouse_policy::advice::{Warning, WarningKind, command};
 use posthouse_policy::shadow::{Evidence, Inquiry, Obstacle, assignment_digest, has_lost_disk};
 use posthouse_policy::state::ClusterState;
@@ -39,10 +41,11 @@ impl<'a> Findings<'a> {
     }
 
     /// The obstacles for which `status` has no other mail risk. An unhealthy cluster has better explanations than that
-    /// something is not proved.
-    pub(crate) fn risks(&self, is_healthy: bool) -> Vec<Warning> {
+    /// something is not proved. `stopped` are the members that have stopped with all copies made.
+    pub(crate) fn risks(&self, is_healthy: bool, stopped: &BTreeMap<u64, i64>) -> Vec<Warning> {
         let is_shown = |obstacle: &Obstacle| match obstacle {
-            Obstacle::Takeover(_) | Obstacle::Incomplete(_) => true,
+            Obstacle::Takeover(primary) => !self.inquiry.only_awaits(*primary, |id| stopped.contains_key(&id)),
+            Obstacle::Incomplete(_) => true,
             Obstacle::Unproved(_) => is_healthy && self.inquiry.has_records(),
             Obstacle::Regrouping => is_healthy,
             _ => false,

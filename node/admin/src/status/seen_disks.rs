@@ -1,10 +1,12 @@
 //! What each disk of the cluster had when its member last answered. When the disk is gone, that is all that is known of
 //! its messages. Counts never enter the Raft log, so each node keeps a file, and members tell each other of gone disks.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use posthouse_policy::state::{ClusterState, Disk};
+use posthouse_policy::state::{ClusterState, Disk, MemberState};
 use posthouse_proto::v1;
 use posthouse_runtime::durable_file::{self, Access};
 use posthouse_runtime::shutdown::run_blocking;
@@ -14,6 +16,9 @@ use serde::{Deserialize, Serialize};
 const DISKS_MAX: usize = 96;
 /// How long a gone disk without a loss is remembered: a member that was away may have an older answer of it.
 const REMEMBERED_MS: i64 = 7 * 24 * 3600 * 1000;
+/// For so long the word of an active node counts that it has stopped with all copies made. After that it may have started
+/// again without contact to the others, and accepted mail.
+pub(crate) const STOP_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// The disks that this node knows of.
 #[derive(Debug, Default)]
@@ -36,6 +41,9 @@ pub(crate) struct Seen {
     pub(crate) single: u64,
     /// Its member has answered with another spool since.
     is_replaced: bool,
+    /// Its member was stopping, and other disks had all its messages.
+    #[serde(default)]
+    has_stopped_whole: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -54,6 +62,7 @@ pub(crate) fn told(node: u64, name: &str, evidence: &v1::CopyEvidence, at_ms: i6
         at_ms,
         messages: *messages,
         single: *single,
+        has_stopped_whole: false,
     }
 }
 
@@ -65,7 +74,9 @@ impl SeenDisks {
         for gone in gone_disks.iter().take(DISKS_MAX) {
             registry.merge(Seen::of(gone.clone(), true));
         }
-        let own = Seen::of(told(answer.id, &answer.name, evidence, answer.clock_ms), false);
+        let has_stopped_whole = answer.mail.as_ref().is_some_and(|mail| mail.has_stopped_whole);
+        let own = v1::SeenDisk { has_stopped_whole, ..told(answer.id, &answer.name, evidence, answer.clock_ms) };
+        let own = Seen::of(own, false);
         for known in registry.disks.iter_mut().filter(|known| known.disk.node_id == answer.id) {
             known.is_replaced = !known.disk.is(&own.disk);
             // Its clock may have been set back.
@@ -83,6 +94,19 @@ impl SeenDisks {
     /// The disks that the cluster no longer has.
     pub(crate) fn gone(&self, state: &ClusterState) -> Vec<Seen> {
         self.lock().disks.iter().filter(|seen| seen.is_gone(state)).cloned().collect()
+    }
+
+    /// The members whose last word was that they have stopped with all copies made, and when. A drained node accepts no
+    /// mail, so its word does not age.
+    pub(crate) fn stopped(&self, state: &ClusterState, now_ms: i64) -> BTreeMap<u64, i64> {
+        let is_valid = |seen: &&Seen| {
+            let member = state.members.get(&seen.disk.node_id);
+            let is_drained = member.is_some_and(|found| found.value.state == MemberState::Draining);
+            is_drained || Duration::from_millis(now_ms.abs_diff(seen.at_ms)) < STOP_MAX
+        };
+        let registry = self.lock();
+        let stopped = registry.disks.iter().filter(|seen| seen.has_stopped_whole && !seen.is_gone(state));
+        stopped.filter(is_valid).map(|seen| (seen.disk.node_id, seen.at_ms)).collect()
     }
 
     /// Reads the file, unless it is of another cluster. Without the file, counts are not known.
@@ -124,7 +148,8 @@ impl Registry {
         match self.disks.iter_mut().find(|known| known.disk.is(&seen.disk)) {
             Some(known) if known.at_ms > seen.at_ms => {}
             Some(known) => {
-                self.is_unsaved |= (known.messages, known.single) != (seen.messages, seen.single);
+                self.is_unsaved |= (known.messages, known.single, known.has_stopped_whole)
+                    != (seen.messages, seen.single, seen.has_stopped_whole);
                 *known = Seen { is_replaced: known.is_replaced, ..seen };
             }
             None => {
@@ -139,13 +164,13 @@ impl Registry {
 
 impl Seen {
     fn of(told: v1::SeenDisk, is_replaced: bool) -> Self {
-        let v1::SeenDisk { node, name, spool_id, at_ms, messages, single } = told;
-        Self { disk: Disk { node_id: node, name, spool_id }, at_ms, messages, single, is_replaced }
+        let v1::SeenDisk { node, name, spool_id, at_ms, messages, single, has_stopped_whole } = told;
+        Self { disk: Disk { node_id: node, name, spool_id }, at_ms, messages, single, is_replaced, has_stopped_whole }
     }
 
     pub(crate) fn out(self) -> v1::SeenDisk {
-        let Self { disk: Disk { node_id, name, spool_id }, at_ms, messages, single, .. } = self;
-        v1::SeenDisk { node: node_id, name, spool_id, at_ms, messages, single }
+        let Self { disk: Disk { node_id, name, spool_id }, at_ms, messages, single, has_stopped_whole, .. } = self;
+        v1::SeenDisk { node: node_id, name, spool_id, at_ms, messages, single, has_stopped_whole }
     }
 
     fn is_gone(&self, state: &ClusterState) -> bool {
@@ -185,6 +210,17 @@ mod tests {
         // The old spool is back, and its clock is behind.
         first.note(&answer(1, "old", 2, 50, vec![]));
         assert_eq!(gone(&first), [("new".to_owned(), 0)]);
+    }
+
+    #[test]
+    fn a_clean_stop_counts_until_the_next_word_or_half_an_hour() {
+        let (disks, state) = (SeenDisks::default(), ClusterState::default());
+        let mail = Some(v1::MailFacts { has_stopped_whole: true, ..Default::default() });
+        disks.note(&v1::MemberStatusReply { mail, ..answer(1, "a", 0, 100, vec![]) });
+        assert_eq!(disks.stopped(&state, 90_000), BTreeMap::from([(1, 100)]));
+        assert!(disks.stopped(&state, 31 * 60_000).is_empty());
+        disks.note(&answer(1, "a", 0, 200, vec![]));
+        assert!(disks.stopped(&state, 90_000).is_empty());
     }
 
     #[tokio::test]

@@ -60,7 +60,8 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     let survey = Survey { state: &view.state, status: &status, answers: &answers };
     // The newest state, so that an answer under older assignments does not count.
     let newest = context.view();
-    let mut of_copies = Findings::new(context, &newest.state, &answers).risks(status.healthy);
+    let stopped = context.stopped_members(&newest.state, &answers);
+    let mut of_copies = Findings::new(context, &newest.state, &answers).risks(status.healthy, &stopped);
     of_copies.extend(losses::risks(context, &newest.state, &answers));
 
     let verdict = judge(&survey, risks::of_known_causes(&survey, of_copies), now_ms());

@@ -116,6 +116,7 @@ kinds! {
     Node = Warning "node" "";
     NoNodeReady = Warning "node" "none_ready";
     NodeNotReady = Warning "node" "not_ready";
+    NodeStopped = Warning "node" "stopped";
     NodeDrained = Warning "node" "drained";
     FrontNotReady = Warning "front" "not_ready";
     FrontDrained = Warning "front" "drained";

@@ -220,6 +220,18 @@ impl Inquiry<'_> {
         present.map(|of| (of, self.state.epoch_of(of))).chain(open.map(|(of, one)| (of, one.epoch))).collect()
     }
 
+    /// Whether the takeovers of a primary have queued all copies, and stay open only for silent nodes that `is_excused`.
+    #[must_use]
+    pub fn only_awaits(&self, primary: u64, is_excused: impl Fn(u64) -> bool) -> bool {
+        let participants = self.participants(primary);
+        let is_done = |id: &u64| self.answers.get(id).map_or_else(|| is_excused(*id), |answer| !answer.is_adopting);
+        let mut successors = self.state.takeovers().filter(|(of, _)| *of == primary).map(|(_, one)| one.successor);
+        !self.awaits_takeover(primary)
+            && successors.all(|id| self.answers.contains_key(&id))
+            && participants.iter().any(|id| !self.answers.contains_key(id))
+            && participants.iter().all(is_done)
+    }
+
     /// Whether copies cannot be made until a disk has room.
     #[must_use]
     pub fn lacks_room(&self) -> bool {

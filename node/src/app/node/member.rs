@@ -339,6 +339,7 @@ impl Node {
             console_url: self.config.console_url(),
             silent: Default::default(),
             seen_disks: Default::default(),
+            has_stopped_whole: Default::default(),
             alert_results: facts.alerts.clone(),
             test_messages: Default::default(),
             own_uid: self.own_uid,

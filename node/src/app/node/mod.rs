@@ -303,13 +303,19 @@ impl Node {
         let (deadline, mut only_here) = (Instant::now() + timeout, 0);
         tracing::info!(cluster = %running.cluster, "draining");
         tokio::time::sleep(FRONTS_NOTICE).await;
-        if !running.inbound.drain(timeout).await {
+        let has_no_sessions = running.inbound.drain(timeout).await;
+        if !has_no_sessions {
             tracing::warn!("sessions were still open at the end of node.drain_timeout");
         }
         if let Some(context) = self.slot.get() {
             context.queue.stop_new_attempts(timeout).await;
             if is_signalled && !self.is_leaving.load(Ordering::Relaxed) {
                 only_here = context.complete_copies(deadline).await;
+                if has_no_sessions && only_here + context.queue.quarantined() == 0 {
+                    context.has_stopped_whole.store(true, Ordering::Relaxed);
+                    self.publish_readiness();
+                    context.announce_stop().await;
+                }
             }
             context.journal.end().await;
             context.raft.shutdown().await;

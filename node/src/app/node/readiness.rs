@@ -165,6 +165,7 @@ impl Node {
         MailFacts {
             refuses_mail: admission.refusing.is_some() || admission.shortage.is_some() || disk_fault.is_some(),
             is_stopping: self.scope.is_ended(),
+            has_stopped_whole: self.slot.get().is_some_and(|context| context.has_stopped_whole.load(Ordering::Relaxed)),
             sync_ms: u64::try_from(self.disk.sync_time().as_millis()).unwrap_or(u64::MAX),
             disk_fault: disk_fault.or_else(|| self.raft_fault()).unwrap_or_default(),
             refused_fronts: self.running.get().map(|one| one.inbound.fronts_with_other_time()).unwrap_or_default(),
