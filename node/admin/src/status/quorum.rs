@@ -9,12 +9,32 @@ use super::risks::{Survey, count, mail_risk, start_node, wait};
 use super::strangers;
 use crate::context::Context;
 
+/// Voters that answer have a leader again within this time.
+const ELECTION_MS_MAX: u64 = 10_000;
+/// A node that starts beside a quorum is in contact with the leader within this time.
+const FINDS_LEADER_SECS: u64 = 15;
+
 pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
+    let answers: Vec<_> = survey.answered().map(|(_, answer)| answer).collect();
+    if survey.has_quorum() && is_electing(&answers) {
+        // Beside an absent node `status --strict` says no anyway. Otherwise it must not say that all copies are proved.
+        let risk = mail_risk(WarningKind::Unproved, "the voters are not settled", "they are electing a leader");
+        return Vec::from_iter(survey.status.healthy.then_some(risk));
+    }
+
     let silent = survey.absent_voters().map(|member| member.name.as_str()).collect::<Vec<_>>().join(" and ");
     let mut risks = Vec::new();
     for (member, answer) in survey.answered().filter(|(member, _)| !survey.has_disk_fault(member)) {
         let messages = answer.copies.as_ref().map_or(0, |copies| copies.awaiting_quorum);
         if messages == 0 {
+            continue;
+        }
+        // Older versions may not tell for how long they run.
+        let has_started = |mail: &v1::MailFacts| mail.flow.is_some() && mail.listens_secs < FINDS_LEADER_SECS;
+        if survey.has_quorum() && answer.mail.as_ref().is_some_and(has_started) {
+            let summary = format!("{} has just started", member.name);
+            let cause = "it does not know yet whether another node has taken its messages over";
+            risks.push(mail_risk(WarningKind::Unproved, summary, cause).about("node", &member.name));
             continue;
         }
         let risk = waiting(&member.name, messages);
@@ -35,12 +55,16 @@ pub(super) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
     if !survey.has_quorum() {
         let cause = format!("{alive} of {voters} voters answer, {quorum} are needed; {mail}");
         risks.push(with_recovery(mail_risk(kind, "no quorum", cause).remedy(format!("on {silent}"), start_node())));
-    } else if !has_leader(&survey.answered().map(|(_, answer)| answer).collect::<Vec<_>>()) {
+    } else if !has_leader(&answers) {
         let cause = format!("{alive} of {voters} voters answer, but no leader reaches {quorum} of them; {mail}");
         let risk = mail_risk(kind, "no quorum", cause);
         risks.push(risk.remedy("look for a disk that hangs or a link that is cut", command!("posthousectl node list")));
     }
     risks
+}
+
+fn is_electing(answers: &[&v1::MemberStatusReply]) -> bool {
+    !has_leader(answers) && answers.iter().any(|answer| answer.confirmed_ms_ago.is_some_and(|ms| ms < ELECTION_MS_MAX))
 }
 
 /// Whether some member has a leader that does not itself say that it has lost its quorum. A voter whose disk hangs still
@@ -106,6 +130,19 @@ pub(super) fn recover() -> CommandLine {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_election_is_not_a_lost_quorum() {
+        let kinds = |confirmed_ms_ago| {
+            let members = vec![v1::Member { voter: true, reachable: true, ..Default::default() }; 2];
+            let status = v1::ClusterStatusReply { members, voters: 3, quorum: 2, ..Default::default() };
+            let answers = vec![Some(v1::MemberStatusReply { confirmed_ms_ago, ..Default::default() }); 2];
+            let found = risks(&Survey { state: &Default::default(), status: &status, answers: &answers });
+            found.iter().map(|risk| risk.kind).collect::<Vec<_>>()
+        };
+        assert_eq!(kinds(Some(3000)), []);
+        assert_eq!([kinds(Some(ELECTION_MS_MAX)), kinds(None)], [[WarningKind::NoQuorum]; 2]);
+    }
 
     #[test]
     fn a_leader_counts_unless_it_says_that_it_has_no_quorum() {

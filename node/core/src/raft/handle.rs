@@ -539,6 +539,7 @@ impl RaftHandle {
             clone: self.inner.clones.seen(),
             round_trips: self.inner.peers.round_trips().shortest(Instant::now()),
             has_short_times: self.inner.times.are_short(),
+            confirmed_ms_ago: u64::try_from(self.state_age().confirmed_ago.as_millis()).ok(),
             clock_ms: posthouse_runtime::clock::now_ms(),
         }
     }
