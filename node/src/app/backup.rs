@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use posthouse_admin::{Backup, Context};
+use posthouse_admin::{Backup, Context, Jobs};
 use posthouse_core::config::BackupSection;
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::durable_file::{self, Access};
@@ -13,22 +13,27 @@ use posthouse_runtime::shutdown::run_blocking;
 
 const INTERVAL_MS: i64 = 24 * 3_600_000;
 /// How often the time is checked, and a failed backup is tried again.
-const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// A starting node first finds its cluster.
 const FIRST_CHECK: Duration = Duration::from_secs(30);
 const KEPT: usize = 7;
 const ENDING: &str = ".backup";
 
 /// Runs until the scope ends.
-pub(super) async fn daily(context: Arc<Context>, section: BackupSection) {
+pub(super) async fn daily(context: Arc<Context>, section: BackupSection, jobs: Jobs) {
     let (Some(directory), Some(passphrase_file)) = (section.directory, section.passphrase_file) else { return };
     tokio::time::sleep(FIRST_CHECK).await;
+    let mut has_failed = false;
     loop {
-        if now_ms() - context.last_backup.at_ms() >= INTERVAL_MS {
-            match back_up(&context, &directory, &passphrase_file).await {
+        // A backup by hand must not hide for a day that this job fails.
+        if has_failed || now_ms() - context.last_backup.at_ms() >= INTERVAL_MS {
+            let result = jobs.run("daily backup", back_up(&context, &directory, &passphrase_file)).await;
+            match &result {
                 Ok(path) => tracing::info!(path = %path.display(), "configuration backed up"),
+                Err(_) if has_failed => {}
                 Err(error) => tracing::error!(%error, "the configuration could not be backed up; this is tried again"),
             }
+            has_failed = result.is_err();
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }

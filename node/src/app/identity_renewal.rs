@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use posthouse_admin::Context;
+use posthouse_admin::{Context, Jobs};
 use posthouse_core::pki::{Authority, Identity, is_renewal_due};
 use posthouse_core::tls::{self, Dialer};
 use posthouse_front::FrontHandle;
@@ -35,12 +35,13 @@ pub(super) async fn renew_node(
     mut identity: Identity,
     server: watch::Sender<Arc<ServerConfig>>,
     dir: PathBuf,
+    jobs: Jobs,
 ) {
     let mut views = context.raft.view();
     loop {
         let facts = views.borrow_and_update().state.facts.clone();
         if let Some(facts) = facts.filter(|facts| is_due(&identity, &facts.ca_pem, now_ms())) {
-            match renew(&context, &identity, &facts, &server, &dir).await {
+            match jobs.run("renewal of the identity", renew(&context, &identity, &facts, &server, &dir)).await {
                 Ok(renewed) => {
                     tracing::info!("this node's certificate is renewed");
                     identity = renewed;

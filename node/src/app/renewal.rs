@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use posthouse_admin::Jobs;
 use posthouse_core::pki::{Authority, DataKey, KeyType, PkiError, certificate_details, is_issued_by};
 use posthouse_core::raft::{ProposeError, RaftHandle};
 use posthouse_core::tls::issue_certificate;
@@ -12,6 +13,7 @@ use posthouse_policy::state::{Certificate, Change, ClusterState, Command, Outcom
 use posthouse_runtime::clock::now_ms;
 use posthouse_runtime::shutdown::run_blocking;
 use time::OffsetDateTime;
+use tokio::time::Instant;
 
 /// Time left when a certificate is renewed. `status` warns at 30 days, which is then the sign of a failure.
 const RENEW_BEFORE_MS: i64 = 60 * 24 * 3600 * 1000;
@@ -19,6 +21,7 @@ const RENEW_BEFORE_MS: i64 = 60 * 24 * 3600 * 1000;
 const INTERVAL: Duration = Duration::from_secs(60);
 /// Pause after a failure, so that a change that is refused is not proposed again and again.
 const FAILURE_PAUSE: Duration = Duration::from_secs(24 * 3600);
+const JOB: &str = "renewal of certificates";
 
 /// Why a certificate was not renewed.
 #[derive(Debug, thiserror::Error)]
@@ -32,33 +35,50 @@ enum RenewalError {
 }
 
 /// Renews certificates while this node leads.
-pub(super) async fn renew_certificates(raft: RaftHandle, data_key: DataKey) {
-    let mut pause = INTERVAL;
+pub(super) async fn renew_certificates(raft: RaftHandle, data_key: DataKey, jobs: Jobs) {
+    let mut failed_at: Option<Instant> = None;
     loop {
-        tokio::time::sleep(pause).await;
-        pause = INTERVAL;
+        tokio::time::sleep(INTERVAL).await;
         let status = raft.status();
-        // A new leader may not have applied the last changes yet.
-        if !status.is_leader() || status.last_applied < status.last_log {
+        let state = raft.view().borrow().state.clone();
+        let due = if status.is_leader() { due(&state, now_ms()) } else { Vec::new() };
+        if due.is_empty() {
+            jobs.forget(JOB);
+            failed_at = None;
             continue;
         }
-        let state = raft.view().borrow().state.clone();
-        for certificate in due(&state, now_ms()) {
-            let name = &certificate.name;
-            match renew(&raft, &data_key, &state, &certificate).await {
-                Ok(()) => tracing::info!(certificate = %name, "certificate renewed"),
-                Err(error) => {
-                    tracing::error!(
-                        certificate = %name,
-                        %error,
-                        next_step = %command!("posthousectl tls issue", name),
-                        "a certificate could not be renewed"
-                    );
-                    pause = FAILURE_PAUSE;
-                }
+        // A new leader may not have applied the last changes yet.
+        if status.last_applied < status.last_log || failed_at.is_some_and(|at| at.elapsed() < FAILURE_PAUSE) {
+            continue;
+        }
+        failed_at = jobs.run(JOB, renew_all(&raft, &data_key, &state, &due)).await.err().map(|_| Instant::now());
+    }
+}
+
+/// Returns the last error.
+async fn renew_all(
+    raft: &RaftHandle,
+    data_key: &DataKey,
+    state: &ClusterState,
+    due: &[Arc<Certificate>],
+) -> Result<(), String> {
+    let mut result = Ok(());
+    for certificate in due {
+        let name = &certificate.name;
+        match renew(raft, data_key, state, certificate).await {
+            Ok(()) => tracing::info!(certificate = %name, "certificate renewed"),
+            Err(error) => {
+                tracing::error!(
+                    certificate = %name,
+                    %error,
+                    next_step = %command!("posthousectl tls issue", name),
+                    "a certificate could not be renewed"
+                );
+                result = Err(format!("{name}: {error}"));
             }
         }
     }
+    result
 }
 
 /// The certificates to renew: the cluster's CA signed them, and they end soon. One that ends together with the CA

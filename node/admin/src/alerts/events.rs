@@ -65,7 +65,7 @@ impl Event {
         let sent_after = match warning.kind {
             WarningKind::NodeDrained | WarningKind::FrontDrained => return None,
             WarningKind::NodeStopped => STOP_MAX,
-            WarningKind::Quota | WarningKind::NoFrontReports => Duration::ZERO,
+            WarningKind::Quota | WarningKind::NoFrontReports | WarningKind::JobFails => Duration::ZERO,
             _ => ALERT_AFTER.saturating_sub(Duration::from_secs(warning.lasted_secs)),
         };
         let fix = match warning.kind.severity().is_mail_risk() {

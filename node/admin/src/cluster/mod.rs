@@ -32,7 +32,7 @@ use super::context::Context;
 use super::problem::{internal, reject};
 use super::status::strangers::{self, Stranger};
 use super::status::warnings::add_to;
-use super::status::{copies, divergence, expiry, latency, machines, seen_disks};
+use super::status::{copies, divergence, expiry, jobs, latency, machines, seen_disks};
 use super::write::{Actor, write};
 
 /// Time limit for a member's answer in `cluster status`.
@@ -161,6 +161,7 @@ pub(super) async fn survey(
         }
         warnings.extend(answered.mail.as_ref().and_then(|mail| machines::repaired_spool(&member.name, mail)));
         warnings.extend(answered.mail.iter().flat_map(|mail| machines::records(&member.name, mail)));
+        warnings.extend(answered.mail.iter().flat_map(|mail| jobs::warnings(&member.name, mail)));
         warnings.extend(latency::warnings(&view.state, &answered));
         if member.role == MemberRole::Voter && !voter {
             warnings.push(warning(format!("{} does not vote yet: it copies the configuration", member.name)));

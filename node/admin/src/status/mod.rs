@@ -8,6 +8,7 @@ pub(super) mod divergence;
 pub(super) mod expiry;
 pub(super) mod failures;
 pub(super) mod fronts;
+pub(super) mod jobs;
 mod large_clients;
 pub(super) mod latency;
 pub(super) mod losses;

@@ -138,6 +138,7 @@ kinds! {
     CertificateLacksAddress = Warning "certificate" "lacks_address";
     CaRotation = Warning "certificate" "ca_rotation";
     Backup = Warning "backup" "";
+    JobFails = Warning "job" "";
     UnencryptedLogins = Warning "connector" "unencrypted_logins";
     OwnAddressRelays = Warning "connector" "own_address";
     SharedAddress = Warning "shared_address" "";

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use posthouse_admin::AlertResults;
-use posthouse_admin::{CopyReport, FrontReports, LastBackup, PushedReadiness};
+use posthouse_admin::{CopyReport, FrontReports, Jobs, LastBackup, PushedReadiness};
 use posthouse_core::directory::ServerHealth;
 use posthouse_core::inbound::Intake;
 use posthouse_core::pickup::PickupReport;
@@ -32,6 +32,7 @@ pub(super) struct FactSources {
     pub(super) evidence: OnceLock<EvidenceReader>,
     pub(super) pickup: PickupReport,
     pub(super) intake: Intake,
+    pub(super) jobs: Jobs,
     pub(super) directories: ServerHealth,
     pub(super) alerts: AlertResults,
     pub(super) records: Arc<Mutex<JournalTrouble>>,
@@ -60,6 +61,7 @@ impl FactSources {
             evidence: OnceLock::new(),
             pickup: PickupReport::default(),
             intake: Intake::default(),
+            jobs: Jobs::default(),
             directories: ServerHealth::default(),
             alerts: AlertResults::default(),
             records: Arc::default(),
@@ -101,6 +103,7 @@ impl FactSources {
         let mut mail = MailFacts { pickup: self.pickup.folders(), ..self.mail.borrow().clone() };
         mail.directories = self.directories.troubles();
         mail.alerts = self.alerts.all();
+        mail.jobs = self.jobs.failing();
         self.intake.tell(&mut mail);
         let records = self.records.lock().unwrap_or_else(PoisonError::into_inner).clone();
         (mail.records_error, mail.records_set_aside) = (records.error, records.set_aside);

@@ -351,7 +351,7 @@ impl Node {
         scope.spawn_until_ended(posthouse_admin::watch_copies(Arc::clone(&context), facts.copies.clone()));
         scope.spawn_until_ended(posthouse_admin::watch_losses(Arc::clone(&context), identity.cluster_id.clone()));
         scope.spawn_until_ended(posthouse_admin::note_handed_over(Arc::clone(&context)));
-        scope.spawn_until_ended(backup::daily(Arc::clone(&context), self.config.backup.clone()));
+        scope.spawn_until_ended(backup::daily(Arc::clone(&context), self.config.backup.clone(), facts.jobs.clone()));
         Ok((context, protocol_log))
     }
 
@@ -363,7 +363,7 @@ impl Node {
         delivery: &Delivery,
         rpc: TcpListener,
     ) -> Result<(), AppError> {
-        let (Starting { identity, dir, data_key, scope, .. }, raft) = (starting, &context.raft);
+        let (Starting { identity, dir, data_key, facts, scope, .. }, raft) = (starting, &context.raft);
         posthouse_core::counts::start(&delivery.counts, raft.view(), context.dialer.clone(), identity.node_id, scope);
         let router = Server::builder()
             .max_frame_size(HTTP2_FRAME_BYTES)
@@ -381,10 +381,16 @@ impl Node {
             )));
         let router = AdminService::new(Arc::clone(&self.slot)).add_to(router);
         let (renewed, server) = watch::channel(tls::member_server_config(identity)?);
-        scope.spawn_until_ended(renew_node(Arc::clone(context), identity.clone(), renewed, dir.clone()));
+        scope.spawn_until_ended(renew_node(
+            Arc::clone(context),
+            identity.clone(),
+            renewed,
+            dir.clone(),
+            facts.jobs.clone(),
+        ));
         let (cluster_id, identities) = (identity.cluster_id.clone(), Arc::clone(&context.identities));
         serve_tls(rpc, server, cluster_id, identities, router, self.has_many_clients(), scope);
-        scope.spawn_until_ended(renewal::renew_certificates(raft.clone(), data_key.clone()));
+        scope.spawn_until_ended(renewal::renew_certificates(raft.clone(), data_key.clone(), facts.jobs.clone()));
         Ok(())
     }
 

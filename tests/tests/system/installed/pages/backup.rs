@@ -9,7 +9,10 @@ const PASSPHRASE: &str = "seven words that only the admins know";
 pub(super) fn backups_restore_objects(site: &Site) {
     let page = Page::read("backup.md");
     let n1 = site.machine("n1");
+    n1.run("sudo install -d -o root -m 755 /var/backups/posthouse");
     n1.run(page.block("[backup]"));
+    n1.until("posthousectl status | grep -i 'backup.*permission denied'");
+    n1.run("sudo chown posthouse /var/backups/posthouse; sudo systemctl restart posthouse-node");
     n1.until("sudo sh -c 'ls /var/backups/posthouse/*.backup'");
     n1.run(
         "sudo sh -c 'posthousectl backup verify /var/backups/posthouse/* --passphrase-file /etc/posthouse/backup-*'",
