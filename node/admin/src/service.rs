@@ -412,13 +412,13 @@ impl Admin for AdminService {
         }
         let (request, view) = (request.into_inner(), context.view());
         let audit = request.connect.then(|| Audit::action(&context, &actor, evidence::ROUTE_TEST, &request));
-        let tested = super::config::route::test(&context, request).await;
+        let tested = Box::pin(super::setup::route_test::test(&context, request)).await;
         let Some(mut audit) = audit else { return tested.map(Response::new) };
         if let Some(found) = tested.as_ref().ok().and_then(|reply| view.state.routes.get(&reply.route)) {
             audit.note("name", &found.value.name);
             audit.note(evidence::SETTINGS, &evidence::of_route(&context, &found.value));
         }
-        audit.end_test(tested, |reply| reply.deliverable.then_some(1)).await
+        audit.end_test(tested, |reply| reply.deliverable.then_some(reply.results.len())).await
     }
 
     async fn list_learned_refusals(

@@ -74,8 +74,8 @@ struct RouteFlags {
     // clap's own parser of paths refuses an empty one.
     #[arg(value_parser = OsStringValueParser::new().map(PathBuf::from))]
     tls_ca_file: Option<PathBuf>,
-    /// Connect from every node, and save nothing; with --mx, to the mail servers of DOMAIN
-    #[arg(long, value_name = "DOMAIN", num_args = 0..=1, require_equals = true, default_missing_value = "")]
+    /// Connect from every node, try the recipient ADDRESS, and save nothing; with --mx, a domain is enough
+    #[arg(long, value_name = "ADDRESS", num_args = 0..=1, require_equals = true, default_missing_value = "")]
     #[arg(conflicts_with = "dry_run")]
     test: Option<String>,
 }

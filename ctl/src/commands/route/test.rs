@@ -28,7 +28,7 @@ pub(crate) struct TestArgs {
     /// Receive connector that would accept the message
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     connector: String,
-    /// Also connect to the first next hop, with TLS and login
+    /// Also connect from every node, and try TLS, login, sender and recipient
     #[arg(long)]
     connect: bool,
 }
@@ -41,6 +41,7 @@ pub(super) async fn test(console: &Console, client: &mut Client, args: TestArgs)
         sender: args.sender,
         connector: args.connector,
         connect: args.connect,
+        this_node_only: false,
         timeout_ms: u64::try_from(patience.as_millis()).unwrap_or(u64::MAX),
     };
     let reply = client.read(async |mut admin| admin.test_route(request.clone()).await).await?;
@@ -60,7 +61,13 @@ fn describe(page: &mut Page, reply: &TestRouteReply, connect: bool) {
         (false, false) => page.paint(Tone::Warning, "WAITS"),
         (false, true) => page.paint(Tone::Bad, "FAILS"),
     }
-    page.line(&format!("  {}\n\nchecked by {}; nothing was sent", reply.verdict, reply.node));
+    let nodes: Vec<&str> = reply.results.iter().map(|result| result.node.as_str()).collect();
+    let nodes = if nodes.is_empty() { reply.node.clone() } else { nodes.join(", ") };
+    page.line(&format!("  {}\n\nchecked by {nodes}; nothing was sent", reply.verdict));
+    if reply.results.iter().any(|result| result.ok != reply.deliverable) {
+        let failed = reply.results.iter().filter(|result| !result.ok);
+        failed.for_each(|result| page.line(&format!("failed on {}: {}", result.node, result.detail)));
+    }
     if !reply.connected.is_empty() {
         page.line(&format!("connected to {}", reply.connected));
     }

@@ -1,30 +1,22 @@
-//! Routes (send connectors) in the Admin API: create, change, and test where a message would go without sending it.
+//! Routes (send connectors) in the Admin API: create and change them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use posthouse_client::advice::warning_out;
-use posthouse_core::queue::RouteTest;
 use posthouse_policy::advice::{Warning, command};
-use posthouse_policy::route::{MessageFacts, SendConnector, SendTls, SmartHost};
+use posthouse_policy::route::{SendConnector, SendTls, SmartHost};
 use posthouse_policy::setting::Record;
-use posthouse_policy::state::{Change, ClusterState, Versioned};
+use posthouse_policy::state::{Change, StateView, Versioned};
 use posthouse_proto::v1;
-use posthouse_smtp::mail::{Domain, Mailbox, ReversePath};
 use tonic::Status;
 
 use super::route_login::{Secrets, login};
 use crate::context::Context;
 use crate::convert::{bad, merge_settings};
-use crate::problem::{internal, reject};
-use crate::status::sending::dane_is_off;
 use crate::write::{Actor, merged_write};
 
 pub(super) const ROUTE: &str = "PH-ROUTE-003";
 /// Ports on which servers greet before TLS.
 const STARTTLS_PORTS: [u16; 3] = [25, 587, 2587];
-/// The longest test of a route. A next hop has five minutes for its greeting.
-const TEST_PATIENCE_MAX: Duration = Duration::from_secs(600);
 
 /// Creates a route, or changes the fields that the request names.
 pub(crate) async fn put(
@@ -70,8 +62,8 @@ pub(crate) async fn put(
             }
         }
         let revision = found.filter(|_| !create).map(|found| found.revision);
-        let warnings =
-            warnings(&route, view.state.level()).into_iter().chain(guessed.clone()).chain(left_out).collect();
+        let more = [guessed.clone(), left_out, unknown_certificate(&route, &view)].into_iter().flatten();
+        let warnings = warnings(&route, view.state.level()).into_iter().chain(more).collect();
         (Change::PutRoute { create, route: Box::new(route) }, revision, warnings)
     })
 }
@@ -148,6 +140,16 @@ fn warnings(route: &SendConnector, level: u32) -> Vec<Warning> {
     warnings
 }
 
+/// A connector of Microsoft 365 identifies its client by a certificate of a public CA.
+fn unknown_certificate(route: &SendConnector, view: &StateView) -> Option<Warning> {
+    let is_microsoft = route.smart_hosts.iter().any(|host| host.host.ends_with(".mail.protection.outlook.com"));
+    let name = route.tls_certificate_name.as_ref().filter(|_| is_microsoft)?;
+    super::tls::list(view).certificates.iter().find(|one| one.name == *name && one.own_ca)?;
+    let warning = Warning::remark(format!("Microsoft 365 does not recognise the certificate {name}"))
+        .because("the cluster's own CA has signed it");
+    Some(warning.remedy("with one of a public CA", command!("posthousectl tls import", name, "--cert FILE --key FILE")))
+}
+
 /// A route without its password.
 pub(crate) fn route_out(found: &Versioned<Arc<SendConnector>>) -> v1::Route {
     let route = &found.value;
@@ -161,101 +163,4 @@ pub(crate) fn destination(route: &SendConnector) -> String {
         return "MX".to_owned();
     }
     route.smart_hosts.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-}
-
-/// Finds the route and next hops that a message would take.
-pub(crate) async fn test(context: &Context, request: v1::TestRouteRequest) -> Result<v1::TestRouteReply, Status> {
-    let wrong = |text: &str, error: String| reject("PH-ROUTE-005", format!("\"{text}\" is not a mail address"), error);
-    let bare = |text: &str| text.trim().trim_start_matches('<').trim_end_matches('>').to_owned();
-    let recipient =
-        Mailbox::parse(&bare(&request.recipient)).map_err(|error| wrong(&request.recipient, error.to_string()))?;
-    let sender = match bare(&request.sender).as_str() {
-        "" => ReversePath::Null,
-        text => ReversePath::Mailbox(Mailbox::parse(text).map_err(|error| wrong(&request.sender, error.to_string()))?),
-    };
-    let view = context.view();
-    let domain = recipient.domain();
-    let message = MessageFacts { domain, sender: &sender, connector: &request.connector };
-    let mut reply =
-        v1::TestRouteReply { node: context.node_name.clone(), revision: view.revision, ..Default::default() };
-    let Some(route) = view.routes.find(message) else {
-        reply.verdict = format!("no route for {domain}: it would wait (posthousectl route add)");
-        return Ok(reply);
-    };
-    reply.route.clone_from(&route.name);
-    let patience = Some(Duration::from_millis(request.timeout_ms)).filter(|time| !time.is_zero());
-    let patience = patience.map_or(TEST_PATIENCE_MAX, |time| time.min(TEST_PATIENCE_MAX));
-    let tested = try_route(context, Arc::clone(route), domain.clone(), request.connect, patience).await?;
-    reply.deliverable = tested.deliverable;
-    reply.is_returned = tested.is_returned;
-    reply.tls_rule = tested.tls_rule;
-    let outbound = context.queue.outbound();
-    let without_dnssec = outbound.without_dnssec().filter(|_| route.uses_dane(view.state.settings.dane));
-    let dane = without_dnssec.map(|servers| dane_is_off(&context.node_name, &servers));
-    for warning in dane.into_iter().chain(ehlo_warning(&view.state, route, &outbound.fqdn, &tested.verdict)) {
-        reply.warnings.push(warning.to_string());
-        reply.warning_details.push(warning_out(&warning));
-    }
-    reply.verdict = tested.verdict;
-    reply.connected = tested.connected;
-    let mut tls = tested.probe.tls.into_iter();
-    reply.hops = tested
-        .probe
-        .hops
-        .into_iter()
-        .map(|(hop, preference, passed_over)| v1::TestedHop {
-            tls: tls.next().unwrap_or_default(),
-            host: hop.host,
-            address: hop.addr.to_string(),
-            preference: preference.map(u32::from),
-            passed_over,
-            is_connected: tested.connected_to == Some(hop.addr),
-            reply: String::new(),
-        })
-        .collect();
-    reply.unusable = tested
-        .probe
-        .unusable
-        .into_iter()
-        .map(|one| v1::TestedHop { host: one.label, reply: one.reply.to_string(), ..Default::default() })
-        .collect();
-    Ok(reply)
-}
-
-/// Tests a route in its own task, which ends with the caller. The console calls the service on the stack of a page, and
-/// a build without optimisation has no room there for a connection with TLS and a token.
-pub(crate) async fn try_route(
-    context: &Context,
-    route: Arc<SendConnector>,
-    domain: Domain,
-    connect: bool,
-    patience: Duration,
-) -> Result<RouteTest, Status> {
-    let (queue, (mut done, result)) = (context.queue.clone(), tokio::sync::oneshot::channel());
-    context.scope.spawn_until_ended(async move {
-        tokio::select! {
-            tested = Box::pin(queue.test_route(&route, &domain, connect, patience)) => drop(done.send(tested)),
-            () = done.closed() => {}
-        }
-    });
-    result.await.map_err(|_| internal("the test did not end", "the node is stopping"))
-}
-
-/// Google's relay service recognises the customer of a message without a sender, such as a report, by the name in
-/// `EHLO`. To some names, such as `localhost`, it answers 421.
-fn ehlo_warning(state: &ClusterState, route: &SendConnector, own_name: &str, verdict: &str) -> Option<Warning> {
-    if !route.smart_hosts.iter().any(SmartHost::is_google_relay) {
-        return None;
-    }
-    let name = route.fqdn.as_deref().unwrap_or(own_name).to_ascii_lowercase();
-    let mut domains = state.domains.keys().filter(|domain| !domain.ends_with(".local")).peekable();
-    let example = domains.peek().map_or("DOMAIN", |domain| domain.as_str());
-    let is_ours = domains.any(|domain| name == *domain || name.ends_with(&format!(".{domain}")));
-    // A login names the customer, too.
-    let is_doubtful = verdict.contains("(EHLO)") || !(is_ours || route.auth.is_some());
-    is_doubtful.then(|| {
-        Warning::remark(format!("the name in EHLO is {name}"))
-            .because("Google needs one in a domain of your Workspace, or it refuses reports or the connection")
-            .remedy("", command!("posthousectl route set", route.name, "--fqdn", format!("relay.{example}")))
-    })
 }

@@ -98,7 +98,7 @@ pub(crate) async fn send(context: &Context, recipient: &str) -> Result<v1::SendT
 }
 
 /// The sender that the next hop is most likely to accept.
-fn sender(state: &ClusterState, route: &SendConnector, fqdn: &str) -> Option<Mailbox> {
+pub(super) fn sender(state: &ClusterState, route: &SendConnector, fqdn: &str) -> Option<Mailbox> {
     let login = route.auth.as_ref().and_then(|auth| Mailbox::parse(&auth.user).ok());
     let domain = state.domains.keys().next().map_or(fqdn, |name| name.trim_start_matches("*."));
     let named = route.rewrite_from.clone().or(login).or_else(|| state.settings.postmaster.clone());

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use posthouse_core::queue::TestDepth;
 use posthouse_outbound::ConnectStage;
 use posthouse_policy::route::{AddressSpace, OAuthGrant, SendConnector};
 use posthouse_policy::state::{Objects, SecretName};
@@ -14,6 +15,7 @@ use serde_json::json;
 use tonic::{Response, Status};
 
 use super::evidence::{self, ALERT_TEST, DIRECTORY_TEST, ROUTE_TEST, SETTINGS};
+use super::route_test::{self, LOGIN_NOT_REPEATED};
 use crate::config::{directory, route};
 use crate::context::Context;
 use crate::problem::{carried, internal, reject};
@@ -60,9 +62,7 @@ pub(crate) async fn test(
 async fn add_other_nodes(context: &Context, request: v1::TestChangeRequest, reply: &mut v1::TestReply) {
     let (members, request) = (peers::others(context), &v1::TestChangeRequest { this_node_only: true, ..request });
     if !members.is_empty() && reply.results.iter().any(|one| one.failed_at == ConnectStage::Login.as_str()) {
-        return reply
-            .warnings
-            .push("the other nodes did not try the login, because that could lock the account".to_owned());
+        return reply.warnings.push(LOGIN_NOT_REPEATED.to_owned());
     }
     let answers = join_all(members.iter().map(|member| {
         let mut client = AdminClient::new(context.dialer.channel(&member.rpc_address, &member.name));
@@ -89,22 +89,26 @@ async fn test_route(
     domain: &str,
     audit: &mut Audit<'_>,
 ) -> Result<v1::TestReply, Status> {
-    let warnings = route::put(context, actor, v1::PutRouteRequest { options: None, ..put.clone() }).await?.warnings;
+    let mut warnings = route::put(context, actor, v1::PutRouteRequest { options: None, ..put.clone() }).await?.warnings;
     let new = changed(&actor.view(context).state.routes, name)?;
     if new.oauth().is_some_and(|client| client.grant == OAuthGrant::RefreshToken) {
         return Err(untestable("the provider may accept a refresh token only once"));
     }
-    let domain = domain_to_try(&new, domain)?;
+    let recipient = domain.contains('@').then(|| route_test::parse_address(domain)).transpose()?;
+    let (domain, depth) = match recipient {
+        Some(recipient) => (recipient.domain().clone(), route_test::up_to(context, &new, None, recipient)),
+        None => (domain_to_try(&new, domain)?, TestDepth::Connection),
+    };
+    if depth == TestDepth::Connection && !new.mx {
+        warnings.push("relaying was not tried, because the test had no recipient's address".to_owned());
+    }
     audit.note("servers", &route::destination(&new));
     audit.note(SETTINGS, &evidence::of_route(context, &new));
-    let tested = route::try_route(context, apart(context, &new)?.into(), domain.clone(), true, ROUTE_TIMEOUT).await?;
-    let result = v1::TestResult {
-        node: context.node_name.clone(),
-        server: if new.mx { format!("the mail servers of {domain}") } else { route::destination(&new) },
-        ok: tested.deliverable,
-        detail: if tested.deliverable { tested.connected } else { tested.cause },
-        failed_at: tested.failed_at.map_or("", ConnectStage::as_str).to_owned(),
-    };
+    let tested =
+        route_test::try_route(context, apart(context, &new)?.into(), domain.clone(), depth, ROUTE_TIMEOUT).await?;
+    let result = route_test::result(context, &new, &domain, &tested);
+    let to_allow = route_test::nodes_to_allow(&context.view().state, &new, std::slice::from_ref(&result));
+    warnings.extend(to_allow.as_ref().map(ToString::to_string));
     Ok(v1::TestReply { results: vec![result], warnings, ..Default::default() })
 }
 

@@ -44,7 +44,7 @@ pub struct NoConnection {
     pub stage: ConnectStage,
 }
 
-/// The stages of opening a connection, in their order.
+/// The stages before a message can be sent, in their order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConnectStage {
     Token,
@@ -52,6 +52,8 @@ pub enum ConnectStage {
     Connection,
     Tls,
     Login,
+    /// `RCPT` of a test, refused for good.
+    Recipient,
 }
 
 impl ConnectStage {
@@ -62,6 +64,7 @@ impl ConnectStage {
             Self::Connection => "connection",
             Self::Tls => "tls",
             Self::Login => "login",
+            Self::Recipient => "recipient",
         }
     }
 

@@ -33,6 +33,14 @@ pub trait BodySource: Send {
     fn next_piece(&mut self) -> impl Future<Output = Result<Option<Vec<u8>>, String>> + Send;
 }
 
+struct NoBody;
+
+impl BodySource for NoBody {
+    async fn next_piece(&mut self) -> Result<Option<Vec<u8>>, String> {
+        Err("a test has no message".to_owned())
+    }
+}
+
 /// Provides the message after the current one, so that it can be announced behind it (RFC 2920).
 pub trait NextTransaction: Send {
     /// The next message for a connection that has carried `messages`, if there is one that needs no more than the next
@@ -232,6 +240,25 @@ impl Connection {
         let recipients = transaction.recipients.len();
         self.client.begin(transaction);
         self.finish_transaction(recipients, body, following).await
+    }
+
+    /// Asks whether the next hop would take a message from `sender` for `recipient`, and sends none.
+    ///
+    /// # Cancel safety
+    /// Not cancel safe: the connection must be dropped afterwards.
+    pub async fn test_recipient(&mut self, sender: String, recipient: String) -> Option<Outcome> {
+        self.client.begin_test(Transaction {
+            reverse_path: sender,
+            recipients: vec![recipient],
+            size: 0,
+            eight_bit: false,
+            binary: false,
+            utf8_header: false,
+            require_tls: false,
+            dsn_mail: String::new(),
+            dsn_recipients: Vec::new(),
+        });
+        self.finish_transaction(1, &mut NoBody, &mut ()).await.outcomes.pop()
     }
 
     /// Sends the message that was announced; only if [`Connection::has_announced`].

@@ -24,6 +24,7 @@ fn route_commands_on_one_cluster() {
         show_has_a_summary_and_the_changes,
         a_terminal_is_asked_for_the_password,
         a_test_begins_with_its_result,
+        a_test_asks_each_node_for_the_recipient,
     }
 }
 
@@ -117,4 +118,24 @@ fn a_test_begins_with_its_result(cluster: &mut TestCluster) {
     let said = String::from_utf8_lossy(&output.stdout);
     assert!(said.starts_with("WAITS  would wait: the next hops did not answer within 3s"), "{output:?}");
     assert!(!said.contains("usable") && output.status.code() == Some(1), "{said}");
+}
+
+fn a_test_asks_each_node_for_the_recipient(cluster: &mut TestCluster) {
+    let host = ScriptedHost::start(local(), |command| match command {
+        "RCPT TO:<denied@relayed.example>" => Some("550 5.7.54 Unable to relay recipient in non-accepted domain"),
+        "MAIL FROM:<denied@corp.example>" => Some("550 5.7.1 Sender not allowed"),
+        _ => None,
+    });
+    let add = format!("route add relayed.example --to {}", host.addr);
+    cluster.ctl.says(&format!("{add} --test=denied@relayed.example"), 1, &["5.7.54", "let the smart host relay for"]);
+    cluster.ctl.says(&add, 0, &[]);
+    cluster.wait_healthy();
+
+    cluster.ctl.says("route test a@relayed.example --connect", 0, &["checked by n1, n2, n3"]);
+    cluster.ctl.says("route test denied@relayed.example --connect", 1, &["5.7.54", "let the smart host relay for"]);
+    let said =
+        cluster.ctl.says("route test b@relayed.example --sender denied@corp.example --connect", 1, &["--sender"]);
+    assert!(!said.contains("relay for"), "{said}");
+    assert_eq!([host.count("RCPT TO:<a@"), host.count("RCPT TO:<denied@"), host.count(".")], [3, 6, 0]);
+    assert_eq!(limits(cluster, "relayed.example"), 0, "the queue has learnt nothing");
 }

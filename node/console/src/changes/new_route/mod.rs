@@ -24,7 +24,7 @@ use crate::ui::parts::{answer, check, problem};
 use crate::ui::text::sentence;
 use crate::visit::{Visit, call};
 
-const UNTESTABLE: &str = "PH-TEST-001";
+pub(super) const UNTESTABLE: &str = "PH-TEST-001";
 
 pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
     let (routes, domains, certificates, connectors) = tokio::try_join!(
@@ -67,6 +67,7 @@ pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
                                 Some(Err(failure)) => div.small { (problem(failure)) },
                                 None => p.muted.small { "Not tested yet. Every node connects, and nothing is saved." },
                             }
+                            @if provider != "direct" { (recipient_field(visit)) }
                             div.row { button.primary[!has_passed] name="step" value="test" { "Test" @if trial.is_some() { " again" } } }
                         }
                     }
@@ -91,6 +92,11 @@ pub(super) async fn form(visit: &Visit) -> Result<Form, Failure> {
     let lead =
         "Devices send to Posthouse, and Posthouse logs in for them. Nothing changes before the review.".to_owned();
     Ok(Form { is_whole: true, lead, ..Form::new("Where should mail go?", page) })
+}
+
+/// The address with which the test of a smart host goes on to `RCPT`.
+pub(super) fn recipient_field(visit: &Visit) -> Markup {
+    Field::new("try", "Recipient for the test", "shows whether the next hop relays; it gets no message").show(visit)
 }
 
 /// The choice of the mail that the route gets.

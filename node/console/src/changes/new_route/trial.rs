@@ -38,6 +38,7 @@ impl Trial {
         match (chosen(visit).1, self.failure()?.failed_at.as_str()) {
             ("", "login") | (_, "token") => Some(2),
             (_, "login") => Some(3),
+            (_, "recipient") => None,
             ("" | "connector", _) => Some(1),
             _ => None,
         }
@@ -55,11 +56,16 @@ impl Trial {
             "token" => format!("{node} got no access token."),
             "login" => format!("{node} could not log in as {}.", self.route.auth_user()),
             "tls" => format!("TLS from {node} failed."),
+            "recipient" => format!("The next hop refuses the mail of {node}."),
             _ => format!("{node} could not use the next hop."),
         };
         let next = match (self.step_to_repeat(visit), chosen(visit).0) {
             (Some(3), "microsoft") => {
                 "The client ID and the secret are right. Repeat step 3; Microsoft may then need two hours.".to_owned()
+            }
+            (None, _) if failed_at == "recipient" => "Check the recipient, and that the nodes may relay.".to_owned(),
+            (Some(1), "other") if failed_at == "tls" => {
+                "Check step 1. For a server without a trusted certificate, choose a weaker encryption there.".to_owned()
             }
             (Some(2), "google") => "Check steps 2 and 3.".to_owned(),
             (Some(step), _) => format!("Check step {step}."),
@@ -82,7 +88,12 @@ impl Trial {
         let place = |result: &v1::TestResult| {
             stages.iter().position(|stage| stage.title.eq_ignore_ascii_case(&result.failed_at))
         };
-        let passed = failures.clone().map(|result| place(result).unwrap_or(0)).min().unwrap_or(stages.len());
+        let passed = failures
+            .clone()
+            .filter(|result| result.failed_at != "recipient")
+            .map(|result| place(result).unwrap_or(0))
+            .min()
+            .unwrap_or(stages.len());
         let line = |tone, title: &str, detail: Markup| html! { li class=(class(tone)) { (mark(Some(tone), shape(tone))) div { strong { (text(title)) } p { (detail) } } } };
         let failures: Vec<_> = failures.collect();
         html! {

@@ -136,7 +136,14 @@ pub(crate) async fn test(visit: &Visit) -> Result<Page, Failure> {
         .option("connector", &connector)
         .switch("connect", true);
     let is_asked = !recipient.is_empty();
-    let request = v1::TestRouteRequest { recipient, sender, connector, connect: true, timeout_ms: TEST_TIMEOUT_MS };
+    let request = v1::TestRouteRequest {
+        recipient,
+        sender,
+        connector,
+        connect: true,
+        timeout_ms: TEST_TIMEOUT_MS,
+        this_node_only: false,
+    };
     // The service refuses a role that is too low also without an address.
     let tested = call!(visit, test_route, request).await;
     let lacks_address =
@@ -174,6 +181,9 @@ fn result(visit: &Visit, wanted: &str, reply: &v1::TestRouteReply) -> Markup {
         }
         ul.checks {
             @for hop in reply.hops.iter().filter(|hop| hop.is_connected) { (check(Tone::Good, &format!("{} at {} accepted the connection.", hop.host, hop.address))) }
+            @for result in reply.results.iter().filter(|result| result.node != *node) {
+                (check(if result.ok { Tone::Good } else { Tone::Bad }, &format!("From {}: {}", result.node, result.detail)))
+            }
             @for hop in &reply.unusable { (check(Tone::Bad, &format!("{}: {}", hop.host, hop.reply))) }
             @if !reply.tls_rule.is_empty() { (check(if reply.deliverable { Tone::Good } else { Tone::Warning }, &format!("TLS: {}", reply.tls_rule))) }
             (warnings(visit, &reply.warning_details))

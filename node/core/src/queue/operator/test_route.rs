@@ -3,17 +3,28 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use posthouse_outbound::{ConnectStage, Connection, Outbound, Probe, TlsFindings};
+use posthouse_outbound::{ConnectStage, Connection, Outbound, Outcome, Probe, TlsFindings, reply_meaning};
 use posthouse_policy::route::SendConnector;
-use posthouse_smtp::mail::Domain;
+use posthouse_smtp::mail::{Domain, Mailbox};
 use tokio::time::{Instant, timeout_at};
 
 use crate::queue::handle::QueueHandle;
 
+/// How far a test goes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TestDepth {
+    /// It finds the next hops.
+    Names,
+    /// It also connects to the first that can be used, with TLS and login.
+    Connection,
+    /// It also sends `MAIL` and `RCPT`. The queue learns nothing from the replies.
+    Recipient { sender: Option<Mailbox>, recipient: Mailbox },
+}
+
 /// The result of a test.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RouteTest {
-    /// Whether a next hop would be tried; with a connection test, whether one accepted the connection.
+    /// Whether a next hop would be tried, and has accepted as much as the test has sent.
     pub deliverable: bool,
     /// The message would return to its sender at once.
     pub is_returned: bool,
@@ -32,13 +43,13 @@ pub struct RouteTest {
 }
 
 impl QueueHandle {
-    /// Finds the next hops of `route` for `domain`. With `connect` also connects to the first that can be used. After
-    /// `patience` the result names what has not answered.
+    /// Finds the next hops of `route` for `domain`, and tries them. After `patience` the result names what has not
+    /// answered.
     pub async fn test_route(
         &self,
         route: &SendConnector,
         domain: &Domain,
-        connect: bool,
+        depth: &TestDepth,
         patience: Duration,
     ) -> RouteTest {
         let (outbound, mx_domain, until) = (self.outbound(), route.mx.then_some(domain), Instant::now() + patience);
@@ -51,12 +62,23 @@ impl QueueHandle {
             return RouteTest { verdict, cause, ..RouteTest::default() };
         };
         let mut tested = RouteTest::of(route, probe);
-        if !(connect && tested.deliverable) {
+        if *depth == TestDepth::Names || !tested.deliverable {
             return tested;
         }
         match timeout_at(until, outbound.connect_again(route, mx_domain)).await {
-            Ok(Ok(connection)) => {
+            Ok(Ok(mut connection)) => {
                 tested.note_connection(route, &connection);
+                if let TestDepth::Recipient { sender, recipient } = depth {
+                    let from = sender.as_ref().map(Mailbox::text).unwrap_or_default();
+                    let addresses = format!("from <{from}> to <{}>", recipient.text());
+                    match timeout_at(until, connection.test_recipient(from, recipient.text())).await {
+                        Ok(Some(outcome)) => tested.note_outcome(route, connection.next_hop(), &addresses, &outcome),
+                        Ok(None) | Err(_) => {
+                            (tested.verdict, tested.cause) = late(connection.next_hop().to_owned());
+                            tested.deliverable = false;
+                        }
+                    }
+                }
                 let _ = timeout_at(until, connection.quit()).await;
             }
             Ok(Err(none)) => {
@@ -100,6 +122,27 @@ impl RouteTest {
         self.verdict = would_be_sent(connection.next_hop(), route);
         self.connected = format!("{} {how}{login}{shown}", connection.next_hop());
         (self.connected_to, self.tls_rule) = (Some(connection.addr()), rule.clone());
+    }
+
+    fn note_outcome(&mut self, route: &SendConnector, next_hop: &str, addresses: &str, outcome: &Outcome) {
+        if let Outcome::Delivered { .. } = outcome {
+            self.connected = format!("{}; it accepts mail {addresses}", self.connected);
+            return;
+        }
+
+        // The queue keeps a message that is refused for a known reason of ours.
+        let meaning = reply_meaning(route, next_hop, outcome.reply());
+        let reason = meaning.map(|meaning| format!(" ({})", meaning.reason)).unwrap_or_default();
+        self.deliverable = false;
+        let is_about_recipient = matches!(outcome, Outcome::Failed { is_about_recipient: true, .. });
+        self.failed_at = is_about_recipient.then_some(ConnectStage::Recipient);
+        self.is_returned = matches!(outcome, Outcome::Failed { .. }) && meaning.is_none();
+        self.cause = format!("{next_hop} refuses mail {addresses}: {}{reason}", outcome.reply().reason());
+        let fate = if self.is_returned { "would be returned to its sender" } else { "would wait" };
+        self.verdict = format!("{fate}: {}", self.cause);
+        if let Outcome::Failed { is_about_recipient: false, .. } = outcome {
+            self.verdict.push_str("; that is its reply to the sender, and --sender tries another");
+        }
     }
 
     /// Marks the next hops that failed in this test, in place of those that had failed before it.

@@ -11,6 +11,16 @@ impl Client {
     /// Starts a transaction. Call it only after [`Action::Ready`] or [`Action::Finished`], and not for a transaction
     /// already started with [`Client::begin_next`].
     pub fn begin(&mut self, transaction: Transaction) {
+        self.start(transaction, false);
+    }
+
+    /// As [`Client::begin`], but only `MAIL`, `RCPT` and `RSET` are sent. A recipient that the next hop would take has
+    /// the outcome [`Outcome::Delivered`].
+    pub fn begin_test(&mut self, transaction: Transaction) {
+        self.start(transaction, true);
+    }
+
+    fn start(&mut self, transaction: Transaction, is_test: bool) {
         if !matches!(self.state, State::Ready) {
             let outcomes = vec![
                 Outcome::Deferred { reply: ours(4, 4, 2, "no connection to the next hop".to_owned()) };
@@ -19,7 +29,7 @@ impl Client {
             self.actions.push_back(Action::Finished { outcomes, unanswered: true });
             return;
         }
-        match self.prepare(transaction) {
+        match self.prepare(transaction, is_test) {
             Ok((progress, out)) => {
                 self.state = State::Transaction(progress);
                 self.send(out);
@@ -37,14 +47,14 @@ impl Client {
         if !ends || self.next.is_some() || !self.extensions.pipelining {
             return false;
         }
-        let Ok((progress, out)) = self.prepare(transaction) else { return false };
+        let Ok((progress, out)) = self.prepare(transaction, false) else { return false };
         self.next = Some(progress);
         self.send(out);
         true
     }
 
     /// Returns the first commands, or the outcomes if the message is refused before anything is sent.
-    fn prepare(&mut self, transaction: Transaction) -> Result<(Box<Progress>, Vec<u8>), Vec<Outcome>> {
+    fn prepare(&mut self, transaction: Transaction, is_test: bool) -> Result<(Box<Progress>, Vec<u8>), Vec<Outcome>> {
         if let Some(limit @ 1..) = self.extensions.size
             && transaction.size > limit
         {
@@ -84,6 +94,7 @@ impl Client {
             // commands.
             chunking: transaction.binary && self.extensions.takes_binary(),
             dsn: self.extensions.dsn,
+            is_test,
         };
         let (progress, out) = Progress::begin(transaction, &parameters, options, outcomes);
         Ok((Box::new(progress), out))

@@ -65,6 +65,8 @@ pub(super) struct SendOptions {
     /// Use `BDAT` instead of `DATA`.
     pub(super) chunking: bool,
     pub(super) dsn: bool,
+    /// End with `RSET` in place of the message.
+    pub(super) is_test: bool,
 }
 
 /// What to do after a reply.
@@ -206,6 +208,9 @@ impl Progress {
     fn handle_rcpt(&mut self, index: usize, reply: &Reply) {
         if reply.code.is_positive() && self.mail_accepted {
             self.accepted += 1;
+            if let Some(place) = self.outcomes.get_mut(index).filter(|_| self.options.is_test) {
+                *place = Some(Outcome::of(reply));
+            }
         } else if let Some(place @ None) = self.outcomes.get_mut(index) {
             *place = Some(match (reply.code.0, reply.enhanced.map(|code| (code.subject, code.detail))) {
                 // RFC 3463 §3.3, §3.4: a mailbox problem, such as a full mailbox, or a message that is too large.
@@ -221,6 +226,11 @@ impl Progress {
     fn go_on(&mut self) -> Step {
         if !self.mail_accepted {
             return Step::Finished { reset: false };
+        }
+        if self.asked == self.transaction.recipients.len() && self.options.is_test {
+            self.mail_accepted = false;
+            self.expected.push_back(Expect::Rset);
+            return Step::Send(b"RSET\r\n".to_vec());
         }
         if self.asked == self.transaction.recipients.len() && self.accepted == 0 {
             return Step::Finished { reset: true };
@@ -267,7 +277,7 @@ impl Progress {
         // because it would send the message even if all recipients were refused.
         let all = self.asked == self.transaction.recipients.len();
         let last = all && (self.options.pipelining || more == 0);
-        if last && !self.options.chunking && !self.data_asked {
+        if last && !self.options.chunking && !self.options.is_test && !self.data_asked {
             out.extend_from_slice(b"DATA\r\n");
             self.expected.push_back(Expect::Data);
             self.data_asked = true;
