@@ -10,6 +10,7 @@ use posthouse_proto::v1::{self, StringList};
 use serde_json::Value;
 
 use super::call::Call;
+use super::new_route::{UNTESTABLE, recipient_field};
 use super::plan::{Form, Plan};
 use crate::failure::Failure;
 use crate::params::url;
@@ -19,7 +20,9 @@ use crate::ui::forms::{
     sent_authorities, setting_field, text_of, tick,
 };
 use crate::ui::next_hop::{HOSTS_HINT, TLS, destination};
-use crate::ui::parts::check;
+use crate::ui::parts::{answer, check};
+use crate::ui::tested;
+use crate::ui::text::sentence;
 use crate::visit::Visit;
 
 /// The settings that the sections of the form have: name, label and hint. The table of settings words the rest.
@@ -37,8 +40,38 @@ const WORDED: [[&str; 3]; 11] = [
     ["max_connections_total", "Connections at once", ""],
 ];
 
-fn put(request: v1::PutRouteRequest) -> Call {
-    Call::PutRoute(Box::new(request))
+/// The beginnings of the settings on which a connection depends.
+const OF_CONNECTIONS: [&str; 6] = ["smart_hosts", "tls", "auth_", "oauth_", "source_addresses", "fqdn"];
+
+/// The plan of a change. If it concerns the connection, its review has a test from every node, which can be overridden.
+async fn tested_plan(
+    visit: &Visit,
+    present: &v1::Route,
+    request: v1::PutRouteRequest,
+    plan: impl FnOnce(Call) -> Plan,
+) -> Result<Plan, Failure> {
+    let changed = request.route.as_ref().map(json).unwrap_or_default();
+    let is_set = |(name, value): (&String, &Value)| {
+        !value.is_null() && *value != "" && OF_CONNECTIONS.iter().any(|start| name.starts_with(start))
+    };
+    let concerns_connection = request.auth_password.is_some()
+        || request.oauth_secret.is_some()
+        || changed.as_object().is_some_and(|fields| fields.iter().any(is_set));
+    let plan = plan(Call::PutRoute(Box::new(request.clone())));
+    if !concerns_connection || present.mx() || !visit.is_post || visit.params.text("step") != "review" {
+        return Ok(plan);
+    }
+
+    let test = v1::TestChangeRequest { route: Some(request), domain: visit.params.owned("try"), ..Default::default() };
+    let (verdict, checks) = match visit.admin().test_change(visit.request(test, false)).await.map_err(Failure::from) {
+        Ok(reply) => (tested::verdict(reply.get_ref(), "Every node passed the test."), tested::checks(reply.get_ref())),
+        Err(failure) if failure.problem.code == UNTESTABLE => {
+            (answer(Tone::Warning, "The change is not tested.", &sentence(&failure.problem.cause)), Markup::default())
+        }
+        // The review shows why the cluster refuses the change.
+        Err(_) => return Ok(plan),
+    };
+    Ok(Plan { verdict: Some(verdict), checks, ..plan })
 }
 
 pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
@@ -65,6 +98,7 @@ pub(super) async fn edit_form(visit: &Visit) -> Result<Form, Failure> {
                     (Field { value: &hosts, ..Field::new("hosts", "Smart host", HOSTS_HINT) }.needed().show(visit))
                     (own("auth_user"))
                     (Field { is_secret: true, ..Field::new("secret", secret, "empty: it stays as it is") }.show(visit))
+                    (recipient_field(visit))
                 }
                 @if !route.oauth_grant.is_empty() {
                     p.small { a href=(url("/change/route-secret", &[("name", &route.name)])) { "New secret, certificate or key, with its end date" } }
@@ -132,8 +166,9 @@ pub(super) async fn edit(visit: &Visit) -> Result<Plan, Failure> {
     let (tls_ca, command) = sent_authorities(visit, present.tls_ca(), command);
     let Edited { message, command, .. } = edited::<SendConnector, v1::Route>(visit, &json(&present), command)?;
     let route = Some(v1::Route { name: name.clone(), smart_hosts, address_spaces, tls_ca, ..message });
-    let call = put(v1::PutRouteRequest { route, auth_password, oauth_secret, ..Default::default() });
-    Ok(Plan::new(format!("Change route {name}"), format!("Route {name} is changed"), command, call, "/routes"))
+    let request = v1::PutRouteRequest { route, auth_password, oauth_secret, ..Default::default() };
+    let (title, done) = (format!("Change route {name}"), format!("Route {name} is changed"));
+    tested_plan(visit, &present, request, |call| Plan::new(title, done, command, call, "/routes")).await
 }
 
 pub(super) async fn delete(visit: &Visit) -> Result<Plan, Failure> {
@@ -182,7 +217,6 @@ pub(super) async fn secret(visit: &Visit) -> Result<Plan, Failure> {
             command.option("oauth-secret-file", "FILE"),
         ),
     };
-    let checks = check(Tone::Warning, "The review does not log in. Test the route afterwards.");
     let (title, done) = (format!("Replace the secret of {name}"), format!("Route {name} has a new secret"));
-    Ok(Plan { checks, ..Plan::new(title, done, command, put(request), "/routes") })
+    tested_plan(visit, &present, request, |call| Plan::new(title, done, command, call, "/routes")).await
 }

@@ -89,7 +89,9 @@ fn a_change_of_the_configuration_is_its_command(site: &Site) {
     let before = site.export();
     for (change, fields) in all {
         let fields = [fields, &[("reason", "Ben's wish")]].concat();
-        let commands = site.step("review", change, &fields).has(200, &["would accept"]).commands();
+        // No program listens at the new smart host, and the change is saved all the same.
+        let verdict = if change == "edit-route" { "The test failed" } else { "would accept" };
+        let commands = site.step("review", change, &fields).has(200, &[verdict]).commands();
         assert_eq!(site.export(), before, "the review of {change}");
         let result = site.step("apply", change, &fields);
         assert_eq!(result.has(200, &["on 3/3 nodes"]).commands(), commands);
