@@ -113,7 +113,8 @@ impl Admin for AdminService {
         request: Request<v1::SetupStatusRequest>,
     ) -> Result<Response<v1::SetupStatusReply>, Status> {
         let (context, actor) = self.open(&request, Call::SetupStatus)?;
-        super::setup::steps::read(&context, &actor).await.map(Response::new)
+        let failing = super::verdict::failing_routes(&context).await;
+        super::setup::steps::read(&context, &actor, &failing).await.map(Response::new)
     }
 
     async fn test_change(&self, request: Request<v1::TestChangeRequest>) -> Result<Response<v1::TestReply>, Status> {

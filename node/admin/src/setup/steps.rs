@@ -1,6 +1,7 @@
 //! Reads the steps of the first day from the configuration and the records. No step is ever marked as done; the state
 //! has only the steps that an administrator has declined.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use posthouse_core::queue::TEST_CONNECTOR;
@@ -47,7 +48,12 @@ impl Finding {
     }
 }
 
-pub(crate) async fn read(context: &Arc<Context>, actor: &Actor) -> Result<v1::SetupStatusReply, Status> {
+/// `failing` has the routes whose mail does not leave, and when that was last seen.
+pub(crate) async fn read(
+    context: &Arc<Context>,
+    actor: &Actor,
+    failing: &BTreeMap<String, i64>,
+) -> Result<v1::SetupStatusReply, Status> {
     let view = context.view();
     let state = &view.state;
     let members: Vec<_> = state.members.values().map(|found| found.value.clone()).collect();
@@ -55,7 +61,7 @@ pub(crate) async fn read(context: &Arc<Context>, actor: &Actor) -> Result<v1::Se
     let any_route = state.routes.values().map(|found| &found.value).find(|route| route.enabled);
     let main = view.routes.for_all_mail().or(any_route).map(Arc::as_ref);
     let (route, (message, test_message)) =
-        tokio::try_join!(route(context, actor, &view, main, &trail), message(context, actor, &trail))?;
+        tokio::try_join!(route(context, actor, &view, main, &trail, failing), message(context, actor, &trail))?;
     let for_route = if main.is_some() {
         "posthousectl route test ADDRESS --connect"
     } else {
@@ -102,17 +108,21 @@ fn domains(state: &ClusterState) -> Finding {
     listed(state.domains.keys()).map_or_else(|| Finding::open("No domain is accepted yet"), Finding::done)
 }
 
-/// The newest test or delivery with the present settings decides.
+/// The newest test, delivery or failure with the present settings decides.
 async fn route(
     context: &Arc<Context>,
     actor: &Actor,
     view: &StateView,
     route: Option<&SendConnector>,
     trail: &Trail,
+    failing: &BTreeMap<String, i64>,
 ) -> Result<Finding, Status> {
     let Some(route) = route else { return Ok(Finding::open("There is no route, so messages wait")) };
     let (state, named) = (&view.state, format!("Route {} to {}", route.name, destination(route)));
     let test = trail.test_of(&evidence::of_route(context, route));
+    if let Some(&at_ms) = failing.get(&route.name).filter(|at_ms| test.is_none_or(|test| test.at_ms < **at_ms)) {
+        return Ok(Finding::open(format!("{named} does not deliver its mail")).at(at_ms));
+    }
     if let Some(test) = test.filter(|test| test.error.is_empty()) {
         let nodes = if test.count == 1 { "1 node".to_owned() } else { format!("{} nodes", test.count) };
         return Ok(Finding::done(format!("{named} passed its test from {nodes}")).at(test.at_ms));

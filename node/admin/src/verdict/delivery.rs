@@ -42,24 +42,49 @@ struct OnNode<'a> {
 
 /// The risks and warnings of all routes, and of the members whose mail is not counted.
 pub(super) fn risks(survey: &Survey<'_>, causes: &[Warning], now_ms: i64) -> Vec<Warning> {
-    // Members before 0.5.0 count nothing but failures.
     let uncounted = v1::RouteFlow::default();
-    let mut routes = BTreeMap::<&str, Vec<OnNode<'_>>>::new();
-    for (member, answer) in survey.answered() {
-        for trouble in answer.mail.iter().flat_map(|mail| &mail.routes) {
-            let flow = trouble.flow.as_ref().unwrap_or(&uncounted);
-            routes.entry(&trouble.route).or_default().push(OnNode { node: &member.name, trouble, flow });
-        }
-    }
-
     let mut found: Vec<Warning> = survey.answered().filter_map(|(member, answer)| unknown(member, answer)).collect();
-    for (name, nodes) in routes {
-        let route = Route { name, nodes };
+    for route in routes(survey, &uncounted) {
         let waits = route.waits(survey, causes, now_ms);
         let late = if waits.is_empty() { route.is_late() } else { None };
         found.extend(waits.into_iter().chain(route.fails()).chain(late));
     }
     found
+}
+
+/// For each route that has not delivered since, when an attempt last ended without a delivery.
+pub(super) fn last_errors(survey: &Survey<'_>) -> BTreeMap<String, i64> {
+    let mut times = BTreeMap::<&str, (i64, i64)>::new();
+    for trouble in survey.answered().flat_map(|(_, answer)| &answer.mail).flat_map(|mail| &mail.routes) {
+        let Some(flow) = &trouble.flow else { continue };
+        let (error_ms, delivered_ms) = times.entry(&trouble.route).or_default();
+        // By MX, one domain says nothing about the route.
+        if !flow.smart_hosts.is_empty() && (flow.failed_in_a_row > 0 || !flow.due.is_empty()) {
+            *error_ms = flow.error_ms.max(*error_ms);
+        }
+        *delivered_ms = flow.delivered_ms.max(*delivered_ms);
+    }
+    let failing = times.into_iter().filter(|(_, (error_ms, delivered_ms))| error_ms > delivered_ms);
+    failing.map(|(name, (error_ms, _))| (name.to_owned(), error_ms)).collect()
+}
+
+/// The routes with a mail risk.
+pub(super) fn stopped_routes(survey: &Survey<'_>, now_ms: i64) -> Vec<String> {
+    let uncounted = v1::RouteFlow::default();
+    let has_risk = |route: &Route<'_>| !route.waits(survey, &[], now_ms).is_empty() || route.fails().is_some();
+    routes(survey, &uncounted).into_iter().filter(has_risk).map(|route| route.name.to_owned()).collect()
+}
+
+/// `uncounted` stands for the counts of members before 0.5.0.
+fn routes<'a>(survey: &'a Survey<'_>, uncounted: &'a v1::RouteFlow) -> Vec<Route<'a>> {
+    let mut routes = BTreeMap::<&str, Vec<OnNode<'_>>>::new();
+    for (member, answer) in survey.answered() {
+        for trouble in answer.mail.iter().flat_map(|mail| &mail.routes) {
+            let flow = trouble.flow.as_ref().unwrap_or(uncounted);
+            routes.entry(&trouble.route).or_default().push(OnNode { node: &member.name, trouble, flow });
+        }
+    }
+    routes.into_iter().map(|(name, nodes)| Route { name, nodes }).collect()
 }
 
 /// What could not be counted is not healthy. An older member gets only a warning, so that its upgrade can go on.

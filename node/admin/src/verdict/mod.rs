@@ -12,6 +12,7 @@ mod readiness;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use posthouse_policy::advice::{Severity, Warning};
@@ -86,6 +87,16 @@ pub(crate) async fn status_and_warnings(context: &Context) -> (v1::ClusterStatus
     }
     add_to(&mut status, &warnings);
     (status, warnings)
+}
+
+/// The routes whose mail does not leave, each with the time of that finding. A mail risk is as new as the question.
+pub(crate) async fn failing_routes(context: &Context) -> BTreeMap<String, i64> {
+    let view = context.view();
+    let (status, answers, _) = cluster::survey(context, &view).await;
+    let survey = Survey { state: &view.state, status: &status, answers: &answers };
+    let mut failing = delivery::last_errors(&survey);
+    failing.extend(delivery::stopped_routes(&survey, now_ms()).into_iter().map(|name| (name, now_ms())));
+    failing
 }
 
 /// `causes` are the risks that are known by their cause. An outcome that they explain is not told twice.
