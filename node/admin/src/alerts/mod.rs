@@ -1,6 +1,7 @@
 //! Alerts by HTTPS, because mail about a stuck queue would stay in that queue. This file has the receivers in the Admin
 //! API.
 
+mod alone;
 mod events;
 mod formats;
 pub(crate) mod results;

@@ -1,4 +1,4 @@
-//! Looks at the cluster and tells the receivers. The leader does it; without a leader, each node tells only that.
+//! Looks at the cluster and tells the receivers. The leader does it; [`alone`] has what a node tells without one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,9 +8,12 @@ use metrics::{counter, describe_counter};
 use posthouse_policy::advice::Warning;
 use posthouse_policy::route::{Alert, AlertFormat};
 use posthouse_policy::state::{Change, OpenWarnings};
+use posthouse_proto::v1;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::events::{Event, EventState, NO_LEADER, Pace, Seen};
+use super::alone;
+use super::events::{Event, EventState, Pace, Seen};
 use crate::Context;
 use crate::status::quotas;
 
@@ -36,13 +39,31 @@ struct Receiver {
 }
 
 /// Runs until the node stops.
-pub(crate) async fn watch<F: Future<Output = Vec<Warning>>>(context: &Context, all_warnings: impl Fn() -> F) {
+pub(crate) async fn watch<F>(context: &Context, survey: impl Fn() -> F)
+where
+    F: Future<Output = (v1::ClusterStatusReply, Vec<Warning>)>,
+{
     describe_counter!(ALERTS, "Requests to receivers of alerts, by result.");
     for result in ["sent", "failed"] {
         counter!(ALERTS, "result" => result).absolute(0);
     }
-    let (mut receivers, mut views) = (BTreeMap::<String, Receiver>::new(), context.raft.view());
-    let (mut own, mut led) = (Seen::new(Instant::now()), None::<(u64, Seen, Instant)>);
+    let path = context.data_dir.join(alone::FILE);
+    let (saved, to_save) = watch::channel(alone::load(path.clone()).await);
+    tokio::select! {
+        () = tell_all(context, survey, saved) => {}
+        () = alone::keep_saved(path, to_save) => {}
+    }
+}
+
+async fn tell_all<F>(context: &Context, survey: impl Fn() -> F, saved: watch::Sender<alone::Told>)
+where
+    F: Future<Output = (v1::ClusterStatusReply, Vec<Warning>)>,
+{
+    let restored = saved.borrow().clone().into_iter().map(|(name, own)| (name, Receiver { own, ..Receiver::default() }));
+    let mut receivers: BTreeMap<String, Receiver> = restored.collect();
+    let mut views = context.raft.view();
+    let (mut own, mut led) = (Seen::new(Instant::now()), None::<(u64, Seen)>);
+    let mut survey_at = Instant::now();
     loop {
         if views.wait_for(|view| !view.state.alerts.is_empty()).await.is_err() {
             return;
@@ -50,32 +71,38 @@ pub(crate) async fn watch<F: Future<Output = Vec<Warning>>>(context: &Context, a
         sleep(PAUSE).await;
         let raft = context.raft.status();
         let is_alone = !(context.is_removed() || raft.has_leader && raft.has_quorum_recently);
-        own.note(is_alone.then(|| without_leader(&context.node_name)), Instant::now());
         let term = raft.leads_in().filter(|_| !is_alone);
         if term != led.as_ref().map(|(term, ..)| *term) {
-            led = term.map(|term| (term, Seen::new(Instant::now()), Instant::now()));
+            led = term.map(|term| (term, Seen::new(Instant::now())));
             receivers.values_mut().for_each(|receiver| receiver.open = None);
         }
-        if let Some((_, seen, survey_at)) = &mut led {
-            let is_due = Instant::now() >= *survey_at;
-            let warnings = if is_due { all_warnings().await } else { quotas::warnings(context) };
-            seen.note(warnings.iter().filter_map(Event::of_warning), Instant::now());
-            if is_due {
-                *survey_at = Instant::now() + SURVEY_INTERVAL;
-            }
+
+        let mut surveyed = None;
+        if (is_alone || led.is_some()) && Instant::now() >= survey_at {
+            surveyed = Some(survey().await);
+            survey_at = Instant::now() + SURVEY_INTERVAL;
         }
+        let without_leader = surveyed.iter().filter(|_| is_alone);
+        let events = without_leader.flat_map(|(status, warnings)| alone::events(&context.node_name, status, warnings));
+        own.note(events, Instant::now());
+        if let Some((_, seen)) = &mut led {
+            let warnings = surveyed.map_or_else(|| quotas::warnings(context), |(_, warnings)| warnings);
+            seen.note(warnings.iter().filter_map(Event::of_warning), Instant::now());
+        }
+
         let view = context.view();
         receivers.retain(|name, _| view.state.alerts.contains_key(name));
         view.state.alerts.keys().for_each(|name| _ = receivers.entry(name.clone()).or_default());
-        let (seen, now) = (led.as_ref().map(|(_, seen, _)| seen), Instant::now());
+        let (seen, now) = (led.as_ref().map(|(_, seen)| seen), Instant::now());
         let each = receivers.values_mut().zip(view.state.alerts.values());
         join_all(each.map(|(receiver, alert)| serve(context, &alert.value, receiver, (&own, seen), now))).await;
-    }
-}
 
-fn without_leader(node: &str) -> Event {
-    let text = format!("{node} has no leader: it cannot reach a majority of the voters");
-    Event::began(format!("{NO_LEADER}:{node}"), &text, "posthousectl status".to_owned())
+        let with_open = receivers.iter().filter(|(_, receiver)| !receiver.own.is_empty());
+        let told: alone::Told = with_open.map(|(name, receiver)| (name.clone(), receiver.own.clone())).collect();
+        if told != *saved.borrow() {
+            saved.send_replace(told);
+        }
+    }
 }
 
 /// Sends a receiver at most one event. `seen` has the warnings of the cluster if this node leads.

@@ -42,16 +42,12 @@ struct Verdict {
 
 /// Tells the receivers of alerts of each risk and warning. Runs until the node stops.
 pub async fn watch_alerts(context: Arc<Context>) {
-    alerts::watch(&context, || warnings(&context)).await;
+    alerts::watch(&context, || status_and_warnings(&context)).await;
 }
 
 /// Publishes the risks and warnings as metrics. Runs until the scope ends.
 pub async fn watch_warnings(context: Arc<Context>) {
-    divergence::watch(&context, || warnings(&context)).await;
-}
-
-async fn warnings(context: &Context) -> Vec<Warning> {
-    status_and_warnings(context).await.1
+    divergence::watch(&context, || async { status_and_warnings(&context).await.1 }).await;
 }
 
 /// Asks all members, and judges their answers. Also returns the risks and warnings that the status has.

@@ -244,8 +244,8 @@ impl<'a> Trial<'a> {
 /// What the manual has an administrator do after the fault, on each machine.
 fn step_of_manual(Fault(part, failure, _): Fault) -> Option<&'static str> {
     match (part, failure) {
-        // docs/recovery.md
-        (Part::Disk, Failure::ReadOnly) => Some("sudo systemctl restart posthouse-node"),
+        // docs/recovery.md. No person is quicker than this.
+        (Part::Disk, Failure::ReadOnly) => Some("sleep 2; sudo systemctl restart posthouse-node"),
         // docs/smart-hosts.md: a refused login is not repeated soon, because that can lock the account.
         (Part::Password | Part::OauthSecret, _) => Some("posthousectl queue retry --all"),
         _ => None,

@@ -219,4 +219,8 @@ fn a_stuck_queue_and_a_lost_quorum_are_told() {
 
     [1, 2].into_iter().for_each(|node| cluster.kill_node(node));
     until(WAIT, "the lost quorum is told", || chat.alerts("no_leader:n1", "began").pop());
+    until(WAIT, "the alert is saved", || cluster.nodes[0].dir.join("data/alerts.json").exists().then_some(()));
+    cluster.kill_node(0);
+    (0..3).for_each(|node| cluster.restart_node(node));
+    until(WAIT, "its end is told after a restart", || chat.alerts("no_leader:n1", "ended").pop());
 }
