@@ -59,7 +59,8 @@ async fn tell_all<F>(context: &Context, survey: impl Fn() -> F, saved: watch::Se
 where
     F: Future<Output = (v1::ClusterStatusReply, Vec<Warning>)>,
 {
-    let restored = saved.borrow().clone().into_iter().map(|(name, own)| (name, Receiver { own, ..Receiver::default() }));
+    let restored =
+        saved.borrow().clone().into_iter().map(|(name, own)| (name, Receiver { own, ..Receiver::default() }));
     let mut receivers: BTreeMap<String, Receiver> = restored.collect();
     let mut views = context.raft.view();
     let (mut own, mut led) = (Seen::new(Instant::now()), None::<(u64, Seen)>);

@@ -17,6 +17,8 @@ const SILENT_NAMED_MAX: usize = 5;
 enum Contact {
     /// This node has its report.
     Reports,
+    /// The same, and its keepalived would take a virtual address that no other machine announced.
+    StandsBy,
     /// It reports to another member, or has not been silent for long.
     Unknown,
     Silent,
@@ -36,8 +38,9 @@ pub(crate) fn risks(survey: &Survey<'_>) -> Vec<Warning> {
         let (front, name) = (&found.value, found.value.name.as_str());
         // The clock of the node that admitted it may be wrong.
         let joined_secs_ago = now_ms().abs_diff(front.joined_at_ms) / 1000;
-        let contact = if survey.status.fronts.iter().any(|one| one.name == name && one.report.is_some()) {
-            Contact::Reports
+        let report = survey.status.fronts.iter().find(|one| one.name == name).and_then(|one| one.report.as_ref());
+        let contact = if let Some(report) = report {
+            if report.ready && report.has_keepalived() { Contact::StandsBy } else { Contact::Reports }
         } else if silent_secs(name, &facts).min(joined_secs_ago) < SILENT_FROM_SECS {
             Contact::Unknown
         } else {
@@ -67,9 +70,16 @@ fn judge(fronts: &[Front<'_>], addresses: &[v1::VirtualAddress]) -> Vec<Warning>
     if !fronts.is_empty() && with(Contact::Silent).count() == fronts.len() {
         found.push(none_reports(&fronts.iter().map(|front| front.name).collect::<Vec<_>>()));
     } else if with(Contact::Unknown).next().is_none() {
-        let reporting: Vec<&str> = with(Contact::Reports).map(|front| front.name).collect();
-        let free = addresses.iter().filter(|held| held.fronts.is_empty());
-        found.extend(free.map(|held| not_held(&held.address, &reporting, &missed)));
+        let reporting = fronts.iter().filter(|front| front.contact != Contact::Silent);
+        let reporting: Vec<&str> = reporting.map(|front| front.name).collect();
+        let is_out_of_sight = !missed.is_empty() && with(Contact::StandsBy).next().is_some();
+        for v1::VirtualAddress { address, .. } in addresses.iter().filter(|held| held.fronts.is_empty()) {
+            found.push(if is_out_of_sight {
+                out_of_sight(address, &missed)
+            } else {
+                not_held(address, &reporting, &missed)
+            });
+        }
     }
     found
 }
@@ -84,6 +94,14 @@ fn silent(name: &str) -> Warning {
 fn none_reports(names: &[&str]) -> Warning {
     let cause = format!("devices cannot connect through {}", list(names));
     mail_risk(WarningKind::NoFrontReports, "no front reports", cause).remedy("on the fronts", front_status())
+}
+
+/// A machine that is cut off from the nodes' port still announces the address, and may serve it with its own node.
+fn out_of_sight(address: &str, silent: &[&str]) -> Warning {
+    let cause = format!("the fronts that report leave it to another machine, and {} does not report", list(silent));
+    mail_risk(WarningKind::Uncounted, format!("it is not known whether a front serves {address}"), cause)
+        .about("address", address)
+        .remedy(format!("on {}", list(silent)), front_status())
 }
 
 /// Only on a front that runs can keepalived be the cause.
@@ -112,12 +130,13 @@ fn front_status() -> CommandLine {
 mod tests {
     use super::*;
 
-    /// What is found, with a front for each letter: it reports, is unknown, is silent, or is drained and silent. No front
-    /// has the virtual address, if there is one.
+    /// What is found, with a front for each letter: it reports, has keepalived too, is unknown, is silent, or is drained
+    /// and silent. No front has the virtual address, if there is one.
     fn found(letters: &str, has_address: bool) -> Vec<Warning> {
         let front = |(letter, name): (char, &'static str)| {
             let contact = match letter {
                 'r' => Contact::Reports,
+                'k' => Contact::StandsBy,
                 'u' => Contact::Unknown,
                 _ => Contact::Silent,
             };
@@ -153,6 +172,12 @@ mod tests {
         assert!(text("rs").contains("on f1: systemctl status keepalived"));
         assert_eq!(keys("rr", true), "no_front:10.0.0.25");
         assert_eq!(keys("ru", true), "", "f2 may have it");
+    }
+
+    #[test]
+    fn a_silent_front_may_have_the_address_that_keepalived_leaves_alone() {
+        assert_eq!(keys("ks", true), "front:silent:front/f2 unproved:10.0.0.25");
+        assert_eq!(keys("kk", true), "no_front:10.0.0.25");
     }
 
     #[test]
