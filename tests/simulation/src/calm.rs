@@ -10,7 +10,7 @@ use posthouse_simulated_machine::true_ms;
 
 use crate::checks::places::Record;
 use crate::checks::reach::{self, Effect};
-use crate::checks::{self, Message, orders, signals};
+use crate::checks::{self, Message, orders, signals, verdict};
 use crate::host::Host;
 use crate::journal::{self, fail};
 use crate::outside::administrator::{self, admin};
@@ -54,6 +54,7 @@ pub(crate) async fn run(world: &'static World, care: Care) {
     if let Some(number) = signals::untold_loss(&status, u64::MAX) {
         fail("told", Some(number), "is lost with two disks, and no status has said so");
     }
+    calm.wait_for(CLEAN_MS, |status| Some(("quiet", None, verdict::false_alarm(world, status)?))).await;
     // The check *healthy* may have sent a message for that status. No answer can have a message that is
     // accepted after its question.
     sleep(3_000).await;

@@ -9,6 +9,7 @@ pub(crate) mod repeats;
 pub(crate) mod rights;
 pub(crate) mod signals;
 pub(crate) mod single;
+pub(crate) mod verdict;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,7 +10,7 @@ use posthouse_simulated_machine::{lock, net, true_ms};
 use super::{FOR_GOOD, Kind, Miss, Strike, procedures};
 use crate::checks::places::{self, Part};
 use crate::checks::reach::{self, Effect};
-use crate::checks::{self, records, signals};
+use crate::checks::{self, records, signals, verdict};
 use crate::host::Host;
 use crate::outside::FLOODER;
 use crate::outside::devices::{self, Mail};
@@ -340,6 +340,9 @@ impl Strike {
 
     async fn with_mood(&self, mood: Mood) {
         next_hop::set_mood(mood);
+        if self.world.plan.is_story_alone && self.lasts_ms > verdict::TOLD_WITHIN_MS {
+            self.world.spawn(verdict::while_stalled(self.world));
+        }
         sleep(self.lasts_ms).await;
         next_hop::set_mood(Mood::Works);
     }
