@@ -6,9 +6,10 @@ use std::net::SocketAddr;
 use posthouse_tests::clients::visitor::{CONSOLE, Page, Visitor, password};
 use posthouse_tests::cluster::START;
 use posthouse_tests::servers::alert_receiver::AlertReceiver;
+use posthouse_tests::servers::scripted_host::ScriptedHost;
 use posthouse_tests::servers::submission_server::{Manners, SubmissionServer};
 use posthouse_tests::servers::tls_server::TlsServer;
-use posthouse_tests::servers::token_endpoint::TokenEndpoint;
+use posthouse_tests::servers::token_endpoint::{Answers, TokenEndpoint};
 use posthouse_tests::tools::at_time;
 use posthouse_tests::{TestCluster, claims, needs, until};
 
@@ -104,6 +105,19 @@ fn a_cluster_without_a_route_leads_to_the_setup(site: &Site) {
     assert_eq!(site.state("route"), "open");
     send(site.cluster.smtp, ["127.0.31.7", "mfp"], ["scan@corp.example", "a@partner.example"], "Scan");
     until(START, "a delivery is evidence", || (site.state("route") == "done").then_some(()));
+
+    // It passes its test, and refuses each message.
+    let refusing = ScriptedHost::start(SocketAddr::from(([127, 0, 0, 1], 0)), |line| {
+        (line == ".").then_some("554 5.6.0 The content is refused")
+    });
+    ctl.says(&format!("route set default --to {}", refusing.addr), 0, &[]);
+    ctl.says("route test a@partner.example --connect", 0, &[]);
+    assert_eq!(site.state("route"), "done");
+    send(site.cluster.smtp, ["127.0.31.7", "mfp"], ["scan@corp.example", "a@partner.example"], "Refused");
+    until(START, "a failure is evidence, too", || (site.state("route") == "open").then_some(()));
+    ctl.says(&format!("route set default --to {}", site.cluster.sink_addr), 0, &[]);
+    send(site.cluster.smtp, ["127.0.31.7", "mfp"], ["scan@corp.example", "a@partner.example"], "Scan");
+    until(START, "mail leaves again", || (site.state("route") == "done").then_some(()));
 }
 
 fn a_failed_test_names_its_step_and_saves_nothing(site: &Site) {
@@ -156,7 +170,13 @@ fn a_stored_secret_stays_with_its_host(site: &Site) {
         )
     };
     edit("").has(400, &["PH-AUTH-011"]);
-    edit("another").has(200, &["would accept"]);
+    edit("another").has(200, &["The test failed on n1", "connection refused", "Back to the form"]);
+
+    let new_secret = [("name", "default"), ("secret", "mistyped"), ("step", "review")];
+    site.endpoint.refuse("invalid_client", "Invalid client secret");
+    site.admin.post("/change/route-secret", &new_secret).has(200, &["The test failed", "Invalid client secret"]);
+    site.endpoint.answer(Answers::Token { expires_in: Some(3600) });
+    site.admin.post("/change/route-secret", &new_secret).has(200, &["Every node passed the test"]);
 }
 
 fn a_test_message_is_real_mail_with_a_limit(site: &Site) {
