@@ -5,6 +5,7 @@ use std::io::Write;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -79,6 +80,15 @@ impl Machine {
     /// Where the test finds a file of the machine's disk, also while the machine is off.
     pub fn path(&self, absolute: &str) -> PathBuf {
         format!("/proc/{}/root{}/memory/root{absolute}", self.disk.child.id(), self.dir.display()).into()
+    }
+
+    /// Stops Posthouse and keepalived for a while, as a snapshot or a live migration stops a virtual machine.
+    pub fn pause(&self, time: Duration) {
+        let units = "posthouse-node posthouse-front keepalived";
+        let secs = time.as_secs();
+        self.run(&format!(
+            "sudo systemctl kill --signal STOP {units}; sleep {secs}; sudo systemctl kill --signal CONT {units}"
+        ));
     }
 
     pub fn is_on(&self) -> bool {

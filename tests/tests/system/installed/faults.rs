@@ -1,11 +1,43 @@
 //! The table of faults: if mail does not flow, the cluster says so, whatever the cause.
 //! [`posthouse_tests::site::observer`] has the cells and the rules.
 
+use posthouse_tests::site::Site;
 use posthouse_tests::site::observer::{Failure, Fault, Observer, Part, Reach, table};
 
 /// No node is left that could tell. `docs/monitoring.md` asks for a probe from outside.
 const UNSEEN: [Fault; 2] =
     [Fault(Part::Node, Failure::Stopped, Reach::All), Fault(Part::Node, Failure::Hung, Reach::All)];
+
+#[test]
+#[ignore = "extended: boots machines"]
+fn a_few_faults_are_told() {
+    let Some(observer) = Observer::start() else { return };
+    the_last_keepalived_keeps_its_machine_on(&observer.site);
+    let cells = [
+        Fault(Part::OauthSecret, Failure::Wrong, Reach::All),
+        Fault(Part::Mx, Failure::Error, Reach::All),
+        Fault(Part::SmartHost, Failure::Dropped, Reach::One),
+        Fault(Part::FrontToNode, Failure::Refused, Reach::All),
+    ];
+    are_told(&observer, &cells);
+}
+
+fn the_last_keepalived_keeps_its_machine_on(site: &Site) {
+    let last = site.holder();
+    let machine = site.machine(&last);
+    let on_others =
+        |command: &str| site.machines().filter(|one| one.name != last).for_each(|one| drop(one.run(command)));
+    let question = format!("posthousectl node ok-to-stop {last}");
+
+    on_others("sudo systemctl stop keepalived");
+    machine.until(&format!("({question} || true) | grep 'is the last front'"));
+    assert!(machine.fails(&question).contains("systemctl status keepalived"));
+    machine.run("posthousectl status --strict | grep 'tolerates no'");
+    machine.run(&format!("{question} --node-only --wait 1m; curl --fail --silent http://127.0.0.1:9180/ok-to-stop"));
+
+    on_others("sudo systemctl start keepalived");
+    machine.run(&format!("{question} --wait 1m"));
+}
 
 #[test]
 #[ignore = "extended: boots machines"]

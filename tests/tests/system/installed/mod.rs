@@ -4,5 +4,6 @@
 mod by_hand;
 mod faults;
 mod growing;
+mod ordinary_day;
 mod pages;
 mod setup;
