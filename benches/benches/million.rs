@@ -2,8 +2,8 @@
 //! the time of an administrator's queries and of the console's pages, and its memory. `cargo build --release && cargo
 //! bench -p posthouse-benches --bench million`, with some gigabytes of disk. Options after `--`: `--messages 100000` sets
 //! the number of messages, `--watch 120` the seconds for which the node is observed when it has them all, and `--dir DIR`
-//! the disk. It fails if the node uses too much memory or starts too slowly, or a page needs more than 2 s. The spool is
-//! still in the system's cache, as after a restart of the process and not of the machine.
+//! the disk. It fails if the node uses too much memory or starts too slowly, `status` needs a second, or a page needs
+//! more than 2 s. The spool is still in the system's cache, as after a restart of the process and not of the machine.
 
 use std::io::{Error, Result};
 use std::net::{IpAddr, SocketAddr};
@@ -26,6 +26,8 @@ use tokio::task::JoinSet;
 const RESIDENT_MAX_MB: f64 = 600.0;
 /// Time limit until the node is ready.
 const READY_MAX: Duration = Duration::from_secs(30);
+/// Time limit for `status`.
+const STATUS_MAX: Duration = Duration::from_secs(1);
 /// Time limit for these pages of the console.
 const PAGE_MAX: Duration = Duration::from_secs(2);
 const PAGES: [&str; 8] = [
@@ -54,7 +56,7 @@ struct Options {
 }
 
 fn options() -> Result<Options> {
-    let mut found = Options { messages: 1_000_000, watch: Duration::from_secs(20), dir: std::env::temp_dir() };
+    let mut found = Options { messages: 1_000_000, watch: Duration::from_secs(70), dir: std::env::temp_dir() };
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
         let mut value = || words.next().ok_or_else(|| Error::other(format!("{word} needs a value")));
@@ -176,6 +178,7 @@ fn measure(program: &Path, dir: &Path, http: SocketAddr, options: &Options) -> R
     // Meanwhile the node attempts deliveries and records the results.
     std::thread::sleep(options.watch);
     let ctl = administrator(dir);
+    says_that_they_wait(&ctl)?;
     ask(&ctl, options.messages);
     let mut visitor = Visitor::new(console, dir.join("data/ca.crt"));
     visitor.submit("/sign-in", &[("link", ctl.ok(&["console"]).trim())]);
@@ -194,6 +197,20 @@ fn measure(program: &Path, dir: &Path, http: SocketAddr, options: &Options) -> R
         return Err(Error::other(format!("{most:.0} MB of {RESIDENT_MAX_MB:.0}, ready after {ready} s of {within}")));
     }
     if slow.is_empty() { Ok(()) } else { Err(Error::other(format!("too slow: {}", slow.join(", ")))) }
+}
+
+/// The verdict must not depend on the length of the queue.
+fn says_that_they_wait(ctl: &Ctl) -> Result<()> {
+    let began = Instant::now();
+    let (status, took) = (ctl.run(&["status", "-o", "json"]), began.elapsed());
+    let status: serde_json::Value = serde_json::from_slice(&status.stdout)?;
+    let risks = status["mail_risks"].as_array().into_iter().flatten();
+    let waiting = risks.filter(|risk| risk["kind"] == "waits_for_next_hop").map(|risk| &risk["summary"]).next();
+    match waiting.filter(|_| took < STATUS_MAX) {
+        Some(summary) => println!("status said after {:.2} s: {summary}", took.as_secs_f64()),
+        None => return Err(Error::other(format!("status said after {took:.2?}: {}", status["mail_risks"]))),
+    }
+    Ok(())
 }
 
 /// Queries the queue as an administrator does. The memory for that counts, too.
