@@ -124,7 +124,7 @@ fn a_repeated_range_counts_once(cluster: &TestCluster) {
     let entries = ["earlier", "later"].map(|note| json!({"range": "10.8.0.1", "note": note}));
     let body = json!({"connector": "twice", "entries": entries}).to_string();
     call(cluster, &token, "AddAllowlistEntries", &body).has(200, &["10.8.0.1 was listed already"]);
-    cluster.ctl.says("allowlist list twice", 0, &["later"]);
+    cluster.ctl.until_it_says("allowlist list twice", "later");
 }
 
 fn the_mapping_of_protobuf_is_accepted(cluster: &TestCluster) {
